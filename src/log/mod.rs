@@ -40,6 +40,7 @@ mod swap;
 #[cfg(test)]
 mod tests;
 mod truncate;
+mod undo;
 
 pub use checkpoint::MetaProperties;
 pub use compact::{Compact, Dirtiness};

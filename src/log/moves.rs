@@ -26,6 +26,7 @@ use super::{
     producers::Origin,
     recovery::Checkpointed,
     segment::path,
+    undo::Undo,
 };
 use crate::base::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
@@ -138,6 +139,7 @@ impl Log {
         let source = from.state.read();
         state.log_start_offset = source.log_start_offset;
         state.producers = source.producers.clone();
+        state.undo = Undo::new(source.log_end_offset);
         state.epochs = source.epochs.clone();
         self.epochs_dirty.store(true, Ordering::Release);
     }

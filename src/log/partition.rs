@@ -28,6 +28,7 @@ use super::{
     header::{self, EndMarker},
     producers::{ActiveProducer, Origin, Producers, Staged},
     segment::{AbortedTxn, IndexLimits, Kind, Segment, path},
+    undo::Undo,
 };
 use crate::{
     base::{LeaderEpoch, Offset, TopicId},
@@ -66,6 +67,7 @@ pub(super) struct State {
     pub(super) recovery_point: Offset,
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
+    pub(super) undo: Undo,
     /// Raised whenever published bytes are cut or replaced.
     pub(super) generation: u64,
     /// Raised whenever whole segments go from the front.
@@ -254,10 +256,14 @@ impl Log {
         self.state.read().producers.first_unstable_offset(high_watermark)
     }
 
-    /// Lets the log forget transactions that ended below the high watermark.
+    /// Lets the log forget transactions that ended below the high watermark, and how to take back
+    /// appends there.
     pub fn high_watermark_moved(&self, high_watermark: Offset) {
-        if self.state.read().producers.has_completed() {
-            self.state.write().producers.high_watermark_moved(high_watermark);
+        let remembers = |state: &State| state.producers.has_completed() || !state.undo.is_empty();
+        if remembers(&self.state.read()) {
+            let mut state = self.state.write();
+            state.producers.high_watermark_moved(high_watermark);
+            state.undo.forget_before(high_watermark);
         }
     }
 
@@ -467,7 +473,8 @@ impl Log {
         let completed = staged.completed.clone();
         let mut aborted = Vec::new();
         {
-            let mut state = self.state.write();
+            let state = &mut *self.state.write();
+            let start = state.log_end_offset;
             for header in headers {
                 // An epoch begins where the log ended, though compaction has removed its first records.
                 let end = state.log_end_offset;
@@ -477,7 +484,8 @@ impl Log {
                 }
                 state.log_end_offset = header.next_offset();
             }
-            state.producers.commit(staged);
+            let end = state.log_end_offset;
+            state.producers.commit(staged, |former| state.undo.push(start..end, former));
             for txn in completed.iter().filter(|txn| txn.aborted) {
                 aborted.push(AbortedTxn {
                     producer_id: txn.producer_id,

@@ -139,6 +139,10 @@ pub(crate) struct Staged {
     pub(crate) completed: Vec<CompletedTxn>,
 }
 
+/// What was known of a producer before an append.
+#[derive(Debug)]
+pub(crate) struct Former(ProducerId, Option<Entry>);
+
 impl Producers {
     /// The batch that `header` repeats, if it does.
     pub(crate) fn duplicate_of(&self, header: &Header) -> Option<BatchMeta> {
@@ -212,22 +216,34 @@ impl Producers {
         Ok(())
     }
 
-    /// Makes staged batches part of the state, now that they are written.
-    pub(crate) fn commit(&mut self, staged: Staged) {
+    /// Makes staged batches part of the state, now that they are written. What they replace goes to
+    /// `replaced`.
+    pub(crate) fn commit(&mut self, staged: Staged, mut replaced: impl FnMut(Former)) {
         for txn in &staged.completed {
             self.completed.insert(txn.first_offset, txn.last_offset);
         }
         for (producer_id, entry) in staged.entries {
-            if let Some(first) =
-                self.entries.get(&producer_id).and_then(|entry| entry.txn_first_offset)
-            {
-                self.ongoing.remove(&first);
-            }
-            if let Some(first) = entry.txn_first_offset {
-                self.ongoing.insert(first, producer_id);
-            }
-            self.entries.insert(producer_id, entry);
+            replaced(self.replace(producer_id, Some(entry)));
         }
+    }
+
+    /// Takes back what the newest append, which began at `offset`, did to a producer.
+    pub(crate) fn restore(&mut self, Former(producer_id, entry): Former, offset: Offset) {
+        self.completed.retain(|_, marker| *marker < offset);
+        self.replace(producer_id, entry);
+    }
+
+    fn replace(&mut self, producer_id: ProducerId, entry: Option<Entry>) -> Former {
+        let opened = entry.as_ref().and_then(|entry| entry.txn_first_offset);
+        let former = match entry {
+            Some(entry) => self.entries.insert(producer_id, entry),
+            None => self.entries.remove(&producer_id),
+        };
+        if let Some(first) = former.as_ref().and_then(|former| former.txn_first_offset) {
+            self.ongoing.remove(&first);
+        }
+        self.ongoing.extend(opened.map(|first| (first, producer_id)));
+        Former(producer_id, former)
     }
 
     /// The first offset whose transaction's outcome is not certain below `high_watermark`.

@@ -30,6 +30,7 @@ use super::{
     producers::{Origin, Producers, Staged},
     scan::{Found, Scan, ScanFailure},
     segment::{AbortedTxn, Kind, Segment, path},
+    undo::Undo,
 };
 use crate::{
     base::{Offset, TopicId},
@@ -170,6 +171,7 @@ impl Log {
             recovery_point: end,
             epochs,
             producers,
+            undo: Undo::new(end),
             generation: 0,
             removals: 0,
             rolled_ms: now_ms,
@@ -205,16 +207,24 @@ impl Log {
 impl Log {
     /// Makes the producers' state that of the log's end anew, after it was cut. For the writer.
     pub(super) fn rebuild_producers(&self, snapshots: Vec<Offset>) -> Result<(), LogError> {
-        let (segments, end, seen_ms) = {
-            let state = self.state.read();
-            (state.segments.clone(), state.log_end_offset, state.producers.last_seen_ms())
+        let (segments, end, mut producers, undo) = {
+            let mut state = self.state.write();
+            let end = state.log_end_offset;
+            let undo = std::mem::replace(&mut state.undo, Undo::new(end));
+            (state.segments.clone(), end, state.producers.clone(), undo)
         };
+        let seen_ms = producers.last_seen_ms();
         let checkpointed = Checkpointed { clean: true, recovery_point: end, log_start_offset: end };
         let config = self.config();
         let mut opening = Opening::new(&self.disk, &self.name, &config, checkpointed, seen_ms)?;
-        let known = segments.iter().map(|segment| (segment.base, [None; 4])).collect();
-        opening.load_snapshot(&Files { segments: known, snapshots }, None)?;
-        for segment in &segments {
+        if let Some(at) = undo.rewind(&mut producers, end) {
+            (opening.producers, opening.producers_at) = (producers, at);
+        } else {
+            let known = segments.iter().map(|segment| (segment.base, [None; 4])).collect();
+            opening.load_snapshot(&Files { segments: known, snapshots }, None)?;
+        }
+        let first = self.state.read().segment_at(opening.producers_at);
+        for segment in &segments[first..] {
             opening.replay(segment)?;
         }
         self.state.write().producers = opening.producers;
@@ -381,7 +391,7 @@ impl<'a> Opening<'a> {
         let staging = producers.stage(&mut staged, header, marker, Origin::Replication, now_ms);
         debug_assert!(staging.is_ok());
         let completed = staged.completed.clone();
-        self.producers.commit(staged);
+        self.producers.commit(staged, drop);
         let aborted = completed.iter().filter(|txn| txn.aborted).map(|txn| AbortedTxn {
             producer_id: txn.producer_id,
             first_offset: txn.first_offset,

@@ -6,6 +6,7 @@ use super::{
     error::{LogError, Operation},
     partition::Log,
     segment::{Kind, Segment, path},
+    undo::Undo,
 };
 use crate::base::Offset;
 
@@ -96,6 +97,7 @@ impl Log {
             state.generation += 1;
             state.epochs = Default::default();
             state.producers = Default::default();
+            state.undo = Undo::new(offset);
             old
         };
         self.epochs_dirty.store(true, Ordering::Release);

@@ -266,9 +266,7 @@ impl World {
             assert!(!data[offset].1, "data of an aborted transaction is left in what is clean");
         }
         let before = self.log.active_producers();
-        let _writer = self.log.writer.lock();
-        self.log.rebuild_producers(Vec::new()).unwrap();
-        assert_eq!(self.log.active_producers(), before, "the producers are not a replay");
+        assert_eq!(replayed(&self.log).active(), before, "the producers are not a replay");
     }
 }
 

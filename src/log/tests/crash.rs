@@ -146,9 +146,7 @@ impl World {
         assert_eq!(offsets(&found), offsets(&expected));
         assert!(found == expected, "bytes of a record changed");
         let before = self.log.active_producers();
-        let _writer = self.log.writer.lock();
-        self.log.rebuild_producers(Vec::new()).unwrap();
-        assert_eq!(self.log.active_producers(), before, "the producers are not a replay");
+        assert_eq!(replayed(&self.log).active(), before, "the producers are not a replay");
     }
 }
 

@@ -7,6 +7,7 @@ mod kafka_tool;
 mod lifecycle;
 mod moves;
 mod rot;
+mod undo;
 
 use std::sync::Arc;
 
@@ -101,4 +102,15 @@ pub(super) fn read_all(log: &Log) -> Vec<(Offset, Vec<u8>)> {
         }
     }
     records
+}
+
+/// The producers as all batches of the log make them. The log stays as it is.
+fn replayed(log: &Log) -> producers::Producers {
+    let nothing = super::undo::Undo::new(Offset(i64::MAX));
+    let undo = std::mem::replace(&mut log.state.write().undo, nothing);
+    let before = log.state.read().producers.clone();
+    log.rebuild_producers(Vec::new()).unwrap();
+    let mut state = log.state.write();
+    state.undo = undo;
+    std::mem::replace(&mut state.producers, before)
 }
