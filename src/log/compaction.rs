@@ -212,6 +212,8 @@ impl Compaction {
         let Some(plan) = log.plan(&self.config, self.how.now_ms, self.how.stable_offset) else {
             return Ok(self.end(0));
         };
+        // The batches that are left may not say where an epoch began.
+        log.checkpoint_epochs()?;
         let aborted = {
             let _cutting = log.cutting.lock();
             log.check_open()?;

@@ -38,7 +38,7 @@ impl Log {
 
     /// [`Self::flush`] for one who holds its lock.
     fn flush_locked(&self) -> Result<Offset, LogError> {
-        let (unsynced, end, generation, epochs) = {
+        let (unsynced, end, generation) = {
             let state = self.state.read();
             if state.recovery_point == state.log_end_offset
                 && !self.epochs_dirty.load(Ordering::Acquire)
@@ -46,15 +46,15 @@ impl Log {
             {
                 return Ok(state.log_end_offset);
             }
-            let epochs =
-                self.epochs_dirty.swap(false, Ordering::AcqRel).then(|| state.epochs.encode());
             // The segment that ends at the recovery point was closed after it was flushed.
             let from = state.segment_at(state.recovery_point.plus(-1));
             let unsynced = state.segments[from..].to_vec();
-            (unsynced, state.log_end_offset, state.generation, epochs)
+            (unsynced, state.log_end_offset, state.generation)
         };
-        if let Some(epochs) = epochs {
-            self.disk.replace(&format!("{}/{LEADER_EPOCHS}", self.name), epochs.as_bytes())?;
+        // After a crash the active segment is read whole, and its batches say their epochs. So a new
+        // leader's first writes wait for one sync, as all others do, and not for three.
+        if unsynced.len() > 1 || self.epochs_dirty.load(Ordering::Acquire) {
+            self.write_epochs()?;
         }
         for (at, segment) in unsynced.iter().enumerate() {
             let synced = if at + 1 == unsynced.len() {
@@ -86,6 +86,38 @@ impl Log {
         }
         // Records that came in place of some that were cut meanwhile are not on disk.
         Ok(state.recovery_point)
+    }
+
+    /// Whether leader epochs have begun since [`Self::checkpoint_epochs`].
+    pub(crate) fn has_new_epochs(&self) -> bool {
+        self.epochs_behind.load(Ordering::Acquire)
+    }
+
+    /// Brings `leader-epoch-checkpoint` up to date, which a flush does only where a start needs it.
+    ///
+    /// # Errors
+    /// Where the disk fails.
+    pub fn checkpoint_epochs(&self) -> Result<(), LogError> {
+        // What a cut under way has dropped may be back after a crash.
+        let (_cutting, _flushing) = (self.cutting.lock(), self.flushing.lock());
+        self.check_open()?;
+        self.write_epochs()
+    }
+
+    /// Writes the leader epochs, if they have changed. For one who holds `flushing`.
+    fn write_epochs(&self) -> Result<(), LogError> {
+        let [dirty, behind] =
+            [&self.epochs_dirty, &self.epochs_behind].map(|is| is.swap(false, Ordering::AcqRel));
+        if !dirty && !behind {
+            return Ok(());
+        }
+        let (mut epochs, end) = {
+            let state = self.state.read();
+            (state.epochs.clone(), state.log_end_offset)
+        };
+        // In the place of one without records, more records of the epoch before may come.
+        epochs.truncate_from_end(end);
+        self.disk.replace(&format!("{}/{LEADER_EPOCHS}", self.name), epochs.encode().as_bytes())
     }
 
     fn has_segment(&self, segment: &Arc<Segment>) -> bool {
@@ -143,14 +175,12 @@ impl Log {
         self.disk.run(Operation::Write, &snapshot, |dir| {
             dir.open(&snapshot, Open::Truncated)?.write_at(0, &mut [IoSlice::new(&producers)])
         })?;
+        self.write_epochs()?;
         if sync {
             // Each one makes others wait who write to the same disk: the records are mostly there.
             self.flush_locked()?;
             self.sync_beside(&active, end)?;
             self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
-        } else if self.epochs_dirty.swap(false, Ordering::AcqRel) {
-            let epochs = self.state.read().epochs.encode();
-            self.disk.replace(&format!("{}/{LEADER_EPOCHS}", self.name), epochs.as_bytes())?;
         }
         self.discard();
         Ok(true)

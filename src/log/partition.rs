@@ -56,7 +56,10 @@ pub struct Log {
     pub(super) flushing: Mutex<()>,
     /// Files were made or removed since the directory was last synced.
     pub(super) dir_dirty: AtomicBool,
+    /// The checkpoint of leader epochs may say what is not so.
     pub(super) epochs_dirty: AtomicBool,
+    /// It lacks epochs, which recovery finds in the segments that it checks.
+    pub(super) epochs_behind: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -480,7 +483,7 @@ impl Log {
                 let end = state.log_end_offset;
                 state.epochs.assign(header.leader_epoch, end);
                 if state.epochs.begins_at(end) {
-                    self.epochs_dirty.store(true, Ordering::Release);
+                    self.epochs_behind.store(true, Ordering::Release);
                 }
                 state.log_end_offset = header.next_offset();
             }

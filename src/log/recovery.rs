@@ -194,6 +194,7 @@ impl Log {
             state: RwLock::new(state),
             dir_dirty: AtomicBool::new(!checkpointed.clean),
             epochs_dirty: AtomicBool::new(epochs_changed),
+            epochs_behind: AtomicBool::new(false),
         };
         if checkpointed.log_start_offset > end {
             // What was lost had been deleted before; its offsets are never given out again.

@@ -526,6 +526,8 @@ impl Partitions {
             // A failure takes the directory offline, and says so.
             let unflushed = directory.logs().into_iter().filter(|log| log.has_unflushed_segments());
             unflushed.for_each(|log| drop(log.flush()));
+            let elected = directory.logs().into_iter().filter(|log| log.has_new_epochs());
+            elected.for_each(|log| drop(log.checkpoint_epochs()));
             let written = directory
                 .checkpoint()
                 .and_then(|()| directory.checkpoint_high_watermarks(high_watermarks));

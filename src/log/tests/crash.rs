@@ -1,4 +1,5 @@
-//! Seeded crashes: what was flushed is there, in order, once; the producers' state is a replay.
+//! Seeded crashes: what was flushed is there, in order, once, in its leader epoch; the producers' state is
+//! a replay.
 
 use proptest::prelude::*;
 
@@ -7,8 +8,10 @@ use super::*;
 #[derive(Debug, Clone)]
 enum Step {
     Append { records: usize, size: usize, producer: Option<i64> },
+    Elect,
     Flush,
     Checkpoint,
+    CheckpointEpochs,
     Truncate { back: i64 },
     Crash { seed: u64 },
     Kill,
@@ -19,8 +22,10 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (1..5usize, 1..900usize, prop::option::of(0..3i64))
             .prop_map(|(records, size, producer)| Step::Append { records, size, producer }),
+        2 => Just(Step::Elect),
         3 => Just(Step::Flush),
         1 => Just(Step::Checkpoint),
+        1 => Just(Step::CheckpointEpochs),
         1 => (1..20i64).prop_map(|back| Step::Truncate { back }),
         2 => any::<u64>().prop_map(|seed| Step::Crash { seed }),
         1 => Just(Step::Kill),
@@ -32,6 +37,9 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Default)]
 struct Model {
     records: Vec<Vec<u8>>,
+    /// In which leader epoch each was written, and the next one is.
+    epochs: Vec<LeaderEpoch>,
+    epoch: i32,
     /// Ends of batches: a cut falls on one of these.
     ends: Vec<usize>,
     flushed: usize,
@@ -56,6 +64,11 @@ impl World {
     fn step(&mut self, step: &Step) {
         match step {
             Step::Append { records, size, producer } => self.append(*records, *size, *producer),
+            Step::Elect => {
+                self.model.epoch += 1;
+                self.log.assign_epoch(LeaderEpoch(self.model.epoch));
+            }
+            Step::CheckpointEpochs => self.log.checkpoint_epochs().unwrap(),
             Step::Flush => {
                 let end = self.log.flush().unwrap();
                 assert_eq!(end, self.log.log_end_offset());
@@ -93,9 +106,11 @@ impl World {
         self.model.written = self.model.written.wrapping_add(1);
         let values = vec![vec![self.model.written; size]; records];
         let producer = producer.map(|id| (id, self.next_sequence(id)));
-        let appended = self.log.append(&[batch(&values, producer)], client()).unwrap();
+        let how = Append { leader_epoch: LeaderEpoch(self.model.epoch), ..client() };
+        let appended = self.log.append(&[batch(&values, producer)], how).unwrap();
         assert_eq!(appended.first_offset.0, self.model.records.len() as i64);
         self.model.records.extend(values);
+        self.model.epochs.resize(self.model.records.len(), how.leader_epoch);
         self.model.ends.push(self.model.records.len());
     }
 
@@ -127,6 +142,7 @@ impl World {
         let whole = end == 0 || self.model.ends.contains(&end);
         assert!(whole, "the log was cut within a batch");
         self.model.records.truncate(end);
+        self.model.epochs.truncate(end);
         self.model.ends.retain(|at| *at <= end);
     }
 
@@ -145,6 +161,9 @@ impl World {
         };
         assert_eq!(offsets(&found), offsets(&expected));
         assert!(found == expected, "bytes of a record changed");
+        for (at, epoch) in (0..).zip(&self.model.epochs) {
+            assert_eq!(self.log.state.read().epochs.of(Offset(at)), Some(*epoch), "at {at}");
+        }
         let before = self.log.active_producers();
         assert_eq!(replayed(&self.log).active(), before, "the producers are not a replay");
     }

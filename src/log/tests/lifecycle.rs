@@ -164,11 +164,44 @@ fn an_epoch_begins_where_the_log_ended_though_its_first_records_are_compacted() 
     assert_eq!(log.offset_for_leader_epoch(LeaderEpoch(1)), end);
     log.flush().unwrap();
     drop((log, directory));
-    dir.remove_file("t-0/leader-epoch-checkpoint").unwrap();
     dir.kill();
     let (log, _) = super::directory(&dir).load("t-0", small(), NOW_MS).unwrap();
     log.assign_epoch(LeaderEpoch(3));
     assert_eq!(log.offset_for_leader_epoch(LeaderEpoch(1)), end);
+}
+
+#[test]
+fn the_first_write_of_a_leader_waits_for_one_sync() {
+    let dir = SimDir::new();
+    let directory = directory(&dir);
+    let log = create(&directory, small());
+    let write = |leader_epoch| {
+        log.append(&[batch(&[vec![0]], None)], Append { leader_epoch, ..client() }).unwrap();
+        log.flush().unwrap();
+    };
+    write(LeaderEpoch(1));
+    let path_contains = String::new();
+    dir.inject(SimFault { operation: SimOperation::Sync, path_contains, after: 1, errno: 5 });
+    write(LeaderEpoch(2));
+}
+
+#[test]
+fn an_epoch_without_records_does_not_get_those_that_come_after_a_restart() {
+    let dir = SimDir::new();
+    let mut directory = directory(&dir);
+    let mut log = create(&directory, small());
+    for is_elected in [true, false] {
+        log.append(&[batch(&[vec![0]], None)], client()).unwrap();
+        log.flush().unwrap();
+        if is_elected {
+            log.assign_epoch(LeaderEpoch(5));
+        }
+        directory.close().unwrap();
+        drop(directory);
+        directory = super::directory(&dir);
+        log = directory.load("t-0", small(), NOW_MS).unwrap().0;
+    }
+    assert_eq!(log.latest_epoch(), Some(client().leader_epoch));
 }
 
 #[test]

@@ -30,6 +30,7 @@ proptest! {
         epochs in prop::collection::vec((0..3u32, 1..4usize), 2..12),
         flipped in any::<prop::sample::Index>(),
         header_only in any::<bool>(),
+        checkpointed in any::<bool>(),
         bit in 0..8u32,
     ) {
         let dir = SimDir::new();
@@ -44,6 +45,9 @@ proptest! {
             ends.push(bytes(&dir).len());
         }
         log.flush().unwrap();
+        if checkpointed {
+            log.checkpoint_epochs().unwrap();
+        }
         drop((log, directory));
         dir.kill();
         let written = bytes(&dir);
@@ -73,7 +77,8 @@ proptest! {
         prop_assert!(written.starts_with(&kept), "byte {at} of batch {of} was taken");
         prop_assert!(recovery.cut.is_some());
         prop_assert!(log.log_end_offset() < Offset(epochs.iter().map(|it| it.1 as i64).sum()));
-        // Nothing before it goes with it.
-        prop_assert_eq!(kept.len(), ends[of]);
+        // Nothing before it goes with it, unless only the checkpoint could tell which of two epochs is wrong.
+        let is_in_doubt = !checkpointed && LEADER_EPOCH.contains(&(at - ends[of]));
+        prop_assert!(ends[of.saturating_sub(is_in_doubt.into())..=of].contains(&kept.len()));
     }
 }
