@@ -76,16 +76,32 @@ impl Context {
         partitions.all(|one| one.leader != Some(own) || successor_of(own, one, &image).is_none())
     }
 
-    /// Waits until this node knows of all leaders that were elected before this call, and those that
-    /// are about to stop have been succeeded.
+    /// Waits until this node leads `partitions`; or else until it knows of all leaders that were elected
+    /// before this call, and those that are about to stop have been succeeded.
     pub(super) async fn hear_of_leaderships(&self, partitions: &[TopicPartition]) {
-        self.hear_all().await;
+        let own = Some(self.node_id());
+        let leads = |image: &MetadataImage| {
+            partitions.iter().all(|id| image.partition(*id).is_some_and(|one| one.leader == own))
+        };
         let is_settled = |image: &MetadataImage| {
             let leader = |id| image.partition(id).and_then(|partition| partition.leader);
             let mut leaders = partitions.iter().filter_map(|id| image.broker(leader(*id)?));
             leaders.all(|leader| !leader.in_controlled_shutdown)
         };
-        let _ = timeout(SUCCESSION_MAX, self.published.wait_until(is_settled)).await;
+        let hear = async {
+            self.hear_all().await;
+            let _ = timeout(SUCCESSION_MAX, self.published.wait_until(is_settled)).await;
+        };
+        tokio::select! {
+            biased;
+            () = self.published.wait_until(leads) => {}
+            () = hear => {}
+        }
+        for replica in partitions.iter().filter_map(|id| self.partitions.lookup(*id)) {
+            if timeout(NEWS_MAX, replica.role_taken_up()).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Waits until clients are served from all that was decided before this call.

@@ -33,15 +33,6 @@ impl InternalLog {
         }
     }
 
-    /// Waits until the replica has taken up the role that the metadata gave it.
-    async fn settle(&self) {
-        let wait = FetchWait::missing(i64::MAX);
-        let _guard = self.partition.wait(Arc::clone(&wait));
-        while self.partition.is_changing() {
-            wait.ready().await;
-        }
-    }
-
     async fn read_once(&self, from: Offset, max_bytes: usize) -> Result<Option<Bytes>, ReadError> {
         self.check()?;
         let max_bytes = u32::try_from(max_bytes).unwrap_or(u32::MAX);
@@ -100,7 +91,7 @@ impl ShardLog for InternalLog {
 
     fn extent(&self) -> BoxFuture<'_, Result<Range<Offset>, ReadError>> {
         Box::pin(async move {
-            self.settle().await;
+            self.partition.role_taken_up().await;
             self.check()?;
             let log = self.partition.log();
             Ok(log.log_start_offset()..log.log_end_offset())

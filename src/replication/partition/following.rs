@@ -275,6 +275,7 @@ impl Partition {
         }
         if let Some(Assignment::Follow { .. }) = inner.next_role {
             inner.next_role = None;
+            inner.fetches.handle_change();
         }
     }
 }

@@ -329,9 +329,13 @@ impl Partition {
         self.last_stable_offset(self.known_high_watermark())
     }
 
-    /// Whether it is about to take up another role. Whoever waits for it is told.
-    pub(super) fn is_changing(&self) -> bool {
-        self.inner.lock().next_role.is_some()
+    /// Waits until it does what the metadata said last: an append or a cut may have to end first.
+    pub async fn role_taken_up(self: &Arc<Self>) {
+        let wait = FetchWait::missing(i64::MAX);
+        let _guard = self.wait(Arc::clone(&wait));
+        while self.inner.lock().next_role.is_some() {
+            wait.ready().await;
+        }
     }
 
     /// The registration that this node leads by, if it does.
