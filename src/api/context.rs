@@ -24,27 +24,45 @@ use crate::{
     replication::Partitions,
 };
 
+/// A broker that seems to be leaving for longer has gone without a controller that could say so.
+const LEAVING_MAX: Duration = Duration::from_secs(10);
+
 /// The image that clients are served from: the newest one that this node's partitions and
 /// coordinators have followed, so that what a client learns of exists here.
 #[derive(Debug, Clone)]
-pub struct Published(watch::Sender<Arc<MetadataImage>>);
+pub struct Published {
+    image: watch::Sender<Arc<MetadataImage>>,
+    /// Since when some broker in it is leaving. Apart, as every waiting fetch looks out for it.
+    leaving: watch::Sender<Option<Instant>>,
+}
 
 impl Published {
     /// Publishes a first image.
     #[must_use]
     pub fn new(image: Arc<MetadataImage>) -> Self {
-        Self(watch::Sender::new(image))
+        Self { leaving: watch::Sender::new(None), image: watch::Sender::new(image) }
     }
 
     /// The newest image.
     #[must_use]
     pub fn image(&self) -> Arc<MetadataImage> {
-        Arc::clone(&self.0.borrow())
+        Arc::clone(&self.image.borrow())
     }
 
     /// Publishes a newer image.
     pub fn publish(&self, image: Arc<MetadataImage>) {
-        self.0.send_replace(image);
+        let since = image.brokers().any(|broker| broker.is_leaving()).then(Instant::now);
+        self.image.send_replace(image);
+        if self.leaving.borrow().is_some() != since.is_some() {
+            self.leaving.send_replace(since);
+        }
+    }
+
+    /// Waits until some broker is leaving.
+    pub(super) async fn wait_for_leaving(&self) {
+        let is_now = |since: &Option<Instant>| since.is_some_and(|at| at.elapsed() < LEAVING_MAX);
+        // The sender lives in `self`, so this cannot fail.
+        let _ = self.leaving.subscribe().wait_for(is_now).await;
     }
 
     /// Waits until the image holds the entry at `index`.
@@ -55,7 +73,7 @@ impl Published {
     /// Waits for an image of which something holds.
     pub async fn wait_until(&self, mut holds: impl FnMut(&MetadataImage) -> bool) {
         // The sender lives in `self`, so this cannot fail.
-        let _ = self.0.subscribe().wait_for(|image| holds(image)).await;
+        let _ = self.image.subscribe().wait_for(|image| holds(image)).await;
     }
 }
 

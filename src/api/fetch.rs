@@ -3,7 +3,7 @@
 //! A fetch first looks. Where that does not suffice it registers with its partitions, looks again,
 //! and sleeps until one of them has what is missing or the client's wait is over.
 
-use std::{io, os::fd::BorrowedFd, sync::Arc, time::Duration};
+use std::{io, os::fd::BorrowedFd, pin::pin, sync::Arc, time::Duration};
 
 use kafka_protocol::messages::{
     FetchRequest, TopicName,
@@ -34,6 +34,11 @@ use crate::{
 /// A client that wants to wait for longer asks again: what its request takes of the node's memory is
 /// taken from others meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The longest wait while a broker is leaving. A consumer has one fetch under way at each broker, and
+/// cannot ask for a partition that has moved there before that one is answered.
+// Differs from Kafka: there it reads nothing of that partition for up to `fetch.max.wait.ms`.
+const WAIT_WHILE_LEADERS_MOVE: Duration = Duration::from_millis(20);
 
 /// Whoever is further behind reads what the system may not have in memory any more.
 const NEAR_BYTES: u64 = 16 << 20;
@@ -130,7 +135,7 @@ pub(super) async fn handle(
     };
     let min_bytes = usize::try_from(request.min_bytes).unwrap_or(0);
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let look = plan.wait(&targets, min_bytes, Instant::now() + wait.min(WAIT_MAX)).await;
+    let look = plan.wait(context, &targets, min_bytes, Instant::now() + wait.min(WAIT_MAX)).await;
     let moved = targets.iter().zip(&look.results).filter(|(_, result)| {
         result.as_ref().is_err_and(|error| error.code == ResponseError::NotLeaderOrFollower)
     });
@@ -211,7 +216,13 @@ struct Plan {
 }
 
 impl Plan {
-    async fn wait(&self, targets: &[Target], min_bytes: usize, deadline: Instant) -> Look {
+    async fn wait(
+        &self,
+        context: &Context,
+        targets: &[Target],
+        min_bytes: usize,
+        deadline: Instant,
+    ) -> Look {
         let mut look = self.look(targets);
         let is_sent_on = targets.iter().any(|target| target.nearer.is_some());
         let done = |look: &Look| {
@@ -230,11 +241,17 @@ impl Plan {
             .collect();
         // Once more, for what came before the partitions knew of the wait.
         look = self.look(targets);
+        let mut over = pin!(time::timeout_at(deadline, async {
+            context.published.wait_for_leaving().await;
+            time::sleep(WAIT_WHILE_LEADERS_MOVE).await;
+        }));
         while !done(&look) {
             // What came during the look may be counted twice: the fetch wakes early then, and looks again.
             wait.handle_bytes(as_bytes(look.bytes));
-            if time::timeout_at(deadline, wait.ready()).await.is_err() {
-                return self.look(targets);
+            tokio::select! {
+                biased;
+                () = wait.ready() => {}
+                _ = &mut over => return self.look(targets),
             }
             wait.reset(as_bytes(min_bytes));
             look = self.look(targets);

@@ -60,6 +60,12 @@ impl Broker {
         !self.fenced && !self.in_controlled_shutdown
     }
 
+    /// Whether it has said that it stops, and is not gone yet.
+    #[must_use]
+    pub const fn is_leaving(&self) -> bool {
+        !self.fenced && self.in_controlled_shutdown
+    }
+
     /// Whether replicas in `directory` are online as far as the broker said.
     #[must_use]
     pub fn has_online(&self, directory: DirectoryId) -> bool {

@@ -298,10 +298,6 @@ pub(super) async fn leave(context: &Context) {
     }
 }
 
-fn leaves(broker: &Broker) -> bool {
-    broker.in_controlled_shutdown && !broker.fenced
-}
-
 /// How long the controller may take for a heartbeat until this node counts with others that lead what
 /// it led. An election takes less.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -357,7 +353,7 @@ pub(super) async fn heartbeat(
             Ok(()) = failures.changed() => {}
             // The sooner one that waits for this node to know may go, and this one is unfenced.
             () = context.published.wait_until(|image| {
-                let waits = |one: &Broker| if one.id == own { one.fenced } else { leaves(one) };
+                let waits = |one: &Broker| if one.id == own { one.fenced } else { one.is_leaving() };
                 image.applied_index() > told && image.brokers().any(|one| waits(one))
             }) => {}
         }

@@ -7,7 +7,8 @@ use futures::future::join_all;
 use kafka_protocol::{
     ResponseError,
     messages::{
-        BrokerHeartbeatRequest, ProduceRequest, ProduceResponse,
+        BrokerHeartbeatRequest, FetchRequest, ProduceRequest, ProduceResponse,
+        fetch_request::{FetchPartition, FetchTopic},
         produce_request::{PartitionProduceData, TopicProduceData},
     },
     records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType},
@@ -279,6 +280,23 @@ async fn what_idempotent_producers_send_to_a_node_that_stops_goes_on_to_the_next
     cluster.stops().node.context().stop_forwarding();
     assert_eq!(cluster.write(numbered(number + 2), leader).await, (moved, -1));
     assert_eq!(cluster.write(numbered(number + 2), next).await, (NONE, -1));
+}
+
+/// It may have to ask there for what the other node led.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_is_not_kept_waiting_at_one_node_while_another_stops() {
+    let cluster = Stopping::new().await;
+    let Writer { client, topic, .. } = &cluster.writer;
+    let of = FetchTopic::default()
+        .with_topic_id(topic.0)
+        .with_partitions(vec![FetchPartition::default()]);
+    let request =
+        FetchRequest::default().with_topics(vec![of]).with_min_bytes(1).with_max_wait_ms(i32::MAX);
+    let fetch = client.call(Target::Node(cluster.leader), Lane::GENERAL, &request);
+    let another = &cluster.nodes[usize::try_from(cluster.leader).unwrap() % 3];
+    let (fetched, ()) = tokio::join!(timeout(LONG / 4, fetch), says_that_it_stops(another));
+    let fetched = fetched.expect("it is answered").unwrap();
+    assert_eq!(fetched.responses[0].partitions[0].error_code, NONE);
 }
 
 #[tokio::test(flavor = "multi_thread")]
