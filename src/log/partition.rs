@@ -303,6 +303,13 @@ impl Log {
         state.epochs.assign(epoch, end);
     }
 
+    /// Forgets a leader epoch in which nothing was written, as a restart does. Nobody appends meanwhile.
+    pub fn forget_empty_epoch(&self) {
+        let mut state = self.state.write();
+        let end = state.log_end_offset;
+        state.epochs.truncate_from_end(end);
+    }
+
     pub(super) fn limits(config: &LogConfig) -> IndexLimits {
         IndexLimits {
             interval_bytes: config.index_interval_bytes,

@@ -245,6 +245,8 @@ impl Partition {
         from_ms: u64,
     ) {
         let log = self.log();
+        // No other replica knows of it, so the leader would have the log cut, and an empty one begun anew.
+        log.forget_empty_epoch();
         if let Some(epoch) = log.latest_epoch().filter(|epoch| *epoch > leader_epoch) {
             let log = log.name();
             error!(log, %epoch, %leader_epoch, "the log ends in an epoch that no leader has had: cut it there");

@@ -108,6 +108,18 @@ async fn a_follower_whose_append_is_refused_follows_anew() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_that_wrote_nothing_has_nothing_to_cut_when_it_follows() {
+    let partition = follower(TopicConfig::default());
+    partition.answered(session(&partition), Answer::Agreed);
+    push(&partition, 0, batch(0, 1), 1, 0);
+    partition.assign(Assignment::Lead(registration(4, &[NODE]), Vec::new()), partition.config());
+    assert_eq!(partition.log().latest_epoch(), Some(LeaderEpoch(4)));
+    let (leader, leader_epoch, broker_epoch) = (NodeId(2), LeaderEpoch(5), BrokerEpoch(1));
+    partition.assign(Assignment::Follow { leader, leader_epoch, broker_epoch }, partition.config());
+    assert_eq!(partition.log().latest_epoch(), Some(EPOCH));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_flushes_once_flush_ms_has_passed() {
     let relaxed =
         TopicConfig { flush_messages: 1_000_000, flush_ms: 500, ..TopicConfig::default() };
