@@ -587,22 +587,32 @@ fn load_one(directory: &LogDirectory, name: &str, config: Arc<LogConfig>, now_ms
     }
 }
 
-/// Resolves the settings of topics against one image. Topics without settings of their own share
-/// one resolved value.
+/// Resolves the settings of topics against one image, each once. Topics without settings of their own
+/// share one resolved value.
 struct TopicConfigs<'a> {
     node: &'a NodeConfig,
     image: &'a MetadataImage,
     broker: BTreeMap<String, String>,
     cluster_default: BTreeMap<String, String>,
     /// Of topics without settings of their own.
-    shared: OnceLock<(Arc<TopicConfig>, Arc<LogConfig>)>,
+    shared: OnceLock<Resolved>,
+    by_topic: Mutex<HashMap<String, Resolved>>,
 }
+
+type Resolved = (Arc<TopicConfig>, Arc<LogConfig>);
 
 impl<'a> TopicConfigs<'a> {
     fn new(node: &'a NodeConfig, image: &'a MetadataImage) -> Self {
         let broker = image.config_map(&ConfigResource::broker(node.node_id));
         let cluster_default = image.config_map(&ConfigResource::all_brokers());
-        Self { node, image, broker, cluster_default, shared: OnceLock::new() }
+        Self {
+            node,
+            image,
+            broker,
+            cluster_default,
+            shared: OnceLock::new(),
+            by_topic: Mutex::default(),
+        }
     }
 
     fn rates(&self) -> Rates {
@@ -610,10 +620,16 @@ impl<'a> TopicConfigs<'a> {
         Rates::of(&BrokerConfig::resolve(layers))
     }
 
-    fn both(&self, topic: &str) -> (Arc<TopicConfig>, Arc<LogConfig>) {
+    fn both(&self, topic: &str) -> Resolved {
+        if let Some(known) = self.by_topic.lock().get(topic) {
+            return known.clone();
+        }
         let own = self.image.config_map(&ConfigResource::topic(topic));
         let resolve = || resolve(self.node, &self.broker, &self.cluster_default, &own);
-        if own.is_empty() { self.shared.get_or_init(resolve).clone() } else { resolve() }
+        let both =
+            if own.is_empty() { self.shared.get_or_init(resolve).clone() } else { resolve() };
+        self.by_topic.lock().insert(topic.to_owned(), both.clone());
+        both
     }
 
     fn topic(&self, topic: &str) -> Arc<TopicConfig> {
@@ -630,7 +646,7 @@ fn resolve(
     broker: &BTreeMap<String, String>,
     cluster_default: &BTreeMap<String, String>,
     own: &BTreeMap<String, String>,
-) -> (Arc<TopicConfig>, Arc<LogConfig>) {
+) -> Resolved {
     let broker = node.layers(broker, cluster_default);
     let producer_id_expiration_ms = BrokerConfig::resolve(broker).producer_id_expiration_ms;
     let topic = TopicConfig::resolve(TopicLayers { topic: own, broker });
