@@ -12,7 +12,8 @@
 //! sent could be doubled here.
 //!
 //! A producer counts its batches. So what a connection brings for a partition is forwarded one after the
-//! other. The next leader refuses what comes after a batch that it did not get.
+//! other, and nothing after a batch that was refused. That one may be written all the same: librdkafka
+//! would conclude so from the next acknowledgement, and report its records without their offsets.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +31,7 @@ use kafka_protocol::messages::{
     produce_request::{PartitionProduceData, TopicProduceData},
     produce_response::PartitionProduceResponse,
 };
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{Instant, timeout_at},
@@ -55,8 +56,9 @@ use crate::{
 const VERSION: i16 = 13;
 /// The acknowledgements that idempotent producers ask for.
 const ALL: i16 = -1;
-/// How long a batch may take here before its producer is turned away after all.
-const PATIENCE: Duration = Duration::from_millis(60);
+/// How long a batch may take here before its producer is turned away after all. Where the next leader
+/// is only slow, the producer would wait as long there, and pause before.
+const PATIENCE: Duration = Duration::from_millis(250);
 /// What takes longer is no good moment to tell who leads, and is turned away once that was told. Less than
 /// librdkafka's `linger.ms`.
 const SWIFT: Duration = Duration::from_millis(4);
@@ -92,7 +94,7 @@ impl Context {
 }
 
 /// What one connection brings for each partition while its node stops, in its order.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Turns(Arc<Mutex<BTreeMap<TopicPartition, Line>>>);
 
 #[derive(Debug, Default)]
@@ -103,6 +105,8 @@ struct Line {
     count: u64,
     /// The producer was told who leads.
     is_told: bool,
+    /// It was turned away.
+    is_refused: bool,
 }
 
 /// The place of a batch among those of its connection for the same partition.
@@ -123,8 +127,7 @@ impl Turns {
     /// The place of a batch that comes now.
     pub(super) fn take(&self, partition: TopicPartition, records: Bytes, carrier: Carrier) -> Turn {
         let (after, next) = oneshot::channel();
-        let mut lines = self.0.lock();
-        let line = lines.entry(partition).or_default();
+        let mut line = self.line(partition);
         line.count += 1;
         Turn {
             partition,
@@ -134,8 +137,17 @@ impl Turns {
             number: line.count,
             before: line.last.replace(next),
             _after: after,
-            turns: Self(Arc::clone(&self.0)),
+            turns: self.clone(),
         }
+    }
+
+    /// A batch is refused, and so are all that come after it.
+    pub(super) fn refuse(&self, partition: TopicPartition) {
+        self.line(partition).is_refused = true;
+    }
+
+    fn line(&self, partition: TopicPartition) -> MappedMutexGuard<'_, Line> {
+        MutexGuard::map(self.0.lock(), |lines| lines.entry(partition).or_default())
     }
 }
 
@@ -147,7 +159,7 @@ impl Turn {
         context: &Context,
         response: &mut PartitionProduceResponse,
     ) {
-        let is_told = self.turns.0.lock().get(&self.partition).is_some_and(|line| line.is_told);
+        let is_told = self.turns.line(self.partition).is_told;
         let deadline = self.began + if is_told { SWIFT } else { PATIENCE };
         let before = self.before.take();
         let forwarding = async {
@@ -162,6 +174,9 @@ impl Turn {
             }
         };
         let _ = timeout_at(deadline, forwarding).await;
+        if response.error_code == ResponseError::NotLeaderOrFollower.code() {
+            self.turns.refuse(self.partition);
+        }
     }
 
     /// Sends the batch to the next leader. `None` where that has not appended it, as far as is known.
@@ -171,7 +186,7 @@ impl Turn {
             return None;
         }
         let (leader, epoch) = context.current_leader(self.partition)?;
-        if leader == context.node_id() {
+        if leader == context.node_id() || self.turns.line(self.partition).is_refused {
             return None;
         }
         let request = RequestKind::Produce(self.request(deadline));
@@ -181,12 +196,11 @@ impl Turn {
         let answer = api::decode_response(ApiKey::Produce, VERSION, answer).ok()?;
         let ResponseKind::Produce(mut answer) = answer.body else { return None };
         let mut answer = answer.responses.pop()?.partition_responses.pop()?;
-        if answer.error_code != 0 {
+        let mut line = self.turns.line(self.partition);
+        if answer.error_code != 0 || line.is_refused {
             return None;
         }
         answer.unknown_tagged_fields.insert(FORWARDED, Bytes::new());
-        let mut lines = self.turns.0.lock();
-        let line = lines.entry(self.partition).or_default();
         if line.count == self.number && self.began.elapsed() < SWIFT {
             line.is_told = true;
             answer.current_leader = produce::led_by(Some((leader, epoch)));

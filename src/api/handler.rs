@@ -166,10 +166,7 @@ impl Api {
         };
         match request.body {
             RequestKind::Produce(body) => {
-                let sender = match context.forwards() {
-                    true => produce::Sender::Forwarded(&session.turns),
-                    false => produce::Sender::Client,
-                };
+                let sender = produce::Sender::Client(session.turns.clone());
                 let listener = &connection.listener;
                 // Where it waits, what comes after it on its connection does too: the order is kept.
                 let outcome =

@@ -53,54 +53,40 @@ fn early(context: &Context, request: &ProduceRequest, version: i16) -> Vec<Topic
 }
 
 /// Who sends a Produce request.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Sender<'a> {
-    Client,
-    /// The same, while this node forwards what it does not lead any more.
-    Forwarded(&'a Turns),
+#[derive(Debug)]
+pub(super) enum Sender {
+    /// A client, with what its connection brings while this node stops.
+    Client(Turns),
     /// A node that forwards what it does not lead any more.
     Peer,
 }
 
-impl Sender<'_> {
-    const fn origin(self) -> Origin {
+impl Sender {
+    const fn origin(&self) -> Origin {
         match self {
             // The node that forwards may have refused what came before.
             Self::Peer => Origin::ClientAfterRefusal,
-            Self::Client | Self::Forwarded(_) => Origin::Client,
+            Self::Client(_) => Origin::Client,
         }
     }
 }
 
-/// Has a request that may have come too early wait until this node leads, and then appends what it
-/// brings; see [`append_all`].
+/// Appends what a request brings, whose records are slices of `carrier`; one that may have come too
+/// early waits until this node leads. The returned future completes with the response; none is due for
+/// `acks=0`, where `Err` says that the client must learn of a failure by the end of its connection.
 pub(super) async fn start(
     context: &Context,
     request: ProduceRequest,
     carrier: Carrier,
     version: i16,
     listener: &str,
-    sender: Sender<'_>,
+    sender: Sender,
 ) -> impl Future<Output = Result<Option<ProduceResponse>, AppendFailed>> + Send + use<> {
     let early = early(context, &request, version);
     // A node that stops is asked too late.
     if !early.is_empty() && (matches!(sender, Sender::Peer) || !context.is_leaving()) {
         context.hear_of_leaderships(&early).await;
     }
-    append_all(context, request, carrier, version, listener, sender)
-}
-
-/// Appends what a request brings, whose records are slices of `carrier`. The returned future completes
-/// with the response; none is due for `acks=0`, where `Err` says that the client must learn of a failure
-/// by the end of its connection.
-fn append_all(
-    context: &Context,
-    request: ProduceRequest,
-    carrier: Carrier,
-    version: i16,
-    listener: &str,
-    sender: Sender<'_>,
-) -> impl Future<Output = Result<Option<ProduceResponse>, AppendFailed>> + Send + use<> {
     let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let acks = match request.acks {
         0 => Ok(Acks::None),
@@ -109,12 +95,13 @@ fn append_all(
         _ => Err(WireError::from(ResponseError::InvalidRequiredAcks)),
     };
     let silent = request.acks == 0;
+    let forwards = context.forwards();
     let mut started = Vec::new();
     for topic in request.topic_data {
         let reference = context.topic_ref(version >= 13, topic.topic_id, &topic.name);
         for data in topic.partition_data {
             let partition = PartitionIndex(data.index);
-            let turn = if let Sender::Forwarded(turns) = sender {
+            let turn = if forwards && let Sender::Client(turns) = &sender {
                 let id = TopicPartition { topic: reference.id, partition };
                 let records = data.records.clone().unwrap_or_default();
                 Some(Box::new(turns.take(id, records, carrier.clone())))
@@ -150,6 +137,12 @@ fn append_all(
             };
             if is_moved(&outcome) {
                 moved.push((topic.clone(), partition));
+                // It came before this node began to stop.
+                if let (None, Sender::Client(turns)) = (&turn, &sender)
+                    && context.forwards()
+                {
+                    turns.refuse(TopicPartition { topic: topic.id, partition });
+                }
             }
             outcomes.push((topic, partition, outcome, turn));
         }

@@ -62,6 +62,15 @@ impl Writer {
         self.client.call(Target::Node(node), Lane::GENERAL, &request).await.ok()
     }
 
+    /// Writes to a node; returns the error, and who is said to lead from now on.
+    async fn outcome(&self, record: Record, node: i32) -> (i16, i32) {
+        let answer = self.write_as(record, node).await.expect("it is there");
+        let partition = &answer.responses[0].partition_responses[0];
+        let told = partition.current_leader.leader_id.0;
+        assert!(told < 0 || answer.node_endpoints.iter().any(|node| node.node_id.0 == told));
+        (partition.error_code, told)
+    }
+
     /// Writes to `leader`, one record after the other, until it does not lead any more. It may
     /// refuse a write for that reason only.
     async fn until_moved(&self, leader: i32, written: &mpsc::UnboundedSender<i32>) {
@@ -208,26 +217,32 @@ impl Stopping {
         &self.nodes[usize::try_from(self.leader).unwrap() - 1]
     }
 
-    /// Writes to a node; returns the error, and who is said to lead from now on.
     async fn write(&self, record: Record, node: i32) -> (i16, i32) {
-        let answer = self.writer.write_as(record, node).await.expect("it is there");
-        let partition = &answer.responses[0].partition_responses[0];
-        let told = partition.current_leader.leader_id.0;
-        assert!(told < 0 || answer.node_endpoints.iter().any(|node| node.node_id.0 == told));
-        (partition.error_code, told)
+        self.writer.outcome(record, node).await
     }
-}
 
-impl Stopping {
-    /// Writes as an idempotent producer does, which sends again what is refused. Returns who is said to
-    /// lead from now on.
+    /// A writer with connections of its own.
+    fn another_writer(&self) -> Writer {
+        Writer { client: self.nodes[0].client(), ..self.writer }
+    }
+
+    /// Has another node lead; returns which.
+    async fn hand_over(&self) -> i32 {
+        while leaders(self.stops())[0] == self.leader {
+            says_that_it_stops(self.stops()).await;
+        }
+        leaders(self.stops())[0]
+    }
+
+    /// Writes as an idempotent producer does, which sends again what is refused, here on a new
+    /// connection. Returns who is said to lead from now on.
     async fn write_at_last(&self, number: i32, node: i32) -> i32 {
         let write = async {
-            loop {
-                if let (NONE, told) = self.write(numbered(number), node).await {
-                    return told;
-                }
+            let mut outcome = self.write(numbered(number), node).await;
+            while outcome.0 != NONE {
+                outcome = self.another_writer().outcome(numbered(number), node).await;
             }
+            outcome.1
         };
         timeout(LONG, write).await.expect("it is taken")
     }
@@ -260,10 +275,7 @@ async fn what_idempotent_producers_send_to_a_node_that_stops_goes_on_to_the_next
     let cluster = Stopping::new().await;
     let leader = cluster.leader;
     assert_eq!(cluster.write(numbered(0), leader).await, (NONE, -1));
-    while leaders(cluster.stops())[0] == leader {
-        says_that_it_stops(cluster.stops()).await;
-    }
-    let next = leaders(cluster.stops())[0];
+    let next = cluster.hand_over().await;
 
     // All at once, and yet in order.
     join_all((1..=5).map(|number| cluster.write_at_last(number, leader))).await;
@@ -278,8 +290,24 @@ async fn what_idempotent_producers_send_to_a_node_that_stops_goes_on_to_the_next
     let moved = ResponseError::NotLeaderOrFollower.code();
     assert_eq!(cluster.write(record(), leader).await, (moved, -1), "it might be written twice");
     cluster.stops().node.context().stop_forwarding();
-    assert_eq!(cluster.write(numbered(number + 2), leader).await, (moved, -1));
+    assert_eq!(cluster.another_writer().outcome(numbered(number + 2), leader).await, (moved, -1));
     assert_eq!(cluster.write(numbered(number + 2), next).await, (NONE, -1));
+}
+
+/// Librdkafka would report the refused records as written, and have no offsets for them.
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_acknowledged_behind_a_forwarded_batch_that_was_given_up() {
+    let cluster = Stopping::new().await;
+    let (leader, moved) = (cluster.leader, ResponseError::NotLeaderOrFollower.code());
+    let next = cluster.hand_over().await;
+    assert_eq!(cluster.write(numbered(0), next).await.0, NONE);
+    let held = cluster.nodes[usize::try_from(next).unwrap() - 1].hold_logs().await;
+    assert_eq!(cluster.write(numbered(1), leader).await.0, moved);
+    drop(held);
+    assert_eq!(cluster.write(numbered(2), leader).await.0, moved);
+    for number in [1, 2] {
+        assert_eq!(cluster.write(numbered(number), next).await.0, NONE);
+    }
 }
 
 /// It may have to ask there for what the other node led.

@@ -48,6 +48,8 @@ def produce(bootstrap, topic, partitions, rate):
             now = time.monotonic_ns()
             if error:
                 say("error", error.str())
+            elif message.offset() is None:
+                say("error", "a record is acknowledged without its offset")
             else:
                 say("ack", due, now, message.partition(), message.offset(), message.value().decode())
 
