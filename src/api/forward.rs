@@ -34,7 +34,7 @@ use kafka_protocol::messages::{
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::{
     sync::{Semaphore, oneshot},
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{
@@ -62,6 +62,10 @@ const PATIENCE: Duration = Duration::from_millis(250);
 /// What takes longer is no good moment to tell who leads, and is turned away once that was told. Less than
 /// librdkafka's `linger.ms`.
 const SWIFT: Duration = Duration::from_millis(4);
+/// For how long at a time a node goes on forwarding, and how often. A producer that writes steadily has
+/// nothing under way at some moment of that.
+const SPELL: Duration = Duration::from_millis(100);
+const SPELLS_MAX: usize = 4;
 /// How many batches are on their way at a time, and how large each may be: the next leader answers other
 /// requests, too, and may have several nodes forward to it.
 const BATCHES_MAX: usize = 16;
@@ -71,12 +75,18 @@ const BATCH_MAX_BYTES: usize = 2 << 20;
 #[derive(Debug)]
 pub(super) struct Forwarding {
     is_over: AtomicBool,
+    /// A batch was forwarded lately whose producer is not told yet who leads.
+    is_needed: AtomicBool,
     room: Semaphore,
 }
 
 impl Default for Forwarding {
     fn default() -> Self {
-        Self { is_over: AtomicBool::new(false), room: Semaphore::new(BATCHES_MAX) }
+        Self {
+            is_over: AtomicBool::new(false),
+            is_needed: AtomicBool::new(false),
+            room: Semaphore::new(BATCHES_MAX),
+        }
     }
 }
 
@@ -87,8 +97,15 @@ impl Context {
         self.is_leaving() && !self.forwarding.is_over.load(Ordering::Relaxed)
     }
 
-    /// Turns writers away from now on.
-    pub fn stop_forwarding(&self) {
+    /// Forwards for as long as there are producers to be told who leads, but not for long, and turns
+    /// writers away from then on.
+    pub async fn finish_forwarding(&self) {
+        for _ in 0..SPELLS_MAX {
+            sleep(SPELL).await;
+            if !self.forwarding.is_needed.swap(false, Ordering::Relaxed) {
+                break;
+            }
+        }
         self.forwarding.is_over.store(true, Ordering::Relaxed);
     }
 }
@@ -205,6 +222,7 @@ impl Turn {
             line.is_told = true;
             answer.current_leader = produce::led_by(Some((leader, epoch)));
         }
+        context.forwarding.is_needed.fetch_or(!line.is_told, Ordering::Relaxed);
         Some(answer)
     }
 

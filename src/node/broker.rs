@@ -266,9 +266,6 @@ const FAREWELL: Duration = Duration::from_secs(7);
 /// How long a node that stops goes on leading, and tells who leads next; and how long it turns writers away
 /// before it ends their connections.
 const STEP: Duration = Duration::from_millis(30);
-/// How long it forwards in between what it does not lead any more. A producer that writes steadily has
-/// nothing under way at some moment of that, and is told who leads.
-const FORWARDING: Duration = Duration::from_millis(100);
 
 /// Has the controller give this node's leaderships to others, where there are any, so that clients
 /// need not wait for the end of its lease.
@@ -284,8 +281,7 @@ pub(super) async fn leave(context: &Context) {
     let relieved = async {
         while !beat_and_follow(context, own.epoch, true).await? {
             if has_successors && context.forwards() && context.is_succeeded() {
-                time::sleep(FORWARDING).await;
-                context.stop_forwarding();
+                context.finish_forwarding().await;
             }
             time::sleep(STEP).await;
         }

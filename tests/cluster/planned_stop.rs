@@ -289,7 +289,7 @@ async fn what_idempotent_producers_send_to_a_node_that_stops_goes_on_to_the_next
 
     let moved = ResponseError::NotLeaderOrFollower.code();
     assert_eq!(cluster.write(record(), leader).await, (moved, -1), "it might be written twice");
-    cluster.stops().node.context().stop_forwarding();
+    cluster.stops().node.context().finish_forwarding().await;
     assert_eq!(cluster.another_writer().outcome(numbered(number + 2), leader).await, (moved, -1));
     assert_eq!(cluster.write(numbered(number + 2), next).await, (NONE, -1));
 }
