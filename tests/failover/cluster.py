@@ -142,6 +142,7 @@ class Load:
     command: list
     acks: list = field(default_factory=list)
     reads: list = field(default_factory=list)
+    stalls: list = field(default_factory=list)
     errors: list = field(default_factory=list)
 
     def start(self):
@@ -165,6 +166,8 @@ class Load:
             elif kind == "read":
                 at, partition, offset, value = rest.split(" ")
                 self.reads.append(Read(int(at), int(partition), int(offset), value))
+            elif kind == "stall":
+                self.stalls.append(tuple(map(int, rest.split(" "))))
             else:
                 self.errors.append(rest)
 
@@ -183,3 +186,9 @@ def client(name, *arguments):
         "java": ["java", "-cp", f"{os.environ['KAFKA_LIB']}/*", str(HERE / "Load.java")],
     }
     return Load(name, [*run[name], *map(str, arguments)])
+
+
+def disk_probe(cluster):
+    """A load of the disk that the nodes share, which says when that stalls."""
+    page = Path(cluster.log).with_name("probe")
+    return Load("disk", [sys.executable, str(HERE / "stalls.py"), str(page)])

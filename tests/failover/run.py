@@ -12,6 +12,7 @@ while a node comes back. Where both clients write to one partition, `either` say
 writes to it were acknowledged: clients pause by themselves, too.
 """
 
+import gc
 import math
 import signal
 import statistics
@@ -21,7 +22,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from itertools import chain
 
-from cluster import PATIENCE_S, Cluster, client, until
+from cluster import PATIENCE_S, Cluster, client, disk_probe, until
 
 CLIENTS = ("librdkafka", "java")
 EITHER = "either"
@@ -40,16 +41,21 @@ def tell(line):
         print(line, file=results)
 
 
-def longest_gap_ms(events, from_ns, to_ns=None):
-    """The longest time that a partition was without an event, between the two or from then on."""
-    last, longest = {}, 0
+def longest_gap(events, from_ns, to_ns=None):
+    """The longest time that a partition was without an event, between the two or from then on: how
+    long, and until when."""
+    last, longest = {}, (0, from_ns)
     for event in events:
         if from_ns <= event.at_ns and (to_ns is None or event.at_ns <= to_ns):
-            longest = max(longest, event.at_ns - last.get(event.partition, from_ns))
+            longest = max(longest, (event.at_ns - last.get(event.partition, from_ns), event.at_ns))
             last[event.partition] = event.at_ns
     if to_ns is not None:
-        longest = max([longest, *(to_ns - at_ns for at_ns in last.values())])
-    return longest / 1e6
+        longest = max([longest, *((to_ns - at_ns, to_ns) for at_ns in last.values())])
+    return longest
+
+
+def longest_gap_ms(events, from_ns, to_ns=None):
+    return longest_gap(events, from_ns, to_ns)[0] / 1e6
 
 
 def quiet_ms(events, ended_ns):
@@ -169,6 +175,19 @@ def show_errors(load):
         print(f"  {load.name}: {error}")
 
 
+def show_restarts(restarts, views, stalls):
+    """The longest gaps from each stop until the node was in sync again, and the disk's part in them."""
+    for number, (from_ns, to_ns) in enumerate(restarts, 1):
+        said = []
+        for name, acks in views.items():
+            # A second more, for a gap that began before.
+            gap_ns, end_ns = longest_gap(acks, from_ns, to_ns + 1_000_000_000)
+            stalled_ns = sum(max(0, min(to, end_ns) - max(at, end_ns - gap_ns)) for at, to in stalls)
+            disk = f" (the disk stalled for {stalled_ns / 1e6:.0f})" if stalled_ns else ""
+            said.append(f"{name} {gap_ns / 1e6:.0f}{disk}")
+        print(f"  restart {number}: longest gap, ms:", ", ".join(said))
+
+
 def rolling(system, cluster, rounds):
     topic = "rolling"
     cluster.create(topic, ROLLING_PARTITIONS)
@@ -179,10 +198,11 @@ def rolling(system, cluster, rounds):
     ]
     readers = [client(name, "consume", at, topic, f"group-{name}").start() for name in CLIENTS]
     loads = writers + readers
+    disk = disk_probe(cluster).start()
     try:
         until("all clients are at work", lambda: all(load.acks or load.reads for load in loads))
         time.sleep(RECONNECTED_S)
-        ended_ns = []
+        ended_ns, back_ns = [], []
         for _ in range(rounds):
             for node in cluster.commands:
                 at_ns, took_s = cluster.end(node, signal.SIGTERM)
@@ -190,6 +210,7 @@ def rolling(system, cluster, rounds):
                 cluster.start(node)
                 for one in (topic, "__consumer_offsets"):
                     cluster.in_sync(one)
+                back_ns.append(time.monotonic_ns())
                 print(f"  node {node} was stopped in {took_s:.2f} s, and is back", flush=True)
                 time.sleep(RECONNECTED_S)
         for load in writers:
@@ -203,9 +224,11 @@ def rolling(system, cluster, rounds):
         # For what would come twice.
         time.sleep(2)
     finally:
-        for load in loads:
+        for load in [*loads, disk]:
             if load.process.poll() is None:
                 load.stop()
+    views = {writer.name: writer.acks for writer in writers} | {EITHER: acks}
+    show_restarts(zip(ended_ns, back_ns), views, disk.stalls)
     tell(f"{'rolling':7} {'client':11} {'written':>9}{'errors':>8}{'read':>9}{'errors':>8}"
          f"{'lost':>6}{'doubled':>8}{'disorder':>9}"
          f"{'longest gap of a partition, ms: writing':>41}{'quiet':>7}{'reading':>9}{'quiet':>7}")
@@ -241,6 +264,8 @@ def unread(acks, reader):
 
 def main():
     system, mode, rounds, bootstrap, log, _, *commands = sys.argv[1:]
+    # A collection over all events stops the listeners, whose pipes fill, and the clients with them.
+    gc.disable()
     # So that what was started ends with this.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     cluster = Cluster(bootstrap, commands, log)
