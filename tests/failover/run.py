@@ -20,7 +20,7 @@ import sys
 import time
 from collections import defaultdict
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import chain, pairwise
 
 from cluster import PATIENCE_S, Cluster, client, disk_probe, until
 
@@ -176,15 +176,15 @@ def show_errors(load):
 
 
 def show_restarts(restarts, views, stalls):
-    """The longest gaps from each stop until the node was in sync again, and the disk's part in them."""
+    """The longest gaps from each stop until the next, when they began, and the disk's part in them."""
     for number, (from_ns, to_ns) in enumerate(restarts, 1):
         said = []
-        for name, acks in views.items():
-            # A second more, for a gap that began before.
-            gap_ns, end_ns = longest_gap(acks, from_ns, to_ns + 1_000_000_000)
+        for name, events in views.items():
+            gap_ns, end_ns = longest_gap(events, from_ns, to_ns)
             stalled_ns = sum(max(0, min(to, end_ns) - max(at, end_ns - gap_ns)) for at, to in stalls)
             disk = f" (the disk stalled for {stalled_ns / 1e6:.0f})" if stalled_ns else ""
-            said.append(f"{name} {gap_ns / 1e6:.0f}{disk}")
+            after_s = (end_ns - gap_ns - from_ns) / 1e9
+            said.append(f"{name} {gap_ns / 1e6:.0f} at {after_s:.2f} s{disk}")
         print(f"  restart {number}: longest gap, ms:", ", ".join(said))
 
 
@@ -202,7 +202,7 @@ def rolling(system, cluster, rounds):
     try:
         until("all clients are at work", lambda: all(load.acks or load.reads for load in loads))
         time.sleep(RECONNECTED_S)
-        ended_ns, back_ns = [], []
+        ended_ns = []
         for _ in range(rounds):
             for node in cluster.commands:
                 at_ns, took_s = cluster.end(node, signal.SIGTERM)
@@ -210,9 +210,9 @@ def rolling(system, cluster, rounds):
                 cluster.start(node)
                 for one in (topic, "__consumer_offsets"):
                     cluster.in_sync(one)
-                back_ns.append(time.monotonic_ns())
                 print(f"  node {node} was stopped in {took_s:.2f} s, and is back", flush=True)
                 time.sleep(RECONNECTED_S)
+        over_ns = time.monotonic_ns()
         for load in writers:
             load.stop()
         acks = sorted(chain(*(writer.acks for writer in writers)), key=lambda ack: ack.at_ns)
@@ -228,7 +228,8 @@ def rolling(system, cluster, rounds):
             if load.process.poll() is None:
                 load.stop()
     views = {writer.name: writer.acks for writer in writers} | {EITHER: acks}
-    show_restarts(zip(ended_ns, back_ns), views, disk.stalls)
+    views |= {f"{reader.name} reading": reader.reads for reader in readers}
+    show_restarts(pairwise([*ended_ns, over_ns]), views, disk.stalls)
     tell(f"{'rolling':7} {'client':11} {'written':>9}{'errors':>8}{'read':>9}{'errors':>8}"
          f"{'lost':>6}{'doubled':>8}{'disorder':>9}"
          f"{'longest gap of a partition, ms: writing':>41}{'quiet':>7}{'reading':>9}{'quiet':>7}")
