@@ -3,10 +3,10 @@
 //! A batch's CRC covers neither its base offset nor its leader epoch, which a broker stamps without
 //! reading the rest. Damage to these shows only beside other batches: offsets and epochs both rise.
 //! What falls behind shows that it or what came before is wrong; which of the two is seen from what
-//! came before that.
+//! came before that, and from the checkpoint of epochs. Where neither tells, both count as wrong.
 
 use super::{
-    epochs::Epochs,
+    epochs::{EpochStart, Epochs},
     error::Damage,
     scan::{Found, Scan},
 };
@@ -25,7 +25,7 @@ pub(super) fn first_wrong(base: Offset, batches: Scan, epochs: &Epochs) -> Optio
         }
         let Some(last) = before else {
             let beyond_gap = (found.header.base_offset > base).then_some(found.position);
-            before = Some(Seen { found, beyond_gap, begins_epoch: true });
+            before = Some(Seen { found, beyond_gap, epoch_before: LeaderEpoch(0) });
             continue;
         };
         let (header, end) = (found.header, last.found.header.next_offset());
@@ -37,19 +37,20 @@ pub(super) fn first_wrong(base: Offset, batches: Scan, epochs: &Epochs) -> Optio
         let epoch = last.found.header.leader_epoch;
         if header.leader_epoch < epoch {
             let damage = Damage::Epoch { found: header.leader_epoch, expected: epoch };
-            let is_known =
-                |one: Found| epochs.of(one.header.base_offset) == Some(one.header.leader_epoch);
-            if last.begins_epoch && !is_known(last.found) {
+            let fits_without_last = last.epoch_before <= header.leader_epoch;
+            if fits_without_last && epochs.of(last.found.header.base_offset) != Some(epoch) {
                 return Some((last.found.position, damage));
             }
-            if !is_known(found) {
+            // That the checkpoint ends in this epoch says nothing: it may be older than both batches.
+            if !epochs.all().contains(&EpochStart { epoch: header.leader_epoch, start_offset: end })
+            {
                 return Some((found.position, damage));
             }
         }
         before = Some(Seen {
             found,
             beyond_gap: (header.base_offset > end).then_some(found.position),
-            begins_epoch: header.leader_epoch > epoch,
+            epoch_before: epoch,
         });
     }
     None
@@ -60,6 +61,6 @@ struct Seen {
     found: Found,
     /// Where it begins, if there is a gap before it.
     beyond_gap: Option<u64>,
-    /// Whether the one before it is of an earlier epoch.
-    begins_epoch: bool,
+    /// That of the one before it.
+    epoch_before: LeaderEpoch,
 }
