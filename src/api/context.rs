@@ -10,6 +10,7 @@ use super::{
     fetch_session::{FetchSessions, Limits},
     forward::Forwarding,
     liveness::{Departed, OutOfReach},
+    presence::Present,
     producers::ProducerIds,
 };
 use crate::{
@@ -115,6 +116,7 @@ pub struct Shared {
     pub(super) departed: Departed,
     pub(super) out_of_reach: OutOfReach,
     pub(super) forwarding: Forwarding,
+    pub(super) present: Present,
 }
 
 impl Deref for Context {
@@ -157,6 +159,7 @@ impl Context {
             departed,
             out_of_reach: OutOfReach::default(),
             forwarding: Forwarding::default(),
+            present: Present::default(),
         }))
     }
 

@@ -82,6 +82,10 @@ struct Target {
 }
 
 impl Target {
+    const fn id(&self) -> TopicPartition {
+        TopicPartition { topic: self.topic.id, partition: self.key.1 }
+    }
+
     fn is_far_behind(&self) -> bool {
         let from = Offset(self.asked.fetch_offset);
         let behind = |partition: &Arc<Partition>| partition.log().bytes_from(from) > NEAR_BYTES;
@@ -120,8 +124,10 @@ pub(super) async fn handle(
     // Earlier versions do not know that a follower may answer (KIP-392).
     let source = if version >= 11 { Source::AnyReplica } else { Source::Leader };
     let mut targets = targets(context, &request, &session, version, source, listener);
-    if targets.iter().any(|target| is_early(&target.partition)) {
-        context.hear_all().await;
+    let early = targets.iter().filter(|target| is_early(&target.partition));
+    let early: Vec<_> = early.map(Target::id).collect();
+    if !early.is_empty() {
+        context.catch_up_with_client(&early).await;
         targets = self::targets(context, &request, &session, version, source, listener);
     }
     let plan = Plan {
@@ -396,8 +402,7 @@ fn partition_response(
                 .with_high_watermark(-1)
                 .with_last_stable_offset(-1)
                 .with_log_start_offset(-1);
-            let id = TopicPartition { topic: target.topic.id, partition: target.key.1 };
-            if let Some((leader, epoch)) = context.current_leader(id).filter(|_| moved) {
+            if let Some((leader, epoch)) = context.current_leader(target.id()).filter(|_| moved) {
                 data.current_leader = LeaderIdAndEpoch::default()
                     .with_leader_id(leader.wire().into())
                     .with_leader_epoch(epoch.0);

@@ -1,13 +1,10 @@
 //! Writes that reach a node that stops after others have taken over what it led.
 //!
 //! Whoever is turned away may pause: librdkafka for a tenth of a second, whatever it is told. So what an
-//! idempotent producer sends goes on to the next leader, and the answer comes back the same way. Once the
-//! producer has nothing else under way for a partition it is told who leads, and writes there from then
-//! on. It first waits for what is under way after all. Where that takes longer than `linger.ms` and they
-//! have no connection to the next leader yet, librdkafka's sleep for a second over it: rather than that, it
-//! is turned away.
+//! idempotent producer sends goes on to the next leader, and the answer comes back the same way. One of
+//! these answers tells who leads, and the producer writes there from then on: [`Referral`] says which.
 //!
-//! Those that do not look there, as Java's, or have something under way all the time are turned away
+//! Those that do not look there, as Java's, or for which no moment was right are turned away
 //! before the node goes. Producers that are not idempotent were told in time who leads next, and what they
 //! sent could be doubled here.
 //!
@@ -16,11 +13,11 @@
 //! would conclude so from the next acknowledgement, and report its records without their offsets.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -31,7 +28,7 @@ use kafka_protocol::messages::{
     produce_request::{PartitionProduceData, TopicProduceData},
     produce_response::PartitionProduceResponse,
 };
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{Instant, sleep, timeout_at},
@@ -40,6 +37,7 @@ use tokio::{
 use super::{
     Context,
     produce::{self, Sender},
+    referral::{Arrival, Referral},
 };
 use crate::{
     base::TopicPartition,
@@ -56,16 +54,9 @@ use crate::{
 const VERSION: i16 = 13;
 /// The acknowledgements that idempotent producers ask for.
 const ALL: i16 = -1;
-/// How long a batch may take here before its producer is turned away after all. Where the next leader
-/// is only slow, the producer would wait as long there, and pause before.
-const PATIENCE: Duration = Duration::from_millis(250);
-/// What takes longer is no good moment to tell who leads, and is turned away once that was told. Less than
-/// librdkafka's `linger.ms`.
-const SWIFT: Duration = Duration::from_millis(4);
-/// For how long at a time a node goes on forwarding, and how often. A producer that writes steadily has
-/// nothing under way at some moment of that.
+/// For how long at a time a node goes on forwarding, and how often.
 const SPELL: Duration = Duration::from_millis(100);
-const SPELLS_MAX: usize = 4;
+const SPELLS_MAX: usize = 10;
 /// How many batches are on their way at a time, and how large each may be: the next leader answers other
 /// requests, too, and may have several nodes forward to it.
 const BATCHES_MAX: usize = 16;
@@ -74,7 +65,8 @@ const BATCH_MAX_BYTES: usize = 2 << 20;
 /// What this node forwards while it stops.
 #[derive(Debug)]
 pub(super) struct Forwarding {
-    is_over: AtomicBool,
+    /// How many spells are over.
+    spells: AtomicUsize,
     /// A batch was forwarded lately whose producer is not told yet who leads.
     is_needed: AtomicBool,
     room: Semaphore,
@@ -83,7 +75,7 @@ pub(super) struct Forwarding {
 impl Default for Forwarding {
     fn default() -> Self {
         Self {
-            is_over: AtomicBool::new(false),
+            spells: AtomicUsize::new(0),
             is_needed: AtomicBool::new(false),
             room: Semaphore::new(BATCHES_MAX),
         }
@@ -94,7 +86,7 @@ impl Context {
     /// Whether writes are forwarded that this node does not lead any more.
     #[must_use]
     pub fn forwards(&self) -> bool {
-        self.is_leaving() && !self.forwarding.is_over.load(Ordering::Relaxed)
+        self.is_leaving() && self.forwarding.spells.load(Ordering::Relaxed) < SPELLS_MAX
     }
 
     /// Forwards for as long as there are producers to be told who leads, but not for long, and turns
@@ -102,57 +94,63 @@ impl Context {
     pub async fn finish_forwarding(&self) {
         for _ in 0..SPELLS_MAX {
             sleep(SPELL).await;
+            self.forwarding.spells.fetch_add(1, Ordering::Relaxed);
             if !self.forwarding.is_needed.swap(false, Ordering::Relaxed) {
                 break;
             }
         }
-        self.forwarding.is_over.store(true, Ordering::Relaxed);
+        self.forwarding.spells.store(SPELLS_MAX, Ordering::Relaxed);
     }
 }
 
 /// What one connection brings for each partition while its node stops, in its order.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Turns(Arc<Mutex<BTreeMap<TopicPartition, Line>>>);
+pub(super) struct Turns(Arc<Mutex<Lines>>);
 
 #[derive(Debug, Default)]
-struct Line {
-    /// Ends with the last batch that came.
-    last: Option<oneshot::Receiver<Infallible>>,
-    /// How many batches came.
-    count: u64,
-    /// The producer was told who leads.
-    is_told: bool,
-    /// It was turned away.
-    is_refused: bool,
+struct Lines {
+    /// Each ends with the last batch that came for its partition.
+    last: BTreeMap<TopicPartition, oneshot::Receiver<Infallible>>,
+    refused: BTreeSet<TopicPartition>,
+    referral: Referral,
+    /// The client does not look for a leader in acknowledgements.
+    ignores_hints: bool,
 }
 
 /// The place of a batch among those of its connection for the same partition.
 #[derive(Debug)]
 pub(super) struct Turn {
-    partition: TopicPartition,
+    arrival: Arrival,
     records: Bytes,
     /// Of which the records are a part.
     _carrier: Carrier,
-    began: Instant,
-    number: u64,
     before: Option<oneshot::Receiver<Infallible>>,
     _after: oneshot::Sender<Infallible>,
     turns: Turns,
 }
 
 impl Turns {
+    /// The client has said what it is (KIP-511).
+    pub(super) fn handle_software(&self, name: &str) {
+        self.0.lock().ignores_hints = name == "apache-kafka-java";
+    }
+
+    /// Whether what comes now is forwarded where others lead.
+    pub(super) fn is_forwarded(&self, context: &Context) -> bool {
+        // After one spell all nodes know who leads, whichever of them the client asks.
+        let is_first = || context.forwarding.spells.load(Ordering::Relaxed) == 0;
+        context.forwards() && (is_first() || !self.0.lock().ignores_hints)
+    }
+
     /// The place of a batch that comes now.
     pub(super) fn take(&self, partition: TopicPartition, records: Bytes, carrier: Carrier) -> Turn {
         let (after, next) = oneshot::channel();
-        let mut line = self.line(partition);
-        line.count += 1;
+        let mut lines = self.0.lock();
         Turn {
-            partition,
+            arrival: lines.referral.handle_batch(partition, Instant::now()),
             records,
             _carrier: carrier,
-            began: Instant::now(),
-            number: line.count,
-            before: line.last.replace(next),
+            before: lines.last.insert(partition, next),
             _after: after,
             turns: self.clone(),
         }
@@ -160,11 +158,11 @@ impl Turns {
 
     /// A batch is refused, and so are all that come after it.
     pub(super) fn refuse(&self, partition: TopicPartition) {
-        self.line(partition).is_refused = true;
+        self.0.lock().refused.insert(partition);
     }
 
-    fn line(&self, partition: TopicPartition) -> MappedMutexGuard<'_, Line> {
-        MutexGuard::map(self.0.lock(), |lines| lines.entry(partition).or_default())
+    fn is_refused(&self, partition: TopicPartition) -> bool {
+        self.0.lock().refused.contains(&partition)
     }
 }
 
@@ -176,8 +174,7 @@ impl Turn {
         context: &Context,
         response: &mut PartitionProduceResponse,
     ) {
-        let is_told = self.turns.line(self.partition).is_told;
-        let deadline = self.began + if is_told { SWIFT } else { PATIENCE };
+        let deadline = self.turns.0.lock().referral.deadline(self.arrival);
         let before = self.before.take();
         let forwarding = async {
             if let Some(before) = before {
@@ -191,8 +188,9 @@ impl Turn {
             }
         };
         let _ = timeout_at(deadline, forwarding).await;
+        self.turns.0.lock().referral.handle_answer(self.arrival);
         if response.error_code == ResponseError::NotLeaderOrFollower.code() {
-            self.turns.refuse(self.partition);
+            self.turns.refuse(self.arrival.partition);
         }
     }
 
@@ -202,8 +200,9 @@ impl Turn {
         if !may_be_sent_again || self.records.len() > BATCH_MAX_BYTES {
             return None;
         }
-        let (leader, epoch) = context.current_leader(self.partition)?;
-        if leader == context.node_id() || self.turns.line(self.partition).is_refused {
+        let partition = self.arrival.partition;
+        let (leader, epoch) = context.current_leader(partition)?;
+        if leader == context.node_id() || self.turns.is_refused(partition) {
             return None;
         }
         let request = RequestKind::Produce(self.request(deadline));
@@ -213,26 +212,28 @@ impl Turn {
         let answer = api::decode_response(ApiKey::Produce, VERSION, answer).ok()?;
         let ResponseKind::Produce(mut answer) = answer.body else { return None };
         let mut answer = answer.responses.pop()?.partition_responses.pop()?;
-        let mut line = self.turns.line(self.partition);
-        if answer.error_code != 0 || line.is_refused {
+        if answer.error_code != 0 || self.turns.is_refused(partition) {
             return None;
         }
-        answer.unknown_tagged_fields.insert(FORWARDED, Bytes::new());
-        if line.count == self.number && self.began.elapsed() < SWIFT {
-            line.is_told = true;
-            answer.current_leader = produce::led_by(Some((leader, epoch)));
+        let Lines { referral, ignores_hints, .. } = &mut *self.turns.0.lock();
+        if answer.current_leader.leader_id.0 == leader.wire() {
+            referral.handle_connection(leader);
         }
-        context.forwarding.is_needed.fetch_or(!line.is_told, Ordering::Relaxed);
+        let is_told =
+            !*ignores_hints && referral.handle_appended(self.arrival, leader, Instant::now());
+        context.forwarding.is_needed.fetch_or(!is_told && !*ignores_hints, Ordering::Relaxed);
+        answer.current_leader = produce::led_by(is_told.then_some((leader, epoch)));
+        answer.unknown_tagged_fields.insert(FORWARDED, Bytes::new());
         Some(answer)
     }
 
     fn request(&self, deadline: Instant) -> ProduceRequest {
         let left_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
         let data = PartitionProduceData::default()
-            .with_index(self.partition.partition.0)
+            .with_index(self.arrival.partition.partition.0)
             .with_records(Some(self.records.clone()));
         let topic = TopicProduceData::default()
-            .with_topic_id(self.partition.topic.0)
+            .with_topic_id(self.arrival.partition.topic.0)
             .with_partition_data(vec![data]);
         ProduceRequest::default()
             .with_acks(ALL)

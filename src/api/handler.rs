@@ -1,12 +1,14 @@
 //! From a frame to its answer: which function answers which API, and what may wait.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kafka_protocol::messages::{RequestKind, ResponseKind};
 use tracing::{debug, error};
 
 use super::{
-    Context, admin, cluster, configs, coordinators, describe, discovery, fetch, forward::Turns,
-    groups, log_dirs, offsets, produce, producers, quorum,
+    Context, admin, cluster, configs, coordinators, describe, discovery, fetch, groups, log_dirs,
+    offsets, produce, producers, quorum,
 };
 use crate::{
     base::PartitionIndex,
@@ -39,14 +41,14 @@ impl Api {
 #[derive(Debug)]
 pub struct Session {
     connection: Connection,
-    turns: Turns,
+    writer: Arc<produce::Writer>,
 }
 
 impl Handler for Api {
     type Session = Session;
 
     fn open(&self, connection: Connection) -> Session {
-        Session { connection, turns: Turns::default() }
+        Session { connection, writer: Arc::new(produce::Writer::new(&self.context)) }
     }
 
     async fn start(&self, session: &Session, frame: Frame, memory: &mut RequestMemory) -> Started {
@@ -116,9 +118,7 @@ impl Envelope {
                     Part::Bytes(without_length(bytes))
                 }
                 fetch_response::Part::Bytes(bytes) => Part::Bytes(bytes),
-                fetch_response::Part::Records(records) => {
-                    Part::Records(std::sync::Arc::new(records))
-                }
+                fetch_response::Part::Records(records) => Part::Records(Arc::new(records)),
             };
             Response::new(parts.into_iter().map(part).collect())
         }))
@@ -164,9 +164,12 @@ impl Api {
             id: request.header.client_id.as_deref().unwrap_or_default().to_owned(),
             host: format!("/{}", connection.peer.ip()),
         };
+        if let RequestKind::ApiVersions(body) = &request.body {
+            session.writer.turns.handle_software(&body.client_software_name);
+        }
         match request.body {
             RequestKind::Produce(body) => {
-                let sender = produce::Sender::Client(session.turns.clone());
+                let sender = produce::Sender::Client(Arc::clone(&session.writer));
                 let listener = &connection.listener;
                 // Where it waits, what comes after it on its connection does too: the order is kept.
                 let outcome =
@@ -272,7 +275,7 @@ async fn answer(
         ),
         Q::ListOffsets(r) => A::ListOffsets(offsets::list_offsets(context, r, version).await),
         Q::OffsetForLeaderEpoch(r) => {
-            A::OffsetForLeaderEpoch(offsets::offset_for_leader_epoch(context, &r))
+            A::OffsetForLeaderEpoch(offsets::offset_for_leader_epoch(context, &r).await)
         }
         Q::DeleteRecords(r) => A::DeleteRecords(offsets::delete_records(context, r).await),
         Q::InitProducerId(r) => A::InitProducerId(producers::init_producer_id(context, &r).await),

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::{Context, topics::TopicRef};
 use crate::{
-    base::{LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicPartition},
+    base::{LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicId, TopicPartition},
     metadata::{MetadataImage, Partition},
 };
 
@@ -40,9 +40,16 @@ fn successor_of(leader: NodeId, partition: &Partition, image: &MetadataImage) ->
 }
 
 impl Context {
-    /// Whether there is a replica here that does not lead, as far as this node has heard.
-    pub(super) fn is_follower(&self, id: TopicPartition) -> bool {
-        self.partitions.lookup(id).is_some_and(|replica| replica.leader_epoch().is_none())
+    /// Of these partitions of a topic, those with a replica here that does not lead, as far as this node
+    /// has heard.
+    pub(super) fn followed(
+        &self,
+        topic: TopicId,
+        indexes: impl Iterator<Item = i32>,
+    ) -> impl Iterator<Item = TopicPartition> {
+        let ids =
+            indexes.map(move |index| TopicPartition { topic, partition: PartitionIndex(index) });
+        ids.filter(|id| self.partitions.lookup(*id).is_some_and(|one| one.leader_epoch().is_none()))
     }
 
     /// Whether this node has said that it stops.
@@ -76,6 +83,14 @@ impl Context {
         partitions.all(|one| one.leader != Some(own) || successor_of(own, one, &image).is_none())
     }
 
+    /// Lets a client wait that may know of these partitions what this node has not heard yet.
+    pub(super) async fn catch_up_with_client(&self, early: &[TopicPartition]) {
+        // A node that stops is asked too late.
+        if !early.is_empty() && !self.is_leaving() {
+            self.hear_of_leaderships(early).await;
+        }
+    }
+
     /// Waits until this node leads `partitions`; or else until it knows of all leaders that were elected
     /// before this call, and those that are about to stop have been succeeded.
     pub(super) async fn hear_of_leaderships(&self, partitions: &[TopicPartition]) {
@@ -105,7 +120,7 @@ impl Context {
     }
 
     /// Waits until clients are served from all that was decided before this call.
-    pub(super) async fn hear_all(&self) {
+    async fn hear_all(&self) {
         let hear = async {
             if self.quorum.read_index().await.is_ok() {
                 self.published.wait_for(self.quorum.image().applied_index()).await;

@@ -26,9 +26,11 @@ mod leadership;
 mod liveness;
 mod log_dirs;
 mod offsets;
+mod presence;
 mod produce;
 mod producers;
 mod quorum;
+mod referral;
 mod topics;
 mod validate;
 

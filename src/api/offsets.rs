@@ -50,6 +50,12 @@ pub(super) async fn list_offsets(
     request: ListOffsetsRequest,
     version: i16,
 ) -> ListOffsetsResponse {
+    let early = request.topics.iter().flat_map(|topic| {
+        let id = context.topic_ref(false, Uuid::nil(), &topic.name).id;
+        context.followed(id, topic.partitions.iter().map(|asked| asked.partition_index))
+    });
+    let early: Vec<_> = early.collect();
+    context.catch_up_with_client(&early).await;
     let isolation = if request.isolation_level == 1 {
         Isolation::ReadCommitted
     } else {
@@ -197,11 +203,17 @@ fn first_record(
     Ok(None)
 }
 
-/// OffsetForLeaderEpoch 2–4.
-pub(super) fn offset_for_leader_epoch(
+/// OffsetForLeaderEpoch 2–4. The first thing that a consumer asks a new leader (KIP-320).
+pub(super) async fn offset_for_leader_epoch(
     context: &Context,
     request: &OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
+    let early = request.topics.iter().flat_map(|topic| {
+        let id = context.topic_ref(false, Uuid::nil(), &topic.topic).id;
+        context.followed(id, topic.partitions.iter().map(|asked| asked.partition))
+    });
+    let early: Vec<_> = early.collect();
+    context.catch_up_with_client(&early).await;
     let topics = request.topics.iter().map(|topic| {
         let reference = context.topic_ref(false, Uuid::nil(), &topic.topic);
         let partitions = topic.partitions.iter().map(|asked| {

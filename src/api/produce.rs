@@ -20,6 +20,7 @@ use super::{
     discovery::port,
     error::WireError,
     forward::{Turn, Turns},
+    presence::Presence,
     topics::TopicRef,
 };
 use crate::{
@@ -45,18 +46,28 @@ fn early(context: &Context, request: &ProduceRequest, version: i16) -> Vec<Topic
     let mut early = Vec::new();
     for topic in &request.topic_data {
         let id = context.topic_ref(version >= 13, topic.topic_id, &topic.name).id;
-        let partitions = topic.partition_data.iter().map(|data| PartitionIndex(data.index));
-        let partitions = partitions.map(|partition| TopicPartition { topic: id, partition });
-        early.extend(partitions.filter(|partition| context.is_follower(*partition)));
+        early.extend(context.followed(id, topic.partition_data.iter().map(|data| data.index)));
     }
     early
+}
+
+/// What is known of the writes of one connection.
+#[derive(Debug)]
+pub(super) struct Writer {
+    presence: Presence,
+    pub(super) turns: Turns,
+}
+
+impl Writer {
+    pub(super) fn new(context: &Context) -> Self {
+        Self { presence: context.present.open(), turns: Turns::default() }
+    }
 }
 
 /// Who sends a Produce request.
 #[derive(Debug)]
 pub(super) enum Sender {
-    /// A client, with what its connection brings while this node stops.
-    Client(Turns),
+    Client(Arc<Writer>),
     /// A node that forwards what it does not lead any more.
     Peer,
 }
@@ -83,9 +94,9 @@ pub(super) async fn start(
     sender: Sender,
 ) -> impl Future<Output = Result<Option<ProduceResponse>, AppendFailed>> + Send + use<> {
     let early = early(context, &request, version);
-    // A node that stops is asked too late.
-    if !early.is_empty() && (matches!(sender, Sender::Peer) || !context.is_leaving()) {
-        context.hear_of_leaderships(&early).await;
+    match sender {
+        Sender::Client(_) => context.catch_up_with_client(&early).await,
+        Sender::Peer => context.hear_of_leaderships(&early).await,
     }
     let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let acks = match request.acks {
@@ -95,23 +106,27 @@ pub(super) async fn start(
         _ => Err(WireError::from(ResponseError::InvalidRequiredAcks)),
     };
     let silent = request.acks == 0;
-    let forwards = context.forwards();
+    let turns = match &sender {
+        Sender::Client(writer) if writer.turns.is_forwarded(context) => Some(&writer.turns),
+        _ => None,
+    };
     let mut started = Vec::new();
     for topic in request.topic_data {
         let reference = context.topic_ref(version >= 13, topic.topic_id, &topic.name);
         for data in topic.partition_data {
             let partition = PartitionIndex(data.index);
-            let turn = if forwards && let Sender::Client(turns) = &sender {
+            let turn = turns.map(|turns| {
                 let id = TopicPartition { topic: reference.id, partition };
                 let records = data.records.clone().unwrap_or_default();
-                Some(Box::new(turns.take(id, records, carrier.clone())))
-            } else {
-                None
-            };
+                Box::new(turns.take(id, records, carrier.clone()))
+            });
             let outcome = acks.clone().and_then(|acks| {
                 let (replica, batch) =
                     checked(context, &reference, partition, data.records, version)?;
                 let (producer, batches) = (batch.producer_id(), vec![batch.bytes().clone()]);
+                if let Sender::Client(writer) = &sender {
+                    writer.presence.set(producer);
+                }
                 Ok((producer, replica.append(batches, carrier.clone(), acks, sender.origin())))
             });
             started.push(Started { topic: reference.clone(), partition, outcome, turn });
@@ -138,10 +153,10 @@ pub(super) async fn start(
             if is_moved(&outcome) {
                 moved.push((topic.clone(), partition));
                 // It came before this node began to stop.
-                if let (None, Sender::Client(turns)) = (&turn, &sender)
-                    && context.forwards()
+                if let (None, Sender::Client(writer)) = (&turn, &sender)
+                    && writer.turns.is_forwarded(&context)
                 {
-                    turns.refuse(TopicPartition { topic: topic.id, partition });
+                    writer.turns.refuse(TopicPartition { topic: topic.id, partition });
                 }
             }
             outcomes.push((topic, partition, outcome, turn));
@@ -152,7 +167,7 @@ pub(super) async fn start(
         let mut answers = Vec::with_capacity(outcomes.len());
         let mut turns = Vec::new();
         for (topic, partition, outcome, turn) in outcomes {
-            answers.push((answer(&context, &topic, partition, outcome), topic));
+            answers.push((answer(&context, &sender, &topic, partition, outcome), topic));
             turns.extend(turn);
         }
         // Either every batch has a turn, or none has.
@@ -228,24 +243,31 @@ fn checked(
 
 fn answer(
     context: &Context,
+    sender: &Sender,
     topic: &TopicRef,
     partition: PartitionIndex,
     outcome: Result<(ProducerId, Appended), WireError>,
 ) -> PartitionProduceResponse {
     let response = PartitionProduceResponse::default().with_index(partition.0);
+    let id = TopicPartition { topic: topic.id, partition };
     match outcome {
         Ok((producer, appended)) => response
             .with_base_offset(appended.base_offset.0)
             .with_log_append_time_ms(appended.log_append_time_ms.unwrap_or(-1))
             .with_log_start_offset(appended.log_start_offset.0)
-            .with_current_leader(led_by(context.successor(topic, partition, producer))),
+            .with_current_leader(led_by(match sender {
+                Sender::Client(_) => context.successor(topic, partition, producer),
+                // By this the node that forwards knows that the producer has a connection here.
+                Sender::Peer => {
+                    context.current_leader(id).filter(|_| context.present.contains(producer))
+                }
+            })),
         Err(error) => {
             let moved = error.code == ResponseError::NotLeaderOrFollower;
             // A producer that is about to lose its connection asks for the metadata anyway. If that told
             // Java's nothing new it would ask less often, and when it is about to ask it may send nothing
             // for a fifth of a second.
             let is_told = moved && !context.is_leaving();
-            let id = TopicPartition { topic: topic.id, partition };
             response
                 .with_error_code(error.code.code())
                 .with_base_offset(-1)

@@ -1,14 +1,17 @@
 //! What clients see of a node that stops in order: its partitions are led elsewhere before it
 //! refuses anything. How long the gap in a client's writes is, `scripts/failover` measures.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, pin::pin, time::Duration};
 
-use futures::future::join_all;
+use futures::future::{join_all, join3};
 use kafka_protocol::{
     ResponseError,
     messages::{
-        BrokerHeartbeatRequest, FetchRequest, ProduceRequest, ProduceResponse,
+        ApiVersionsRequest, BrokerHeartbeatRequest, FetchRequest, ListOffsetsRequest,
+        OffsetForLeaderEpochRequest, ProduceRequest, ProduceResponse, TopicName,
         fetch_request::{FetchPartition, FetchTopic},
+        list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
+        offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
         produce_request::{PartitionProduceData, TopicProduceData},
     },
     records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType},
@@ -33,6 +36,8 @@ const TOPIC: &str = "t";
 const PARTITIONS: i32 = 6;
 /// No error of Kafka's.
 const NONE: i16 = 0;
+/// For how long a request is seen to wait.
+const MOMENT: Duration = Duration::from_millis(50);
 
 struct Writer {
     client: Client,
@@ -308,6 +313,65 @@ async fn nothing_is_acknowledged_behind_a_forwarded_batch_that_was_given_up() {
     for number in [1, 2] {
         assert_eq!(cluster.write(numbered(number), next).await.0, NONE);
     }
+}
+
+/// It is turned away at the end, when nothing of it is under way that a later batch could overtake.
+#[tokio::test(flavor = "multi_thread")]
+async fn javas_producer_is_not_told_what_it_would_not_look_at() {
+    let cluster = Stopping::new().await;
+    let (leader, next) = (cluster.leader, cluster.hand_over().await);
+    assert_eq!(cluster.write(numbered(0), next).await.0, NONE);
+    let java = ApiVersionsRequest::default()
+        .with_client_software_name("apache-kafka-java".into())
+        .with_client_software_version("4.3.1".into());
+    cluster.writer.client.call(Target::Node(leader), Lane::GENERAL, &java).await.unwrap();
+    assert_eq!(cluster.write(numbered(1), leader).await.1, -1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_producer_with_a_connection_to_the_next_leader_is_told_though_the_answer_is_slow() {
+    let cluster = Stopping::new().await;
+    let (leader, next) = (cluster.leader, cluster.hand_over().await);
+    assert_eq!(cluster.write(numbered(0), next).await.0, NONE);
+    let held = cluster.nodes[usize::try_from(next).unwrap() - 1].hold_logs().await;
+    let mut write = pin!(cluster.write_at_last(1, leader));
+    assert!(timeout(MOMENT, &mut write).await.is_err());
+    drop(held);
+    assert_eq!(write.await, next);
+}
+
+/// A consumer that was turned away would pause, and librdkafka's for half a second.
+#[tokio::test(flavor = "multi_thread")]
+async fn consumers_that_come_to_the_next_leader_too_early_are_answered_when_it_leads() {
+    let cluster = Stopping::new().await;
+    says_that_it_stops(cluster.stops()).await;
+    let next = Target::Node(cluster.write(record(), cluster.leader).await.1);
+    let (name, client) = (|| TopicName(TOPIC.into()), || cluster.nodes[0].client());
+    let validates = async {
+        let asked = OffsetForLeaderPartition::default().with_current_leader_epoch(1);
+        let of = OffsetForLeaderTopic::default().with_topic(name()).with_partitions(vec![asked]);
+        let request = OffsetForLeaderEpochRequest::default().with_topics(vec![of]);
+        let answer = client().call(next, Lane::GENERAL, &request).await.unwrap();
+        answer.topics[0].partitions[0].error_code
+    };
+    let lists = async {
+        let earliest = ListOffsetsPartition::default().with_timestamp(-2);
+        let of = ListOffsetsTopic::default().with_name(name()).with_partitions(vec![earliest]);
+        let request = ListOffsetsRequest::default().with_topics(vec![of]);
+        let answer = client().call(next, Lane::GENERAL, &request).await.unwrap();
+        answer.topics[0].partitions[0].error_code
+    };
+    let fetches = async {
+        let of = FetchTopic::default()
+            .with_topic_id(cluster.writer.topic.0)
+            .with_partitions(vec![FetchPartition::default().with_current_leader_epoch(1)]);
+        let request = FetchRequest::default().with_topics(vec![of]);
+        let answer = client().call(next, Lane::GENERAL, &request).await.unwrap();
+        answer.responses[0].partitions[0].error_code
+    };
+    let mut errors = pin!(join3(validates, lists, fetches));
+    assert_eq!(timeout(MOMENT, &mut errors).await.ok(), None, "it does not lead yet");
+    assert_eq!(tokio::join!(errors, cluster.hand_over()).0, (NONE, NONE, NONE));
 }
 
 /// It may have to ask there for what the other node led.
