@@ -30,6 +30,8 @@ RATE = 200
 ROLLING_PARTITIONS, ROLLING_RATE = 6, 600
 # librdkafka tries a node that it lost again after up to ten seconds (reconnect.backoff.max.ms).
 RECONNECTED_S = 11
+# Until then the compilers of the JVMs take a third of a small machine.
+WARM_S = 60
 # Before a node's end, for comparison: what this machine does by itself.
 QUIET_NS = 5_000_000_000
 
@@ -177,15 +179,19 @@ def show_errors(load):
 
 def show_restarts(restarts, views, stalls):
     """The longest gaps from each stop until the next, when they began, and the disk's part in them."""
+    gaps_ms = defaultdict(list)
     for number, (from_ns, to_ns) in enumerate(restarts, 1):
         said = []
         for name, events in views.items():
             gap_ns, end_ns = longest_gap(events, from_ns, to_ns)
+            gaps_ms[name].append(gap_ns / 1e6)
             stalled_ns = sum(max(0, min(to, end_ns) - max(at, end_ns - gap_ns)) for at, to in stalls)
             disk = f" (the disk stalled for {stalled_ns / 1e6:.0f})" if stalled_ns else ""
             after_s = (end_ns - gap_ns - from_ns) / 1e9
             said.append(f"{name} {gap_ns / 1e6:.0f} at {after_s:.2f} s{disk}")
         print(f"  restart {number}: longest gap, ms:", ", ".join(said))
+    for name, gaps in gaps_ms.items():
+        print("  {}: median {:.0f} ms, p90 {:.0f}, worst {:.0f}".format(name, *spread(gaps)))
 
 
 def rolling(system, cluster, rounds):
@@ -201,7 +207,7 @@ def rolling(system, cluster, rounds):
     disk = disk_probe(cluster).start()
     try:
         until("all clients are at work", lambda: all(load.acks or load.reads for load in loads))
-        time.sleep(RECONNECTED_S)
+        time.sleep(WARM_S)
         ended_ns = []
         for _ in range(rounds):
             for node in cluster.commands:
