@@ -41,6 +41,11 @@ pub trait Handler: Send + Sync + 'static {
         request: Frame,
         memory: &mut RequestMemory,
     ) -> impl Future<Output = Started> + Send;
+
+    /// Whether this connection is to end a moment after the others when the server stops.
+    fn ends_last(&self, _: &Self::Session) -> bool {
+        false
+    }
 }
 
 /// How a request was started.
