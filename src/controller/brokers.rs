@@ -295,7 +295,11 @@ impl Controller {
             self.directories_failed(&mut draft, broker, &request.offline_log_dirs);
         }
         if broker.fenced {
-            if caught_up && !wants_fence && !request.want_shut_down {
+            if broker.in_controlled_shutdown {
+                // It was let go. An earlier heartbeat that comes late must not bring it back.
+            } else if request.want_shut_down {
+                announce_shutdown(&mut draft, id);
+            } else if caught_up && !wants_fence {
                 self.unfence(&mut draft, id);
             }
         } else if wants_fence {
@@ -384,10 +388,7 @@ impl Controller {
         let farewell = self.leases.get(&id).and_then(|lease| lease.farewell);
         let Some(mut farewell) = farewell.filter(|_| broker.in_controlled_shutdown) else {
             // A new controller announces it once more, and hears by that who lives.
-            if let Some(mut change) = change_of(draft, id) {
-                change.in_controlled_shutdown = Some(true);
-                draft.add_alone(change);
-            }
+            announce_shutdown(draft, id);
             if let Some(lease) = self.leases.get_mut(&id) {
                 lease.farewell = Some(Farewell::Announced(newest(draft)));
             }
@@ -502,6 +503,14 @@ impl Controller {
             change.log_dirs = Some(online.collect());
             draft.add_alone(change);
         }
+    }
+}
+
+/// It holds until the broker registers again.
+fn announce_shutdown(draft: &mut Draft, id: NodeId) {
+    if let Some(mut change) = change_of(draft, id) {
+        change.in_controlled_shutdown = Some(true);
+        draft.add_alone(change);
     }
 }
 

@@ -272,7 +272,8 @@ const STEP: Duration = Duration::from_millis(30);
 pub(super) async fn leave(context: &Context) {
     let image = context.image();
     let node = context.node_id();
-    let Some(own) = image.broker(node).filter(|broker| !broker.fenced) else { return };
+    // Also where it is fenced for all it knows: a heartbeat that undoes that may be on its way.
+    let Some(own) = image.broker(node) else { return };
     if !others_may_lead(context) {
         return;
     }

@@ -7,13 +7,14 @@ use ottla::{
     base::NodeId,
     client::{Lane, NewTopic, Target, TopicView},
     cluster::VotersChange::Lead,
+    metadata::{Batch, records::BrokerRegistrationChangeRecord},
     protocol::{ResponseError, StrBytes},
 };
 use tokio::time::timeout;
 
 use crate::{
     machine::{Machine, Served, World},
-    wait::LONG,
+    wait::{LONG, eventually},
 };
 
 /// So long that nobody is fenced because its session has ended.
@@ -161,4 +162,29 @@ async fn a_node_that_comes_back_with_another_disk_need_not_wait_for_its_former_s
     transport.expect("it has one").stop().await;
     let anew = world.start_at(3, world.port(4), &Machine::default(), &[1, 2]);
     anew.serves().await.stop().await;
+}
+
+/// Else writes would wait for it until its silence is noticed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_stops_before_it_hears_that_it_is_unfenced_still_takes_its_leave() {
+    let world = World::new(3);
+    let mut nodes = world.three(&[ENDLESS[0], SUSPECT_NOBODY]).await;
+    replicated(&nodes).await;
+    let earlier = nodes[2].node.context().image();
+    let fenced = BrokerRegistrationChangeRecord {
+        broker_id: 3,
+        broker_epoch: earlier.broker(NodeId(3)).unwrap().epoch.0,
+        fenced: Some(true),
+        ..Default::default()
+    };
+    let batch = Batch::new(vec![fenced.into()]);
+    let (outdated, _) = earlier.apply(earlier.applied_index() + 1, &batch);
+    nodes[0].create_topic("later").await;
+    nodes[2].hears_of("later").await;
+
+    let stops = nodes.remove(2);
+    stops.node.context().published.publish(outdated.into());
+    stops.stop().await;
+    let has_left = || nodes[0].node.context().image().broker(NodeId(3))?.fenced.then_some(());
+    eventually("the others know that it has left", has_left).await;
 }

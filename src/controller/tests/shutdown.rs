@@ -53,6 +53,20 @@ fn a_broker_shuts_down_when_the_others_know_who_leads_instead() {
     assert_eq!(world.alter_isr("a", &[2, 1]), 0);
 }
 
+#[test]
+fn a_late_heartbeat_does_not_bring_back_a_broker_that_was_let_go() {
+    for was_fenced in [true, false] {
+        let mut world = World::with_brokers(3);
+        world.beat(1, |request| request.with_want_fence(was_fenced));
+        world.shut_down(1);
+        assert_eq!(world.heartbeat(1, false), (0, true, false), "fenced before: {was_fenced}");
+
+        let epoch = world.epoch(1);
+        world.start(1, epoch);
+        assert!(world.image.broker(NodeId(1)).unwrap().is_active());
+    }
+}
+
 /// Writes need two in sync. Brokers 1 and 2 are, and broker 3 has just come back.
 fn with_one_that_catches_up() -> World {
     let mut world = World::with_brokers(3);
