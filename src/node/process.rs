@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt as _;
 use rand::{TryRng, rngs::SysRng};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -16,7 +17,10 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use super::{Beginning, ClusterSeams, Node, NodeFailure, Operator, READINESS, Seams, StartError};
+use super::{
+    Beginning, ClusterSeams, Node, NodeFailure, Operator, READINESS, Seams, StartError,
+    readiness::RECOVERY,
+};
 use crate::{
     base::{Blocking, SystemClock},
     cert::{self, CertError},
@@ -40,6 +44,8 @@ const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
 const QUEUE: usize = 1_024;
 /// How long a node that cannot go on may take to end in order.
 const STOP_MAX: Duration = Duration::from_secs(15);
+/// How long a node may go on registering that is told to stop meanwhile.
+const FINISH_START_MAX: Duration = Duration::from_secs(2);
 /// How long calls to the system that nobody waits for may take after that.
 const LEFT_MAX: Duration = Duration::from_secs(1);
 /// The metadata quorum's store, within its directory.
@@ -154,22 +160,27 @@ async fn serve(
     let operator = Operator::default();
     let (stop_operators, operators) =
         operators(&config, &registry, &readiness, &operator, log_level)?;
-    let mut seams = seams(&config, registry, readiness, operator, beginning)?;
+    let mut seams = seams(&config, registry, readiness.clone(), operator, beginning)?;
     if let Some(tls) = &config.cluster_tls {
         seams.cluster = Some(cluster_seams(&config, tls, &seams, hangup)?);
     }
     let start = Node::start(Arc::clone(&config), seams, listeners);
+    let signal = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    let signal = signal.shared();
     let node = tokio::select! {
         node = start => node.map_err(|error| ProcessError::Start(Box::new(error)))?,
-        _ = terminate.recv() => return Ok(()),
-        _ = interrupt.recv() => return Ok(()),
+        () = give_up_start(signal.clone(), &readiness) => return Ok(()),
     };
     let servers: Vec<_> = node.bootstrap_servers().collect();
     info!(node_id = %config.node_id, servers = servers.join(","), "ready");
     ready(&servers.join(","));
     let failure = tokio::select! {
-        _ = terminate.recv() => None,
-        _ = interrupt.recv() => None,
+        () = signal => None,
         failure = node.failed() => Some(failure),
     };
     let stopped = match failure {
@@ -187,6 +198,16 @@ async fn serve(
         let _ = operators.await;
     }
     stopped
+}
+
+/// Returns when a start is to be broken off. A node whose logs are open registers, and may be in sync
+/// before it knows: it gets a moment to finish and stop in order, or writes would wait for it.
+async fn give_up_start(signal: impl Future<Output = ()>, readiness: &Readiness) {
+    signal.await;
+    if readiness.conditions().iter().any(|condition| condition.name == RECOVERY && condition.ready)
+    {
+        tokio::time::sleep(FINISH_START_MAX).await;
+    }
 }
 
 /// Serves health, readiness and metrics from before the node's start until its end.
@@ -365,6 +386,19 @@ fn raise_file_limit() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_signal_ends_a_start_at_once_unless_others_may_count_on_the_node() {
+        let readiness = Readiness::new(READINESS);
+        let ends_within = async |seconds| {
+            let given_up = give_up_start(async {}, &readiness);
+            tokio::time::timeout(Duration::from_secs(seconds), given_up).await.is_ok()
+        };
+        assert!(ends_within(0).await);
+        readiness.set(RECOVERY, Ok(()));
+        assert!(!ends_within(1).await);
+        assert!(ends_within(3).await, "the controller may be away");
+    }
 
     #[test]
     fn what_ends_the_process_is_named_down_to_its_cause() {

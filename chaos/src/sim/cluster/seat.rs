@@ -301,7 +301,7 @@ impl Seat {
                 Ok(node) => self.serve(node).await,
                 Err(error) => self.ends(format!("it does not start: {}", with_causes(&error))),
             },
-            // A process that is told to stop while it starts does so at once.
+            // A process that is told to stop while it starts may do so without a word.
             _ = stop.wait_for(|stop| *stop) => *self.life.lock() = Life::Ended,
         }
         std::future::pending().await
