@@ -5,7 +5,7 @@
 //! in the end, once all replicas are in sync, they are equal to the byte (`ottla log verify
 //! --cluster`). Measured: how long no write is acknowledged in the partitions that a node led.
 
-mod disk;
+mod machine;
 mod report;
 
 use std::{
@@ -30,7 +30,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::disk::Disk;
+use self::machine::Machine;
 pub use self::report::{Report, Round};
 use crate::{
     check::check,
@@ -127,7 +127,7 @@ struct Run<'a> {
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
     report: Report,
-    disk: Disk,
+    machine: Machine,
 }
 
 /// Runs to the end, telling `progress` of every round.
@@ -201,7 +201,7 @@ impl<'a> Run<'a> {
             stop,
             tasks: Vec::new(),
             report: Report::default(),
-            disk: Disk::watch(&config.directory)?,
+            machine: Machine::watch(&config.directory)?,
         };
         create_topic(&run.load, &run.client).await?;
         run.work();
@@ -269,9 +269,10 @@ impl<'a> Run<'a> {
             self.in_sync().await?;
         }
         let (longest, begun) = self.longest_gap(since, Instant::now());
-        let stalled = self.disk.stalled(begun, begun + longest);
-        let [longest_ms, stalled_ms, from_ms] =
-            [longest, stalled, begun - since].map(|time| time.as_millis() as u64);
+        let disk = self.machine.disk_stalled(begun, begun + longest);
+        let core = self.machine.core_stalled(begun, begun + longest);
+        let [longest_ms, stalled_ms, core_stalled_ms, from_ms] =
+            [longest, disk, core, begun - since].map(|time| time.as_millis() as u64);
         let counts = self.report.rounds.last().is_none_or(|last| last.in_sync);
         let paused_ms = (fault == Fault::Pause).then_some(pause.as_millis() as u64);
         Ok(Round {
@@ -284,6 +285,7 @@ impl<'a> Run<'a> {
             longest_ms,
             from_ms,
             stalled_ms,
+            core_stalled_ms,
             in_sync,
         })
     }

@@ -31,6 +31,8 @@ pub struct Round {
     pub from_ms: u64,
     /// For how much of it the disk that the nodes share stalled by itself.
     pub stalled_ms: u64,
+    /// For how much of it one of their cores was not to be had.
+    pub core_stalled_ms: u64,
     /// Whether all replicas were in sync after it.
     pub in_sync: bool,
 }
@@ -54,6 +56,9 @@ impl fmt::Display for Round {
         write!(f, "; longest gap {longest_ms} ms, from {from_ms} ms on")?;
         if *stalled_ms > 0 {
             write!(f, ", as the disk stalled for {stalled_ms} ms")?;
+        }
+        if self.core_stalled_ms > 0 {
+            write!(f, ", as a core stalled for {} ms", self.core_stalled_ms)?;
         }
         if !self.counts {
             write!(f, " (not in sync before)")?;
