@@ -231,6 +231,17 @@ mod tests {
         }
     }
 
+    /// One fetch may bring ten thousand of them.
+    #[test]
+    fn the_records_of_a_small_batch_hold_little_memory() {
+        for codec in Compression::ALL {
+            let written = [Record { value: Some("small".into()), ..Record::default() }];
+            let value = fetched(&written, codec).records().unwrap().remove(0).value.unwrap();
+            let held_bytes = value.try_into_mut().expect("the rest is dropped").capacity();
+            assert!(held_bytes < 1_024, "{codec:?}: {held_bytes}");
+        }
+    }
+
     proptest! {
         #[test]
         fn records_read_back_as_they_were_written(

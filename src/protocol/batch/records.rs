@@ -221,7 +221,9 @@ impl Source {
         if ended {
             self.reader = None;
         }
-        self.ready = buffer.freeze();
+        // Whoever keeps a record keeps all of the buffer that it lies in.
+        let is_sparse = filled < STEP_BYTES / 4;
+        self.ready = if is_sparse { Bytes::copy_from_slice(&buffer) } else { buffer.freeze() };
         Ok(self.ready.len())
     }
 }
