@@ -7,15 +7,18 @@
 //! A mistake costs what fencing costs, and never more: its leaderships move, and it is back with its
 //! next heartbeat.
 //!
-//! That a connection is lost says nothing sooner: a process that is killed sends no farewell, and QUIC
-//! gives up only after `ottla.cluster.idle.timeout.ms`.
+//! Silence counts from the last message, so a broker is under suspicion by the time that its connection
+//! is lost: a process that is killed sends no farewell, and QUIC gives up only after
+//! `ottla.cluster.idle.timeout.ms`. A node that is started again at once is never silent for long enough,
+//! and says itself that the broker is gone which it was before.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
+use futures::future::join_all;
 use kafka_protocol::messages::{BrokerHeartbeatRequest, BrokerId};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -23,11 +26,12 @@ use tracing::{info, warn};
 
 use super::{
     Cluster,
-    wire::{Ask, Inquire},
+    wire::{Answer, Ask, Figures, Inquire},
 };
 use crate::{
     base::{BrokerEpoch, NodeId},
     controller::Request,
+    metadata::MetadataImage,
     quorum::{Handle, Status},
 };
 
@@ -179,20 +183,59 @@ impl Cluster {
         }
     }
 
+    /// Has the broker fenced that this node was before a crash, where `image`, which is of the time
+    /// before it registers anew, still has that one serve. Others then lead while it recovers its logs.
+    ///
+    /// Whoever is fenced last is the one that partitions wait for. So that is left to a broker in sync
+    /// that serves; where all have crashed, nobody knows yet whose logs are whole.
+    pub async fn fence_predecessor(&self, image: &MetadataImage) {
+        let own = self.node_id();
+        let Some(former) = image.broker(own).filter(|broker| !broker.fenced) else { return };
+        let held = image.partitions_of(own).filter_map(|at| image.partition(at));
+        let in_sync = held.filter(|partition| partition.isr.contains(&own));
+        let mut heirs: BTreeSet<_> = in_sync.flat_map(|one| one.isr.iter().copied()).collect();
+        heirs.remove(&own);
+        if !join_all(heirs.into_iter().map(|heir| self.serves(heir))).await.contains(&true) {
+            return;
+        }
+        info!(epoch = %former.epoch, "fence the broker that this node was before its crash");
+        let request = to_fence(own, former.epoch);
+        let deadline = Instant::now() + PATIENCE;
+        if let Err(error) = self.controllers().request(request, None, deadline).await {
+            warn!(%error, "the broker that this node was before its crash is not fenced yet");
+        }
+    }
+
+    /// Waits until a broker answers, or is fenced. Returns whether it has its logs open.
+    async fn serves(&self, node: NodeId) -> bool {
+        let is_unfenced = |quorum: &Handle| quorum.image().broker(node).is_some_and(|b| !b.fenced);
+        while self.quorum().is_some_and(is_unfenced) {
+            match self.ask(node, Ask::Figures(Figures {}), Instant::now() + GRACE).await {
+                Ok(answer) => return matches!(answer, Answer::Figures(_)),
+                Err(_) => sleep(AGAIN).await,
+            }
+        }
+        false
+    }
+
     /// Returns whether that was decided.
     async fn fence(&self, broker: NodeId, epoch: BrokerEpoch) -> bool {
-        let request = BrokerHeartbeatRequest::default()
-            .with_broker_id(BrokerId(broker.wire()))
-            .with_broker_epoch(epoch.0)
-            .with_want_fence(true);
-        let request = Request::BrokerHeartbeat(request);
         let deadline = Instant::now() + PATIENCE;
-        let fenced = self.decide_here(request, None, deadline).await;
+        let fenced = self.decide_here(to_fence(broker, epoch), None, deadline).await;
         if let Err(error) = &fenced {
             warn!(%broker, %error, "a broker that has fallen silent is not fenced yet");
         }
         fenced.is_ok()
     }
+}
+
+/// The heartbeat by which a broker would ask to be fenced.
+fn to_fence(broker: NodeId, epoch: BrokerEpoch) -> Request {
+    let request = BrokerHeartbeatRequest::default()
+        .with_broker_id(BrokerId(broker.wire()))
+        .with_broker_epoch(epoch.0)
+        .with_want_fence(true);
+    Request::BrokerHeartbeat(request)
 }
 
 fn leader_of(status: &Arc<Status>) -> Option<NodeId> {

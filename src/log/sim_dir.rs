@@ -8,7 +8,11 @@
 //! Invariant: what was synced is never lost. Handles from before a crash refuse to work, as their
 //! process is gone.
 
-use std::{collections::BTreeMap, io, io::IoSlice, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io::{self, IoSlice},
+    sync::{Arc, mpsc},
+};
 
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -57,6 +61,8 @@ struct State {
     locked: bool,
     capacity_bytes: Option<u64>,
     faults: Vec<SimFault>,
+    /// Segments are opened once its sender is gone.
+    hold: Option<Arc<Mutex<mpsc::Receiver<()>>>>,
 }
 
 #[derive(Debug, Default)]
@@ -243,6 +249,14 @@ impl SimDir {
         self.0.lock().faults.clear();
     }
 
+    /// Whoever opens a segment waits until what this returns is dropped, as if recovery took long.
+    #[must_use]
+    pub fn hold_segments(&self) -> mpsc::Sender<()> {
+        let (held, until) = mpsc::channel();
+        self.0.lock().hold = Some(Arc::new(Mutex::new(until)));
+        held
+    }
+
     /// Flips bits of one stored byte, behind everyone's back.
     pub fn corrupt(&self, path: &str, position: usize, mask: u8) {
         let mut state = self.0.lock();
@@ -269,6 +283,10 @@ fn check_name(path: &str) -> io::Result<()> {
 
 impl Dir for SimDir {
     fn open(&self, path: &str, open: Open) -> io::Result<Arc<dyn File>> {
+        let hold = self.0.lock().hold.clone();
+        if let Some(until) = hold.filter(|_| path.ends_with(".log")) {
+            let _ = until.lock().recv();
+        }
         let mut state = self.0.lock();
         let inode = match state.live.get(path).copied() {
             Some(Node::Dir) => return Err(io::ErrorKind::IsADirectory.into()),

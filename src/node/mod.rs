@@ -272,6 +272,11 @@ impl Node {
         let image = handle.image();
         compare_min_isr(&config, &image);
         let was_clean = directories.logs().iter().all(|one| one.log.was_clean());
+        if !was_clean {
+            let (cluster, image) = (cluster.clone(), Arc::clone(&image));
+            // Where the node has registered first, the epoch is stale, and nothing comes of it.
+            tasks.spawn(async move { cluster.fence_predecessor(&image).await });
+        }
         let mut follow = handle.subscribe();
         let incarnation = rng_uuid(&mut rng);
         let opener = membership::opener(&cluster);

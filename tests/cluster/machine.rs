@@ -157,11 +157,18 @@ impl World {
 
     /// Nodes 1 to 3, all of them voters, once they serve.
     pub(crate) async fn three(&self, settings: &[(&str, &str)]) -> Vec<Served> {
-        let start = |id| self.start_with(id, &Machine::default(), &[1, 2, 3], settings);
-        let started: Vec<_> = (1..=3).map(start).collect();
+        self.all(&[(); 3].map(|()| Machine::default()), settings).await
+    }
+
+    /// A node on each machine, from 1 on, all of them voters, once they serve.
+    pub(crate) async fn all(&self, machines: &[Machine], settings: &[(&str, &str)]) -> Vec<Served> {
+        let ids: Vec<u32> = (1..).take(machines.len()).collect();
+        let start = |(id, machine): (&u32, _)| self.start_with(*id, machine, &ids, settings);
+        let started: Vec<_> = ids.iter().zip(machines).map(start).collect();
         // A bootstrap does not wait for nodes that are slow to start.
-        started[0].waits_for("Waiting: 1, 2, 3. Run").await;
-        started[0].bootstrap(&[1, 2, 3]).await.unwrap();
+        let named: Vec<_> = ids.iter().map(u32::to_string).collect();
+        started[0].waits_for(&format!("Waiting: {}. Run", named.join(", "))).await;
+        started[0].bootstrap(&ids).await.unwrap();
         let mut nodes = Vec::new();
         for node in started {
             nodes.push(node.serves().await);

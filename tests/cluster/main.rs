@@ -17,6 +17,7 @@ mod recovery;
 mod replication;
 mod suspicion;
 mod throttle;
+mod topics;
 mod unclean_election;
 #[path = "../common/wait.rs"]
 mod wait;

@@ -7,6 +7,7 @@ use ottla::{
     base::NodeId,
     client::{Lane, NewTopic, Target, TopicView},
     cluster::VotersChange::Lead,
+    log::Dir as _,
     metadata::{Batch, records::BrokerRegistrationChangeRecord},
     protocol::{ResponseError, StrBytes},
 };
@@ -14,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::{
     machine::{Machine, Served, World},
+    topics::write,
     wait::{LONG, eventually},
 };
 
@@ -162,6 +164,28 @@ async fn a_node_that_comes_back_with_another_disk_need_not_wait_for_its_former_s
     transport.expect("it has one").stop().await;
     let anew = world.start_at(3, world.port(4), &Machine::default(), &[1, 2]);
     anew.serves().await.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn others_lead_while_a_node_recovers_that_was_back_before_its_silence_was_noticed() {
+    let world = World::new(3);
+    let settings = [ENDLESS[0], SUSPECT_NOBODY];
+    let machines = [(); 3].map(|()| Machine::default());
+    let mut nodes = world.all(&machines, &settings).await;
+    let crashed = replicated(&nodes).await;
+    write(&nodes[0].client(), "t", 1, 1).await;
+    let (node, machine) = (nodes.remove(crashed as usize - 1), &machines[crashed as usize - 1]);
+    // It neither takes its leave, nor are its logs known to be whole.
+    let transport = node.cluster().transport().cloned();
+    transport.expect("it has one").stop().await;
+    node.stop().await;
+    machine.first().remove_file(".kafka_cleanshutdown").unwrap();
+
+    let recovery = machine.first().hold_segments();
+    let again = world.start_with(crashed, machine, &[1, 2, 3], &settings);
+    write(&nodes[0].client(), "t", 1, 1).await;
+    drop(recovery);
+    again.serves().await;
 }
 
 /// Else writes would wait for it until its silence is noticed.
