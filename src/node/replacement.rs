@@ -41,13 +41,14 @@ pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
             // It may be in any of them.
             None => failed.values().all(|since| since.elapsed() >= grace),
         };
-        let mut lost = context.partitions.lost(&context.image());
+        let image = context.image();
+        let mut lost = context.partitions.lost(&image);
         lost.retain(is_over);
         if lost.is_empty() {
             continue;
         }
         let (partitions, replicas) = (Arc::clone(&context.partitions), lost.len());
-        let place = move || partitions.place_anew(lost);
+        let place = move || partitions.place_anew(&image, lost);
         let Ok(placed) = context.partitions.blocking().run(place).await else { return };
         if placed > 0 {
             info!(

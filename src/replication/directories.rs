@@ -132,6 +132,7 @@ impl Partitions {
                 let is = match self.lookup(*id) {
                     _ if is_only_one && said == Some(directory::UNASSIGNED) => None,
                     Some(partition) => self.holder(&partition),
+                    None if self.is_gone_unnoticed(image, *id) => Some(directory::LOST),
                     // Where the image names a directory, that one is known to be offline.
                     None => (said == Some(directory::UNASSIGNED)).then_some(directory::LOST),
                 };
@@ -144,6 +145,24 @@ impl Partitions {
             }
             changed
         });
+    }
+
+    /// Whether the image has a replica in the directory that it has left for one that is gone. Where no
+    /// other is in sync, the partition had better wait for that one than take it for lost.
+    fn is_gone_unnoticed(&self, image: &MetadataImage, id: TopicPartition) -> bool {
+        let node = self.config.node.node_id;
+        let (Some(topic), Some(known)) = (image.topic(id.topic), image.partition(id)) else {
+            return false;
+        };
+        let named = self.working_directory(known.directory(node));
+        named.is_some_and(|one| one.has_moved(&topic.name, id.partition))
+            && known.isr.iter().any(|other| *other != node)
+    }
+
+    /// The directory of that id, unless it has failed.
+    pub(super) fn working_directory(&self, id: Option<DirectoryId>) -> Option<&Arc<LogDirectory>> {
+        let id = id?;
+        self.working_directories().find(|one| one.meta().is_some_and(|it| it.directory_id == id))
     }
 
     /// The directory that holds the replica.

@@ -173,15 +173,17 @@ impl Partitions {
         if partition.is_offline() {
             return Err(self.offline_directory());
         }
-        let is_there = to.log(topic, index).is_some_and(|log| Arc::ptr_eq(&log, &partition.log()));
+        // A move may end while it is being given up.
+        let is_there =
+            || to.log(topic, index).is_some_and(|log| Arc::ptr_eq(&log, &partition.log()));
         let former = self.moves.under_way.read().get(&partition.id()).cloned();
         if let Some(former) = former {
-            if Arc::ptr_eq(&former.to, to) && !is_there {
+            if Arc::ptr_eq(&former.to, to) && !is_there() {
                 return Ok(());
             }
             self.give_up_move(&former, "another directory was asked for").await?;
         }
-        if is_there {
+        if is_there() {
             return Ok(());
         }
         if self.directories().iter().any(|one| one.failure().is_some()) {
@@ -448,12 +450,17 @@ impl Partitions {
         }
         let remove = move || {
             for (directory, name) in gone {
-                if let Err(error) = directory.delete_moved(&name) {
-                    warn!(log = name, %error, "what a move has left was not removed");
-                }
+                remove_left(&directory, &name);
             }
         };
         self.config.blocking.run(remove).await
+    }
+}
+
+/// Removes what a move has left of a log in that directory, if anything. Blocks.
+pub(super) fn remove_left(directory: &LogDirectory, name: &str) {
+    if let Err(error) = directory.delete_moved(name) {
+        warn!(log = name, %error, "what a move has left was not removed");
     }
 }
 
@@ -488,3 +495,6 @@ fn load(
     directory.drop_future(&future)?;
     Ok(None)
 }
+
+#[cfg(test)]
+mod tests;

@@ -24,7 +24,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::Partitions;
+use super::{Partitions, moves::remove_left};
 use crate::{
     base::{DirectoryId, TopicPartition},
     log::{LogDirectory, Space},
@@ -85,10 +85,6 @@ impl Partitions {
     #[must_use]
     pub fn lost(&self, image: &MetadataImage) -> Vec<Lost> {
         let node = self.config.node.node_id;
-        let working: Vec<_> = self
-            .working_directories()
-            .filter_map(|one| one.meta().map(|meta| meta.directory_id))
-            .collect();
         let gone = self.offline_ids().into_iter().map(|id| (id, None));
         let failed = self.all().into_iter().filter(|one| one.is_offline());
         let lost = gone.chain(failed.map(|one| (one.id(), Some(one))));
@@ -101,7 +97,7 @@ impl Partitions {
                     && known.leader.is_some_and(leads)
                     && !known.isr.contains(&node)
                     // Else it is about to begin there.
-                    && known.directory(node).is_none_or(|at| !working.contains(&at))
+                    && self.working_directory(known.directory(node)).is_none()
             })
         });
         let directory_of = |log: &Arc<crate::log::Log>| {
@@ -119,7 +115,7 @@ impl Partitions {
 
     /// Has the controller told that these replicas begin anew in another directory; returns how many
     /// found room. Blocks.
-    pub fn place_anew(&self, lost: Vec<Lost>) -> usize {
+    pub fn place_anew(&self, image: &MetadataImage, lost: Vec<Lost>) -> usize {
         let room = |directory: &Arc<LogDirectory>| {
             let (volume, meta) = (directory.space().ok()?, directory.meta()?);
             Some(Room { directory: meta.directory_id, bytes: volume.room_bytes(), volume })
@@ -138,6 +134,14 @@ impl Partitions {
         let sizes: BTreeMap<_, _> = lost.iter().map(|one| (one.id, one.bytes)).collect();
         let planned = plan(lost, rooms);
         placed.extend(planned.iter().map(|(id, to)| (*id, (*to, sizes[id]))));
+        drop(placed);
+        for (id, to) in &planned {
+            // Else it would be taken for one that has moved from there to the directory that failed.
+            if let Some((topic, to)) = image.topic(id.topic).zip(self.working_directory(Some(*to)))
+            {
+                remove_left(to, &format!("{}-{}", topic.name, id.partition));
+            }
+        }
         let count = planned.len();
         self.shared.metrics.replaced_replicas.increment(count as u64);
         self.misplaced.send_if_modified(|misplaced| {
@@ -148,7 +152,7 @@ impl Partitions {
     }
 
     /// Lets go of replicas in failed directories that the image has in a working one: they begin
-    /// anew there.
+    /// anew there. Not of those that have only just moved from there, which the image is yet to say.
     pub(super) fn make_way(&self, image: &MetadataImage, ids: &[TopicPartition]) {
         let node = self.config.node.node_id;
         for id in ids {
@@ -157,8 +161,8 @@ impl Partitions {
                 continue;
             };
             let said = image.partition(*id).and_then(|partition| partition.directory(node));
-            let mut working = self.working_directories().filter_map(|one| one.meta());
-            if working.any(|meta| Some(meta.directory_id) == said) {
+            let named = self.working_directory(said);
+            if named.is_some_and(|one| !one.has_moved(partition.topic(), id.partition)) {
                 partition.rest();
                 self.forget(*id);
             }

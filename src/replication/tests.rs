@@ -53,7 +53,7 @@ pub(super) const NODE: NodeId = NodeId(1);
 pub(super) const NOW_MS: i64 = 1_700_000_000_000;
 const INCARNATION: uuid::Uuid = uuid::Uuid::from_u128(11);
 /// The first log directory; others follow it.
-const DIRECTORY: u128 = 101;
+pub(super) const DIRECTORY: u128 = 101;
 
 /// A partition that this node leads alone.
 fn partition(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> Arc<Partition> {
@@ -114,7 +114,7 @@ pub(super) fn batch() -> Bytes {
     builder.build().unwrap().bytes().clone()
 }
 
-async fn append(partition: &Arc<Partition>) {
+pub(super) async fn append(partition: &Arc<Partition>) {
     let outcome = partition.append(vec![batch()], Carrier::default(), Acks::Leader, Origin::Client);
     outcome.await.unwrap().unwrap();
 }
@@ -308,7 +308,7 @@ async fn a_new_leader_does_not_say_where_records_end_before_it_knows() {
 }
 
 /// An image in which this node leads `count` partitions of one topic, in no known directory.
-fn image(topic: TopicId, count: i32) -> MetadataImage {
+pub(super) fn image(topic: TopicId, count: i32) -> MetadataImage {
     let name = TopicRecord { name: "t".to_owned(), topic_id: topic.into() };
     let partition = |index| PartitionRecord {
         partition_id: index,
@@ -330,7 +330,7 @@ fn image(topic: TopicId, count: i32) -> MetadataImage {
     MetadataImage::default().apply(1, &batch).0
 }
 
-async fn opened(dirs: &[SimDir], image: &MetadataImage) -> Partitions {
+pub(super) async fn opened(dirs: &[SimDir], image: &MetadataImage) -> Partitions {
     let settings = [("node.id", "1"), ("log.dirs", "/simulated-a,/simulated-b")];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let directories = dirs.iter().zip(DIRECTORY..).map(|(dir, id)| {
