@@ -141,13 +141,20 @@ pub(super) async fn handle(
     };
     let min_bytes = usize::try_from(request.min_bytes).unwrap_or(0);
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let look = plan.wait(context, &targets, min_bytes, Instant::now() + wait.min(WAIT_MAX)).await;
+    let mut look =
+        plan.wait(context, &targets, min_bytes, Instant::now() + wait.min(WAIT_MAX)).await;
     let moved = targets.iter().zip(&look.results).filter(|(_, result)| {
         result.as_ref().is_err_and(|error| error.code == ResponseError::NotLeaderOrFollower)
     });
     let moved: Vec<_> = moved.map(|(target, _)| (target.topic.clone(), target.key.1)).collect();
     if !moved.is_empty() {
         context.hear_of_resignations(&moved).await;
+    }
+    // Clients from before KIP-112 would give up over a code that they do not know.
+    for error in look.results.iter_mut().filter_map(|result| result.as_mut().err()) {
+        if version < 6 && error.code == ResponseError::KafkaStorageError {
+            error.code = ResponseError::NotLeaderOrFollower;
+        }
     }
     respond(context, &session, targets, look.results, listener)
 }

@@ -18,9 +18,10 @@ use ottla::{
     node::NodeFailure,
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
 };
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
+    common::call,
     machine::{Machine, Served, record},
     wait::eventually,
 };
@@ -29,6 +30,7 @@ pub(crate) const SETTINGS: &[(&str, &str)] = &[("log.retention.ms", "-1")];
 const OFFLINE: &str = "ottla_log_directory_offline{directory=\"/simulated\"}";
 /// Kafka's code of KAFKA_STORAGE_ERROR.
 const STORAGE_ERROR: i16 = 56;
+const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const EIO: i32 = 5;
 
 pub(crate) fn records(range: std::ops::Range<u32>) -> impl Iterator<Item = Record> {
@@ -71,7 +73,7 @@ async fn produce_once(served: &Served) -> i16 {
 }
 
 /// The error code that one fetch request gets.
-async fn fetch_once(served: &Served) -> i16 {
+async fn fetch_once(served: &Served, version: i16) -> i16 {
     let id = served.client.topic("t").await.unwrap().id;
     let partition = FetchPartition::default().with_partition(0).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default()
@@ -84,7 +86,8 @@ async fn fetch_once(served: &Served) -> i16 {
         .with_max_bytes(1 << 20)
         .with_session_epoch(-1)
         .with_topics(vec![topic]);
-    let response = served.client.call(Target::Node(1), Lane::GENERAL, &request).await.unwrap();
+    let address = served.node.bootstrap_servers().next().unwrap();
+    let response = call(&mut TcpStream::connect(address).await.unwrap(), &request, version).await;
     match response.responses.first() {
         Some(topic) => topic.partitions[0].error_code,
         None => response.error_code,
@@ -106,7 +109,8 @@ async fn assert_refuses(served: &Served, told: &[&str]) {
     .await;
     for _ in 0..3 {
         assert_eq!(produce_once(served).await, STORAGE_ERROR);
-        assert_eq!(fetch_once(served).await, STORAGE_ERROR);
+        assert_eq!(fetch_once(served, 13).await, STORAGE_ERROR);
+        assert_eq!(fetch_once(served, 5).await, NOT_LEADER_OR_FOLLOWER);
     }
     assert_eq!(served.figure("ottla_offline_replicas"), Some(1.0));
     assert!(served.readiness.is_ready());
@@ -203,7 +207,7 @@ async fn a_disk_that_cannot_be_read_takes_its_directory_offline() {
     let machine = Machine::with_two_directories();
     let served = served_with_records(&machine).await;
     machine.dir.inject(fault(SimOperation::Read, "t-0", EIO));
-    assert_eq!(fetch_once(&served).await, STORAGE_ERROR);
+    assert_eq!(fetch_once(&served, 13).await, STORAGE_ERROR);
     assert_refuses(&served, &["cannot read /simulated/t-0/", "check the disk"]).await;
     served.stop().await;
 
@@ -280,7 +284,7 @@ async fn a_node_whose_only_directory_fails_says_so_and_ends() {
     let served = served_alone(&machine).await;
     machine.dir.set_capacity(Some(0));
     assert_eq!(produce_once(&served).await, STORAGE_ERROR);
-    assert_eq!(fetch_once(&served).await, STORAGE_ERROR);
+    assert_eq!(fetch_once(&served, 13).await, STORAGE_ERROR);
     let failure = timeout(Duration::from_secs(30), served.node.failed()).await.unwrap();
     assert!(matches!(failure, NodeFailure::Directories(_)), "{failure}");
     for text in ["cannot write /simulated/t-0/", "free some space"] {

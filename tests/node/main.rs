@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
 
+#[path = "../common/mod.rs"]
+mod common;
 mod compaction;
 mod faults;
 mod machine;
