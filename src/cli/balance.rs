@@ -33,12 +33,14 @@ pub(super) struct Cluster {
     pub(super) leaders: BTreeMap<i32, usize>,
 }
 
-/// Partitions that cannot be copied now.
+/// What is amiss with partitions.
 #[derive(Debug, Default)]
 pub(super) struct Troubles {
     pub(super) leaderless: BTreeSet<Partition>,
     /// Replicas that are offline, by partition and node.
     pub(super) offline: BTreeSet<(Partition, i32)>,
+    /// Replicas that are out of sync, likewise.
+    pub(super) behind: BTreeSet<(Partition, i32)>,
 }
 
 /// A move as it is shown.
@@ -138,9 +140,11 @@ impl BalanceError {
 
 impl Cluster {
     pub(super) async fn ask(client: &Client) -> Result<Self, Failure> {
-        retrying!(client, client.deadline(), async { client.refresh_all().await })?;
-        let brokers = client.describe_brokers().await?;
+        // In this order, so that a move which ends in between is not taken for a partition that stays
+        // on its former nodes and its new ones.
         let reassignments = client.list_reassignments().await?;
+        let brokers = client.describe_brokers().await?;
+        retrying!(client, client.deadline(), async { client.refresh_all().await })?;
         let there: Vec<i32> =
             brokers.iter().filter(|one| !one.fenced).map(|one| one.node).collect();
         let disks = client.disk_use(&there).await;
@@ -174,6 +178,8 @@ impl Cluster {
                     self.troubles.leaderless.insert(at.clone());
                 }
                 self.troubles.offline.extend(one.offline.iter().map(|node| (at.clone(), *node)));
+                let behind = one.replicas.iter().filter(|node| !one.isr.contains(node));
+                self.troubles.behind.extend(behind.map(|node| (at.clone(), *node)));
                 let sizes = self.disks.values().flatten().filter_map(|disk| disk.replicas.get(&at));
                 self.partitions.push(Replicas {
                     topic: number,
@@ -196,6 +202,21 @@ impl Cluster {
         self.broker(node).is_none_or(|broker| broker.fenced)
     }
 
+    /// Whether a move has copied what it can, and cannot end before a node or a log directory is back:
+    /// all that hold the partition in the end must be in sync, those too that held it before.
+    pub(super) fn waits(&self, one: &Reassignment) -> bool {
+        let Troubles { offline, behind, .. } = &self.troubles;
+        let replica = |node| (one.partition.clone(), node);
+        let (absent, there): (Vec<_>, Vec<_>) = (one.target().into_iter())
+            .partition(|node| self.is_away(*node) || offline.contains(&replica(*node)));
+        !absent.is_empty() && !there.into_iter().any(|node| behind.contains(&replica(node)))
+    }
+
+    /// The moves that take something from the node.
+    pub(super) fn leaving(&self, node: i32) -> impl Iterator<Item = &Reassignment> {
+        self.reassignments.iter().filter(move |one| one.removing.contains(&node))
+    }
+
     pub(super) fn is_drained(&self, node: i32) -> bool {
         self.drained.contains(&node)
     }
@@ -207,8 +228,7 @@ impl Cluster {
     /// How many replicas the node holds or is being sent, those on their way from it included.
     pub(super) fn holds(&self, node: i32) -> usize {
         let settled = |one: &&Replicas<Partition>| one.replicas.contains(&node_id(node));
-        let leaving = self.reassignments.iter().filter(|one| one.removing.contains(&node)).count();
-        self.partitions.iter().filter(settled).count() + leaving
+        self.partitions.iter().filter(settled).count() + self.leaving(node).count()
     }
 
     /// How much it holds, as far as that is known.
@@ -217,9 +237,10 @@ impl Cluster {
         held.map(|one| one.bytes).sum()
     }
 
-    /// How much of what leaves the node others have by now.
+    /// How much of what leaves the node others have by now. Without the moves that wait, whose copies
+    /// go on growing with what is written.
     pub(super) fn copied_from(&self, node: i32) -> u64 {
-        let leaving = self.reassignments.iter().filter(|one| one.removing.contains(&node));
+        let leaving = self.leaving(node).filter(|one| !self.waits(one));
         let copies = leaving.flat_map(|one| one.adding.iter().map(|to| (to, &one.partition)));
         let size =
             |(to, at): (&i32, &Partition)| self.disks.get(to)?.as_ref()?.replicas.get(at).copied();
@@ -247,10 +268,27 @@ impl Cluster {
         let wanted = |one: &&Replicas<Partition>| {
             topics.is_empty() || topics.iter().any(|topic| **topic == *one.key.topic)
         };
-        let partitions: Vec<_> = self.partitions.iter().filter(wanted).cloned().collect();
+        let partitions = self.partitions.iter().filter(wanted);
+        let planned = |one: &Replicas<Partition>| Replicas {
+            moving: self.is_left_alone(one, drained),
+            ..one.clone()
+        };
+        let partitions: Vec<_> = partitions.map(planned).collect();
         match drained {
             Some(_) => balance::drain(nodes, &partitions, limit),
             None => balance::plan(nodes, &partitions, limit),
+        }
+    }
+
+    /// As the balancer has it: no move is begun for evenness that could not end, and one that waits for
+    /// a node which is to be empty goes elsewhere.
+    fn is_left_alone(&self, one: &Replicas<Partition>, drained: Option<i32>) -> bool {
+        let mut away = one.replicas.iter().map(|id| id.wire()).filter(|id| self.is_away(*id));
+        match drained {
+            Some(drained) => one.moving && !away.any(|id| id == drained),
+            None => {
+                one.moving || away.next().is_some() || self.troubles.leaderless.contains(&one.key)
+            }
         }
     }
 

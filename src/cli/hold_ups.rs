@@ -23,7 +23,7 @@ impl Cluster {
     pub(super) fn hold_ups(&self, node: i32) -> Vec<BalanceError> {
         let (mut away, mut failed) = (BTreeMap::<i32, usize>::new(), BTreeMap::new());
         let (mut needed, mut leaderless) = (BTreeMap::<i32, u64>::new(), Vec::new());
-        for one in self.reassignments.iter().filter(|one| one.removing.contains(&node)) {
+        for one in self.leaving(node) {
             let at = &one.partition;
             if self.troubles.leaderless.contains(at) {
                 leaderless.push(at);
@@ -59,7 +59,7 @@ impl Cluster {
 
     /// What is on its way from the node, and to whom.
     fn on_the_way(&self, node: i32) -> String {
-        let leaving = self.reassignments.iter().filter(|one| one.removing.contains(&node));
+        let leaving = self.leaving(node);
         let copies = leaving.flat_map(|one| one.adding.iter().map(|to| (&one.partition, *to)));
         let listed = copies
             .map(|(at, to)| format!("{at} to node {to}, {} bytes missing", self.missing(at, to)));
@@ -103,9 +103,13 @@ impl Watch {
         if progress != self.last {
             (self.last, self.since, self.told_stalled) = (progress, now, false);
         }
+        let is_new = |one: &&BalanceError| !self.told.iter().any(|told| told.is_like(one));
+        // Not at the first look: the brokers that were asked may have been a move apart.
+        if let Some(stuck) = stuck.as_ref().filter(|stuck| stuck.is_final() && !is_new(stuck)) {
+            return Err(stuck.clone().into());
+        }
         let mut hold_ups = cluster.hold_ups(node);
         hold_ups.extend(stuck);
-        let is_new = |one: &&BalanceError| !self.told.iter().any(|told| told.is_like(one));
         for one in hold_ups.iter().filter(is_new) {
             tell(bar, &format!("held up: {one}"))?;
         }
@@ -194,6 +198,28 @@ mod tests {
         let stays = Reassignment { partition: at(0), replicas: vec![2, 3, 1], adding, removing };
         cluster.reassignments = vec![stays];
         assert_eq!(cluster.hold_ups(1), [BalanceError::Away { node: 3, count: 1 }]);
+    }
+
+    #[test]
+    fn a_move_waits_for_a_node_that_is_away_only_once_the_others_have_copied() {
+        let mut cluster = cluster();
+        let (adding, removing) = (vec![2], vec![1]);
+        let stays = Reassignment { partition: at(0), replicas: vec![2, 3, 1], adding, removing };
+        cluster.troubles.behind = [(at(0), 2), (at(0), 3)].into();
+        assert!(!cluster.waits(&stays));
+        cluster.troubles.behind = [(at(0), 3)].into();
+        assert!(cluster.waits(&stays));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_cannot_pass_ends_the_wait_when_it_is_seen_twice_in_a_row() {
+        let (cluster, bar) = (cluster(), ProgressBar::hidden());
+        let mut watch = Watch::new(1, 1, Duration::from_secs(600));
+        let stuck = BalanceError::NoTaker { node: 1, count: 1, first: at(0), away: Vec::new() };
+        for seen in [Some(stuck.clone()), None, Some(stuck.clone())] {
+            watch.look(&cluster, seen, &bar).unwrap();
+        }
+        watch.look(&cluster, Some(stuck), &bar).unwrap_err();
     }
 
     #[tokio::test(start_paused = true)]

@@ -191,8 +191,7 @@ fn estimate(node: i32, partitions: usize, bytes: Option<u64>, throttle: Option<u
     }
 }
 
-/// Begins as many moves as there may be at a time. Returns why some cannot begin, where a node that
-/// is away may yet take them.
+/// Begins as many moves as there may be at a time. Returns why some cannot begin.
 async fn go_on(
     node: i32,
     args: &Decommission,
@@ -200,26 +199,26 @@ async fn go_on(
     throttled: &mut Throttled,
     client: &Client,
 ) -> Result<Option<BalanceError>, Failure> {
-    let leaving = cluster.reassignments.iter().filter(|one| one.removing.contains(&node));
-    // What waits for a node that is away takes nobody's place.
-    let going = leaving.filter(|one| !one.adding.iter().any(|target| cluster.is_away(*target)));
+    // What waits takes nobody's place.
+    let going = cluster.leaving(node).filter(|one| !cluster.waits(one));
     let room = args.concurrent.max(1).saturating_sub(going.count());
     let plan = cluster.plan(Some(node), &[], room);
     let stuck = cluster.stuck(node, &plan);
-    if let Some(stuck) = stuck.as_ref().filter(|stuck| stuck.is_final()) {
-        return Err(stuck.clone().into());
+    if stuck.as_ref().is_some_and(BalanceError::is_final) {
+        return Ok(stuck);
     }
     let moves = rows(&plan);
     if let Some(rate) = args.throttle {
-        throttled.set(client, &moves, rate).await?;
+        throttled.set(client, cluster, &moves, rate).await?;
     }
     let wanted: Vec<_> = moves.iter().map(MoveRow::wanted).collect();
     if !wanted.is_empty() {
-        for (_, outcome) in client.reassign(&wanted).await? {
+        // Its topic was deleted meanwhile, or it was on the move: the next plan knows.
+        let outdated = [WireError::UnknownTopicOrPartition, WireError::InvalidReplicationFactor];
+        for (_, outcome) in client.relocate(&wanted).await? {
             match outcome {
-                // Its topic was deleted meanwhile.
-                Err(error) if error.wire() == Some(WireError::UnknownTopicOrPartition) => {}
-                other => drop(other?),
+                Err(error) if error.wire().is_some_and(|code| outdated.contains(&code)) => {}
+                other => other?,
             }
         }
     }
@@ -233,8 +232,7 @@ async fn cancel(
     out: &mut Out,
 ) -> Result<(), Failure> {
     set_drain(node, false, client).await?;
-    let leaving = cluster.reassignments.iter().filter(|one| one.removing.contains(&node));
-    let wanted: Vec<_> = leaving.map(|one| (one.partition.clone(), None)).collect();
+    let wanted: Vec<_> = cluster.leaving(node).map(|one| (one.partition.clone(), None)).collect();
     if wanted.is_empty() {
         return out.note(&format!("Node {node} gets replicas again; nothing was on the move."));
     }

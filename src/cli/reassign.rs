@@ -11,7 +11,7 @@ use super::{
     throttle,
     topic::per_element,
 };
-use crate::client::{Client, Partition, Reassignment};
+use crate::client::{Client, Partition, Reassignment, retrying};
 
 #[derive(Debug, Args)]
 pub(super) struct Reassign {
@@ -49,6 +49,9 @@ struct What {
 
 pub(super) async fn run(args: Reassign, client: &Client, out: &mut Out) -> Result<(), Failure> {
     let cluster = Cluster::ask(client).await?;
+    for topic in &args.topics {
+        retrying!(client, client.deadline(), async { client.topic(topic).await })?;
+    }
     let limit = args.limit.unwrap_or(usize::MAX);
     match args.what {
         What { verify: true, .. } => verify(&cluster, &args, client, out).await,
@@ -66,7 +69,7 @@ pub(super) async fn run(args: Reassign, client: &Client, out: &mut Out) -> Resul
                 None => {}
             }
             match execute {
-                true => carry_out(&moves, args.throttle, client, out).await,
+                true => carry_out(&cluster, &moves, args.throttle, client, out).await,
                 false => summary(&moves, out),
             }
         }
@@ -91,6 +94,7 @@ fn summary(moves: &[MoveRow], out: &mut Out) -> Result<(), Failure> {
 }
 
 async fn carry_out(
+    cluster: &Cluster,
     moves: &[MoveRow],
     rate: Option<u64>,
     client: &Client,
@@ -100,10 +104,10 @@ async fn carry_out(
         return summary(moves, out);
     }
     if let Some(rate) = rate {
-        throttle::Throttled::default().set(client, moves, rate).await?;
+        throttle::Throttled::default().set(client, cluster, moves, rate).await?;
     }
     let wanted: Vec<_> = moves.iter().map(MoveRow::wanted).collect();
-    let outcomes = client.reassign(&wanted).await?;
+    let outcomes = client.relocate(&wanted).await?;
     per_element(outcomes, "partition", "begun", |_| false, out)?;
     out.note("--verify shows how far it is, --cancel takes it back.")
 }
@@ -128,7 +132,7 @@ async fn verify(
 ) -> Result<(), Failure> {
     let is_asked = |one: &&Reassignment| is_named(&args.topics, &one.partition);
     let listed = cluster.reassignments.iter().filter(is_asked);
-    let progress: Vec<Progress> = listed.map(|one| progress(cluster, one)).collect();
+    let progress: Vec<Progress> = listed.clone().map(|one| progress(cluster, one)).collect();
     if progress.is_empty() {
         if cluster.reassignments.is_empty() {
             throttles(cluster, args.lift_throttles, client, out).await?;
@@ -151,12 +155,10 @@ async fn verify(
             bytes(one.total_bytes),
         ]
     })?;
-    let waits = |node: &i32| progress.iter().filter(|one| one.adding.contains(node)).count();
-    let mut adding = progress.iter().flat_map(|one| &one.adding);
-    match adding.find(|node| cluster.is_away(**node)) {
-        Some(node) => Err(BalanceError::Away { node: *node, count: waits(node) }.into()),
-        None => Ok(()),
-    }
+    let targets: Vec<i32> = listed.flat_map(Reassignment::target).collect();
+    let Some(&node) = targets.iter().find(|node| cluster.is_away(**node)) else { return Ok(()) };
+    let count = targets.iter().filter(|target| **target == node).count();
+    Err(BalanceError::Away { node, count }.into())
 }
 
 /// Says which throttles there are, or takes them away. Whose they are is not known.

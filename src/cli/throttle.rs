@@ -15,7 +15,7 @@ use super::{
     balance::{Cluster, MoveRow},
     failure::Failure,
 };
-use crate::client::{Client, ConfigChange, ConfigSource, Resource};
+use crate::client::{Client, ClientError, ConfigChange, ConfigSource, Resource, WireError};
 
 const RATES: [&str; 2] =
     ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
@@ -49,6 +49,7 @@ impl Throttled {
     pub(super) async fn set(
         &mut self,
         client: &Client,
+        cluster: &Cluster,
         moves: &[MoveRow],
         rate: u64,
     ) -> Result<(), Failure> {
@@ -61,7 +62,8 @@ impl Throttled {
             followers.extend(one.copies.iter().map(name));
             brokers.extend(one.from.iter().chain(&one.copies).copied());
         }
-        for broker in brokers {
+        // One that is away sends nothing, and could not say what its rates are.
+        for broker in brokers.into_iter().filter(|broker| !cluster.is_away(*broker)) {
             if let Entry::Vacant(before) = self.brokers.entry(broker) {
                 before.insert(own(client, &Resource::Broker(broker), &RATES).await?);
             }
@@ -69,7 +71,7 @@ impl Throttled {
             client.alter_broker_anywhere(broker, &changes).await?;
         }
         for (topic, lists) in topics {
-            self.name_replicas(client, topic, lists).await?;
+            unless_deleted(self.name_replicas(client, topic, lists).await)?;
         }
         Ok(())
     }
@@ -79,7 +81,7 @@ impl Throttled {
         client: &Client,
         topic: &str,
         lists: [BTreeSet<String>; 2],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ClientError> {
         let resource = Resource::Topic(topic.to_owned());
         let before = own(client, &resource, &REPLICAS).await?;
         let named = self.topics.entry(topic.to_owned()).or_default();
@@ -104,14 +106,7 @@ impl Throttled {
     /// Takes away what was set, and has in force again what was before.
     pub(super) async fn restore(&self, client: &Client) -> Result<(), Failure> {
         for (topic, named) in &self.topics {
-            let resource = Resource::Topic(topic.clone());
-            let now = own(client, &resource, &REPLICAS).await?;
-            let changes: Vec<_> = (0..REPLICAS.len())
-                .filter_map(|side| without(REPLICAS[side], now[side].as_deref(), &named[side]))
-                .collect();
-            if !changes.is_empty() {
-                client.alter_configs(&resource, &changes, false).await?;
-            }
+            unless_deleted(take_names_back(client, topic, named).await)?;
         }
         for (broker, before) in &self.brokers {
             let changes: Vec<_> = RATES
@@ -125,6 +120,30 @@ impl Throttled {
             client.alter_broker_anywhere(*broker, &changes).await?;
         }
         Ok(())
+    }
+}
+
+async fn take_names_back(
+    client: &Client,
+    topic: &str,
+    named: &[BTreeSet<String>; 2],
+) -> Result<(), ClientError> {
+    let resource = Resource::Topic(topic.to_owned());
+    let now = own(client, &resource, &REPLICAS).await?;
+    let changes: Vec<_> = (0..REPLICAS.len())
+        .filter_map(|side| without(REPLICAS[side], now[side].as_deref(), &named[side]))
+        .collect();
+    if !changes.is_empty() {
+        client.alter_configs(&resource, &changes, false).await?;
+    }
+    Ok(())
+}
+
+/// A topic that was deleted meanwhile has no settings to be changed.
+fn unless_deleted(changed: Result<(), ClientError>) -> Result<(), ClientError> {
+    match changed {
+        Err(error) if error.wire() == Some(WireError::UnknownTopicOrPartition) => Ok(()),
+        other => other,
     }
 }
 
@@ -182,7 +201,7 @@ async fn own(
     client: &Client,
     resource: &Resource,
     keys: &[&str; 2],
-) -> Result<[Option<String>; 2], Failure> {
+) -> Result<[Option<String>; 2], ClientError> {
     let names: Vec<String> = keys.iter().map(|key| (*key).to_owned()).collect();
     let found = client.describe_configs(resource, Some(&names), false).await?;
     let is_own = |source| matches!(source, ConfigSource::Topic | ConfigSource::Broker);

@@ -259,6 +259,26 @@ impl Client {
         &self,
         wanted: &[(Partition, Option<Vec<i32>>)],
     ) -> Result<PerElement<()>, ClientError> {
+        self.alter_reassignments(wanted, true).await
+    }
+
+    /// As [`Client::reassign`], but a partition is refused whose number of replicas would change
+    /// (KIP-860), where the broker can tell: Metadata shows one that is on the move with more of them.
+    ///
+    /// # Errors
+    /// The failure to reach a broker; each partition has its own.
+    pub async fn relocate(
+        &self,
+        wanted: &[(Partition, Option<Vec<i32>>)],
+    ) -> Result<PerElement<()>, ClientError> {
+        self.alter_reassignments(wanted, false).await
+    }
+
+    async fn alter_reassignments(
+        &self,
+        wanted: &[(Partition, Option<Vec<i32>>)],
+        may_resize: bool,
+    ) -> Result<PerElement<()>, ClientError> {
         let mut topics = BTreeMap::<&str, Vec<ReassignablePartition>>::new();
         for (at, replicas) in wanted {
             let replicas =
@@ -276,9 +296,19 @@ impl Client {
         let request = AlterPartitionReassignmentsRequest::default()
             .with_timeout_ms(self.broker_timeout_ms())
             .with_topics(topics.collect());
+        let build = |version| {
+            Ok(request.clone().with_allow_replication_factor_change(may_resize || version == 0))
+        };
         let api = ApiKey::AlterPartitionReassignments;
         let response = retrying!(self, self.deadline(), async {
-            let response = self.call(Target::Controller, Lane::GENERAL, &request).await?;
+            let response = self
+                .call_versioned::<AlterPartitionReassignmentsRequest, _>(
+                    Target::Controller,
+                    Lane::GENERAL,
+                    AlterPartitionReassignmentsRequest::VERSIONS,
+                    build,
+                )
+                .await?;
             let message = words(&response.error_message);
             ClientError::check(api, response.error_code, message, || "reassignments".to_owned())?;
             Ok(response)

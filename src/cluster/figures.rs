@@ -128,7 +128,7 @@ impl MovesSummary {
         let mut moves = Self::default();
         for one in image.topics().flat_map(|topic| topic.partitions.values()) {
             if one.is_reassigning() {
-                let waits = one.adding_replicas.iter().any(|node| !is_there(image, one, *node));
+                let waits = one.target_replicas().any(|node| !is_there(image, one, node));
                 moves.running += usize::from(!waits);
                 moves.waiting += usize::from(waits);
                 moves.by_balancer += usize::from(one.is_balancing);

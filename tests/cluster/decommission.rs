@@ -1,74 +1,114 @@
-//! `ottla node decommission`, as an operator runs it.
+//! `ottla node decommission` and `ottla topic reassign`, as an operator runs them.
 
-use std::process::Output;
-
-use ottla::client::{Client, NewTopic, Producer, ProducerConfig, Record};
-use tokio::{process::Command, time::timeout};
+use ottla::{
+    base::NodeId,
+    client::{ConfigChange, Resource},
+    metadata::ConfigResource,
+};
 
 use crate::{
-    machine::{Machine, Served, World},
-    wait::LONG,
+    machine::{Machine, SUSPECT_NOBODY, Served, World},
+    topics::{begin_to_move, create, moving, replicas, write},
+    wait::eventually,
 };
 
 const RECORD_BYTES: usize = 64 << 10;
 const RECORDS: usize = 32;
+const RATE: &str = "follower.replication.throttled.rate";
 
-async fn fill(client: &Client) {
-    let producer = Producer::new(client.clone(), ProducerConfig::default());
-    let mut receipts = Vec::new();
-    for _ in 0..RECORDS {
-        let record = Record { value: Some(vec![7; RECORD_BYTES].into()), ..Record::default() };
-        receipts.push(producer.send("t", Some(0), record).await.unwrap());
-    }
-    producer.flush().await;
-    for receipt in receipts {
-        receipt.delivered().await.unwrap();
-    }
+/// A node on each of so many machines, and 2 MiB in the topic `t` on its `holders`.
+async fn start(count: u32, holders: &[i32]) -> (Vec<Machine>, Vec<Served>) {
+    let machines: Vec<_> = (0..count).map(|_| Machine::default()).collect();
+    let settings = [("ottla.balancer.enable", "false"), SUSPECT_NOBODY];
+    let nodes = World::new(count).all(&machines, &settings).await;
+    let client = nodes[0].client();
+    create(&client, "t", 1, 1).await;
+    begin_to_move(&client, "t", holders).await;
+    moving(&client, 0).await;
+    write(&client, "t", RECORDS, RECORD_BYTES).await;
+    (machines, nodes)
 }
 
-async fn decommission(of: &Served, node: i32) -> Output {
-    let servers: Vec<_> = of.node.bootstrap_servers().collect();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
-    command.args(["--bootstrap-server", &servers.join(",")]);
-    command.args(["node", "decommission", &node.to_string()]).kill_on_drop(true);
-    timeout(LONG, command.output()).await.expect("it ends by itself").unwrap()
+/// Waits until the node knows the broker's own rate to be so.
+async fn rate_is(node: &Served, broker: u32, rate: Option<&str>) {
+    let broker = ConfigResource::broker(NodeId(broker));
+    let is = || (node.node.context().image().config_value(&broker, RATE) == rate).then_some(());
+    eventually("the rate is as before", is).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_replicas_fit_nowhere_is_not_begun_to_be_emptied() {
-    let world = World::new(2);
-    let machines = [(); 2].map(|()| Machine::default());
-    let settings = [("ottla.balancer.enable", "false")];
-    let start = |id: u32| world.start_with(id, &machines[id as usize - 1], &[1, 2], &settings);
-    let [first, second] = [1, 2].map(start);
-    first.bootstrap(&[1, 2]).await.unwrap();
-    let nodes = [first.serves().await, second.serves().await];
+    let (machines, nodes) = start(2, &[1]).await;
     let client = nodes[0].client();
-    let topic = NewTopic {
-        name: "t".to_owned(),
-        partitions: Some(1),
-        replication_factor: Some(1),
-        configs: Vec::new(),
-    };
-    client.create_topic(&topic, false).await.unwrap();
-    fill(&client).await;
-    let holder = client.topic("t").await.unwrap().partition(0).unwrap().replicas[0];
-    let other = 3 - holder;
-    let disk = machines[other as usize - 1].first();
-    disk.set_capacity(Some((RECORDS * RECORD_BYTES / 2) as u64));
-
-    let refused = decommission(&nodes[0], holder).await;
-    let said = String::from_utf8(refused.stderr).unwrap();
-    assert_eq!(refused.status.code(), Some(1), "{said}");
-    assert!(said.contains(&format!("node {other} has no room for what would go there")), "{said}");
+    machines[1].first().set_capacity(Some((RECORDS * RECORD_BYTES / 2) as u64));
+    let refused = nodes[0].command("node decommission 1").await;
+    refused.assert(1, "node 2 has no room for what would go there");
     assert!(client.list_reassignments().await.unwrap().is_empty(), "nothing has begun");
 
-    disk.set_capacity(None);
-    let done = decommission(&nodes[0], holder).await;
-    assert!(done.status.success(), "{done:?}");
-    client.invalidate();
-    assert_eq!(client.topic("t").await.unwrap().partition(0).unwrap().replicas, [other]);
-    for node in nodes {
-        node.stop().await;
-    }
+    machines[1].first().set_capacity(None);
+    nodes[0].command("node decommission 1").await.assert(0, "Node 1 is empty");
+    assert_eq!(replicas(&client, "t").await, [2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_node_is_emptied_under_a_throttle_with_an_estimate() {
+    let (_, mut nodes) = start(3, &[1, 3]).await;
+    nodes.remove(2).stop().await;
+    let emptied = nodes[0].command("node decommission 3 --throttle 2000000").await;
+    emptied.assert(0, "about 2 s if it is sent at 2000000 bytes a second");
+    assert_eq!(replicas(&nodes[0].client(), "t").await, [1, 2]);
+    rate_is(&nodes[0], 2, None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operators_own_rate_is_back_also_where_a_topic_is_deleted_on_its_way() {
+    let (_, nodes) = start(2, &[1]).await;
+    let client = nodes[0].client();
+    let own = [ConfigChange::Set(RATE.to_owned(), "4711".to_owned())];
+    client.alter_configs(&Resource::Broker(2), &own, false).await.unwrap();
+    let delete = async {
+        moving(&client, 1).await;
+        client.delete_topics(&["t".to_owned()]).await.unwrap();
+    };
+    let (emptied, ()) =
+        tokio::join!(nodes[0].command("node decommission 1 --throttle 100"), delete);
+    emptied.assert(0, "Node 1 is empty");
+    rate_is(&nodes[0], 2, Some("4711")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_that_waits_for_a_dead_node_says_so_and_ends_when_that_is_emptied_too() {
+    let (_, mut nodes) = start(5, &[1, 2, 3]).await;
+    nodes.remove(2).stop().await;
+    let (asked, client) = (&nodes[0], nodes[0].client());
+    let writes = async {
+        loop {
+            write(&client, "t", 1, 100).await;
+        }
+    };
+    let held_up = tokio::select! {
+        ran = asked.command("node decommission 1 --patience 2s") => ran,
+        never = writes => never,
+    };
+    held_up.assert(3, "1 partitions wait for node 3, which is away");
+    asked.command("topic reassign --verify").await.assert(3, "wait for node 3");
+    let waiting = nodes.iter().find_map(|node| node.figure("ottla_moves{state=\"waiting\"}"));
+    assert_eq!(waiting, Some(1.0));
+
+    asked.command("node decommission 3 --patience 20s").await.assert(0, "Node 3 is empty");
+    let mut holders = replicas(&client, "t").await;
+    holders.sort_unstable();
+    assert_eq!(holders, [2, 4, 5]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_move_is_planned_for_evenness_that_would_wait_for_a_dead_node() {
+    let (_, mut nodes) = start(3, &[1, 3]).await;
+    let client = nodes[0].client();
+    create(&client, "u", 1, 1).await;
+    begin_to_move(&client, "u", &[1, 3]).await;
+    moving(&client, 0).await;
+    nodes[0].command("topic reassign --plan").await.assert(0, "would be copied");
+    nodes.remove(2).stop().await;
+    nodes[0].command("topic reassign --plan").await.assert(0, "there is nothing to move");
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    process::Output,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -24,11 +25,15 @@ use ottla::{
 };
 use tempfile::TempDir;
 use tokio::{
+    process::Command,
     task::JoinHandle,
     time::{Instant, timeout},
 };
 
 use crate::wait::{LONG, eventually, let_go};
+
+/// No broker is fenced because it is silent, however busy the machine is.
+pub(crate) const SUSPECT_NOBODY: (&str, &str) = ("ottla.cluster.suspicion.timeout.ms", "0");
 
 const LOOPBACK: &str = "127.0.0.1:0";
 const LOG_THREADS: usize = 2;
@@ -314,6 +319,16 @@ impl Served {
         Client::new(config, Arc::new(TcpConnect)).unwrap()
     }
 
+    /// Runs `ottla` with these words against this node, as an operator does.
+    pub(crate) async fn command(&self, words: &str) -> Ran {
+        let servers: Vec<_> = self.node.bootstrap_servers().collect();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
+        command.args(["--bootstrap-server", &servers.join(",")]).args(words.split(' '));
+        let ran = timeout(LONG, command.kill_on_drop(true).output()).await;
+        let Output { status, stdout, stderr } = ran.expect("it ends by itself").unwrap();
+        Ran { code: status.code(), said: String::from_utf8([stdout, stderr].concat()).unwrap() }
+    }
+
     /// Waits until this node knows of a topic that was created through another.
     pub(crate) async fn hears_of(&self, topic: &str) {
         let context = self.node.context();
@@ -362,6 +377,26 @@ impl Served {
         timeout(LONG, node.stop()).await.expect("the node stops").unwrap();
         // What still runs of it holds the socket for a moment.
         eventually("the port is free", || std::net::UdpSocket::bind(address).ok()).await;
+    }
+}
+
+/// What came of a command.
+#[must_use]
+pub(crate) struct Ran {
+    code: Option<i32>,
+    /// Standard output, and then standard error.
+    pub(crate) said: String,
+}
+
+impl Ran {
+    #[track_caller]
+    pub(crate) fn assert(&self, code: i32, says: &str) {
+        assert!(
+            self.code == Some(code) && self.said.contains(says),
+            "{:?}: {}",
+            self.code,
+            self.said
+        );
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ottla::client::{
     Client, Consumer, ConsumerConfig, NewTopic, Partition, Producer, ProducerConfig, Record,
+    WireError,
 };
 use tokio::time::{Instant, sleep};
 
@@ -77,6 +78,8 @@ async fn a_partition_moves_to_other_nodes_with_all_it_holds() {
     let first = settled(&client).await;
     let others: Vec<i32> = (1..=3).filter(|id| !first.contains(id)).collect();
 
+    let more = client.relocate(&[(at.clone(), Some(others.clone()))]).await.unwrap();
+    assert_eq!(more[0].1.as_ref().unwrap_err().wire(), Some(WireError::InvalidReplicationFactor));
     let outcomes = client.reassign(&[(at.clone(), Some(others.clone()))]).await.unwrap();
     assert!(outcomes.iter().all(|(_, outcome)| outcome.is_ok()), "{outcomes:?}");
     assert_eq!(settled(&client).await, others, "none of those who had it before");

@@ -14,15 +14,13 @@ use ottla::{
 use tokio::time::timeout;
 
 use crate::{
-    machine::{Machine, Served, World},
+    machine::{Machine, SUSPECT_NOBODY, Served, World},
     topics::write,
     wait::{LONG, eventually},
 };
 
 /// So long that nobody is fenced because its session has ended.
 const ENDLESS: [(&str, &str); 1] = [("broker.session.timeout.ms", "3600000")];
-/// Nor because it is silent.
-const SUSPECT_NOBODY: (&str, &str) = ("ottla.cluster.suspicion.timeout.ms", "0");
 
 fn leader(topic: &TopicView) -> Option<u32> {
     topic.partition(0).and_then(|partition| u32::try_from(partition.leader).ok())

@@ -5,14 +5,13 @@
 
 use std::time::Duration;
 
-use ottla::client::{
-    Acks, Client, ConfigChange, NewTopic, Partition, Producer, ProducerConfig, Record, Resource,
-};
-use tokio::time::{Instant, sleep};
+use ottla::client::{Client, ConfigChange, Resource};
+use tokio::time::Instant;
 
 use crate::{
     machine::{Served, World},
-    wait::{LONG, eventually},
+    topics::{begin_to_move, create, moving, replicas, write},
+    wait::eventually,
 };
 
 const RECORD_BYTES: usize = 16 << 10;
@@ -22,31 +21,6 @@ const MOVED_BYTES: u64 = (RECORDS * RECORD_BYTES) as u64;
 
 async fn start() -> Vec<Served> {
     World::new(3).three(&[("ottla.balancer.enable", "false")]).await
-}
-
-async fn create(client: &Client, name: &str, replicas: i16) {
-    let topic = NewTopic {
-        name: name.to_owned(),
-        partitions: Some(1),
-        replication_factor: Some(replicas),
-        configs: vec![("min.insync.replicas".to_owned(), replicas.to_string())],
-    };
-    client.create_topic(&topic, false).await.unwrap();
-}
-
-/// Returns once all is acknowledged by all in sync.
-async fn write(client: &Client, topic: &str, records: usize) {
-    let config = ProducerConfig { acks: Acks::All, ..ProducerConfig::default() };
-    let producer = Producer::new(client.clone(), config);
-    let mut receipts = Vec::new();
-    for _ in 0..records {
-        let record = Record { value: Some(vec![7; RECORD_BYTES].into()), ..Record::default() };
-        receipts.push(producer.send(topic, Some(0), record).await.unwrap());
-    }
-    producer.flush().await;
-    for receipt in receipts {
-        receipt.delivered().await.unwrap();
-    }
 }
 
 async fn set(client: &Client, resource: Resource, pairs: &[(&str, &str)]) {
@@ -70,26 +44,6 @@ async fn heard(nodes: &[Served]) {
     eventually("all have heard", all).await;
 }
 
-async fn replicas(client: &Client, topic: &str) -> Vec<i32> {
-    client.invalidate();
-    client.topic(topic).await.unwrap().partition(0).unwrap().replicas.clone()
-}
-
-async fn begin_to_move(client: &Client, topic: &str, to: &[i32]) {
-    let wanted = [(Partition::new(topic, 0), Some(to.to_vec()))];
-    for (_, outcome) in client.reassign(&wanted).await.unwrap() {
-        outcome.unwrap();
-    }
-}
-
-async fn settled(client: &Client) {
-    let deadline = Instant::now() + LONG;
-    while !client.list_reassignments().await.unwrap().is_empty() {
-        assert!(Instant::now() < deadline, "it is still on the move");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
 /// The metrics of all nodes: how much was throttled on that side.
 fn throttled_bytes(nodes: &[Served], side: &str, by: &str) -> f64 {
     let label = format!("{{side=\"{side}\",by=\"{by}\"}} ");
@@ -108,8 +62,8 @@ async fn a_move_takes_the_time_that_its_rate_gives(side: &str) {
     let rate = MOVED_BYTES / 2;
     let nodes = start().await;
     let client = nodes[0].client();
-    create(&client, "t", 1).await;
-    write(&client, "t", RECORDS).await;
+    create(&client, "t", 1, 1).await;
+    write(&client, "t", RECORDS, RECORD_BYTES).await;
     let from = replicas(&client, "t").await;
     let to: Vec<i32> = (1..=3).filter(|id| !from.contains(id)).collect();
     let list = format!("{side}.replication.throttled.replicas");
@@ -118,7 +72,7 @@ async fn a_move_takes_the_time_that_its_rate_gives(side: &str) {
     heard(&nodes).await;
     let began = Instant::now();
     begin_to_move(&client, "t", &to[..1]).await;
-    settled(&client).await;
+    moving(&client, 0).await;
     let took = began.elapsed();
     // Two seconds less what a moment allows at once, and a frame or grant, which may be before.
     assert!(took > Duration::from_millis(1_500), "{took:?}");
@@ -145,8 +99,8 @@ async fn a_follower_has_no_more_sent_to_it_than_its_rate() {
 async fn what_is_in_sync_is_not_slowed_and_another_rate_counts_at_once() {
     let nodes = start().await;
     let client = nodes[0].client();
-    create(&client, "t", 2).await;
-    write(&client, "t", RECORDS).await;
+    create(&client, "t", 2, 2).await;
+    write(&client, "t", RECORDS, RECORD_BYTES).await;
     let from = replicas(&client, "t").await;
     let third: Vec<i32> = (1..=3).filter(|id| !from.contains(id)).collect();
     let to = [from[0], from[1], third[0]];
@@ -162,12 +116,12 @@ async fn what_is_in_sync_is_not_slowed_and_another_rate_counts_at_once() {
     begin_to_move(&client, "t", &to).await;
     // Of the same partition, to both that are in sync and are throttled as well by their names: at
     // the throttle's rate this would take another half an hour.
-    write(&client, "t", RECORDS).await;
+    write(&client, "t", RECORDS, RECORD_BYTES).await;
     assert_eq!(client.list_reassignments().await.unwrap().len(), 1, "the third waits yet");
     for side in ["leader", "follower"] {
         set_rates(&client, &format!("{side}.replication.throttled.rate"), 1 << 40).await;
     }
-    settled(&client).await;
+    moving(&client, 0).await;
     assert_eq!(replicas(&client, "t").await, to);
     for node in nodes {
         node.stop().await;

@@ -88,6 +88,7 @@ quorum() {
 
 reassign() {
   local waited=0
+  fails 1 'ottla topic list' topic reassign --plan "$topic-none"
   ottla topic reassign --plan "$topic" | has 'nothing to move\|partitions would be copied'
   ottla topic reassign --execute "$topic"
   until ottla topic reassign --verify "$topic" | has 'othing is on the move'; do
