@@ -42,5 +42,12 @@ async fn a_client_that_believes_in_another_leader_epoch_is_told_so() {
         let fetched = client.call(Target::Node(leader), Lane::GENERAL, &request).await.unwrap();
         let partition = &fetched.responses[0].partitions[0];
         assert_eq!(partition.error_code, answer, "epoch {believed} instead of {epoch}");
+        if believed == before {
+            // KIP-951
+            let named = &partition.current_leader;
+            assert_eq!((named.leader_id.0, named.leader_epoch), (leader, epoch));
+            let reached: Vec<_> = fetched.node_endpoints.iter().map(|at| at.node_id.0).collect();
+            assert_eq!(reached, [leader]);
+        }
     }
 }

@@ -5,6 +5,7 @@
 mod balancer;
 mod decommission;
 mod directories;
+mod figures;
 mod formation;
 mod groups;
 mod leader_epochs;
