@@ -109,6 +109,16 @@ pub trait Id: Copy {
     fn uuid(self) -> Uuid;
 }
 
+/// A new identifier, made of random bytes. Like Kafka's it does not begin with a dash when it is printed:
+/// command lines would take it for an option.
+#[must_use]
+pub fn random_uuid(mut random: [u8; 16]) -> Uuid {
+    if BASE64[usize::from(random[0] >> 2)] == b'-' {
+        random[0] = !random[0];
+    }
+    uuid::Builder::from_random_bytes(random).into_uuid()
+}
+
 /// A text that is not an identifier in Kafka's form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not an id: expected 22 characters of URL-safe base 64, as Kafka prints it")]
@@ -238,6 +248,14 @@ mod tests {
         }
         // As Kafka's own Uuid.toString prints it.
         assert_eq!(TopicId(Uuid::from_u128(1)).to_string(), "AAAAAAAAAAAAAAAAAAAAAQ");
+    }
+
+    #[test]
+    fn no_new_id_looks_like_an_option() {
+        for byte in 0..=u8::MAX {
+            let id = DirectoryId(random_uuid([byte; 16])).to_string();
+            assert!(!id.starts_with('-'), "{id}");
+        }
     }
 
     #[test]

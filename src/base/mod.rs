@@ -19,6 +19,7 @@ pub use clock::{Clock, SystemClock, TokioClock};
 pub use ids::{
     BrokerEpoch, ClusterId, DirectoryId, Epoch, Id, LeaderEpoch, NodeId, Offset, ParseIdError,
     PartitionEpoch, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition,
+    random_uuid,
 };
 pub use log_limit::LogLimit;
 pub use planted::Planted;

@@ -19,7 +19,7 @@ use super::{
     summary::Summary,
     watch::EXPIRY_WARNING,
 };
-use crate::base::{ClusterId, NodeId};
+use crate::base::{ClusterId, NodeId, random_uuid};
 
 const CA: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
@@ -114,7 +114,8 @@ pub fn new_ca(
     let (certificate, key) = (directory.join(CA), directory.join(CA_KEY));
     refuse_existing(&[&certificate, &key], remedy)?;
     make_directory(directory)?;
-    let cluster_id = cluster_id.unwrap_or_else(|| ClusterId(Uuid::new_v4()));
+    let cluster_id =
+        cluster_id.unwrap_or_else(|| ClusterId(random_uuid(Uuid::new_v4().into_bytes())));
     let identity = Identity { cluster_id, node_id: None };
     let pair = issue::ca(identity, now_ms, days.unwrap_or(CA_DAYS))?;
     // The key first: a CA whose key was never written could not be told from a good one.
@@ -161,7 +162,8 @@ pub fn new_request(new: &Request) -> Result<(ClusterId, PathBuf), CertError> {
     let (key, request) = (new.directory.join(KEY), new.directory.join(REQUEST));
     let remedy = "remove it first if nothing uses it any more";
     refuse_existing(&[&key, &request], remedy)?;
-    let cluster_id = new.cluster_id.unwrap_or_else(|| ClusterId(Uuid::new_v4()));
+    let cluster_id =
+        new.cluster_id.unwrap_or_else(|| ClusterId(random_uuid(Uuid::new_v4().into_bytes())));
     let identity = Identity { cluster_id, node_id: Some(new.node_id) };
     let pair = issue::request(identity, &new.hosts)?;
     make_directory(&new.directory)?;

@@ -47,7 +47,7 @@ use tracing::{info, warn};
 
 use crate::{
     api::{Api, Context, ContextParts, Published},
-    base::{Blocking, BlockingStopped, Clock, ClusterId, DirectoryId, NodeId},
+    base::{Blocking, BlockingStopped, Clock, ClusterId, DirectoryId, NodeId, random_uuid},
     cluster::Cluster,
     config::{BrokerConfig, NodeConfig},
     controller::{self, Controller, driver},
@@ -447,7 +447,7 @@ fn watch_over(
 fn rng_uuid(rng: &mut impl Rng) -> uuid::Uuid {
     let mut bytes = [0; 16];
     rng.fill_bytes(&mut bytes);
-    uuid::Builder::from_random_bytes(bytes).into_uuid()
+    random_uuid(bytes)
 }
 
 /// Opens the logs that are there, and takes up what the image gives to this node.
