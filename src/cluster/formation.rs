@@ -212,13 +212,16 @@ impl Cluster {
 
     /// How this node stands, for others that look around.
     pub(super) fn standing(&self) -> Standing {
-        let Some(quorum) = self.quorum() else { return Standing::default() };
+        let is_starting = self.0.figures.get().is_none();
+        let Some(quorum) = self.quorum() else {
+            return Standing { is_starting, ..Standing::default() };
+        };
         let status = quorum.status();
         let found = first_voters(&status.configuration).map(|voters| {
             let bootstrap = Bootstrap { cluster_id: status.identity.cluster_id, voters };
             Found::new(uuid::Uuid::nil(), &bootstrap)
         });
-        Standing { is_member: true, found, leader: self.leader_hint() }
+        Standing { is_member: true, found, leader: self.leader_hint(), is_starting }
     }
 
     /// Asks every seed how it stands.

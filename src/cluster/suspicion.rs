@@ -26,7 +26,7 @@ use tracing::{info, warn};
 
 use super::{
     Cluster,
-    wire::{Answer, Ask, Figures, Inquire},
+    wire::{Answer, Ask, Inquire},
 };
 use crate::{
     base::{BrokerEpoch, NodeId},
@@ -75,11 +75,19 @@ impl Office {
 }
 
 impl Cluster {
-    /// Asks a node for a sign of life, and waits for it; for ever where there is none.
+    /// Waits until a node says that it has its logs open; for ever where it does not.
     pub async fn wait_for(&self, node: NodeId, deadline: Instant) {
-        while self.ask(node, Ask::Inquire(Inquire {}), deadline).await.is_err() {
+        while self.has_logs_open(node, deadline).await != Some(true) {
             // It may only have been started again, which ends the connections to it.
             sleep(AGAIN).await;
+        }
+    }
+
+    /// None where the node does not answer.
+    async fn has_logs_open(&self, node: NodeId, deadline: Instant) -> Option<bool> {
+        match self.ask(node, Ask::Inquire(Inquire {}), deadline).await {
+            Ok(Answer::Standing(standing)) => Some(!standing.is_starting),
+            _ => None,
         }
     }
 
@@ -157,7 +165,7 @@ impl Cluster {
 
     /// Whether a node says at once that it is there.
     async fn answers(&self, node: NodeId) -> bool {
-        self.ask(node, Ask::Inquire(Inquire {}), Instant::now() + GRACE).await.is_ok()
+        self.has_logs_open(node, Instant::now() + GRACE).await.is_some()
     }
 
     /// From when on a node's silence counts.
@@ -210,9 +218,9 @@ impl Cluster {
     async fn serves(&self, node: NodeId) -> bool {
         let is_unfenced = |quorum: &Handle| quorum.image().broker(node).is_some_and(|b| !b.fenced);
         while self.quorum().is_some_and(is_unfenced) {
-            match self.ask(node, Ask::Figures(Figures {}), Instant::now() + GRACE).await {
-                Ok(answer) => return matches!(answer, Answer::Figures(_)),
-                Err(_) => sleep(AGAIN).await,
+            match self.has_logs_open(node, Instant::now() + GRACE).await {
+                Some(serves) => return serves,
+                None => sleep(AGAIN).await,
             }
         }
         false

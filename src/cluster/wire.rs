@@ -137,6 +137,9 @@ pub(super) struct Standing {
     /// The leader that it knows.
     #[prost(message, optional, tag = "3")]
     pub(super) leader: Option<Leader>,
+    /// Whether its logs are not open yet.
+    #[prost(bool, tag = "4")]
+    pub(super) is_starting: bool,
 }
 
 /// Where the leader is.

@@ -23,6 +23,14 @@ pub trait Listener: Send + 'static {
     /// How a stream takes records straight from a file, where it can.
     const SEND_FILE: Option<SendFile<Self::Stream>> = None;
 
+    /// Lets connections in from now on, where they were refused so far.
+    ///
+    /// # Errors
+    /// Where another listens at its address by now.
+    fn open(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Waits for the next connection. Must be cancel safe.
     ///
     /// # Errors
@@ -63,7 +71,13 @@ const USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The system's TCP listener.
 #[derive(Debug)]
-pub struct TcpListener(tokio::net::TcpListener);
+pub struct TcpListener(State);
+
+#[derive(Debug)]
+enum State {
+    Reserved { socket: Socket, backlog: i32 },
+    Open(tokio::net::TcpListener),
+}
 
 impl TcpListener {
     /// Listens on `address`. Must be called within a tokio runtime.
@@ -71,6 +85,17 @@ impl TcpListener {
     /// # Errors
     /// Where the address is taken, or not one of this machine.
     pub fn bind(address: SocketAddr, buffers: SocketBuffers) -> io::Result<Self> {
+        let mut listener = Self::reserve(address, buffers)?;
+        listener.open()?;
+        Ok(listener)
+    }
+
+    /// Takes `address`, and refuses connections until [`Listener::open`]: a client that is refused asks
+    /// another broker, one that is let in waits for an answer.
+    ///
+    /// # Errors
+    /// Where the address is taken, or not one of this machine.
+    pub fn reserve(address: SocketAddr, buffers: SocketBuffers) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         // A restarted node takes its port back while old connections are in TIME_WAIT.
         socket.set_reuse_address(true)?;
@@ -84,8 +109,7 @@ impl TcpListener {
         if let Some(bytes) = buffers.receive_bytes {
             socket.set_recv_buffer_size(bytes)?;
         }
-        socket.listen(buffers.backlog)?;
-        Ok(Self(tokio::net::TcpListener::from_std(socket.into())?))
+        Ok(Self(State::Reserved { socket, backlog: buffers.backlog }))
     }
 }
 
@@ -95,14 +119,28 @@ impl Listener for TcpListener {
     #[cfg(target_os = "linux")]
     const SEND_FILE: Option<SendFile<TcpStream>> = Some(send_file);
 
+    fn open(&mut self) -> io::Result<()> {
+        if let State::Reserved { socket, backlog } = &self.0 {
+            socket.listen(*backlog)?;
+            self.0 = State::Open(tokio::net::TcpListener::from_std(socket.try_clone()?.into())?);
+        }
+        Ok(())
+    }
+
     async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        let (stream, peer) = self.0.accept().await?;
+        let State::Open(listener) = &self.0 else { return Err(io::ErrorKind::NotConnected.into()) };
+        let (stream, peer) = listener.accept().await?;
         detect_half_open(&stream)?;
         Ok((stream, peer))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        match &self.0 {
+            State::Reserved { socket, .. } => {
+                socket.local_addr()?.as_socket().ok_or(io::ErrorKind::Unsupported.into())
+            }
+            State::Open(listener) => listener.local_addr(),
+        }
     }
 }
 

@@ -176,8 +176,8 @@ pub enum StartError {
     /// The controller refused this node.
     #[error(transparent)]
     Registration(#[from] broker::RegistrationError),
-    /// A listener does not know its address.
-    #[error("listener {name} does not say where it listens")]
+    /// A listener does not know its address, or another has taken that meanwhile.
+    #[error("listener {name} cannot listen: is its port in use?")]
     Listener {
         /// Its name.
         name: String,
@@ -238,7 +238,7 @@ impl Node {
     async fn begin<L: Listener>(
         config: Arc<NodeConfig>,
         mut seams: Seams,
-        listeners: Vec<(String, L)>,
+        mut listeners: Vec<(String, L)>,
         tasks: &mut JoinSet<()>,
         deciding: &mut JoinSet<()>,
     ) -> Result<Self, StartError> {
@@ -314,6 +314,12 @@ impl Node {
         tasks.spawn(follow::run(follow, followed, context.clone()));
         watch_over(&context, &seams.registry, planned, &stop, tasks);
 
+        // Before clients are sent here, and not while the logs are recovered.
+        for (name, listener) in &mut listeners {
+            listener
+                .open()
+                .map_err(|source| StartError::Listener { name: name.clone(), source })?;
+        }
         let registration = broker::Registration {
             endpoints: endpoints.clone(),
             cluster: membership::reached_at(&cluster, &config),

@@ -220,7 +220,9 @@ fn operators(
 ) -> Result<(oneshot::Sender<()>, Option<JoinHandle<()>>), ProcessError> {
     let (stop, stopped) = oneshot::channel();
     let Some(address) = &config.http_listener else { return Ok((stop, None)) };
-    let listener = bind_one(&address.host, address.port, SocketBuffers::default())?;
+    let listener = bind_one(&address.host, address.port, |at| {
+        TcpListener::bind(at, SocketBuffers::default())
+    })?;
     let sources = http::Sources {
         registry: registry.clone(),
         readiness: readiness.clone(),
@@ -246,16 +248,21 @@ fn bind(config: &NodeConfig) -> Result<Vec<(String, TcpListener)>, ProcessError>
     };
     let mut listeners = Vec::with_capacity(config.listeners.len());
     for listener in &config.listeners {
-        let bound = bind_one(&listener.host, listener.port, buffers)?;
+        let bound =
+            bind_one(&listener.host, listener.port, |at| TcpListener::reserve(at, buffers))?;
         listeners.push((listener.name.clone(), bound));
     }
     Ok(listeners)
 }
 
-fn bind_one(host: &str, port: u16, buffers: SocketBuffers) -> Result<TcpListener, ProcessError> {
+fn bind_one(
+    host: &str,
+    port: u16,
+    bind: impl FnOnce(SocketAddr) -> io::Result<TcpListener>,
+) -> Result<TcpListener, ProcessError> {
     let host = if host.is_empty() { "0.0.0.0" } else { host };
     let error = |source| ProcessError::Bind { address: format!("{host}:{port}"), source };
-    TcpListener::bind(resolve(host, port).map_err(error)?, buffers).map_err(error)
+    resolve(host, port).and_then(bind).map_err(error)
 }
 
 /// A port of the system's choice, on the interface that `host` stands for.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::SocketAddr,
     process::Output,
     sync::{
         Arc,
@@ -17,7 +18,7 @@ use ottla::{
     config::NodeConfig,
     log::{Dir, SimDir},
     metadata::Release,
-    net::{SocketBuffers, TcpListener},
+    net::{Listener as _, SocketBuffers, TcpListener},
     node::{Beginning, ClusterSeams, Node, Operator, READINESS, Seams, StartError},
     observability::{Readiness, Registry},
     quorum::MemStore,
@@ -99,6 +100,8 @@ impl Machine {
 pub(crate) struct Started {
     pub(crate) operator: Operator,
     pub(crate) readiness: Readiness,
+    /// Where it is going to serve them.
+    pub(crate) clients: SocketAddr,
     registry: Registry,
     log_io: Blocking,
     node: JoinHandle<Result<Node, StartError>>,
@@ -240,14 +243,15 @@ impl World {
             fatal: Arc::new(|fatal| panic!("the quorum cannot go on: {fatal}")),
         };
         let listener =
-            TcpListener::bind(LOOPBACK.parse().unwrap(), SocketBuffers::default()).unwrap();
+            TcpListener::reserve(LOOPBACK.parse().unwrap(), SocketBuffers::default()).unwrap();
+        let clients = listener.local_addr().unwrap();
         let listeners = vec![("PLAINTEXT".to_owned(), listener)];
         let directories = machine.directories();
         let node = tokio::spawn(async move {
             let_go(directories).await;
             Node::start(config, seams, listeners).await
         });
-        Started { operator, readiness, registry, log_io, node }
+        Started { operator, readiness, clients, registry, log_io, node }
     }
 }
 

@@ -181,7 +181,10 @@ async fn others_lead_while_a_node_recovers_that_was_back_before_its_silence_was_
 
     let recovery = machine.first().hold_segments();
     let again = world.start_with(crashed, machine, &[1, 2, 3], &settings);
+    let first_answer = nodes[0].client().topic("t").await.unwrap();
+    assert!(leader(&first_answer).is_some_and(|leader| leader != crashed), "{first_answer:?}");
     write(&nodes[0].client(), "t", 1, 1).await;
+    assert!(std::net::TcpStream::connect(again.clients).is_err(), "a client would wait there");
     drop(recovery);
     again.serves().await;
 }
