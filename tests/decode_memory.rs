@@ -4,10 +4,10 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
 
 #[expect(dead_code, reason = "the guard uses all of it")]
-#[path = "../src/protocol/shape/table.rs"]
+#[path = "../src/core/protocol/shape/table.rs"]
 mod table;
 #[expect(dead_code, reason = "the guard's unit tests use all of it")]
-#[path = "../src/protocol/shape/writer.rs"]
+#[path = "../src/core/protocol/shape/writer.rs"]
 mod writer;
 
 use bytes::Bytes;

@@ -5,10 +5,10 @@
 
 mod common;
 #[expect(dead_code, reason = "the guard uses all of it")]
-#[path = "../src/protocol/shape/table.rs"]
+#[path = "../src/core/protocol/shape/table.rs"]
 mod table;
 #[expect(dead_code, reason = "the guard's unit tests use all of it")]
-#[path = "../src/protocol/shape/writer.rs"]
+#[path = "../src/core/protocol/shape/writer.rs"]
 mod writer;
 
 use bytes::{BufMut, Bytes};

@@ -114,7 +114,7 @@ type Slot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
 
 /// An operation's attempts so far.
 #[derive(Debug)]
-pub(crate) struct Retry {
+pub struct Retry {
     client: Client,
     began: Instant,
     deadline: Instant,
@@ -122,12 +122,12 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    pub(crate) fn new(client: &Client, deadline: Instant) -> Self {
+    pub fn new(client: &Client, deadline: Instant) -> Self {
         Self { client: client.clone(), began: Instant::now(), deadline, attempts: 0 }
     }
 
     /// Waits until the next attempt, or says that there should be none.
-    pub(crate) async fn again(&mut self, error: ClientError) -> Result<(), ClientError> {
+    pub async fn again(&mut self, error: ClientError) -> Result<(), ClientError> {
         self.attempts += 1;
         let attempts = self.attempts;
         if error.invalidates_metadata() {
@@ -150,9 +150,11 @@ impl Retry {
 
 /// Runs an async block until it succeeds, fails for good, or the budget or the deadline is used
 /// up. A macro, since the future of an async closure cannot be known to be `Send`.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! retrying {
     ($client:expr, $deadline:expr, $attempt:expr) => {{
-        let mut retry = $crate::client::Retry::new(&$client, $deadline);
+        let mut retry = $crate::Retry::new(&$client, $deadline);
         loop {
             match $attempt.await {
                 Ok(done) => break Ok(done),
@@ -165,7 +167,6 @@ macro_rules! retrying {
         }
     }};
 }
-pub(crate) use retrying;
 
 /// A client of one cluster. Clones share connections and metadata.
 #[derive(Debug, Clone)]
@@ -233,7 +234,8 @@ impl Client {
         Instant::now() + self.0.config.operation_timeout
     }
 
-    pub(crate) fn client_id(&self) -> &StrBytes {
+    #[doc(hidden)]
+    pub fn client_id(&self) -> &StrBytes {
         &self.0.client_id
     }
 

@@ -36,7 +36,7 @@ const READ_STEP_BYTES: usize = 256 * 1024;
 
 /// An encoded request.
 #[derive(Debug)]
-pub(crate) struct Frame {
+pub struct Frame {
     pub(crate) api: ApiKey,
     /// The length, the header with a blank correlation id at bytes 8..12, and the body up to
     /// `parts`.
@@ -60,7 +60,7 @@ struct Waiting {
 
 /// A handle to a connection. The connection ends with the last of them.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     outgoing: mpsc::Sender<Outgoing>,
     address: Arc<str>,
     versions: Versions,
@@ -69,7 +69,7 @@ pub(crate) struct Connection {
 
 /// A request that has been handed to the connection.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub struct Pending {
     reply: oneshot::Receiver<Result<Bytes, ClientError>>,
     outgoing: mpsc::Sender<Outgoing>,
     address: Arc<str>,
@@ -110,7 +110,7 @@ impl Connection {
     }
 
     /// Queues `frame`, waiting for room. Requests are written in the order of these calls.
-    pub(crate) async fn send(&self, frame: Frame) -> Result<Pending, ClientError> {
+    pub async fn send(&self, frame: Frame) -> Result<Pending, ClientError> {
         let place = self.outgoing.reserve().await;
         let gone = |_| ClientError::Disconnected { address: Arc::clone(&self.address) };
         Ok(self.hand_over(place.map_err(gone)?, frame))
@@ -138,7 +138,7 @@ impl Pending {
     }
 
     /// As [`Pending::wait`], and may be dropped and called again until it has answered.
-    pub(crate) async fn answer(&mut self) -> Result<Bytes, ClientError> {
+    pub async fn answer(&mut self) -> Result<Bytes, ClientError> {
         let reply = tokio::select! {
             biased;
             reply = &mut self.reply => reply.ok(),

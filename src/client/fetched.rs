@@ -192,7 +192,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::client::{
+    use crate::{
         Compression,
         records::{Body, Record, Writer},
     };

@@ -39,7 +39,7 @@ impl Acks {
 
 /// A batch on its way to one partition.
 #[derive(Debug, Clone)]
-pub(crate) struct Addressed {
+pub struct Addressed {
     pub(crate) topic: Arc<str>,
     pub(crate) topic_id: TopicId,
     pub(crate) partition: i32,
@@ -48,7 +48,7 @@ pub(crate) struct Addressed {
 }
 
 impl Addressed {
-    pub(crate) fn new(
+    pub fn new(
         topic: Arc<str>,
         topic_id: TopicId,
         partition: i32,
@@ -68,7 +68,7 @@ pub(crate) fn versions(all_ids_known: bool) -> VersionRange {
 }
 
 /// A produce request of `batches`, each for another partition, those of one topic in a row.
-pub(crate) fn encode(
+pub fn encode(
     batches: &[Addressed],
     acks: Acks,
     timeout_ms: i32,

@@ -1,4 +1,4 @@
-//! The client's parts by themselves, for benchmarks that make their own batches.
+//! Low-level produce calls for `ottla bench`, which builds its own batches. Not a stable API.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use super::{
     produce,
     wire::Error as WireError,
 };
-pub(crate) use super::{
+pub use super::{
     connection::{Connection, Pending},
     produce::{Addressed, encode},
     producer::identify,
@@ -21,7 +21,7 @@ pub(crate) use super::{
 use crate::base::TopicId;
 
 /// A connection for producing to `topic` at `node`, and the version to use.
-pub(crate) async fn produce_connection(
+pub async fn produce_connection(
     client: &Client,
     node: i32,
     lane: Lane,
@@ -34,7 +34,7 @@ pub(crate) async fn produce_connection(
 }
 
 /// The answer, or a timeout after as long as the client waits for one.
-pub(crate) async fn answer_within(
+pub async fn answer_within(
     connection: &Connection,
     pending: &mut Pending,
     client: &Client,
@@ -54,7 +54,7 @@ pub(crate) async fn answer_within(
 }
 
 /// The partitions of a produce response with their base offsets; the first error in it fails.
-pub(crate) fn base_offsets(
+pub fn base_offsets(
     connection: &Connection,
     response: Bytes,
     version: i16,

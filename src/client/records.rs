@@ -12,7 +12,8 @@ use super::{
     error::ClientError,
     wire::{Codec, Compression},
 };
-pub(crate) use crate::protocol::batch::{HEADER_BYTES, Producer as Writer};
+pub(crate) use crate::protocol::batch::HEADER_BYTES;
+pub use crate::protocol::batch::Producer as Writer;
 use crate::{
     base::{LeaderEpoch, Offset},
     protocol::batch::{self, Attributes, LENGTH_PREFIX_BYTES, NewRecord},
@@ -53,12 +54,12 @@ impl Record {
 
 /// An encoded body.
 #[derive(Debug, Clone)]
-pub(crate) struct Body {
-    pub(crate) bytes: Bytes,
-    pub(crate) count: i32,
-    pub(crate) compression: Compression,
-    pub(crate) base_timestamp_ms: i64,
-    pub(crate) max_timestamp_ms: i64,
+pub struct Body {
+    pub bytes: Bytes,
+    pub count: i32,
+    pub compression: Compression,
+    pub base_timestamp_ms: i64,
+    pub max_timestamp_ms: i64,
 }
 
 impl Body {
@@ -86,7 +87,7 @@ impl Body {
     }
 
     /// What the batch takes on the wire and on disk.
-    pub(crate) const fn size_bytes(&self) -> usize {
+    pub const fn size_bytes(&self) -> usize {
         HEADER_BYTES + self.bytes.len()
     }
 
@@ -114,7 +115,7 @@ impl Body {
 }
 
 /// Compresses encoded records.
-pub(crate) fn compress(
+pub fn compress(
     plain: &Bytes,
     compression: Compression,
     level: Option<i32>,
@@ -125,7 +126,7 @@ pub(crate) fn compress(
 }
 
 /// Appends one record as it lies in a batch.
-pub(crate) fn put_record(out: &mut Vec<u8>, record: &Record, timestamp_delta: i64, delta: i32) {
+pub fn put_record(out: &mut Vec<u8>, record: &Record, timestamp_delta: i64, delta: i32) {
     let headers = record.headers.iter().map(|h| (h.name.as_bytes(), h.value.as_deref()));
     let record = NewRecord {
         timestamp_ms: record.timestamp_ms,

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{Delivery, Outcome, Permit};
-use crate::client::records::{Body, Record};
+use crate::records::{Body, Record};
 
 #[derive(Debug)]
 pub(super) struct Waiter {
@@ -108,7 +108,7 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Compression;
+    use crate::Compression;
 
     #[test]
     fn a_batch_waits_for_the_first_one_and_for_those_at_a_former_leader() {

@@ -202,7 +202,7 @@ impl Drop for Producer {
 }
 
 /// Asks for a producer id and epoch; sequences begin at 0.
-pub(crate) async fn identify(client: &Client) -> Result<Writer, ClientError> {
+pub async fn identify(client: &Client) -> Result<Writer, ClientError> {
     let request = InitProducerIdRequest::default()
         .with_transactional_id(None)
         .with_transaction_timeout_ms(60_000)

@@ -19,18 +19,16 @@ use super::{
     identify,
 };
 use crate::{
+    admin::words,
     base::TopicId,
-    client::{
-        admin::words,
-        cluster::{self, Client, Lane, Target},
-        connection,
-        error::ClientError,
-        offsets::Partition,
-        produce::{self, Acks, Addressed},
-        records::{Body, Writer},
-        wire::Error as WireError,
-    },
+    cluster::{self, Client, Lane, Target},
+    connection,
+    error::ClientError,
+    offsets::Partition,
+    produce::{self, Acks, Addressed},
     protocol::{api::FORWARDED, batch::add_sequence},
+    records::{Body, Writer},
+    wire::Error as WireError,
 };
 
 struct Answered {

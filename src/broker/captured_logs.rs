@@ -1,0 +1,54 @@
+//! What is logged, for tests that hold it to something.
+
+use std::{io, sync::Arc};
+
+use parking_lot::Mutex;
+use tracing::subscriber::{DefaultGuard, set_default};
+use tracing_subscriber::{EnvFilter, fmt::MakeWriter};
+
+#[derive(Clone, Default)]
+struct Lines(Arc<Mutex<Vec<u8>>>);
+
+impl io::Write for Lines {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.lock().extend_from_slice(line);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl<'a> MakeWriter<'a> for Lines {
+    type Writer = Self;
+
+    fn make_writer(&'a self) -> Self {
+        self.clone()
+    }
+}
+
+/// Collects what is logged on this thread as long as it lives.
+pub(crate) struct CapturedLogs {
+    lines: Lines,
+    _guard: DefaultGuard,
+}
+
+impl CapturedLogs {
+    /// The warnings and errors of one module, such as `ottla_broker::transport`.
+    pub(crate) fn warnings_of(module: &str) -> Self {
+        let lines = Lines::default();
+        let subscriber = tracing_subscriber::fmt()
+            .with_env_filter(EnvFilter::new(format!("off,{module}=warn")))
+            .with_ansi(false)
+            .without_time()
+            .with_writer(lines.clone())
+            .finish();
+        Self { lines, _guard: set_default(subscriber) }
+    }
+
+    /// What has been logged by now.
+    pub(crate) fn text(&self) -> String {
+        String::from_utf8(self.lines.0.lock().clone()).unwrap()
+    }
+}

@@ -1,0 +1,23 @@
+//! The broker and the metadata quorum.
+//!
+//! `ARCHITECTURE.md` has the module map, and `tests/architecture.rs` checks its import rules. Items
+//! marked `#[doc(hidden)]` are public only for the `ottla` command line and may change.
+
+pub mod api;
+#[cfg(test)]
+mod captured_logs;
+pub mod cert;
+pub mod cluster;
+pub mod controller;
+pub mod coordinator;
+pub mod group;
+pub mod log;
+pub mod metadata;
+pub mod net;
+pub mod node;
+pub mod observability;
+pub mod quorum;
+pub mod replication;
+pub mod transport;
+
+use ottla_core::{base, config, protocol};
