@@ -16,8 +16,9 @@ use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBRecoveryMode, Direction,
-    Env, IteratorMode, LogLevel, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions,
+    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
+    DBRecoveryMode, Direction, Env, IteratorMode, LogLevel, Options, ReadOptions, Snapshot,
+    WriteBatch, WriteOptions,
 };
 
 use super::{
@@ -423,6 +424,9 @@ fn options() -> Result<(Options, Options), StoreError> {
     let mut family = Options::default();
     family.set_block_based_table_factory(&blocks);
     family.set_write_buffer_size(WRITE_BUFFER_BYTES);
+    // The default depends on the codecs that RocksDB was built with, and a build without a codec
+    // cannot read files that use it.
+    family.set_compression_type(DBCompressionType::None);
     Ok((options, family))
 }
 
