@@ -20,9 +20,10 @@ use kafka_protocol::{
 };
 
 use super::{
-    cluster::{Client, Lane, Target, retrying},
+    cluster::{Client, Lane, Target},
     codec::text,
     error::ClientError,
+    retrying,
 };
 use crate::base::TopicId;
 

@@ -17,10 +17,11 @@ use kafka_protocol::{
 use tokio::time::{Duration, timeout};
 
 use super::{
-    cluster::{Client, Lane, Target, retrying},
+    cluster::{Client, Lane, Target},
     codec::text,
     error::ClientError,
     offsets::{OffsetSpec, Partition},
+    retrying,
     wire::{FOLLOWER_LAGS, FollowerLag, follower_lags},
 };
 use crate::base::TopicId;

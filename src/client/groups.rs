@@ -11,10 +11,11 @@ use kafka_protocol::messages::{
 use super::{
     admin::{PerElement, words},
     assignment::decode_assignment,
-    cluster::{Client, Lane, Target, retrying},
+    cluster::{Client, Lane, Target},
     codec::text,
     error::ClientError,
     offsets::Partition,
+    retrying,
 };
 
 /// A group in a list.

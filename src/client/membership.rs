@@ -32,10 +32,11 @@ use super::{
     assignment::{
         Assignor, decode_assignment, decode_subscription, encode_assignment, encode_subscription,
     },
-    cluster::{Client, Lane, Target, retrying},
+    cluster::{Client, Lane, Target},
     codec::text,
     error::ClientError,
     offsets::{Committer, Partition},
+    retrying,
 };
 
 /// How often the leader of a group looks whether there are other partitions than it shared out.

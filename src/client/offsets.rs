@@ -19,9 +19,10 @@ use kafka_protocol::{
 use super::wire::Error as WireError;
 use super::{
     admin::words,
-    cluster::{Client, Lane, Target, retrying},
+    cluster::{Client, Lane, Target},
     codec::text,
     error::ClientError,
+    retrying,
 };
 
 /// Something for each partition, by topic.

@@ -16,10 +16,11 @@ use kafka_protocol::{
 
 use super::{
     admin::{PerElement, words},
-    cluster::{Client, Lane, Target, retrying},
+    cluster::{Client, Lane, Target},
     codec::text,
     error::ClientError,
     offsets::Partition,
+    retrying,
 };
 
 /// A broker that is registered, whether it is there or not.

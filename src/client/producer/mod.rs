@@ -24,11 +24,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use self::task::Task;
 use super::{
-    cluster::{Client, Lane, Target, retrying},
+    cluster::{Client, Lane, Target},
     error::ClientError,
     offsets::Partition,
     produce::Acks,
     records::{Record, Writer, partition_for_key},
+    retrying,
     wire::Compression,
 };
 use crate::base;
