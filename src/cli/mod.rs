@@ -38,7 +38,10 @@ use self::{
     failure::{Failure, next_step, with_causes},
     output::{Format, Out},
 };
-use crate::client::{Client, ClientConfig, TcpConnect};
+use crate::{
+    base::log_targets,
+    client::{Client, ClientConfig, TcpConnect},
+};
 
 const EXIT_CODES: &str = "Exit codes:
   0  done
@@ -174,7 +177,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         other => other,
     };
     if let Some(filter) = &shared.log_level {
-        let filter = filter.parse::<tracing_subscriber::EnvFilter>();
+        let filter = log_targets::to_targets(filter).parse::<tracing_subscriber::EnvFilter>();
         let filter = filter.map_err(|source| Failure::usage(format!("--log-level: {source}")))?;
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     }

@@ -14,7 +14,7 @@ use tracing_subscriber::{
     util::{SubscriberInitExt as _, TryInitError},
 };
 
-use crate::config::LogFormat;
+use crate::{base::log_targets, config::LogFormat};
 
 /// Changes the level of the process's log while it runs. Clones change the same.
 #[derive(Debug, Clone)]
@@ -80,7 +80,8 @@ impl LogLevel {
     /// The directives in force.
     #[must_use]
     pub fn current(&self) -> String {
-        self.filter.with_current(ToString::to_string).unwrap_or_default()
+        let targets = self.filter.with_current(ToString::to_string).unwrap_or_default();
+        log_targets::to_public_paths(&targets)
     }
 
     /// Puts `directives` in force in place of those that are.
@@ -111,6 +112,5 @@ fn parse(directives: &str) -> Result<EnvFilter, InvalidLevel> {
     if !any {
         return Err(InvalidLevel::Empty);
     }
-    let trimmed: Vec<_> = directives.split(',').map(str::trim).collect();
-    Ok(EnvFilter::try_new(trimmed.join(","))?)
+    Ok(EnvFilter::try_new(log_targets::to_targets(directives))?)
 }

@@ -141,6 +141,17 @@ fn a_misspelt_level_changes_nothing() {
     assert_eq!(level.current(), "ottla::net=debug,warn");
 }
 
+#[test]
+fn a_directive_names_a_module_by_its_public_path() {
+    use tracing_subscriber::layer::SubscriberExt as _;
+
+    let (level, filter) = LogLevel::detached("info");
+    let _guard = tracing::subscriber::set_default(tracing_subscriber::registry().with(filter));
+    assert!(!tracing::enabled!(tracing::Level::DEBUG));
+    level.set("info,ottla::observability=debug").unwrap();
+    assert!(tracing::enabled!(tracing::Level::DEBUG));
+}
+
 /// A listener without a network: its connections are pipes.
 struct Pipes(mpsc::Receiver<DuplexStream>);
 

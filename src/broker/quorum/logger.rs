@@ -18,9 +18,9 @@ impl Drain for Tracing {
     fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> Result<(), Never> {
         macro_rules! emit {
             ($level:ident) => {
-                if tracing::enabled!(target: "ottla::quorum::raft", tracing::Level::$level) {
+                if tracing::enabled!(target: "ottla_broker::quorum::raft", tracing::Level::$level) {
                     let text = line(record);
-                    tracing::event!(target: "ottla::quorum::raft", tracing::Level::$level, "{text}");
+                    tracing::event!(target: "ottla_broker::quorum::raft", tracing::Level::$level, "{text}");
                 }
             };
         }

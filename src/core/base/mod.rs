@@ -7,6 +7,9 @@ mod blocking;
 mod clock;
 mod ids;
 mod log_limit;
+#[doc(hidden)]
+pub mod log_targets;
+mod panic;
 mod planted;
 
 pub use blocking::{Blocking, BlockingStopped, FurtherDelay};
@@ -19,6 +22,8 @@ pub use ids::{
     random_uuid,
 };
 pub use log_limit::LogLimit;
+#[doc(hidden)]
+pub use panic::abort_on_panic;
 pub use planted::Planted;
 
 /// A hash map whose order is the same in every run: its hasher has no random seed.
