@@ -1,0 +1,92 @@
+//! Every relative link and anchor in the documentation resolves.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use crate::markdown::{Page, in_repository};
+
+fn is_markdown(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+fn collect_pages(directory: &Path, pages: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).expect("a readable directory") {
+        let path = entry.expect("a readable directory entry").path();
+        if path.is_dir() {
+            collect_pages(&path, pages);
+        } else if is_markdown(&path) {
+            pages.push(path);
+        }
+    }
+}
+
+/// The targets of inline links and images, ignoring code spans.
+fn link_targets(prose: &str) -> Vec<String> {
+    let mut targets = Vec::new();
+    // A code span cannot cross a blank line, so a stray backtick affects only its own paragraph.
+    for paragraph in prose.split("\n\n") {
+        let text: String = paragraph.split('`').step_by(2).collect();
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
+        targets.extend(links.map(|(target, _)| target.to_owned()));
+    }
+    targets
+}
+
+/// The anchors that GitHub generates for the headings in `prose`.
+fn anchors(prose: &str) -> BTreeSet<String> {
+    let mut anchors = BTreeSet::new();
+    for line in prose.lines().filter(|line| line.starts_with('#')) {
+        let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        let slug: String =
+            heading.chars().filter(|&c| c.is_alphanumeric() || c == '-' || c == '_').collect();
+        let mut anchor = slug.clone();
+        let mut repeats = 0;
+        while !anchors.insert(anchor) {
+            repeats += 1;
+            anchor = format!("{slug}-{repeats}");
+        }
+    }
+    anchors
+}
+
+fn resolves(page: &Path, target: &str) -> bool {
+    let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+    let path = match file {
+        "" => page.to_owned(),
+        _ => page.parent().expect("a page has a directory").join(file),
+    };
+    if !path.exists() {
+        return false;
+    }
+    anchor.is_empty() || !is_markdown(&path) || anchors(&Page::read(&path).prose).contains(anchor)
+}
+
+#[test]
+fn every_relative_link_resolves() {
+    let mut pages = Vec::from(["README.md", "ARCHITECTURE.md", "CHANGELOG.md"].map(in_repository));
+    collect_pages(&in_repository("docs"), &mut pages);
+    let mut broken = Vec::new();
+    for page in &pages {
+        for target in link_targets(&Page::read(page).prose) {
+            if !target.contains("://") && !resolves(page, &target) {
+                broken.push(format!("{}: {target}", page.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn the_checker_detects_broken_links() {
+    assert_eq!(link_targets("[`a`](a.md#b), `[c](d)` and ![e](f.png)"), ["a.md#b", "f.png"]);
+    let found = Vec::from_iter(anchors("# 1. Run `it`\n## Again\n## Again\n"));
+    assert_eq!(found, ["1-run-it", "again", "again-1"]);
+
+    let readme = in_repository("README.md");
+    assert!(resolves(&readme, "docs/compatibility.md#apis"));
+    assert!(!resolves(&readme, "docs/compatibility.md#no-such-heading"));
+    assert!(!resolves(&readme, "docs/no-such-page.md"));
+}

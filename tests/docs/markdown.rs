@@ -1,0 +1,51 @@
+//! Reads the subset of Markdown that the documentation uses.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// Resolves a path relative to the repository root.
+pub(crate) fn in_repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+}
+
+/// A page, split into prose and fenced code blocks.
+pub(crate) struct Page {
+    /// Every line outside a code block.
+    pub(crate) prose: String,
+    /// The language and the text of each code block.
+    blocks: Vec<(String, String)>,
+}
+
+impl Page {
+    pub(crate) fn read(path: &Path) -> Self {
+        let text = fs::read_to_string(path)
+            .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+        let mut page = Self { prose: String::new(), blocks: Vec::new() };
+        let mut open: Option<(String, String)> = None;
+        for line in text.lines() {
+            if let Some(language) = line.trim().strip_prefix("```") {
+                match open.take() {
+                    Some(block) => page.blocks.push(block),
+                    None => open = Some((language.to_owned(), String::new())),
+                }
+                continue;
+            }
+            let target = match &mut open {
+                Some((_, code)) => code,
+                None => &mut page.prose,
+            };
+            target.push_str(line);
+            target.push('\n');
+        }
+        assert!(open.is_none(), "{} has an unclosed code block", path.display());
+        page
+    }
+
+    /// The text of each code block in `language`, in page order.
+    pub(crate) fn code(&self, language: &str) -> Vec<&str> {
+        let blocks = self.blocks.iter().filter(|block| block.0 == language);
+        blocks.map(|block| block.1.as_str()).collect()
+    }
+}
