@@ -1,13 +1,12 @@
 # shellcheck shell=bash
-# What the scripts share. Sourced, not run.
+# Functions shared by the scripts. Sourced, not run.
 #
-# Whatever takes long is kept in a cache outside of the clone, so that a second run, also from
-# another clone, is quick: RocksDB built once, cargo's target directory, a Python environment, npm
-# packages and Kafka's jars.
+# Slow downloads and builds are cached outside the clone (OTTLA_CACHE), so that later runs from any
+# clone reuse them: RocksDB, cargo's target directory, test tools, clients and Kafka's jars.
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 CACHE=${OTTLA_CACHE:-$HOME/.cache/ottla}
-KAFKA_VERSION=4.3.1
+KAFKA_VERSION=4.4.0
 ROCKSDB_LIB=librocksdb.a
 mkdir -p "$CACHE"
 
@@ -67,44 +66,124 @@ need_build_tools() {
   need_rocksdb
 }
 
-# Builds RocksDB once for all profiles and clones: 10 to 20 minutes on two cores. The crate's own
-# build makes the library, without debug information, which costs a quarter of the time; afterwards it
-# is linked from the cache.
+# The version of librocksdb-sys, such as 0.19.0+11.8.1. RocksDB's own version follows the plus sign.
+rocksdb_crate_version() {
+  awk '/^name = "librocksdb-sys"/ { getline; gsub(/version = |"/, ""); print }' "$ROOT/Cargo.lock"
+}
+
+# conda_install PREFIX PACKAGE…: installs conda-forge packages once. Fails without micromamba.
+conda_install() {
+  local prefix=$1
+  shift
+  have micromamba || return 1
+  if [ "$(cat "$prefix/.packages" 2>/dev/null)" = "$*" ]; then return 0; fi
+  say "installing $* from conda-forge"
+  rm -rf "$prefix"
+  micromamba create -y -q -p "$prefix" --override-channels -c conda-forge "$@" >/dev/null &&
+    echo "$*" >"$prefix/.packages"
+}
+
+# Selects the RocksDB library that cargo links: conda-forge's if micromamba is on PATH, otherwise
+# one compiled from source. OTTLA_ROCKSDB=source forces the latter, for a self-contained binary.
 need_rocksdb() {
-  local version lib
-  version=$(awk '/^name = "librocksdb-sys"/ { getline; gsub(/version = |"/, ""); print }' \
-    "$ROOT/Cargo.lock")
-  lib=$CACHE/rocksdb
+  if [ "${OTTLA_ROCKSDB:-}" = source ] || ! link_prebuilt_rocksdb; then link_compiled_rocksdb; fi
+}
+
+# Binaries load this shared library from the cache, so they run only on this machine.
+link_prebuilt_rocksdb() {
+  local version prefix flags=CARGO_BUILD_RUSTFLAGS
+  version=$(rocksdb_crate_version)
+  prefix=$CACHE/rocksdb-${version#*+}
+  # Cargo splits compiler flags at white space.
+  if [[ $prefix == *[[:space:]]* ]]; then return 1; fi
+  conda_install "$prefix" "rocksdb=${version#*+}=*default" || return 1
+  export ROCKSDB_LIB_DIR=$prefix/lib
+  unset ROCKSDB_STATIC
+  # CARGO_BUILD_RUSTFLAGS adds to .cargo/config.toml, but RUSTFLAGS overrides both.
+  if [ -n "${RUSTFLAGS+set}" ]; then flags=RUSTFLAGS; fi
+  local rpath=-Clink-arg=-Wl,-rpath,$prefix/lib
+  if [[ ${!flags:-} != *"$rpath"* ]]; then export "$flags=${!flags:+${!flags} }$rpath"; fi
+}
+
+# Compiles a static RocksDB once for all profiles and clones: 10 to 30 minutes on two cores. Debug
+# information is left out because it costs a quarter of that time.
+link_compiled_rocksdb() {
+  local version lib=$CACHE/rocksdb
+  version=$(rocksdb_crate_version)
   if [ -f "$lib/version" ] && [ "$(cat "$lib/version")" != "$version" ]; then
     rm -f "$lib/$ROCKSDB_LIB"
   fi
   if [ ! -f "$lib/$ROCKSDB_LIB" ]; then
-    say "building RocksDB $version (once, for every later build)"
+    say "compiling RocksDB $version (once)"
     mkdir -p "$lib"
     env -u ROCKSDB_LIB_DIR CARGO_TARGET_DIR="$CACHE/rocksdb-build" CARGO_PROFILE_RELEASE_DEBUG=false \
-      cargo build --release --locked --manifest-path "$ROOT/Cargo.toml" -p librocksdb-sys
+      cargo build --release --locked --manifest-path "$ROOT/Cargo.toml" -p librocksdb-sys || return 1
     find "$CACHE/rocksdb-build/release/build" -name "$ROCKSDB_LIB" -exec cp {} "$lib/" \;
     rm -rf "$CACHE/rocksdb-build"
-    [ -f "$lib/$ROCKSDB_LIB" ] || { echo "the build made no $ROCKSDB_LIB" >&2; return 1; }
+    [ -f "$lib/$ROCKSDB_LIB" ] || { echo "the build produced no $ROCKSDB_LIB" >&2; return 1; }
   fi
   echo "$version" >"$lib/version"
   export ROCKSDB_LIB_DIR=$lib ROCKSDB_STATIC=1
+}
+
+# need_cargo_tool NAME VERSION: puts a cargo subcommand on PATH, prebuilt if micromamba is available.
+need_cargo_tool() {
+  local name=$1 version=$2 prefix=$CACHE/$1-$2
+  if [ ! -x "$prefix/bin/$name" ] && ! conda_install "$prefix" "$name=$version"; then
+    say "compiling $name $version (once)"
+    CARGO_TARGET_DIR=$CACHE/tool-build \
+      cargo install --debug --locked --root "$prefix" "$name@$version" || return 1
+    rm -rf "$CACHE/tool-build"
+  fi
+  export PATH=$prefix/bin:$PATH
+}
+
+# Kafka 4 needs Java 17, and the drivers need its compiler.
+have_java() {
+  have java && have javac &&
+    [ "$(javac -version 2>&1 | sed -nE 's/^javac ([0-9]+).*/\1/p')" -ge 17 ] 2>/dev/null
+}
+
+have_node() {
+  have node && have npm && [ "$(node -p 'parseInt(process.versions.node)')" -ge 18 ]
+}
+
+# skip NAME REASON: reports a check that this machine cannot run, in the caller's `skipped` count.
+skip() {
+  echo "skip $1: $2"
+  skipped=$((${skipped:-0} + 1))
+}
+
+# missing_tool NAME REASON: skips a check whose tool is missing. CI must have every tool, so with
+# CI=true it adds to the caller's `failed` count instead.
+missing_tool() {
+  if [ "${CI:-}" != true ]; then
+    skip "$@"
+    return
+  fi
+  echo "FAIL $1: $2"
+  failed=$((${failed:-0} + 1))
 }
 
 need_kcat() {
   apt_install kcat
 }
 
-# A Python environment with the clients; PYTHON is its interpreter.
-need_python_clients() {
-  local venv=$CACHE/venv
+# need_venv DIRECTORY: creates a Python environment unless it exists.
+need_venv() {
+  local venv=$1
   have python3 || return 1
   if [ ! -x "$venv/bin/python" ]; then
     python3 -m venv "$venv" 2>/dev/null || {
       apt_install python3-venv && python3 -m venv --clear "$venv"
     } || return 1
   fi
-  PYTHON=$venv/bin/python
+}
+
+# Installs the Python clients and sets PYTHON to their interpreter.
+need_python_clients() {
+  need_venv "$CACHE/venv" || return 1
+  PYTHON=$CACHE/venv/bin/python
   "$PYTHON" -c 'import confluent_kafka, aiokafka, cramjam' 2>/dev/null ||
     "$PYTHON" -m pip install -q --disable-pip-version-check \
       'confluent-kafka==2.16.1' 'aiokafka==0.14.0' 'cramjam==2.14.0' || return 1
@@ -113,7 +192,7 @@ need_python_clients() {
 # npm packages; NODE_PATH is where node finds them.
 need_node_clients() {
   local npm=$CACHE/npm
-  have node && have npm || return 1
+  have_node || return 1
   mkdir -p "$npm"
   if [ ! -d "$npm/node_modules/zstd-codec" ]; then
     (cd "$npm" && npm install --silent --no-audit --no-fund --no-save \
@@ -126,7 +205,7 @@ need_node_clients() {
 need_kafka_jars() {
   KAFKA_LIB=${OTTLA_KAFKA_LIB:-$CACHE/kafka-$KAFKA_VERSION}
   export KAFKA_LIB
-  have java || return 1
+  have_java || return 1
   if [ -n "$(find "$KAFKA_LIB" -name "kafka-clients-$KAFKA_VERSION.jar" 2>/dev/null)" ]; then
     return
   fi
