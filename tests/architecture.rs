@@ -1,5 +1,5 @@
-//! Holds the shape of `src/`: which module may import which, how long a file may grow, and that no
-//! setting claims an effect that it lacks. And holds the documents to what is so.
+//! Checks the structure of `src/` (imports between modules, file length, settings that claim an
+//! effect) and checks the documents against the code.
 //!
 //! `ARCHITECTURE.md` says why. A change of the table below is a change of the architecture.
 
@@ -108,9 +108,15 @@ struct Source {
 }
 
 impl Source {
-    /// The module that it belongs to. `None` for the roots of the crates.
+    /// The path without the directory of a crate that holds several modules.
+    fn module_path(&self) -> &Path {
+        let within = |directory| self.path.strip_prefix(directory).ok();
+        within("core").or_else(|| within("broker")).unwrap_or(&self.path)
+    }
+
+    /// The module that the file belongs to. `None` for files at the root of such a crate.
     fn module(&self) -> Option<&str> {
-        let mut parts = self.path.iter();
+        let mut parts = self.module_path().iter();
         let first = parts.next()?.to_str()?;
         parts.next().map(|_| first)
     }
@@ -212,14 +218,16 @@ fn modules_import_only_what_the_table_allows() {
         };
         let path = source.path.display();
         for import in imports(&source.text) {
-            // What is defined at the root itself, such as a macro, is no module.
-            if import == module || !table.contains_key(import.as_str()) {
+            // The client is a crate of its own, so `crate::` names its submodules or those of core.
+            let is_own = import == module || module == "client";
+            // An item at the crate root, such as a macro, is not a module.
+            if is_own || !table.contains_key(import.as_str()) {
                 continue;
             }
             if !allowed.contains(&import.as_str()) {
                 refused.push(format!("src/{path} imports {import}, which {module} may not"));
             }
-            let within = source.path.strip_prefix(module).unwrap().to_str().unwrap();
+            let within = source.module_path().strip_prefix(module).unwrap().to_str().unwrap();
             for (of, what, files) in ONLY_IN {
                 let elsewhere = !files.iter().any(|file| within.starts_with(file));
                 if (*of, *what) == (module, &import) && elsewhere && !source.is_test() {
@@ -229,6 +237,29 @@ fn modules_import_only_what_the_table_allows() {
         }
     }
     assert!(refused.is_empty(), "\n{}\n", refused.join("\n"));
+}
+
+#[test]
+fn crates_depend_only_on_core_and_client() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut crates = BTreeSet::new();
+    for entry in fs::read_dir(root).unwrap() {
+        let entry = entry.unwrap();
+        let Ok(manifest) = fs::read_to_string(entry.path().join("Cargo.toml")) else { continue };
+        let manifest: toml::Table = manifest.parse().unwrap();
+        let name = entry.file_name().into_string().unwrap();
+        let allowed: &[&str] = match name.as_str() {
+            "core" => &[],
+            "client" | "broker" => &["ottla-core"],
+            _ => &["ottla-core", "ottla-client"],
+        };
+        let dependencies = manifest["dependencies"].as_table().unwrap().keys();
+        for dependency in dependencies.filter(|dependency| dependency.starts_with("ottla")) {
+            assert!(allowed.contains(&dependency.as_str()), "{name} depends on {dependency}");
+        }
+        crates.insert(name);
+    }
+    assert!(["broker", "client", "core"].iter().all(|name| crates.contains(*name)), "{crates:?}");
 }
 
 #[test]
@@ -319,8 +350,8 @@ fn the_architecture_says_which_module_may_import_which() {
 }
 
 #[test]
-fn the_readme_lists_the_apis_that_are_served() {
-    let listed: BTreeSet<(String, String)> = rows("README.md", "APIs")
+fn the_compatibility_page_lists_the_apis_that_are_served() {
+    let listed: BTreeSet<(String, String)> = rows("docs/compatibility.md", "APIs")
         .iter()
         .skip(2)
         .flat_map(|row| row.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())))

@@ -9,19 +9,19 @@ use crate::base::{ClusterId, DirectoryId, NodeId, Offset, TopicId};
 /// Up to where each log is known to be flushed.
 pub(crate) const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 /// Log start offsets that lie above the first segment's.
-pub(crate) const LOG_STARTS: &str = "log-start-offset-checkpoint";
+pub const LOG_STARTS: &str = "log-start-offset-checkpoint";
 /// High watermarks.
-pub(crate) const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
+pub const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
 /// Up to where each log is compacted.
-pub(crate) const CLEANER: &str = "cleaner-offset-checkpoint";
+pub const CLEANER: &str = "cleaner-offset-checkpoint";
 /// Where logs ended that have moved to another directory; what is left of them here is not used.
 pub(crate) const MOVED: &str = "moved-log-offset-checkpoint";
 /// The identity of the directory.
-pub(crate) const META_PROPERTIES: &str = "meta.properties";
+pub const META_PROPERTIES: &str = "meta.properties";
 /// There after a clean shutdown, until the next start.
 pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// The topic's id, in each log's own directory.
-pub(crate) const PARTITION_METADATA: &str = "partition.metadata";
+pub const PARTITION_METADATA: &str = "partition.metadata";
 /// The leader epochs, in each log's own directory.
 pub(crate) const LEADER_EPOCHS: &str = "leader-epoch-checkpoint";
 
@@ -38,7 +38,7 @@ pub(crate) fn parse_lines(bytes: &[u8]) -> Result<Vec<&str>, Damage> {
 }
 
 /// Offsets by log name (`topic-partition`).
-pub(crate) type Offsets = BTreeMap<String, Offset>;
+pub type Offsets = BTreeMap<String, Offset>;
 
 pub(crate) fn encode_offsets<N: AsRef<str>>(
     offsets: impl ExactSizeIterator<Item = (N, Offset)>,
@@ -52,7 +52,7 @@ pub(crate) fn encode_offsets<N: AsRef<str>>(
     text
 }
 
-pub(crate) fn decode_offsets(bytes: &[u8]) -> Result<Offsets, Damage> {
+pub fn decode_offsets(bytes: &[u8]) -> Result<Offsets, Damage> {
     let lines = parse_lines(bytes)?;
     let offsets = lines.into_iter().map(|line| {
         let mut words = line.split(' ');
@@ -87,7 +87,8 @@ impl MetaProperties {
         )
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Damage> {
+    #[doc(hidden)]
+    pub fn decode(bytes: &[u8]) -> Result<Self, Damage> {
         let text = std::str::from_utf8(bytes).map_err(|_| Damage::Format)?;
         let mut properties = BTreeMap::new();
         for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -111,7 +112,7 @@ pub(crate) fn encode_partition_metadata(topic_id: TopicId) -> String {
     format!("version: 0\ntopic_id: {topic_id}")
 }
 
-pub(crate) fn decode_partition_metadata(bytes: &[u8]) -> Result<TopicId, Damage> {
+pub fn decode_partition_metadata(bytes: &[u8]) -> Result<TopicId, Damage> {
     let text = std::str::from_utf8(bytes).map_err(|_| Damage::Format)?;
     let mut lines = text.lines();
     if lines.next() != Some("version: 0") {

@@ -493,7 +493,7 @@ fn number_of(name: &str) -> Option<u64> {
 }
 
 /// Whether a directory is named as a log that is kept.
-pub(crate) fn is_log_name(name: &str) -> bool {
+pub fn is_log_name(name: &str) -> bool {
     !name.ends_with(DELETED)
         && name
             .rsplit_once('-')

@@ -12,7 +12,8 @@
 //! Invariants: a batch once visible never changes; what [`Log::flush`] answered survives a power
 //! cut; a directory that failed once is offline for good and says why.
 
-pub(crate) mod checkpoint;
+#[doc(hidden)]
+pub mod checkpoint;
 mod clean;
 mod compact;
 mod compaction;
@@ -47,7 +48,8 @@ pub use compact::{Compact, Dirtiness};
 pub use compaction::{CompactError, Compacted, Compaction, Step};
 pub use config::LogConfig;
 pub use dir::{Dir, Entry, File, Lock, Open, Space};
-pub(crate) use directory::is_log_name;
+#[doc(hidden)]
+pub use directory::is_log_name;
 pub use directory::{CreateError, LogDirectory, OpenError};
 pub use epochs::EpochStart;
 pub use error::{AppendError, Damage, LogError, Operation, StorageError};
