@@ -1,5 +1,5 @@
-# Prometheus alert rules for a cluster of Ottla nodes. Every node is scraped at its operator endpoint
-# (`ottla.http.listener`, path /metrics). A test holds the names of the metrics to those that exist.
+# Prometheus alert rules for an Ottla cluster. Scrape every node at its HTTP endpoint
+# (`ottla.http.listener`, path /metrics). A test checks that every metric named here exists.
 groups:
   - name: ottla
     rules:
@@ -8,69 +8,69 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          action: "Look at its log. Its partitions are led by others meanwhile, as far as those are in sync."
+          summary: "{{ $labels.instance }} is unreachable"
+          action: "Check the node's log. Its partitions fail over to in-sync replicas, if there are any."
       - alert: OttlaNoController
         expr: sum(ottla_raft_is_leader) != 1
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} nodes say that they lead the metadata quorum"
-          action: "ottla quorum describe; a majority of the voters must be up and reach each other."
+          summary: "{{ $value }} nodes report being the metadata quorum leader"
+          action: "Run ottla quorum describe. A majority of the voters must be up and connected."
       - alert: OttlaLeaderless
         expr: max(ottla_leaderless_partitions) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "nobody leads {{ $value }} partitions"
-          action: "ottla topic describe --unavailable-partitions names them, and who could lead. Bring back one of those nodes."
+          summary: "{{ $value }} partitions are leaderless"
+          action: "Run ottla topic describe --unavailable-partitions to list them and their eligible leaders, then restart one of those nodes."
       - alert: OttlaUnderMinIsr
         expr: sum(ottla_under_min_isr_partitions) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} partitions take no acks=all write"
-          action: "Bring back the nodes whose replicas are out of sync: ottla topic describe --under-min-isr-partitions."
+          summary: "{{ $value }} partitions are below min.insync.replicas and reject acks=all writes"
+          action: "Run ottla topic describe --under-min-isr-partitions, then restore the nodes with out-of-sync replicas."
       - alert: OttlaOfflineReplicas
         expr: ottla_offline_replicas > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} replicas in a log directory that has failed"
-          action: "Its log names the directory and the cause. Mend or replace the disk, and start the node again."
+          summary: "{{ $labels.instance }} has {{ $value }} replicas in a failed log directory"
+          action: "The node's log gives the directory and the cause. Repair or replace the disk, then restart the node."
       - alert: OttlaUncleanLeader
         expr: increase(ottla_unclean_leaderships_total[10m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} leads a partition that it was out of sync with"
-          action: "Acknowledged records may be lost. Its log names the partition; see unclean.leader.election.enable."
+          summary: "{{ $labels.instance }} became a partition leader through an unclean election"
+          action: "Acknowledged records may be lost. The node's log gives the partition; see unclean.leader.election.enable."
       - alert: OttlaUnderReplicated
         expr: sum(ottla_under_replicated_partitions) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} partitions have replicas out of sync"
-          action: "ottla topic describe --under-replicated-partitions; ottla_replica_lag_seconds by follower."
+          summary: "{{ $value }} partitions are under-replicated"
+          action: "Run ottla topic describe --under-replicated-partitions and check ottla_replica_lag_seconds by follower."
       - alert: OttlaReplicaLags
         expr: max by (follower) (ottla_replica_lag_seconds) > 30
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "node {{ $labels.follower }} is {{ $value }} s behind a leader"
-          action: "Look at its disks, its load and ottla_cluster_lost_packets_total."
+          action: "Check its disks, its load and ottla_cluster_lost_packets_total."
       - alert: OttlaMovesWait
         expr: max(ottla_moves{state="waiting"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} partitions wait to move to a node or log directory that is away"
-          action: "ottla topic reassign --verify names the node. Start it, or take the moves back with --cancel."
+          summary: "{{ $value }} reassignments are waiting for an offline node or log directory"
+          action: "Run ottla topic reassign --verify to find the node. Start it, or cancel the reassignments with --cancel."
       - alert: OttlaFlushesFail
         expr: increase(ottla_log_flushes_failed_total[5m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "a disk of {{ $labels.instance }} fails"
-          action: "Its log directory is offline; see the node's log."
+          summary: "log flushes are failing on {{ $labels.instance }}"
+          action: "The affected log directory is offline; see the node's log."
       - alert: OttlaSlowFlushes
         expr: >
           histogram_quantile(0.99, sum by (le, instance)
@@ -78,11 +78,11 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "one of a hundred flushes on {{ $labels.instance }} takes {{ $value }} s"
+          summary: "p99 flush latency on {{ $labels.instance }} is {{ $value }} s"
           action: "The disk is slow or shared; acks=all writes wait for it."
       - alert: OttlaCertificateExpires
         expr: ottla_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "a certificate of {{ $labels.instance }} ends within two weeks"
-          action: "ottla cert node --renew; it is taken up without a restart."
+          summary: "a certificate of {{ $labels.instance }} expires within two weeks"
+          action: "Run ottla cert node --renew. The node reloads the certificate without a restart."
