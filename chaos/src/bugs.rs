@@ -40,7 +40,7 @@ const PLANTED: [(&str, &str, u32); 5] = [
 ];
 
 /// What a node says that makes a mistake.
-const CONFESSION: &str = "makes a mistake on purpose";
+const CONFESSION: &str = "an injected bug is enabled";
 
 /// Plants each until a run finds it, and prints a table of them. False where one is not found.
 pub(crate) fn run(args: BugsArgs) -> anyhow::Result<bool> {

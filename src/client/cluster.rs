@@ -142,7 +142,7 @@ impl Retry {
         if attempts >= self.client.config().attempts || Instant::now() + wait >= self.deadline {
             return Err(ClientError::DeadlineExceeded { attempts, last: Arc::new(error) });
         }
-        tracing::debug!(%error, attempts, "trying again");
+        tracing::debug!(%error, attempts, "retrying the request");
         sleep(wait).await;
         Ok(())
     }

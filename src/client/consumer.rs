@@ -257,7 +257,9 @@ impl Consumer {
             self.commit_at = Some(Instant::now() + interval);
             match self.commit().await {
                 // A rebalance has begun: the partitions are committed by whoever gets them.
-                Err(error) if error.wire().is_some() => tracing::debug!(%error, "not committed"),
+                Err(error) if error.wire().is_some() => {
+                    tracing::debug!(%error, "offset commit failed");
+                }
                 other => drop(other?),
             }
         }
@@ -272,7 +274,7 @@ impl Consumer {
         if self.commit_at.is_some()
             && let Err(error) = self.commit().await
         {
-            tracing::debug!(%error, "not committed before the rebalance");
+            tracing::debug!(%error, "offset commit before the rebalance failed");
         }
         let Some(group) = &mut self.group else { return Ok(()) };
         let assigned = group.join().await?;
@@ -429,7 +431,7 @@ impl Consumer {
                 let subject = partition.to_string();
                 let error = ClientError::refused(ApiKey::Fetch, subject, error, None);
                 if error.is_retriable() || error.invalidates_metadata() {
-                    tracing::debug!(%error, "fetching again");
+                    tracing::debug!(%error, "retrying the fetch");
                     self.back_off();
                     return Ok(false);
                 }

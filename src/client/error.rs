@@ -18,13 +18,13 @@ pub enum ClientError {
         source: Arc<io::Error>,
     },
     /// The connection ended while something was expected of it.
-    #[error("lost the connection to {address} before it answered")]
+    #[error("lost the connection to {address} before receiving a response")]
     Disconnected {
         /// `host:port`.
         address: Arc<str>,
     },
     /// A broker did not answer in time.
-    #[error("no answer from {address} to {api:?} within {timeout_ms} ms")]
+    #[error("no response from {address} to {api:?} within {timeout_ms} ms")]
     Timeout {
         /// `host:port`.
         address: Arc<str>,
@@ -42,7 +42,7 @@ pub enum ClientError {
         last: Arc<Self>,
     },
     /// Broker and client share no version of an API.
-    #[error("{address} serves no version of {api:?} that this client speaks ({min} to {max})")]
+    #[error("{address} supports no version of {api:?} in this client's range ({min} to {max})")]
     UnsupportedVersion {
         /// `host:port`.
         address: Arc<str>,
@@ -64,7 +64,10 @@ pub enum ClientError {
         source: Malformed,
     },
     /// A request that the codec cannot express in the version the broker speaks.
-    #[error("cannot express {api:?} in version {version}, the newest that broker and client share")]
+    #[error(
+        "cannot encode {api:?} in version {version}, the highest that both broker and client \
+         support"
+    )]
     Inexpressible {
         /// What was to be asked.
         api: ApiKey,
@@ -84,7 +87,7 @@ pub enum ClientError {
         message: Option<Arc<str>>,
     },
     /// A response left out what was asked for.
-    #[error("the response to {api:?} does not mention {subject}")]
+    #[error("the {api:?} response has no entry for {subject}")]
     Missing {
         /// What was asked.
         api: ApiKey,
@@ -100,16 +103,18 @@ pub enum ClientError {
         partition: i32,
     },
     /// A node id that the cluster's metadata does not list.
-    #[error("the cluster knows no broker {node}")]
+    #[error("broker {node} is not in the cluster metadata")]
     UnknownBroker {
         /// The id.
         node: i32,
     },
     /// A batch that was given up although it may have been written.
-    #[error("no acknowledgement in time; the records may or may not have been written")]
+    #[error(
+        "timed out waiting for an acknowledgement; the records may or may not have been written"
+    )]
     OutcomeUnknown,
     /// A record that does not fit into a batch of the configured size.
-    #[error("the record takes {size_bytes} bytes, more than the limit of {limit_bytes}")]
+    #[error("the record is {size_bytes} bytes, more than the limit of {limit_bytes}")]
     RecordTooLarge {
         /// What the record takes.
         size_bytes: usize,
@@ -117,7 +122,7 @@ pub enum ClientError {
         limit_bytes: usize,
     },
     /// A batch that never got through.
-    #[error("not delivered in time, after {attempts} attempts; nothing was written")]
+    #[error("delivery timed out after {attempts} attempts; nothing was written")]
     Undelivered {
         /// How often it was sent.
         attempts: u32,
@@ -135,13 +140,13 @@ pub enum ClientError {
         source: Arc<super::fetched::BatchError>,
     },
     /// A group whose leader shares out partitions in a way this client cannot read.
-    #[error("the assignment in group {group} is not in the consumer protocol")]
+    #[error("the assignment of group {group} is not in the consumer protocol format")]
     ForeignAssignment {
         /// The group.
         group: Arc<str>,
     },
     /// A position outside the partition, and nothing said where to go on.
-    #[error("{partition} has no offset {offset}")]
+    #[error("offset {offset} is out of range for {partition}")]
     OutOfRange {
         /// The partition.
         partition: super::offsets::Partition,
@@ -163,7 +168,7 @@ pub enum Malformed {
     #[error(transparent)]
     Shape(#[from] ShapeError),
     /// The codec refused what the guard had passed.
-    #[error("the codec cannot read it")]
+    #[error("it cannot be decoded")]
     Codec,
     /// It answers another request than the one at the head of the queue.
     #[error("its correlation id is {found}, expected {expected}")]
@@ -174,7 +179,7 @@ pub enum Malformed {
         expected: i32,
     },
     /// A frame longer than the client allows, or with a negative length.
-    #[error("its frame claims {0} bytes")]
+    #[error("its frame declares a length of {0} bytes")]
     FrameLength(i32),
 }
 

@@ -423,7 +423,7 @@ impl Heartbeats {
                 Ok(None) => heard = Instant::now(),
                 Ok(Some(WireError::RebalanceInProgress)) => return false,
                 Ok(Some(error)) => {
-                    tracing::debug!(%error, "heartbeat refused");
+                    tracing::debug!(%error, "heartbeat rejected");
                     return !error.is_retriable();
                 }
                 Err(error) => {

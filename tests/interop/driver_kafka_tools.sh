@@ -147,7 +147,7 @@ features() {
   "${feature[@]}" describe | has "Feature: $elr.*FinalizedVersionLevel: 1"
   if "${feature[@]}" upgrade --feature "$elr=9"; then return 1; fi
   if "${feature[@]}" downgrade --feature ottla.metadata.version=1 >"$work/downgrade" 2>&1; then return 1; fi
-  has 'The metadata may hold records of the current level' <"$work/downgrade"
+  has 'The metadata may contain records that require the current level' <"$work/downgrade"
 }
 
 cluster() {

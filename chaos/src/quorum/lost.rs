@@ -172,7 +172,7 @@ impl Run {
             fs::remove_dir_all(self.nodes.data(node))?;
         }
         self.nodes.stop(SURVIVOR).await?;
-        self.report.refused_unconfirmed = self.refused(Some("yes"), "does not fit").await?;
+        self.report.refused_unconfirmed = self.refused(Some("yes"), "does not match").await?;
         let shown = self.recover(None).await?;
         let survivor: Value = serde_json::from_slice(&shown.stdout).unwrap_or_default();
         if survivor["voters"].as_array().map(Vec::len) != Some(3) {

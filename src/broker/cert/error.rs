@@ -32,9 +32,9 @@ impl fmt::Display for Role {
 impl Role {
     const fn remedy(self) -> &'static str {
         match self {
-            Self::Ca | Self::CaKey => "'ottla cert ca --dir DIR' makes a CA",
+            Self::Ca | Self::CaKey => "create a CA with 'ottla cert ca --dir DIR'",
             Self::Certificate | Self::Key => {
-                "'ottla cert node --ca DIR --node ID --host NAME' makes a node's certificate"
+                "create a node certificate with 'ottla cert node --ca DIR --node ID --host NAME'"
             }
         }
     }
@@ -62,7 +62,7 @@ pub enum CertError {
         source: io::Error,
     },
     /// A file would be overwritten.
-    #[error("{} exists already, and is left as it is: {remedy}", path.display())]
+    #[error("{} already exists and was not changed: {remedy}", path.display())]
     Exists {
         /// The file.
         path: PathBuf,
@@ -70,7 +70,7 @@ pub enum CertError {
         remedy: &'static str,
     },
     /// A file does not hold what it should.
-    #[error("{} holds no {role} in PEM; {}", path.display(), role.remedy())]
+    #[error("{} contains no {role} in PEM format; {}", path.display(), role.remedy())]
     NotPem {
         /// What it should hold.
         role: Role,
@@ -78,7 +78,10 @@ pub enum CertError {
         path: PathBuf,
     },
     /// A key is of a kind that is not supported.
-    #[error("the {role} {} is not a key that can sign: use Ed25519, ECDSA P-256 or P-384, or RSA", path.display())]
+    #[error(
+        "the {role} {} is not a supported signing key: use Ed25519, ECDSA P-256 or P-384, or RSA",
+        path.display()
+    )]
     UnusableKey {
         /// What it is for.
         role: Role,
@@ -87,8 +90,8 @@ pub enum CertError {
     },
     /// The key belongs to another certificate.
     #[error(
-        "the key {} does not belong to the certificate {}: put the two that were made together \
-         in place, or make a new pair with 'ottla cert node --renew'",
+        "the key {} does not match the certificate {}: install a matching pair, or create a new \
+         one with 'ottla cert node --renew'",
         key.display(), certificate.display()
     )]
     KeyMismatch {
@@ -109,8 +112,8 @@ pub enum CertError {
     },
     /// A certificate's time has not begun.
     #[error(
-        "the {role} {} is valid only from {not_before} on: check the clock of this machine and of \
-         the one that made it", path.display()
+        "the {role} {} is not valid before {not_before}: check the clocks of this machine and of \
+         the one that issued it", path.display()
     )]
     NotYetValid {
         /// What it is for.
@@ -122,8 +125,9 @@ pub enum CertError {
     },
     /// The CA did not sign the certificate.
     #[error(
-        "{} was not signed by the CA in {}, or not for use between nodes: name the CA that signed \
-         it, and give it the extended key usages serverAuth and clientAuth",
+        "{} was not signed by the CA in {}, or is not valid for inter-node use: configure the CA \
+         that signed it, and give the certificate the extended key usages serverAuth and \
+         clientAuth",
         certificate.display(), ca.display()
     )]
     NotSigned {
@@ -135,7 +139,7 @@ pub enum CertError {
         source: rustls::Error,
     },
     /// The certificate says not whose it is.
-    #[error("the {role} {} says not who holds it: {source}; {}", path.display(), role.remedy())]
+    #[error("the {role} {} has no valid identity: {source}; {}", path.display(), role.remedy())]
     NoIdentity {
         /// What it is for.
         role: Role,
@@ -146,8 +150,8 @@ pub enum CertError {
     },
     /// The certificate is another node's.
     #[error(
-        "the certificate {} belongs to node {found}, but this is node {node}: name the certificate of \
-         node {node}, or correct node.id", path.display(), found = Found(.found)
+        "the certificate {} belongs to node {found}, but this is node {node}: configure the \
+         certificate of node {node}, or correct node.id", path.display(), found = Found(.found)
     )]
     OtherNode {
         /// The file.
@@ -159,8 +163,8 @@ pub enum CertError {
     },
     /// New files name another node or cluster than those in use.
     #[error(
-        "{} now names {found}, but this node runs as {current}: who a node is can only change \
-         with a restart", path.display()
+        "{} now identifies {found}, but this node runs as {current}: changing a node's identity \
+         requires a restart", path.display()
     )]
     ChangedIdentity {
         /// The file.
@@ -177,13 +181,13 @@ pub enum CertError {
         host: String,
     },
     /// A certificate would outlive every calendar.
-    #[error("certificates cannot last {days} days")]
+    #[error("invalid certificate validity period of {days} days")]
     Lifetime {
         /// The days that were asked for.
         days: u32,
     },
     /// The certificate could not be made.
-    #[error("the certificate cannot be made")]
+    #[error("cannot create the certificate")]
     Issue(#[from] rcgen::Error),
 }
 
@@ -193,7 +197,7 @@ impl fmt::Display for Found<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(id) => id.fmt(f),
-            None => f.write_str("(none, as it is a CA's)"),
+            None => f.write_str("(none: it is a CA certificate)"),
         }
     }
 }
@@ -201,11 +205,11 @@ impl fmt::Display for Found<'_> {
 const fn expired_remedy(role: Role) -> &'static str {
     match role {
         Role::Ca | Role::CaKey => {
-            "make another with 'ottla cert ca --cluster CLUSTER', let every node trust both for a \
-             while, and renew the nodes' certificates"
+            "create a new CA with 'ottla cert ca --cluster CLUSTER', trust both CAs on every node \
+             during the rotation, and renew the node certificates"
         }
         Role::Certificate | Role::Key => {
-            "'ottla cert node --ca DIR --node ID --host NAME --renew' makes a new one"
+            "renew it with 'ottla cert node --ca DIR --node ID --host NAME --renew'"
         }
     }
 }

@@ -110,7 +110,7 @@ pub fn new_ca(
     now_ms: i64,
     days: Option<u32>,
 ) -> Result<ClusterId, CertError> {
-    let remedy = "a CA stands for one cluster; name another directory for another CA";
+    let remedy = "a CA belongs to one cluster; use a different directory for a new CA";
     let (certificate, key) = (directory.join(CA), directory.join(CA_KEY));
     refuse_existing(&[&certificate, &key], remedy)?;
     make_directory(directory)?;
@@ -160,7 +160,7 @@ pub fn new_node(new: &NewNode, now_ms: i64) -> Result<Files, CertError> {
 /// Where files exist or cannot be written.
 pub fn new_request(new: &Request) -> Result<(ClusterId, PathBuf), CertError> {
     let (key, request) = (new.directory.join(KEY), new.directory.join(REQUEST));
-    let remedy = "remove it first if nothing uses it any more";
+    let remedy = "remove it first if it is no longer in use";
     refuse_existing(&[&key, &request], remedy)?;
     let cluster_id =
         new.cluster_id.unwrap_or_else(|| ClusterId(random_uuid(Uuid::new_v4().into_bytes())));

@@ -57,13 +57,13 @@ impl FromStr for Identity {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     /// It is not an X.509 certificate.
-    #[error("it is no X.509 certificate")]
+    #[error("it is not an X.509 certificate")]
     Malformed,
     /// It names nobody.
     #[error("it has no URI name of the form ottla:cluster/CLUSTER/node/NODE")]
     Missing,
     /// It names several.
-    #[error("it names more than one identity")]
+    #[error("it contains more than one identity")]
     Ambiguous,
     /// Its name is not of the right form.
     #[error(transparent)]

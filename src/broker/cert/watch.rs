@@ -59,11 +59,11 @@ impl Metrics {
     fn new() -> Self {
         describe_gauge!(
             "ottla_certificate_expiry_timestamp_seconds",
-            "When the certificate of the cluster plane ends, as a Unix time."
+            "Expiry time of the inter-node TLS certificate, in seconds since the Unix epoch."
         );
         describe_counter!(
             "ottla_certificate_reload_total",
-            "New certificate files, by whether they were taken up."
+            "Certificate reload attempts, by result."
         );
         let expiry = |of: &'static str| gauge!("ottla_certificate_expiry_timestamp_seconds", "certificate" => of);
         let reload =
@@ -117,7 +117,7 @@ impl Watch {
                     loaded = stamp;
                     info!(
                         certificate = %self.config.files.certificate.display(),
-                        valid_until = %day(new.not_after_ms()), "take up the new certificate"
+                        valid_until = %day(new.not_after_ms()), "reloaded the certificate"
                     );
                     self.metrics.loaded.increment(1);
                     self.show(&new);
@@ -130,7 +130,10 @@ impl Watch {
                 Err(error) => {
                     refused = Some(stamp);
                     self.metrics.refused.increment(1);
-                    error!(%error, "the new certificate files are not usable; the old ones stay in use");
+                    error!(
+                        %error,
+                        "cannot load the new certificate files; continuing with the old ones"
+                    );
                 }
             }
         }
@@ -171,7 +174,8 @@ impl Watch {
             (
                 &files.ca,
                 credentials.ca_not_after_ms(),
-                "make another with 'ottla cert ca --cluster CLUSTER', and add it to this file on every node",
+                "create a new CA with 'ottla cert ca --cluster CLUSTER', and add it to this file \
+                 on every node",
             ),
         ];
         for (path, not_after_ms, remedy) in ends {
@@ -179,7 +183,10 @@ impl Watch {
             let file = path.display();
             let valid_until = day(not_after_ms);
             if left_ms <= 0 {
-                error!(%file, %valid_until, remedy, "a certificate has expired: no node can connect anew");
+                error!(
+                    %file, %valid_until, remedy,
+                    "a certificate has expired: new connections between nodes will fail"
+                );
             } else if u128::from(left_ms.unsigned_abs()) < EXPIRY_WARNING.as_millis() {
                 let days_left = left_ms / 86_400_000;
                 warn!(%file, %valid_until, days_left, remedy, "a certificate is about to expire");

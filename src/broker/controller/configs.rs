@@ -166,9 +166,10 @@ pub(super) fn has_elr(image: &MetadataImage) -> bool {
 /// See [`agree_on_min_isr`].
 fn check_one_min_isr(view: &View<'_>, target: Target, change: &Change) -> Result<(), Refusal> {
     let why = match target {
-        Target::Broker => "cannot be set for one broker: set it for all, or for topics",
+        Target::Broker => "cannot be set for one broker: set it cluster-wide or per topic",
         Target::ClusterDefault if change.value.is_none() => {
-            "cannot be removed for all brokers, since their files may differ: set another value"
+            "cannot be removed cluster-wide, because the brokers' config files may differ: set \
+             another value"
         }
         _ => return Ok(()),
     };

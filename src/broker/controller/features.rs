@@ -67,7 +67,7 @@ fn update_one(
         Err(Refusal::new(ResponseError::InvalidUpdateVersion, message))
     };
     if !UPGRADE_TYPES.contains(&update.upgrade_type) {
-        return refuse("This controller does not know the upgrade type.".to_owned());
+        return refuse("The controller does not support this upgrade type.".to_owned());
     }
     let Some(supported) = features::SUPPORTED.iter().find(|feature| feature.name == name) else {
         return refuse("This controller does not support the feature.".to_owned());
@@ -95,7 +95,9 @@ fn update_one(
         return refuse("Cannot downgrade to a newer level.".to_owned());
     }
     if level < current && name == features::METADATA_VERSION {
-        return refuse("The metadata may hold records of the current level.".to_owned());
+        return refuse(
+            "The metadata may contain records that require the current level.".to_owned(),
+        );
     }
     let record = FeatureLevelRecord { name: name.to_owned(), feature_level: level };
     Ok((level != current).then_some(record))

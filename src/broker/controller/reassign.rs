@@ -165,9 +165,10 @@ fn alter_one(
                 return Err(Refusal::new(
                     ResponseError::InvalidReplicaAssignment,
                     format!(
-                        "The reassignment of {topic}:{index} cannot be cancelled: only replicas \
-                         that it adds are in sync, and unclean elections are not allowed. Let it \
-                         end, or set unclean.leader.election.enable for the topic."
+                        "The reassignment of {topic}:{index} cannot be cancelled: only the \
+                         replicas being added are in sync, and unclean leader election is \
+                         disabled. Let it complete, or set unclean.leader.election.enable for the \
+                         topic."
                     ),
                 ));
             }

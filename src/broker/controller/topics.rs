@@ -401,7 +401,7 @@ pub(super) fn delete(
     for (topic, target) in wanted.into_iter().zip(targets) {
         let result = target.and_then(|id| {
             if times.get(&id).is_some_and(|times| *times > 1) {
-                let message = "The topic is named more than once.";
+                let message = "The topic is specified more than once.";
                 return Err(Refusal::new(ResponseError::InvalidRequest, message));
             }
             draft.add(vec![RemoveTopicRecord { topic_id: id.into() }.into()]).map(|()| id)

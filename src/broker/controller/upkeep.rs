@@ -120,9 +120,9 @@ impl Upkeep {
         for Shortage { node, needed_bytes, room_bytes } in shortages {
             tracing::warn!(
                 %node, needed_bytes, room_bytes,
-                "the balancer cannot give a broker its share: it has no room for it. Free some space \
-                 on its disks, or give it larger ones; of several log directories that with the fewest \
-                 replicas counts (ottla node move-replica)"
+                "the balancer cannot move more replicas to a broker: not enough free space. Free \
+                 up space or add larger disks; with several log directories, the one with the \
+                 fewest replicas needs the space (see ottla node move-replica)"
             );
         }
     }
@@ -159,7 +159,7 @@ fn prefer(view: &View<'_>, draft: &mut Draft) -> bool {
     let found = partitions(image).filter(|(_, partition)| may_lead(partition)).map(|(at, _)| at);
     let found: Vec<TopicPartition> = found.take(ELECTED_MAX).collect();
     if !found.is_empty() {
-        tracing::info!(partitions = found.len(), "leadership goes back to preferred replicas");
+        tracing::info!(partitions = found.len(), "moving leadership back to preferred replicas");
     }
     election::prefer(view, draft, &found);
     found.len() == ELECTED_MAX
@@ -330,14 +330,14 @@ fn begin(view: &View<'_>, draft: &mut Draft, plan: Plan<TopicPartition>) {
     for (at, node) in plan.stuck.iter().take(1) {
         tracing::warn!(
             topic = %at.topic, partition = %at.partition, %node, partitions = plan.stuck.len(),
-            "a broker cannot be drained: no other broker can take this partition. Add a broker, free \
-             some space on those there are, or bring back one that is away"
+            "cannot drain a broker: no other broker can host this partition. Add a broker, free up \
+             space on the existing ones, or restart an offline one"
         );
     }
     for one in plan.moves {
         tracing::info!(
             topic = %one.key.topic, partition = %one.key.partition, from = ?one.from, to = ?one.to,
-            "the balancer moves a partition"
+            "the balancer is reassigning a partition"
         );
         // What is refused, as the decision is large enough already, is planned again.
         let _ = reassign::begin(view, draft, one.key, one.to);

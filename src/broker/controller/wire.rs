@@ -22,16 +22,16 @@ use crate::protocol::shape::{ShapeError, check_request, check_response};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The bytes end too early.
-    #[error("the request to the controller is cut off")]
+    #[error("the controller request is truncated")]
     Truncated,
     /// No such request is known here.
-    #[error("this node does not know requests of kind {0} to the controller: upgrade it")]
+    #[error("this node does not support controller request type {0}: upgrade it")]
     UnknownApi(i16),
     /// The shape is wrong.
-    #[error("the message to or from the controller is malformed")]
+    #[error("malformed controller request or response")]
     Shape(#[from] ShapeError),
     /// The codec refuses it.
-    #[error("the message to or from the controller cannot be expressed or read")]
+    #[error("cannot encode or decode a controller request or response")]
     Codec,
 }
 

@@ -52,7 +52,7 @@ impl<S: Shard> Task<S> {
                 Ok(shard) => self.serve(shard).await,
                 Err(ReadError::NotLeader) => End::NotLeader,
                 Err(source) => {
-                    error!(%partition, %source, "a coordinator's shard cannot be loaded");
+                    error!(%partition, %source, "cannot load a coordinator shard");
                     self.stage.set(Stage::Stopped);
                     End::Reload(AppendError::Storage)
                 }
@@ -64,7 +64,7 @@ impl<S: Shard> Task<S> {
                     return refuse(&mut self.queue, Failure::NotCoordinator).await;
                 }
                 End::Reload(source) => {
-                    warn!(%partition, %source, "loading a coordinator's shard again");
+                    warn!(%partition, %source, "reloading a coordinator shard");
                     tokio::select! {
                         () = refuse(&mut self.queue, Failure::NotCoordinator) => return,
                         () = sleep(self.settings.load_retry_backoff) => {}
@@ -221,11 +221,11 @@ async fn load<S: Shard>(
         tokio::task::yield_now().await;
     }
     if skipped > 0 {
-        error!(%partition, skipped, "a coordinator's shard holds records that are not understood");
+        error!(%partition, skipped, "a coordinator shard contains unrecognized records");
     }
     let elapsed = started.elapsed();
     if records > 0 {
-        info!(%partition, records, ?elapsed, "loaded a coordinator's shard");
+        info!(%partition, records, ?elapsed, "loaded a coordinator shard");
     }
     Ok(shard)
 }

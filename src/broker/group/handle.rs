@@ -146,7 +146,10 @@ impl Groups {
                     Ok(_) => return,
                     Err(_) if !self.led().contains(&partition) => return,
                     Err(error) => {
-                        warn!(%partition, %error, "offsets of deleted topics are still kept");
+                        warn!(
+                            %partition, %error,
+                            "cannot remove the committed offsets of deleted topics"
+                        );
                     }
                 }
                 tokio::time::sleep(TELL_AGAIN).await;

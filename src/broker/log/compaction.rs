@@ -49,7 +49,7 @@ pub enum CompactError {
     #[error(transparent)]
     Log(#[from] LogError),
     /// The old and the new segments do not find room beside each other.
-    #[error("{needed_bytes} bytes are needed to compact {log}, and {usable_bytes} are free")]
+    #[error("compacting {log} needs {needed_bytes} bytes, but only {usable_bytes} are free")]
     NoRoom {
         /// The log.
         log: Arc<str>,

@@ -50,7 +50,7 @@ pub enum OpenError {
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
     /// A log of another topic has the name.
-    #[error("a log of topic id {found} is in the place of {name}")]
+    #[error("the directory of {name} contains a log with a different topic id, {found}")]
     Inconsistent {
         /// The log.
         name: String,

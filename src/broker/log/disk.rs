@@ -170,7 +170,7 @@ impl Disk {
         if self.failure.set(Arc::new(error.clone())).is_ok() {
             tracing::error!(
                 directory = self.location(), %error, remedy = error.remedy(),
-                "a log directory goes offline: nothing in it is read or written from now on"
+                "taking a log directory offline: all reads and writes to it stop"
             );
             // Out of the lock: what is called may look at the directory.
             let waiting = std::mem::take(&mut *self.on_offline.lock());

@@ -68,16 +68,16 @@ impl StorageError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// A batch's length cannot be right.
-    #[error("a batch of impossible length {0}")]
+    #[error("a batch has invalid length {0}")]
     Length(i32),
     /// A batch of a format other than version 2.
-    #[error("a batch with magic {0}, only 2 is stored")]
+    #[error("a batch has magic {0}, but only 2 is supported")]
     Magic(i8),
     /// A batch of a codec that does not exist.
-    #[error("a batch with the unknown codec {0}")]
+    #[error("a batch has unknown compression codec {0}")]
     Codec(u8),
     /// A batch's content does not match its CRC.
-    #[error("a batch whose CRC is {computed:#010x} instead of {stored:#010x}")]
+    #[error("a batch has CRC {computed:#010x}, expected {stored:#010x}")]
     Crc {
         /// The CRC in its header.
         stored: u32,
@@ -85,10 +85,10 @@ pub enum Damage {
         computed: u32,
     },
     /// Counts or offsets within a batch contradict each other.
-    #[error("a batch whose record count and offsets contradict each other")]
+    #[error("a batch's record count is inconsistent with its offsets")]
     Counts,
     /// A batch starts below the end of the one before it.
-    #[error("a batch at offset {found} where {expected} or more was due")]
+    #[error("a batch has offset {found}, expected at least {expected}")]
     Offset {
         /// Its base offset.
         found: Offset,
@@ -96,7 +96,7 @@ pub enum Damage {
         expected: Offset,
     },
     /// A batch of an earlier leader epoch than the one before it.
-    #[error("a batch of leader epoch {found} where {expected} or more was due")]
+    #[error("a batch has leader epoch {found}, expected at least {expected}")]
     Epoch {
         /// Its leader epoch.
         found: LeaderEpoch,
@@ -115,10 +115,10 @@ pub enum Damage {
         flushed: Offset,
     },
     /// A checkpoint, index or snapshot that does not parse.
-    #[error("not in the format that its name promises")]
+    #[error("the file's format does not match its name")]
     Format,
     /// The records of a batch do not decode.
-    #[error("a batch whose records do not decode")]
+    #[error("a batch's records cannot be decoded")]
     Records,
 }
 
@@ -139,7 +139,7 @@ pub enum LogError {
         damage: Damage,
     },
     /// The directory failed earlier.
-    #[error("log directory {location} is offline since: {cause}")]
+    #[error("log directory {location} is offline: {cause}")]
     Offline {
         /// The directory.
         location: String,
@@ -150,7 +150,7 @@ pub enum LogError {
     #[error("the log of {0} is closed")]
     Closed(Arc<str>),
     /// An offset outside of what the log holds.
-    #[error("offset {offset} is outside of {start}..={end}")]
+    #[error("offset {offset} is out of range {start}..={end}")]
     OffsetOutOfRange {
         /// What was asked for.
         offset: Offset,
@@ -170,12 +170,12 @@ impl LogError {
                 "free some space on its volume, then restart the node"
             }
             Self::Storage(_) => {
-                "check the disk (the system's log may say more), its mount and its permissions, \
-                 then restart the node"
+                "check the disk (see the system log), its mount and its permissions, then restart \
+                 the node"
             }
             Self::Corrupt { .. } => {
-                "restore the file from a copy, or move the partition's directory away and lose \
-                 what is only in it, then restart the node"
+                "restore the file from a backup, or move the partition's directory aside (losing \
+                 any records stored only there), then restart the node"
             }
             Self::Offline { cause, .. } => cause.remedy(),
             Self::Closed(_) | Self::OffsetOutOfRange { .. } => "restart the node",
@@ -218,13 +218,16 @@ pub enum AppendError {
         last: i32,
     },
     /// A batch outside of a transaction while its producer has one open.
-    #[error("producer {producer_id} has a transaction open and sent a batch outside of it")]
+    #[error("producer {producer_id} sent a non-transactional batch during an open transaction")]
     InvalidTxnState {
         /// The producer.
         producer_id: ProducerId,
     },
     /// A marker of a transaction coordinator that has been replaced.
-    #[error("marker for producer {producer_id} has coordinator epoch {found}, now {current}")]
+    #[error(
+        "the marker for producer {producer_id} has coordinator epoch {found}, but the current \
+         epoch is {current}"
+    )]
     TransactionCoordinatorFenced {
         /// The producer.
         producer_id: ProducerId,
@@ -234,10 +237,10 @@ pub enum AppendError {
         current: i32,
     },
     /// What should be a validated batch is none.
-    #[error("not a batch: {0}")]
+    #[error("invalid batch: {0}")]
     Damaged(Damage),
     /// A replicated batch that does not continue the log.
-    #[error("a batch at offset {found} does not continue the log at {end}")]
+    #[error("a batch at offset {found} does not follow log end offset {end}")]
     UnexpectedOffset {
         /// The batch's base offset.
         found: Offset,

@@ -40,10 +40,10 @@ pub enum CopyError {
     #[error(transparent)]
     Log(#[from] LogError),
     /// The copy does not take what the log has.
-    #[error("the copy does not take what the log has")]
+    #[error("cannot append to the future replica during a log directory move")]
     Append(#[from] AppendError),
     /// It would fill the directory.
-    #[error("{left_bytes} bytes are left to copy, and {location} has room for {room_bytes}")]
+    #[error("{left_bytes} bytes are left to copy, but {location} has only {room_bytes} available")]
     NoRoom {
         /// What is missing.
         left_bytes: u64,
@@ -58,13 +58,13 @@ pub enum CopyError {
 #[derive(Debug, thiserror::Error)]
 pub enum SwapError {
     /// What is left there of an earlier move is not removed yet.
-    #[error("what an earlier move has left in {location} is still there")]
+    #[error("{location} still contains files from an earlier move")]
     Occupied {
         /// The directory.
         location: String,
     },
     /// The log cannot be read to its end.
-    #[error("the copy ends at {copied}, and the log at {end}")]
+    #[error("the future replica ends at offset {copied}, but the current log ends at {end}")]
     Incomplete {
         /// Where the copy ends.
         copied: Offset,

@@ -303,7 +303,7 @@ impl<'a> Opening<'a> {
                 }
                 Err(damage) => {
                     // Written without a sync, so a power cut may tear it; an older one will do.
-                    tracing::warn!(file, %damage, "a producer snapshot is set aside");
+                    tracing::warn!(file, %damage, "ignoring an unusable producer snapshot");
                     self.disk.run(Operation::Remove, &file, |dir| dir.remove_file(&file))?;
                 }
             }
@@ -574,9 +574,12 @@ impl<'a> Opening<'a> {
         match &self.recovery.set_aside {
             Some(file) => tracing::error!(
                 log, %end, %damage, cut_bytes, file,
-                "the log was cut though intact batches follow; what was cut is kept in a file"
+                "truncated the log although intact batches follow; the removed data is saved in a \
+                 file"
             ),
-            None => tracing::warn!(log, %end, %damage, cut_bytes, "a torn tail was cut"),
+            None => {
+                tracing::warn!(log, %end, %damage, cut_bytes, "truncated an incomplete write");
+            }
         }
     }
 }

@@ -9,10 +9,10 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     /// A name does not lead to the topic of that name.
-    #[error("the names of topics do not match their ids at {0}")]
+    #[error("topic names and ids are inconsistent at {0}")]
     Names(TopicId),
     /// Partitions are not numbered from 0 without gaps.
-    #[error("topic {topic} has {count} partitions but none numbered {missing}")]
+    #[error("topic {topic} has {count} partitions, but partition {missing} is missing")]
     Gap {
         /// The topic.
         topic: TopicId,
@@ -22,7 +22,7 @@ pub enum Violation {
         missing: PartitionIndex,
     },
     /// A partition's lists or leader contradict each other.
-    #[error("partition {partition} of topic {topic} breaks the rule: {rule}")]
+    #[error("partition {partition} of topic {topic} violates an invariant: {rule}")]
     Partition {
         /// The topic.
         topic: TopicId,
@@ -32,16 +32,16 @@ pub enum Violation {
         rule: &'static str,
     },
     /// A broker's epoch was never handed out.
-    #[error("broker {0} has an epoch that is yet to come")]
+    #[error("broker {0} has an epoch from the future")]
     BrokerEpoch(NodeId),
     /// A configuration of a topic that is not there.
     #[error("topic '{0}' has a configuration, but does not exist")]
     OrphanConfig(String),
     /// More requests are remembered than should be, or one under two numbers.
-    #[error("the requests that are remembered are more than allowed, or inconsistent")]
+    #[error("the request deduplication table is too large or inconsistent")]
     Requests,
     /// A derived index or count differs from what it derives from.
-    #[error("the index of replicas or the count of partitions is wrong")]
+    #[error("the replica index or the partition count is wrong")]
     Derived,
 }
 
@@ -106,10 +106,10 @@ impl MetadataImage {
             self.broker(leader).zip(directory).is_some_and(|(broker, at)| !broker.has_online(at))
         };
         let rules = [
-            (!replicas.is_empty(), "there are replicas"),
-            (distinct(replicas) && distinct(isr) && distinct(elr), "no list names a node twice"),
+            (!replicas.is_empty(), "the replica list is not empty"),
+            (distinct(replicas) && distinct(isr) && distinct(elr), "no list contains a node twice"),
             (partition.directories.len() == replicas.len(), "each replica has a directory"),
-            (isr.iter().all(is_replica), "who is in sync is a replica"),
+            (isr.iter().all(is_replica), "every ISR member is a replica"),
             (elr.iter().all(is_replica), "an eligible leader replica is a replica"),
             (!elr.iter().any(|node| isr.contains(node)), "no eligible leader replica is in sync"),
             (partition.leader.is_none_or(|leader| isr.contains(&leader)), "a leader is in sync"),
@@ -117,14 +117,20 @@ impl MetadataImage {
             (!partition.leader.is_some_and(offline), "a leader's directory is online"),
             (
                 !isr.is_empty() || !elr.is_empty() || partition.leader.is_none(),
-                "someone is in sync",
+                "the ISR is not empty",
             ),
             (adding.iter().all(is_replica), "an added replica is a replica"),
-            (removing.iter().all(is_replica), "a removed replica is one yet"),
-            (!partition.is_balancing || !adding.is_empty(), "the balancer adds replicas"),
+            (removing.iter().all(is_replica), "a replica being removed is still a replica"),
+            (
+                !partition.is_balancing || !adding.is_empty(),
+                "a balancer reassignment adds replicas",
+            ),
             (distinct(adding) && distinct(removing), "no replica is added or removed twice"),
             (!adding.iter().any(|node| removing.contains(node)), "no added replica is removed"),
-            (partition.target_replicas().next().is_some(), "a reassignment leaves a replica"),
+            (
+                partition.target_replicas().next().is_some(),
+                "a reassignment keeps at least one replica",
+            ),
         ];
         rules.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rule)| Err(rule))
     }

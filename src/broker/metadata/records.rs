@@ -499,8 +499,8 @@ pub enum DecodeError {
     Malformed(#[from] prost::DecodeError),
     /// A newer node wrote it.
     #[error(
-        "the metadata was written at {} {version}, and this node supports {supported} at most: \
-         it needs a newer release",
+        "the metadata was written at {} {version}, but this node supports at most {supported}: \
+         upgrade it to a newer release",
         features::METADATA_VERSION
     )]
     UnsupportedVersion {
@@ -510,7 +510,7 @@ pub enum DecodeError {
         supported: i32,
     },
     /// A record of no known kind, against the rule that a version comes first.
-    #[error("metadata record {position} is of a kind that this release does not know")]
+    #[error("metadata record {position} has a type that this release does not support")]
     UnknownRecord {
         /// Its place in the batch.
         position: usize,

@@ -74,7 +74,7 @@ pub async fn serve<L: Listener>(
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let address = listener.local_addr()?;
-    info!(%address, "serve health, readiness and metrics");
+    info!(%address, "serving health, readiness and metrics");
     let listener = Places { listener, places: Arc::new(Semaphore::new(CONNECTIONS)) };
     let (stopping, mut stopped) = watch::channel(false);
     let stop = async move {
@@ -91,7 +91,7 @@ pub async fn serve<L: Listener>(
     tokio::select! {
         served = async { server.await } => served,
         () = overdue => {
-            warn!("requests of operators did not end in time");
+            warn!("timed out waiting for HTTP requests to finish");
             Ok(())
         }
     }
@@ -145,7 +145,7 @@ async fn set_level(State(sources): State<Sources>, directives: String) -> Respon
 }
 
 fn no_level() -> Response {
-    (StatusCode::NOT_FOUND, line(&"the log is not this node's to change")).into_response()
+    (StatusCode::NOT_FOUND, line(&"the log level cannot be changed on this node")).into_response()
 }
 
 fn line(text: &impl std::fmt::Display) -> String {
@@ -169,7 +169,7 @@ impl<L: Listener> axum::serve::Listener for Places<L> {
             match self.listener.accept().await {
                 Ok((stream, peer)) => return (Watched::new(stream, place), peer),
                 Err(error) => {
-                    warn!(%error, "could not accept an operator's connection");
+                    warn!(%error, "could not accept an HTTP connection");
                     sleep(ACCEPT_PAUSE).await;
                 }
             }

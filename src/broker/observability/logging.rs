@@ -26,12 +26,12 @@ pub struct LogLevel {
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidLevel {
     /// There are none.
-    #[error("no level is given: use one of off, error, warn, info, debug or trace")]
+    #[error("no log level given: use one of off, error, warn, info, debug or trace")]
     Empty,
     /// A word that is no level, and would be taken for a module.
     #[error(
-        "{0:?} is no level: use off, error, warn, info, debug or trace, or MODULE=LEVEL for one \
-         module"
+        "{0:?} is not a log level: use off, error, warn, info, debug or trace, or MODULE=LEVEL for \
+         one module"
     )]
     NotALevel(String),
     /// Malformed otherwise.
@@ -46,7 +46,7 @@ pub enum InitError {
     #[error(transparent)]
     Level(#[from] InvalidLevel),
     /// Something else in the process has set one up.
-    #[error("the process has a log already")]
+    #[error("logging is already initialized")]
     Twice(#[from] TryInitError),
 }
 
@@ -57,7 +57,7 @@ pub enum SetLevelError {
     #[error(transparent)]
     Level(#[from] InvalidLevel),
     /// The log has ended.
-    #[error("the log has ended")]
+    #[error("logging has shut down")]
     Ended(#[from] reload::Error),
 }
 

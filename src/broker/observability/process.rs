@@ -23,10 +23,15 @@ pub fn process_metrics(render: &mut Render) {
     if let Ok(handles) = fs::read_dir("/proc/self/fd") {
         // One of them is that of the directory itself.
         let open = handles.count().saturating_sub(1);
-        render.gauge("process_open_fds", "Open file handles.", &[], open as f64);
+        render.gauge("process_open_fds", "Number of open file descriptors.", &[], open as f64);
     }
     if let Some(most) = getrlimit(Resource::Nofile).current {
-        render.gauge("process_max_fds", "The most file handles.", &[], most as f64);
+        render.gauge(
+            "process_max_fds",
+            "Maximum number of open file descriptors.",
+            &[],
+            most as f64,
+        );
     }
 }
 
@@ -37,9 +42,9 @@ pub(super) fn memory(render: &mut Render, status: &str) {
     };
     let kib = |name| field(name).map(|kib| kib * 1_024.0);
     let figures = [
-        ("process_resident_memory_bytes", "Memory that is in RAM.", kib("VmRSS")),
-        ("process_resident_memory_max_bytes", "The most that was in RAM.", kib("VmHWM")),
-        ("process_virtual_memory_bytes", "Memory that is mapped.", kib("VmSize")),
+        ("process_resident_memory_bytes", "Resident memory size in bytes.", kib("VmRSS")),
+        ("process_resident_memory_max_bytes", "Peak resident memory size in bytes.", kib("VmHWM")),
+        ("process_virtual_memory_bytes", "Virtual memory size in bytes.", kib("VmSize")),
         ("process_threads", "Threads.", field("Threads")),
     ];
     for (name, help, value) in figures {
@@ -59,7 +64,7 @@ pub(super) fn times(render: &mut Render, stat: &str, system: Option<&str>) {
         Some(fields.get(field - 3)?.parse::<f64>().ok()? / TICKS_PER_SECOND)
     };
     if let (Some(user), Some(kernel)) = (seconds(14), seconds(15)) {
-        let help = "Processor time, in the program and in the kernel.";
+        let help = "Total user and system CPU time in seconds.";
         render.counter("process_cpu_seconds_total", help, &[], user + kernel);
     }
     let booted = system.and_then(|system| {

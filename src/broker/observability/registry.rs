@@ -72,7 +72,7 @@ impl Registry {
         let mut render = Render::default();
         render.gauge(
             "ottla_build_info",
-            "The version that runs, as a label.",
+            "The running version, as a label.",
             &[("version", env!("CARGO_PKG_VERSION"))],
             1.0,
         );

@@ -244,7 +244,7 @@ async fn the_log_level_is_changed_over_http() {
     assert_eq!(served.ask("PUT", "/loglevel", "debug").await, (200, "debug\n".to_owned()));
     let (status, why) = served.ask("PUT", "/loglevel", "loud").await;
     assert_eq!(status, 400);
-    assert!(why.contains("\"loud\" is no level"), "{why}");
+    assert!(why.contains("\"loud\" is not a log level"), "{why}");
     assert_eq!(served.ask("PUT", "/loglevel", &"x".repeat(8 << 10)).await.0, 413);
     assert_eq!(served.ask("GET", "/loglevel", "").await, (200, "debug\n".to_owned()));
 }

@@ -24,16 +24,16 @@ use crate::metadata::MetadataImage;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Another node leads; nothing was proposed.
-    #[error("this node does not lead the metadata quorum")]
+    #[error("this node is not the metadata quorum leader")]
     NotLeader,
     /// Nothing was proposed; try again later.
-    #[error("too many metadata changes under way")]
+    #[error("too many metadata changes in flight")]
     Busy,
     /// Nothing was proposed, and never will be.
     #[error("the metadata change is too large")]
     TooLarge,
     /// An earlier proposal of the same speculation was refused; nothing was proposed.
-    #[error("an earlier metadata change was refused")]
+    #[error("an earlier metadata change was rejected")]
     Superseded,
     /// The leadership went to another node meanwhile: the change may yet happen, or not.
     #[error("lost the leadership of the metadata quorum")]

@@ -15,7 +15,7 @@ pub struct ApplyError {
 
 /// A stored state that cannot be read back: it is damaged, or of a later release.
 #[derive(Debug, thiserror::Error)]
-#[error("the image of the metadata cannot be read")]
+#[error("cannot read the metadata image")]
 pub struct UnreadableImage(#[source] pub Box<dyn std::error::Error + Send + Sync>);
 
 /// One change of the stored image: a key, and its value or its absence.

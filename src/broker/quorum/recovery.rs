@@ -29,13 +29,13 @@ pub enum RecoverError {
     #[error("the metadata store was never used: there is nothing to recover from")]
     Unused,
     /// The node joined, and received nothing yet.
-    #[error("this node has not received any of the cluster's metadata: recover from another one")]
+    #[error("this node has not received any cluster metadata: recover from another node")]
     Empty,
     /// There is no majority to lose.
     #[error("this node is the only voter: start it")]
     SoleVoter,
     /// The text does not say what is to be lost.
-    #[error("the confirmation does not fit what this node holds now; it would be {wanted:?}")]
+    #[error("the confirmation does not match this node's current state; expected {wanted:?}")]
     NotConfirmed {
         /// What to pass.
         wanted: String,

@@ -25,7 +25,7 @@ pub(super) enum PlaceError {
     #[error(transparent)]
     Create(#[from] CreateError),
     /// Beginning an empty log would hide the one that may be there.
-    #[error("no log of it was found, and {location}, which may hold it, is offline")]
+    #[error("its log was not found, and {location}, which may contain it, is offline")]
     Hidden { location: String },
 }
 

@@ -390,9 +390,9 @@ impl Partitions {
                         metrics.unclean_leaderships.increment(1);
                         warn!(
                             log = log.name(),
-                            "an only replica begins empty, as the disk that had it is not there: \
-                             acknowledged records are lost. If the disk is only not mounted, stop this \
-                             node and mount it before more is written"
+                            "re-creating a partition's only replica empty because its disk is \
+                             missing: acknowledged records are lost. If the disk is just \
+                             unmounted, stop this node and mount it before more is written"
                         );
                     }
                     let high_watermark = directory.high_watermark(log.name());
@@ -532,7 +532,7 @@ impl Partitions {
                 .checkpoint()
                 .and_then(|()| directory.checkpoint_high_watermarks(high_watermarks));
             if let Err(error) = written {
-                warn!(directory = directory.location(), %error, "checkpoints were not written");
+                warn!(directory = directory.location(), %error, "cannot write checkpoints");
             }
         }
     }
@@ -544,7 +544,10 @@ impl Partitions {
         self.checkpoint();
         for directory in self.working_directories() {
             if let Err(error) = directory.close() {
-                error!(directory = directory.location(), %error, "not closed in order");
+                error!(
+                    directory = directory.location(), %error,
+                    "cannot close a log directory cleanly"
+                );
             }
         }
     }

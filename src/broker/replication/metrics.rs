@@ -30,7 +30,7 @@ impl Metrics {
     pub fn new() -> Self {
         describe_histogram!(
             "ottla_log_flush_duration_seconds",
-            "Flushes of logs that succeeded, from when they were asked for."
+            "Duration of successful log flushes, measured from the flush request."
         );
         let count = |name: &'static str, help: &'static str| {
             describe_counter!(name, help);
@@ -38,34 +38,35 @@ impl Metrics {
         };
         Self {
             flush_seconds: histogram!("ottla_log_flush_duration_seconds"),
-            failed_flushes: count("ottla_log_flushes_failed_total", "Flushes of logs that failed."),
+            failed_flushes: count("ottla_log_flushes_failed_total", "Failed log flushes."),
             leaderships: count(
                 "ottla_leaderships_total",
-                "How often this node began to lead a partition.",
+                "Times this node became the leader of a partition.",
             ),
             unclean_leaderships: count(
                 "ottla_unclean_leaderships_total",
-                "How often this node began to lead a partition out of sync: records may be lost.",
+                "Times this node became a leader through an unclean election, which may lose \
+                 records.",
             ),
             isr_shrinks: count(
                 "ottla_isr_shrinks_total",
-                "How often a replica of a partition led here fell out of sync.",
+                "ISR shrinks of partitions led by this node.",
             ),
             isr_expands: count(
                 "ottla_isr_expands_total",
-                "How often a replica of a partition led here came back in sync.",
+                "ISR expansions of partitions led by this node.",
             ),
             pushed_bytes: count(
                 "ottla_replication_pushed_bytes_total",
-                "Bytes of records that were sent to followers.",
+                "Bytes of records sent to followers.",
             ),
             received_bytes: count(
                 "ottla_replication_received_bytes_total",
-                "Bytes of records that came from leaders.",
+                "Bytes of records received from leaders.",
             ),
             truncations: count(
                 "ottla_replication_truncations_total",
-                "How often a log was cut, or begun anew, to agree with its leader's.",
+                "Times a log was truncated or reset to match its leader.",
             ),
             moved_bytes: count(
                 "ottla_directory_move_bytes_total",
@@ -77,7 +78,7 @@ impl Metrics {
             ),
             replaced_replicas: count(
                 "ottla_directory_replacements_total",
-                "Replicas of failed log directories that began anew in another one.",
+                "Replicas of failed log directories that were re-created in another one.",
             ),
             throttles: throttles(),
         }
@@ -89,12 +90,13 @@ fn throttles() -> [(Gauge, Counter); 4] {
     const BYTES: &str = "ottla_replication_throttled_bytes_total";
     describe_gauge!(
         RATE,
-        "The rate to which throttled replicas out of sync are held, by the operator's and by the \
-         balancer's throttle; +Inf without limit."
+        "Rate limit for throttled out-of-sync replicas, from the operator's or the balancer's \
+         throttle; +Inf if unlimited."
     );
     describe_counter!(
         BYTES,
-        "Bytes that this node sent to throttled replicas (leader), or let others send (follower)."
+        "Throttled replication bytes that this node sent (leader) or allowed others to send \
+         (follower)."
     );
     let numbered = [
         ("leader", "operator"),

@@ -41,10 +41,13 @@ pub enum MoveError {
         location: String,
     },
     /// The node has no such replica: it is to be in the directory once it comes.
-    #[error("this node has no replica of it yet; it is to be in that directory once it has")]
+    #[error(
+        "this node has no replica of the partition yet; a future one will be created in that \
+         directory"
+    )]
     NoReplica,
     /// The copy's directory would have too long a name.
-    #[error("the topic's name is too long for a replica that moves")]
+    #[error("the topic name is too long to move the replica between log directories")]
     NameTooLong,
     /// The copy could not be begun.
     #[error(transparent)]
@@ -181,7 +184,7 @@ impl Partitions {
             if Arc::ptr_eq(&former.to, to) && !is_there() {
                 return Ok(());
             }
-            self.give_up_move(&former, "another directory was asked for").await?;
+            self.give_up_move(&former, "a different log directory was requested").await?;
         }
         if is_there() {
             return Ok(());
@@ -194,7 +197,10 @@ impl Partitions {
         let (config, now_ms) = (of.config(), self.config.clock.wall_ms());
         let begin = move || to_begin.begin_future(&of, config, now_ms);
         let future = self.config.blocking.run(begin).await??;
-        info!(topic, partition = %index, to = to.location(), "a replica moves");
+        info!(
+            topic, partition = %index, to = to.location(),
+            "moving a replica to another log directory"
+        );
         self.take_up_move(partition, future, Arc::clone(to));
         Ok(())
     }
@@ -219,9 +225,14 @@ impl Partitions {
             return Ok(());
         }
         let (to, future) = (Arc::clone(&one.to), Arc::clone(&one.future));
-        info!(log = one.partition.log().name(), to = to.location(), why, "a move is given up");
+        info!(
+            log = one.partition.log().name(),
+            to = to.location(),
+            why,
+            "aborted a log directory move"
+        );
         if let Err(error) = self.config.blocking.run(move || to.drop_future(&future)).await? {
-            warn!(%error, "the copy of a replica that does not move was not removed");
+            warn!(%error, "cannot remove the future replica of an aborted move");
         }
         Ok(())
     }
@@ -233,7 +244,7 @@ impl Partitions {
     ) -> Result<(), BlockingStopped> {
         for one in self.moves() {
             if is_gone(&one.partition.id()) {
-                self.give_up_move(&one, "the replica is not this node's any more").await?;
+                self.give_up_move(&one, "the replica is no longer assigned to this node").await?;
             }
         }
         Ok(())
@@ -313,7 +324,10 @@ impl Partitions {
             Ok(()) => {
                 self.moves.forget(one);
                 self.shared.metrics.moved_replicas.increment(1);
-                info!(%topic, partition = %index, to = one.to.location(), "a replica has moved");
+                info!(
+                    %topic, partition = %index, to = one.to.location(),
+                    "moved a replica to another log directory"
+                );
                 if let Some(meta) = one.to.meta() {
                     let id = one.partition.id();
                     self.misplaced.send_modify(|misplaced| {
@@ -334,14 +348,17 @@ impl Partitions {
         let is_closed = matches!(error, SwapError::Copy(CopyError::Log(log::LogError::Closed(_))));
         if !is_closed || !one.partition.log().is_offline() {
             let (topic, partition) = (one.partition.topic(), one.partition.id().partition);
-            error!(%topic, %partition, to = one.to.location(), %error, "a replica does not move");
+            error!(
+                %topic, %partition, to = one.to.location(), %error,
+                "cannot move the replica to another log directory"
+            );
         }
         if !self.moves.forget(one) || one.to.failure().is_some() {
             return Ok(());
         }
         let (to, future) = (Arc::clone(&one.to), Arc::clone(&one.future));
         if let Err(error) = self.config.blocking.run(move || to.drop_future(&future)).await? {
-            warn!(%error, "the copy of a replica that does not move was not removed");
+            warn!(%error, "cannot remove the future replica of an aborted move");
         }
         Ok(())
     }
@@ -379,7 +396,7 @@ impl Partitions {
                         self.take_up_move(partition, future, Arc::clone(to));
                     }
                     (Ok(_), _) => {}
-                    (Err(error), _) => warn!(%error, "a copy could not be opened"),
+                    (Err(error), _) => warn!(%error, "cannot open a future replica"),
                 }
             }
         }
@@ -460,7 +477,7 @@ impl Partitions {
 /// Removes what a move has left of a log in that directory, if anything. Blocks.
 pub(super) fn remove_left(directory: &LogDirectory, name: &str) {
     if let Err(error) = directory.delete_moved(name) {
-        warn!(log = name, %error, "what a move has left was not removed");
+        warn!(log = name, %error, "cannot remove the files left by a log directory move");
     }
 }
 
@@ -478,7 +495,7 @@ fn load(
     wanted: Option<&Log>,
 ) -> Result<Option<Arc<Log>>, log::LogError> {
     let Some(source) = wanted else {
-        info!(log = name, directory = directory.location(), "delete a copy that nobody needs");
+        info!(log = name, directory = directory.location(), "deleting an unneeded future replica");
         directory.delete_found_future(name)?;
         return Ok(None);
     };
@@ -490,7 +507,7 @@ fn load(
     info!(
         log = name,
         directory = directory.location(),
-        "delete the copy of another topic's replica"
+        "deleting a future replica that belongs to another topic"
     );
     directory.drop_future(&future)?;
     Ok(None)

@@ -14,8 +14,9 @@ use crate::{
     metadata::MetadataImage,
 };
 
-const NOT_OURS: &str = "it is no log of this node's making";
-const WAS_AWAY: &str = "the others may have gone on with less, as its directory was away";
+const NOT_OURS: &str = "this node did not create the log";
+const WAS_AWAY: &str = "its directory was offline, so the other replicas may have \
+                        continued without some of its records";
 
 impl Partitions {
     /// Deletes logs of topics that were deleted while the node was away, or that moved elsewhere. Two
@@ -57,15 +58,20 @@ impl Partitions {
                 let gone = if let Some((log, reason)) = kept {
                     warn!(
                         log = log.name(),
-                        reason, "a log is set aside: remove it once nothing in it is missed"
+                        reason,
+                        "set aside a stray log: remove it once you are sure its records are \
+                             not needed"
                     );
                     directory.set_aside(&log)
                 } else {
-                    info!(%topic, %partition, "delete a log that belongs to no topic of this node");
+                    info!(
+                        %topic, %partition,
+                        "deleting a log that belongs to no topic on this node"
+                    );
                     directory.delete(&topic, partition)
                 };
                 if let Err(error) = gone {
-                    warn!(%topic, %partition, %error, "a log could not be put away");
+                    warn!(%topic, %partition, %error, "cannot delete or set aside a stray log");
                 }
             }
         };
@@ -110,11 +116,15 @@ impl Partitions {
                 warn!(
                     log = log.name(),
                     directory = location,
-                    "a log is set aside, as another directory has the replica's by now: remove its \
-                     directory, whose name ends in -stray, once nothing in it is missed"
+                    "set aside a stray log because the replica is now in another log directory: \
+                     remove its directory (suffix -stray) once you are sure its records are not \
+                     needed"
                 );
                 if let Err(error) = directory.set_aside(&log) {
-                    warn!(log = log.name(), directory = location, %error, "it was not set aside");
+                    warn!(
+                        log = log.name(), directory = location, %error,
+                        "cannot set aside a stray log"
+                    );
                 }
             }
         };

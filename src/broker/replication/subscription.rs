@@ -54,29 +54,29 @@ pub enum Refusal {
     #[error("this node does not lead the partition")]
     NotLeader,
     /// The follower means an epoch that has passed.
-    #[error("the leader epoch has passed")]
+    #[error("the leader epoch is stale")]
     FencedLeaderEpoch,
     /// The follower means an epoch that this node has not heard of.
-    #[error("the leader epoch is not known here yet")]
+    #[error("the leader epoch is not known to this node yet")]
     UnknownLeaderEpoch,
     /// The follower is no replica as far as the leader knows.
     #[error("the follower is not among the replicas")]
     NotReplica,
     /// The follower has subscribed anew since.
-    #[error("the follower has subscribed anew since")]
+    #[error("the follower has a newer subscription")]
     Superseded,
     /// The follower's log knows a later epoch than the leader's: one of them is not what it was.
     #[error("the follower's log has records of a later epoch than the leader's")]
     LaterEpoch,
     /// What comes next is not in the leader's log any more.
-    #[error("the leader's log begins after the follower's end")]
+    #[error("the follower's log end offset is below the leader's log start offset")]
     OffsetOutOfRange,
     /// The leader's log failed.
     #[error("the leader's log cannot be read")]
     Storage,
     /// The follower misses more than a stream for the tail carries: it is to subscribe on one for
     /// catching up.
-    #[error("the follower is to catch up on a stream of its own")]
+    #[error("the follower must catch up on a separate stream")]
     Behind,
     /// The follower has caught up: it is to subscribe on a stream for the tail.
     #[error("the follower has caught up")]

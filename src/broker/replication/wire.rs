@@ -104,7 +104,8 @@ pub struct Acknowledged(Bytes);
 pub enum WireError {
     /// The other node speaks another version.
     #[error(
-        "the other node speaks version {0} of the replica streams, this one {VERSION}: upgrade the older"
+        "the other node uses replication protocol version {0}, but this node uses {VERSION}: \
+         upgrade the older node"
     )]
     Version(u8),
     /// There is nothing in it.

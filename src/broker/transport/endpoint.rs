@@ -213,7 +213,7 @@ impl Transport {
                 let name = address.to_string();
                 match handshake::dial(&self.shared, remote, &name, Lane::Probe, None).await {
                     Ok(session) => {
-                        session.connection.close(CloseCode::NotNeeded.code(), b"that was all");
+                        session.connection.close(CloseCode::NotNeeded.code(), b"probe complete");
                         self.shared.learn(session.peer.node_id, address.clone());
                         return Ok(session.peer);
                     }
@@ -442,7 +442,7 @@ impl Shared {
         links.for_each(|(_, link)| link.meet(peer));
         drop(peers);
         if let Some(older) = older {
-            older.connection.close(CloseCode::Replaced.code(), b"a newer connection replaces this");
+            older.connection.close(CloseCode::Replaced.code(), b"replaced by a newer connection");
         }
     }
 

@@ -54,7 +54,7 @@ pub enum StartError {
     #[error("the cluster listener's socket cannot be used")]
     Socket(#[from] io::Error),
     /// The certificate or the CA cannot be used for TLS.
-    #[error("the certificate or CA of the cluster plane cannot be used")]
+    #[error("cannot use the inter-node TLS certificate or CA")]
     Tls(#[from] TlsError),
 }
 
@@ -95,13 +95,16 @@ pub enum ConnectError {
         source: quinn::ConnectError,
     },
     /// Nothing came back in time.
-    #[error("{address} did not answer in time: is the node up, and is UDP let through?")]
+    #[error(
+        "timed out connecting to {address}: check that the node is running and that UDP is not \
+         blocked"
+    )]
     TimedOut {
         /// The address.
         address: String,
     },
     /// It, or the network, ended the connection.
-    #[error("{address} ended the connection: {source}")]
+    #[error("{address} closed the connection: {source}")]
     Ended {
         /// The address.
         address: String,
@@ -179,10 +182,12 @@ pub(super) fn ended_label(error: &ConnectionError) -> &'static str {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RefuseError {
     /// Its certificate says not who it is.
-    #[error("the certificate that it shows is not a node's: {0}")]
+    #[error("it did not present a node certificate: {0}")]
     Certificate(#[from] IdentityError),
     /// It belongs to another cluster.
-    #[error("its certificate is of cluster {found}, this node's of cluster {expected}")]
+    #[error(
+        "its certificate belongs to cluster {found}, but this node's belongs to cluster {expected}"
+    )]
     WrongCluster {
         /// Its cluster.
         found: ClusterId,
@@ -203,7 +208,8 @@ pub enum RefuseError {
     },
     /// The address is another node's.
     #[error(
-        "node {expected} was dialed, but node {found} answers there: correct the address of node {expected}"
+        "expected node {expected} at this address, but found node {found}: correct the address of \
+         node {expected}"
     )]
     WrongNode {
         /// Who was dialed.
@@ -212,14 +218,12 @@ pub enum RefuseError {
         found: NodeId,
     },
     /// It is this node.
-    #[error(
-        "it shows the certificate of node {0}, which is this node's own: each node needs one of its own"
-    )]
+    #[error("it presented this node's own certificate (node {0}): each node needs its own")]
     Oneself(NodeId),
     /// No version is spoken by both.
     #[error(
-        "it speaks versions {min} to {max} of the cluster protocol, this node {our_min} to {our_max}: \
-         upgrade the older one step by step"
+        "it supports cluster protocol versions {min} to {max}, but this node supports {our_min} to \
+         {our_max}: upgrade the older node one release at a time"
     )]
     Version {
         /// Its lowest.
@@ -235,12 +239,12 @@ pub enum RefuseError {
     #[error("its first frame is not valid: {0}")]
     Malformed(#[from] HelloError),
     /// It says nothing.
-    #[error("it did not say who it is in time")]
+    #[error("it did not identify itself in time")]
     TooSlow,
     /// The same node is connected from another data directory.
     #[error(
-        "node {node} is connected with data directory {connected} already, and this one is {found}: \
-         is node.id {node} used twice?"
+        "node {node} is already connected with data directory {connected}, but this connection has \
+         {found}: check whether node.id {node} is used twice"
     )]
     Duplicate {
         /// The node id.
@@ -254,7 +258,7 @@ pub enum RefuseError {
     #[error("{0}")]
     NotAdmitted(Cow<'static, str>),
     /// The connection ended before it was done.
-    #[error("the connection ended: {0}")]
+    #[error("the connection closed: {0}")]
     Ended(ConnectionError),
 }
 
@@ -301,7 +305,7 @@ pub enum CallError {
     #[error("a request of {0} bytes is too large")]
     TooLarge(usize),
     /// The peer did not take it up.
-    #[error("node {node} did not serve the request: {reason}")]
+    #[error("node {node} rejected the request: {reason}")]
     NotServed {
         /// The peer.
         node: NodeId,
@@ -309,10 +313,10 @@ pub enum CallError {
         reason: NotServed,
     },
     /// The deadline passed before it was sent.
-    #[error("no connection to node {0} in time")]
+    #[error("timed out connecting to node {0}")]
     NotSentInTime(NodeId),
     /// The deadline passed after it was sent: it may have been served.
-    #[error("no response from node {0} in time")]
+    #[error("timed out waiting for a response from node {0}")]
     TimedOut(NodeId),
     /// The connection was lost after it was sent: it may have been served.
     #[error("the connection to node {node} was lost: {source}")]
@@ -342,7 +346,7 @@ pub enum NotServed {
     #[error("it is not ready")]
     NotReady,
     /// It does not know the kind of request.
-    #[error("it does not know such a request")]
+    #[error("it does not support this request type")]
     Unknown,
     /// It is larger than the peer takes.
     #[error("the request is too large for it")]
@@ -356,13 +360,13 @@ pub enum StreamError {
     #[error(transparent)]
     Connection(#[from] ConnectionError),
     /// The peer does not know what the stream is for.
-    #[error("the peer does not know streams of this class")]
+    #[error("the peer does not support this stream class")]
     UnknownClass,
     /// The peer has too much under way.
     #[error("the peer is busy")]
     Busy,
     /// The peer ended it.
-    #[error("the peer ended the stream (code {0})")]
+    #[error("the peer closed the stream (code {0})")]
     Ended(u64),
     /// More came than is allowed.
     #[error("the peer sent more than {0} bytes")]
@@ -415,7 +419,7 @@ pub enum OpenError {
     #[error(transparent)]
     Unreachable(#[from] ConnectError),
     /// The deadline passed, as no connection or no further stream was to be had.
-    #[error("no stream to node {0} in time")]
+    #[error("timed out opening a stream to node {0}")]
     TimedOut(NodeId),
     /// The connection was lost meanwhile.
     #[error(transparent)]

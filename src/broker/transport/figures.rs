@@ -79,37 +79,40 @@ const OF_LINKS: &[Column<LinkStatus>] = &[
     }),
     (
         "ottla_cluster_rtt_seconds",
-        "Round trip to a peer, smoothed; 0 without a connection.",
+        "Smoothed round-trip time to a peer; 0 if disconnected.",
         false,
         |link| link.rtt_seconds.unwrap_or(0.0),
     ),
-    ("ottla_cluster_connects_total", "Connections that this node made to a peer.", true, |link| {
-        link.connects as f64
-    }),
+    (
+        "ottla_cluster_connects_total",
+        "Connections that this node established to a peer.",
+        true,
+        |link| link.connects as f64,
+    ),
     (
         "ottla_cluster_messages_dropped_full_total",
-        "Raft messages to a peer that were dropped for newer ones.",
+        "Raft messages to a peer that were dropped in favor of newer ones.",
         true,
         |link| link.dropped_full as f64,
     ),
     (
         "ottla_cluster_messages_dropped_old_total",
-        "Raft messages to a peer that waited for too long.",
+        "Raft messages to a peer that expired in the send queue.",
         true,
         |link| link.dropped_old as f64,
     ),
 ];
 
 const OF_TRAFFIC: &[Column<Traffic>] = &[
-    ("ottla_cluster_sent_bytes_total", "Bytes of UDP sent to a peer.", true, |traffic| {
+    ("ottla_cluster_sent_bytes_total", "UDP bytes sent to a peer.", true, |traffic| {
         traffic.sent_bytes as f64
     }),
-    ("ottla_cluster_received_bytes_total", "Bytes of UDP received from a peer.", true, |traffic| {
+    ("ottla_cluster_received_bytes_total", "UDP bytes received from a peer.", true, |traffic| {
         traffic.received_bytes as f64
     }),
     (
         "ottla_cluster_lost_packets_total",
-        "Packets to a peer that were sent again.",
+        "Packets to a peer that were retransmitted.",
         true,
         |traffic| traffic.lost_packets as f64,
     ),

@@ -112,13 +112,13 @@ pub(super) struct Hello {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
     /// It does not start as it should.
-    #[error("it does not start as the cluster protocol does")]
+    #[error("it is not the cluster protocol")]
     Magic,
     /// It is longer than any could be.
-    #[error("it claims {0} bytes")]
+    #[error("it declares a length of {0} bytes")]
     TooLong(u32),
     /// It ends too early.
-    #[error("it is cut off")]
+    #[error("it is truncated")]
     Truncated,
     /// It cannot be decoded.
     #[error("it cannot be decoded")]
@@ -127,10 +127,10 @@ pub enum HelloError {
     #[error("its {0} is not an id")]
     Id(&'static str),
     /// A version before the first, or more than the last.
-    #[error("its versions {0} to {1} make no sense")]
+    #[error("its version range {0} to {1} is invalid")]
     Versions(u32, u32),
     /// A connection for something unknown.
-    #[error("it is for purpose {0}, which this node does not know")]
+    #[error("it has unknown connection purpose {0}")]
     Lane(u32),
 }
 

@@ -129,7 +129,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
     shared.enter(&peer, &connection);
     streams(&shared, &peer, &connection).await;
     shared.leave(&peer, &connection);
-    debug!(%node, lane, %remote, reason = ?connection.close_reason(), "a peer's connection has ended");
+    debug!(%node, lane, %remote, reason = ?connection.close_reason(), "a peer's connection closed");
 }
 
 fn failed(shared: &Shared, remote: SocketAddr, error: &RefuseError) {
@@ -148,16 +148,16 @@ fn failed(shared: &Shared, remote: SocketAddr, error: &RefuseError) {
         RefuseError::Ended(ConnectionError::ConnectionClosed(_)) => false,
         RefuseError::Ended(
             ConnectionError::TimedOut | ConnectionError::Reset | ConnectionError::LocallyClosed,
-        ) => return debug!(%remote, %error, "no connection from a peer"),
+        ) => return debug!(%remote, %error, "an incoming peer connection failed"),
         _ => true,
     };
     let Some(more) = shared.refusals.permits() else {
-        debug!(%remote, %error, "no connection from a peer");
+        debug!(%remote, %error, "an incoming peer connection failed");
         return;
     };
     match is_ours {
-        true => warn!(%remote, %error, more, "refused a connection from a peer"),
-        false => warn!(%remote, %error, more, "a peer that had dialed refused this node"),
+        true => warn!(%remote, %error, more, "rejected a connection from a peer"),
+        false => warn!(%remote, %error, more, "a connecting peer rejected this node"),
     }
 }
 
@@ -191,7 +191,7 @@ async fn class(shared: &Shared, peer: &PeerInfo, receiver: &mut StreamReceiver) 
     if class.is_none() {
         shared.metrics.streams_refused.increment(1);
         let (node, lane) = (peer.node_id, peer.lane.name());
-        debug!(%node, lane, byte, "refused a stream of an unknown class");
+        debug!(%node, lane, byte, "rejected a stream of an unknown class");
         receiver.stop(StreamCode::UnknownClass);
     }
     class
@@ -209,7 +209,7 @@ async fn messages(shared: &Shared, peer: &Arc<PeerInfo>, stream: quinn::RecvStre
             Ok(Some(message)) => shared.service.message(peer, message),
             Ok(None) => return,
             Err(error) => {
-                debug!(node = %peer.node_id, %error, "a stream of messages has ended");
+                debug!(node = %peer.node_id, %error, "a message stream closed");
                 return receiver.stop(StreamCode::Malformed);
             }
         }

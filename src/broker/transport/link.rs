@@ -118,7 +118,7 @@ impl Link {
     pub(super) fn meet(&self, peer: &PeerInfo) {
         let State::Up(session) = self.state() else { return self.hint() };
         if session.peer.incarnation != peer.incarnation {
-            let reason = b"the node was started again";
+            let reason = b"the node restarted";
             session.connection.close(CloseCode::Replaced.code(), reason);
             // However short it lived.
             self.wake.notify_one();
@@ -280,7 +280,7 @@ impl Link {
             biased;
             _ = session.connection.closed() => {}
             () = self.until_retired() => {
-                session.connection.close(CloseCode::NotNeeded.code(), b"this node is no peer any more");
+                session.connection.close(CloseCode::NotNeeded.code(), b"no longer a peer");
             }
             error = self.write(&session, MessageClass::Urgent) => self.give_up(&session, &error),
             error = self.write(&session, MessageClass::Log) => self.give_up(&session, &error),
@@ -294,7 +294,7 @@ impl Link {
             other => (other.to_string(), *other == ConnectionError::LocallyClosed),
         };
         match is_planned {
-            true => info!(%node, lane, %remote, reason, "the connection has ended"),
+            true => info!(%node, lane, %remote, reason, "the connection closed"),
             false => warn!(%node, lane, %remote, reason, "the connection was lost"),
         }
         ConnectError::Ended { address: remote.to_string(), source }
@@ -308,9 +308,7 @@ impl Link {
 
     fn give_up(&self, session: &Session, error: &StreamError) {
         debug!(node = %self.node, %error, "cannot write messages");
-        session
-            .connection
-            .close(CloseCode::NotNeeded.code(), b"the stream of messages was refused");
+        session.connection.close(CloseCode::NotNeeded.code(), b"the message stream was rejected");
     }
 
     /// Writes the messages of one class for as long as that works.
@@ -413,11 +411,11 @@ impl Told {
         }
         self.last = Some((label, Instant::now()));
         match error {
-            _ if error.is_ours() => warn!(%node, lane, %error, "this node refused a peer"),
-            _ if error.is_refusal() => warn!(%node, lane, %error, "a peer refused this node"),
+            _ if error.is_ours() => warn!(%node, lane, %error, "this node rejected a peer"),
+            _ if error.is_refusal() => warn!(%node, lane, %error, "a peer rejected this node"),
             // The lane for control says so already.
             _ if link.lane == Lane::Bulk => debug!(%node, lane, %error, "no connection"),
-            _ => warn!(%node, lane, %error, "no connection to a peer; trying on"),
+            _ => warn!(%node, lane, %error, "cannot connect to a peer; retrying"),
         }
     }
 }

@@ -67,19 +67,19 @@ fn count(counters: &[(&'static str, Counter)], reason: &str) {
 fn describe() {
     describe_counter!(
         "ottla_cluster_handshake_failures_total",
-        "Connections that did not come about, by the side that this node was on, and the reason."
+        "Failed connection attempts, by this node's side and by reason."
     );
     describe_counter!(
         "ottla_cluster_handshakes_turned_away_total",
-        "Connections that were turned away, as too many handshakes were under way."
+        "Connections rejected because too many handshakes were in progress."
     );
     describe_counter!(
         "ottla_cluster_streams_refused_total",
-        "Streams of peers that were refused: of an unknown class, malformed or too large."
+        "Peer streams rejected for an unknown class, malformed data or excessive size."
     );
-    describe_counter!("ottla_cluster_requests_served_total", "Requests of peers that were served.");
+    describe_counter!("ottla_cluster_requests_served_total", "Peer requests served.");
     describe_histogram!(
         "ottla_cluster_request_duration_seconds",
-        "From a peer's request to the response handed to the connection."
+        "Time from receiving a peer's request to handing the response to the connection."
     );
 }

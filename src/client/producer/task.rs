@@ -462,7 +462,10 @@ impl Task {
             };
         self.resetting |= lost_identity;
         if error.is_retriable() || out_of_order || lost_identity {
-            tracing::debug!(%error, %partition, attempts = batch.attempts, "sending again");
+            tracing::debug!(
+                %error, %partition, attempts = batch.attempts,
+                "retrying the produce request"
+            );
             queue.failed(|failures| self.client.backoff(failures));
             queue.put_back(batch);
             return;

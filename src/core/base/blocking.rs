@@ -40,7 +40,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// The pool has stopped, or the job's result can no longer be had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the pool for blocking I/O has stopped")]
+#[error("the blocking I/O thread pool has stopped")]
 pub struct BlockingStopped;
 
 /// Runs blocking jobs. Cheap to clone; the threads end with the last clone.

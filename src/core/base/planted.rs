@@ -45,7 +45,7 @@ impl<B: Copy> Planted<B> {
         let Some((bug, name)) = all.iter().find(|(_, name)| *name == wanted) else {
             return Self::NONE;
         };
-        TOLD.call_once(|| tracing::warn!(bug = name, "this node makes a mistake on purpose"));
+        TOLD.call_once(|| tracing::warn!(bug = name, "an injected bug is enabled on this node"));
         Self::one(*bug)
     }
 

@@ -113,25 +113,25 @@ pub enum AlterError {
         name: String,
     },
     /// The key came twice in one request.
-    #[error("{name} is there twice")]
+    #[error("{name} is specified twice")]
     Duplicate {
         /// The key.
         name: String,
     },
     /// Elements can only be added to and removed from lists.
-    #[error("cannot append to or subtract from {name}: it is no list")]
+    #[error("cannot append to or subtract from {name}: it is not a list")]
     NotAList {
         /// The key.
         name: String,
     },
     /// Only the node's file can set it.
-    #[error("{name} cannot be changed while the node runs; set it in the file and restart")]
+    #[error("{name} cannot be changed dynamically; set it in the config file and restart the node")]
     ReadOnly {
         /// The key.
         name: String,
     },
     /// It cannot be set for all brokers at once.
-    #[error("{name} can only be set for one broker; name its id")]
+    #[error("{name} can only be set per broker; specify a broker id")]
     OneBrokerOnly {
         /// The key.
         name: String,
@@ -149,7 +149,7 @@ pub enum AlterError {
         high: i64,
     },
     /// Tiered storage is asked for, and there is none.
-    #[error("remote.storage.enable needs tiered storage, which this cluster does not have")]
+    #[error("remote.storage.enable requires tiered storage, which this cluster does not support")]
     NoRemoteStorage,
 }
 

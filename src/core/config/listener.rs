@@ -74,13 +74,13 @@ pub enum ListenerError {
         text: String,
     },
     /// Not for clients.
-    #[error("{name} is what other nodes connect to; name the listener otherwise")]
+    #[error("the listener name {name} is reserved for inter-node traffic; choose another name")]
     Reserved {
         /// The listener's name.
         name: String,
     },
     /// Two listeners of one name.
-    #[error("listener {name} is there twice")]
+    #[error("listener {name} is defined twice")]
     Duplicate {
         /// The listener's name.
         name: String,

@@ -161,7 +161,10 @@ pub enum ProblemReason {
         nearest: Option<&'static str>,
     },
     /// It is a topic's key.
-    #[error("is a key of topics{}", .broker_key.map(|one| format!("; for all topics set {one}")).unwrap_or_default())]
+    #[error(
+        "is a topic-level key{}",
+        .broker_key.map(|one| format!("; for all topics set {one}")).unwrap_or_default()
+    )]
     TopicKey {
         /// The broker's key for the same.
         broker_key: Option<&'static str>,
@@ -170,7 +173,7 @@ pub enum ProblemReason {
     #[error("{0}")]
     Invalid(#[from] InvalidReason),
     /// TOML has types that no key has.
-    #[error("must be a text, a number, true or false, or a list of texts")]
+    #[error("must be a string, a number, a boolean or a list of strings")]
     WrongKind,
     /// The same key in two spellings.
     #[error("is set twice")]
@@ -185,7 +188,7 @@ pub enum ProblemReason {
     #[error("must be of the form HOST:PORT")]
     Address,
     /// Another key asks for it.
-    #[error("must be set, as {0} is")]
+    #[error("must be set because {0} is set")]
     MissingBeside(&'static str),
     /// Two keys contradict each other.
     #[error(transparent)]
@@ -206,7 +209,9 @@ pub enum ProblemReason {
 fn hint(source: &toml::de::Error) -> &'static str {
     let message = source.message();
     match message.contains("duplicate key") || message.contains("dotted key") {
-        true => " (quote a key whose name continues another's: \"max.connections.per.ip\" = 100)",
+        true => {
+            " (quote a key that has another key as its prefix: \"max.connections.per.ip\" = 100)"
+        }
         false => "",
     }
 }

@@ -193,7 +193,7 @@ fn a_wrong_file_is_refused_with_every_key_its_line_and_the_nearest_name() {
     assert!(
         problems("node.id = 1\nmax.connections = 1\nmax.connections.per.ip = 2").contains("quote")
     );
-    assert!(problems("node.id = 1\nlog.dirs = 1979-05-27").contains("must be a text"));
+    assert!(problems("node.id = 1\nlog.dirs = 1979-05-27").contains("must be a string"));
     let small = "node.id = 1\nqueued.max.request.bytes = 5";
     assert!(problems(small).contains("must be at least socket.request.max.bytes (104857600)"));
 }
@@ -237,8 +237,8 @@ fn the_cluster_plane_s_keys_are_checked_together() {
     assert_eq!(with("").unwrap().cluster_tls, None);
     assert_eq!(
         problems("node.id = 1\nottla.cluster.tls.cert = \"x\""),
-        "ottla.cluster.tls.ca: must be set, as ottla.cluster.tls.cert is\n\
-         ottla.cluster.tls.key: must be set, as ottla.cluster.tls.cert is"
+        "ottla.cluster.tls.ca: must be set because ottla.cluster.tls.cert is set\n\
+         ottla.cluster.tls.key: must be set because ottla.cluster.tls.cert is set"
     );
     let slow = problems("node.id = 1\nottla.cluster.keep.alive.ms = 5000");
     assert!(slow.contains("must be at least ottla.cluster.keep.alive.ms (5000)"), "{slow}");

@@ -63,7 +63,7 @@ pub enum InvalidReason {
         allowed: &'static [&'static str],
     },
     /// A list with an element that the key does not know.
-    #[error("may only hold {}", .allowed.join(", "))]
+    #[error("may only contain {}", .allowed.join(", "))]
     NotAllOf {
         /// The elements that the key knows.
         allowed: &'static [&'static str],
@@ -72,10 +72,10 @@ pub enum InvalidReason {
     #[error("must not be empty")]
     Empty,
     /// An empty element in a list.
-    #[error("must not hold an empty element")]
+    #[error("must not contain an empty element")]
     EmptyElement,
     /// The same element twice.
-    #[error("holds {element} twice")]
+    #[error("contains {element} twice")]
     Duplicate {
         /// The element.
         element: String,

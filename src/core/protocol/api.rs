@@ -153,16 +153,16 @@ pub enum DecodeError {
     #[error("a message of {0} bytes has no header")]
     Short(usize),
     /// The API does not exist, or is not served.
-    #[error("API {key} is not served")]
+    #[error("API {key} is not supported")]
     UnknownApi { key: i16 },
     /// The API is not served in this version.
-    #[error("version {version} of API {key:?} is not served")]
+    #[error("version {version} of API {key:?} is not supported")]
     UnsupportedVersion { key: ApiKey, version: i16, correlation_id: i32 },
     /// Malformed, or it would take more memory than it brought bytes.
     #[error("a message of API {key} version {version} is malformed")]
     Shape { key: i16, version: i16, source: ShapeError },
     /// The codec refused what the guard let pass, such as text that is not UTF-8.
-    #[error("a message of API {key} version {version} does not decode: {cause}")]
+    #[error("cannot decode a message of API {key} version {version}: {cause}")]
     Codec { key: i16, version: i16, cause: CodecError },
 }
 
@@ -170,10 +170,10 @@ pub enum DecodeError {
 #[derive(Debug, thiserror::Error)]
 pub enum EncodeError {
     /// The codec refused it.
-    #[error("a message of API {key:?} version {version} does not encode: {cause}")]
+    #[error("cannot encode a message of API {key:?} version {version}: {cause}")]
     Codec { key: ApiKey, version: i16, cause: CodecError },
     /// Too large for its length field.
-    #[error("{bytes} bytes are too many for a frame or a field")]
+    #[error("{bytes} bytes exceed the maximum size of a frame or field")]
     TooLarge { bytes: usize },
 }
 

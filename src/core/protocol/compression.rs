@@ -97,7 +97,7 @@ pub enum CompressionError {
     #[error("decompresses to more than {limit} bytes")]
     TooLarge { limit: usize },
     /// Not in the codec's format.
-    #[error("the compressed bytes are damaged")]
+    #[error("the compressed data is corrupt")]
     Damaged(#[source] io::Error),
 }
 

@@ -18,10 +18,10 @@ pub enum FrameError {
     #[error("a frame of {length} bytes is larger than the limit of {limit}")]
     TooLarge { length: usize, limit: usize },
     /// The length is negative.
-    #[error("a frame cannot be {0} bytes long")]
+    #[error("invalid frame length {0}")]
     Negative(i32),
     /// The connection ended within a frame.
-    #[error("the connection ended after {received} of {expected} bytes of a frame")]
+    #[error("the connection closed after {received} of {expected} bytes of a frame")]
     Cut { received: usize, expected: usize },
     /// The connection failed.
     #[error("cannot read a frame")]

@@ -102,7 +102,7 @@ pub enum Rejected {
     #[error("producers may not set the timestamp type LogAppendTime")]
     LogAppendTime,
     /// The batch says that its newest record is outside of the topic's bounds.
-    #[error("timestamp {timestamp_ms} is more than {limit_ms} ms after this node's time")]
+    #[error("timestamp {timestamp_ms} is more than {limit_ms} ms ahead of the broker's clock")]
     Timestamp { timestamp_ms: i64, limit_ms: i64 },
     /// Records break the topic's rules.
     #[error("{count} or more records of the batch are invalid")]
@@ -128,10 +128,10 @@ pub struct InvalidRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordFault {
     /// A compacted topic has no place for it.
-    #[error("a compacted topic cannot take a record without a key")]
+    #[error("a compacted topic cannot accept a record without a key")]
     NoKey,
     /// Outside of the topic's bounds.
-    #[error("timestamp {0} is outside of the topic's bounds")]
+    #[error("timestamp {0} is outside the range that the topic allows")]
     Timestamp(i64),
 }
 

@@ -141,14 +141,19 @@ pub enum RequestError {
     NotController,
     /// This node ceased to be the controller meanwhile. The change may yet happen, whole or in
     /// part, or not.
-    #[error("this node ceased to be the active controller before the change was known to be made")]
+    #[error(
+        "this node lost the controller role before the change was confirmed; check the current \
+         state"
+    )]
     LeadershipLost,
     /// A former controller decided a request of the same id, and the change was made in part, or
     /// the answer is not known any more. It is of no use to ask again.
-    #[error("the change was begun by a former controller: look at how much of it was made")]
+    #[error(
+        "the controller failed over and the change may be partly applied; check the current state"
+    )]
     Begun,
     /// The deadline passed. The change may yet happen, or not.
-    #[error("the controller did not answer in time")]
+    #[error("the request to the controller timed out")]
     TimedOut,
 }
 

@@ -236,7 +236,7 @@ fn records_of_a_newer_release_wait_until_every_node_reads_them_and_the_level_is_
 
     // There is no way back, and none for nodes of the older release.
     let (code, said) = world.update_level(features::METADATA_VERSION, 1, 2, false);
-    assert!(code == refused && said.contains("may hold records of the current level"), "{said}");
+    assert!(code == refused && said.contains("records that require the current level"), "{said}");
     world.release = Release::OLDEST;
     assert_eq!(world.register(4, -1), ResponseError::UnsupportedVersion.code());
     world.check_store();

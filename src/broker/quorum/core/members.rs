@@ -49,26 +49,26 @@ pub enum Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// Another node leads, or this one is handing over.
-    #[error("this node does not lead the metadata quorum")]
+    #[error("this node is not the metadata quorum leader")]
     NotLeader,
     /// Another change is under way, or too much else is.
-    #[error("another change of the metadata quorum is under way; try again when it is done")]
+    #[error("another quorum membership change is in progress; try again when it completes")]
     Busy,
     /// The member takes part already.
-    #[error("node {node_id} takes part already, as peer {0}", node_id = .1.node_id)]
+    #[error("node {node_id} is already a member, as peer {0}", node_id = .1.node_id)]
     AlreadyMember(u64, Member),
     /// The configuration has no such peer.
     #[error("the metadata quorum has no peer {0}")]
     UnknownPeer(u64),
     /// It votes already.
-    #[error("peer {0} votes already")]
+    #[error("peer {0} is already a voter")]
     AlreadyVoter(u64),
     /// It does not vote.
     #[error("peer {0} is not a voter")]
     NotAVoter(u64),
     /// It has not caught up.
     #[error(
-        "peer {peer_id} still misses {behind_entries} entries; try again when it has caught up"
+        "peer {peer_id} is still {behind_entries} entries behind; try again when it has caught up"
     )]
     NotCaughtUp {
         /// The learner.
@@ -78,8 +78,8 @@ pub enum ChangeError {
     },
     /// Too many of those that would vote were not heard of lately: no majority could be had.
     #[error(
-        "of the {voters} voters that this would leave only {heard} were heard of lately; bring back \
-         or remove the others first"
+        "only {heard} of the {voters} resulting voters have responded recently; restart or remove \
+         the others first"
     )]
     NoMajority {
         /// Voters after the change.
@@ -88,7 +88,7 @@ pub enum ChangeError {
         heard: usize,
     },
     /// The leader does not remove or demote itself.
-    #[error("peer {0} leads the metadata quorum; transfer the leadership to another first")]
+    #[error("peer {0} is the metadata quorum leader; transfer leadership to another voter first")]
     Leads(u64),
     /// Nobody would vote.
     #[error("peer {0} is the last voter")]
@@ -270,13 +270,13 @@ impl Core {
             return;
         }
         let Ok(change) = ConfChangeV2::parse_from_bytes(&entry.data) else {
-            tracing::error!(index = entry.index, "unreadable change of the quorum passed by");
+            tracing::error!(index = entry.index, "skipped an unreadable quorum membership change");
             return;
         };
         let roles = match self.raw.apply_conf_change(&change) {
             Ok(roles) => roles,
             Err(error) => {
-                tracing::error!(index = entry.index, %error, "change of the quorum passed by");
+                tracing::error!(index = entry.index, %error, "skipped a quorum membership change");
                 return;
             }
         };

@@ -307,7 +307,9 @@ impl Core {
             && self.disk_hangs()
             && let Some(successor) = self.best_successor()
         {
-            tracing::warn!("the disk takes too long: another node is to lead the metadata quorum");
+            tracing::warn!(
+                "the disk is too slow: transferring metadata quorum leadership to another node"
+            );
             self.transfer_leader(successor);
         }
     }

@@ -76,7 +76,7 @@ pub enum CoreError {
     #[error("not the leader of the metadata quorum")]
     NotLeader,
     /// Too much is proposed and not committed.
-    #[error("too many metadata changes under way")]
+    #[error("too many metadata changes in flight")]
     Busy,
     /// The entry is larger than one may be.
     #[error("a metadata change of {size_bytes} bytes exceeds {max_bytes}")]
@@ -87,10 +87,10 @@ pub enum CoreError {
         max_bytes: usize,
     },
     /// A message that no peer sends, or that contradicts this node's log.
-    #[error("{0:?} from peer {1} is not acceptable")]
+    #[error("invalid {0:?} from peer {1}")]
     BadMessage(MessageType, u64),
     /// A message for another peer, such as this node was before its disk was lost.
-    #[error("{kind:?} is for peer {to}, and this node is peer {peer_id}")]
+    #[error("{kind:?} is addressed to peer {to}, but this node is peer {peer_id}")]
     Misdirected {
         /// What arrived.
         kind: MessageType,
@@ -100,7 +100,7 @@ pub enum CoreError {
         peer_id: u64,
     },
     /// The library refused.
-    #[error("the Raft library refused")]
+    #[error("the Raft library returned an error")]
     Raft(#[from] raft::Error),
 }
 

@@ -146,7 +146,7 @@ pub enum StartError {
     #[error("this node belongs to no cluster yet")]
     NotBootstrapped,
     /// The first voters do not name this node.
-    #[error("node {node_id} is not among the first voters", node_id = .0.node_id)]
+    #[error("node {node_id} is not an initial voter", node_id = .0.node_id)]
     NotAVoter(Member),
     /// The data belongs to another node, directory or cluster.
     #[error(
@@ -277,7 +277,7 @@ impl<M: Machine> Quorum<M> {
         let (done, is_over) = oneshot::channel();
         let _ = self.handle.commands.send(Command::HandOver(done)).await;
         if tokio::time::timeout(HAND_OVER_MAX, is_over).await.is_err() {
-            tracing::warn!("no other node took the metadata quorum over in time");
+            tracing::warn!("the metadata quorum leadership transfer timed out");
         }
     }
 

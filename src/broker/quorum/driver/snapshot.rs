@@ -43,13 +43,13 @@ pub(super) const CHUNK_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// Another snapshot is being received or installed; try again later.
-    #[error("another snapshot of the metadata is being received or installed")]
+    #[error("another metadata snapshot is being received or installed")]
     Busy,
     /// It is not, or no longer, what this node needs.
-    #[error("the snapshot of the metadata is not needed here any more")]
+    #[error("this node no longer needs the metadata snapshot")]
     NotWanted,
     /// The header or a chunk is none.
-    #[error("malformed snapshot of the metadata")]
+    #[error("malformed metadata snapshot")]
     Malformed,
     /// The store failed.
     #[error(transparent)]

@@ -65,7 +65,7 @@ impl<M: Machine> Turn<M> {
         tasks::job(&self.environment, &self.events, move |store| match store.open_image() {
             Ok(reader) => Ok(Event::Prepared { to, reader: Some(reader) }),
             Err(StoreError::NoThread(error)) => {
-                tracing::warn!(%error, "no snapshot of the metadata for peer {to} for now");
+                tracing::warn!(%error, "no metadata snapshot is available for peer {to} yet");
                 Ok(Event::Prepared { to, reader: None })
             }
             Err(error) => Err(error.into()),

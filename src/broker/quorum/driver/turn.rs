@@ -260,14 +260,14 @@ impl<M: Machine> Turn<M> {
         self.shared.inbound_bytes.fetch_sub(size_bytes, Ordering::Relaxed);
         let from = message.from;
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            tracing::warn!(from, "a snapshot came without its image and was refused");
+            tracing::warn!(from, "rejected a snapshot that has no metadata image");
             return;
         }
         match self.core.step(*message) {
             Ok(()) => {}
             // Until the others know of this node's new disk they go on writing to the old one.
             Err(error @ CoreError::Misdirected { .. }) => tracing::debug!(from, %error),
-            Err(error) => tracing::warn!(from, %error, "message from a peer refused"),
+            Err(error) => tracing::warn!(from, %error, "rejected a message from a peer"),
         }
     }
 

@@ -43,25 +43,25 @@ pub enum StoreError {
     #[error("cannot create the directory of the metadata store")]
     Directory(#[from] std::io::Error),
     /// Something stored cannot be read back.
-    #[error("the metadata store holds an unreadable {what}")]
+    #[error("the metadata store contains an unreadable {what}")]
     Corrupt {
         /// What was read.
         what: &'static str,
     },
     /// The log has a hole, or does not reach the applied index.
-    #[error("the metadata log misses entry {index}")]
+    #[error("entry {index} is missing from the metadata log")]
     MissingEntry {
         /// The first index that is missing.
         index: u64,
     },
     /// The store belongs to another member or cluster already.
-    #[error("the metadata store is in use by {0:?} already")]
+    #[error("the metadata store is already in use by {0:?}")]
     InUse(Box<Identity>),
     /// The system starts no more threads.
-    #[error("no thread for reading the metadata store")]
+    #[error("cannot start the metadata store's reader thread")]
     NoThread(#[source] std::io::Error),
     /// A reader of the image ended early.
-    #[error("the reader of the metadata store has ended")]
+    #[error("the metadata store's reader thread has exited")]
     ReaderStopped,
     /// A test asked for this failure.
     #[error("injected failure")]

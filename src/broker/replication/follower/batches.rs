@@ -12,7 +12,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PushError {
     /// It continues another log than this one.
-    #[error("the leader goes on at offset {from}, but the log ends at {end}")]
+    #[error("the leader continues at offset {from}, but the log end offset is {end}")]
     Gap {
         /// Where the leader goes on.
         from: Offset,
@@ -20,7 +20,7 @@ pub enum PushError {
         end: Offset,
     },
     /// A batch lies before the end of what comes before it.
-    #[error("a batch begins at offset {base_offset}, before {end}, where the log ends")]
+    #[error("a batch starts at offset {base_offset}, before log end offset {end}")]
     Overlap {
         /// Where the batch begins.
         base_offset: Offset,
@@ -28,7 +28,7 @@ pub enum PushError {
         end: Offset,
     },
     /// A batch's epoch is before that of what comes before it, or after the leader's.
-    #[error("a batch is of leader epoch {epoch}, outside of {after} to {leader_epoch}")]
+    #[error("a batch has leader epoch {epoch}, outside the range {after} to {leader_epoch}")]
     Epoch {
         /// The batch's.
         epoch: LeaderEpoch,
@@ -38,7 +38,7 @@ pub enum PushError {
         leader_epoch: LeaderEpoch,
     },
     /// A batch is torn or damaged.
-    #[error("a batch is damaged")]
+    #[error("a batch is corrupt")]
     Damaged(#[from] BatchError),
 }
 

@@ -48,12 +48,12 @@ pub struct AlterPartition {
 pub enum AlterError {
     /// The partition has changed since: the metadata will tell how. Also for a partition that is
     /// gone, or a request that the controller takes for wrong.
-    #[error("the partition has changed meanwhile")]
+    #[error("the partition state is out of date")]
     Outdated,
     /// Of those named, one is fenced, shutting down, or of another registration.
-    #[error("a replica may not be in sync")]
+    #[error("a replica is ineligible for the ISR")]
     IneligibleReplica,
     /// There was no answer, or none from the controller: the change may yet be made.
-    #[error("the controller did not answer")]
+    #[error("the controller did not respond")]
     Unanswered,
 }

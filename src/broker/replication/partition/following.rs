@@ -85,9 +85,12 @@ impl Partition {
             {
                 let (log, leader) = (self.log(), following.leader);
                 let log = log.name();
-                let remedy =
-                    "if this goes on, the leader's copy is damaged: have another replica lead";
-                warn!(log, %leader, %error, more, remedy, "what the leader sent is not taken; ask again");
+                let remedy = "if this persists, the leader's log is corrupt: \
+                              move leadership to another replica";
+                warn!(
+                    log, %leader, %error, more, remedy,
+                    "rejected records from the leader; fetching them again"
+                );
             }
             inner.uncommitted_bytes += i64::try_from(bytes).unwrap_or(i64::MAX);
         }
@@ -228,7 +231,10 @@ impl Partition {
         let Role::Following(following) = &inner.role else { return };
         let (log, leader) = (self.log(), following.leader);
         let log = log.name();
-        error!(log, %leader, %error, "what the leader sent does not fit the log; follow it anew");
+        error!(
+            log, %leader, %error,
+            "records from the leader do not match the local log; resubscribing"
+        );
         following.end();
         let (leader_epoch, broker_epoch) = (following.core.leader_epoch(), following.broker_epoch);
         let from_ms = self.shared.now_ms() + FOLLOW_ANEW_MS;
@@ -249,7 +255,10 @@ impl Partition {
         log.forget_empty_epoch();
         if let Some(epoch) = log.latest_epoch().filter(|epoch| *epoch > leader_epoch) {
             let log = log.name();
-            error!(log, %epoch, %leader_epoch, "the log ends in an epoch that no leader has had: cut it there");
+            error!(
+                log, %epoch, %leader_epoch,
+                "the log ends in an epoch newer than the leader epoch; truncating it"
+            );
         }
         inner.flushed = log.recovery_point();
         let start = follower::Start {

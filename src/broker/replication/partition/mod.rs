@@ -88,11 +88,11 @@ pub enum AppendError {
     #[error("this node is not the partition's leader")]
     NotLeader,
     /// Refused: fewer replicas are in sync than `min.insync.replicas`.
-    #[error("fewer replicas are in sync than min.insync.replicas asks for")]
+    #[error("fewer replicas are in sync than min.insync.replicas requires")]
     NotEnoughReplicas,
     /// Refused: batches of its producer are missing before it, and this replica has just refused
     /// some. It is in order once they come again.
-    #[error("an earlier batch of the producer was refused a moment ago: send them again in order")]
+    #[error("an earlier batch from this producer was just rejected: resend the batches in order")]
     OutOfTurn,
     /// The log refused or failed.
     #[error(transparent)]
@@ -109,10 +109,10 @@ pub enum FetchError {
     #[error("the client's leader epoch is newer than this node's")]
     UnknownLeaderEpoch,
     /// The client's leader epoch has passed.
-    #[error("the client's leader epoch has passed")]
+    #[error("the client's leader epoch is stale")]
     FencedLeaderEpoch,
     /// A new leader does not know yet how much of what earlier ones have shown is committed (KIP-207).
-    #[error("a new leader does not know yet where the committed records end")]
+    #[error("the new leader's high watermark has not caught up yet")]
     OffsetNotAvailable,
     /// The log refused or failed.
     #[error(transparent)]

@@ -178,7 +178,11 @@ impl Partition {
                     self.shared.metrics.unclean_leaderships.increment(1);
                     let (log, epoch) = (self.log(), registration.leader_epoch);
                     let log = log.name();
-                    warn!(log, %epoch, "lead, elected out of sync: acknowledged records may be lost");
+                    warn!(
+                        log, %epoch,
+                        "became leader through an unclean election: acknowledged records may be \
+                         lost"
+                    );
                 }
                 self.log().assign_epoch(registration.leader_epoch);
                 let end = self.log().log_end_offset();

@@ -110,7 +110,7 @@ pub(in crate::replication) async fn serve(
     tasks.spawn(Arc::clone(&down).read(receiver, partitions));
     tasks.spawn(Arc::clone(&down).write(sender));
     if let Some(Ok(Err(end))) = tasks.join_next().await {
-        debug!(%node, ?class, %end, "a follower's stream has ended");
+        debug!(%node, ?class, %end, "a follower's replication stream closed");
     }
     tasks.shutdown().await;
     let sessions = std::mem::take(&mut down.outbox.lock().sessions);

@@ -35,12 +35,12 @@ enum StreamEnd {
     #[error("the stream was closed")]
     Closed,
     /// The first frame was another one.
-    #[error("the stream does not begin as it should")]
+    #[error("the stream starts with an unexpected frame")]
     NotOpened,
     /// It is opened anew, as this process has another registration.
-    #[error("this broker has registered anew")]
+    #[error("this broker has re-registered")]
     Registered,
     /// The other node does not read its answers.
-    #[error("the other node does not read the answers to its subscriptions")]
+    #[error("the other node is not reading its subscription responses")]
     Unread,
 }

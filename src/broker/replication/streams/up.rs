@@ -180,12 +180,18 @@ impl Upstream {
                     pause = PAUSE_MIN;
                     let end = self.serve(stream, broker_epoch).await;
                     if let Err(end) = end {
-                        debug!(leader = %node, ?class, %end, "a stream to a leader has ended");
+                        debug!(
+                            leader = %node, ?class, %end,
+                            "a replication stream to a leader closed"
+                        );
                     }
                     self.lose_all();
                 }
                 Err(error) => {
-                    debug!(leader = %node, ?class, %error, "no stream to a leader");
+                    debug!(
+                        leader = %node, ?class, %error,
+                        "cannot open a replication stream to a leader"
+                    );
                     sleep(pause).await;
                     pause = (pause * 2).min(PAUSE_MAX);
                 }

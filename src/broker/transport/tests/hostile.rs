@@ -122,13 +122,13 @@ fn first_frames_that_make_no_sense_are_refused_with_a_reason() {
         let other_node = Hello { node_id: NodeId(3), ..good.clone() };
         let elsewhere = Hello { expects: Some(NodeId(9)), ..good.clone() };
         for (frame, why) in [
-            (b"GET / HTTP/1.1\r\n\r\n".to_vec(), "does not start as"),
-            (too_long, "claims 4294967295 bytes"),
+            (b"GET / HTTP/1.1\r\n\r\n".to_vec(), "not the cluster protocol"),
+            (too_long, "length of 4294967295 bytes"),
             (garbled, "cannot be decoded"),
-            (none_common.encode().to_vec(), "speaks versions 7 to 9"),
+            (none_common.encode().to_vec(), "protocol versions 7 to 9"),
             (foreign.encode().to_vec(), "its certificate is node 1's"),
             (other_node.encode().to_vec(), "claims to be node 3"),
-            (elsewhere.encode().to_vec(), "node 9 was dialed, but node 2 answers"),
+            (elsewhere.encode().to_vec(), "node 9 at this address, but found node 2"),
         ] {
             let (connection, _send, _recv) = raw.say(&frame).await;
             let (_, reason) = closed(&connection).await;
@@ -136,7 +136,7 @@ fn first_frames_that_make_no_sense_are_refused_with_a_reason() {
         }
         let (connection, mut send, _recv) = raw.say(&good.encode()[..12]).await;
         send.finish().unwrap();
-        assert!(closed(&connection).await.1.contains("cut off"));
+        assert!(closed(&connection).await.1.contains("truncated"));
     });
 }
 

@@ -85,9 +85,9 @@ fn refusal(dials: Side, answers: Side, refuse: Option<NodeId>) -> (ConnectError,
 fn assert_both_know(logs: &str, why: &str) {
     let lines: Vec<&str> = logs.lines().filter(|line| line.contains(why)).collect();
     let told = |what| lines.iter().any(|line| line.contains(what));
-    let (dialing, dialed) = ("this node refused a peer", "refused a connection from a peer");
-    assert!(told(dialing) || told("a peer refused this node"), "{why}:\n{logs}");
-    assert!(told(dialed) || told("had dialed refused this node"), "{why}:\n{logs}");
+    let (dialing, dialed) = ("this node rejected a peer", "rejected a connection from a peer");
+    assert!(told(dialing) || told("a peer rejected this node"), "{why}:\n{logs}");
+    assert!(told(dialed) || told("connecting peer rejected this node"), "{why}:\n{logs}");
     assert!(told(dialing) || told(dialed), "{why}:\n{logs}");
 }
 
@@ -95,8 +95,8 @@ fn assert_both_know(logs: &str, why: &str) {
 fn another_node_than_the_dialed_one_is_refused_by_whoever_dials() {
     let pki = Pki::new();
     let (error, logs) = refusal(Side::new(pki.credentials(1)), Side::new(pki.credentials(3)), None);
-    assert!(error.to_string().contains("node 2 was dialed, but node 3 answers there"), "{error}");
-    assert_both_know(&logs, "node 2 was dialed, but node 3 answers");
+    assert!(error.to_string().contains("node 2 at this address, but found node 3"), "{error}");
+    assert_both_know(&logs, "node 2 at this address, but found node 3");
 }
 
 /// Credentials signed by a CA that signs for any cluster.
@@ -124,8 +124,8 @@ fn another_cluster_under_the_same_ca_is_refused() {
     let key = rcgen::KeyPair::generate().unwrap();
     let ca = rcgen::CertifiedIssuer::self_signed(params, key).unwrap();
     let (error, logs) = refusal(Side::new(of_own_ca(&ca, 1)), Side::new(of_own_ca(&ca, 2)), None);
-    assert!(error.to_string().contains("its certificate is of cluster"), "{error}");
-    assert_both_know(&logs, "its certificate is of cluster");
+    assert!(error.to_string().contains("its certificate belongs to cluster"), "{error}");
+    assert_both_know(&logs, "its certificate belongs to cluster");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn the_same_node_id_from_two_disks_is_refused_while_the_first_is_there() {
         let copy = second.start(&Arc::default(), SimUdp::bind(PORT + 1).await);
         copy.set_peers(book(&[2]));
         let refused = copy.call(NodeId(2), Bytes::new(), soon()).await.unwrap_err();
-        assert!(refused.to_string().contains("is node.id 1 used twice?"), "{refused}");
+        assert!(refused.to_string().contains("node.id 1 is used twice"), "{refused}");
         assert_eq!(
             transport.call(NodeId(2), Bytes::from_static(b"who"), soon()).await.unwrap(),
             "1"

@@ -7,73 +7,74 @@ use crate::config::validator::at_least;
 definitions! {
     LOG:
     "auto.create.topics.enable": Boolean = Some("true"), Any, High, ReadOnly,
-        "Create a topic when a client asks for its metadata and allows it";
+        "Create a topic automatically when a client requests its metadata and allows auto-creation";
     "compression.gzip.level": Int = Some("-1"), BetweenOr(1, 9, -1), Medium, ClusterWide,
         "Level for compression.type=gzip";
     "compression.lz4.level": Int = Some("9"), Between(1, 17), Medium, ClusterWide,
         "Level for compression.type=lz4";
     "compression.type": String = Some("producer"),
         OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]), High, ClusterWide,
-        "Codec that batches are stored in; producer keeps what the producer chose";
+        "Compression codec for stored batches; 'producer' keeps the producer's codec";
     "compression.zstd.level": Int = Some("3"), Between(-131_072, 22), Medium, ClusterWide,
         "Level for compression.type=zstd";
     "cordoned.log.dirs": List = Some(""), List { may_be_empty: true }, Medium, PerBroker,
-        "Data directories that take no new replicas";
+        "Cordoned log directories, which receive no new replicas";
     "delete.topic.enable": Boolean = Some("true"), Any, High, ReadOnly,
         "Allow topics to be deleted";
     "log.cleaner.backoff.ms": Long = Some("15000"), at_least(0), Medium, ClusterWide,
-        "Pause of a compaction thread that found nothing to do";
+        "Time a log cleaner thread sleeps when there is nothing to compact";
     "log.cleaner.dedupe.buffer.size": Long = Some("134217728"), Any, Medium, ClusterWide,
-        "Memory for the keys seen in a compaction, over all threads";
+        "Total memory for log cleaner deduplication, across all threads";
     "log.cleaner.delete.retention.ms": Long = Some("86400000"), at_least(0), Medium, ClusterWide,
-        "Time a tombstone stays readable on a compacted topic";
+        "Retention time of tombstones on a compacted topic";
     "log.cleaner.enable": Boolean = Some("true"), Any, Medium, ReadOnly,
-        "Run compaction";
+        "Enable the log cleaner, which compacts logs";
     "log.cleaner.io.buffer.load.factor": Double = Some("0.9"), Any, Medium, ClusterWide,
-        "How full the buffer of keys may get";
+        "Maximum load factor of the log cleaner's deduplication buffer";
     "log.cleaner.io.buffer.size": Int = Some("524288"), at_least(0), Medium, ClusterWide,
-        "Memory for reading and writing in compaction, over all threads";
+        "Total memory for log cleaner I/O buffers, across all threads";
     "log.cleaner.io.max.bytes.per.second": Double = Some("1.7976931348623157E308"),
         Any, Medium, ClusterWide,
-        "Most bytes a second that compaction reads and writes";
+        "Rate limit for log cleaner reads and writes, in bytes per second";
     "log.cleaner.max.compaction.lag.ms": Long = Some("9223372036854775807"),
         at_least(1), Medium, ClusterWide,
-        "Longest time a record stays uncompacted";
+        "Maximum time a record remains uncompacted";
     "log.cleaner.min.cleanable.ratio": Double = Some("0.5"),
         Fraction(0.0, 1.0), Medium, ClusterWide,
-        "Uncompacted share of a log from which it is compacted";
+        "Minimum ratio of uncompacted to total log size for a log to be compacted";
     "log.cleaner.min.compaction.lag.ms": Long = Some("0"), at_least(0), Medium, ClusterWide,
-        "Shortest time a record stays uncompacted";
+        "Minimum time a record remains uncompacted";
     "log.cleaner.threads": Int = Some("1"), at_least(0), Medium, ClusterWide,
-        "Threads for compaction";
+        "Number of log cleaner threads";
     "log.cleanup.policy": List = Some("delete"),
         ListOf { allowed: &["compact", "delete"], may_be_empty: true }, Medium, ClusterWide,
-        "What to do with old segments: delete, compact or both";
+        "Cleanup policy for old segments: delete, compact or both";
     "log.dir": List = Some("/var/lib/ottla"), List { may_be_empty: false }, High, ReadOnly,
-        "Directory for data, where log.dirs is unset",
+        "Log directory, used if log.dirs is not set",
         differs "/var/lib/ottla instead of a directory under /tmp";
     "log.dir.failure.timeout.ms": Long = Some("30000"), at_least(1), Low, ReadOnly,
-        "Time to tell the controller of a failed directory before the node stops";
+        "Time allowed for reporting a failed log directory to the controller before the node shuts \
+         down";
     "log.dirs": List = None, List { may_be_empty: false }, High, ReadOnly,
-        "Directories for data; log.dir where unset";
+        "Log directories; defaults to log.dir";
     "log.flush.interval.messages": Long = Some("1"), at_least(1), High, ClusterWide,
-        "Records of a partition after which they are flushed to disk",
+        "Number of records appended to a partition before it is flushed to disk",
         differs "1 instead of no limit: records are on disk before they are acknowledged";
     "log.flush.interval.ms": Long = None, Any, High, ClusterWide,
-        "Longest time a record waits in memory to be flushed to disk";
+        "Maximum time a record stays in memory before it is flushed to disk";
     "log.flush.offset.checkpoint.interval.ms": Int = Some("60000"), at_least(0), High, ReadOnly,
-        "Time between two writes of the recovery points";
+        "Interval between recovery point checkpoints";
     "log.flush.scheduler.interval.ms": Long = Some("9223372036854775807"), Any, High, ReadOnly,
-        "Time between two looks for logs to flush";
+        "Interval between checks for logs to flush";
     "log.flush.start.offset.checkpoint.interval.ms": Int = Some("60000"),
         at_least(0), High, ReadOnly,
-        "Time between two writes of the log start offsets";
+        "Interval between log start offset checkpoints";
     "log.index.interval.bytes": Int = Some("4096"), at_least(0), Medium, ClusterWide,
-        "Bytes of records between two entries of the offset index";
+        "Bytes of records between offset index entries";
     "log.index.size.max.bytes": Int = Some("10485760"), at_least(4), Medium, ClusterWide,
-        "Largest size of an index";
+        "Maximum size of an index file";
     internal "log.initial.task.delay.ms": Long = Some("30000"), at_least(0), Low, ReadOnly,
-        "Pause after the start before the log's regular tasks run";
+        "Delay after startup before periodic log tasks begin";
     "log.message.timestamp.after.max.ms": Long = Some("3600000"), at_least(0), Medium, ClusterWide,
         "How far ahead of the broker's clock a record's timestamp may be";
     "log.message.timestamp.before.max.ms": Long = Some("9223372036854775807"),
@@ -81,40 +82,42 @@ definitions! {
         "How far behind the broker's clock a record's timestamp may be";
     "log.message.timestamp.type": String = Some("CreateTime"),
         OneOf(&["CreateTime", "LogAppendTime"]), Medium, ClusterWide,
-        "Whose clock stamps records: the producer's or the broker's";
+        "Whether record timestamps are the producer's create time or the broker's log append time";
     "log.preallocate": Boolean = Some("false"), Any, Medium, ClusterWide,
-        "Reserve a segment's whole size on disk when it is created";
+        "Preallocate the file of a new segment on disk";
     "log.retention.bytes": Long = Some("-1"), Any, High, ClusterWide,
-        "Size of a partition from which old segments are deleted; -1 without limit";
+        "Maximum size of a partition before old segments are deleted; -1 for no limit";
     "log.retention.check.interval.ms": Long = Some("300000"), at_least(1), Medium, ReadOnly,
-        "Time between two looks for segments to delete";
+        "Interval between checks for segments to delete";
     "log.retention.hours": Int = Some("168"), Any, High, ReadOnly,
-        "Hours that records are kept, where minutes and milliseconds are unset";
+        "Retention time in hours, used if neither log.retention.minutes nor log.retention.ms is \
+         set";
     "log.retention.minutes": Int = None, Any, High, ReadOnly,
-        "Minutes that records are kept, where milliseconds are unset";
+        "Retention time in minutes, used if log.retention.ms is not set";
     "log.retention.ms": Long = None, Any, High, ClusterWide,
-        "Time that records are kept; -1 for ever";
+        "Retention time of records; -1 for no limit";
     "log.roll.hours": Int = Some("168"), at_least(1), High, ReadOnly,
-        "Hours until a new segment is begun, where milliseconds are unset";
+        "Maximum hours before a new segment is rolled, used if log.roll.ms is not set";
     "log.roll.jitter.hours": Int = Some("0"), at_least(0), High, ReadOnly,
-        "Most hours taken off at random, where milliseconds are unset";
+        "Maximum random jitter in hours subtracted from the roll time, used if log.roll.jitter.ms \
+         is not set";
     "log.roll.jitter.ms": Long = None, Any, High, ClusterWide,
-        "Most time taken off log.roll.ms at random";
+        "Maximum random jitter subtracted from log.roll.ms";
     "log.roll.ms": Long = None, Any, High, ClusterWide,
-        "Time until a new segment is begun";
+        "Maximum time before a new segment is rolled";
     "log.segment.bytes": Int = Some("1073741824"), at_least(1_048_576), High, ClusterWide,
-        "Size of a segment";
+        "Maximum size of a log segment";
     "log.segment.delete.delay.ms": Long = Some("60000"), at_least(0), High, ClusterWide,
-        "Time between a file being given up and its removal";
+        "Delay before a deleted file is removed from disk";
     "message.max.bytes": Int = Some("1048588"), at_least(0), High, ClusterWide,
-        "Largest batch that is accepted, after compression";
+        "Maximum record batch size, after compression";
     "num.partitions": Int = Some("1"), at_least(1), Medium, ReadOnly,
-        "Partitions of a topic that is created without saying how many";
+        "Default number of partitions for a new topic";
     "num.recovery.threads.per.data.dir": Int = Some("2"), at_least(1), High, ClusterWide,
-        "Threads per data directory that load logs at the start";
+        "Number of threads per log directory for log recovery at startup";
     internal "producer.id.expiration.check.interval.ms": Int = Some("600000"),
         at_least(1), Low, ReadOnly,
-        "Time between two looks for expired producer ids";
+        "Interval between checks for expired producer ids";
     "producer.id.expiration.ms": Int = Some("86400000"), at_least(1), Low, ClusterWide,
-        "Time that a producer's last sequence is remembered after its last write";
+        "Time after a producer's last write at which its producer id expires";
 }

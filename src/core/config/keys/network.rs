@@ -7,53 +7,53 @@ use crate::config::validator::at_least;
 definitions! {
     NETWORK:
     "advertised.listeners": List = None, List { may_be_empty: false }, High, ReadOnly,
-        "Addresses handed to clients; those of listeners where unset";
+        "Listener addresses advertised to clients; defaults to listeners";
     "connections.max.idle.ms": Long = Some("600000"), Any, Medium, ReadOnly,
         "Close a client connection after this time without a request";
     "fetch.max.bytes": Int = Some("57671680"), at_least(1024), Medium, ReadOnly,
-        "Most bytes that one fetch returns, whatever the client asks for";
+        "Maximum bytes returned for a fetch request, regardless of the client's limit";
     "inter.broker.listener.name": String = None, Any, Medium, ReadOnly,
-        "Name of the listener that brokers use among themselves";
+        "Name of the listener for inter-broker communication";
     "listener.security.protocol.map": String = Some("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"),
         Any, Low, PerBroker,
-        "Which security protocol each listener name stands for, as NAME:PROTOCOL,…";
+        "Map of listener names to security protocols, as NAME:PROTOCOL,…";
     "listeners": List = Some("PLAINTEXT://:9092"), List { may_be_empty: false }, High, PerBroker,
         "Addresses that the node listens on for clients, as NAME://HOST:PORT,…";
     "max.connection.creation.rate": Int = Some("2147483647"), at_least(0), Medium, ClusterWide,
-        "Most new connections a second";
+        "Maximum number of new connections per second";
     "max.connections": Int = Some("2147483647"), at_least(1), Medium, ClusterWide,
-        "Most connections of clients at once",
-        differs "never more than half of the files that the process may open: logs need theirs";
+        "Maximum number of concurrent client connections",
+        differs "capped at half of the open file limit, to leave file descriptors for logs";
     "max.connections.per.ip": Int = Some("2147483647"), at_least(1), Medium, ClusterWide,
-        "Most connections from one address at once";
+        "Maximum number of concurrent connections from one IP address";
     "max.connections.per.ip.overrides": String = Some(""), Any, Medium, ClusterWide,
-        "Other limits for single addresses, as ADDRESS:LIMIT,…";
+        "Per-address overrides of max.connections.per.ip, as ADDRESS:LIMIT,…";
     "max.incremental.fetch.session.cache.slots": Int = Some("1000"), at_least(0), Medium, ReadOnly,
-        "Fetch sessions that the node remembers";
+        "Maximum number of cached incremental fetch sessions";
     "max.request.partition.size.limit": Int = Some("2000"), at_least(1), Medium, ReadOnly,
-        "Most partitions in one DescribeTopicPartitions answer";
+        "Maximum number of partitions in a DescribeTopicPartitions response";
     "num.io.threads": Int = Some("8"), at_least(1), High, ClusterWide,
         "Threads that handle requests";
     "num.network.threads": Int = Some("3"), at_least(1), High, ClusterWide,
         "Threads that read requests and write responses, per listener";
     "queued.max.request.bytes": Long = Some("268435456"), Any, Medium, ReadOnly,
-        "Memory for requests that are read but not answered; -1 without limit",
+        "Maximum memory for in-flight requests; -1 for no limit",
         differs "256 MiB instead of no limit: memory is always bounded";
     "queued.max.requests": Int = Some("500"), at_least(1), High, ReadOnly,
-        "Requests that may wait before reading pauses";
+        "Number of queued requests at which the node stops reading new ones";
     "request.timeout.ms": Int = Some("30000"), Any, High, ReadOnly,
-        "Longest wait for an answer from another node";
+        "Timeout for requests to another node";
     "socket.connection.setup.timeout.max.ms": Long = Some("30000"), Any, Medium, ReadOnly,
-        "Longest wait for a connection to another node after failures";
+        "Maximum connection setup timeout to another node, after repeated failures";
     "socket.connection.setup.timeout.ms": Long = Some("10000"), Any, Medium, ReadOnly,
-        "First wait for a connection to another node";
+        "Initial connection setup timeout to another node";
     "socket.listen.backlog.size": Int = Some("1024"), at_least(1), Medium, ReadOnly,
-        "Connections that may wait to be accepted; the system's net.core.somaxconn at most",
+        "Listen backlog: maximum number of pending connections, capped by net.core.somaxconn",
         differs "1024 instead of 50, which a burst of clients overflows";
     "socket.receive.buffer.bytes": Int = Some("102400"), Any, High, ReadOnly,
-        "Receive buffer of client connections; -1 leaves it to the system";
+        "Socket receive buffer size of client connections; -1 uses the OS default";
     "socket.request.max.bytes": Int = Some("104857600"), at_least(1), High, ReadOnly,
-        "Largest request that is accepted";
+        "Maximum size of a request";
     "socket.send.buffer.bytes": Int = Some("102400"), Any, High, ReadOnly,
-        "Send buffer of client connections; -1 leaves it to the system";
+        "Socket send buffer size of client connections; -1 uses the OS default";
 }

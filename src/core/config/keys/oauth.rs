@@ -16,14 +16,14 @@ definitions! {
     "sasl.oauthbearer.assertion.claim.iss": String = None, Any, Medium, ReadOnly,
         "Issuer claim of the client's assertion";
     "sasl.oauthbearer.assertion.claim.jti.include": Boolean = Some("false"), Any, Medium, ReadOnly,
-        "Give each client assertion an id";
+        "Include a unique id (jti claim) in each client assertion";
     "sasl.oauthbearer.assertion.claim.nbf.seconds": Int = Some("60"),
         Between(0, 3600), Low, ReadOnly,
-        "Seconds before now from which the client's assertion holds";
+        "Seconds before the current time at which the client's assertion becomes valid";
     "sasl.oauthbearer.assertion.claim.sub": String = None, Any, Medium, ReadOnly,
         "Subject claim of the client's assertion";
     "sasl.oauthbearer.assertion.file": String = None, Any, Medium, ReadOnly,
-        "File with a client assertion made beforehand";
+        "File with a pre-generated client assertion";
     "sasl.oauthbearer.assertion.private.key.file": String = None, Any, Medium, ReadOnly,
         "File with the key that signs the client's assertion";
     "sasl.oauthbearer.assertion.private.key.passphrase": Password = None, Any, Medium, ReadOnly,
@@ -35,32 +35,32 @@ definitions! {
     "sasl.oauthbearer.client.credentials.client.secret": Password = None, Any, Medium, ReadOnly,
         "Client secret for the client-credentials grant";
     "sasl.oauthbearer.clock.skew.seconds": Int = Some("30"), Any, Low, ReadOnly,
-        "Seconds by which clocks may differ when a token is checked";
+        "Allowed clock skew in seconds when validating a token";
     "sasl.oauthbearer.expected.audience": List = Some(""),
         List { may_be_empty: true }, High, ReadOnly,
-        "Audiences of which a token must name one";
+        "Expected audiences; a token must match one of them";
     "sasl.oauthbearer.expected.issuer": String = None, Any, High, ReadOnly,
-        "Issuer that a token must name";
+        "Expected issuer of a token";
     "sasl.oauthbearer.jwks.endpoint.refresh.ms": Long = Some("3600000"), Any, Low, ReadOnly,
-        "Time between two fetches of the provider's keys";
+        "Interval between refreshes of the provider's keys (JWKS)";
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms": Long = Some("10000"), Any, Low, ReadOnly,
-        "Longest pause between attempts to fetch the provider's keys";
+        "Maximum backoff between attempts to fetch the provider's keys (JWKS)";
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms": Long = Some("100"), Any, Low, ReadOnly,
-        "First pause between attempts to fetch the provider's keys";
+        "Initial backoff between attempts to fetch the provider's keys (JWKS)";
     "sasl.oauthbearer.jwks.endpoint.url": String = None, Any, Medium, ReadOnly,
-        "Where the provider publishes its keys";
+        "URL of the provider's keys (JWKS)";
     "sasl.oauthbearer.jwt.retriever.class": Class = Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever"),
         Any, Medium, ReadOnly,
         "Class that fetches tokens";
     "sasl.oauthbearer.jwt.validator.class": Class = Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator"),
         Any, Medium, ReadOnly,
-        "Class that checks tokens";
+        "Class that validates tokens";
     "sasl.oauthbearer.scope": String = None, Any, Medium, ReadOnly,
-        "Scope that a token is asked for";
+        "Scope to request for a token";
     "sasl.oauthbearer.scope.claim.name": String = Some("scope"), Any, Low, ReadOnly,
         "Name of the scope claim";
     "sasl.oauthbearer.sub.claim.name": String = Some("sub"), Any, Low, ReadOnly,
         "Name of the subject claim";
     "sasl.oauthbearer.token.endpoint.url": String = None, Any, Medium, ReadOnly,
-        "Where tokens are fetched from";
+        "URL of the token endpoint";
 }

@@ -7,38 +7,38 @@ use crate::config::validator::at_least;
 definitions! {
     OTHER:
     "alter.config.policy.class.name": Class = None, Any, Low, ReadOnly,
-        "Class that may refuse a change of configuration";
+        "Policy class that validates configuration changes";
     "background.threads": Int = Some("10"), at_least(1), High, ClusterWide,
-        "Threads for work in the background";
+        "Number of threads for background tasks";
     "client.quota.callback.class": Class = None, Any, Low, ReadOnly,
-        "Class that computes quotas of clients";
+        "Class that computes client quotas";
     "config.providers": List = Some(""), List { may_be_empty: true }, Low, ClusterWide,
-        "Names of providers that fill in values from elsewhere";
+        "Names of config providers, which resolve values from external sources";
     "create.topic.policy.class.name": Class = None, Any, Low, ReadOnly,
-        "Class that may refuse the creation of a topic";
+        "Policy class that validates topic creation";
     "delete.records.purgatory.purge.interval.requests": Int = Some("1"), Any, Medium, ReadOnly,
-        "Waiting DeleteRecords requests after which finished ones are cleared";
+        "Purge interval of the DeleteRecords purgatory, in requests";
     "fetch.purgatory.purge.interval.requests": Int = Some("1000"), Any, Medium, ReadOnly,
-        "Waiting fetches after which finished ones are cleared";
+        "Purge interval of the fetch purgatory, in requests";
     "kafka.metrics.polling.interval.secs": Int = Some("10"), at_least(1), Low, ReadOnly,
-        "Time between two polls of the reporters of server metrics";
+        "Polling interval of the server metrics reporters";
     "kafka.metrics.reporters": List = Some(""), List { may_be_empty: true }, Low, ReadOnly,
         "Classes that report server metrics";
     "metric.reporters": List = Some("org.apache.kafka.common.metrics.JmxReporter"),
         List { may_be_empty: true }, Low, ClusterWide,
         "Classes that report metrics";
     "metrics.num.samples": Int = Some("2"), at_least(1), Low, ReadOnly,
-        "Samples kept to compute a metric";
+        "Number of samples retained to compute a metric";
     "metrics.recording.level": String = Some("INFO"), Any, Low, ReadOnly,
-        "Which metrics are recorded";
+        "Recording level of metrics";
     "metrics.sample.window.ms": Long = Some("30000"), at_least(1), Low, ReadOnly,
-        "Length of a sample of a metric";
+        "Duration of each metrics sample";
     "producer.purgatory.purge.interval.requests": Int = Some("1000"), Any, Medium, ReadOnly,
-        "Waiting produce requests after which finished ones are cleared";
+        "Purge interval of the produce purgatory, in requests";
     "quota.window.num": Int = Some("11"), at_least(1), Low, ReadOnly,
-        "Samples kept for quotas of clients";
+        "Number of samples retained for client quotas";
     "quota.window.size.seconds": Int = Some("1"), at_least(1), Low, ReadOnly,
-        "Length of a sample for quotas of clients";
+        "Duration of each sample for client quotas";
     "telemetry.max.bytes": Int = Some("1048576"), at_least(1), Low, ReadOnly,
-        "Largest metrics push of a client, after decompression";
+        "Maximum size of a client's metrics push, after decompression";
 }

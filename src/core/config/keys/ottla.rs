@@ -9,44 +9,51 @@ use crate::config::validator::{
 definitions! {
     OTTLA:
     "ottla.balancer.check.interval.seconds": Int = Some("30"), at_least(1), Medium, ClusterWide,
-        "How often the controller looks for replicas and leaders that are unevenly spread";
+        "Interval between the controller's checks for unbalanced replicas and leaders";
     "ottla.balancer.concurrent.moves": Int = Some("5"), at_least(1), High, ClusterWide,
-        "How many partitions the balancer moves at a time; an exchange between two brokers takes two";
+        "Maximum number of partitions the balancer reassigns concurrently; a swap between two \
+         brokers counts as two";
     "ottla.balancer.enable": Boolean = Some("true"), Any, High, ClusterWide,
-        "Spread replicas and leaders evenly over the brokers and racks, all the time";
+        "Continuously balance replicas and leaders across brokers and racks";
     "ottla.balancer.throttle.bytes.per.second": Long = Some("52428800"),
         at_least(0), High, ClusterWide,
-        "Most bytes a second that a node sends, and takes, for what the balancer moves; 0 for no limit";
+        "Rate limit per node for sending and for receiving balancer traffic, in bytes per second; \
+         0 for no limit";
     "ottla.broker.drain": Boolean = Some("false"), Any, High, PerBroker,
-        "This broker shall hold nothing: it gets no new replicas; `ottla node decommission` sets it";
+        "Mark this broker for draining, so it receives no new replicas; set by `ottla node \
+         decommission`";
     "ottla.broker.replacement.grace.ms": Long = Some("-1"), at_least(-1), Medium, ClusterWide,
-        "How long a broker or a log directory is away before the balancer begins its replicas anew on other brokers; -1 for never";
+        "Time a broker or log directory may be offline before the balancer re-creates its replicas \
+         on other brokers; -1 for never";
     "ottla.cluster.advertised.listener": String = None, Any, High, ReadOnly,
-        "Address at which other nodes reach this one, as HOST:PORT; the listener where unset";
+        "Address advertised to other nodes, as HOST:PORT; defaults to ottla.cluster.listener";
     "ottla.cluster.listener": String = Some("0.0.0.0:9192"), Any, High, ReadOnly,
-        "Address of the cluster plane (QUIC, UDP), as HOST:PORT";
+        "Listen address for inter-node traffic (QUIC over UDP), as HOST:PORT";
     "ottla.cluster.idle.timeout.ms": Int = Some("3000"), at_least(100), Medium, ReadOnly,
-        "After how long without a sign of life a connection to another node is given up";
+        "Time without traffic from another node after which the connection to it is closed";
     "ottla.cluster.keep.alive.ms": Int = Some("500"), at_least(10), Medium, ReadOnly,
-        "How often a silent connection to another node shows that it is alive";
+        "Interval between keep-alive packets on an idle connection to another node";
     "ottla.cluster.suspicion.timeout.ms": Int = Some("500"), at_least(0), Medium, ReadOnly,
-        "After what silence the quorum's leader has a broker fenced; 0 waits for its session to end";
+        "Time without contact after which the quorum leader has a broker fenced; 0 waits for \
+         broker.session.timeout.ms";
     "ottla.cluster.tls.ca": String = None, Any, High, ReadOnly,
-        "File of the certificates (PEM) that sign those of the cluster's nodes";
+        "PEM file with the CA certificates that sign the cluster's node certificates";
     "ottla.cluster.tls.cert": String = None, Any, High, ReadOnly,
-        "File of this node's certificate (PEM); `ottla cert node` makes one";
+        "PEM file with this node's certificate; create one with `ottla cert node`";
     "ottla.cluster.tls.key": String = None, Any, High, ReadOnly,
-        "File of this node's private key (PEM)";
+        "PEM file with this node's private key";
     "ottla.http.listener": String = Some("127.0.0.1:9644"), Any, High, ReadOnly,
-        "Address of health, readiness and metrics, as HOST:PORT; empty for none";
+        "Listen address for health, readiness and metrics, as HOST:PORT; empty disables it";
     "ottla.log.dir.replacement.grace.ms": Long = Some("600000"), at_least(-1), Medium, ClusterWide,
-        "How long after a log directory failed its replicas begin anew in another one; -1 for never";
+        "Time after a log directory fails before its replicas are re-created in another one; -1 \
+         for never";
     "ottla.log.format": String = Some("text"), OneOf(&["text", "json"]), Medium, ReadOnly,
-        "Form of the node's own log";
+        "Output format of the node's application log";
     "ottla.log.level": String = Some("info"), Any, Medium, ReadOnly,
-        "Level of the node's own log, or directives such as info,ottla::quorum=debug";
+        "Level of the node's application log, or directives such as info,ottla::quorum=debug";
     "ottla.quorum.voters.target": Int = Some("0"), at_least(0), Medium, ReadOnly,
-        "How many voters the quorum's leader sees to by promoting learners; 0 leaves it to operators";
+        "Number of voters that the quorum leader maintains by promoting learners; 0 disables \
+         automatic promotion";
     "ottla.seeds": List = Some(""), Endpoints, High, ReadOnly,
-        "Cluster addresses of nodes to join, as HOST:PORT,…";
+        "Cluster listener addresses of the nodes to join, as HOST:PORT,…";
 }

@@ -7,48 +7,48 @@ use crate::config::validator::at_least;
 definitions! {
     GROUP_RESOURCE:
     "consumer.assignment.interval.ms": Int = Some("1000"), at_least(0), Medium, ClusterWide,
-        "Shortest time between two assignments of this consumer group";
+        "Minimum interval between assignment updates for this consumer group";
     "consumer.heartbeat.interval.ms": Int = Some("5000"), at_least(1), Medium, ClusterWide,
-        "Heartbeat interval that members of this consumer group are told";
+        "Heartbeat interval given to members of this consumer group";
     "consumer.session.timeout.ms": Int = Some("45000"), at_least(1), Medium, ClusterWide,
-        "Time without a heartbeat after which a member of this consumer group is out";
+        "Time without a heartbeat after which a member of this consumer group is removed";
     "share.assignment.interval.ms": Int = Some("1000"), at_least(0), Medium, ClusterWide,
-        "Shortest time between two assignments of this share group";
+        "Minimum interval between assignment updates for this share group";
     "share.auto.offset.reset": String = Some("latest"), OffsetReset, Medium, ClusterWide,
         "Where this share group starts reading";
     "share.delivery.count.limit": Int = Some("5"), at_least(2), Medium, ClusterWide,
-        "Deliveries of a record to this share group before it is given up";
+        "Maximum number of delivery attempts for a record in this share group";
     "share.heartbeat.interval.ms": Int = Some("5000"), at_least(1), Medium, ClusterWide,
-        "Heartbeat interval that members of this share group are told";
+        "Heartbeat interval given to members of this share group";
     "share.isolation.level": String = Some("read_uncommitted"),
         OneOf(&["read_committed", "read_uncommitted"]), Medium, ClusterWide,
-        "Whether this share group reads records of transactions that are not committed";
+        "Whether this share group reads uncommitted transactional records";
     "share.partition.max.record.locks": Int = Some("2000"), at_least(100), Medium, ClusterWide,
-        "Records of a partition that this share group may hold at once";
+        "Maximum number of record locks per partition for this share group";
     "share.record.lock.duration.ms": Int = Some("30000"), at_least(1000), Medium, ClusterWide,
-        "Time a member of this share group has to finish a record";
+        "Duration of a record's acquisition lock in this share group";
     "share.renew.acknowledge.enable": Boolean = Some("true"), Any, Medium, ClusterWide,
-        "Let members of this share group extend the time they have for a record";
+        "Let members of this share group renew a record's acquisition lock";
     "share.session.timeout.ms": Int = Some("45000"), at_least(1), Medium, ClusterWide,
-        "Time without a heartbeat after which a member of this share group is out";
+        "Time without a heartbeat after which a member of this share group is removed";
     "streams.assignment.interval.ms": Int = Some("1000"), at_least(0), Medium, ClusterWide,
-        "Shortest time between two assignments of this streams group";
+        "Minimum interval between assignment updates for this streams group";
     "streams.heartbeat.interval.ms": Int = Some("5000"), at_least(1), Medium, ClusterWide,
-        "Heartbeat interval that members of this streams group are told";
+        "Heartbeat interval given to members of this streams group";
     "streams.initial.rebalance.delay.ms": Int = Some("3000"), at_least(0), Medium, ClusterWide,
         "Time this streams group waits for more members when it is empty";
     "streams.num.standby.replicas": Int = Some("0"), at_least(0), Medium, ClusterWide,
-        "Standby replicas of each task of this streams group";
+        "Number of standby replicas for each task of this streams group";
     "streams.session.timeout.ms": Int = Some("45000"), at_least(1), Medium, ClusterWide,
-        "Time without a heartbeat after which a member of this streams group is out";
+        "Time without a heartbeat after which a member of this streams group is removed";
 }
 
 definitions! {
     CLIENT_METRICS:
     "interval.ms": Int = Some("300000"), Between(100, 3_600_000), Medium, ClusterWide,
-        "Time between two pushes of metrics by a client";
+        "Interval between a client's metrics pushes";
     "match": List = Some(""), Any, Medium, ClusterWide,
-        "Which clients are asked, as KEY=PATTERN,…";
+        "Clients that the subscription matches, as KEY=PATTERN,…";
     "metrics": List = Some(""), Any, Medium, ClusterWide,
-        "Prefixes of the metrics that are asked for; * for all";
+        "Name prefixes of the subscribed metrics; * for all";
 }

@@ -7,91 +7,91 @@ use crate::config::validator::at_least;
 definitions! {
     SECURITY:
     "authorizer.class.name": String = Some(""), Any, Low, ReadOnly,
-        "Class that decides who may do what; empty allows everything";
+        "Authorizer class; empty allows all operations";
     "connection.failed.authentication.delay.ms": Int = Some("100"), at_least(0), Low, ReadOnly,
         "Time a connection stays open after it failed to authenticate";
     "connections.max.reauth.ms": Long = Some("0"), Any, Medium, ReadOnly,
-        "Longest life of an authentication before it must be renewed; 0 for ever";
+        "Maximum session lifetime before a client must re-authenticate; 0 for no limit";
     "delegation.token.expiry.check.interval.ms": Long = Some("3600000"), at_least(1), Low, ReadOnly,
-        "Time between two sweeps for expired delegation tokens";
+        "Interval between checks for expired delegation tokens";
     "delegation.token.expiry.time.ms": Long = Some("86400000"), at_least(1), Medium, ReadOnly,
-        "Life of a delegation token before it must be renewed";
+        "Validity period of a delegation token before it must be renewed";
     "delegation.token.max.lifetime.ms": Long = Some("604800000"), at_least(1), Medium, ReadOnly,
-        "Life of a delegation token that no renewal extends";
+        "Maximum lifetime of a delegation token, including renewals";
     "delegation.token.secret.key": Password = None, Any, Medium, ReadOnly,
-        "Secret that delegation tokens are made with; equal on all brokers";
+        "Secret key for generating delegation tokens; must be the same on all brokers";
     "principal.builder.class": Class = Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"),
         Any, Medium, PerBroker,
-        "Class that makes a principal of what authenticated";
+        "Class that builds the principal of an authenticated connection";
     "sasl.client.callback.handler.class": Class = None, Any, Medium, ReadOnly,
-        "Class that answers callbacks of SASL clients";
+        "SASL client callback handler class";
     "sasl.enabled.mechanisms": List = Some("GSSAPI"),
         List { may_be_empty: true }, Medium, PerBroker,
-        "SASL mechanisms that are offered";
+        "Enabled SASL mechanisms";
     "sasl.jaas.config": Password = None, Any, Medium, PerBroker,
-        "Login modules of SASL, in JAAS form";
+        "SASL login modules, in JAAS format";
     "sasl.kerberos.kinit.cmd": String = Some("/usr/bin/kinit"), Any, Medium, PerBroker,
         "Path of kinit";
     "sasl.kerberos.min.time.before.relogin": Long = Some("60000"), Any, Medium, PerBroker,
-        "Time between two renewals of a Kerberos ticket";
+        "Interval between Kerberos ticket renewal attempts";
     "sasl.kerberos.principal.to.local.rules": List = Some("DEFAULT"),
         List { may_be_empty: true }, Medium, PerBroker,
         "Rules that turn Kerberos principals into short names";
     "sasl.kerberos.service.name": String = None, Any, Medium, PerBroker,
         "Kerberos principal that the brokers run as";
     "sasl.kerberos.ticket.renew.jitter": Double = Some("0.05"), Any, Medium, PerBroker,
-        "Random share of the time until a Kerberos ticket is renewed";
+        "Random jitter added to the Kerberos ticket renewal time";
     "sasl.kerberos.ticket.renew.window.factor": Double = Some("0.8"), Any, Medium, PerBroker,
-        "Share of a Kerberos ticket's life after which it is renewed";
+        "Fraction of a Kerberos ticket's lifetime after which it is renewed";
     "sasl.login.callback.handler.class": Class = None, Any, Medium, ReadOnly,
-        "Class that answers callbacks of a SASL login";
+        "SASL login callback handler class";
     "sasl.login.class": Class = None, Any, Medium, ReadOnly,
-        "Class that does the SASL login";
+        "SASL login class";
     "sasl.login.connect.timeout.ms": Int = None, Any, Low, ReadOnly,
-        "Longest wait for a connection to the authentication provider";
+        "Connection timeout for the authentication provider";
     "sasl.login.read.timeout.ms": Int = None, Any, Low, ReadOnly,
-        "Longest wait for an answer from the authentication provider";
+        "Read timeout for the authentication provider";
     "sasl.login.refresh.buffer.seconds": Short = Some("300"), Any, Medium, PerBroker,
-        "Seconds before expiry in which a login is not renewed";
+        "Buffer time in seconds to keep before credential expiry when refreshing a login";
     "sasl.login.refresh.min.period.seconds": Short = Some("60"), Any, Medium, PerBroker,
-        "Fewest seconds between two renewals of a login";
+        "Minimum seconds between login refreshes";
     "sasl.login.refresh.window.factor": Double = Some("0.8"), Any, Medium, PerBroker,
-        "Share of a login's life after which it is renewed";
+        "Fraction of a credential's lifetime after which the login is refreshed";
     "sasl.login.refresh.window.jitter": Double = Some("0.05"), Any, Medium, PerBroker,
-        "Random share of the time until a login is renewed";
+        "Random jitter added to the login refresh time";
     "sasl.login.retry.backoff.max.ms": Long = Some("10000"), Any, Low, ReadOnly,
-        "Longest pause between attempts to log in";
+        "Maximum backoff between login attempts";
     "sasl.login.retry.backoff.ms": Long = Some("100"), Any, Low, ReadOnly,
-        "First pause between attempts to log in";
+        "Initial backoff between login attempts";
     "sasl.mechanism.controller.protocol": String = Some("GSSAPI"), Any, High, ReadOnly,
-        "SASL mechanism towards controllers";
+        "SASL mechanism for communication with controllers";
     "sasl.mechanism.inter.broker.protocol": String = Some("GSSAPI"), Any, Medium, PerBroker,
         "SASL mechanism between brokers";
     "sasl.server.callback.handler.class": Class = None, Any, Medium, ReadOnly,
-        "Class that answers callbacks of the SASL server";
+        "SASL server callback handler class";
     "sasl.server.max.receive.size": Int = Some("524288"), Any, Medium, ReadOnly,
-        "Largest SASL message before authentication";
+        "Maximum size of a SASL message before authentication";
     "security.inter.broker.protocol": String = Some("PLAINTEXT"),
         OneOf(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]), Medium, ReadOnly,
-        "Security protocol between brokers, where no listener name is given";
+        "Security protocol between brokers, used if inter.broker.listener.name is not set";
     "security.providers": String = None, Any, Low, ReadOnly,
         "Classes that add security algorithms";
     "ssl.allow.dn.changes": Boolean = Some("false"), Any, Low, ReadOnly,
-        "Let a keystore be replaced by one with another distinguished name";
+        "Allow a keystore update to change the distinguished name";
     "ssl.allow.san.changes": Boolean = Some("false"), Any, Low, ReadOnly,
-        "Let a keystore be replaced by one with other alternative names";
+        "Allow a keystore update to change the subject alternative names";
     "ssl.cipher.suites": List = Some(""), List { may_be_empty: true }, Medium, PerBroker,
-        "Cipher suites that are offered; empty for the library's choice";
+        "Enabled cipher suites; empty uses the library's defaults";
     "ssl.client.auth": String = Some("none"),
         OneOf(&["required", "requested", "none"]), Medium, PerBroker,
-        "Whether clients must, may or need not show a certificate";
+        "Whether a client certificate is required, requested or not used";
     "ssl.enabled.protocols": List = Some("TLSv1.2,TLSv1.3"),
         List { may_be_empty: true }, Medium, PerBroker,
-        "Versions of TLS that are offered";
+        "Enabled TLS versions";
     "ssl.endpoint.identification.algorithm": String = Some("https"), Any, Low, PerBroker,
-        "How a server's name is checked; empty for not at all";
+        "Algorithm for verifying a server's host name; empty disables verification";
     "ssl.engine.factory.class": Class = None, Any, Low, PerBroker,
-        "Class that makes TLS engines";
+        "Factory class for TLS engines";
     "ssl.key.password": Password = None, Any, Medium, PerBroker,
         "Password of the private key";
     "ssl.keymanager.algorithm": String = Some("SunX509"), Any, Medium, PerBroker,
@@ -109,7 +109,7 @@ definitions! {
     "ssl.principal.mapping.rules": String = Some("DEFAULT"), Any, Low, ReadOnly,
         "Rules that turn distinguished names into short names";
     "ssl.protocol": String = Some("TLSv1.3"), Any, Medium, PerBroker,
-        "Version of TLS that is preferred";
+        "Preferred TLS version";
     "ssl.provider": String = None, Any, Medium, PerBroker,
         "Java provider of TLS";
     "ssl.secure.random.implementation": String = None, Any, Low, PerBroker,

@@ -37,10 +37,10 @@ pub const MAGIC: i8 = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
     /// Fewer bytes than a header, or than the header says.
-    #[error("a batch of {expected} bytes was cut at {actual}")]
+    #[error("a batch of {expected} bytes is truncated at {actual} bytes")]
     Truncated { expected: usize, actual: usize },
     /// The length field is smaller than a header or larger than 2 GiB.
-    #[error("a batch cannot be {0} bytes long")]
+    #[error("invalid batch length {0}")]
     Length(i32),
     /// A message set from before Kafka 0.11, or no batch at all.
     #[error("batch format {0} is not supported: expected 2")]
@@ -52,7 +52,7 @@ pub enum BatchError {
     #[error("unknown compression type {0}")]
     Compression(u8),
     /// The record count and the offsets contradict each other.
-    #[error("{count} records cannot end at offset delta {last_offset_delta}")]
+    #[error("record count {count} is inconsistent with last offset delta {last_offset_delta}")]
     Count { count: i32, last_offset_delta: i32 },
 }
 

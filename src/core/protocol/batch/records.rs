@@ -32,7 +32,7 @@ impl Default for RecordLimits {
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     /// The body does not decompress.
-    #[error("a batch's body does not decompress")]
+    #[error("cannot decompress the record batch")]
     Compression(#[from] CompressionError),
     /// The body ends within a record, or a length points outside of its record.
     #[error("record {index} of a batch is malformed")]

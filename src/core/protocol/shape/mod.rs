@@ -44,19 +44,19 @@ pub struct Walked {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ShapeError {
     /// The codec has no such message.
-    #[error("the message is not known in this version")]
+    #[error("unknown message type for this version")]
     Unknown,
     /// It ends before it should.
-    #[error("the message ends within {field}")]
+    #[error("the message is truncated in {field}")]
     Truncated { field: &'static str },
     /// A length or count is below -1, or null where that is not allowed.
     #[error("{field} cannot be null or have a negative length")]
     Null { field: &'static str },
     /// A variable-length integer has more than 32 bits.
-    #[error("a variable-length integer in {field} does not end")]
+    #[error("unterminated varint in {field}")]
     Varint { field: &'static str },
     /// A tagged field does not fill the size it gave.
-    #[error("the tagged field {field} has another size than it says")]
+    #[error("tagged field {field} does not match its declared size")]
     TagSize { field: &'static str },
     /// More array elements than [`MAX_ELEMENTS`].
     #[error("more than a million array elements, at {field}")]
