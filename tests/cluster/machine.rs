@@ -34,7 +34,7 @@ use tokio::{
 use crate::wait::{LONG, eventually, let_go};
 
 /// No broker is fenced because it is silent, however busy the machine is.
-pub(crate) const SUSPECT_NOBODY: (&str, &str) = ("ottla.cluster.suspicion.timeout.ms", "0");
+pub(crate) const SUSPECT_NOBODY: (&str, &str) = ("ottla.cluster.failure.detector.timeout.ms", "0");
 
 const LOOPBACK: &str = "127.0.0.1:0";
 const LOG_THREADS: usize = 2;

@@ -127,9 +127,10 @@ impl Shown {
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name);
         let keys = resource.configuration_keys.filter(|keys| !keys.is_empty());
-        let keys = keys.map(|keys| keys.into_iter().collect::<BTreeSet<StrBytes>>());
+        let keys: Option<BTreeSet<&str>> =
+            keys.as_ref().map(|keys| keys.iter().map(|key| config::canonical_name(key)).collect());
         let is_wanted =
-            |entry: &Entry| keys.as_ref().is_none_or(|keys| keys.contains(entry.name.as_bytes()));
+            |entry: &Entry| keys.as_ref().is_none_or(|keys| keys.contains(entry.name.as_str()));
         match entries {
             Ok(entries) => {
                 let wanted = entries.into_iter().filter(is_wanted);
@@ -303,6 +304,8 @@ mod tests {
         assert!(names(&describe(2, "orders", Some(&[]))).len() > 25);
         assert_eq!(names(&describe(4, "", None)), ["message.max.bytes"]);
         assert!(names(&describe(4, "1", None)).len() > 100);
+        let by_alias = describe(4, "1", Some(&["ottla.cluster.suspicion.timeout.ms"]));
+        assert_eq!(names(&by_alias), ["ottla.cluster.failure.detector.timeout.ms"]);
     }
 
     #[test]

@@ -3,9 +3,9 @@
 //!
 //! Every broker is a member of the quorum and answers its leader's heartbeats ten times a second,
 //! past queues, and past a write of the quorum that its disk is at, unless that takes 1.5 s. One
-//! that is not heard for `ottla.cluster.suspicion.timeout.ms` is fenced as if it had asked for that.
-//! A mistake costs what fencing costs, and never more: its leaderships move, and it is back with its
-//! next heartbeat.
+//! that is not heard for `ottla.cluster.failure.detector.timeout.ms` is fenced as if it had asked
+//! for that. A mistake costs what fencing costs, and never more: its leaderships move, and it is
+//! back with its next heartbeat.
 //!
 //! Silence counts from the last message, so a broker is under suspicion by the time that its connection
 //! is lost: a process that is killed sends no farewell, and QUIC gives up only after

@@ -39,7 +39,7 @@ pub use describe::{
     Entry, Synonym, describe_broker, describe_client_metrics, describe_cluster_default,
     describe_group, describe_topic,
 };
-pub use keys::{broker_synonyms, definition, definitions, nearest};
+pub use keys::{broker_synonyms, canonical_name, definition, definitions, nearest};
 pub use layers::{BrokerLayers, Found, Layer, Source, TopicLayers};
 pub use listener::{CLUSTER_LISTENER, Listener, ListenerError, SecurityProtocol};
 pub use node::{

@@ -17,7 +17,7 @@ use toml::de::{DeTable, DeValue};
 use super::alter::{AlterError, check_lags};
 use super::broker::BrokerConfig;
 use super::definition::Scope;
-use super::keys::{definition, nearest};
+use super::keys::{canonical_name, definition, nearest};
 use super::layers::{BrokerLayers, Layer, TopicLayers};
 use super::listener::{Listener, ListenerError, parse_listeners, split_address};
 use super::topic::TopicConfig;
@@ -49,7 +49,7 @@ pub struct NodeConfig {
     pub cluster_keep_alive: Duration,
     /// `ottla.cluster.idle.timeout.ms`.
     pub cluster_idle_timeout: Duration,
-    /// `ottla.cluster.suspicion.timeout.ms`; zero for never.
+    /// `ottla.cluster.failure.detector.timeout.ms`; zero for never.
     pub cluster_suspicion_timeout: Duration,
     /// `ottla.http.listener`: health and metrics; `None` for not at all.
     pub http_listener: Option<Address>,
@@ -241,7 +241,7 @@ impl NodeConfig {
         "node.id",
         "ottla.cluster.advertised.listener",
         "ottla.cluster.idle.timeout.ms",
-        "ottla.cluster.suspicion.timeout.ms",
+        "ottla.cluster.failure.detector.timeout.ms",
         "ottla.cluster.keep.alive.ms",
         "ottla.cluster.listener",
         "ottla.cluster.tls.ca",
@@ -298,13 +298,19 @@ impl NodeConfig {
     /// Checks settings that did not come from a file, such as those of `ottla dev`.
     pub fn from_settings(settings: BTreeMap<String, String>) -> Result<Self, LoadError> {
         let mut problems = Vec::new();
-        for (name, text) in &settings {
+        let mut canonical = BTreeMap::new();
+        for (name, text) in settings {
+            let name = canonical_name(&name).to_owned();
             let one = Setting { name: name.clone(), text: Some(text.clone()), span: 0..0 };
-            if let Err(reason) = check_setting(&one) {
+            let checked = match canonical.insert(name, text) {
+                Some(_) => Err(ProblemReason::Twice),
+                None => check_setting(&one),
+            };
+            if let Err(reason) = checked {
                 problems.push(Problem { name: one.name, line: None, reason });
             }
         }
-        Self::assemble(settings, &BTreeMap::new(), problems)
+        Self::assemble(canonical, &BTreeMap::new(), problems)
     }
 
     /// The layers of a broker with this file as their ground.
@@ -358,6 +364,7 @@ fn flatten(prefix: &str, table: &DeTable<'_>, found: &mut Vec<Setting>) {
             flatten(&name, inner, found);
             continue;
         }
+        let name = canonical_name(&name).to_owned();
         found.push(Setting { name, text: text_of(value), span: key.span() });
     }
 }
@@ -445,7 +452,7 @@ impl Reader<'_> {
             cluster_tls,
             cluster_keep_alive: self.millis("ottla.cluster.keep.alive.ms"),
             cluster_idle_timeout: self.millis("ottla.cluster.idle.timeout.ms"),
-            cluster_suspicion_timeout: self.millis("ottla.cluster.suspicion.timeout.ms"),
+            cluster_suspicion_timeout: self.millis("ottla.cluster.failure.detector.timeout.ms"),
             http_listener,
             // Those that are no addresses were refused by the key's validator.
             seeds: self.texts("ottla.seeds").iter().filter_map(|text| address(text)).collect(),

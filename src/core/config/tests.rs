@@ -176,6 +176,26 @@ fn names_may_be_quoted_dotted_or_tables() {
 }
 
 #[test]
+fn a_renamed_key_still_works_under_its_old_name() {
+    let old = "ottla.cluster.suspicion.timeout.ms";
+    let new = "ottla.cluster.failure.detector.timeout.ms";
+    for name in [old, new] {
+        let file = NodeConfig::from_toml(&format!("node.id = 1\n{name} = 7")).unwrap();
+        let given = NodeConfig::from_settings(set(&[("node.id", "1"), (name, "7")])).unwrap();
+        for config in [file, given] {
+            assert_eq!(config.cluster_suspicion_timeout.as_millis(), 7);
+            assert_eq!(config.settings[new], "7");
+            assert_eq!(config.warnings, []);
+        }
+        assert_eq!(definition(Scope::Broker, name).unwrap().name, new);
+    }
+    assert!(definitions(Scope::Broker).all(|key| key.name != old));
+    let both = problems(&format!("node.id = 1\n{old} = 7\n{new} = 8"));
+    assert_eq!(both, format!("line 3: {new}: is set twice"));
+    assert!(NodeConfig::from_settings(set(&[("node.id", "1"), (old, "7"), (new, "8")])).is_err());
+}
+
+#[test]
 fn a_wrong_file_is_refused_with_every_key_its_line_and_the_nearest_name() {
     let text = problems("node.id = 1\nlog.retension.ms = 5\n\nnum.partitions = 0\nlisteners = 4");
     assert_eq!(

@@ -63,10 +63,18 @@ pub fn definitions(scope: Scope) -> impl Iterator<Item = &'static Definition> {
     of(scope).values().copied()
 }
 
+/// The current name of a broker key. A renamed key's old name remains an unlisted alias.
+pub fn canonical_name(name: &str) -> &str {
+    match name {
+        "ottla.cluster.suspicion.timeout.ms" => "ottla.cluster.failure.detector.timeout.ms",
+        _ => name,
+    }
+}
+
 /// The key of this name. A broker key may carry a listener's prefix,
 /// `listener.name.LISTENER.[MECHANISM.]KEY`.
 pub fn definition(scope: Scope, name: &str) -> Option<&'static Definition> {
-    let exact = of(scope).get(name).copied();
+    let exact = of(scope).get(canonical_name(name)).copied();
     if exact.is_some() || scope != Scope::Broker {
         return exact;
     }

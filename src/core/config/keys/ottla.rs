@@ -33,7 +33,8 @@ definitions! {
         "Time without traffic from another node after which the connection to it is closed";
     "ottla.cluster.keep.alive.ms": Int = Some("500"), at_least(10), Medium, ReadOnly,
         "Interval between keep-alive packets on an idle connection to another node";
-    "ottla.cluster.suspicion.timeout.ms": Int = Some("500"), at_least(0), Medium, ReadOnly,
+    "ottla.cluster.failure.detector.timeout.ms": Int = Some("500"),
+        at_least(0), Medium, ReadOnly,
         "Time without contact after which the quorum leader has a broker fenced; 0 waits for \
          broker.session.timeout.ms";
     "ottla.cluster.tls.ca": String = None, Any, High, ReadOnly,
