@@ -1,5 +1,7 @@
 //! A whole node on loopback under input that no honest client sends. Whatever comes, the node
 //! answers or closes that one connection, and goes on serving the others.
+//!
+//! This is a separate binary because `allocation_counter` replaces the global allocator.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
 

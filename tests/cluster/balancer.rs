@@ -14,10 +14,7 @@ use ottla::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    machine::{Machine, Served, World},
-    wait::LONG,
-};
+use crate::common::{LONG, Machine, TestCluster, TestNode};
 
 const PARTITIONS: i32 = 24;
 const REPLICAS: i16 = 2;
@@ -58,7 +55,7 @@ async fn fill(client: &Client) {
 }
 
 /// Replicas, preferred leaderships and leaderships of nodes 1 to 4.
-fn shares(node: &Served) -> [[usize; 3]; 4] {
+fn shares(node: &TestNode) -> [[usize; 3]; 4] {
     let image = node.node.context().image();
     let topic = image.topic_by_name("t").unwrap();
     [1, 2, 3, 4].map(|id| {
@@ -72,28 +69,23 @@ fn shares(node: &Served) -> [[usize; 3]; 4] {
     })
 }
 
-fn is_moving(node: &Served) -> bool {
+fn is_moving(node: &TestNode) -> bool {
     let image = node.node.context().image();
     let topic = image.topic_by_name("t").unwrap();
     topic.partitions.values().any(|one| one.is_reassigning())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_gets_its_share_by_itself_at_the_balancers_rate() {
-    let world = World::new(4);
+/// Adds a fourth node under load, waits until the cluster is balanced, and returns how long the
+/// replicas took to move.
+async fn add_a_node() -> Duration {
+    let cluster = TestCluster::new(4);
     let rate = RATE.to_string();
     let settings = [
         ("ottla.balancer.check.interval.seconds", "1"),
         ("ottla.balancer.throttle.bytes.per.second", &*rate),
         ("leader.imbalance.check.interval.seconds", "1"),
     ];
-    let start = |id| world.start_with(id, &Machine::default(), &[1, 2, 3], &settings);
-    let started: Vec<_> = (1..=3).map(start).collect();
-    started[0].bootstrap(&[1, 2, 3]).await.unwrap();
-    let mut nodes = Vec::new();
-    for node in started {
-        nodes.push(node.serves().await);
-    }
+    let mut nodes = cluster.three(&settings).await;
     let client = nodes[0].client();
     let topic = NewTopic {
         name: "t".to_owned(),
@@ -106,7 +98,7 @@ async fn a_new_node_gets_its_share_by_itself_at_the_balancers_rate() {
     let stop = Arc::new(AtomicBool::new(false));
     let producer = tokio::spawn(produce(client.clone(), Arc::clone(&stop)));
 
-    nodes.push(start(4).serves().await);
+    nodes.push(cluster.start_with(4, &Machine::default(), &[1, 2, 3], &settings).serves().await);
     let began = Instant::now();
     // Twelve replicas each, and six leaderships.
     let mut moved = None;
@@ -119,12 +111,27 @@ async fn a_new_node_gets_its_share_by_itself_at_the_balancers_rate() {
     }
     stop.store(true, Ordering::Relaxed);
     assert!(producer.await.unwrap() > 0, "nothing was refused meanwhile");
-    // The new node takes no more than its rate: what bursts, and a grant, may be before.
-    let bytes = (12 * RECORDS * RECORD_BYTES) as u64;
-    let least = Duration::from_millis((bytes - RATE / 10 - (64 << 10)) * 1_000 / RATE);
     let moved = moved.unwrap_or_else(|| began.elapsed());
-    assert!(moved >= least, "{moved:?} instead of {least:?}");
     for node in nodes {
         node.stop().await;
+    }
+    moved
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_node_gets_its_share_automatically() {
+    add_a_node().await;
+}
+
+mod timed {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_new_node_gets_its_share_at_the_balancers_rate() {
+        let moved = add_a_node().await;
+        // The initial burst and one grant are not subject to the rate.
+        let bytes = (12 * RECORDS * RECORD_BYTES) as u64;
+        let least = Duration::from_millis((bytes - RATE / 10 - (64 << 10)) * 1_000 / RATE);
+        assert!(moved >= least, "{moved:?} instead of {least:?}");
     }
 }

@@ -7,9 +7,8 @@ use ottla::{
 };
 
 use crate::{
-    machine::{Machine, SUSPECT_NOBODY, Served, World},
+    common::{Machine, TestCluster, TestNode, eventually},
     topics::{begin_to_move, create, moving, replicas, write},
-    wait::eventually,
 };
 
 const RECORD_BYTES: usize = 64 << 10;
@@ -17,10 +16,10 @@ const RECORDS: usize = 32;
 const RATE: &str = "follower.replication.throttled.rate";
 
 /// A node on each of so many machines, and 2 MiB in the topic `t` on its `holders`.
-async fn start(count: u32, holders: &[i32]) -> (Vec<Machine>, Vec<Served>) {
+async fn start(count: u32, holders: &[i32]) -> (Vec<Machine>, Vec<TestNode>) {
     let machines: Vec<_> = (0..count).map(|_| Machine::default()).collect();
-    let settings = [("ottla.balancer.enable", "false"), SUSPECT_NOBODY];
-    let nodes = World::new(count).all(&machines, &settings).await;
+    let settings = [("ottla.balancer.enable", "false")];
+    let nodes = TestCluster::new(count).all(&machines, &settings).await;
     let client = nodes[0].client();
     create(&client, "t", 1, 1).await;
     begin_to_move(&client, "t", holders).await;
@@ -30,7 +29,7 @@ async fn start(count: u32, holders: &[i32]) -> (Vec<Machine>, Vec<Served>) {
 }
 
 /// Waits until the node knows the broker's own rate to be so.
-async fn rate_is(node: &Served, broker: u32, rate: Option<&str>) {
+async fn rate_is(node: &TestNode, broker: u32, rate: Option<&str>) {
     let broker = ConfigResource::broker(NodeId(broker));
     let is = || (node.node.context().image().config_value(&broker, RATE) == rate).then_some(());
     eventually("the rate is as before", is).await;
@@ -92,7 +91,7 @@ async fn a_move_that_waits_for_a_dead_node_says_so_and_ends_when_that_is_emptied
     };
     held_up.assert(3, "1 partitions wait for node 3, which is away");
     asked.command("topic reassign --verify").await.assert(3, "wait for node 3");
-    let waiting = nodes.iter().find_map(|node| node.figure("ottla_moves{state=\"waiting\"}"));
+    let waiting = nodes.iter().find_map(|node| node.metric("ottla_moves{state=\"waiting\"}"));
     assert_eq!(waiting, Some(1.0));
 
     asked.command("node decommission 3 --patience 20s").await.assert(0, "Node 3 is empty");

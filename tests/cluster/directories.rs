@@ -10,10 +10,7 @@ use ottla::{
 };
 use tokio::time::timeout;
 
-use crate::{
-    machine::{Machine, Served, World},
-    wait::{LONG, eventually},
-};
+use crate::common::{LONG, Machine, TestCluster, TestNode, eventually};
 
 const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
 const GRACE: &str = "ottla.log.dir.replacement.grace.ms";
@@ -31,13 +28,13 @@ async fn write(client: &Client, topic: &str) {
     }
 }
 
-fn known(node: &Served, topic: &str) -> Option<Partition> {
+fn known(node: &TestNode, topic: &str) -> Option<Partition> {
     let image = node.node.context().image();
     Some(Partition::clone(image.topic_by_name(topic)?.partition(ZERO)?))
 }
 
 /// Where the log of a topic's replica on this node ends.
-fn end(node: &Served, topic: &str) -> Option<i64> {
+fn end(node: &TestNode, topic: &str) -> Option<i64> {
     let context = node.node.context();
     let topic = context.image().topic_by_name(topic)?.id;
     let replica = context.partitions.lookup(TopicPartition { topic, partition: ZERO })?;
@@ -45,22 +42,17 @@ fn end(node: &Served, topic: &str) -> Option<i64> {
 }
 
 /// The topics whose replicas of this node lie in its second directory.
-fn in_second(node: &Served) -> Vec<&'static str> {
+fn in_second(node: &TestNode) -> Vec<&'static str> {
     let second = &node.node.context().partitions.directories()[1];
     TOPICS.into_iter().filter(|topic| second.log(topic, ZERO).is_some()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_failed_directory_costs_its_replicas_only_which_begin_anew() {
-    let world = World::new(3);
+/// Fails a directory with replacement disabled, enables replacement after `pause`, and finally
+/// repairs the directory.
+async fn fail_and_replace_a_directory(pause: Duration) {
+    let cluster = TestCluster::new(3);
     let machines: Vec<_> = (0..3).map(|_| Machine::with_two_directories()).collect();
-    let start = |id: u32| world.start(id, &machines[id as usize - 1], &[1, 2, 3]);
-    let started: Vec<_> = (1..=3).map(start).collect();
-    started[0].bootstrap(&[1, 2, 3]).await.unwrap();
-    let mut nodes = Vec::new();
-    for node in started {
-        nodes.push(node.serves().await);
-    }
+    let mut nodes = cluster.all(&machines, &[]).await;
     let client = nodes[1].client();
     let set = |value: &'static str| {
         let change = ConfigChange::Set(GRACE.to_owned(), value.to_owned());
@@ -112,8 +104,8 @@ async fn a_failed_directory_costs_its_replicas_only_which_begin_anew() {
         })
         .await;
     }
-    // Without a grace, nothing begins anew.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // A grace period of -1 disables replacement.
+    tokio::time::sleep(pause).await;
     assert!(gone.iter().all(|topic| end(failing, topic).is_none()));
 
     set("100").await;
@@ -132,7 +124,7 @@ async fn a_failed_directory_costs_its_replicas_only_which_begin_anew() {
     // The disk is repaired, with what was on it: nothing is there twice.
     nodes.remove(0).stop().await;
     machines[0].second().clear_faults();
-    let node = start(1).serves().await;
+    let node = cluster.start(1, &machines[0], &[1, 2, 3]).serves().await;
     for topic in &gone {
         eventually("it is in sync", || (end(&node, topic)? == 60).then_some(())).await;
     }
@@ -143,5 +135,20 @@ async fn a_failed_directory_costs_its_replicas_only_which_begin_anew() {
     nodes.push(node);
     for node in nodes {
         node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_directory_loses_only_its_own_replicas_which_are_recreated() {
+    fail_and_replace_a_directory(Duration::ZERO).await;
+}
+
+mod timed {
+    use super::*;
+
+    /// The replacement task polls every 500 ms, and a poll that does nothing is not observable.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn replicas_stay_offline_while_replacement_is_disabled() {
+        fail_and_replace_a_directory(Duration::from_secs(1)).await;
     }
 }

@@ -2,16 +2,13 @@
 
 use ottla::{base::NodeId, cluster::BootstrapError};
 
-use crate::{
-    machine::{Machine, World, voters},
-    wait::eventually,
-};
+use crate::common::{Machine, TestCluster, eventually, voters};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_wait_and_are_a_cluster_once_the_voters_are_named() {
-    let world = World::new(3);
+    let cluster = TestCluster::new(3);
     let nodes: Vec<_> =
-        (1..=3).map(|id| world.start(id, &Machine::default(), &[1, 2, 3])).collect();
+        (1..=3).map(|id| cluster.start(id, &Machine::default(), &[1, 2, 3])).collect();
     for node in &nodes {
         let why = node.waits_for("Waiting: 1, 2, 3. Run").await;
         assert!(why.contains("ottla cluster bootstrap --voters 1,2,3"), "{why}");
@@ -45,9 +42,9 @@ async fn three_nodes_wait_and_are_a_cluster_once_the_voters_are_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bootstrap_that_could_make_a_second_cluster_is_refused() {
-    let world = World::new(3);
-    let first = world.start(1, &Machine::default(), &[1, 2, 3]);
-    let _second = world.start(2, &Machine::default(), &[1, 2, 3]);
+    let cluster = TestCluster::new(3);
+    let first = cluster.start(1, &Machine::default(), &[1, 2, 3]);
+    let _second = cluster.start(2, &Machine::default(), &[1, 2, 3]);
     let silent = first.bootstrap(&[1, 2, 3]).await.unwrap_err();
     assert!(matches!(silent, BootstrapError::SilentVoter { node: NodeId(3), .. }), "{silent}");
     // Whoever belongs there may have a cluster.
@@ -55,23 +52,23 @@ async fn a_bootstrap_that_could_make_a_second_cluster_is_refused() {
     assert!(matches!(silent, BootstrapError::SilentSeed { .. }), "{silent}");
     assert_eq!(first.bootstrap(&[]).await, Err(BootstrapError::NoVoters));
 
-    let another = world.port(3);
-    let _twin = world.start_at(2, another, &Machine::default(), &[1, 2, 3]);
+    let another = cluster.port(3);
+    let _twin = cluster.start_at(2, another, &Machine::default(), &[1, 2, 3]);
     let twins = first.bootstrap(&[1, 2]).await.unwrap_err();
     assert_eq!(twins, BootstrapError::Duplicate { node: NodeId(2) });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_node_of_a_cluster_founds_no_other_after_its_disk_was_replaced() {
-    let world = World::new(2);
-    let first = world.start(1, &Machine::default(), &[1]);
+    let cluster = TestCluster::new(2);
+    let first = cluster.start(1, &Machine::default(), &[1]);
     first.bootstrap(&[1]).await.unwrap();
     let first = first.serves().await;
-    let _second = world.start(2, &Machine::default(), &[1]).serves().await;
+    let _second = cluster.start(2, &Machine::default(), &[1]).serves().await;
     first.stop().await;
 
     // Its seeds name nobody else.
-    let wiped = world.start(1, &Machine::default(), &[1]);
+    let wiped = cluster.start(1, &Machine::default(), &[1]);
     let refused = wiped.bootstrap(&[1]).await.unwrap_err().to_string();
     assert!(refused.contains("node 2 belongs to a cluster already"), "{refused}");
     let why = wiped.waits_for("node 2 belongs to a cluster").await;
@@ -80,23 +77,23 @@ async fn the_first_node_of_a_cluster_founds_no_other_after_its_disk_was_replaced
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_certificate_of_another_cluster_is_named_and_left_out() {
-    let (world, mut other) = (World::new(2), World::new(2));
-    let node = world.start(1, &Machine::default(), &[1, 2]);
-    other.move_to(2, world.port(2));
+    let (cluster, mut other) = (TestCluster::new(2), TestCluster::new(2));
+    let node = cluster.start(1, &Machine::default(), &[1, 2]);
+    other.set_port(2, cluster.port(2));
     let _stranger = other.start(2, &Machine::default(), &[]);
     let refused = node.bootstrap(&[1, 2]).await.unwrap_err();
     assert!(matches!(refused, BootstrapError::SilentVoter { node: NodeId(2), .. }), "{refused}");
     // Which of the two sees it first depends on TLS.
-    assert!(refused.to_string().contains(&world.port(2).to_string()), "{refused}");
+    assert!(refused.to_string().contains(&cluster.port(2).to_string()), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_was_replaced_neither_starts_anew_nor_counts_as_what_it_was() {
-    let world = World::new(3);
+    let cluster = TestCluster::new(3);
     let machines = [1, 2, 3].map(|_| Machine::default());
     let mut served = Vec::new();
     let nodes: Vec<_> =
-        (1..).zip(&machines).map(|(id, machine)| world.start(id, machine, &[1, 2, 3])).collect();
+        (1..).zip(&machines).map(|(id, machine)| cluster.start(id, machine, &[1, 2, 3])).collect();
     nodes[0].waits_for("Waiting: 1, 2, 3. Run").await;
     nodes[0].bootstrap(&[1, 2, 3]).await.unwrap();
     for node in nodes {
@@ -110,7 +107,7 @@ async fn a_node_whose_disk_was_replaced_neither_starts_anew_nor_counts_as_what_i
     let fenced = || context.image().broker(NodeId(3)).filter(|broker| broker.fenced).cloned();
     eventually("it is fenced", fenced).await;
 
-    let wiped = world.start(3, &Machine::default(), &[1, 2, 3]);
+    let wiped = cluster.start(3, &Machine::default(), &[1, 2, 3]);
     let anew = wiped.bootstrap(&[3]).await.unwrap_err();
     assert!(matches!(anew, BootstrapError::Exists { .. }), "{anew}");
     let wiped = wiped.serves().await;
@@ -122,7 +119,7 @@ async fn a_node_whose_disk_was_replaced_neither_starts_anew_nor_counts_as_what_i
     wiped.stop().await;
 
     // The old disk turns up again: it is not let in beside its successor.
-    let old = world.start(3, &machines[2], &[1, 2, 3]);
+    let old = cluster.start(3, &machines[2], &[1, 2, 3]);
     let why = old.waits_for("not part of the cluster any more").await;
     assert!(why.contains("empty its data directories"), "{why}");
     for node in served {
@@ -132,13 +129,13 @@ async fn a_node_whose_disk_was_replaced_neither_starts_anew_nor_counts_as_what_i
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_lost_its_first_directory_founds_the_cluster_that_the_others_name() {
-    let world = World::new(1);
+    let cluster = TestCluster::new(1);
     let machine = Machine::with_two_directories();
-    let node = world.start(1, &machine, &[]);
+    let node = cluster.start(1, &machine, &[]);
     let before = node.bootstrap(&[1]).await.unwrap();
     node.serves().await.stop().await;
 
-    let node = world.start_alone(1, &machine.with_another_first_directory());
+    let node = cluster.start_alone(1, &machine.with_first_disk_replaced());
     let after = node.bootstrap(&[1]).await.unwrap();
     assert_eq!(after.cluster_id, before.cluster_id);
     node.serves().await;

@@ -8,15 +8,17 @@ use ottla::client::{
 };
 use tokio::time::timeout;
 
-use crate::{machine::World, wait::LONG};
+use crate::common::{LONG, TestCluster};
 
 const GROUP: &str = "g";
+/// Longer than any test, so that no rebalance is caused by an expired session.
+const SESSION: Duration = Duration::from_secs(30 * 60);
 
 fn member(client: &Client) -> Consumer {
     let reset = Some(OffsetSpec::Earliest);
     let config = ConsumerConfig { reset, ..ConsumerConfig::default() };
     let mut consumer = Consumer::new(client.clone(), config);
-    consumer.subscribe(&["t"], GroupConfig::new(GROUP));
+    consumer.subscribe(&["t"], GroupConfig { session_timeout: SESSION, ..GroupConfig::new(GROUP) });
     consumer
 }
 
@@ -38,11 +40,16 @@ async fn write(client: &Client, partition: i32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_reads_topics_and_partitions_that_come_later() {
-    let world = World::new(3);
-    let nodes = world.three(&[]).await;
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.three(&[]).await;
     let client = nodes[0].client();
     let mut consumer = member(&nodes[1].client());
-    assert!(consumer.poll(Duration::from_secs(1)).await.unwrap().is_none());
+    let joined = async {
+        while consumer.assignments() == 0 {
+            assert!(consumer.poll(Duration::from_millis(100)).await.unwrap().is_none());
+        }
+    };
+    timeout(LONG, joined).await.expect("the consumer did not join");
     assert_eq!((consumer.assignments(), consumer.positions().len()), (1, 0));
 
     create(&client, 1).await;
@@ -57,25 +64,25 @@ async fn a_group_reads_topics_and_partitions_that_come_later() {
     assert_eq!(fetched.partition.partition, 1);
 }
 
-async fn has_one(member: &mut Consumer) {
-    while member.positions().len() != 1 {
+async fn poll_until_assigned(member: &mut Consumer, partitions: usize) {
+    while member.positions().len() != partitions {
         member.poll(Duration::from_millis(100)).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_find_the_next_coordinator_long_before_their_session_ends() {
-    let world = World::new(3);
-    let mut nodes = world.three(&[("offsets.topic.replication.factor", "3")]).await;
+    let cluster = TestCluster::new(3);
+    let mut nodes = cluster.three(&[("offsets.topic.replication.factor", "3")]).await;
     create(&nodes[0].client(), 2).await;
     let mut first = member(&nodes[0].client());
-    first.poll(Duration::from_secs(1)).await.unwrap();
-    assert_eq!(first.positions().len(), 2);
+    timeout(LONG, poll_until_assigned(&mut first, 2)).await.expect("no assignment");
 
     let coordinator = nodes[0].client().describe_group(GROUP).await.unwrap().coordinator;
     nodes.remove(usize::try_from(coordinator).unwrap() - 1).stop().await;
     let mut second = member(&nodes[0].client());
-    // The session lasts for 45 s.
-    let joined = async { tokio::join!(has_one(&mut first), has_one(&mut second)) };
-    timeout(Duration::from_secs(30), joined).await.expect("both have their share");
+    let joined = async {
+        tokio::join!(poll_until_assigned(&mut first, 1), poll_until_assigned(&mut second, 1))
+    };
+    timeout(LONG, joined).await.expect("the group did not rebalance");
 }

@@ -9,12 +9,15 @@ use kafka_protocol::{
 };
 use ottla::client::{Lane, Target};
 
-use crate::{machine::World, suspicion::replicated, wait::eventually};
+use crate::{
+    common::{TestCluster, eventually},
+    suspicion::replicated,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_believes_in_another_leader_epoch_is_told_so() {
-    let world = World::new(3);
-    let mut nodes = world.three(&[]).await;
+    let cluster = TestCluster::new(3);
+    let mut nodes = cluster.three(&[]).await;
     let first = replicated(&nodes).await;
     let before = nodes[0].client().topic("t").await.unwrap().partitions[0].leader_epoch;
     nodes.remove(first as usize - 1).stop().await;

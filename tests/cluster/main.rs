@@ -1,17 +1,24 @@
-//! Whole nodes that form a cluster, in one process, over loopback.
+//! Whole nodes, standalone and in clusters, running in the test's process over loopback.
+//!
+//! Run these with `cargo nextest`: the `idle` test measures the memory of its process. Tests in
+//! modules named `timed` depend on wall-clock time, and only `scripts/test long` runs them.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod balancer;
+#[path = "../common/mod.rs"]
+mod common;
 mod decommission;
 mod directories;
 mod figures;
 mod formation;
 mod groups;
+mod idle;
+mod kafka_traps;
 mod leader_epochs;
-mod machine;
 mod members;
 mod nearer_replica;
+mod node;
 mod planned_stop;
 mod reassign;
 mod recovery;
@@ -20,5 +27,9 @@ mod suspicion;
 mod throttle;
 mod topics;
 mod unclean_election;
-#[path = "../common/wait.rs"]
-mod wait;
+
+// The paths under which `planned_stop` imports the harness.
+use common as wait;
+mod machine {
+    pub(crate) use crate::common::{TestCluster as World, TestNode as Served};
+}

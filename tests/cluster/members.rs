@@ -10,22 +10,19 @@ use ottla::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{
-    machine::{Machine, Served, World, voters},
-    wait::LONG,
-};
+use crate::common::{LONG, Machine, TestCluster, TestNode, voters};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_of_one_grows_to_three_voters_and_its_first_node_leaves_them() {
-    let world = World::new(3);
-    let first = world.start(1, &Machine::default(), &[1]);
+    let cluster = TestCluster::new(3);
+    let first = cluster.start(1, &Machine::default(), &[1]);
     first.bootstrap(&[1]).await.unwrap();
     let first = first.serves().await;
     first.create_topic("before").await;
 
-    let mut later: Vec<Served> = Vec::new();
+    let mut later: Vec<TestNode> = Vec::new();
     for id in [2, 3] {
-        let node = world.start(id, &Machine::default(), &[1]).serves().await;
+        let node = cluster.start(id, &Machine::default(), &[1]).serves().await;
         assert_eq!(voters(&node.describe().await), (1..id).collect::<Vec<_>>());
         // It is a broker already, and knows what happened before it came.
         node.client().topic("before").await.unwrap();
@@ -63,9 +60,9 @@ async fn a_cluster_of_one_grows_to_three_voters_and_its_first_node_leaves_them()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_promotes_up_to_the_target_but_nobody_who_was_removed() {
-    let world = World::new(4);
+    let cluster = TestCluster::new(4);
     let target = [("ottla.quorum.voters.target", "3")];
-    let start = |id| world.start_with(id, &Machine::default(), &[1], &target);
+    let start = |id| cluster.start_with(id, &Machine::default(), &[1], &target);
     let first = start(1);
     first.bootstrap(&[1]).await.unwrap();
     let first = first.serves().await;
@@ -89,11 +86,11 @@ async fn the_leader_promotes_up_to_the_target_but_nobody_who_was_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_is_refused_leaves_out_who_was_removed() {
-    let world = World::new(2);
-    let first = world.start(1, &Machine::default(), &[1]);
+    let cluster = TestCluster::new(2);
+    let first = cluster.start(1, &Machine::default(), &[1]);
     first.bootstrap(&[1]).await.unwrap();
     let first = first.serves().await;
-    let second = world.start(2, &Machine::default(), &[1]).serves().await;
+    let second = cluster.start(2, &Machine::default(), &[1]).serves().await;
     second.voters(Add, 2).await.unwrap();
     second.voters(Remove, 2).await.unwrap();
     let another = Some(DirectoryId(uuid::Uuid::from_u128(9)));
@@ -112,11 +109,11 @@ async fn a_change_that_is_refused_leaves_out_who_was_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_adds_a_voter_that_is_away_is_told_so() {
-    let world = World::new(2);
-    let first = world.start(1, &Machine::default(), &[1]);
+    let cluster = TestCluster::new(2);
+    let first = cluster.start(1, &Machine::default(), &[1]);
     first.bootstrap(&[1]).await.unwrap();
     let first = first.serves().await;
-    world.start(2, &Machine::default(), &[1]).serves().await.stop().await;
+    cluster.start(2, &Machine::default(), &[1]).serves().await.stop().await;
     let client = first.client();
     // More than a learner may miss that becomes a voter.
     for n in 0..150 {
@@ -138,12 +135,12 @@ async fn who_adds_a_voter_that_is_away_is_told_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_gone_leaves_the_quorum_when_its_broker_is_unregistered() {
-    let world = World::new(3);
-    let first = world.start(1, &Machine::default(), &[1]);
+    let cluster = TestCluster::new(3);
+    let first = cluster.start(1, &Machine::default(), &[1]);
     first.bootstrap(&[1]).await.unwrap();
     let first = first.serves().await;
-    let second = world.start(2, &Machine::default(), &[1]).serves().await;
-    world.start(3, &Machine::default(), &[1]).serves().await.stop().await;
+    let second = cluster.start(2, &Machine::default(), &[1]).serves().await;
+    cluster.start(3, &Machine::default(), &[1]).serves().await.stop().await;
     // One that runs is back before long.
     for node in [2, 3] {
         let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));

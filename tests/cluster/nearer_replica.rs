@@ -20,10 +20,7 @@ use ottla::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    machine::{Machine, Served, World},
-    wait::{LONG, eventually},
-};
+use crate::common::{LONG, Machine, TestCluster, TestNode, eventually};
 
 const TOPIC: &str = "t";
 const RACKS: [&str; 3] = ["a", "b", "b"];
@@ -111,7 +108,7 @@ impl Reader {
     }
 }
 
-fn replica(node: &Served) -> Arc<Replica> {
+fn replica(node: &TestNode) -> Arc<Replica> {
     let context = node.node.context();
     let topic = context.image().topic_by_name(TOPIC).unwrap().id;
     let at = TopicPartition { topic, partition: PartitionIndex(0) };
@@ -119,7 +116,7 @@ fn replica(node: &Served) -> Arc<Replica> {
 }
 
 /// Who leads the partition, and the one that follows.
-async fn roles(node: &Served) -> (i32, i32) {
+async fn roles(node: &TestNode) -> (i32, i32) {
     let context = node.node.context();
     eventually("both are in sync", || {
         let image = context.image();
@@ -133,7 +130,7 @@ async fn roles(node: &Served) -> (i32, i32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_reads_in_its_rack_and_from_the_leader_when_that_replica_is_lost() {
-    let world = World::new(3);
+    let cluster = TestCluster::new(3);
     let machines = [(); 3].map(|()| Machine::with_two_directories());
     let start = |id: u32| {
         let settings = [
@@ -143,9 +140,10 @@ async fn a_consumer_reads_in_its_rack_and_from_the_leader_when_that_replica_is_l
             ("ottla.balancer.enable", "false"),
             ("auto.leader.rebalance.enable", "false"),
         ];
-        world.start_with(id, &machines[id as usize - 1], &[1, 2, 3], &settings)
+        cluster.start_with(id, &machines[id as usize - 1], &[1, 2, 3], &settings)
     };
     let started: Vec<_> = (1..=3).map(start).collect();
+    started[0].waits_for("Waiting: 1, 2, 3. Run").await;
     started[0].bootstrap(&[1, 2, 3]).await.unwrap();
     let mut nodes = Vec::new();
     for node in started {

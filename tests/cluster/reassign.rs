@@ -8,10 +8,7 @@ use ottla::client::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    machine::{Machine, World},
-    wait::LONG,
-};
+use crate::common::{LONG, TestCluster};
 
 const RECORDS: usize = 500;
 
@@ -57,14 +54,8 @@ async fn settled(client: &Client) -> Vec<i32> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_moves_to_other_nodes_with_all_it_holds() {
-    let world = World::new(3);
-    let started: Vec<_> =
-        (1..=3).map(|id| world.start(id, &Machine::default(), &[1, 2, 3])).collect();
-    started[0].bootstrap(&[1, 2, 3]).await.unwrap();
-    let mut nodes = Vec::new();
-    for node in started {
-        nodes.push(node.serves().await);
-    }
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.three(&[]).await;
     let client = nodes[0].client();
     let topic = NewTopic {
         name: "t".to_owned(),

@@ -16,35 +16,26 @@ use ottla::{
 };
 use tokio::time::timeout;
 
-use crate::{
-    machine::{Machine, Served, World},
-    wait::eventually,
-};
+use crate::common::{Machine, TestCluster, TestNode, eventually};
 
 const TOPIC: &str = "t";
 /// More than what catches up beside the tail: 8 MiB.
 const FAR_BEHIND: usize = 12 << 20;
 
 struct Three {
-    world: World,
+    cluster: TestCluster,
     machines: Vec<Machine>,
     /// None while it is away.
-    nodes: Vec<Option<Served>>,
+    nodes: Vec<Option<TestNode>>,
 }
 
 impl Three {
     /// Three nodes, and a topic that each of them holds.
     async fn start() -> Self {
-        let world = World::new(3);
+        let cluster = TestCluster::new(3);
         let machines: Vec<_> = (0..3).map(|_| Machine::default()).collect();
-        let start = |id: u32| world.start(id, &machines[id as usize - 1], &[1, 2, 3]);
-        let started: Vec<_> = (1..=3).map(start).collect();
-        started[0].bootstrap(&[1, 2, 3]).await.unwrap();
-        let mut nodes = Vec::new();
-        for node in started {
-            nodes.push(Some(node.serves().await));
-        }
-        let three = Self { world, machines, nodes };
+        let nodes = cluster.all(&machines, &[]).await.into_iter().map(Some).collect();
+        let three = Self { cluster, machines, nodes };
         let topic = NewTopic {
             name: TOPIC.to_owned(),
             partitions: Some(1),
@@ -58,7 +49,7 @@ impl Three {
         three
     }
 
-    fn node(&self, id: u32) -> &Served {
+    fn node(&self, id: u32) -> &TestNode {
         self.nodes[id as usize - 1].as_ref().expect("it is there")
     }
 
@@ -80,7 +71,7 @@ impl Three {
     }
 
     async fn start_again(&mut self, id: u32) {
-        let started = self.world.start(id, &self.machines[id as usize - 1], &[1, 2, 3]);
+        let started = self.cluster.start(id, &self.machines[id as usize - 1], &[1, 2, 3]);
         self.nodes[id as usize - 1] = Some(started.serves().await);
     }
 

@@ -14,9 +14,8 @@ use ottla::{
 use tokio::time::timeout;
 
 use crate::{
-    machine::{Machine, SUSPECT_NOBODY, Served, World},
+    common::{FAILURE_DETECTOR, LONG, Machine, TestCluster, TestNode, eventually},
     topics::write,
-    wait::{LONG, eventually},
 };
 
 /// So long that nobody is fenced because its session has ended.
@@ -27,7 +26,7 @@ fn leader(topic: &TopicView) -> Option<u32> {
 }
 
 /// Makes the topic `t` with a replica on each of three nodes. Returns who leads it.
-pub(crate) async fn replicated(nodes: &[Served]) -> u32 {
+pub(crate) async fn replicated(nodes: &[TestNode]) -> u32 {
     let topic = NewTopic {
         name: "t".to_owned(),
         partitions: Some(1),
@@ -43,8 +42,8 @@ pub(crate) async fn replicated(nodes: &[Served]) -> u32 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_answer_after_a_leader_has_fallen_silent_names_another() {
-    let world = World::new(3);
-    let nodes = world.three(&ENDLESS).await;
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.three(&[ENDLESS[0], FAILURE_DETECTOR]).await;
     let silent = replicated(&nodes).await;
     let others: Vec<_> = (1..=3).filter(|id| *id != silent).collect();
     let clients: Vec<_> = others.iter().map(|id| nodes[*id as usize - 1].client()).collect();
@@ -64,37 +63,9 @@ async fn the_first_answer_after_a_leader_has_fallen_silent_names_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_is_only_out_of_reach_is_waited_for_once() {
-    let world = World::new(3);
-    let nodes = world.three(&[ENDLESS[0], SUSPECT_NOBODY]).await;
-    let transport = nodes[2].cluster().transport().cloned();
-    transport.expect("it has one").stop().await;
-    nodes[0].client().refresh_all().await.unwrap();
-    // A client that has heard of no other node yet.
-    let again = nodes[0].client();
-    let again = timeout(Duration::from_secs(2), again.refresh_all()).await;
-    again.expect("it is answered at once").unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_broker_whose_connection_was_lost_is_asked_again() {
-    let world = World::new(3);
-    let nodes = world.three(&[ENDLESS[0], SUSPECT_NOBODY]).await;
-    let client = nodes[0].client();
-    client.refresh_all().await.unwrap();
-    let transport = nodes[2].cluster().transport().cloned().expect("it has one");
-    // Each time there is a pause before the next attempt to connect.
-    for _ in 0..5 {
-        transport.disconnect(NodeId(1), "a test");
-        let refreshed = timeout(Duration::from_secs(2), client.refresh_all()).await;
-        refreshed.expect("it waits for no more than a connection").unwrap();
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_cut_off_does_not_say_that_a_topic_is_not_there() {
-    let world = World::new(3);
-    let nodes = world.three(&[]).await;
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.three(&[]).await;
     let client = nodes[2].client();
     let topics = [MetadataRequestTopic::default().with_name(Some(StrBytes::from("new").into()))];
     let request = MetadataRequest::default()
@@ -119,8 +90,8 @@ async fn a_node_that_is_cut_off_does_not_say_that_a_topic_is_not_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_cut_off_names_no_leader_that_it_does_not_reach() {
-    let world = World::new(3);
-    let nodes = world.three(&[]).await;
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.three(&[]).await;
     let first = replicated(&nodes).await;
     let cut_off = &nodes[first as usize % 3];
     let client = cut_off.client();
@@ -142,34 +113,21 @@ async fn a_node_that_is_cut_off_names_no_leader_that_it_does_not_reach() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_fenced_while_the_metadata_does_not_change() {
-    let world = World::new(3);
-    let session = [("broker.session.timeout.ms", "2000"), ("broker.heartbeat.interval.ms", "100")];
-    let nodes = world.three(&[session[0], session[1], SUSPECT_NOBODY]).await;
-    let next = 1 + nodes[0].describe().await.leader % 3;
-    // Its first entry changes nothing, and nobody may wait for an image of it.
-    nodes[0].voters(Lead, next).await.unwrap();
-    let published = &nodes[0].node.context().published;
-    let fenced = published.wait_until(|image| image.brokers().any(|broker| broker.fenced));
-    assert!(timeout(Duration::from_secs(3), fenced).await.is_err());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_comes_back_with_another_disk_need_not_wait_for_its_former_self() {
-    let world = World::new(4);
-    let nodes = world.three(&[ENDLESS[0], SUSPECT_NOBODY]).await;
+    let cluster = TestCluster::new(4);
+    let nodes = cluster.three(&ENDLESS).await;
     let transport = nodes[2].cluster().transport().cloned();
     transport.expect("it has one").stop().await;
-    let anew = world.start_at(3, world.port(4), &Machine::default(), &[1, 2]);
+    let anew = cluster.start_at(3, cluster.port(4), &Machine::default(), &[1, 2]);
     anew.serves().await.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn others_lead_while_a_node_recovers_that_was_back_before_its_silence_was_noticed() {
-    let world = World::new(3);
-    let settings = [ENDLESS[0], SUSPECT_NOBODY];
+    let cluster = TestCluster::new(3);
+    let settings = ENDLESS;
     let machines = [(); 3].map(|()| Machine::default());
-    let mut nodes = world.all(&machines, &settings).await;
+    let mut nodes = cluster.all(&machines, &settings).await;
     let crashed = replicated(&nodes).await;
     write(&nodes[0].client(), "t", 1, 1).await;
     let (node, machine) = (nodes.remove(crashed as usize - 1), &machines[crashed as usize - 1]);
@@ -180,11 +138,11 @@ async fn others_lead_while_a_node_recovers_that_was_back_before_its_silence_was_
     machine.first().remove_file(".kafka_cleanshutdown").unwrap();
 
     let recovery = machine.first().hold_segments();
-    let again = world.start_with(crashed, machine, &[1, 2, 3], &settings);
+    let again = cluster.start_with(crashed, machine, &[1, 2, 3], &settings);
     let first_answer = nodes[0].client().topic("t").await.unwrap();
     assert!(leader(&first_answer).is_some_and(|leader| leader != crashed), "{first_answer:?}");
     write(&nodes[0].client(), "t", 1, 1).await;
-    assert!(std::net::TcpStream::connect(again.clients).is_err(), "a client would wait there");
+    assert!(std::net::TcpStream::connect(again.address).is_err(), "a client would wait there");
     drop(recovery);
     again.serves().await;
 }
@@ -192,8 +150,8 @@ async fn others_lead_while_a_node_recovers_that_was_back_before_its_silence_was_
 /// Else writes would wait for it until its silence is noticed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stops_before_it_hears_that_it_is_unfenced_still_takes_its_leave() {
-    let world = World::new(3);
-    let mut nodes = world.three(&[ENDLESS[0], SUSPECT_NOBODY]).await;
+    let cluster = TestCluster::new(3);
+    let mut nodes = cluster.three(&ENDLESS).await;
     replicated(&nodes).await;
     let earlier = nodes[2].node.context().image();
     let fenced = BrokerRegistrationChangeRecord {
@@ -212,4 +170,50 @@ async fn a_node_that_stops_before_it_hears_that_it_is_unfenced_still_takes_its_l
     stops.stop().await;
     let has_left = || nodes[0].node.context().image().broker(NodeId(3))?.fenced.then_some(());
     eventually("the others know that it has left", has_left).await;
+}
+
+mod timed {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_broker_that_is_only_out_of_reach_is_waited_for_once() {
+        let cluster = TestCluster::new(3);
+        let nodes = cluster.three(&ENDLESS).await;
+        let transport = nodes[2].cluster().transport().cloned();
+        transport.expect("it has one").stop().await;
+        nodes[0].client().refresh_all().await.unwrap();
+        // A client that has heard of no other node yet.
+        let again = nodes[0].client();
+        let again = timeout(Duration::from_secs(2), again.refresh_all()).await;
+        again.expect("it is answered at once").unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_broker_whose_connection_was_lost_is_asked_again() {
+        let cluster = TestCluster::new(3);
+        let nodes = cluster.three(&ENDLESS).await;
+        let client = nodes[0].client();
+        client.refresh_all().await.unwrap();
+        let transport = nodes[2].cluster().transport().cloned().expect("it has one");
+        // Each time there is a pause before the next attempt to connect.
+        for _ in 0..5 {
+            transport.disconnect(NodeId(1), "a test");
+            let refreshed = timeout(Duration::from_secs(2), client.refresh_all()).await;
+            refreshed.expect("it waits for no more than a connection").unwrap();
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nobody_is_fenced_while_the_metadata_does_not_change() {
+        let cluster = TestCluster::new(3);
+        let session =
+            [("broker.session.timeout.ms", "2000"), ("broker.heartbeat.interval.ms", "100")];
+        let nodes = cluster.three(&session).await;
+        let next = 1 + nodes[0].describe().await.leader % 3;
+        // Its first entry changes nothing, and nobody may wait for an image of it.
+        nodes[0].voters(Lead, next).await.unwrap();
+        let published = &nodes[0].node.context().published;
+        let fenced = published.wait_until(|image| image.brokers().any(|broker| broker.fenced));
+        assert!(timeout(Duration::from_secs(3), fenced).await.is_err());
+    }
 }

@@ -1,7 +1,4 @@
-//! Replicas that move no faster than they may, while what is in sync goes on as ever.
-//!
-//! Times are measured from below only, as a rate is kept however slow the machine is; that something
-//! gets ready is waited for.
+//! Replication throttles limit reassignment traffic, but not in-sync replicas.
 
 use std::time::Duration;
 
@@ -9,9 +6,8 @@ use ottla::client::{Client, ConfigChange, Resource};
 use tokio::time::Instant;
 
 use crate::{
-    machine::{Served, World},
+    common::{TestCluster, TestNode, eventually},
     topics::{begin_to_move, create, moving, replicas, write},
-    wait::eventually,
 };
 
 const RECORD_BYTES: usize = 16 << 10;
@@ -19,8 +15,8 @@ const RECORDS: usize = 192;
 /// What moves: 3 MiB.
 const MOVED_BYTES: u64 = (RECORDS * RECORD_BYTES) as u64;
 
-async fn start() -> Vec<Served> {
-    World::new(3).three(&[("ottla.balancer.enable", "false")]).await
+async fn start() -> Vec<TestNode> {
+    TestCluster::new(3).three(&[("ottla.balancer.enable", "false")]).await
 }
 
 async fn set(client: &Client, resource: Resource, pairs: &[(&str, &str)]) {
@@ -37,17 +33,17 @@ async fn set_rates(client: &Client, key: &str, rate: u64) {
 }
 
 /// Waits until all nodes have heard of all that was done.
-async fn heard(nodes: &[Served]) {
-    let image = |node: &Served| node.node.context().image().applied_index();
+async fn heard(nodes: &[TestNode]) {
+    let image = |node: &TestNode| node.node.context().image().applied_index();
     let newest = nodes.iter().map(image).max().unwrap();
     let all = || nodes.iter().all(|node| image(node) >= newest).then_some(());
     eventually("all have heard", all).await;
 }
 
 /// The metrics of all nodes: how much was throttled on that side.
-fn throttled_bytes(nodes: &[Served], side: &str, by: &str) -> f64 {
+fn throttled_bytes(nodes: &[TestNode], side: &str, by: &str) -> f64 {
     let label = format!("{{side=\"{side}\",by=\"{by}\"}} ");
-    let lines = |node: &Served| {
+    let lines = |node: &TestNode| {
         let text = node.registry.render();
         let found = text
             .lines()
@@ -58,7 +54,9 @@ fn throttled_bytes(nodes: &[Served], side: &str, by: &str) -> f64 {
     nodes.iter().map(lines).sum()
 }
 
-async fn a_move_takes_the_time_that_its_rate_gives(side: &str) {
+/// Moves a replica with a throttle on `side`, checks that the throttle counted its bytes, and returns
+/// how long the move took.
+async fn throttled_move(side: &str) -> Duration {
     let rate = MOVED_BYTES / 2;
     let nodes = start().await;
     let client = nodes[0].client();
@@ -74,8 +72,6 @@ async fn a_move_takes_the_time_that_its_rate_gives(side: &str) {
     begin_to_move(&client, "t", &to[..1]).await;
     moving(&client, 0).await;
     let took = began.elapsed();
-    // Two seconds less what a moment allows at once, and a frame or grant, which may be before.
-    assert!(took > Duration::from_millis(1_500), "{took:?}");
     let counted = throttled_bytes(&nodes, side, "operator");
     let bytes = MOVED_BYTES as f64;
     assert!((bytes * 0.9..bytes * 1.7).contains(&counted), "{counted} of {bytes}");
@@ -83,16 +79,17 @@ async fn a_move_takes_the_time_that_its_rate_gives(side: &str) {
     for node in nodes {
         node.stop().await;
     }
+    took
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_sends_throttled_replicas_no_more_than_its_rate() {
-    a_move_takes_the_time_that_its_rate_gives("leader").await;
+async fn a_move_counts_against_the_leader_throttle() {
+    throttled_move("leader").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_has_no_more_sent_to_it_than_its_rate() {
-    a_move_takes_the_time_that_its_rate_gives("follower").await;
+async fn a_move_counts_against_the_follower_throttle() {
+    throttled_move("follower").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,5 +122,24 @@ async fn what_is_in_sync_is_not_slowed_and_another_rate_counts_at_once() {
     assert_eq!(replicas(&client, "t").await, to);
     for node in nodes {
         node.stop().await;
+    }
+}
+
+mod timed {
+    use super::*;
+
+    /// Two seconds at the configured rate, less the initial burst and one frame or grant.
+    const MINIMUM: Duration = Duration::from_millis(1_500);
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_sends_throttled_replicas_no_more_than_its_rate() {
+        let took = throttled_move("leader").await;
+        assert!(took > MINIMUM, "{took:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_follower_has_no_more_sent_to_it_than_its_rate() {
+        let took = throttled_move("follower").await;
+        assert!(took > MINIMUM, "{took:?}");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ottla::client::{Client, NewTopic, Partition, Producer, ProducerConfig, Record};
 use tokio::time::{Instant, sleep};
 
-use crate::wait::LONG;
+use crate::common::LONG;
 
 pub(crate) async fn create(client: &Client, name: &str, replicas: i16, min_isr: i16) {
     let topic = NewTopic {

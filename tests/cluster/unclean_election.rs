@@ -5,10 +5,7 @@ use ottla::{
     client::{Acks, Client, NewTopic, Partition, Producer, ProducerConfig, Record},
 };
 
-use crate::{
-    machine::{Machine, Served, World},
-    wait::eventually,
-};
+use crate::common::{Machine, TestCluster, TestNode, eventually};
 
 const UNCLEAN: &str = "ottla_unclean_leaderships_total";
 
@@ -21,7 +18,11 @@ async fn write(client: &Client, topic: &str) {
     receipt.delivered().await.unwrap();
 }
 
-async fn wait_for(node: &Served, topic: &str, is_so: impl Fn(&ottla::metadata::Partition) -> bool) {
+async fn wait_for(
+    node: &TestNode,
+    topic: &str,
+    is_so: impl Fn(&ottla::metadata::Partition) -> bool,
+) {
     let context = node.node.context();
     eventually(topic, || {
         let image = context.image();
@@ -32,11 +33,12 @@ async fn wait_for(node: &Served, topic: &str, is_so: impl Fn(&ottla::metadata::P
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_out_of_sync_leads_only_where_the_topic_allows_it_and_is_counted() {
-    let world = World::new(3);
+    let cluster = TestCluster::new(3);
     let machines = [(); 3].map(|()| Machine::default());
     let settings = [("ottla.balancer.enable", "false")];
-    let start = |id: u32| world.start_with(id, &machines[id as usize - 1], &[1, 2, 3], &settings);
+    let start = |id: u32| cluster.start_with(id, &machines[id as usize - 1], &[1, 2, 3], &settings);
     let [first, second, third] = [1, 2, 3].map(start);
+    first.waits_for("Waiting: 1, 2, 3. Run").await;
     first.bootstrap(&[1, 2, 3]).await.unwrap();
     let (first, second, third) =
         (first.serves().await, second.serves().await, third.serves().await);
@@ -66,9 +68,9 @@ async fn a_replica_out_of_sync_leads_only_where_the_topic_allows_it_and_is_count
 
     let second = start(2).serves().await;
     wait_for(&third, "unclean", |one| one.leader == Some(NodeId(2))).await;
-    eventually("it is counted", || (second.figure(UNCLEAN)? == 1.0).then_some(())).await;
+    eventually("it is counted", || (second.metric(UNCLEAN)? == 1.0).then_some(())).await;
     client.invalidate();
     write(&client, "unclean").await;
     wait_for(&third, "clean", |one| one.leader.is_none()).await;
-    assert_eq!(third.figure(UNCLEAN), Some(0.0));
+    assert_eq!(third.metric(UNCLEAN), Some(0.0));
 }

@@ -1,20 +1,15 @@
 //! What servers of Kafka's protocol get wrong, checked at a whole node: where a request is answered
 //! element by element, in which version, and what happens to what was not asked for.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
-
-mod common;
-
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{Served, call, serve, serve_with};
 use kafka_protocol::{
     messages::{
-        CreateTopicsRequest, DeleteGroupsRequest, DeleteRecordsRequest, DescribeGroupsRequest,
-        FetchRequest, FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest,
-        InitProducerIdRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest,
-        ProduceRequest, TopicName,
+        ApiVersionsRequest, CreateTopicsRequest, DeleteGroupsRequest, DeleteRecordsRequest,
+        DescribeGroupsRequest, FetchRequest, FindCoordinatorRequest, GroupId,
+        IncrementalAlterConfigsRequest, InitProducerIdRequest, ListOffsetsRequest, MetadataRequest,
+        OffsetCommitRequest, ProduceRequest, TopicName,
         create_topics_request::CreatableTopic,
         delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
         fetch_request::{FetchPartition, FetchTopic},
@@ -33,7 +28,9 @@ use ottla::{
         batch::{Attributes, BatchBuilder, BatchOptions, NewRecord, Producer},
     },
 };
-use tokio::{io::AsyncReadExt, net::TcpStream, time::timeout};
+use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
+
+use crate::common::{LONG, TestNode, call, frame, receive, serve, serve_with};
 
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = ResponseError::UnknownTopicOrPartition.code();
 
@@ -127,10 +124,10 @@ async fn coordinate(stream: &mut TcpStream, group: &'static str) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(common::LONG, found).await.expect("the group has no coordinator");
+    timeout(LONG, found).await.expect("the group has no coordinator");
 }
 
-async fn served_topic(served: &Served) -> TcpStream {
+async fn served_topic(served: &TestNode) -> TcpStream {
     let mut stream = served.connect().await;
     assert_eq!(create(&mut stream, "topic", 10_000).await, 0);
     stream
@@ -352,6 +349,13 @@ async fn a_batch_of_a_transaction_is_refused_and_holds_up_nobody() {
     served.node.stop().await.unwrap();
 }
 
+/// Whether the node responds on a new connection rather than closing it.
+async fn accepts_a_connection(served: &TestNode) -> bool {
+    let mut stream = served.connect().await;
+    let sent = stream.write_all(&frame(&ApiVersionsRequest::default(), 0)).await;
+    sent.is_ok() && receive(&mut stream).await.is_some()
+}
+
 #[tokio::test]
 async fn limits_of_connections_change_at_run_time() {
     let served = serve().await;
@@ -368,28 +372,15 @@ async fn limits_of_connections_change_at_run_time() {
     };
     let limit = set("max.connections.per.ip", "1");
     assert_eq!(call(&mut stream, &limit, 0).await.responses[0].error_code, 0);
-    // The change is followed a moment after it was answered.
-    let refused = async {
-        loop {
-            let mut second = served.connect().await;
-            let read = timeout(Duration::from_millis(50), second.read_u8());
-            if let Ok(Err(_)) = read.await {
-                return;
-            }
+    // The listener applies a change shortly after the response.
+    let until_accepted_is = async |expected: bool| {
+        while accepts_a_connection(&served).await != expected {
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(common::LONG, refused).await.expect("nobody was refused");
+    timeout(LONG, until_accepted_is(false)).await.expect("the limit has no effect");
     let other = set("max.connections.per.ip.overrides", "127.0.0.1:5");
     assert_eq!(call(&mut stream, &other, 0).await.responses[0].error_code, 0);
-    let served_again = async {
-        loop {
-            let mut second = served.connect().await;
-            let read = timeout(Duration::from_millis(50), second.read_u8());
-            if read.await.is_err() {
-                return;
-            }
-        }
-    };
-    timeout(common::LONG, served_again).await.expect("the override has no effect");
+    timeout(LONG, until_accepted_is(true)).await.expect("the override has no effect");
     served.node.stop().await.unwrap();
 }

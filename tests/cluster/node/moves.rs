@@ -17,9 +17,8 @@ use ottla::{
 use tokio::time::timeout;
 
 use crate::{
-    faults::{SETTINGS, all, numbers, records, write},
-    machine::{Machine, Served},
-    wait::{LONG, eventually},
+    common::{LONG, Machine, TestCluster, TestNode, eventually},
+    node::faults::{SETTINGS, all, numbers, records, write},
 };
 
 const FIRST: &str = "/simulated";
@@ -31,7 +30,7 @@ const STORAGE_ERROR: i16 = 56;
 const LOG_DIR_NOT_FOUND: i16 = 57;
 
 /// What the node answers to the wish for a topic's first partition in a directory.
-async fn move_to(served: &Served, topic: &str, path: &str) -> i16 {
+async fn move_to(served: &TestNode, topic: &str, path: &str) -> i16 {
     let topic = AlterReplicaLogDirTopic::default()
         .with_name(TopicName(StrBytes::from_string(topic.to_owned())))
         .with_partitions(vec![0]);
@@ -39,17 +38,18 @@ async fn move_to(served: &Served, topic: &str, path: &str) -> i16 {
         .with_path(StrBytes::from_string(path.to_owned()))
         .with_topics(vec![topic]);
     let request = AlterReplicaLogDirsRequest::default().with_dirs(vec![directory]);
-    let response = served.client.call(Target::Node(1), Lane::GENERAL, &request).await.unwrap();
+    let response =
+        served.shared_client.call(Target::Node(1), Lane::GENERAL, &request).await.unwrap();
     response.results[0].partitions[0].error_code
 }
 
-async fn describe(served: &Served) -> DescribeLogDirsResponse {
+async fn describe(served: &TestNode) -> DescribeLogDirsResponse {
     let request = DescribeLogDirsRequest::default().with_topics(None);
-    served.client.call(Target::Node(1), Lane::GENERAL, &request).await.unwrap()
+    served.shared_client.call(Target::Node(1), Lane::GENERAL, &request).await.unwrap()
 }
 
 /// The directories that hold the topic, and those that hold a copy with how much it misses.
-async fn places(served: &Served, topic: &str) -> (Vec<String>, Vec<(String, i64)>) {
+async fn places(served: &TestNode, topic: &str) -> (Vec<String>, Vec<(String, i64)>) {
     let (mut logs, mut copies) = (Vec::new(), Vec::new());
     for directory in describe(served).await.results {
         let path = directory.log_dir.to_string();
@@ -66,7 +66,7 @@ async fn places(served: &Served, topic: &str) -> (Vec<String>, Vec<(String, i64)
     (logs, copies)
 }
 
-async fn place(served: &Served, topic: &str) -> String {
+async fn place(served: &TestNode, topic: &str) -> String {
     let (logs, _) = places(served, topic).await;
     // Also while it goes from one directory to the other.
     assert_eq!(logs.len(), 1, "{logs:?}");
@@ -78,7 +78,7 @@ fn other(path: &str) -> &'static str {
 }
 
 /// Waits until the topic is there and nowhere else, and the controller knows.
-async fn has_moved(served: &Served, topic: &str, path: &str) {
+async fn has_moved(served: &TestNode, topic: &str, path: &str) {
     let deadline = tokio::time::Instant::now() + LONG;
     while places(served, topic).await != (vec![path.to_owned()], Vec::new()) {
         assert!(tokio::time::Instant::now() < deadline, "it is still on the move");
@@ -103,8 +103,8 @@ async fn has_moved(served: &Served, topic: &str, path: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_moves_while_it_is_written_and_read() {
     let machine = Machine::with_two_directories();
-    let served = machine.start(SETTINGS).await;
-    served.create_topic("t", &[("segment.bytes", "1048576")]).await;
+    let served = TestCluster::standalone(&machine, SETTINGS).await;
+    served.create_topic_with("t", &[("segment.bytes", "1048576")]).await;
     write(&served, "t", 0..2_000).await;
     let (mut end, mut at) = (2_000, place(&served, "t").await);
     for _ in 0..3 {
@@ -121,9 +121,9 @@ async fn a_replica_moves_while_it_is_written_and_read() {
         assert_eq!(numbers(&served, "t").await, all(0..end));
         to.clone_into(&mut at);
     }
-    assert_eq!(served.figure("ottla_directory_moves_total"), Some(3.0));
+    assert_eq!(served.metric("ottla_directory_moves_total"), Some(3.0));
     served.stop().await;
-    let served = machine.start(SETTINGS).await;
+    let served = TestCluster::standalone(&machine, SETTINGS).await;
     assert_eq!(numbers(&served, "t").await, all(0..end));
     assert_eq!(place(&served, "t").await, at);
     served.stop().await;
@@ -132,8 +132,8 @@ async fn a_replica_moves_while_it_is_written_and_read() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_throttled_move_is_shown_resumed_and_cancelled() {
     let machine = Machine::with_two_directories();
-    let served = machine.start(SETTINGS).await;
-    served.create_topic("t", &[]).await;
+    let served = TestCluster::standalone(&machine, SETTINGS).await;
+    served.create_topic_with("t", &[]).await;
     let large = |range: std::ops::Range<u32>| {
         records(range).map(|mut record| {
             record.value = Some(vec![7; 4_000].into());
@@ -154,7 +154,7 @@ async fn a_throttled_move_is_shown_resumed_and_cancelled() {
     served.stop().await;
 
     // The copy goes on after a restart, at another rate.
-    let served = machine.start(SETTINGS).await;
+    let served = TestCluster::standalone(&machine, SETTINGS).await;
     assert_eq!(places(&served, "t").await.1.len(), 1);
     served.set(Resource::BrokerDefaults, THROTTLE, "9223372036854775807").await;
     has_moved(&served, "t", other(&at)).await;
@@ -175,19 +175,19 @@ async fn a_throttled_move_is_shown_resumed_and_cancelled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wish_that_cannot_be_met_is_refused_or_remembered() {
     let machine = Machine::with_two_directories();
-    let served = machine.start(SETTINGS).await;
-    served.create_topic("t", &[]).await;
+    let served = TestCluster::standalone(&machine, SETTINGS).await;
+    served.create_topic_with("t", &[]).await;
     write(&served, "t", 0..10).await;
     assert_eq!(move_to(&served, "t", "/nowhere").await, LOG_DIR_NOT_FOUND);
     // Directories take turns otherwise.
     for topic in ["a", "b", "c"] {
         assert_eq!(move_to(&served, topic, SECOND).await, UNKNOWN_TOPIC_OR_PARTITION);
-        served.create_topic(topic, &[]).await;
+        served.create_topic_with(topic, &[]).await;
         write(&served, topic, 0..10).await;
         assert_eq!(place(&served, topic).await, SECOND);
     }
     let at = place(&served, "t").await;
-    let second = machine.second.clone().unwrap();
+    let second = machine.second();
     second.inject(SimFault {
         operation: SimOperation::Write,
         path_contains: String::new(),
@@ -207,11 +207,11 @@ async fn a_wish_that_cannot_be_met_is_refused_or_remembered() {
     served.stop().await;
 
     second.clear_faults();
-    let served = machine.start(SETTINGS).await;
+    let served = TestCluster::standalone(&machine, SETTINGS).await;
     for topic in ["t", "a", "b", "c"] {
         assert_eq!(numbers(&served, topic).await, all(0..10));
         assert_eq!(places(&served, topic).await.0.len(), 1);
     }
-    assert!(machine.dir.list("").unwrap().iter().all(|entry| !entry.name.ends_with("-stray")));
+    assert!(machine.first().list("").unwrap().iter().all(|entry| !entry.name.ends_with("-stray")));
     served.stop().await;
 }

@@ -1,9 +1,5 @@
 //! Ten thousand clients that say nothing, against a node on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
-
-mod common;
-
 use std::{
     env, fs,
     io::{self, BufRead, BufReader, Read, Write},
@@ -11,16 +7,19 @@ use std::{
     process::{Child, ChildStdout, Command, Stdio},
 };
 
-use common::{LONG, frame, serve};
 use kafka_protocol::messages::ApiVersionsRequest;
 use rustix::process::{Resource, getrlimit, setrlimit};
+
+use crate::common::{LONG, frame, serve};
 
 const CONNECTIONS: usize = 10_000;
 /// What an idle connection may take of the node's memory.
 const EACH_BYTES: usize = 8 << 10;
 /// Tells the process that holds the clients' ends where the node is.
 const ADDRESS: &str = "OTTLA_TEST_ADDRESS";
-/// What it prints once all are open.
+/// The test below, which the child process runs in order to hold the connections.
+const TEST: &str = "idle::ten_thousand_idle_connections_cost_little_and_keep_nobody_out";
+/// What the child process prints once all are open.
 const OPEN: &str = "all connections are open";
 
 /// Allows for as many descriptors as the system lets this process have.
@@ -47,8 +46,7 @@ struct Clients {
 
 impl Clients {
     fn start(address: &str) -> Self {
-        let holder =
-            ["--ignored", "--exact", "holds_connections_for_the_other_test", "--nocapture"];
+        let holder = ["--exact", TEST, "--nocapture"];
         let mut process = Command::new(env::current_exe().unwrap())
             .args(holder)
             .env(ADDRESS, address)
@@ -80,14 +78,12 @@ impl Drop for Clients {
     }
 }
 
-#[test]
-#[ignore = "the other test runs it in a process of its own"]
-fn holds_connections_for_the_other_test() {
-    let Ok(address) = env::var(ADDRESS) else { return };
+/// Runs in the child process: opens the connections and holds them until standard input closes.
+fn hold_connections(address: &str) {
     descriptors();
     let request = frame(&ApiVersionsRequest::default(), 0);
     let open = |number: usize| {
-        let mut stream = TcpStream::connect(&address).unwrap();
+        let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(LONG)).unwrap();
         // Half of them are served before they fall silent.
         if number.is_multiple_of(2) {
@@ -100,7 +96,8 @@ fn holds_connections_for_the_other_test() {
         stream
     };
     let connections: Vec<_> = (0..CONNECTIONS).map(open).collect();
-    writeln!(io::stdout(), "{OPEN}").unwrap();
+    let mut parent = io::stdout();
+    writeln!(parent, "{OPEN}").unwrap();
     let _ = io::stdin().read(&mut [0]);
     for mut stream in connections {
         assert_eq!(stream.read(&mut [0]).unwrap(), 0, "a stopped node sends nothing");
@@ -109,17 +106,16 @@ fn holds_connections_for_the_other_test() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_idle_connections_cost_little_and_keep_nobody_out() {
-    // A node gives connections three quarters of its files at most.
-    let needed = CONNECTIONS as u64 * 4 / 3 + 200;
-    if descriptors() < needed {
-        // Past the capture of the test's output, so that it shows.
-        writeln!(io::stderr(), "skipped: {needed} descriptors are needed (ulimit -Hn)").unwrap();
-        return;
+    if let Ok(address) = env::var(ADDRESS) {
+        return hold_connections(&address);
     }
+    // A node uses at most three quarters of its file descriptors for connections.
+    let needed = CONNECTIONS as u64 * 4 / 3 + 200;
+    assert!(descriptors() >= needed, "this test needs `ulimit -Hn` of at least {needed}");
     let served = serve().await;
     served.assert_serves().await;
     let before = resident_bytes();
-    let mut clients = Clients::start(&served.address);
+    let mut clients = Clients::start(&served.address.to_string());
     // The node runs on the runtime's workers, which this does not hold up.
     clients.wait_until_open();
     tokio::time::timeout(LONG, served.assert_serves()).await.expect("it serves one more");

@@ -1,0 +1,7 @@
+//! A standalone node on simulated disks, which survive restarts and can inject faults.
+
+mod compaction;
+mod faults;
+mod moves;
+mod observation;
+mod upgrade;

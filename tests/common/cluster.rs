@@ -1,0 +1,268 @@
+//! Starts nodes in the test's process.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use ottla::{
+    base::{Blocking, Clock as _, NodeId, SystemClock},
+    cert::{self, Credentials, Files, NewNode},
+    config::NodeConfig,
+    metadata::Release,
+    net::{Listener as _, SocketBuffers, TcpListener},
+    node::{Beginning, ClusterSeams, Node, Operator, READINESS, Seams, StartError},
+    observability::{Readiness, Registry},
+    transport::SystemResolver,
+};
+use tempfile::TempDir;
+
+use super::{
+    Machine, TestNode, eventually,
+    node::{LOG_THREADS, StartingNode},
+    port::Port,
+};
+
+/// Enables the failure detector with its production timeout. Test clusters run without it by
+/// default, because a CPU stall would fence a healthy broker.
+pub(crate) const FAILURE_DETECTOR: (&str, &str) = ("ottla.cluster.suspicion.timeout.ms", "500");
+
+/// A small offsets topic, which is faster to create than the default of 50 partitions.
+const ONE_OFFSETS_PARTITION: (&str, &str) = ("offsets.topic.num.partitions", "1");
+
+/// The certificate authority and the cluster ports of a set of nodes.
+pub(crate) struct TestCluster {
+    pki: TempDir,
+    /// By node id. A node keeps its port across restarts.
+    ports: BTreeMap<u32, Port>,
+    /// Gives each start a different random seed.
+    starts: AtomicU64,
+}
+
+impl TestCluster {
+    /// Binds ports for nodes 1 to `nodes`, but starts no node.
+    pub(crate) fn new(nodes: u32) -> Self {
+        let pki = TempDir::new().unwrap();
+        cert::new_ca(pki.path(), None, SystemClock.wall_ms(), None).unwrap();
+        let ports = (1..=nodes).map(|id| (id, Port::bind())).collect();
+        Self { pki, ports, starts: AtomicU64::new(1) }
+    }
+
+    /// Starts node 1 as a self-bootstrapping cluster of one, and waits until it serves clients.
+    pub(crate) async fn standalone(machine: &Machine, settings: &[(&str, &str)]) -> TestNode {
+        Self::try_standalone(Release::THIS, machine, settings).await.unwrap()
+    }
+
+    /// Like [`Self::standalone`], but runs as `release` and returns a startup error.
+    pub(crate) async fn try_standalone(
+        release: Release,
+        machine: &Machine,
+        settings: &[(&str, &str)],
+    ) -> Result<TestNode, StartError> {
+        let settings = [&[ONE_OFFSETS_PARTITION], settings].concat();
+        Launch { release, ..Launch::standalone(machine) }.start(&settings).try_serves().await
+    }
+
+    pub(crate) fn port(&self, node: u32) -> Port {
+        self.ports[&node].clone()
+    }
+
+    pub(crate) fn set_port(&mut self, node: u32, port: Port) {
+        self.ports.insert(node, port);
+    }
+
+    /// Starts node `id` on `machine`, with the nodes `seeds` as its seed nodes.
+    pub(crate) fn start(&self, id: u32, machine: &Machine, seeds: &[u32]) -> StartingNode {
+        self.start_with(id, machine, seeds, &[])
+    }
+
+    /// Like [`Self::start`], with additional settings.
+    pub(crate) fn start_with(
+        &self,
+        id: u32,
+        machine: &Machine,
+        seeds: &[u32],
+        settings: &[(&str, &str)],
+    ) -> StartingNode {
+        self.start_node(id, Some(self.port(id)), machine, seeds, settings)
+    }
+
+    /// Like [`Self::start`], on another node's port.
+    pub(crate) fn start_at(
+        &self,
+        id: u32,
+        port: Port,
+        machine: &Machine,
+        seeds: &[u32],
+    ) -> StartingNode {
+        self.start_node(id, Some(port), machine, seeds, &[])
+    }
+
+    /// Like [`Self::start`], without certificates and therefore without peers.
+    pub(crate) fn start_alone(&self, id: u32, machine: &Machine) -> StartingNode {
+        self.start_node(id, None, machine, &[], &[])
+    }
+
+    /// Bootstraps nodes 1 to 3 as voters and waits until they serve clients.
+    pub(crate) async fn three(&self, settings: &[(&str, &str)]) -> Vec<TestNode> {
+        self.all(&[(); 3].map(|()| Machine::default()), settings).await
+    }
+
+    /// Bootstraps one voter per machine, with ids from 1, and waits until they serve clients.
+    pub(crate) async fn all(
+        &self,
+        machines: &[Machine],
+        settings: &[(&str, &str)],
+    ) -> Vec<TestNode> {
+        let ids: Vec<u32> = (1..).take(machines.len()).collect();
+        let start = |(id, machine): (&u32, _)| self.start_with(*id, machine, &ids, settings);
+        let started: Vec<_> = ids.iter().zip(machines).map(start).collect();
+        // Bootstrap fails rather than wait for a node that is slow to start.
+        let names: Vec<_> = ids.iter().map(u32::to_string).collect();
+        started[0].waits_for(&format!("Waiting: {}. Run", names.join(", "))).await;
+        started[0].bootstrap(&ids).await.unwrap();
+        let mut nodes = Vec::new();
+        for node in started {
+            nodes.push(node.serves().await);
+        }
+        nodes
+    }
+
+    fn start_node(
+        &self,
+        id: u32,
+        port: Option<Port>,
+        machine: &Machine,
+        seeds: &[u32],
+        settings: &[(&str, &str)],
+    ) -> StartingNode {
+        let seeds: Vec<_> = seeds.iter().map(|seed| self.ports[seed].to_string()).collect();
+        let seeds = seeds.join(",");
+        let listener = port.as_ref().map_or_else(|| "127.0.0.1:0".to_owned(), Port::to_string);
+        let defaults = [
+            ("ottla.cluster.listener", &*listener),
+            ("ottla.seeds", &*seeds),
+            (FAILURE_DETECTOR.0, "0"),
+            ONE_OFFSETS_PARTITION,
+        ];
+        let launch = Launch {
+            id,
+            machine,
+            transport: port.map(|port| (port, self.credentials(id))),
+            beginning: Beginning::Waits,
+            release: Release::THIS,
+            seed: self.starts.fetch_add(1, Ordering::Relaxed),
+        };
+        launch.start(&[&defaults, settings].concat())
+    }
+
+    /// Loads a node's certificate, issuing it on first use.
+    fn credentials(&self, node: u32) -> Credentials {
+        let now_ms = SystemClock.wall_ms();
+        let directory = self.pki.path().join(format!("node-{node}"));
+        let mut files = Files::within(&directory);
+        if !files.key.exists() {
+            let new = NewNode {
+                ca: self.pki.path().to_owned(),
+                directory,
+                node_id: NodeId(node),
+                hosts: Vec::new(),
+                days: 30,
+                renew: false,
+            };
+            files = cert::new_node(&new, now_ms).unwrap();
+        }
+        files.load(NodeId(node), now_ms).unwrap()
+    }
+}
+
+/// Starts a standalone node with default settings on the real file system.
+pub(crate) async fn serve() -> TestNode {
+    serve_with(&[]).await
+}
+
+/// Like [`serve`], with additional settings.
+pub(crate) async fn serve_with(settings: &[(&str, &str)]) -> TestNode {
+    Launch::standalone(&Machine::with_real_directory()).start(settings).serves().await
+}
+
+/// The parameters of one start of a node.
+struct Launch<'a> {
+    id: u32,
+    machine: &'a Machine,
+    transport: Option<(Port, Credentials)>,
+    beginning: Beginning,
+    release: Release,
+    seed: u64,
+}
+
+impl<'a> Launch<'a> {
+    fn standalone(machine: &'a Machine) -> Self {
+        Self {
+            id: 1,
+            machine,
+            transport: None,
+            beginning: Beginning::Alone,
+            release: Release::THIS,
+            seed: machine.next_seed(),
+        }
+    }
+
+    /// Starts the node in a background task. Later `settings` override earlier ones.
+    fn start(self, settings: &[(&str, &str)]) -> StartingNode {
+        let Self { id, machine, transport, beginning, release, seed } = self;
+        let (directories, metadata) = (machine.log_directories(), machine.metadata_directory());
+        let locations: Vec<_> = directories.iter().map(|dir| dir.location()).collect();
+        let (id, locations) = (id.to_string(), locations.join(","));
+        let defaults = [
+            ("node.id", &*id),
+            ("log.dirs", &*locations),
+            ("listeners", "PLAINTEXT://127.0.0.1:0"),
+            ("offsets.topic.replication.factor", "1"),
+        ];
+        let settings = defaults.iter().chain(settings);
+        let settings = settings.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let config = Arc::new(NodeConfig::from_settings(settings.collect()).unwrap());
+
+        let port = transport.as_ref().map(|(port, _)| port.clone());
+        let (readiness, operator) = (Readiness::new(READINESS), Operator::default());
+        let registry = Registry::new();
+        let log_io = Blocking::threads("log", LOG_THREADS, 64).unwrap();
+        let seams = Seams {
+            clock: Arc::new(SystemClock),
+            directories,
+            metadata,
+            store: Arc::clone(&machine.store) as _,
+            log_io: log_io.clone(),
+            quorum_io: Blocking::threads("quorum", 3, 64).unwrap(),
+            seed,
+            registry: registry.clone(),
+            readiness: readiness.clone(),
+            operator: operator.clone(),
+            cluster: transport.map(|(port, credentials)| ClusterSeams {
+                credentials,
+                socket: port.lease(),
+                resolver: Arc::new(SystemResolver),
+                watch: None,
+            }),
+            beginning,
+            release,
+            fatal: Arc::new(|fatal| panic!("fatal quorum error: {fatal}")),
+        };
+        let listener =
+            TcpListener::reserve("127.0.0.1:0".parse().unwrap(), SocketBuffers::default()).unwrap();
+        let address = listener.local_addr().unwrap();
+        let node = tokio::spawn(async move {
+            // Tasks of the previous incarnation can hold a directory lock briefly after its stop.
+            for directory in seams.directories.iter().chain(&seams.metadata) {
+                eventually("the directory is unlocked", || directory.lock().ok().map(drop)).await;
+            }
+            Node::start(config, seams, vec![("PLAINTEXT".to_owned(), listener)]).await
+        });
+        let machine = machine.clone();
+        StartingNode { operator, readiness, address, registry, log_io, port, machine, node }
+    }
+}

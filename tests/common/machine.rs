@@ -1,0 +1,93 @@
+//! The storage of a node, which survives its restarts.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use ottla::{
+    log::{Dir, SimDir, StdDir},
+    quorum::MemStore,
+};
+use tempfile::TempDir;
+
+/// Log directories and a metadata store. The default has one simulated log directory.
+#[derive(Clone, Default)]
+pub(crate) struct Machine {
+    first: SimDir,
+    second: Option<SimDir>,
+    /// A directory for the metadata only.
+    metadata: Option<SimDir>,
+    /// If set, the only log directory, in place of the simulated ones.
+    real: Option<Arc<TempDir>>,
+    pub(super) store: Arc<MemStore>,
+    starts: Arc<AtomicU64>,
+}
+
+impl Machine {
+    pub(crate) fn with_real_directory() -> Self {
+        Self { real: Some(Arc::new(TempDir::new().unwrap())), ..Self::default() }
+    }
+
+    pub(crate) fn with_two_directories() -> Self {
+        Self { second: Some(SimDir::named("-2")), ..Self::default() }
+    }
+
+    /// Two log directories and a separate metadata directory.
+    pub(crate) fn with_metadata_directory() -> Self {
+        Self { metadata: Some(SimDir::named("-metadata")), ..Self::with_two_directories() }
+    }
+
+    /// This machine after its first disk, which holds the metadata store, was replaced.
+    pub(crate) fn with_first_disk_replaced(&self) -> Self {
+        Self { second: self.second.clone(), ..Self::default() }
+    }
+
+    /// This machine after its second disk was replaced.
+    pub(crate) fn with_second_disk_replaced(&self) -> Self {
+        Self { second: Some(SimDir::named("-2")), ..self.clone() }
+    }
+
+    pub(crate) const fn first(&self) -> &SimDir {
+        &self.first
+    }
+
+    pub(crate) fn second(&self) -> &SimDir {
+        self.second.as_ref().expect("the machine has only one log directory")
+    }
+
+    /// The simulated log directory at `location`.
+    pub(crate) fn at(&self, location: &str) -> &SimDir {
+        self.simulated().find(|dir| dir.location() == location).expect("no such log directory")
+    }
+
+    pub(crate) fn store(&self) -> &MemStore {
+        &self.store
+    }
+
+    /// The names that end in `suffix` among the files of `log` in the first directory.
+    pub(crate) fn files(&self, log: &str, suffix: &str) -> Vec<String> {
+        let names = self.first.list(log).unwrap().into_iter().map(|entry| entry.name);
+        names.filter(|name| name.ends_with(suffix)).collect()
+    }
+
+    pub(super) fn log_directories(&self) -> Vec<Arc<dyn Dir>> {
+        match &self.real {
+            Some(real) => vec![Arc::new(StdDir::create(real.path()).unwrap())],
+            None => self.simulated().map(|dir| Arc::new(dir.clone()) as _).collect(),
+        }
+    }
+
+    pub(super) fn metadata_directory(&self) -> Option<Arc<dyn Dir>> {
+        self.metadata.clone().map(|dir| Arc::new(dir) as _)
+    }
+
+    /// A different seed for each start of a standalone node, so that generated ids differ.
+    pub(super) fn next_seed(&self) -> u64 {
+        self.starts.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn simulated(&self) -> impl Iterator<Item = &SimDir> {
+        std::iter::once(&self.first).chain(&self.second)
+    }
+}
