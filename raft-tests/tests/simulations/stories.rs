@@ -1,5 +1,4 @@
 //! The stories of `golden/`, as they are written there.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
 
 use std::path::PathBuf;
 

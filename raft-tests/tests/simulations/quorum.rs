@@ -1,4 +1,4 @@
-//! A slice of the seeds, for every change.
+//! A fixed range of seeds of the quorum simulation.
 
 use raft_tests::{Options, Trace, run, sweep::sweep};
 
