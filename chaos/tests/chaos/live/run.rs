@@ -1,28 +1,25 @@
-//! Short runs on real nodes: each kind of fault, and power cuts under both flush policies.
+//! Short live runs with process, network, clock, certificate and voter faults.
 //!
-//! Without root's rights the nodes are behind a proxy, and the faults of disks are left out, as the
-//! suite itself does.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
+//! Without root, the nodes run behind a proxy instead of in network namespaces.
 #![expect(clippy::print_stdout, reason = "shown where a test fails")]
 
 use std::{fs, path::Path};
 
 use chaos::{
-    check::Kind,
     kill,
     load::Clients,
     network::NetworkKind,
     report::Report,
     run::{self, RunConfig},
-    scenario::{Failing, Fault, Scenario, Step, Target, Which},
+    scenario::{Fault, Scenario, Step, Target},
 };
 
-fn step(at: f64, fault: Fault, target: Target) -> Step {
+pub(super) fn step(at: f64, fault: Fault, target: Target) -> Step {
     Step { at, lasts: 2.0, fault, target }
 }
 
-/// Runs it. What the nodes said is kept where `holds` says no.
-fn run(steps: Vec<Step>, flush: bool, holds: impl Fn(&Report) -> bool) -> Report {
+/// Runs the steps. If `holds` rejects the report, keeps the node logs and fails.
+pub(super) fn run(steps: Vec<Step>, flush: bool, holds: impl Fn(&Report) -> bool) -> Report {
     run_in(None, steps, flush, holds)
 }
 
@@ -78,14 +75,6 @@ fn last_words(directory: &Path) -> String {
     lines.join("\n")
 }
 
-/// How many steps were done, or said to be left out.
-fn accounted(report: &Report) -> usize {
-    let no_disks = report.left_out.iter().any(|it| it.contains("disks"));
-    let steps = &report.scenario.steps;
-    let skipped = steps.iter().filter(|step| step.fault.needs_disks() && no_disks);
-    report.events.len() + skipped.count()
-}
-
 #[test]
 fn every_promise_holds_through_a_kill_a_cut_and_a_bad_network() {
     let steps = vec![
@@ -97,7 +86,7 @@ fn every_promise_holds_through_a_kill_a_cut_and_a_bad_network() {
     ];
     let report = run(steps, true, Report::holds);
     assert!(report.summary.acknowledged > 0 && report.summary.read > 0);
-    assert_eq!(accounted(&report), 5, "{:?}", report.events);
+    assert_eq!(report.events.len(), 5, "{:?}", report.events);
 }
 
 #[test]
@@ -120,20 +109,6 @@ fn every_promise_holds_behind_a_proxy_that_cuts_loses_and_delays() {
 }
 
 #[test]
-fn every_promise_holds_through_power_cuts_and_disks_that_fail() {
-    let steps = vec![
-        step(0.5, Fault::SlowDisk { disk: Which::All, delay_ms: 20 }, Target::One),
-        step(3.0, Fault::PowerCut { torn: false }, Target::All),
-        step(9.0, Fault::DiskFails { disk: Which::Second, on: Failing::Writes }, Target::Leader),
-        step(14.0, Fault::DiskFull { disk: Which::First }, Target::Controller),
-        step(19.0, Fault::PowerCut { torn: true }, Target::All),
-    ];
-    let report = run(steps, true, Report::holds);
-    assert!(report.summary.acknowledged > 0 && report.summary.read > 0);
-    assert_eq!(accounted(&report), 5, "{:?}", report.events);
-}
-
-#[test]
 fn every_promise_holds_while_clocks_certificates_and_voters_change() {
     let steps = vec![
         step(0.5, Fault::Skew { by_ms: 600_000 }, Target::Controller),
@@ -146,13 +121,4 @@ fn every_promise_holds_while_clocks_certificates_and_voters_change() {
     let report = run(steps, true, Report::holds);
     assert!(report.summary.acknowledged > 0 && report.summary.read > 0);
     assert_eq!(report.events.len(), 5, "{:?}", report.events);
-}
-
-#[test]
-fn what_kafkas_flush_policy_loses_in_a_power_cut_is_found() {
-    let lost = |report: &Report| {
-        report.anomalies.iter().any(|anomaly| anomaly.kind == Kind::LostWrite)
-            || !report.left_out.is_empty()
-    };
-    run(vec![step(2.0, Fault::PowerCut { torn: false }, Target::All)], false, lost);
 }

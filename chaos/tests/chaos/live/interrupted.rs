@@ -1,5 +1,4 @@
 //! A run that is ended in the middle leaves nothing behind.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
 
 use std::{
     fs,

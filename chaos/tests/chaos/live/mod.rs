@@ -1,0 +1,8 @@
+//! Runs against real node processes. They depend on wall-clock time, so only `scripts/test long`
+//! runs them.
+
+mod grow;
+mod interrupted;
+mod privileged;
+mod quorum;
+mod run;
