@@ -1,14 +1,14 @@
-//! What clients see of a node that stops in order: its partitions are led elsewhere before it
-//! refuses anything. How long the gap in a client's writes is, `scripts/failover` measures.
+//! Controlled shutdown as clients see it: leadership moves before the broker rejects a request.
+//! `scripts/failover` measures the resulting gap in writes.
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
-use futures::future::{join_all, join3};
+use futures::future::join3;
 use kafka_protocol::{
     ResponseError,
     messages::{
-        ApiVersionsRequest, BrokerHeartbeatRequest, FetchRequest, ListOffsetsRequest,
-        OffsetForLeaderEpochRequest, ProduceRequest, ProduceResponse, TopicName,
+        ApiKey, BrokerHeartbeatRequest, FetchRequest, ListOffsetsRequest,
+        OffsetForLeaderEpochRequest, ProduceRequest, ProduceResponse, RequestKind, TopicName,
         fetch_request::{FetchPartition, FetchTopic},
         list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
         offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
@@ -17,10 +17,12 @@ use kafka_protocol::{
     records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType},
 };
 use ottla::{
-    base::TopicId,
+    base::{NodeId, TopicId},
     client::{Client, Lane, NewTopic, Target},
     controller::Request,
+    protocol::{api::encode_request, frame::LENGTH_BYTES},
 };
+use prost::Message as _;
 use tokio::{
     sync::mpsc,
     task::JoinSet,
@@ -52,6 +54,10 @@ impl Writer {
     }
 
     async fn write_as(&self, record: Record, node: i32) -> Option<ProduceResponse> {
+        self.client.call(Target::Node(node), Lane::GENERAL, &self.request(record)).await.ok()
+    }
+
+    fn request(&self, record: Record) -> ProduceRequest {
         let mut records = bytes::BytesMut::new();
         let options = RecordEncodeOptions { version: 2, compression: Compression::None };
         RecordBatchEncoder::encode(&mut records, [&record], &options).unwrap();
@@ -60,11 +66,7 @@ impl Writer {
             .with_records(Some(records.freeze()));
         let data =
             TopicProduceData::default().with_topic_id(self.topic.0).with_partition_data(vec![data]);
-        let request = ProduceRequest::default()
-            .with_acks(-1)
-            .with_timeout_ms(30_000)
-            .with_topic_data(vec![data]);
-        self.client.call(Target::Node(node), Lane::GENERAL, &request).await.ok()
+        ProduceRequest::default().with_acks(-1).with_timeout_ms(30_000).with_topic_data(vec![data])
     }
 
     /// Writes to a node; returns the error, and who is said to lead from now on.
@@ -218,17 +220,16 @@ impl Stopping {
         Self { nodes, leader, writer, _world: world }
     }
 
+    fn node(&self, id: i32) -> &Served {
+        &self.nodes[usize::try_from(id).unwrap() - 1]
+    }
+
     fn stops(&self) -> &Served {
-        &self.nodes[usize::try_from(self.leader).unwrap() - 1]
+        self.node(self.leader)
     }
 
     async fn write(&self, record: Record, node: i32) -> (i16, i32) {
         self.writer.outcome(record, node).await
-    }
-
-    /// A writer with connections of its own.
-    fn another_writer(&self) -> Writer {
-        Writer { client: self.nodes[0].client(), ..self.writer }
     }
 
     /// Has another node lead; returns which.
@@ -237,19 +238,6 @@ impl Stopping {
             says_that_it_stops(self.stops()).await;
         }
         leaders(self.stops())[0]
-    }
-
-    /// Writes as an idempotent producer does, which sends again what is refused, here on a new
-    /// connection. Returns who is said to lead from now on.
-    async fn write_at_last(&self, number: i32, node: i32) -> i32 {
-        let write = async {
-            let mut outcome = self.write(numbered(number), node).await;
-            while outcome.0 != NONE {
-                outcome = self.another_writer().outcome(numbered(number), node).await;
-            }
-            outcome.1
-        };
-        timeout(LONG, write).await.expect("it is taken")
     }
 }
 
@@ -267,7 +255,7 @@ async fn who_writes_to_a_node_that_stops_is_told_where_to_go_and_waited_for_ther
     says_that_it_stops(cluster.stops()).await;
     let (error, next) = cluster.write(record(), leader).await;
     assert!(error == NONE && next > 0 && next != leader, "{error} {next}");
-    // Librdkafka might sleep over it.
+    // Idempotent producers receive no successor hint.
     assert_eq!(cluster.write(numbered(0), leader).await, (NONE, -1));
     // It does not lead yet.
     let (answer, ()) =
@@ -276,68 +264,52 @@ async fn who_writes_to_a_node_that_stops_is_told_where_to_go_and_waited_for_ther
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_idempotent_producers_send_to_a_node_that_stops_goes_on_to_the_next_leader() {
+async fn a_stopping_broker_rejects_writes_after_the_handover_and_names_the_new_leader() {
+    let cluster = Stopping::new().await;
+    let former = cluster.leader;
+    assert_eq!(cluster.write(numbered(0), former).await, (NONE, -1));
+    let next = cluster.hand_over().await;
+
+    let redirect = (ResponseError::NotLeaderOrFollower.code(), next);
+    for record in [numbered(1), record()] {
+        assert_eq!(cluster.write(record.clone(), former).await, redirect);
+        assert_eq!(cluster.write(record, next).await, (NONE, -1));
+    }
+}
+
+/// The cluster plane request with which an older node forwards a Produce request.
+#[derive(prost::Message)]
+struct ForwardedProduce {
+    #[prost(bytes = "vec", tag = "9")]
+    request: Vec<u8>,
+}
+
+/// The responses to [`ForwardedProduce`] that an older node understands.
+#[derive(prost::Message)]
+struct ForwardedProduceResponse {
+    #[prost(message, optional, tag = "7")]
+    refused: Option<()>,
+    #[prost(bytes = "vec", optional, tag = "10")]
+    produced: Option<Vec<u8>>,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_produce_request_forwarded_by_an_older_node_is_rejected_and_not_appended() {
     let cluster = Stopping::new().await;
     let leader = cluster.leader;
-    assert_eq!(cluster.write(numbered(0), leader).await, (NONE, -1));
-    let next = cluster.hand_over().await;
+    let request = RequestKind::Produce(cluster.writer.request(numbered(0)));
+    let frame = encode_request(ApiKey::Produce, 13, 0, None, &request).unwrap();
+    let request = ForwardedProduce { request: frame[LENGTH_BYTES..].to_vec() }.encode_to_vec();
 
-    // All at once, and yet in order.
-    join_all((1..=5).map(|number| cluster.write_at_last(number, leader))).await;
-    let mut number = 6;
-    // It is told in a swift answer, as soon as there is one.
-    while cluster.write_at_last(number, leader).await != next {
-        number += 1;
-        assert!(number < 10_000, "nobody says who leads");
-    }
-    assert_eq!(cluster.write(numbered(number + 1), next).await, (NONE, -1));
+    let peer = cluster.node(leader % 3 + 1).cluster();
+    let to = NodeId(u32::try_from(leader).unwrap());
+    let call = peer.transport().unwrap().call(to, request.into(), Instant::now() + LONG);
+    let response = ForwardedProduceResponse::decode(call.await.unwrap()).unwrap();
+    assert_eq!((response.refused, response.produced), (Some(()), None));
 
-    let moved = ResponseError::NotLeaderOrFollower.code();
-    assert_eq!(cluster.write(record(), leader).await, (moved, -1), "it might be written twice");
-    cluster.stops().node.context().finish_forwarding().await;
-    assert_eq!(cluster.another_writer().outcome(numbered(number + 2), leader).await, (moved, -1));
-    assert_eq!(cluster.write(numbered(number + 2), next).await, (NONE, -1));
-}
-
-/// Librdkafka would report the refused records as written, and have no offsets for them.
-#[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_acknowledged_behind_a_forwarded_batch_that_was_given_up() {
-    let cluster = Stopping::new().await;
-    let (leader, moved) = (cluster.leader, ResponseError::NotLeaderOrFollower.code());
-    let next = cluster.hand_over().await;
-    assert_eq!(cluster.write(numbered(0), next).await.0, NONE);
-    let held = cluster.nodes[usize::try_from(next).unwrap() - 1].hold_logs().await;
-    assert_eq!(cluster.write(numbered(1), leader).await.0, moved);
-    drop(held);
-    assert_eq!(cluster.write(numbered(2), leader).await.0, moved);
-    for number in [1, 2] {
-        assert_eq!(cluster.write(numbered(number), next).await.0, NONE);
-    }
-}
-
-/// It is turned away at the end, when nothing of it is under way that a later batch could overtake.
-#[tokio::test(flavor = "multi_thread")]
-async fn javas_producer_is_not_told_what_it_would_not_look_at() {
-    let cluster = Stopping::new().await;
-    let (leader, next) = (cluster.leader, cluster.hand_over().await);
-    assert_eq!(cluster.write(numbered(0), next).await.0, NONE);
-    let java = ApiVersionsRequest::default()
-        .with_client_software_name("apache-kafka-java".into())
-        .with_client_software_version("4.3.1".into());
-    cluster.writer.client.call(Target::Node(leader), Lane::GENERAL, &java).await.unwrap();
-    assert_eq!(cluster.write(numbered(1), leader).await.1, -1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_producer_with_a_connection_to_the_next_leader_is_told_though_the_answer_is_slow() {
-    let cluster = Stopping::new().await;
-    let (leader, next) = (cluster.leader, cluster.hand_over().await);
-    assert_eq!(cluster.write(numbered(0), next).await.0, NONE);
-    let held = cluster.nodes[usize::try_from(next).unwrap() - 1].hold_logs().await;
-    let mut write = pin!(cluster.write_at_last(1, leader));
-    assert!(timeout(MOMENT, &mut write).await.is_err());
-    drop(held);
-    assert_eq!(write.await, next);
+    let response = cluster.writer.write(leader).await.unwrap();
+    let partition = &response.responses[0].partition_responses[0];
+    assert_eq!((partition.error_code, partition.base_offset), (NONE, 0));
 }
 
 /// A consumer that was turned away would pause, and librdkafka's for half a second.

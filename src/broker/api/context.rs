@@ -8,9 +8,7 @@ use tokio::{sync::watch, time::Instant};
 use super::{
     error::WireError,
     fetch_session::{FetchSessions, Limits},
-    forward::Forwarding,
     liveness::{Departed, OutOfReach},
-    presence::Present,
     producers::ProducerIds,
 };
 use crate::{
@@ -115,8 +113,6 @@ pub struct Shared {
     pub(super) producer_ids: ProducerIds,
     pub(super) departed: Departed,
     pub(super) out_of_reach: OutOfReach,
-    pub(super) forwarding: Forwarding,
-    pub(super) present: Present,
 }
 
 impl Deref for Context {
@@ -158,8 +154,6 @@ impl Context {
             producer_ids,
             departed,
             out_of_reach: OutOfReach::default(),
-            forwarding: Forwarding::default(),
-            present: Present::default(),
         }))
     }
 

@@ -1,9 +1,6 @@
 //! From a frame to its answer: which function answers which API, and what may wait.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_protocol::messages::{RequestKind, ResponseKind};
@@ -44,39 +41,13 @@ impl Api {
 #[derive(Debug)]
 pub struct Session {
     connection: Connection,
-    writer: Arc<produce::Writer>,
-    /// The client takes this node for the coordinator of its group.
-    is_to_coordinator: AtomicBool,
-}
-
-impl Session {
-    fn learn_from(&self, request: &RequestKind) {
-        match request {
-            RequestKind::ApiVersions(body) => {
-                self.writer.turns.handle_software(&body.client_software_name);
-            }
-            RequestKind::JoinGroup(_)
-            | RequestKind::Heartbeat(_)
-            | RequestKind::OffsetCommit(_) => {
-                self.is_to_coordinator.store(true, Ordering::Relaxed);
-            }
-            _ => {}
-        }
-    }
 }
 
 impl Handler for Api {
     type Session = Session;
 
     fn open(&self, connection: Connection) -> Session {
-        let writer = Arc::new(produce::Writer::new(&self.context));
-        Session { connection, writer, is_to_coordinator: AtomicBool::new(false) }
-    }
-
-    /// Java's consumer asks for the next coordinator on its idlest connection, which is its other one to
-    /// this node. If that ends under the question, it reads nothing for `retry.backoff.ms`.
-    fn ends_last(&self, session: &Session) -> bool {
-        session.is_to_coordinator.load(Ordering::Relaxed)
+        Session { connection }
     }
 
     async fn start(&self, session: &Session, frame: Frame, memory: &mut RequestMemory) -> Started {
@@ -192,14 +163,11 @@ impl Api {
             id: request.header.client_id.as_deref().unwrap_or_default().to_owned(),
             host: format!("/{}", connection.peer.ip()),
         };
-        session.learn_from(&request.body);
         match request.body {
             RequestKind::Produce(body) => {
-                let sender = produce::Sender::Client(Arc::clone(&session.writer));
                 let listener = &connection.listener;
                 // Where it waits, what comes after it on its connection does too: the order is kept.
-                let outcome =
-                    produce::start(context, body, carrier, version, listener, sender).await;
+                let outcome = produce::start(context, body, carrier, version, listener).await;
                 Started::later(async move {
                     match outcome.await {
                         Ok(Some(response)) => envelope.reply(&ResponseKind::Produce(response)),

@@ -8,11 +8,10 @@
 //! are served from the image that says why; whoever is turned away in between waits for that
 //! image, so that it is not sent back here.
 //!
-//! A node that stops says so to all others first, and goes on leading for a moment. Whoever writes to
-//! it then is told, with the acknowledgement, who leads next, and writes to that one from then on,
-//! which lets it wait until it does lead. So such a client is never turned away. Idempotent producers
-//! are told later: see [`forward`](super::forward). Those that do not look there, as Java's, are turned
-//! away once, and ask who leads.
+//! A broker announces its controlled shutdown and keeps leading for a moment. During that time its
+//! acknowledgements to non-idempotent producers name the successor, which holds their requests until
+//! it leads. All other producers receive `NOT_LEADER_OR_FOLLOWER` with the new leader (KIP-951) after
+//! leadership has moved, and retry there.
 
 use std::time::Duration;
 
@@ -93,7 +92,7 @@ impl Context {
 
     /// Waits until this node leads `partitions`; or else until it knows of all leaders that were elected
     /// before this call, and those that are about to stop have been succeeded.
-    pub(super) async fn hear_of_leaderships(&self, partitions: &[TopicPartition]) {
+    async fn hear_of_leaderships(&self, partitions: &[TopicPartition]) {
         let own = Some(self.node_id());
         let leads = |image: &MetadataImage| {
             partitions.iter().all(|id| image.partition(*id).is_some_and(|one| one.leader == own))

@@ -14,28 +14,27 @@ mod cluster;
 mod configs;
 mod context;
 mod coordinators;
+mod deprecated;
 mod describe;
 mod discovery;
 mod error;
 mod fetch;
 mod fetch_session;
-mod forward;
 pub mod groups;
 mod handler;
 mod leadership;
 mod liveness;
 mod log_dirs;
 mod offsets;
-mod presence;
 mod produce;
 mod producers;
 mod quorum;
-mod referral;
 mod topics;
 mod validate;
 
 pub use context::{Context, ContextParts, Published};
-pub use forward::serve_forwarded;
+#[expect(deprecated)]
+pub use deprecated::serve_forwarded;
 pub use handler::Api;
 
 /// The first of those with the same key each: to ask for the same thing over and over must not

@@ -56,6 +56,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use self::formation::Formation;
 pub use self::{
     bootstrap::{BootstrapError, Founded},
     controllers::Controllers,
@@ -68,10 +69,6 @@ pub use self::{
     service::Plane,
     summary::{FoundingSummary, MemberRole, MemberSummary, NodeSummary, QuorumSummary},
     voters::{VotersChange, VotersError},
-};
-use self::{
-    formation::Formation,
-    wire::{Answer, Ask},
 };
 use crate::{
     base::{ClusterId, NodeId},
@@ -118,14 +115,13 @@ struct Shared {
     controller: OnceLock<driver::Client<Controller>>,
     replicas: OnceLock<ServeReplicas>,
     figures: OnceLock<SayFigures>,
-    writes: OnceLock<ServeWrites>,
 }
 
 /// Serves a stream of replicas that a peer has opened. Must not block.
 pub type ServeReplicas = Box<dyn Fn(StreamClass, Stream) + Send + Sync>;
 
-/// Answers a Produce request that a peer forwards, both as frames of Kafka's without their length;
-/// `None` where it is no such request.
+/// The argument of [`Cluster::serve_writes`]. It is never called.
+#[deprecated(note = "brokers do not forward Produce requests")]
 pub type ServeWrites = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
 
 impl fmt::Debug for Cluster {
@@ -152,7 +148,6 @@ impl Cluster {
             controller: OnceLock::new(),
             replicas: OnceLock::new(),
             figures: OnceLock::new(),
-            writes: OnceLock::new(),
         }))
     }
 
@@ -189,23 +184,20 @@ impl Cluster {
         drop(self.0.replicas.set(serve));
     }
 
-    /// Produce requests that peers forward from now on go to `serve`. Once.
-    pub fn serve_writes(&self, serve: ServeWrites) {
-        drop(self.0.writes.set(serve));
-    }
+    /// Has no effect: Produce requests that peers forward are rejected.
+    #[deprecated(note = "brokers do not forward Produce requests")]
+    #[expect(deprecated)]
+    pub fn serve_writes(&self, _serve: ServeWrites) {}
 
-    /// Forwards a Produce request to the node that leads what it writes to. `None` where that gave no
-    /// answer, and may have appended it or not.
+    /// Sends nothing and returns `None`, which means that there is no response.
+    #[deprecated(note = "brokers do not forward Produce requests")]
     pub async fn produce(
         &self,
-        leader: NodeId,
-        request: Bytes,
-        deadline: Instant,
+        _leader: NodeId,
+        _request: Bytes,
+        _deadline: Instant,
     ) -> Option<Bytes> {
-        match self.ask(leader, Ask::Produce(request), deadline).await {
-            Ok(Answer::Produced(response)) => Some(response),
-            _ => None,
-        }
+        None
     }
 
     /// The transport, where there is one.

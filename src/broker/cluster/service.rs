@@ -105,13 +105,8 @@ impl Cluster {
                 Some(figures) => Answer::Figures(figures),
                 None => Answer::refused("it is starting"),
             },
-            Ask::Produce(request) => match self.0.writes.get() {
-                Some(serve) => match serve(request).await {
-                    Some(response) => Answer::Produced(response),
-                    None => Answer::refused("the request cannot be read"),
-                },
-                None => Answer::refused("it is starting"),
-            },
+            // The sender then returns NOT_LEADER_OR_FOLLOWER to its producer, which retries here.
+            Ask::Produce(_) => Answer::refused("forwarded Produce requests are not supported"),
             Ask::Controller(_) | Ask::Voters(_) | Ask::Describe(_) => {
                 self.serve_as_leader(ask, deadline).await
             }

@@ -37,7 +37,8 @@ pub(super) enum Ask {
     /// What the node holds and does.
     #[prost(message, tag = "8")]
     Figures(Figures),
-    /// A Produce request of a client that the asking node does not lead any more for, in Kafka's form.
+    /// A Produce request that an older node forwards during its controlled shutdown. This node never
+    /// sends one and always rejects it.
     #[prost(bytes = "bytes", tag = "9")]
     Produce(Bytes),
 }
@@ -72,9 +73,7 @@ pub(super) enum Answer {
     /// To [`Ask::Figures`].
     #[prost(message, tag = "9")]
     Figures(super::NodeFigures),
-    /// To [`Ask::Produce`], in Kafka's form.
-    #[prost(bytes = "bytes", tag = "10")]
-    Produced(Bytes),
+    // Tag 10 is reserved: older nodes decode it as the response to `Ask::Produce`.
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -85,7 +84,7 @@ struct AskFrame {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AnswerFrame {
-    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     answer: Option<Answer>,
 }
 

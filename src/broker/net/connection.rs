@@ -12,7 +12,6 @@ use std::{
     future::Future,
     pin::{Pin, pin},
     task::{Context, Poll},
-    time::Duration,
 };
 
 use futures::{
@@ -23,7 +22,7 @@ use futures::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 
 use super::{
@@ -35,9 +34,6 @@ use super::{
     stream::{Outgoing, SendFile, split},
     write::{Means, WriteError, write_response},
 };
-
-/// How much later those end that [end last](Handler::ends_last).
-const LAST_BY: Duration = Duration::from_millis(30);
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -117,13 +113,7 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     let mut closing: Option<End> = None;
     let mut active_at = Instant::now();
     let mut timer = pin!(sleep_until(active_at + limits.max_idle));
-    let mut stopping = pin!(async {
-        drop(shutdown.wait_for(Option::is_some).await);
-        if shared.handler.ends_last(&session) {
-            // On the heap: every connection would have room for it all its life.
-            Box::pin(sleep(LAST_BY)).await;
-        }
-    });
+    let mut stopping = pin!(async { drop(shutdown.wait_for(Option::is_some).await) });
 
     loop {
         // Sends what is next in order.

@@ -42,7 +42,8 @@ pub trait Handler: Send + Sync + 'static {
         memory: &mut RequestMemory,
     ) -> impl Future<Output = Started> + Send;
 
-    /// Whether this connection is to end a moment after the others when the server stops.
+    /// Has no effect: the server does not call it.
+    #[deprecated(note = "a stopping server closes all connections at the same time")]
     fn ends_last(&self, _: &Self::Session) -> bool {
         false
     }

@@ -7,10 +7,7 @@ use std::{
         fd::{AsFd, BorrowedFd},
         unix::fs::FileExt,
     },
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -35,7 +32,6 @@ const RECORDS: u8 = 4;
 const STALL_START: u8 = 5;
 const FILE: u8 = 6;
 const GROW: u8 = 7;
-const END_LAST: u8 = 8;
 /// What a `GROW` takes beyond its own bytes.
 const GROWN_BYTES: usize = 10_000;
 
@@ -103,22 +99,11 @@ fn pattern(position: u64) -> u8 {
 }
 
 impl Handler for Echo {
-    type Session = AtomicBool;
+    type Session = ();
 
-    fn open(&self, _: Connection) -> AtomicBool {
-        AtomicBool::new(false)
-    }
+    fn open(&self, _: Connection) {}
 
-    fn ends_last(&self, is_last: &AtomicBool) -> bool {
-        is_last.load(Ordering::Relaxed)
-    }
-
-    async fn start(
-        &self,
-        is_last: &AtomicBool,
-        request: Frame,
-        memory: &mut RequestMemory,
-    ) -> Started {
+    async fn start(&self, (): &(), request: Frame, memory: &mut RequestMemory) -> Started {
         self.started.lock().push(request.payload.clone());
         self.progress.notify_one();
         let response = Response::from(request.payload.clone());
@@ -129,10 +114,6 @@ impl Handler for Echo {
                     release.notified().await;
                     response.into()
                 })
-            }
-            END_LAST => {
-                is_last.store(true, Ordering::Relaxed);
-                response.into()
             }
             SILENT => Reply::Silent.into(),
             CLOSE => Reply::Close(CloseReason::MalformedRequest).into(),
@@ -507,19 +488,6 @@ async fn a_stop_answers_what_is_in_flight_and_cuts_what_does_not_end() {
         assert_eq!(client.read(&mut [0; 1]).await.unwrap(), 0);
         fixture.serving.await.unwrap().unwrap();
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_connection_that_is_to_end_last_is_still_served_when_the_others_have_ended() {
-    let fixture = Fixture::start(Limits::default());
-    let (mut other, mut last) = (fixture.connect().await, fixture.connect().await);
-    last.write_all(&request(1, END_LAST, 0)).await.unwrap();
-    response(&mut last).await;
-    fixture.server.stop(Duration::from_secs(5));
-    assert_eq!(other.read(&mut [0; 1]).await.unwrap(), 0);
-    last.write_all(&request(2, ECHO, 0)).await.unwrap();
-    assert_eq!(response(&mut last).await[4..8], 2_i32.to_be_bytes());
-    assert_eq!(last.read(&mut [0; 1]).await.unwrap(), 0);
 }
 
 #[tokio::test]

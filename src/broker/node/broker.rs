@@ -263,8 +263,8 @@ async fn ask(context: &Context, request: Request) -> Result<(Response, u64), Lea
 /// How long the controller may take to relieve a node that stops, with a change of controllers. Docker
 /// kills after ten seconds.
 const FAREWELL: Duration = Duration::from_secs(7);
-/// How long a node that stops goes on leading, and tells who leads next; and how long it turns writers away
-/// before it ends their connections.
+/// The interval between heartbeats during controlled shutdown. The broker keeps leading for one
+/// interval, then redirects producers for at least one more before it closes their connections.
 const STEP: Duration = Duration::from_millis(30);
 
 /// Has the controller give this node's leaderships to others, where there are any, so that clients
@@ -278,12 +278,8 @@ pub(super) async fn leave(context: &Context) {
         return;
     }
     // Fenced as soon as all others say that they know who leads instead.
-    let has_successors = !context.is_succeeded();
     let relieved = async {
         while !beat_and_follow(context, own.epoch, true).await? {
-            if has_successors && context.forwards() && context.is_succeeded() {
-                context.finish_forwarding().await;
-            }
             time::sleep(STEP).await;
         }
         Ok::<_, RegistrationError>(())

@@ -7,7 +7,7 @@ use kafka_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
-    api::{Context, serve_forwarded},
+    api::Context,
     controller::{Request, Response},
 };
 
@@ -22,11 +22,6 @@ pub(super) fn start(context: &Context, tasks: &mut JoinSet<()>) {
         if let Some(partitions) = partitions.upgrade() {
             tokio::spawn(partitions.serve(class, stream));
         }
-    }));
-    let served = context.weakly();
-    context.cluster.serve_writes(Box::new(move |request| {
-        let context = served();
-        async move { serve_forwarded(&context?, request).await }.boxed()
     }));
     let partitions = Arc::clone(&context.partitions);
     tasks.spawn(async move { partitions.keep_deadlines().await });

@@ -100,8 +100,9 @@ impl Api {
     }
 }
 
-/// A tagged field of Ottla's own in what a partition is answered to Produce, without a value: the node that
-/// was asked has forwarded the records, and another may have appended them.
+/// An empty, Ottla-specific tagged field in a partition's Produce response: the broker forwarded the
+/// records, so another broker may have appended them. Only older brokers set it; clients still read it
+/// to report the right broker during a rolling upgrade.
 pub const FORWARDED: i32 = 10_000;
 
 /// A request that was decoded.
