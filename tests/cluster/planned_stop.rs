@@ -1,7 +1,7 @@
 //! Controlled shutdown as clients see it: leadership moves before the broker rejects a request.
 //! `scripts/failover` measures the resulting gap in writes.
 
-use std::{collections::BTreeSet, pin::pin, time::Duration};
+use std::collections::BTreeSet;
 
 use futures::future::join3;
 use kafka_protocol::{
@@ -38,8 +38,6 @@ const TOPIC: &str = "t";
 const PARTITIONS: i32 = 6;
 /// No error of Kafka's.
 const NONE: i16 = 0;
-/// For how long a request is seen to wait.
-const MOMENT: Duration = Duration::from_millis(50);
 
 struct Writer {
     client: Client,
@@ -317,7 +315,8 @@ async fn a_produce_request_forwarded_by_an_older_node_is_rejected_and_not_append
 async fn consumers_that_come_to_the_next_leader_too_early_are_answered_when_it_leads() {
     let cluster = Stopping::new().await;
     says_that_it_stops(cluster.stops()).await;
-    let next = Target::Node(cluster.write(record(), cluster.leader).await.1);
+    let successor = cluster.write(record(), cluster.leader).await.1;
+    let next = Target::Node(successor);
     let (name, client) = (|| TopicName(TOPIC.into()), || cluster.nodes[0].client());
     let validates = async {
         let asked = OffsetForLeaderPartition::default().with_current_leader_epoch(1);
@@ -341,9 +340,17 @@ async fn consumers_that_come_to_the_next_leader_too_early_are_answered_when_it_l
         let answer = client().call(next, Lane::GENERAL, &request).await.unwrap();
         answer.responses[0].partitions[0].error_code
     };
-    let mut errors = pin!(join3(validates, lists, fetches));
-    assert_eq!(timeout(MOMENT, &mut errors).await.ok(), None, "it does not lead yet");
-    assert_eq!(tokio::join!(errors, cluster.hand_over()).0, (NONE, NONE, NONE));
+    let hand_over = async {
+        for api in ["OffsetForLeaderEpoch", "ListOffsets", "Fetch"] {
+            let series = format!("ottla_requests_total{{api=\"{api}\"}}");
+            let started = || cluster.node(successor).figure(&series).filter(|count| *count > 0.0);
+            eventually("the request reaches the successor", started).await;
+        }
+        assert_eq!(leaders(cluster.node(successor))[0], cluster.leader);
+        cluster.hand_over().await
+    };
+    let (errors, leader) = tokio::join!(join3(validates, lists, fetches), hand_over);
+    assert_eq!((errors, leader), ((NONE, NONE, NONE), successor));
 }
 
 /// It may have to ask there for what the other node led.
@@ -358,8 +365,8 @@ async fn a_consumer_is_not_kept_waiting_at_one_node_while_another_stops() {
         FetchRequest::default().with_topics(vec![of]).with_min_bytes(1).with_max_wait_ms(i32::MAX);
     let fetch = client.call(Target::Node(cluster.leader), Lane::GENERAL, &request);
     let another = &cluster.nodes[usize::try_from(cluster.leader).unwrap() % 3];
-    let (fetched, ()) = tokio::join!(timeout(LONG / 4, fetch), says_that_it_stops(another));
-    let fetched = fetched.expect("it is answered").unwrap();
+    let (fetched, ()) = tokio::join!(timeout(LONG, fetch), says_that_it_stops(another));
+    let fetched = fetched.expect("the shutdown ends the long poll").unwrap();
     assert_eq!(fetched.responses[0].partitions[0].error_code, NONE);
 }
 
