@@ -9,6 +9,7 @@ use super::{
     error::WireError,
     fetch_session::{FetchSessions, Limits},
     liveness::{Departed, OutOfReach},
+    probes::Probes,
     producers::ProducerIds,
 };
 use crate::{
@@ -113,6 +114,7 @@ pub struct Shared {
     pub(super) producer_ids: ProducerIds,
     pub(super) departed: Departed,
     pub(super) out_of_reach: OutOfReach,
+    pub(super) probes: Probes,
 }
 
 impl Deref for Context {
@@ -154,6 +156,7 @@ impl Context {
             producer_ids,
             departed,
             out_of_reach: OutOfReach::default(),
+            probes: Probes::default(),
         }))
     }
 

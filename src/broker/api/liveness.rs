@@ -1,12 +1,12 @@
-//! What clients are told of brokers that may be dead.
+//! Keeps dead brokers out of metadata responses.
 //!
-//! A client that has lost its connection to a leader asks for the metadata at once, within a
-//! millisecond of that one's death, and not again for a second. So every other broker is asked for a
-//! sign of life first, which takes a fraction of a millisecond, and the answer waits for one that is
-//! silent: until it is heard after all, or fenced, and others lead. One that was neither in time is
-//! only out of this node's reach, and answers do not wait for it until it is heard again.
+//! A client that loses its connection to a leader requests metadata within a millisecond, and then
+//! not again for a second. The broker therefore probes every other active broker first, which takes
+//! a fraction of a millisecond, and delays the response until a silent one responds or is fenced.
+//! A broker that does neither in time is marked unreachable from this node, and later requests wait
+//! for it only briefly. Concurrent requests share one probe per peer.
 //!
-//! A node that is cut off hears of no new leaders. It names none then that it does not reach itself.
+//! An isolated node learns of no new leaders, so it names only leaders that it can reach itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,13 +17,13 @@ use std::{
 use futures::future::join_all;
 use kafka_protocol::messages::BrokerId;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
     Context,
     discovery::{NO_NODE, controller_id},
 };
-use crate::{base::NodeId, metadata::MetadataImage};
+use crate::{base::NodeId, cluster::Cluster, metadata::MetadataImage};
 
 /// How long an answer waits for a silent broker at most: until another controller was elected, and
 /// has fenced it.
@@ -105,18 +105,30 @@ impl Context {
         u32::try_from(broker.0).is_ok_and(|id| self.out_of_reach.has(NodeId(id)))
     }
 
-    /// Waits until a broker has given a sign of life, or is fenced, but not for ever.
+    /// Waits until a broker responds to a probe, is fenced, or the timeout expires.
     async fn settle(&self, node: NodeId) {
         let is_elsewhere = self.out_of_reach.has(node) || self.partitions.is_out_of_touch();
         let patience = if is_elsewhere { LITTLE_PATIENCE } else { PATIENCE };
         let deadline = Instant::now() + patience;
         let is_gone =
             |image: &MetadataImage| image.broker(node).is_none_or(|broker| !broker.is_active());
+        let probe = self.probes.join_or_start(node, || probe(self.cluster.clone(), node));
         let is_out = tokio::select! {
-            () = self.cluster.wait_for(node, deadline) => false,
+            () = probe => false,
             () = self.published.wait_until(is_gone) => false,
             () = sleep_until(deadline) => true,
         };
         self.out_of_reach.note(node, is_out);
+    }
+}
+
+/// Completes when `node` reports that its logs are open. It has no overall deadline, because each
+/// request that shares it has its own.
+async fn probe(cluster: Cluster, node: NodeId) {
+    loop {
+        let deadline = Instant::now() + PATIENCE;
+        if timeout_at(deadline, cluster.wait_for(node, deadline)).await.is_ok() {
+            return;
+        }
     }
 }

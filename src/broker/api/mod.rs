@@ -26,6 +26,7 @@ mod leadership;
 mod liveness;
 mod log_dirs;
 mod offsets;
+mod probes;
 mod produce;
 mod producers;
 mod quorum;
