@@ -160,7 +160,7 @@ pub(super) async fn metadata(
     let with_operations =
         (8..=10).contains(&version) && request.include_cluster_authorized_operations;
     MetadataResponse::default()
-        .with_brokers(view.brokers(|node| context.departed_lately(node)))
+        .with_brokers(view.brokers(|node| context.recently_fenced.contains(node)))
         .with_cluster_id(image.cluster_id().map(|id| id.to_string().into()))
         .with_controller_id(controller)
         .with_topics(described)

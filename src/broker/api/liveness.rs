@@ -8,11 +8,7 @@
 //!
 //! An isolated node learns of no new leaders, so it names only leaders that it can reach itself.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use kafka_protocol::messages::BrokerId;
@@ -32,16 +28,6 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// the controller: the others may be well then, and whoever asks here had better ask them. Longer than
 /// an answer takes from far away.
 const LITTLE_PATIENCE: Duration = Duration::from_millis(100);
-
-/// How long a broker that was fenced is still listed. Where a leader moves and its former broker
-/// vanishes at once, librdkafka is at a loss for a second; where it stays for long, that keeps trying
-/// to reach it, and spares it for many seconds once it is back. Kafka's are listed for all the nine
-/// seconds of their session.
-const LISTED: Duration = Duration::from_secs(3);
-
-/// Brokers that were fenced a short time ago.
-#[derive(Debug, Default)]
-pub(super) struct Departed(Mutex<BTreeMap<NodeId, Instant>>);
 
 /// Brokers that this node does not reach, though they are not fenced.
 #[derive(Debug, Default)]
@@ -63,22 +49,9 @@ impl OutOfReach {
 }
 
 impl Context {
-    /// This node goes on from one image to a newer one.
+    /// Records the brokers that were fenced between two images.
     pub fn note_departures(&self, before: &MetadataImage, after: &MetadataImage) {
-        let mut departed = self.departed.0.lock();
-        for broker in after.brokers() {
-            let was_there = before.broker(broker.id).is_some_and(|former| !former.fenced);
-            if !broker.fenced {
-                departed.remove(&broker.id);
-            } else if was_there && !broker.in_controlled_shutdown {
-                departed.insert(broker.id, Instant::now());
-            }
-        }
-    }
-
-    /// Whether a broker that is fenced was there until lately, and is still to be listed.
-    pub(super) fn departed_lately(&self, node: NodeId) -> bool {
-        self.departed.0.lock().get(&node).is_some_and(|since| since.elapsed() < LISTED)
+        self.recently_fenced.update(before, after);
     }
 
     /// The newest image, once every active broker in it has given a sign of life.

@@ -33,10 +33,12 @@ mod quorum;
 mod topics;
 mod validate;
 
-pub use context::{Context, ContextParts, Published};
+pub use context::{Context, ContextParts};
 #[expect(deprecated)]
 pub use deprecated::serve_forwarded;
 pub use handler::Api;
+
+pub use crate::cluster::view::Published;
 
 /// The first of those with the same key each: to ask for the same thing over and over must not
 /// multiply the response.

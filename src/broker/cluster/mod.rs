@@ -39,6 +39,7 @@ mod service;
 mod snapshots;
 mod summary;
 mod suspicion;
+pub(crate) mod view;
 mod voters;
 mod wire;
 

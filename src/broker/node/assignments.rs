@@ -1,7 +1,7 @@
 //! Tells the controller in which log directories the replicas of this node lie (KIP-858), so that
 //! it knows which go with a directory that fails.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kafka_protocol::messages::{
     AssignReplicasToDirsRequest,
@@ -14,12 +14,12 @@ use tokio::{
 use tracing::warn;
 
 use crate::{
-    api::Context,
-    base::{DirectoryId, TopicId},
-    cluster::LeaderError,
+    base::{DirectoryId, NodeId, TopicId},
+    cluster::{Controllers, LeaderError},
     controller::{Request, Response},
     protocol::ResponseError,
-    replication::Misplaced,
+    quorum::Handle,
+    replication::{Misplaced, Partitions},
 };
 
 /// Replicas that one request names, as in Kafka.
@@ -41,9 +41,15 @@ enum AssignError {
     Unanswered(#[from] LeaderError),
 }
 
-/// Tells until the node stops.
-pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
-    let mut misplaced = context.partitions.misplaced();
+/// Reports changed assignments until the node stops.
+pub(super) async fn run(
+    node: NodeId,
+    partitions: Arc<Partitions>,
+    quorum: Handle,
+    controllers: Controllers,
+    mut stop: watch::Receiver<bool>,
+) {
+    let mut misplaced = partitions.misplaced();
     let mut pause = PAUSE_MIN;
     loop {
         tokio::select! {
@@ -58,9 +64,9 @@ pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
             let misplaced = misplaced.borrow();
             misplaced.iter().take(REQUEST_MAX).map(|(id, directory)| (*id, *directory)).collect()
         };
-        match tell(&context, &next).await {
+        match report(node, &quorum, &controllers, &next).await {
             Ok(()) => {
-                context.partitions.told(&next);
+                partitions.told(&next);
                 pause = PAUSE_MIN;
             }
             Err(error) => {
@@ -72,16 +78,20 @@ pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
     }
 }
 
-async fn tell(context: &Context, replicas: &Misplaced) -> Result<(), AssignError> {
-    let node = context.node_id();
-    let epoch = context.quorum.image().broker(node).map_or(-1, |broker| broker.epoch.0);
+async fn report(
+    node: NodeId,
+    quorum: &Handle,
+    controllers: &Controllers,
+    replicas: &Misplaced,
+) -> Result<(), AssignError> {
+    let epoch = quorum.image().broker(node).map_or(-1, |broker| broker.epoch.0);
     let request = AssignReplicasToDirsRequest::default()
         .with_broker_id(node.wire().into())
         .with_broker_epoch(epoch)
         .with_directories(grouped(replicas));
     let request = Request::AssignReplicasToDirs(request);
     let deadline = Instant::now() + PATIENCE;
-    let (response, _) = context.controllers.request(request, None, deadline).await?;
+    let (response, _) = controllers.request(request, None, deadline).await?;
     let Response::AssignReplicasToDirs(response) = response else {
         return Err(AssignError::Refused(ResponseError::UnknownServerError));
     };

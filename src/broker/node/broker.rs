@@ -1,6 +1,6 @@
 //! This node as a broker of the cluster: registration and heartbeats.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use kafka_protocol::messages::{
     BrokerHeartbeatRequest, BrokerRegistrationRequest,
@@ -15,19 +15,23 @@ use uuid::Uuid;
 
 use super::{StartError, readiness::REGISTRATION};
 use crate::{
-    api::Context,
     base::{BrokerEpoch, DirectoryId},
-    cluster::LeaderError,
+    cluster::{
+        Controllers, LeaderError,
+        view::{DynamicConfig, Published},
+    },
     config::{Address, NodeConfig, SecurityProtocol},
     controller::{Request, Response},
     metadata::{Broker, CLUSTER_LISTENER, Release},
     net::Listener,
     observability::Readiness,
     protocol::{ResponseError, StrBytes},
+    quorum::Handle,
+    replication::Partitions,
 };
 
 /// How long the controller may take for one answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The controller does not take this node.
 #[derive(Debug, thiserror::Error)]
@@ -109,259 +113,272 @@ pub(super) fn endpoints<L: Listener>(
 const REGISTRATION_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Registers this node for the first time since its start, however long the controller is away.
-///
-/// # Errors
-/// Where the controller refuses it.
-pub(super) async fn enter(
-    context: &Context,
-    registration: &Registration,
-    readiness: &Readiness,
-) -> Result<BrokerEpoch, RegistrationError> {
-    let started = Instant::now();
-    loop {
-        match register(context, registration).await {
-            // An earlier process of this node lives until its lease ends, for all that is known.
-            Err(RegistrationError::Refused(error @ ResponseError::DuplicateBrokerRegistration))
-                if started.elapsed() < REGISTRATION_MAX =>
-            {
-                let why = format!("the controller still knows an earlier process of it ({error})");
-                readiness.set(REGISTRATION, Err(why));
-            }
-            Err(RegistrationError::Unanswered(error)) => {
-                readiness.set(REGISTRATION, Err(error.to_string()));
-            }
-            outcome => return outcome,
-        }
-        time::sleep(PAUSE).await;
-    }
-}
-
-/// Registers this node and waits until it is unfenced: from then on it may lead.
-pub(super) async fn register(
-    context: &Context,
-    registration: &Registration,
-) -> Result<BrokerEpoch, RegistrationError> {
-    let request = Request::BrokerRegistration(request(context, registration));
-    let (response, index) = ask(context, request).await?;
-    let Response::BrokerRegistration(response) = response else {
-        return Err(RegistrationError::Refused(ResponseError::UnknownServerError));
-    };
-    if let Some(error) = ResponseError::try_from_code(response.error_code) {
-        return Err(RegistrationError::Refused(error));
-    }
-    let epoch = BrokerEpoch(response.broker_epoch);
-    context.follows(index).await;
-    loop {
-        context.follows(context.quorum.applied_index()).await;
-        if !beat_and_follow(context, epoch, false).await? {
-            break;
-        }
-        time::sleep(Duration::from_millis(10)).await;
-    }
-    info!(%epoch, "registered as a broker");
-    Ok(epoch)
-}
-
-/// Registers a node that the controller does not know any more. One that the quorum does not know
-/// either would never learn what comes of it.
-async fn register_again(
-    context: &Context,
-    registration: &Registration,
-) -> Result<BrokerEpoch, RegistrationError> {
-    match time::timeout(PATIENCE, context.quorum.read_index()).await {
-        Ok(Ok(_)) => register(context, registration).await,
-        _ => Err(LeaderError::NoLeader.into()),
-    }
-}
-
-fn request(context: &Context, registration: &Registration) -> BrokerRegistrationRequest {
-    let image = context.quorum.image();
-    let node = context.node_id();
-    let cluster = registration.cluster.iter().map(|address| {
-        RegisteredListener::default()
-            .with_name(StrBytes::from_static_str(CLUSTER_LISTENER))
-            .with_host(StrBytes::from_string(address.host.clone()))
-            .with_port(address.port)
-            .with_security_protocol(SecurityProtocol::Ssl.wire())
-    });
-    let listeners = registration.endpoints.iter().map(|endpoint| {
-        RegisteredListener::default()
-            .with_name(StrBytes::from_string(endpoint.name.clone()))
-            .with_host(StrBytes::from_string(endpoint.host.clone()))
-            .with_port(endpoint.port)
-            .with_security_protocol(endpoint.protocol.wire())
-    });
-    let known = image.broker(node).filter(|_| registration.was_clean);
-    let cluster_id = image.cluster_id().map(|id| id.to_string()).unwrap_or_default();
-    BrokerRegistrationRequest::default()
-        .with_broker_id(node.wire().into())
-        .with_cluster_id(StrBytes::from_string(cluster_id))
-        .with_incarnation_id(registration.incarnation)
-        .with_listeners(listeners.chain(cluster).collect())
-        .with_features(registration.release.registered())
-        .with_rack(context.node.rack.clone().map(StrBytes::from_string))
-        .with_log_dirs(registration.directories.iter().map(|id| id.0).collect())
-        .with_previous_broker_epoch(known.map_or(-1, |broker| broker.epoch.0))
-}
-
-/// One heartbeat. Returns whether this node is fenced, once it follows all that this brought, such as
-/// leaderships.
-async fn beat_and_follow(
-    context: &Context,
-    epoch: BrokerEpoch,
-    want_shut_down: bool,
-) -> Result<bool, RegistrationError> {
-    let (is_fenced, index) = beat(context, epoch, want_shut_down).await?;
-    context.follows(index).await;
-    Ok(is_fenced)
-}
-
-/// One heartbeat. Returns whether this node is fenced, as of the entry at an index.
-async fn beat(
-    context: &Context,
-    epoch: BrokerEpoch,
-    want_shut_down: bool,
-) -> Result<(bool, u64), RegistrationError> {
-    let directories = context.partitions.directories();
-    let offline = directories.iter().filter(|directory| directory.failure().is_some());
-    let offline = offline.filter_map(|directory| Some(directory.meta()?.directory_id.0));
-    let hangs = context.partitions.disk_hangs() && others_may_lead(context);
-    if hangs {
-        warn!("a disk with logs has not answered for long: others lead until it does");
-        // This node may not follow any more what is decided.
-        context.partitions.set_out_of_touch(true);
-    }
-    let applied = i64::try_from(context.published.image().applied_index()).unwrap_or(i64::MAX);
-    let request = BrokerHeartbeatRequest::default()
-        .with_broker_id(context.node_id().wire().into())
-        .with_broker_epoch(epoch.0)
-        .with_current_metadata_offset(applied)
-        .with_want_fence(hangs)
-        .with_want_shut_down(want_shut_down)
-        .with_offline_log_dirs(offline.collect());
-    let (response, index) = ask(context, Request::BrokerHeartbeat(request)).await?;
-    let Response::BrokerHeartbeat(response) = response else {
-        return Err(RegistrationError::Refused(ResponseError::UnknownServerError));
-    };
-    match ResponseError::try_from_code(response.error_code) {
-        Some(error) => Err(RegistrationError::Refused(error)),
-        None => Ok((response.is_fenced, index)),
-    }
-}
-
-fn others_may_lead(context: &Context) -> bool {
-    let node = context.node_id();
-    context.image().brokers().any(|broker| broker.id != node && broker.is_active())
-}
-
-async fn ask(context: &Context, request: Request) -> Result<(Response, u64), LeaderError> {
-    // Each of them is the same done twice.
-    context.controllers.request(request, None, Instant::now() + PATIENCE).await
-}
-
 /// How long the controller may take to relieve a node that stops, with a change of controllers. Docker
 /// kills after ten seconds.
-const FAREWELL: Duration = Duration::from_secs(7);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(7);
 /// The interval between heartbeats during controlled shutdown. The broker keeps leading for one
 /// interval, then redirects producers for at least one more before it closes their connections.
 const STEP: Duration = Duration::from_millis(30);
-
-/// Has the controller give this node's leaderships to others, where there are any, so that clients
-/// need not wait for the end of its lease.
-pub(super) async fn leave(context: &Context) {
-    let image = context.image();
-    let node = context.node_id();
-    // Also where it is fenced for all it knows: a heartbeat that undoes that may be on its way.
-    let Some(own) = image.broker(node) else { return };
-    if !others_may_lead(context) {
-        return;
-    }
-    // Fenced as soon as all others say that they know who leads instead.
-    let relieved = async {
-        while !beat_and_follow(context, own.epoch, true).await? {
-            time::sleep(STEP).await;
-        }
-        Ok::<_, RegistrationError>(())
-    };
-    match time::timeout(FAREWELL, relieved).await {
-        Ok(Ok(())) => info!("the controller relieved this broker of its partitions"),
-        Ok(Err(error)) => warn!(%error, "this broker leaves without being relieved"),
-        Err(_) => warn!("this broker leaves before all others know who leads instead"),
-    }
-}
 
 /// How long the controller may take for a heartbeat until this node counts with others that lead what
 /// it led. An election takes less.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// Waits for the answer to a heartbeat. Has clients sent away from what cannot go on without the
-/// controller while there is none.
-async fn heard<T>(
-    context: &Context,
-    answer: impl Future<Output = Result<T, RegistrationError>>,
-) -> Result<T, RegistrationError> {
-    let mut answer = pin!(answer);
-    let answer = match time::timeout(SILENCE, &mut answer).await {
-        Ok(answer) => answer,
-        Err(_) => {
-            context.partitions.set_out_of_touch(true);
-            answer.await
+/// Registers the broker, renews its lease and performs its controlled shutdown.
+#[derive(Clone)]
+pub(super) struct Lifecycle {
+    pub(super) config: DynamicConfig,
+    pub(super) published: Published,
+    pub(super) partitions: Arc<Partitions>,
+    pub(super) quorum: Handle,
+    pub(super) controllers: Controllers,
+}
+
+impl Lifecycle {
+    /// Registers this node after its start, retrying for as long as no controller responds.
+    ///
+    /// # Errors
+    /// If the controller rejects the registration.
+    pub(super) async fn register_at_startup(
+        &self,
+        registration: &Registration,
+        readiness: &Readiness,
+    ) -> Result<BrokerEpoch, RegistrationError> {
+        let started = Instant::now();
+        loop {
+            match self.register(registration).await {
+                // An earlier process of this node lives until its lease ends, for all that is known.
+                Err(RegistrationError::Refused(
+                    error @ ResponseError::DuplicateBrokerRegistration,
+                )) if started.elapsed() < REGISTRATION_MAX => {
+                    let why =
+                        format!("the controller still knows an earlier process of it ({error})");
+                    readiness.set(REGISTRATION, Err(why));
+                }
+                Err(RegistrationError::Unanswered(error)) => {
+                    readiness.set(REGISTRATION, Err(error.to_string()));
+                }
+                outcome => return outcome,
+            }
+            time::sleep(PAUSE).await;
         }
-    };
-    if matches!(answer, Err(RegistrationError::Unanswered(_))) {
-        context.partitions.set_out_of_touch(true);
-    } else if context.partitions.is_out_of_touch() {
-        // It may tell clients of topics again when it knows what it had not heard of.
-        let caught_up = time::timeout(SILENCE, catch_up(context)).await;
-        context.partitions.set_out_of_touch(!matches!(caught_up, Ok(true)));
     }
-    answer
-}
 
-/// Returns whether this node follows all that had been decided when it was called.
-async fn catch_up(context: &Context) -> bool {
-    let Ok(index) = context.quorum.read_index().await else { return false };
-    context.follows(index).await;
-    true
-}
-
-/// Keeps the lease of this node alive until it stops.
-pub(super) async fn heartbeat(
-    context: Context,
-    registration: Registration,
-    mut epoch: BrokerEpoch,
-    mut stop: watch::Receiver<bool>,
-) {
-    let mut failures = context.partitions.failures();
-    let own = context.node_id();
-    let mut told = 0;
-    loop {
-        let every = context.broker_config().broker_heartbeat_interval_ms;
-        let every = Duration::from_millis(u64::try_from(every).unwrap_or(2_000));
-        tokio::select! {
-            _ = stop.wait_for(|stop| *stop) => return,
-            () = time::sleep(every) => {}
-            // The sooner others lead what was in a log directory that has failed.
-            Ok(()) = failures.changed() => {}
-            // The sooner one that waits for this node to know may go, and this one is unfenced.
-            () = context.published.wait_until(|image| {
-                let waits = |one: &Broker| if one.id == own { one.fenced } else { one.is_leaving() };
-                image.applied_index() > told && image.brokers().any(|one| waits(one))
-            }) => {}
+    /// Registers this node and waits until it is unfenced: from then on it may lead.
+    pub(super) async fn register(
+        &self,
+        registration: &Registration,
+    ) -> Result<BrokerEpoch, RegistrationError> {
+        let request = Request::BrokerRegistration(self.registration_request(registration));
+        let (response, index) = self.call_controller(request).await?;
+        let Response::BrokerRegistration(response) = response else {
+            return Err(RegistrationError::Refused(ResponseError::UnknownServerError));
+        };
+        if let Some(error) = ResponseError::try_from_code(response.error_code) {
+            return Err(RegistrationError::Refused(error));
         }
-        told = context.image().applied_index();
-        // Waits for nothing that this node has to do: its lease must not end over that.
-        match heard(&context, beat(&context, epoch, false)).await {
-            Ok((false, _)) => {}
-            Ok((true, _)) => warn!("this broker is fenced"),
-            Err(RegistrationError::Refused(
-                ResponseError::StaleBrokerEpoch | ResponseError::BrokerIdNotRegistered,
-            )) => match heard(&context, register_again(&context, &registration)).await {
-                Ok(registered) => epoch = registered,
-                Err(error) => warn!(%error, "cannot register again"),
-            },
-            Err(error) => warn!(%error, "a heartbeat failed"),
+        let epoch = BrokerEpoch(response.broker_epoch);
+        self.published.catch_up(&self.quorum, index).await;
+        loop {
+            self.published.catch_up(&self.quorum, self.quorum.applied_index()).await;
+            if !self.beat_and_follow(epoch, false).await? {
+                break;
+            }
+            time::sleep(Duration::from_millis(10)).await;
+        }
+        info!(%epoch, "registered as a broker");
+        Ok(epoch)
+    }
+
+    /// Registers a node that the controller does not know any more. One that the quorum does not know
+    /// either would never learn what comes of it.
+    async fn register_again(
+        &self,
+        registration: &Registration,
+    ) -> Result<BrokerEpoch, RegistrationError> {
+        match time::timeout(REQUEST_TIMEOUT, self.quorum.read_index()).await {
+            Ok(Ok(_)) => self.register(registration).await,
+            _ => Err(LeaderError::NoLeader.into()),
+        }
+    }
+
+    fn registration_request(&self, registration: &Registration) -> BrokerRegistrationRequest {
+        let image = self.quorum.image();
+        let node = self.config.node_id();
+        let cluster = registration.cluster.iter().map(|address| {
+            RegisteredListener::default()
+                .with_name(StrBytes::from_static_str(CLUSTER_LISTENER))
+                .with_host(StrBytes::from_string(address.host.clone()))
+                .with_port(address.port)
+                .with_security_protocol(SecurityProtocol::Ssl.wire())
+        });
+        let listeners = registration.endpoints.iter().map(|endpoint| {
+            RegisteredListener::default()
+                .with_name(StrBytes::from_string(endpoint.name.clone()))
+                .with_host(StrBytes::from_string(endpoint.host.clone()))
+                .with_port(endpoint.port)
+                .with_security_protocol(endpoint.protocol.wire())
+        });
+        let known = image.broker(node).filter(|_| registration.was_clean);
+        let cluster_id = image.cluster_id().map(|id| id.to_string()).unwrap_or_default();
+        BrokerRegistrationRequest::default()
+            .with_broker_id(node.wire().into())
+            .with_cluster_id(StrBytes::from_string(cluster_id))
+            .with_incarnation_id(registration.incarnation)
+            .with_listeners(listeners.chain(cluster).collect())
+            .with_features(registration.release.registered())
+            .with_rack(self.config.node().rack.clone().map(StrBytes::from_string))
+            .with_log_dirs(registration.directories.iter().map(|id| id.0).collect())
+            .with_previous_broker_epoch(known.map_or(-1, |broker| broker.epoch.0))
+    }
+
+    /// One heartbeat. Returns whether this node is fenced, once it follows all that this brought, such as
+    /// leaderships.
+    async fn beat_and_follow(
+        &self,
+        epoch: BrokerEpoch,
+        want_shut_down: bool,
+    ) -> Result<bool, RegistrationError> {
+        let (is_fenced, index) = self.beat(epoch, want_shut_down).await?;
+        self.published.catch_up(&self.quorum, index).await;
+        Ok(is_fenced)
+    }
+
+    /// One heartbeat. Returns whether this node is fenced, as of the entry at an index.
+    async fn beat(
+        &self,
+        epoch: BrokerEpoch,
+        want_shut_down: bool,
+    ) -> Result<(bool, u64), RegistrationError> {
+        let directories = self.partitions.directories();
+        let offline = directories.iter().filter(|directory| directory.failure().is_some());
+        let offline = offline.filter_map(|directory| Some(directory.meta()?.directory_id.0));
+        let hangs = self.partitions.disk_hangs() && self.others_may_lead();
+        if hangs {
+            warn!("a disk with logs has not answered for long: others lead until it does");
+            // This node may not follow any more what is decided.
+            self.partitions.set_out_of_touch(true);
+        }
+        let applied = i64::try_from(self.published.image().applied_index()).unwrap_or(i64::MAX);
+        let request = BrokerHeartbeatRequest::default()
+            .with_broker_id(self.config.node_id().wire().into())
+            .with_broker_epoch(epoch.0)
+            .with_current_metadata_offset(applied)
+            .with_want_fence(hangs)
+            .with_want_shut_down(want_shut_down)
+            .with_offline_log_dirs(offline.collect());
+        let (response, index) = self.call_controller(Request::BrokerHeartbeat(request)).await?;
+        let Response::BrokerHeartbeat(response) = response else {
+            return Err(RegistrationError::Refused(ResponseError::UnknownServerError));
+        };
+        match ResponseError::try_from_code(response.error_code) {
+            Some(error) => Err(RegistrationError::Refused(error)),
+            None => Ok((response.is_fenced, index)),
+        }
+    }
+
+    fn others_may_lead(&self) -> bool {
+        let node = self.config.node_id();
+        self.published.image().brokers().any(|broker| broker.id != node && broker.is_active())
+    }
+
+    async fn call_controller(&self, request: Request) -> Result<(Response, u64), LeaderError> {
+        // Registrations and heartbeats are idempotent, so they need no request id.
+        self.controllers.request(request, None, Instant::now() + REQUEST_TIMEOUT).await
+    }
+
+    /// Asks the controller to move this broker's leaderships to other brokers, if there are any, so
+    /// that clients need not wait for its lease to expire.
+    pub(super) async fn controlled_shutdown(&self) {
+        let image = self.published.image();
+        let node = self.config.node_id();
+        // Also where it is fenced for all it knows: a heartbeat that undoes that may be on its way.
+        let Some(own) = image.broker(node) else { return };
+        if !self.others_may_lead() {
+            return;
+        }
+        // Fenced as soon as all others say that they know who leads instead.
+        let relieved = async {
+            while !self.beat_and_follow(own.epoch, true).await? {
+                time::sleep(STEP).await;
+            }
+            Ok::<_, RegistrationError>(())
+        };
+        match time::timeout(SHUTDOWN_TIMEOUT, relieved).await {
+            Ok(Ok(())) => info!("the controller relieved this broker of its partitions"),
+            Ok(Err(error)) => warn!(%error, "this broker leaves without being relieved"),
+            Err(_) => warn!("this broker leaves before all others know who leads instead"),
+        }
+    }
+
+    /// Awaits a response from the controller. While the controller is unreachable, marks the
+    /// partitions as out of touch, so that requests which depend on it are rejected.
+    async fn track_contact<T>(
+        &self,
+        answer: impl Future<Output = Result<T, RegistrationError>>,
+    ) -> Result<T, RegistrationError> {
+        let mut answer = pin!(answer);
+        let answer = match time::timeout(SILENCE, &mut answer).await {
+            Ok(answer) => answer,
+            Err(_) => {
+                self.partitions.set_out_of_touch(true);
+                answer.await
+            }
+        };
+        if matches!(answer, Err(RegistrationError::Unanswered(_))) {
+            self.partitions.set_out_of_touch(true);
+        } else if self.partitions.is_out_of_touch() {
+            // It may tell clients of topics again when it knows what it had not heard of.
+            let caught_up = time::timeout(SILENCE, self.catch_up_with_leader()).await;
+            self.partitions.set_out_of_touch(!matches!(caught_up, Ok(true)));
+        }
+        answer
+    }
+
+    /// Returns whether the published image includes everything committed before this call.
+    async fn catch_up_with_leader(&self) -> bool {
+        let Ok(index) = self.quorum.read_index().await else { return false };
+        self.published.catch_up(&self.quorum, index).await;
+        true
+    }
+
+    /// Keeps the lease of this node alive until it stops.
+    pub(super) async fn heartbeat(
+        self,
+        registration: Registration,
+        mut epoch: BrokerEpoch,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        let mut failures = self.partitions.failures();
+        let own = self.config.node_id();
+        let mut told = 0;
+        loop {
+            let every = self.config.current().broker_heartbeat_interval_ms;
+            let every = Duration::from_millis(u64::try_from(every).unwrap_or(2_000));
+            tokio::select! {
+                _ = stop.wait_for(|stop| *stop) => return,
+                () = time::sleep(every) => {}
+                // The sooner others lead what was in a log directory that has failed.
+                Ok(()) = failures.changed() => {}
+                // The sooner one that waits for this node to know may go, and this one is unfenced.
+                () = self.published.wait_until(|image| {
+                    let waits = |one: &Broker| if one.id == own { one.fenced } else { one.is_leaving() };
+                    image.applied_index() > told && image.brokers().any(|one| waits(one))
+                }) => {}
+            }
+            told = self.published.image().applied_index();
+            // Waits for nothing that this node has to do: its lease must not end over that.
+            match self.track_contact(self.beat(epoch, false)).await {
+                Ok((false, _)) => {}
+                Ok((true, _)) => warn!("this broker is fenced"),
+                Err(RegistrationError::Refused(
+                    ResponseError::StaleBrokerEpoch | ResponseError::BrokerIdNotRegistered,
+                )) => match self.track_contact(self.register_again(&registration)).await {
+                    Ok(registered) => epoch = registered,
+                    Err(error) => warn!(%error, "cannot register again"),
+                },
+                Err(error) => warn!(%error, "a heartbeat failed"),
+            }
         }
     }
 }

@@ -29,11 +29,11 @@ use tracing::{debug, error, info, warn};
 
 use super::pace::Pace;
 use crate::{
-    api::Context,
-    base::{Offset, TopicPartition},
+    base::{Blocking, Clock, Offset, TopicPartition},
+    cluster::view::DynamicConfig,
     config::BrokerConfig,
     log::{Compact, CompactError, Compacted, Compaction, LogConfig, LogError},
-    replication::Partition,
+    replication::{Partition, Partitions},
 };
 
 /// How soon changed settings are taken up.
@@ -108,7 +108,9 @@ enum Outcome {
 }
 
 struct Cleaner {
-    context: Context,
+    partitions: Arc<Partitions>,
+    config: DynamicConfig,
+    clock: Arc<dyn Clock>,
     metrics: Metrics,
     throttle: Arc<Mutex<Pace>>,
     stop: watch::Receiver<bool>,
@@ -118,9 +120,17 @@ struct Cleaner {
 }
 
 /// Runs until the node stops.
-pub(super) async fn run(context: Context, metrics: Metrics, mut stop: watch::Receiver<bool>) {
+pub(super) async fn run(
+    partitions: Arc<Partitions>,
+    config: DynamicConfig,
+    clock: Arc<dyn Clock>,
+    metrics: Metrics,
+    mut stop: watch::Receiver<bool>,
+) {
     let mut cleaner = Cleaner {
-        context,
+        partitions,
+        config,
+        clock,
         metrics,
         throttle: Arc::new(Mutex::new(Pace::new())),
         stop: stop.clone(),
@@ -130,7 +140,7 @@ pub(super) async fn run(context: Context, metrics: Metrics, mut stop: watch::Rec
     };
     let mut looked: Option<Instant> = None;
     loop {
-        let config = cleaner.context.broker_config();
+        let config = cleaner.config.current();
         let threads = usize::try_from(config.log_cleaner_threads).unwrap_or(0);
         let backoff =
             Duration::from_millis(u64::try_from(config.log_cleaner_backoff_ms).unwrap_or(0));
@@ -163,7 +173,7 @@ impl Cleaner {
     /// The partition whose log gains most from a compaction, if any is worth it.
     async fn most_urgent(&mut self) -> Option<Arc<Partition>> {
         let now = Instant::now();
-        let partitions = self.context.partitions.all();
+        let partitions = self.partitions.all();
         let compacted: BTreeMap<_, _> = partitions
             .into_iter()
             .filter(|partition| partition.log().config().compact)
@@ -177,9 +187,9 @@ impl Cleaner {
             |id: &TopicPartition| self.busy.contains(id) || self.uncleanable.contains_key(id);
         let candidates: Vec<_> =
             compacted.into_iter().filter(|(id, _)| !left_alone(id)).map(|(_, log)| log).collect();
-        let now_ms = self.context.clock.wall_ms();
+        let now_ms = self.clock.wall_ms();
         let look = move || look(candidates, now_ms);
-        let (partition, ratio) = self.context.partitions.blocking().run(look).await.ok()?;
+        let (partition, ratio) = self.partitions.blocking().run(look).await.ok()?;
         self.metrics.dirty_ratio.set(ratio);
         partition
     }
@@ -189,18 +199,19 @@ impl Cleaner {
         let threads = usize::try_from(config.log_cleaner_threads).unwrap_or(1).max(1);
         let memory = usize::try_from(config.log_cleaner_dedupe_buffer_size_bytes).unwrap_or(0);
         let how = Compact {
-            now_ms: self.context.clock.wall_ms(),
+            now_ms: self.clock.wall_ms(),
             stable_offset,
             max_map_bytes: memory / threads,
         };
         let Some(compaction) = partition.log().begin_compaction(how) else { return false };
         self.busy.insert(partition.id());
         self.metrics.running.set(self.busy.len() as f64);
-        let (context, stop) = (self.context.clone(), self.stop.clone());
+        let blocking = self.partitions.blocking().clone();
+        let (config, stop) = (self.config.clone(), self.stop.clone());
         let throttle = Arc::clone(&self.throttle);
         self.running.spawn(async move {
             let started = Instant::now();
-            let outcome = compact(compaction, context, throttle, stop).await;
+            let outcome = compact(compaction, blocking, config, throttle, stop).await;
             (partition, outcome, started.elapsed())
         });
         true
@@ -279,14 +290,14 @@ fn look(candidates: Vec<Arc<Partition>>, now_ms: i64) -> (Option<Arc<Partition>>
 /// Compacts a log, as fast as it may.
 async fn compact(
     mut compaction: Compaction,
-    context: Context,
+    blocking: Blocking,
+    config: DynamicConfig,
     throttle: Arc<Mutex<Pace>>,
     mut stop: watch::Receiver<bool>,
 ) -> Outcome {
-    let blocking = context.partitions.blocking();
     loop {
         loop {
-            let rate = context.broker_config().log_cleaner_io_max_bytes_per_second;
+            let rate = config.current().log_cleaner_io_max_bytes_per_second;
             let Some(wait) = throttle.lock().wait(rate) else { break };
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => break,

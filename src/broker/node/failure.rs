@@ -8,7 +8,13 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time;
 
-use crate::{api::Context, base::DirectoryId, log::LogError, metadata::MetadataImage};
+use crate::{
+    base::DirectoryId,
+    cluster::view::{DynamicConfig, Published},
+    log::LogError,
+    metadata::MetadataImage,
+    replication::Partitions,
+};
 
 /// How long a node without log directories stays for the controller to hear of it.
 const FAREWELL: Duration = Duration::from_secs(2);
@@ -33,50 +39,60 @@ pub enum NodeFailure {
     },
 }
 
-/// Waits for that.
-pub(super) async fn watch(context: &Context) -> NodeFailure {
-    let partitions = &context.partitions;
-    let mut failures = partitions.failures();
-    let mut seen = 0;
-    loop {
-        // The sender lives in `partitions`, so this cannot fail.
-        seen = failures.wait_for(|count| *count > seen).await.map_or(seen, |count| *count);
-        if let Some(cause) = partitions.failure() {
-            let _ = time::timeout(FAREWELL, told(context)).await;
-            return NodeFailure::Directories(cause);
-        }
-        let timeout = context.broker_config().log_dir_failure_timeout_ms;
-        let timeout = Duration::from_millis(u64::try_from(timeout).unwrap_or(0));
-        tokio::select! {
-            () = told(context) => {}
-            // What is told from now on names this one too.
-            _ = failures.wait_for(|count| *count > seen) => {}
-            () = time::sleep(timeout) => {
-                let cause = partitions.directories().iter().find_map(|one| one.failure());
-                if let Some(cause) = cause {
-                    return NodeFailure::Untold { cause, timeout };
+/// Detects log directory failures that the node cannot survive.
+pub(super) struct FailureMonitor {
+    pub(super) config: DynamicConfig,
+    pub(super) published: Published,
+    pub(super) partitions: Arc<Partitions>,
+}
+
+impl FailureMonitor {
+    /// Waits until the node must exit, and returns the reason.
+    pub(super) async fn watch(&self) -> NodeFailure {
+        let partitions = &self.partitions;
+        let mut failures = partitions.failures();
+        let mut seen = 0;
+        loop {
+            // The sender lives in `partitions`, so this cannot fail.
+            seen = failures.wait_for(|count| *count > seen).await.map_or(seen, |count| *count);
+            if let Some(cause) = partitions.failure() {
+                let _ = time::timeout(FAREWELL, self.wait_until_recorded()).await;
+                return NodeFailure::Directories(cause);
+            }
+            let timeout = self.config.current().log_dir_failure_timeout_ms;
+            let timeout = Duration::from_millis(u64::try_from(timeout).unwrap_or(0));
+            tokio::select! {
+                () = self.wait_until_recorded() => {}
+                // What is told from now on names this one too.
+                _ = failures.wait_for(|count| *count > seen) => {}
+                () = time::sleep(timeout) => {
+                    let cause = partitions.directories().iter().find_map(|one| one.failure());
+                    if let Some(cause) = cause {
+                        return NodeFailure::Untold { cause, timeout };
+                    }
                 }
             }
         }
     }
-}
 
-/// Waits until the image says what has failed here.
-async fn told(context: &Context) {
-    loop {
-        let image = context.image();
-        let mut failed =
-            context.partitions.directories().iter().filter(|one| one.failure().is_some());
-        let is_told = failed
-            .all(|one| one.meta().is_none_or(|meta| knows(&image, context, meta.directory_id)));
-        if is_told {
-            return;
+    /// Waits until the published image records every failed log directory of this node.
+    async fn wait_until_recorded(&self) {
+        loop {
+            let image = self.published.image();
+            let mut failed =
+                self.partitions.directories().iter().filter(|one| one.failure().is_some());
+            let all_recorded = failed.all(|one| {
+                one.meta().is_none_or(|meta| self.is_recorded(&image, meta.directory_id))
+            });
+            if all_recorded {
+                return;
+            }
+            self.published.wait_for(image.applied_index() + 1).await;
         }
-        context.published.wait_for(image.applied_index() + 1).await;
     }
-}
 
-fn knows(image: &MetadataImage, context: &Context, failed: DirectoryId) -> bool {
-    let broker = image.broker(context.node_id());
-    broker.is_none_or(|broker| broker.fenced || !broker.directories.contains(&failed))
+    fn is_recorded(&self, image: &MetadataImage, failed: DirectoryId) -> bool {
+        let broker = image.broker(self.config.node_id());
+        broker.is_none_or(|broker| broker.fenced || !broker.directories.contains(&failed))
+    }
 }

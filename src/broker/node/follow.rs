@@ -1,5 +1,5 @@
-//! The data plane follows the metadata: logs, leaderships, coordinators, settings. Only then are
-//! clients shown the new image.
+//! Applies metadata changes to logs, leaderships, coordinators and the configuration. Clients see an
+//! image only after the logs and coordinators have applied it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,137 +7,147 @@ use kafka_protocol::messages::TopicName;
 use tracing::warn;
 
 use crate::{
-    api::Context,
     base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition},
-    group::OFFSETS_TOPIC,
+    cluster::view::{DynamicConfig, Published, RecentlyFenced},
+    group::{Groups, OFFSETS_TOPIC},
     metadata::{ConfigResourceType, MetadataDelta, MetadataImage},
     protocol::StrBytes,
-    quorum::{Subscription, Update},
-    replication::{InternalLog, OpenError},
+    quorum::{Handle, Subscription, Update},
+    replication::{InternalLog, OpenError, Partitions},
 };
 
 /// The shards of the offsets topic that this node leads.
 #[derive(Debug, Default)]
-pub(super) struct Followed {
+pub(super) struct LedShards {
     offsets_topic: Option<TopicId>,
     shards: BTreeMap<PartitionIndex, LeaderEpoch>,
 }
 
-/// Takes up the first image.
-pub(super) async fn start(
-    updates: &mut Subscription<MetadataImage>,
-    context: &Context,
-) -> Result<Followed, OpenError> {
-    let mut followed = Followed::default();
-    if let Some(update) = updates.next().await {
-        followed.take(update, context).await?;
-    }
-    Ok(followed)
+/// Applies metadata updates to the components of the broker, then publishes them.
+#[derive(Clone)]
+pub(super) struct Publisher {
+    pub(super) config: DynamicConfig,
+    pub(super) published: Published,
+    pub(super) recently_fenced: RecentlyFenced,
+    pub(super) partitions: Arc<Partitions>,
+    pub(super) groups: Groups,
+    pub(super) quorum: Handle,
 }
 
-/// Follows until the quorum stops.
-pub(super) async fn run(
-    mut updates: Subscription<MetadataImage>,
-    mut followed: Followed,
-    context: Context,
-) {
-    while let Some(update) = updates.next().await {
-        if let Err(error) = followed.take(update, &context).await {
-            warn!(%error, "stop to follow the metadata");
-            return;
+impl Publisher {
+    /// Applies the first image.
+    pub(super) async fn start(
+        &self,
+        updates: &mut Subscription<MetadataImage>,
+    ) -> Result<LedShards, OpenError> {
+        let mut led = LedShards::default();
+        if let Some(update) = updates.next().await {
+            self.apply(update, &mut led).await?;
+        }
+        Ok(led)
+    }
+
+    /// Applies updates until the quorum stops.
+    pub(super) async fn run(self, mut updates: Subscription<MetadataImage>, mut led: LedShards) {
+        while let Some(update) = updates.next().await {
+            if let Err(error) = self.apply(update, &mut led).await {
+                warn!(%error, "cannot apply a metadata update; no further updates are applied");
+                return;
+            }
         }
     }
-}
 
-impl Followed {
-    async fn take(
-        &mut self,
+    async fn apply(
+        &self,
         update: Update<MetadataImage>,
-        context: &Context,
+        led: &mut LedShards,
     ) -> Result<(), OpenError> {
         let (image, delta) = match &update {
             Update::Image { image, .. } => (image, None),
             Update::Delta { image, delta, .. } => (image, Some(&**delta)),
         };
         match delta {
-            Some(delta) => context.partitions.apply(image, delta).await?,
-            None => context.partitions.reconcile(image).await?,
+            Some(delta) => self.partitions.apply(image, delta).await?,
+            None => self.partitions.reconcile(image).await?,
         }
-        self.follow_groups(image, context);
+        self.update_coordinators(image, led);
         let deleted = match delta {
             Some(delta) => deleted_topics(delta),
             // Some changes were left out.
-            None => gone_topics(&context.image(), image),
+            None => gone_topics(&self.published.image(), image),
         };
         let brokers_changed = delta.is_none_or(|delta| {
             delta.configs().keys().any(|resource| resource.kind == ConfigResourceType::Broker)
         });
-        context.note_departures(&context.image(), image);
-        context.published.publish(Arc::clone(image));
+        self.recently_fenced.update(&self.published.image(), image);
+        self.published.publish(Arc::clone(image));
         if brokers_changed {
-            context.configs_changed();
+            self.config.reload(image);
         }
         if !deleted.is_empty() {
-            let context = context.clone();
-            tokio::spawn(async move {
-                context.groups.topics_deleted(deleted, |topic| is_gone(&context, topic)).await;
-            });
+            let publisher = self.clone();
+            tokio::spawn(async move { publisher.delete_offsets(deleted).await });
         }
         Ok(())
     }
 
-    fn follow_groups(&mut self, image: &MetadataImage, context: &Context) {
-        let groups = &context.groups;
+    fn update_coordinators(&self, image: &MetadataImage, led: &mut LedShards) {
+        let groups = &self.groups;
         let topic = image.topic_by_name(OFFSETS_TOPIC);
         let id = topic.map(|topic| topic.id);
-        if std::mem::replace(&mut self.offsets_topic, id) != id {
+        if std::mem::replace(&mut led.offsets_topic, id) != id {
             // One that was deleted and made again counts its epochs anew.
-            for (partition, epoch) in std::mem::take(&mut self.shards) {
+            for (partition, epoch) in std::mem::take(&mut led.shards) {
                 groups.resigned(partition, epoch);
             }
         }
         let Some(topic) = topic else { return groups.topic_changed(0) };
         groups.topic_changed(i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX));
-        let node = context.node_id();
-        let is_registered = context.partitions.is_registered();
+        let node = self.config.node_id();
+        let is_registered = self.partitions.is_registered();
         for (index, registered) in &topic.partitions {
-            let led = is_registered && registered.leader == Some(node);
-            match self.shards.get(index).copied() {
-                Some(epoch) if led && epoch == registered.leader_epoch => {}
-                Some(epoch) if !led => {
-                    self.shards.remove(index);
+            let leads = is_registered && registered.leader == Some(node);
+            match led.shards.get(index).copied() {
+                Some(epoch) if leads && epoch == registered.leader_epoch => {}
+                Some(epoch) if !leads => {
+                    led.shards.remove(index);
                     groups.resigned(*index, epoch);
                 }
-                _ if led => {
+                _ if leads => {
                     let id = TopicPartition { topic: topic.id, partition: *index };
-                    let Some(partition) = context.partitions.lookup(id) else { continue };
+                    let Some(partition) = self.partitions.lookup(id) else { continue };
                     let epoch = registered.leader_epoch;
-                    self.shards.insert(*index, epoch);
+                    led.shards.insert(*index, epoch);
                     groups.elected(*index, epoch, Arc::new(InternalLog::new(partition, epoch)));
-                    tokio::spawn(forget_gone(context.clone(), *index));
+                    tokio::spawn(self.clone().delete_stale_offsets(*index));
                 }
                 _ => {}
             }
         }
     }
-}
 
-/// Deletes offsets of topics that went while nobody led `partition` of the offsets topic.
-async fn forget_gone(context: Context, partition: PartitionIndex) {
-    let mut topics = context.groups.committed_topics(partition).await;
-    topics.retain(|topic| is_gone(&context, topic));
-    if topics.is_empty() {
-        return;
+    /// Deletes the offsets of topics that were deleted while `partition` of the offsets topic was
+    /// leaderless.
+    async fn delete_stale_offsets(self, partition: PartitionIndex) {
+        let mut topics = self.groups.committed_topics(partition).await;
+        topics.retain(|topic| self.is_deleted(topic));
+        if topics.is_empty() {
+            return;
+        }
+        // Some of them may be new topics that this node has not learned of yet.
+        let Ok(index) = self.quorum.read_index().await else { return };
+        self.published.catch_up(&self.quorum, index).await;
+        topics.retain(|topic| self.is_deleted(topic));
+        self.delete_offsets(topics).await;
     }
-    // This node may not know yet of some that are new.
-    let Ok(index) = context.quorum.read_index().await else { return };
-    context.follows(index).await;
-    topics.retain(|topic| is_gone(&context, topic));
-    context.groups.topics_deleted(topics, |topic| is_gone(&context, topic)).await;
-}
 
-fn is_gone(context: &Context, topic: &TopicName) -> bool {
-    context.image().topic_by_name(topic).is_none()
+    async fn delete_offsets(&self, topics: Vec<TopicName>) {
+        self.groups.topics_deleted(topics, |topic| self.is_deleted(topic)).await;
+    }
+
+    fn is_deleted(&self, topic: &TopicName) -> bool {
+        self.published.image().topic_by_name(topic).is_none()
+    }
 }
 
 fn deleted_topics(delta: &MetadataDelta) -> Vec<TopicName> {

@@ -10,10 +10,11 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, time};
 
 use crate::{
-    api::Context,
     base::{PartitionIndex, TopicPartition},
-    group::CommittedOffsets,
+    group::{CommittedOffsets, Groups},
+    metadata::MetadataImage,
     observability::Render,
+    replication::Partitions,
 };
 
 /// How old the copy gets.
@@ -23,13 +24,13 @@ const MOST: usize = 10_000;
 
 /// The newest copy. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Lag(Arc<Mutex<Arc<Vec<CommittedOffsets>>>>);
+pub(super) struct GroupLag(Arc<Mutex<Arc<Vec<CommittedOffsets>>>>);
 
-impl Lag {
+impl GroupLag {
     /// Keeps the copy fresh until the node stops.
-    pub(super) async fn follow(self, context: Context, mut stop: watch::Receiver<bool>) {
+    pub(super) async fn follow(self, groups: Groups, mut stop: watch::Receiver<bool>) {
         loop {
-            let committed = context.groups.committed_offsets().await;
+            let committed = groups.committed_offsets().await;
             *self.0.lock() = Arc::new(committed);
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
@@ -39,15 +40,19 @@ impl Lag {
     }
 
     /// Adds the lag of every group on every partition that is led here.
-    pub(super) fn render(&self, context: &Context, render: &mut Render) {
+    pub(super) fn render(
+        &self,
+        image: &MetadataImage,
+        partitions: &Partitions,
+        render: &mut Render,
+    ) {
         let committed = Arc::clone(&self.0.lock());
-        let image = context.image();
         let mut left_out = 0_u64;
         let mut shown = 0;
         for one in committed.iter().flat_map(CommittedOffsets::iter) {
             let Some(topic) = image.topic_by_name(one.topic) else { continue };
             let id = TopicPartition { topic: topic.id, partition: PartitionIndex(one.partition) };
-            let Some(partition) = context.partitions.lookup(id) else { continue };
+            let Some(partition) = partitions.lookup(id) else { continue };
             // As far as this replica knows, whether it leads or not.
             let high_watermark = partition.known_high_watermark();
             if shown == MOST {

@@ -6,10 +6,10 @@ use rustix::process::{Resource, getrlimit};
 use tokio::sync::watch;
 
 use crate::{
-    api::{Api, Context},
-    config::Value,
-    metadata::ConfigResource,
-    net::{Acceptance, Limits, Server},
+    cluster::view::{DynamicConfig, Published},
+    config::{NodeConfig, Value},
+    metadata::{ConfigResource, MetadataImage},
+    net::{Acceptance, Handler, Limits, Server},
 };
 
 const MAX_CONNECTIONS: &str = "max.connections";
@@ -19,8 +19,9 @@ const CREATION_RATE: &str = "max.connection.creation.rate";
 const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
 /// The limits as they are set now.
-pub(super) fn limits(context: &Context) -> Limits {
-    let config = context.broker_config();
+pub(super) fn limits(config: &DynamicConfig, image: &MetadataImage) -> Limits {
+    let by_listener = of_listeners(config.node(), image);
+    let config = config.current();
     let defaults = Limits::default();
     Limits {
         request_max_bytes: count(config.socket_request_max_bytes),
@@ -28,7 +29,7 @@ pub(super) fn limits(context: &Context) -> Limits {
             max_connections: count(config.max_connections).min(files_max() / 4 * 3),
             creation_rate: config.max_connection_creation_rate.unsigned_abs(),
         },
-        by_listener: of_listeners(context),
+        by_listener,
         max_connections_per_ip: count(config.max_connections_per_ip),
         max_connections_per_ip_overrides: config
             .connections_per_ip()
@@ -54,8 +55,10 @@ fn count(value: i32) -> usize {
 }
 
 /// What is set as `listener.name.LISTENER.KEY`.
-fn of_listeners(context: &Context) -> crate::base::HashMap<String, Acceptance> {
-    let (node, image) = (&context.node, context.image());
+fn of_listeners(
+    node: &NodeConfig,
+    image: &MetadataImage,
+) -> crate::base::HashMap<String, Acceptance> {
     let broker = image.config_map(&ConfigResource::broker(node.node_id));
     let cluster_default = image.config_map(&ConfigResource::all_brokers());
     let layers = node.layers(&broker, &cluster_default);
@@ -77,13 +80,14 @@ fn of_listeners(context: &Context) -> crate::base::HashMap<String, Acceptance> {
     limits
 }
 
-/// Passes on what changes, until the node stops.
-pub(super) async fn follow(
+/// Applies configuration changes to the server until the task is aborted.
+pub(super) async fn follow<H: Handler>(
     mut changes: watch::Receiver<()>,
-    context: Context,
-    server: Arc<Server<Api>>,
+    config: DynamicConfig,
+    published: Published,
+    server: Arc<Server<H>>,
 ) {
     while changes.changed().await.is_ok() {
-        server.set_limits(limits(&context));
+        server.set_limits(limits(&config, &published.image()));
     }
 }

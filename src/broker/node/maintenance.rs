@@ -8,14 +8,19 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{api::Context, replication::Partitions};
+use crate::{base::Clock, cluster::view::DynamicConfig, replication::Partitions};
 
 /// Runs until the node stops.
-pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
+pub(super) async fn run(
+    partitions: Arc<Partitions>,
+    config: DynamicConfig,
+    clock: Arc<dyn Clock>,
+    mut stop: watch::Receiver<bool>,
+) {
     let mut checkpoint_due = Instant::now();
     let mut retention_due = Instant::now();
     loop {
-        let config = context.broker_config();
+        let config = config.current();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(1_000).max(1_000));
         let now = Instant::now();
         let job = if now >= checkpoint_due {
@@ -29,9 +34,9 @@ pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
             None
         };
         if let Some(job) = job {
-            let partitions = Arc::clone(&context.partitions);
-            let now_ms = context.clock.wall_ms();
-            let ran = context.partitions.blocking().run(move || job(&partitions, now_ms));
+            let manager = Arc::clone(&partitions);
+            let now_ms = clock.wall_ms();
+            let ran = partitions.blocking().run(move || job(&manager, now_ms));
             if ran.await.is_err() {
                 return;
             }

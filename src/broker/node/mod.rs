@@ -30,7 +30,7 @@ mod replicate;
 mod sizes;
 
 use std::{
-    future, io, mem,
+    io, mem,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -46,9 +46,12 @@ use tokio::{sync::watch, task::JoinSet, time};
 use tracing::{info, warn};
 
 use crate::{
-    api::{Api, Context, ContextParts, Published},
+    api::{Api, Context, ContextParts},
     base::{Blocking, BlockingStopped, Clock, ClusterId, DirectoryId, NodeId, random_uuid},
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        view::{DynamicConfig, Published, RecentlyFenced},
+    },
     config::{BrokerConfig, NodeConfig},
     controller::{self, Controller, driver},
     coordinator::{self, Runtime},
@@ -198,6 +201,10 @@ const DRAIN: Duration = Duration::from_secs(5);
 /// A node that serves clients.
 pub struct Node {
     context: Context,
+    lifecycle: broker::Lifecycle,
+    failures: failure::FailureMonitor,
+    /// The node reports its on-demand metrics for as long as this lives.
+    _collector: Arc<figures::Collector>,
     cluster: Cluster,
     quorum: Quorum,
     server: Arc<Server<Api>>,
@@ -298,21 +305,34 @@ impl Node {
             return Err(LogError::clone(&error).into());
         }
 
-        let context = Context::new(ContextParts {
-            node: Arc::clone(&config),
-            clock: Arc::clone(&seams.clock),
-            published: Published::new(image),
-            quorum: handle,
-            controllers: cluster.controllers(),
-            cluster: cluster.clone(),
+        let dynamic = DynamicConfig::new(Arc::clone(&config), &image);
+        let published = Published::new(image);
+        let recently_fenced = RecentlyFenced::default();
+        let groups = groups(&config, &seams, &mut rng);
+        replicate::start(&cluster, &partitions, tasks);
+        let publisher = follow::Publisher {
+            config: dynamic.clone(),
+            published: published.clone(),
+            recently_fenced: recently_fenced.clone(),
             partitions: Arc::clone(&partitions),
-            groups: groups(&config, &seams, &mut rng),
-            seed: rng.random(),
-        });
-        replicate::start(&context, tasks);
-        let followed = follow::start(&mut follow, &context).await?;
-        tasks.spawn(follow::run(follow, followed, context.clone()));
-        watch_over(&context, &seams.registry, planned, &stop, tasks);
+            groups: groups.clone(),
+            quorum: handle.clone(),
+        };
+        let led_shards = publisher.start(&mut follow).await?;
+        tasks.spawn(publisher.run(follow, led_shards));
+        spawn_log_tasks(&partitions, &dynamic, &published, &seams, &stop, tasks);
+        let lag = lag::GroupLag::default();
+        tasks.spawn(lag.clone().follow(groups.clone(), stop.clone()));
+        let collector = figures::Collector {
+            published: published.clone(),
+            partitions: Arc::clone(&partitions),
+            quorum: handle.clone(),
+            cluster: cluster.clone(),
+            registry: seams.registry.clone(),
+            lag,
+            planned_moves: planned,
+        }
+        .register();
 
         // Before clients are sent here, and not while the logs are recovered.
         for (name, listener) in &mut listeners {
@@ -328,27 +348,66 @@ impl Node {
             was_clean,
             release: seams.release,
         };
-        let registered = tokio::select! {
-            registered = broker::enter(&context, &registration, &seams.readiness) => registered?,
-            failure = failure::watch(&context) => return Err(failure.into()),
+        let lifecycle = broker::Lifecycle {
+            config: dynamic.clone(),
+            published: published.clone(),
+            partitions: Arc::clone(&partitions),
+            quorum: handle.clone(),
+            controllers: cluster.controllers(),
         };
-        tasks.spawn(assignments::run(context.clone(), stop.clone()));
-        tasks.spawn(sizes::run(context.clone(), stop.clone()));
-        tasks.spawn(broker::heartbeat(context.clone(), registration, registered, stop));
+        let failures = failure::FailureMonitor {
+            config: dynamic.clone(),
+            published: published.clone(),
+            partitions: Arc::clone(&partitions),
+        };
+        let epoch = tokio::select! {
+            epoch = lifecycle.register_at_startup(&registration, &seams.readiness) => epoch?,
+            failure = failures.watch() => return Err(failure.into()),
+        };
+        tasks.spawn(assignments::run(
+            config.node_id,
+            Arc::clone(&partitions),
+            handle.clone(),
+            cluster.controllers(),
+            stop.clone(),
+        ));
+        tasks.spawn(sizes::run(
+            Arc::clone(&partitions),
+            dynamic.clone(),
+            published.clone(),
+            cluster.controllers(),
+            stop.clone(),
+        ));
+        tasks.spawn(lifecycle.clone().heartbeat(registration, epoch, stop));
 
         seams.readiness.set(REGISTRATION, Ok(()));
 
+        let parts = ContextParts {
+            node: config,
+            clock: Arc::clone(&seams.clock),
+            published: published.clone(),
+            quorum: handle,
+            controllers: cluster.controllers(),
+            cluster: cluster.clone(),
+            partitions,
+            groups,
+            seed: rng.random(),
+        };
+        let context = Context::with_state(parts, dynamic.clone(), recently_fenced);
         let api = Arc::new(Api::new(context.clone()));
-        let (limits, changes) = (limits::limits(&context), context.config_changes());
+        let (changes, limits) = (dynamic.subscribe(), limits::limits(&dynamic, &published.image()));
         let server = Arc::new(metrics::with_local_recorder(&seams.registry, || {
             Server::new(api, limits, seams.log_io.clone())
         }));
-        tasks.spawn(limits::follow(changes, context.clone(), Arc::clone(&server)));
+        tasks.spawn(limits::follow(changes, dynamic, published, Arc::clone(&server)));
         let listening = listen(&server, listeners);
         seams.readiness.set(SERVING, Ok(()));
         let Seams { log_io, readiness, .. } = seams;
         Ok(Self {
             context,
+            lifecycle,
+            failures,
+            _collector: collector,
             cluster,
             quorum,
             server,
@@ -368,7 +427,7 @@ impl Node {
         self.endpoints.iter().map(|endpoint| format!("{}:{}", endpoint.host, endpoint.port))
     }
 
-    /// What its answers are made of.
+    /// The state that its request handlers share.
     #[must_use]
     pub const fn context(&self) -> &Context {
         &self.context
@@ -377,7 +436,7 @@ impl Node {
     /// Returns once the node has no log directory left that works, or the controller cannot be
     /// told of one that failed. It is of no use from then on.
     pub async fn failed(&self) -> NodeFailure {
-        failure::watch(&self.context).await
+        self.failures.watch().await
     }
 
     /// Ends in order: others lead what this node led, requests under way are answered, logs closed, so
@@ -389,7 +448,7 @@ impl Node {
         info!("stop");
         self.readiness.set(SERVING, Err("the node stops".to_owned()));
         self.stopping.send_replace(true);
-        broker::leave(&self.context).await;
+        self.lifecycle.controlled_shutdown().await;
         self.server.stop(DRAIN);
         let drained = async { while self.listening.join_next().await.is_some() {} };
         if time::timeout(DRAIN * 2, drained).await.is_err() {
@@ -417,37 +476,22 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// Starts what goes on beside the requests, and shows its figures.
-fn watch_over(
-    context: &Context,
-    registry: &Registry,
-    planned: Arc<AtomicU64>,
+/// Spawns the tasks that maintain the local logs: retention and checkpoints, compaction, moves
+/// between log directories, and the replacement of replicas from a failed one.
+fn spawn_log_tasks(
+    partitions: &Arc<Partitions>,
+    config: &DynamicConfig,
+    published: &Published,
+    seams: &Seams,
     stop: &watch::Receiver<bool>,
     tasks: &mut JoinSet<()>,
 ) {
-    tasks.spawn(maintenance::run(context.clone(), stop.clone()));
-    let counted = metrics::with_local_recorder(registry, cleaner::Metrics::new);
-    tasks.spawn(cleaner::run(context.clone(), counted, stop.clone()));
-    tasks.spawn(moves::run(context.clone(), stop.clone()));
-    tasks.spawn(replacement::run(context.clone(), stop.clone()));
-    let lag = lag::Lag::default();
-    tasks.spawn(lag.clone().follow(context.clone(), stop.clone()));
-    let (shown, moves) = (Arc::new((context.clone(), registry.clone())), Arc::clone(&planned));
-    // Weakly, as both hold the cluster. The task holds them until the node stops.
-    let held = Arc::downgrade(&shown);
-    context.cluster.serve_figures(Box::new(move || {
-        let shown = held.upgrade()?;
-        Some(figures::node(&shown.0, &shown.1, &moves))
-    }));
-    tasks.spawn(async move {
-        let _shown = shown;
-        future::pending::<()>().await;
-    });
-    let shown = context.clone();
-    registry.on_render(Box::new(move |render| {
-        figures::render(&shown, &planned, render);
-        lag.render(&shown, render);
-    }));
+    let (partitions, clock) = (|| Arc::clone(partitions), || Arc::clone(&seams.clock));
+    tasks.spawn(maintenance::run(partitions(), config.clone(), clock(), stop.clone()));
+    let metrics = metrics::with_local_recorder(&seams.registry, cleaner::Metrics::new);
+    tasks.spawn(cleaner::run(partitions(), config.clone(), clock(), metrics, stop.clone()));
+    tasks.spawn(moves::run(partitions(), config.clone(), stop.clone()));
+    tasks.spawn(replacement::run(partitions(), config.clone(), published.clone(), stop.clone()));
 }
 
 fn rng_uuid(rng: &mut impl Rng) -> uuid::Uuid {

@@ -11,9 +11,9 @@ use tokio::{sync::watch, task::JoinSet, time};
 
 use super::pace::Pace;
 use crate::{
-    api::Context,
     base::TopicPartition,
-    replication::{Move, Stepped},
+    cluster::view::DynamicConfig,
+    replication::{Move, Partitions, Stepped},
 };
 
 /// How soon new moves are seen, and a changed rate.
@@ -22,28 +22,31 @@ const TICK: Duration = Duration::from_millis(200);
 const WAIT: Duration = Duration::from_millis(20);
 
 /// Runs until the node stops.
-pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
+pub(super) async fn run(
+    partitions: Arc<Partitions>,
+    config: DynamicConfig,
+    mut stop: watch::Receiver<bool>,
+) {
     let mut pace = Pace::new();
     let mut running: JoinSet<(Arc<Move>, Option<Stepped>)> = JoinSet::new();
     let mut busy = BTreeSet::new();
     // The turn goes round, so that a small replica does not wait for a large one.
     let mut last: Option<TopicPartition> = None;
     loop {
-        if running.is_empty() && context.partitions.moves().is_empty() {
+        if running.is_empty() && partitions.moves().is_empty() {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
                 () = time::sleep(TICK) => continue,
             }
         }
-        let config = context.broker_config();
-        let directories = context.partitions.directories().len();
+        let config = config.current();
+        let directories = partitions.directories().len();
         let threads = config.num_replica_alter_log_dirs_threads;
         let threads = threads.and_then(|n| usize::try_from(n).ok()).unwrap_or(directories).max(1);
         let wait = pace.wait(config.replica_alter_log_dirs_io_max_bytes_per_second as f64);
         let mut began = false;
         if wait.is_none() && busy.len() < threads {
-            let moves: BTreeMap<_, _> = context
-                .partitions
+            let moves: BTreeMap<_, _> = partitions
                 .moves()
                 .into_iter()
                 .map(|one| (one.partition().id(), one))
@@ -53,9 +56,9 @@ pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
             if let Some((id, one)) = next.or_else(|| moves.iter().next()) {
                 last = Some(*id);
                 busy.insert(*id);
-                let (one, context) = (Arc::clone(one), context.clone());
+                let (one, partitions) = (Arc::clone(one), Arc::clone(&partitions));
                 running.spawn(async move {
-                    let stepped = context.partitions.step(&one).await;
+                    let stepped = partitions.step(&one).await;
                     if let Ok(Stepped::Waits) = stepped {
                         time::sleep(WAIT).await;
                     }

@@ -9,7 +9,10 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{api::Context, replication::Lost};
+use crate::{
+    cluster::view::{DynamicConfig, Published},
+    replication::{Lost, Partitions},
+};
 
 /// How often to look.
 const TICK: Duration = Duration::from_millis(500);
@@ -17,7 +20,12 @@ const TICK: Duration = Duration::from_millis(500);
 const SAY_EVERY: Duration = Duration::from_secs(600);
 
 /// Runs until the node stops.
-pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
+pub(super) async fn run(
+    partitions: Arc<Partitions>,
+    config: DynamicConfig,
+    published: Published,
+    mut stop: watch::Receiver<bool>,
+) {
     let mut failed = BTreeMap::<String, Instant>::new();
     let mut said: Option<Instant> = None;
     loop {
@@ -25,12 +33,12 @@ pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
             _ = stop.wait_for(|stop| *stop) => return,
             () = time::sleep(TICK) => {}
         }
-        for directory in context.partitions.directories() {
+        for directory in partitions.directories() {
             if directory.failure().is_some() {
                 failed.entry(directory.location()).or_insert_with(Instant::now);
             }
         }
-        let grace_ms = context.broker_config().ottla_log_dir_replacement_grace_ms;
+        let grace_ms = config.current().ottla_log_dir_replacement_grace_ms;
         let Ok(grace_ms) = u64::try_from(grace_ms) else { continue };
         let grace = Duration::from_millis(grace_ms);
         if !failed.values().any(|since| since.elapsed() >= grace) {
@@ -41,15 +49,15 @@ pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
             // It may be in any of them.
             None => failed.values().all(|since| since.elapsed() >= grace),
         };
-        let image = context.image();
-        let mut lost = context.partitions.lost(&image);
+        let image = published.image();
+        let mut lost = partitions.lost(&image);
         lost.retain(is_over);
         if lost.is_empty() {
             continue;
         }
-        let (partitions, replicas) = (Arc::clone(&context.partitions), lost.len());
-        let place = move || partitions.place_anew(&image, lost);
-        let Ok(placed) = context.partitions.blocking().run(place).await else { return };
+        let (manager, replicas) = (Arc::clone(&partitions), lost.len());
+        let place = move || manager.place_anew(&image, lost);
+        let Ok(placed) = partitions.blocking().run(place).await else { return };
         if placed > 0 {
             info!(
                 replicas = placed,

@@ -1,4 +1,4 @@
-//! Connects this node's replicas with those of other nodes: streams, questions about the ISR, deadlines.
+//! Starts replication: inbound replica streams, deadlines and AlterPartition requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,36 +7,40 @@ use kafka_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
-    api::Context,
+    cluster::{Cluster, Controllers},
     controller::{Request, Response},
+    replication::Partitions,
 };
 
 /// How long the controller may take for one answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Starts what goes on until the node stops.
-pub(super) fn start(context: &Context, tasks: &mut JoinSet<()>) {
-    // Weakly, as the partitions hold the cluster to open streams.
-    let partitions = Arc::downgrade(&context.partitions);
-    context.cluster.serve_replicas(Box::new(move |class, stream| {
-        if let Some(partitions) = partitions.upgrade() {
+/// Serves replica streams and spawns the replication tasks, which run until they are aborted.
+pub(super) fn start(cluster: &Cluster, partitions: &Arc<Partitions>, tasks: &mut JoinSet<()>) {
+    // Weak, because the partitions hold the cluster to open streams.
+    let weak = Arc::downgrade(partitions);
+    cluster.serve_replicas(Box::new(move |class, stream| {
+        if let Some(partitions) = weak.upgrade() {
             tokio::spawn(partitions.serve(class, stream));
         }
     }));
-    let partitions = Arc::clone(&context.partitions);
-    tasks.spawn(async move { partitions.keep_deadlines().await });
-    let context = context.clone();
+    let manager = Arc::clone(partitions);
+    tasks.spawn(async move { manager.keep_deadlines().await });
+    let (manager, controllers) = (Arc::clone(partitions), cluster.controllers());
     tasks.spawn(async move {
-        let ask = |request| ask(context.clone(), request).boxed();
-        context.partitions.ask_controller(&ask).await;
+        let send = |request| alter_partition(controllers.clone(), request).boxed();
+        manager.ask_controller(&send).await;
     });
 }
 
-async fn ask(context: Context, request: AlterPartitionRequest) -> Option<AlterPartitionResponse> {
+async fn alter_partition(
+    controllers: Controllers,
+    request: AlterPartitionRequest,
+) -> Option<AlterPartitionResponse> {
     let deadline = Instant::now() + PATIENCE;
     let request = Request::AlterPartition(request);
     // A copy that the leader's core does not know of could be acted on after a refusal.
-    match context.controllers.request_once(request, deadline).await {
+    match controllers.request_once(request, deadline).await {
         Ok((Response::AlterPartition(response), _)) => Some(response),
         _ => None,
     }

@@ -10,8 +10,11 @@ use tokio::{
 use tracing::debug;
 
 use crate::{
-    api::Context,
-    base::TopicId,
+    base::{NodeId, TopicId},
+    cluster::{
+        Controllers,
+        view::{DynamicConfig, Published},
+    },
     controller::{DirectoryRoom, ReplicaSizesRequest, Request, TopicSizes},
     log::LogDirectory,
     replication::Partitions,
@@ -24,11 +27,18 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// A report is at most so old when the balancer looks.
 const REPORTS_PER_LOOK: u32 = 2;
 
-/// Tells until the node stops.
-pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
-    let mut changes = context.config_changes();
+/// Reports sizes periodically until the node stops.
+pub(super) async fn run(
+    partitions: Arc<Partitions>,
+    config: DynamicConfig,
+    published: Published,
+    controllers: Controllers,
+    mut stop: watch::Receiver<bool>,
+) {
+    let node = config.node_id();
+    let mut changes = config.subscribe();
     loop {
-        let config = context.broker_config();
+        let config = config.current();
         let seconds = config.ottla_balancer_check_interval_seconds;
         let every = Duration::from_secs(u64::try_from(seconds).unwrap_or(1).max(1));
         tokio::select! {
@@ -37,20 +47,24 @@ pub(super) async fn run(context: Context, mut stop: watch::Receiver<bool>) {
             () = time::sleep(every / REPORTS_PER_LOOK) => {}
         }
         if config.ottla_balancer_enable {
-            tell(&context).await;
+            report(node, &partitions, &published, &controllers).await;
         }
     }
 }
 
-async fn tell(context: &Context) {
-    let node = context.node_id();
-    let Some(broker_epoch) = context.image().broker(node).map(|broker| broker.epoch.0) else {
+async fn report(
+    node: NodeId,
+    partitions: &Arc<Partitions>,
+    published: &Published,
+    controllers: &Controllers,
+) {
+    let Some(broker_epoch) = published.image().broker(node).map(|broker| broker.epoch.0) else {
         return;
     };
-    let partitions = Arc::clone(&context.partitions);
-    let rooms = context.partitions.blocking().run(move || rooms(&partitions));
+    let manager = Arc::clone(partitions);
+    let rooms = partitions.blocking().run(move || rooms(&manager));
     let Ok(directories) = rooms.await else { return };
-    let led = context.partitions.all().into_iter().filter(|one| one.leader_epoch().is_some());
+    let led = partitions.all().into_iter().filter(|one| one.leader_epoch().is_some());
     let led: Vec<_> = led.map(|one| (one.id(), one.log().size_bytes())).collect();
     // A node that leads nothing has room all the same.
     let chunks = led.chunks(REQUEST_MAX).chain(led.is_empty().then_some(&[][..]));
@@ -69,7 +83,7 @@ async fn tell(context: &Context) {
         let request = ReplicaSizesRequest { broker_id, broker_epoch, topics, directories };
         let request = Request::ReplicaSizes(request);
         let deadline = Instant::now() + PATIENCE;
-        if let Err(error) = context.controllers.request(request, None, deadline).await {
+        if let Err(error) = controllers.request(request, None, deadline).await {
             // It is told anew soon; until then it goes by what it knows.
             debug!(%error, "the controller was not told how large partitions are");
             return;
