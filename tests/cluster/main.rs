@@ -28,8 +28,14 @@ mod throttle;
 mod topics;
 mod unclean_election;
 
-// The paths under which `planned_stop` imports the harness.
+// The names under which `planned_stop` uses the harness.
 use common as wait;
 mod machine {
     pub(crate) use crate::common::{TestCluster as World, TestNode as Served};
+
+    impl Served {
+        pub(crate) fn figure(&self, name: &str) -> Option<f64> {
+            self.metric(name)
+        }
+    }
 }
