@@ -28,7 +28,8 @@ use super::{
 
 /// Enables the failure detector with its production timeout. Test clusters run without it by
 /// default, because a CPU stall would fence a healthy broker.
-pub(crate) const FAILURE_DETECTOR: (&str, &str) = ("ottla.cluster.suspicion.timeout.ms", "500");
+pub(crate) const FAILURE_DETECTOR: (&str, &str) =
+    ("ottla.cluster.failure.detector.timeout.ms", "500");
 
 /// A small offsets topic, which is faster to create than the default of 50 partitions.
 const ONE_OFFSETS_PARTITION: (&str, &str) = ("offsets.topic.num.partitions", "1");
