@@ -326,4 +326,4 @@ fn mount_all(wanted: Vec<Wanted>) -> io::Result<(BTreeMap<Id, Disk>, PathBuf)> {
 }
 
 #[cfg(test)]
-mod tests;
+mod privileged;

@@ -1,4 +1,4 @@
-//! Disks as a process sees them that is where they are.
+//! Tests of the FUSE disks from inside their mount namespace. They need root and FUSE.
 
 use std::process::{Command, Output};
 
@@ -8,17 +8,11 @@ use super::*;
 
 const NODE: u32 = 1;
 
-/// Disks of one node; none without root's rights, which the suite reports as left out.
-fn disks() -> Option<(tempfile::TempDir, Disks)> {
+/// Mounts the disks of one node.
+fn disks() -> (tempfile::TempDir, Disks) {
     let directory = tempfile::tempdir().unwrap();
-    match Disks::new(1, directory.path()) {
-        Ok(disks) => Some((directory, disks)),
-        Err(error @ DiskError::Mount(_)) => {
-            println!("left out: {error:?}");
-            None
-        }
-        Err(error) => panic!("{error}"),
-    }
+    let disks = Disks::new(1, directory.path()).expect("mounting needs root and FUSE");
+    (directory, disks)
 }
 
 /// Runs a script where the disks are, in the first of them.
@@ -36,8 +30,9 @@ fn says(disks: &Disks, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn only_what_was_synced_is_there_after_a_power_cut() {
-    let Some((_directory, disks)) = disks() else { return };
+    let (_directory, disks) = disks();
     says(&disks, "mkdir logs && echo kept > logs/a && sync logs/a logs .");
     says(&disks, "echo more >> logs/a && echo lost > logs/b && sync logs/b");
     assert_eq!(says(&disks, "cat logs/*"), "kept\nmore\nlost\n");
@@ -48,8 +43,9 @@ fn only_what_was_synced_is_there_after_a_power_cut() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_sync_that_is_under_way_as_the_power_goes_does_not_count() {
-    let Some((_directory, disks)) = disks() else { return };
+    let (_directory, disks) = disks();
     says(&disks, "echo kept > a && sync a .");
     disks.switch_off(NODE);
     assert!(!run(&disks, "echo more >> a").status.success());
@@ -59,8 +55,9 @@ fn a_sync_that_is_under_way_as_the_power_goes_does_not_count() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_is_there_after_an_orderly_end_stays() {
-    let Some((_directory, disks)) = disks() else { return };
+    let (_directory, disks) = disks();
     says(&disks, "echo kept > a");
     disks.settle(NODE).unwrap();
     disks.cut_power(NODE, None).unwrap();
@@ -68,8 +65,9 @@ fn what_is_there_after_an_orderly_end_stays() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_disk_fills_up_fails_and_recovers() {
-    let Some((_directory, disks)) = disks() else { return };
+    let (_directory, disks) = disks();
     says(&disks, "head -c 100000 /dev/urandom > a");
     disks.set(NODE, 1, Conditions { full: true, ..Conditions::default() });
     assert!(!run(&disks, "echo more > b").status.success());
@@ -85,19 +83,9 @@ fn a_disk_fills_up_fails_and_recovers() {
 }
 
 #[test]
-fn a_slow_disk_takes_its_time_to_sync() {
-    let Some((_directory, disks)) = disks() else { return };
-    says(&disks, "echo kept > a");
-    let delay = Duration::from_millis(300);
-    disks.set(NODE, 1, Conditions { delay, ..Conditions::default() });
-    let begun = tokio::time::Instant::now();
-    says(&disks, "sync a");
-    assert!(begun.elapsed() >= delay);
-}
-
-#[test]
+#[ignore = "needs root and FUSE"]
 fn a_flipped_bit_is_read_and_all_files_are_left_in_the_end() {
-    let Some((directory, disks)) = disks() else { return };
+    let (directory, disks) = disks();
     says(&disks, "mkdir logs && head -c 5000 /dev/zero > logs/a && echo b > logs/b");
     let mut rng = StdRng::seed_from_u64(1);
     let (path, at) = disks.flip_bit(NODE, |path| path.ends_with("a"), &mut rng).unwrap().unwrap();
@@ -111,8 +99,9 @@ fn a_flipped_bit_is_read_and_all_files_are_left_in_the_end() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn files_can_be_mapped_sent_and_locked() {
-    let Some((_directory, disks)) = disks() else { return };
+    let (_directory, disks) = disks();
     let script = "python3 -c \"
 import fcntl, mmap, os
 file = open('a', 'w+b')
@@ -127,4 +116,20 @@ os.posix_fallocate(file.fileno(), 0, 60000)
 assert os.path.getsize('a') == 60000
 \"";
     says(&disks, script);
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root and FUSE"]
+    fn a_slow_disk_takes_its_time_to_sync() {
+        let (_directory, disks) = disks();
+        says(&disks, "echo kept > a");
+        let delay = Duration::from_millis(300);
+        disks.set(NODE, 1, Conditions { delay, ..Conditions::default() });
+        let begun = tokio::time::Instant::now();
+        says(&disks, "sync a");
+        assert!(begun.elapsed() >= delay);
+    }
 }
