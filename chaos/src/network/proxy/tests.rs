@@ -154,11 +154,10 @@ async fn a_connection_is_passed_on_when_no_direction_is_cut() {
     assert_eq!(&read(&mut server).await, b"asks");
 }
 
-#[tokio::test]
-async fn bytes_that_are_delayed_keep_their_order() {
+/// Sends numbers over a link with delay and jitter, checks their order, and returns the time taken.
+async fn send_with_delay(delay: Duration) -> Duration {
     let network = network().await;
     let (mut server, mut client) = connected(&network).await;
-    let delay = Duration::from_millis(30);
     let slow = Conditions { cut: false, delay, jitter: delay, ..CUT };
     network.set(BTreeMap::from([((CLIENTS, 1), slow)]));
     let began = Instant::now();
@@ -169,7 +168,12 @@ async fn bytes_that_are_delayed_keep_their_order() {
     for number in 0..100_u32 {
         assert_eq!(u32::from_be_bytes(read(&mut server).await), number);
     }
-    assert!(began.elapsed() >= delay);
+    began.elapsed()
+}
+
+#[tokio::test]
+async fn bytes_that_are_delayed_keep_their_order() {
+    send_with_delay(Duration::from_millis(30)).await;
 }
 
 #[tokio::test]
@@ -189,4 +193,14 @@ async fn a_connection_to_a_node_that_is_not_there_breaks_off() {
 async fn networks_side_by_side_have_addresses_of_their_own() {
     let (one, other) = (network().await, network().await);
     assert_ne!(one.place(1), other.place(1));
+}
+
+mod timed {
+    use super::*;
+
+    #[tokio::test]
+    async fn bytes_arrive_no_earlier_than_the_delay() {
+        let delay = Duration::from_millis(30);
+        assert!(send_with_delay(delay).await >= delay);
+    }
 }

@@ -253,9 +253,8 @@ fn no_size_is_too_large() {
     assert_eq!(counts(&nodes, &all), [2, 2]);
 }
 
-/// As long as a controller may be busy with it, with room for a slow machine.
-#[test]
-fn a_look_at_a_large_cluster_is_short() {
+/// Plans for 40,000 partitions, skewed and then evenly spread. Returns how long each plan took.
+fn plan_large_clusters() -> [Duration; 2] {
     let list: Vec<_> = (0..10).map(|id| (id, None, TAKES)).collect();
     // The last two brokers are new, and the first leads all.
     let replicas: Vec<Vec<u32>> =
@@ -273,8 +272,12 @@ fn a_look_at_a_large_cluster_is_short() {
     let even = partitions(&even.iter().map(Vec::as_slice).collect::<Vec<_>>());
     let began = Instant::now();
     drop(plan(&nodes, &even, 5));
-    let took = [took, began.elapsed()];
-    assert!(took.iter().all(|took| *took < Duration::from_secs(60)), "{took:?}");
+    [took, began.elapsed()]
+}
+
+#[test]
+fn a_plan_for_a_large_cluster_has_the_requested_number_of_moves() {
+    plan_large_clusters();
 }
 
 fn cluster() -> impl Strategy<Value = (BTreeMap<NodeId, Node>, Vec<Replicas<usize>>)> {
@@ -462,5 +465,16 @@ proptest! {
         // Nothing is carried around: each replica moves less than twice.
         let all = grown.all.len() * grown.count;
         prop_assert!(copied < 2 * all, "{} copied of {}", copied, all);
+    }
+}
+
+mod timed {
+    use super::*;
+
+    /// Planning blocks the controller. The limit allows for a slow machine.
+    #[test]
+    fn planning_for_a_large_cluster_is_fast() {
+        let took = plan_large_clusters();
+        assert!(took.iter().all(|took| *took < Duration::from_secs(60)), "{took:?}");
     }
 }

@@ -192,8 +192,8 @@ async fn the_store_of_another_node_or_cluster_is_refused() {
     assert!(matches!(error, StartError::Foreign { .. }));
 }
 
-#[tokio::test]
-async fn a_failed_sync_is_fatal_and_acknowledges_nothing() {
+/// Fails a sync, waits for the fatal error, and checks that the proposal is still pending `later`.
+async fn fail_a_sync(later: Duration) {
     let store = Arc::new(MemStore::new());
     let (environment, failures) = environment(Arc::clone(&store) as Arc<dyn Store>);
     let bootstrap = Some(Bootstrap::single(member(1), cluster()).into());
@@ -203,10 +203,24 @@ async fn a_failed_sync_is_fatal_and_acknowledges_nothing() {
     handle.propose(b"a".to_vec(), None).await.unwrap();
     store.fail_next_persist();
     let mut lost = Box::pin(handle.propose(b"b".to_vec(), None));
-    let waited = tokio::time::timeout(Duration::from_millis(200), &mut lost).await;
+    let failed = async {
+        while failures.0.lock().is_empty() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::select! {
+        outcome = &mut lost => panic!("the proposal completed: {outcome:?}"),
+        failed = tokio::time::timeout(Duration::from_secs(60), failed) => failed.unwrap(),
+    }
+    let waited = tokio::time::timeout(later, &mut lost).await;
     assert!(waited.is_err(), "{waited:?}");
     assert!(matches!(failures.0.lock()[..], [Fatal::Store(StoreError::Injected)]));
     assert!(!handle.image().0.contains_key(&b"b"[..]));
+}
+
+#[tokio::test]
+async fn a_failed_sync_is_fatal_and_acknowledges_nothing() {
+    fail_a_sync(Duration::ZERO).await;
 }
 
 /// A leader reads older entries for a peer that lags, since none are in memory after a restart.
@@ -369,4 +383,13 @@ async fn restart_time() {
 fn bootstrap_of_one_names_the_node() {
     let bootstrap = Bootstrap::single(member(5), cluster());
     assert_eq!(bootstrap.voters, BTreeMap::from([(1, member(5))]));
+}
+
+mod timed {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_proposal_stays_pending_after_a_failed_sync() {
+        fail_a_sync(Duration::from_millis(200)).await;
+    }
 }
