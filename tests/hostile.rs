@@ -287,7 +287,7 @@ async fn configurations_of_invented_groups_are_not_told_without_end() {
     assert!(told.iter().all(|one| !one.configs.is_empty()));
     assert!(told.len() <= 10_000, "{} were told", told.len());
     let error = refused.first().and_then(|one| one.error_message.as_deref());
-    assert_eq!(error, Some("Ask for fewer at a time"));
+    assert_eq!(error, Some("Too many resources in one request; describe fewer at a time"));
     served.node.stop().await.unwrap();
 }
 

@@ -70,7 +70,7 @@ async fn the_first_node_of_a_cluster_founds_no_other_after_its_disk_was_replaced
     // Its seeds name nobody else.
     let wiped = cluster.start(1, &Machine::default(), &[1]);
     let refused = wiped.bootstrap(&[1]).await.unwrap_err().to_string();
-    assert!(refused.contains("node 2 belongs to a cluster already"), "{refused}");
+    assert!(refused.contains("node 2 already belongs to a cluster"), "{refused}");
     let why = wiped.waits_for("node 2 belongs to a cluster").await;
     assert!(why.contains("ottla quorum recover"), "{why}");
 }
@@ -120,8 +120,8 @@ async fn a_node_whose_disk_was_replaced_neither_starts_anew_nor_counts_as_what_i
 
     // The old disk turns up again: it is not let in beside its successor.
     let old = cluster.start(3, &machines[2], &[1, 2, 3]);
-    let why = old.waits_for("not part of the cluster any more").await;
-    assert!(why.contains("empty its data directories"), "{why}");
+    let why = old.waits_for("no longer part of the cluster").await;
+    assert!(why.contains("wipe its data directories"), "{why}");
     for node in served {
         node.stop().await;
     }

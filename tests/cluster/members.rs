@@ -51,7 +51,7 @@ async fn a_cluster_of_one_grows_to_three_voters_and_its_first_node_leaves_them()
     // It is a learner now, and serves on.
     first.create_topic("after").await;
     let learner = later[0].voters(Lead, 1).await.unwrap_err();
-    assert!(learner.to_string().contains("only a voter can lead"), "{learner}");
+    assert!(learner.to_string().contains("only a voter can be the leader"), "{learner}");
 
     for node in later.into_iter().chain([first]) {
         node.stop().await;
@@ -129,7 +129,7 @@ async fn who_adds_a_voter_that_is_away_is_told_so() {
     let cluster = first.cluster();
     let refused = cluster.change_voters(Add, NodeId(2), None, deadline).await.unwrap_err();
     drop(cluster);
-    assert!(refused.to_string().contains("node 2 was not heard of lately"), "{refused}");
+    assert!(refused.to_string().contains("node 2 has not responded recently"), "{refused}");
     first.stop().await;
 }
 

@@ -31,7 +31,7 @@ async fn a_survivor_of_a_lost_majority_goes_on_alone_and_takes_nodes_in() {
 
     // A former voter that comes back with its disk, alone, is told that it is none any more.
     let former = cluster.start(3, &machines[2], &[1, 2, 3]);
-    former.waits_for("is not part of the cluster any more").await;
+    former.waits_for("is no longer part of the cluster").await;
     assert_eq!(voters(&first.describe().await), [1]);
 
     // With a new disk a former voter is a node like any other; and so is one that never was there.

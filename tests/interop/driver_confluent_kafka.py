@@ -473,7 +473,7 @@ def no_transactions():
         code = error.args[0].code()
         expect(code, KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "error")
         expect_true(error.args[0].fatal(), "the error is final")
-        expect_true("Transactions are not served" in str(error), f"the reason is in {error}")
+        expect_true("Transactions are not supported" in str(error), f"the reason is in {error}")
     expect_true(time.monotonic() - started < 5, "it fails at once")
 
 

@@ -72,7 +72,7 @@ status() {
   ottla cluster status | has "there"
   ottla --output json cluster status | has '"under_replicated": 0'
   ottla node list | has "there"
-  fails 1 'belongs to a cluster already' cluster bootstrap --voters 1
+  fails 1 'already belongs to a cluster' cluster bootstrap --voters 1
   fails 3 'ottla.http.listener' cluster status --http 127.0.0.1:1
 }
 

@@ -160,8 +160,8 @@ impl Run {
         self.refused(None, "cannot open the metadata store").await?;
         self.nodes.stop(SURVIVOR).await?;
         self.make(2, "without-the-survivor").await?;
-        self.report.refused_alive = self.refused(None, "the metadata quorum lives").await?;
-        self.refused(Some("yes"), "the metadata quorum lives").await?;
+        self.report.refused_alive = self.refused(None, "the metadata quorum is available").await?;
+        self.refused(Some("yes"), "the metadata quorum is available").await?;
         self.nodes.start(SURVIVOR, &[1, 2, 3])?;
         self.make(SURVIVOR, "with-the-survivor").await
     }

@@ -48,7 +48,10 @@ pub(super) fn describe_configs(
             matches!(kind, Some(ConfigResourceType::Group | ConfigResourceType::ClientMetrics));
         any_name += usize::from(is_any_name);
         let entries = match is_any_name && any_name > ANY_NAME_MAX {
-            true => Err(WireError::new(ResponseError::InvalidRequest, "Ask for fewer at a time")),
+            true => Err(WireError::new(
+                ResponseError::InvalidRequest,
+                "Too many resources in one request; describe fewer at a time",
+            )),
             false => entries(&image, &context.node, &resource),
         };
         shown.result(resource, entries)
@@ -84,8 +87,8 @@ fn entries(
             if name.parse() != Ok(node.node_id.0) {
                 let id = node.node_id;
                 return invalid(format!(
-                    "Only broker {id} and the default of all brokers (an empty name) can be \
-                     described here, not '{name}': ask that broker"
+                    "This node can describe only broker {id} and the cluster-wide default (an \
+                     empty name), not '{name}': send the request to that broker"
                 ));
             }
             config::describe_broker(layers)

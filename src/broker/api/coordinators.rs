@@ -40,15 +40,16 @@ pub(super) async fn find_coordinator(
     }
     let find = |key: &str| match request.key_type {
         KEY_TYPE_GROUP => match group_coordinator(&image, key, listener) {
-            Ok(found) if found.is_cut_off(context) => {
-                Err(unavailable("This node is cut off, and others may keep the group by now"))
-            }
+            Ok(found) if found.is_cut_off(context) => Err(unavailable(
+                "This node is isolated from the cluster, and the group may have a new \
+                     coordinator",
+            )),
             found => found,
         },
         KEY_TYPE_TRANSACTION => Err(no_transactions()),
         other => Err(WireError::new(
             ResponseError::InvalidRequest,
-            format!("There is no coordinator of type {other}"),
+            format!("Unknown coordinator type {other}"),
         )),
     };
     let keys = if version >= 4 { request.coordinator_keys } else { vec![request.key] };
@@ -61,7 +62,7 @@ pub(super) async fn find_coordinator(
 pub(super) fn no_transactions() -> WireError {
     WireError::new(
         ResponseError::TransactionalIdAuthorizationFailed,
-        "Transactions are not served yet: produce without transactional.id",
+        "Transactions are not supported yet: produce without transactional.id",
     )
 }
 

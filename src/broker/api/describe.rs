@@ -55,7 +55,7 @@ fn describe_cluster_of(
         _ => Some(ResponseError::UnsupportedEndpointType),
     };
     if let Some(code) = code {
-        let message = format!("There is no endpoint of type {} here", request.endpoint_type);
+        let message = format!("Unsupported endpoint type {}", request.endpoint_type);
         return response.with_error_code(code.code()).with_error_message(Some(message.into()));
     }
     let with_fenced = version >= 2 && request.include_fenced_brokers;

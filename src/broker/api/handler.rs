@@ -55,7 +55,7 @@ impl Handler for Api {
         let request = match decode(frame, memory).await {
             Ok(request) => request,
             Err(error) => {
-                debug!(peer = %session.connection.peer, %error, "a request cannot be answered");
+                debug!(peer = %session.connection.peer, %error, "cannot handle a request");
                 return refusal(&error).into();
             }
         };

@@ -67,7 +67,10 @@ async fn alter_one(
         .filter(|known| known.partition(index).is_some())
         .map(|known| TopicPartition { topic: known.id, partition: index });
     let error = context.partitions.move_replica(topic, id, index, path).await.err()?;
-    tracing::warn!(topic, partition = %index, path, %error, "a replica does not move");
+    tracing::warn!(
+        topic, partition = %index, path, %error,
+        "cannot move the replica to another log directory"
+    );
     Some(match error {
         MoveError::NoDirectory { .. } => ResponseError::LogDirNotFound,
         MoveError::Offline { .. } | MoveError::Log(_) => ResponseError::KafkaStorageError,

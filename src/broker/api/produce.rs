@@ -89,7 +89,8 @@ pub(super) async fn start(
                     Either::Left((Err(_), _)) => Err(ResponseError::NotLeaderOrFollower.into()),
                     Either::Right(_) => Err(WireError::new(
                         ResponseError::RequestTimedOut,
-                        "the replicas did not acknowledge in time; the records may be kept",
+                        "timed out waiting for the replicas to acknowledge; the records may still \
+                         be committed",
                     )),
                 },
             };
@@ -166,7 +167,7 @@ fn checked(
     if topic.is_internal() {
         return Err(WireError::new(
             ResponseError::InvalidTopicException,
-            format!("{} is written by the cluster only", topic.name),
+            format!("{} is an internal topic; clients cannot write to it", topic.name),
         ));
     }
     let now_ms = context.clock.wall_ms();

@@ -196,7 +196,7 @@ struct Change<'a> {
 async fn change_voters(context: &Context, asked: Change<'_>) -> Result<(), WireError> {
     let cluster_id = context.image().cluster_id().map(|id| id.to_string());
     if asked.cluster_id.is_some() && asked.cluster_id != cluster_id.as_deref() {
-        let message = "The request names another cluster.";
+        let message = "The request's cluster id does not match this cluster.";
         return Err(WireError::new(ResponseError::InconsistentClusterId, message));
     }
     let node = u32::try_from(asked.voter_id).map_err(|_| ResponseError::InvalidRequest)?;

@@ -34,20 +34,20 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub enum BootstrapError {
     /// There is one.
     #[error(
-        "node {node} belongs to a cluster already: a cluster is bootstrapped once; nodes that start \
-         with its seeds join by themselves"
+        "node {node} already belongs to a cluster: bootstrap a cluster only once; nodes started \
+         with its seeds join automatically"
     )]
     Exists {
         /// Who has a past.
         node: NodeId,
     },
     /// Nobody is to vote.
-    #[error("name at least one voter")]
+    #[error("specify at least one voter")]
     NoVoters,
     /// A voter was not found.
     #[error(
-        "voter {node} does not answer: start it, and see that its cluster listener is among \
-         ottla.seeds of this node{silent}"
+        "voter {node} does not respond: start it, and check that its cluster listener is in this \
+         node's ottla.seeds{silent}"
     )]
     SilentVoter {
         /// Who is missing.
@@ -57,8 +57,8 @@ pub enum BootstrapError {
     },
     /// A seed was not found: it may belong to a cluster.
     #[error(
-        "seed {address} does not answer ({why}): it may belong to a cluster already; start it, or \
-         take it out of ottla.seeds"
+        "seed {address} does not respond ({why}) and may already belong to a cluster: start it, or \
+         remove it from ottla.seeds"
     )]
     SilentSeed {
         /// The seed.
@@ -67,14 +67,14 @@ pub enum BootstrapError {
         why: String,
     },
     /// Two nodes have one id.
-    #[error("two nodes say that they are node {node}: give each a node.id of its own")]
+    #[error("two nodes claim node id {node}: give each a unique node.id")]
     Duplicate {
         /// The id.
         node: NodeId,
     },
     /// Without certificates there is no other node.
     #[error(
-        "voters {others} are not this node, but it has no certificate to reach others with: set \
+        "cannot connect to voters {others} because this node has no certificate: set \
          ottla.cluster.tls.ca, cert and key"
     )]
     NoCertificate {
@@ -82,7 +82,7 @@ pub enum BootstrapError {
         others: String,
     },
     /// A node did not promise itself.
-    #[error("node {node} does not take part: {why}; nothing was changed")]
+    #[error("node {node} cannot join the bootstrap: {why}; nothing was changed")]
     NotPromised {
         /// Who.
         node: NodeId,
@@ -90,7 +90,7 @@ pub enum BootstrapError {
         why: String,
     },
     /// No voter took the news.
-    #[error("no voter confirmed in time: look at /readyz of the nodes, then try again")]
+    #[error("timed out waiting for a voter to confirm: check /readyz on the nodes, then try again")]
     NotConfirmed,
 }
 
@@ -130,7 +130,7 @@ impl Cluster {
         let cluster_id = self.0.config.cluster_id.unwrap_or_else(|| ClusterId(self.new_id()));
         let chosen = members.values().filter(|member| voters.contains(&member.node_id));
         let bootstrap = Bootstrap { cluster_id, voters: (1..).zip(chosen.copied()).collect() };
-        info!(%cluster_id, voters = ?voters, "bootstrap a cluster");
+        info!(%cluster_id, voters = ?voters, "bootstrapping the cluster");
         let unconfirmed = self.name_voters(founding, &bootstrap).await?;
         let leader = self.first_leader(voters).await;
         let voters = voters.iter().copied().collect();
@@ -195,7 +195,7 @@ impl Cluster {
         let told = bootstrap.voters.values().map(async |voter| {
             let answer = self.ask_to_found(voter.node_id, Ask::Found(found.clone())).await;
             answer.map_err(|why| {
-                warn!(node = %voter.node_id, why, "a first voter did not confirm");
+                warn!(node = %voter.node_id, why, "an initial voter did not confirm the bootstrap");
                 voter.node_id
             })
         });
@@ -218,7 +218,7 @@ impl Cluster {
         match answer {
             Answer::Done(_) => Ok(()),
             Answer::Refused(refused) => Err(refused.text),
-            _ => Err("it did not say in time what became of it".to_owned()),
+            _ => Err("it did not report the result in time".to_owned()),
         }
     }
 

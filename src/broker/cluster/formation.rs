@@ -76,13 +76,13 @@ impl Formation {
         let mut outcome = Ok(());
         self.0.send_if_modified(|stage| {
             let Stage::Waiting(promised) = stage else {
-                outcome = Err("it belongs to a cluster already, or is about to");
+                outcome = Err("it already belongs to a cluster, or is joining one");
                 return false;
             };
             let other =
                 promised.as_ref().filter(|(id, until)| *id != promise.founding && *until > now);
             if other.is_some() {
-                outcome = Err("another bootstrap is under way there: try again in a moment");
+                outcome = Err("another bootstrap is in progress on that node: try again shortly");
                 return false;
             }
             *promised = Some((promise.founding, now + PROMISE));
@@ -94,7 +94,7 @@ impl Formation {
     /// Makes this node a first voter, if it has promised itself to this founding.
     pub(super) fn name(&self, founding: &[u8], bootstrap: Bootstrap) -> Result<(), &'static str> {
         let now = Instant::now();
-        let mut outcome = Err("it belongs to a cluster already, or is about to");
+        let mut outcome = Err("it already belongs to a cluster, or is joining one");
         self.0.send_if_modified(|stage| match stage {
             Stage::Waiting(Some((id, until))) if id == founding && *until > now => {
                 outcome = Ok(());
@@ -102,7 +102,7 @@ impl Formation {
                 true
             }
             Stage::Waiting(_) => {
-                outcome = Err("its promise is void, as the bootstrap took too long");
+                outcome = Err("its reservation expired because the bootstrap took too long");
                 false
             }
             Stage::Named(known) if *known == bootstrap => {
@@ -232,7 +232,7 @@ impl Cluster {
 
     async fn ask_seed(&self, seed: &Address) -> Seed {
         let Some(transport) = self.transport() else {
-            return Seed::Silent("this node has no certificate for the cluster plane".to_owned());
+            return Seed::Silent("this node has no inter-node TLS certificate".to_owned());
         };
         let deadline = Instant::now() + PATIENCE;
         let peer = match transport.discover(seed, deadline).await {
@@ -257,7 +257,7 @@ impl Cluster {
     async fn ask_standing(&self, peer: Arc<PeerInfo>, deadline: Instant) -> Seed {
         match self.ask(peer.node_id, Ask::Inquire(Inquire {}), deadline).await {
             Ok(Answer::Standing(standing)) => Seed::Node(peer, standing),
-            Ok(_) => Seed::Silent(format!("node {} gives no sensible answer", peer.node_id)),
+            Ok(_) => Seed::Silent(format!("node {} sent an invalid response", peer.node_id)),
             Err(error) => Seed::Silent(error.to_string()),
         }
     }
@@ -274,8 +274,8 @@ impl Cluster {
             let callers = self.ask_callers(until).await;
             if let Some((peer, _)) = callers.iter().find_map(Seed::member) {
                 return Err(format!(
-                    "node {} belongs to a cluster already, and knows it as a part of that; it joins \
-                     by itself, or says on /readyz what is in the way",
+                    "node {} already belongs to a cluster that lists it as a member; it will join \
+                     automatically, or report the blocker on /readyz",
                     peer.node_id
                 ));
             }
@@ -289,8 +289,8 @@ impl Cluster {
                 Some(_) if Instant::now() + ROUND < until => sleep(ROUND).await,
                 Some(why) => {
                     return Err(format!(
-                        "a node that connects to it may belong to a cluster, and does not answer \
-                         ({why}): try again once that one answers or is stopped"
+                        "a node that connects to it may belong to a cluster and does not respond \
+                         ({why}): try again once that node responds or is stopped"
                     ));
                 }
             }
@@ -309,7 +309,7 @@ impl Cluster {
             let named = standing.found.as_ref().and_then(Found::bootstrap);
             let named = named.filter(|one| one.voters.values().any(|voter| *voter == member));
             if let Some(bootstrap) = named {
-                info!("learned from another node that this one is a first voter");
+                info!("learned from another node that this node is an initial voter");
                 if self.0.formation.learn(&bootstrap) {
                     return Ok(Origin::Bootstrap(bootstrap));
                 }
@@ -345,8 +345,8 @@ impl Cluster {
         let leader = standing.leader.as_ref().filter(|leader| leader.node_id != self.node_id().0);
         let Some(leader) = leader else {
             return Err(format!(
-                "node {} belongs to a cluster whose quorum has no leader: start more of its voters, \
-                 or recover it where they are lost (`ottla quorum recover`)",
+                "node {} belongs to a cluster whose quorum has no leader: start more of its \
+                 voters, or run `ottla quorum recover` if they are permanently lost",
                 peer.node_id
             ));
         };
@@ -356,8 +356,10 @@ impl Cluster {
         match self.ask(leader_id, Ask::Join(Join { who }), deadline).await {
             Ok(Answer::Joined(Joined { peer_id })) => Ok(peer_id),
             Ok(Answer::Refused(refused)) => Err(refused.text),
-            Ok(_) => Err("the leader of the metadata quorum changes".to_owned()),
-            Err(error) => Err(format!("the leader, node {leader_id}, cannot be asked: {error}")),
+            Ok(_) => Err("the metadata quorum leader is changing".to_owned()),
+            Err(error) => {
+                Err(format!("the request to the leader, node {leader_id}, failed: {error}"))
+            }
         }
     }
 
@@ -441,8 +443,8 @@ fn waits_for(own: NodeId, found: &[(Address, Seed)]) -> String {
     let waiting = names.join(", ");
     if !silent.is_empty() {
         return format!(
-            "this node belongs to no cluster yet, and its seeds do not all answer: start them, or take \
-             them out of ottla.seeds. Waiting: {waiting}. {}",
+            "this node belongs to no cluster yet, and some seeds do not respond: start them, or \
+             remove them from ottla.seeds. Waiting: {waiting}. {}",
             silent.join("; ")
         );
     }
@@ -450,8 +452,8 @@ fn waits_for(own: NodeId, found: &[(Address, Seed)]) -> String {
     let odd = names.len().min(5).div_ceil(2) * 2 - 1;
     let voters = names[..odd].join(",");
     format!(
-        "this node belongs to no cluster yet. Waiting: {waiting}. Run `ottla cluster bootstrap --voters \
-         {voters}` once, for any one of them"
+        "this node belongs to no cluster yet. Waiting: {waiting}. Run `ottla cluster bootstrap \
+         --voters {voters}` once, against any one of them"
     )
 }
 

@@ -20,21 +20,24 @@ pub enum LeaderError {
     #[error("this node belongs to no cluster yet")]
     NoCluster,
     /// Nobody was found who leads; nothing was done.
-    #[error("the metadata quorum has no leader that can be reached")]
+    #[error("the metadata quorum has no reachable leader")]
     NoLeader,
     /// It may have happened, or not.
-    #[error("the leader of the metadata quorum did not answer in time; it may have done it or not")]
+    #[error(
+        "the request to the metadata quorum leader timed out and may or may not have been applied; \
+         check the current state"
+    )]
     Unknown,
 }
 
 /// Why a node gave no answer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AskError {
-    #[error("this node has no certificate for the cluster plane")]
+    #[error("this node has no inter-node TLS certificate")]
     Alone,
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("its answer cannot be read")]
+    #[error("cannot decode its response")]
     Malformed,
 }
 

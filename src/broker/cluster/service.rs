@@ -41,7 +41,7 @@ impl Service for Plane {
     fn message(&self, from: &Arc<PeerInfo>, message: Bytes) {
         let Some(cluster) = self.cluster() else { return };
         let Ok(message) = Message::parse_from_bytes(&message) else {
-            return tracing::warn!(node = %from.node_id, "a Raft message cannot be read");
+            return tracing::warn!(node = %from.node_id, "cannot decode a Raft message");
         };
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         if let (false, Some(quorum)) = (is_snapshot, cluster.quorum())
@@ -119,23 +119,21 @@ impl Cluster {
             Ask::Controller(request) => self.decide_for(request, deadline).await,
             Ask::Voters(voters) => self.change_voters_here(voters, deadline).await,
             Ask::Describe(_) => self.describe_here(deadline).await,
-            _ => Answer::refused("this is not for the leader"),
+            _ => Answer::refused("the quorum leader does not handle this request type"),
         }
     }
 
     /// This node is to be a first voter. Answered once it is one, durably.
     pub(super) async fn become_voter(&self, found: &Found, deadline: Instant) -> Answer {
         let Some(bootstrap) = found.bootstrap() else {
-            return Answer::refused("the list of first voters cannot be read");
+            return Answer::refused("cannot decode the list of initial voters");
         };
         if !bootstrap.voters.values().any(|voter| *voter == self.member()) {
-            return Answer::refused(
-                "it is not among the first voters, or its disk is another by now",
-            );
+            return Answer::refused("it is not an initial voter, or its directory id has changed");
         }
         let own = self.0.config.cluster_id;
         if own.is_some_and(|cluster| cluster != bootstrap.cluster_id) {
-            return Answer::refused("its certificate names another cluster");
+            return Answer::refused("its certificate belongs to another cluster");
         }
         if let Err(why) = self.0.formation.name(&found.founding, bootstrap) {
             return Answer::refused(why);

@@ -49,13 +49,13 @@ enum Broken {
     Stream(#[from] StreamError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    #[error("the receiver is busy with another")]
+    #[error("the receiver is busy with another snapshot")]
     Busy,
-    #[error("the receiver does not need it any more")]
+    #[error("the receiver no longer needs the snapshot")]
     NotWanted,
-    #[error("the peer takes too long")]
+    #[error("the peer timed out")]
     TooSlow,
-    #[error("the peer does not follow the protocol")]
+    #[error("the peer violated the protocol")]
     Malformed,
 }
 
@@ -73,23 +73,24 @@ pub(super) async fn carry(transport: Transport, node: NodeId, source: SnapshotSo
         match send(&transport, node, &source).await {
             Ok(bytes) => {
                 let took = started.elapsed();
-                info!(%node, bytes, ?took, "sent a snapshot of the metadata");
+                info!(%node, bytes, ?took, "sent a metadata snapshot");
                 return source.arrived();
             }
             Err(error) if error.may_go_on() => {
-                debug!(%node, attempt, %error, "the snapshot of the metadata broke off");
+                debug!(%node, attempt, %error, "the metadata snapshot transfer was interrupted");
                 sleep(PAUSE * attempt).await;
             }
             Err(Broken::Snapshot(SnapshotError::Store(error))) => {
                 return error!(
                     %node, %error,
-                    "the metadata cannot be read to be sent: replace this node's disk, or its metadata"
+                    "cannot read the metadata to send a snapshot: replace this node's disk or its \
+                     metadata"
                 );
             }
-            Err(error) => return debug!(%node, %error, "no snapshot of the metadata is sent"),
+            Err(error) => return debug!(%node, %error, "skipped sending a metadata snapshot"),
         }
     }
-    warn!(%node, "a snapshot of the metadata could not be sent; another follows");
+    warn!(%node, "cannot send a metadata snapshot; will retry");
 }
 
 async fn in_time<T, E>(step: impl Future<Output = Result<T, E>>) -> Result<T, Broken>
@@ -142,9 +143,9 @@ fn position(mut reply: Bytes) -> Result<Position, Broken> {
 pub(super) async fn receive(cluster: Cluster, mut stream: Stream) {
     let from = stream.peer.node_id;
     match take(&cluster, &mut stream).await {
-        Ok(()) => info!(%from, "received a snapshot of the metadata"),
+        Ok(()) => info!(%from, "received a metadata snapshot"),
         Err(error) => {
-            debug!(%from, %error, "a snapshot of the metadata was not received");
+            debug!(%from, %error, "failed to receive a metadata snapshot");
             let code = match error {
                 Broken::Snapshot(SnapshotError::Busy) => BUSY,
                 _ => NOT_WANTED,

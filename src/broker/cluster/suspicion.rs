@@ -147,7 +147,7 @@ impl Cluster {
                     continue;
                 }
                 let silent_ms = now.duration_since(heard).as_millis();
-                info!(broker = %broker.id, silent_ms, "fence a broker that has fallen silent");
+                info!(broker = %broker.id, silent_ms, "fencing an unresponsive broker");
                 if self.fence(broker.id, broker.epoch).await {
                     self.0.silenced.fetch_add(1, Ordering::Relaxed);
                 }
@@ -186,7 +186,7 @@ impl Cluster {
         let Some(quorum) = self.quorum() else { return };
         let image = quorum.image();
         if let Some(broker) = image.broker(node).filter(|broker| !broker.fenced) {
-            info!(broker = %node, "fence a broker whose node has come back with another disk");
+            info!(broker = %node, "fencing a broker that restarted with a different disk");
             self.fence(node, broker.epoch).await;
         }
     }
@@ -206,11 +206,11 @@ impl Cluster {
         if !join_all(heirs.into_iter().map(|heir| self.serves(heir))).await.contains(&true) {
             return;
         }
-        info!(epoch = %former.epoch, "fence the broker that this node was before its crash");
+        info!(epoch = %former.epoch, "fencing this node's previous incarnation after a crash");
         let request = to_fence(own, former.epoch);
         let deadline = Instant::now() + PATIENCE;
         if let Err(error) = self.controllers().request(request, None, deadline).await {
-            warn!(%error, "the broker that this node was before its crash is not fenced yet");
+            warn!(%error, "this node's previous incarnation is not fenced yet");
         }
     }
 
@@ -231,7 +231,7 @@ impl Cluster {
         let deadline = Instant::now() + PATIENCE;
         let fenced = self.decide_here(to_fence(broker, epoch), None, deadline).await;
         if let Err(error) = &fenced {
-            warn!(%broker, %error, "a broker that has fallen silent is not fenced yet");
+            warn!(%broker, %error, "an unresponsive broker is not fenced yet");
         }
         fenced.is_ok()
     }

@@ -157,7 +157,7 @@ impl Cluster {
         let Some(quorum) = self.quorum() else { return self.not_leader() };
         let who = Member { node_id: from.node_id, directory_id: from.directory_id };
         if join.who.member() != Some(who) {
-            return Answer::refused("a node can only ask for itself");
+            return Answer::refused("a node can only send a join request for itself");
         }
         let voted = votes(&quorum.status(), who.node_id);
         match timeout_at(deadline, admit(quorum, who, join.who.peer_id)).await {
@@ -168,8 +168,8 @@ impl Cluster {
                 if voted && !votes(&status, who.node_id) && voters >= self.0.config.voters_target {
                     warn!(
                         node = %who.node_id, voters,
-                        "a voter has come back with another disk, as a learner: the metadata quorum \
-                         has a voter less until `ottla quorum add-voter {}`", who.node_id
+                        "a voter rejoined as a learner with a different disk: the metadata quorum \
+                         has one voter fewer until you run `ottla quorum add-voter {}`", who.node_id
                     );
                 }
                 // Its disk is new to the cluster.
@@ -223,7 +223,7 @@ impl Cluster {
                         info!(%node, target, "promoted a learner to a voter");
                         break;
                     }
-                    Err(error) => tracing::debug!(%node, %error, "a learner is not promoted"),
+                    Err(error) => tracing::debug!(%node, %error, "cannot promote a learner"),
                 }
             }
         }
@@ -256,11 +256,11 @@ impl Place {
         let node = self.node;
         Outcome::Refused(if is_active {
             format!(
-                "node {node} has not caught up in time and still misses {behind_entries} entries; \
-                 it goes on by itself: ask again later"
+                "node {node} did not catch up in time and is still {behind_entries} entries \
+                 behind; replication continues, so try again later"
             )
         } else {
-            format!("node {node} was not heard of lately: start it, and ask again")
+            format!("node {node} has not responded recently: start it and try again")
         })
     }
 
@@ -268,12 +268,12 @@ impl Place {
         Outcome::Refused(match self.directory {
             None => format!(
                 "node {} is not part of the cluster: start it with the cluster's seeds, and it \
-                 joins as a learner by itself",
+                 joins as a learner automatically",
                 self.node
             ),
             Some(directory) => format!(
-                "node {} with directory {directory} is not part of the cluster; \
-                 `ottla quorum describe` lists who is",
+                "node {} with directory {directory} is not part of the cluster; list the members \
+                 with `ottla quorum describe`",
                 self.node
             ),
         })
@@ -328,8 +328,7 @@ async fn demote(quorum: &Handle, place: Place) -> Outcome {
                         continue;
                     }
                     return Outcome::Refused(
-                        "no other voter is up to date, so nobody could lead in its place"
-                            .to_owned(),
+                        "no other voter is caught up enough to take over as leader".to_owned(),
                     );
                 };
                 hand_over(quorum, successor).await;
@@ -354,7 +353,9 @@ async fn remove_learner(quorum: &Handle, node: NodeId) {
             match quorum.change(Change::Remove(*peer_id)).await {
                 Ok(_) => return info!(%node, "a node has left the cluster"),
                 Err(error) if outcome(&error, started).is_none() => {}
-                Err(error) => return warn!(%node, %error, "a node that left stays a learner"),
+                Err(error) => {
+                    return warn!(%node, %error, "a departed node remains a quorum learner");
+                }
             }
         }
         sleep(PAUSE).await;
@@ -379,7 +380,8 @@ async fn lead(quorum: &Handle, place: Place) -> Outcome {
         }
         if !status.configuration.is_voter(peer_id) {
             return Outcome::Refused(format!(
-                "node {} is a learner: only a voter can lead; add it with `ottla quorum add-voter {}`",
+                "node {} is a learner, and only a voter can be the leader; promote it with `ottla \
+                 quorum add-voter {}`",
                 place.node, place.node
             ));
         }
@@ -392,7 +394,8 @@ async fn lead(quorum: &Handle, place: Place) -> Outcome {
             (false, false) => return place.lags(is_active, behind_entries),
             (true, false) => {
                 return Outcome::Refused(format!(
-                    "node {} did not take over in time, so the leader stays: ask again later",
+                    "the leadership transfer to node {} timed out and the leader is unchanged: try \
+                     again later",
                     place.node
                 ));
             }
@@ -455,15 +458,15 @@ async fn admit(quorum: &Handle, who: Member, claims: u64) -> Result<u64, Outcome
         let leads = members.get(&status.raft.peer_id).is_some_and(former);
         if leads || lives.is_some() {
             return Err(Outcome::Refused(format!(
-                "a node {} takes part already, from another directory, and was heard of lately: give \
-                 each node a node.id of its own",
+                "node {} is already an active member with a different directory id: give each node \
+                 a unique node.id",
                 who.node_id
             )));
         }
         match quorum.change(Change::Join(who)).await {
             Ok(_) => {
                 let node = who.node_id;
-                info!(%node, directory = %who.directory_id, "a node joins the cluster");
+                info!(%node, directory = %who.directory_id, "a node is joining the cluster");
             }
             Err(MembersError::Refused(ChangeError::AlreadyMember(..))) => {}
             Err(error) => match outcome(&error, started) {
@@ -475,11 +478,14 @@ async fn admit(quorum: &Handle, who: Member, claims: u64) -> Result<u64, Outcome
 }
 
 fn gone(who: Member) -> Outcome {
-    warn!(node = %who.node_id, directory = %who.directory_id, "refused a node that was removed");
+    warn!(
+        node = %who.node_id, directory = %who.directory_id,
+        "rejected a node that was removed from the cluster"
+    );
     Outcome::Refused(format!(
-        "node {} with directory {} is not part of the cluster any more: it was removed, or \
-         started with another disk, as when this one was not mounted. To have it join anew, stop it, keep \
-         a copy of what no other node has, and empty its data directories",
+        "node {} with directory {} is no longer part of the cluster: it was removed, or was \
+         started with a different disk (for example, while this one was not mounted). To rejoin, \
+         stop it, back up any data that no other node has, and wipe its data directories",
         who.node_id, who.directory_id
     ))
 }

@@ -94,7 +94,7 @@ impl Admission {
                 Wait::Until(at) => ("max.connection.creation.rate", Some(at)),
             };
             if let Some(more) = self.waits.permits() {
-                warn!(listener, more, "connections wait to be accepted: {setting} is reached");
+                warn!(listener, more, "not accepting new connections: {setting} is reached");
             }
             let slept = async {
                 match until {

@@ -46,7 +46,7 @@ pub(super) enum End {
     Handler(CloseReason),
     #[error("idle for longer than connections.max.idle.ms")]
     Idle,
-    #[error("a request arrives too slowly")]
+    #[error("timed out reading a request")]
     SlowRequest,
     #[error("the node is shutting down")]
     Shutdown,

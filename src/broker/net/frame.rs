@@ -34,10 +34,13 @@ pub(super) enum ReadError {
     #[error("closed by the client")]
     Closed,
     /// The client closed it within a request.
-    #[error("closed by the client within a request")]
+    #[error("closed by the client in the middle of a request")]
     Truncated,
     /// The length prefix is not that of a Kafka request.
-    #[error("a request claims {length} bytes, the limit is {limit}; {}", likely_cause(*prefix))]
+    #[error(
+        "a request declares {length} bytes, but the limit is {limit}; {}",
+        likely_cause(*prefix)
+    )]
     Length {
         /// As claimed.
         length: i32,
@@ -58,7 +61,7 @@ fn likely_cause(prefix: [u8; PREFIX_BYTES]) -> &'static str {
             "it looks like HTTP sent to a Kafka port"
         }
         b"SSH-" => "it looks like SSH sent to a Kafka port",
-        _ => "it is not Kafka's protocol, or socket.request.max.bytes is too small for it",
+        _ => "it is not the Kafka protocol, or socket.request.max.bytes is too small",
     }
 }
 

@@ -62,22 +62,22 @@ impl Api {
 }
 
 fn describe() {
-    describe_gauge!("ottla_connections", "Connections of clients that are open.");
-    describe_counter!("ottla_connections_accepted_total", "Connections that were accepted.");
+    describe_gauge!("ottla_connections", "Open client connections.");
+    describe_counter!("ottla_connections_accepted_total", "Accepted client connections.");
     describe_counter!(
         "ottla_connections_refused_total",
-        "Connections that were closed at once, because max.connections.per.ip was reached."
+        "Connections rejected because max.connections.per.ip was reached."
     );
     describe_counter!(
         "ottla_connections_closed_by_limit_total",
-        "Connections that were closed for a request too large or too slow, or for being idle."
+        "Connections closed for being idle or for a request that was too large or too slow."
     );
     describe_gauge!("ottla_request_memory_bytes", "Bytes of requests in memory.");
-    describe_counter!("ottla_requests_total", "Requests that were started.");
-    describe_histogram!("ottla_request_size_bytes", "Sizes of requests.");
-    describe_histogram!("ottla_response_size_bytes", "Sizes of responses, records included.");
+    describe_counter!("ottla_requests_total", "Requests started.");
+    describe_histogram!("ottla_request_size_bytes", "Request size in bytes.");
+    describe_histogram!("ottla_response_size_bytes", "Response size in bytes, including records.");
     describe_histogram!(
         "ottla_request_duration_seconds",
-        "From a request's last byte to its response's last byte handed to the system."
+        "Time from reading a request's last byte to writing its response's last byte to the socket."
     );
 }

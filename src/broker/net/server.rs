@@ -128,7 +128,7 @@ impl<H: Handler> Server<H> {
             let Some(place) = shared.admission.enter(&name, peer.ip(), &limits) else {
                 shared.metrics.refused.increment(1);
                 if let Some(more) = shared.refused.permits() {
-                    warn!(%peer, more, "refused a connection: max.connections.per.ip is reached");
+                    warn!(%peer, more, "rejected a connection: max.connections.per.ip is reached");
                 }
                 continue;
             };
@@ -151,7 +151,10 @@ impl<H: Handler> Server<H> {
             biased;
             () = async { while connections.join_next().await.is_some() {} } => {}
             () = sleep_until(deadline) => {
-                info!(listener = &*name, connections = connections.len(), "cut what did not end");
+                info!(
+                    listener = &*name, connections = connections.len(),
+                    "aborting connections still open at the shutdown deadline"
+                );
                 connections.shutdown().await;
             }
         }
@@ -182,7 +185,7 @@ impl<H> Shared<H> {
                 self.metrics.closed_by_limit.increment(1);
                 debug!(%peer, cause = %end, "closed a connection");
             }
-            _ => debug!(%peer, cause = %end, "a connection ended"),
+            _ => debug!(%peer, cause = %end, "connection closed"),
         }
         self.metrics.request_memory.set(self.budget.used_bytes() as f64);
     }

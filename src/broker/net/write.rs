@@ -41,9 +41,9 @@ const PIECES: usize = 64;
 /// Why a response could not be sent.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
-    #[error("the client does not take its response")]
+    #[error("the client is not reading its response")]
     TooSlow,
-    #[error("a response of {0} bytes does not fit Kafka's protocol")]
+    #[error("a response of {0} bytes exceeds the Kafka protocol's size limit")]
     TooLarge(u64),
     #[error("records could not be read: {0}")]
     Records(#[source] io::Error),

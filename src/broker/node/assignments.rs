@@ -34,10 +34,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 enum AssignError {
     /// It said why.
-    #[error("the controller refuses the log directories of this broker's replicas: {0}")]
+    #[error("the controller rejected this broker's log directory assignments: {0}")]
     Refused(ResponseError),
     /// It does not answer.
-    #[error("the controller does not answer")]
+    #[error("the controller does not respond")]
     Unanswered(#[from] LeaderError),
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn run(
                 pause = PAUSE_MIN;
             }
             Err(error) => {
-                warn!(%error, "log directories of replicas are not assigned yet");
+                warn!(%error, "replicas are not assigned to log directories yet");
                 time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }

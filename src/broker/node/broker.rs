@@ -37,10 +37,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum RegistrationError {
     /// It said why.
-    #[error("the controller refuses this broker: {}", remedy(*.0))]
+    #[error("the controller rejected this broker: {}", remedy(*.0))]
     Refused(ResponseError),
     /// It does not answer.
-    #[error("the controller does not answer")]
+    #[error("the controller does not respond")]
     Unanswered(#[from] LeaderError),
 }
 
@@ -48,13 +48,14 @@ pub enum RegistrationError {
 fn remedy(refusal: ResponseError) -> String {
     match refusal {
         ResponseError::UnsupportedVersion => {
-            "the cluster was upgraded to a feature level that this release does not know: start a newer \
-             release"
+            "the cluster was upgraded to a feature level that this release does not support: run a \
+             newer release"
                 .to_owned()
         }
         ResponseError::DuplicateBrokerRegistration => {
-            "another process serves under the same node.id: end it, or give this one an id of its own"
-                .to_owned()
+            "another process is running with the same node.id: stop it, or give this node a unique \
+             id"
+            .to_owned()
         }
         other => other.to_string(),
     }
@@ -151,8 +152,10 @@ impl Lifecycle {
                 Err(RegistrationError::Refused(
                     error @ ResponseError::DuplicateBrokerRegistration,
                 )) if started.elapsed() < REGISTRATION_MAX => {
-                    let why =
-                        format!("the controller still knows an earlier process of it ({error})");
+                    let why = format!(
+                        "a previous incarnation of this broker is still registered with the \
+                             controller ({error})"
+                    );
                     readiness.set(REGISTRATION, Err(why));
                 }
                 Err(RegistrationError::Unanswered(error)) => {
@@ -255,7 +258,10 @@ impl Lifecycle {
         let offline = offline.filter_map(|directory| Some(directory.meta()?.directory_id.0));
         let hangs = self.partitions.disk_hangs() && self.others_may_lead();
         if hangs {
-            warn!("a disk with logs has not answered for long: others lead until it does");
+            warn!(
+                "a log directory's disk is unresponsive: moving leadership to other brokers until \
+                 it recovers"
+            );
             // This node may not follow any more what is decided.
             self.partitions.set_out_of_touch(true);
         }
@@ -305,9 +311,11 @@ impl Lifecycle {
             Ok::<_, RegistrationError>(())
         };
         match time::timeout(SHUTDOWN_TIMEOUT, relieved).await {
-            Ok(Ok(())) => info!("the controller relieved this broker of its partitions"),
-            Ok(Err(error)) => warn!(%error, "this broker leaves without being relieved"),
-            Err(_) => warn!("this broker leaves before all others know who leads instead"),
+            Ok(Ok(())) => info!("controlled shutdown succeeded"),
+            Ok(Err(error)) => warn!(%error, "controlled shutdown failed; shutting down anyway"),
+            Err(_) => warn!(
+                "controlled shutdown timed out; some brokers may not know the new leaders yet"
+            ),
         }
     }
 
@@ -375,7 +383,7 @@ impl Lifecycle {
                     ResponseError::StaleBrokerEpoch | ResponseError::BrokerIdNotRegistered,
                 )) => match self.track_contact(self.register_again(&registration)).await {
                     Ok(registered) => epoch = registered,
-                    Err(error) => warn!(%error, "cannot register again"),
+                    Err(error) => warn!(%error, "cannot re-register with the controller"),
                 },
                 Err(error) => warn!(%error, "a heartbeat failed"),
             }

@@ -55,19 +55,22 @@ pub(super) struct Metrics {
 
 impl Metrics {
     pub(super) fn new() -> Self {
-        describe_counter!("ottla_compactions_total", "Compactions of logs that came to their end.");
-        describe_counter!("ottla_compactions_failed_total", "Compactions that failed.");
+        describe_counter!("ottla_compactions_total", "Completed log compactions.");
+        describe_counter!("ottla_compactions_failed_total", "Failed log compactions.");
         describe_counter!("ottla_compaction_read_bytes_total", "Bytes of segments compacted.");
-        describe_counter!("ottla_compaction_written_bytes_total", "Bytes left of them.");
-        describe_histogram!("ottla_compaction_duration_seconds", "How long compactions took.");
+        describe_counter!(
+            "ottla_compaction_written_bytes_total",
+            "Bytes remaining in segments after compaction."
+        );
+        describe_histogram!("ottla_compaction_duration_seconds", "Duration of log compactions.");
         describe_gauge!("ottla_compactions_running", "Logs that are being compacted.");
         describe_gauge!(
             "ottla_compaction_dirtiest_log_ratio",
-            "Dirty share of the dirtiest log that may be compacted."
+            "Highest dirty ratio among logs eligible for compaction."
         );
         describe_gauge!(
             "ottla_uncleanable_logs",
-            "Logs that could not be compacted and wait for somebody to look after them."
+            "Uncleanable logs, which need operator attention."
         );
         Self {
             runs: counter!("ottla_compactions_total"),
@@ -224,7 +227,7 @@ impl Cleaner {
         let log = partition.log();
         let log = log.name();
         match outcome {
-            Outcome::GivenUp => debug!(log, "a compaction was given up"),
+            Outcome::GivenUp => debug!(log, "log compaction aborted"),
             Outcome::Done(done) => {
                 self.metrics.runs.increment(1);
                 self.metrics.read_bytes.increment(done.read_bytes);
@@ -249,16 +252,16 @@ impl Cleaner {
             CompactError::Log(_) => {
                 error!(
                     log = name, error = %failure,
-                    "this log cannot be compacted and keeps growing; it is left alone until the \
-                     node restarts, its topic's settings change, or its damaged records are \
-                     deleted (DeleteRecords, retention)"
+                    "this log cannot be compacted and will keep growing; the cleaner skips it \
+                     until the node restarts, the topic's config changes, or the corrupt records \
+                     are deleted (DeleteRecords, retention)"
                 );
                 None
             }
             CompactError::NoRoom { .. } => {
                 warn!(
                     log = name, error = %failure, retry_after = ?ROOM,
-                    "not enough room to compact a log: free some of the volume"
+                    "not enough disk space to compact a log: free some space on the volume"
                 );
                 Some(Instant::now() + ROOM)
             }

@@ -27,8 +27,8 @@ pub enum NodeFailure {
     Directories(Arc<LogError>),
     /// Others go on asking this node for what it has lost.
     #[error(
-        "the controller could not be told within log.dir.failure.timeout.ms ({timeout:?}) that a \
-         log directory failed: {cause}: {remedy}",
+        "could not report a failed log directory to the controller within \
+         log.dir.failure.timeout.ms ({timeout:?}): {cause}: {remedy}",
         remedy = cause.remedy()
     )]
     Untold {

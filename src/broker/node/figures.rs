@@ -55,9 +55,9 @@ impl Collector {
         }
         let image = self.published.image();
         let topics = image.topic_count() as f64;
-        render.gauge("ottla_topics", "Topics of the cluster.", &[], topics);
+        render.gauge("ottla_topics", "Number of topics in the cluster.", &[], topics);
         let partitions = image.partition_count() as f64;
-        render.gauge("ottla_partitions", "Partitions of the cluster.", &[], partitions);
+        render.gauge("ottla_partitions", "Number of partitions in the cluster.", &[], partitions);
         self.lag.render(&image, &self.partitions, render);
     }
 
@@ -113,7 +113,8 @@ impl Collector {
         render.gauge("ottla_leaders", "Partitions that this node leads.", &[], leaders as f64);
         render.gauge(
             "ottla_under_min_isr_partitions",
-            "Partitions led here that take no acks=all write.",
+            "Partitions led by this node that are below min.insync.replicas and reject acks=all \
+             writes.",
             &[],
             below as f64,
         );
@@ -122,13 +123,18 @@ impl Collector {
             let location = directory.location();
             let labels = [("directory", location.as_str())];
             let offline = f64::from(u8::from(directory.failure().is_some()));
-            render.gauge("ottla_log_directory_offline", "Whether it has failed.", &labels, offline);
+            render.gauge(
+                "ottla_log_directory_offline",
+                "Whether the log directory is offline.",
+                &labels,
+                offline,
+            );
             let logs = directory.logs();
             render.gauge("ottla_logs", "Logs in the directory.", &labels, logs.len() as f64);
             let bytes: u64 = logs.iter().map(|log| log.size_bytes()).sum();
             render.gauge("ottla_log_size_bytes", "Size of all segments.", &labels, bytes as f64);
             let handles = directory.open_handles() as f64;
-            render.gauge("ottla_log_open_files", "Files of logs that are open.", &labels, handles);
+            render.gauge("ottla_log_open_files", "Open log files.", &labels, handles);
         }
     }
 
@@ -143,7 +149,7 @@ impl Collector {
         };
         render.gauge(
         "ottla_under_replicated_partitions",
-        "Partitions led here of which a replica is out of sync, other than one that is being added.",
+        "Partitions led by this node with an out-of-sync replica, excluding replicas being added.",
         &[],
         replicas.iter().filter(is_short).count() as f64,
     );
@@ -152,19 +158,20 @@ impl Collector {
             let labels = [("follower", &*node)];
             render.gauge(
                 "ottla_replica_lag_records",
-                "Records that a follower has not acknowledged, of all partitions led here.",
+                "Records not yet acknowledged by a follower, across all partitions led by this \
+                 node.",
                 &labels,
                 lag.records as f64,
             );
             render.gauge(
                 "ottla_replica_lag_bytes",
-                "About how many bytes those records have.",
+                "Approximate bytes not yet acknowledged by a follower.",
                 &labels,
                 lag.bytes as f64,
             );
             render.gauge(
                 "ottla_replica_lag_seconds",
-                "The longest time for which a follower has not had everything.",
+                "Longest time since a follower was last caught up.",
                 &labels,
                 lag.time_ms as f64 / 1e3,
             );
@@ -182,15 +189,15 @@ impl Collector {
             .count();
         render.gauge(
             "ottla_leaderless_partitions",
-            "Partitions that nobody leads, shown by the controller.",
+            "Leaderless partitions, reported by the controller.",
             &[],
             leaderless as f64,
         );
         let mut show = |state, count| {
             render.gauge(
             "ottla_moves",
-            "Partitions that move to other brokers, shown by the controller: running, waiting for \
-             a broker or directory that is away, or planned by the balancer and to begin.",
+            "Partition reassignments, reported by the controller: running, waiting for an offline \
+             broker or directory, or planned by the balancer.",
             &[("state", state)],
             count,
         );
@@ -200,7 +207,7 @@ impl Collector {
         show("planned", self.planned_moves.load(Ordering::Relaxed) as f64);
         render.gauge(
             "ottla_balancer_moves",
-            "Those of the running and waiting moves that the balancer began.",
+            "Running and waiting reassignments that the balancer started.",
             &[],
             moves.by_balancer as f64,
         );
@@ -210,25 +217,46 @@ impl Collector {
         let status = self.quorum.status();
         let leads = f64::from(u8::from(status.is_leader()));
         render.gauge("ottla_raft_is_leader", "Whether this node is the controller.", &[], leads);
-        render.gauge("ottla_raft_term", "Term of the quorum.", &[], status.raft.term as f64);
+        render.gauge(
+            "ottla_raft_term",
+            "Current Raft term of the metadata quorum.",
+            &[],
+            status.raft.term as f64,
+        );
         render.gauge(
             "ottla_raft_commit_index",
-            "Last committed entry.",
+            "Index of the last committed Raft entry.",
             &[],
             status.raft.commit as f64,
         );
         let applied = self.quorum.applied_index() as f64;
-        render.gauge("ottla_raft_applied_index", "Last entry in the image.", &[], applied);
+        render.gauge(
+            "ottla_raft_applied_index",
+            "Index of the last Raft entry applied to the metadata image.",
+            &[],
+            applied,
+        );
         let published = self.published.image().applied_index() as f64;
-        render.gauge("ottla_published_index", "Last entry that clients are shown.", &[], published);
+        render.gauge(
+            "ottla_published_index",
+            "Index of the last Raft entry visible to clients.",
+            &[],
+            published,
+        );
         render.counter(
-        "ottla_silent_brokers_fenced_total",
-        "Brokers that this node, as the controller, took for gone as nothing was heard of them.",
-        &[],
-        self.cluster.silenced() as f64,
-    );
+            "ottla_silent_brokers_fenced_total",
+            "Brokers that this node, as the controller, declared failed because they were \
+         unresponsive.",
+            &[],
+            self.cluster.silenced() as f64,
+        );
         let start = status.log_start_index as f64;
-        render.gauge("ottla_raft_log_start_index", "First entry that is kept.", &[], start);
+        render.gauge(
+            "ottla_raft_log_start_index",
+            "Index of the first retained Raft entry.",
+            &[],
+            start,
+        );
     }
 }
 
@@ -236,8 +264,8 @@ impl Collector {
 pub(super) fn transport(transport: &Transport, render: &mut Render) {
     render.counter(
         "ottla_cluster_cpu_seconds_total",
-        "About how much processor time the connections between nodes took: encryption, packets, \
-         timers. What is done with what they carry is not in it.",
+        "Approximate CPU time spent on inter-node connections (encryption, packets, timers), \
+         excluding payload processing.",
         &[],
         transport.cpu_seconds(),
     );

@@ -64,14 +64,14 @@ impl GroupLag {
             let labels = [("group", one.group), ("topic", one.topic), ("partition", &*number)];
             render.gauge(
                 "ottla_group_lag_records",
-                "Committed records that the group has not committed to have read.",
+                "Consumer group lag: committed records beyond the group's committed offset.",
                 &labels,
                 high_watermark.0.saturating_sub(one.offset).max(0) as f64,
             );
         }
         render.gauge(
             "ottla_group_lag_partitions_left_out",
-            "Partitions whose lag is not shown, as there are too many.",
+            "Partitions omitted from the lag metric because there are too many.",
             &[],
             left_out as f64,
         );

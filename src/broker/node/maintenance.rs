@@ -65,7 +65,7 @@ fn retain(partitions: &Partitions, now_ms: i64) {
     }
     for directory in partitions.working_directories() {
         if let Err(error) = directory.sweep() {
-            warn!(directory = directory.location(), %error, "deleted logs were not removed");
+            warn!(directory = directory.location(), %error, "cannot remove deleted logs");
         }
     }
 }

@@ -103,7 +103,7 @@ pub(super) async fn begin(
 
 fn alone(member: Member, cluster_id: Option<ClusterId>, rng: &mut StdRng) -> Origin {
     let cluster_id = cluster_id.unwrap_or_else(|| ClusterId(super::rng_uuid(rng)));
-    info!(%cluster_id, "bootstrap a cluster of one node");
+    info!(%cluster_id, "bootstrapping a single-node cluster");
     Bootstrap::single(member, cluster_id).into()
 }
 
@@ -154,7 +154,7 @@ fn connect(
             }
         }));
     }
-    info!(%address, "listen to other nodes");
+    info!(%address, "listening for other nodes");
     cluster.connect(transport);
     Ok(())
 }

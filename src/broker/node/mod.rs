@@ -142,16 +142,16 @@ pub enum StartError {
         cluster: ClusterId,
     },
     /// The quorum does not start.
-    #[error("the metadata quorum does not start")]
+    #[error("cannot start the metadata quorum")]
     Quorum(#[from] quorum::StartError),
     /// The way to other nodes cannot be opened.
-    #[error("the cluster plane does not start")]
+    #[error("cannot start the inter-node transport")]
     Transport(#[from] transport::StartError),
     /// Certificate and data are of two clusters.
     #[error(
         "log directory {location} belongs to cluster {found}, but the certificate in \
-         ottla.cluster.tls.cert is of cluster {certified}: use a certificate of the directory's \
-         cluster, or another directory"
+         ottla.cluster.tls.cert belongs to cluster {certified}: use a certificate of the \
+         directory's cluster, or another directory"
     )]
     ForeignCertificate {
         /// The directory.
@@ -163,9 +163,9 @@ pub enum StartError {
     },
     /// The directory was used, but the metadata in it is gone.
     #[error(
-        "log directory {location} belongs to cluster {cluster}, but its metadata store is gone: let \
-         metadata.log.dir name where it is, restore it, or empty the directory, so that this node \
-         joins the cluster anew"
+        "log directory {location} belongs to cluster {cluster}, but its metadata store is missing: \
+         point metadata.log.dir at the store, restore it, or wipe the directory so that this node \
+         rejoins the cluster from scratch"
     )]
     LostStore {
         /// The directory.
@@ -180,7 +180,7 @@ pub enum StartError {
     #[error(transparent)]
     Registration(#[from] broker::RegistrationError),
     /// A listener does not know its address, or another has taken that meanwhile.
-    #[error("listener {name} cannot listen: is its port in use?")]
+    #[error("cannot bind listener {name}: check whether its port is in use")]
     Listener {
         /// Its name.
         name: String,
@@ -446,13 +446,13 @@ impl Node {
     /// Where the quorum's store cannot be synced; nothing acknowledged depends on that.
     pub async fn stop(mut self) -> Result<(), StartError> {
         info!("stop");
-        self.readiness.set(SERVING, Err("the node stops".to_owned()));
+        self.readiness.set(SERVING, Err("the node is shutting down".to_owned()));
         self.stopping.send_replace(true);
         self.lifecycle.controlled_shutdown().await;
         self.server.stop(DRAIN);
         let drained = async { while self.listening.join_next().await.is_some() {} };
         if time::timeout(DRAIN * 2, drained).await.is_err() {
-            warn!("connections did not end in time");
+            warn!("timed out waiting for connections to close");
         }
         self.context.groups.shut_down();
         // Logs may take a while to close.
@@ -510,7 +510,7 @@ async fn open_partitions(
     let progress = |opened, of| {
         readiness.set(RECOVERY, Err(format!("{opened} of {of} logs are open")));
         if opened == of || opened % 1_024 == 0 {
-            info!(opened, of, "open logs");
+            info!(opened, of, "opening logs");
         }
     };
     partitions.open(image, progress).await?;
@@ -530,8 +530,8 @@ fn compare_min_isr(config: &NodeConfig, image: &MetadataImage) {
         warn!(
             cluster,
             file,
-            "{name} of the node's file has no effect, as the cluster has another: change that one \
-             with `ottla config set`"
+            "{name} in the config file is overridden by the cluster-wide value: change that with \
+             `ottla config set`"
         );
     }
 }
@@ -542,7 +542,7 @@ fn listen<L: Listener>(server: &Arc<Server<Api>>, listeners: Vec<(String, L)>) -
         let server = Arc::clone(server);
         listening.spawn(async move {
             if let Err(error) = server.serve(listener, &name).await {
-                warn!(listener = name, %error, "a listener has ended");
+                warn!(listener = name, %error, "a listener has stopped");
             }
         });
     }

@@ -81,8 +81,8 @@ pub enum ProcessError {
     },
     /// The metadata store is in another directory than the configuration says.
     #[error(
-        "the metadata of this node is in {found}, not in {home}: let metadata.log.dir name {found}, or a \
-         new directory, after you have moved {found}/quorum there and copied {found}/meta.properties"
+        "this node's metadata is in {found}, not in {home}: set metadata.log.dir to {found}, or to \
+         a new directory after moving {found}/quorum and copying {found}/meta.properties there"
     )]
     MetadataElsewhere {
         /// Where it is.
@@ -107,10 +107,10 @@ pub enum ProcessError {
         source: io::Error,
     },
     /// The node does not start.
-    #[error("the node does not start")]
+    #[error("cannot start the node")]
     Start(#[source] Box<StartError>),
     /// The node had to end.
-    #[error("the node cannot go on")]
+    #[error("the node cannot continue")]
     Failed(#[source] NodeFailure),
 }
 
@@ -136,7 +136,7 @@ pub(super) fn run(
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|source| ProcessError::System { what: "start the runtime", source })?;
+        .map_err(|source| ProcessError::System { what: "start the async runtime", source })?;
     let served = runtime.block_on(serve(Arc::new(config), beginning, log_level, ready));
     // Neither a disk nor a name server that hangs may keep the process.
     runtime.shutdown_timeout(LEFT_MAX);
@@ -151,9 +151,11 @@ async fn serve(
 ) -> Result<(), ProcessError> {
     let system = |what| move |source| ProcessError::System { what, source };
     // Before anything is written, so that a signal during the start ends it in order.
-    let mut terminate = signal(SignalKind::terminate()).map_err(system("await SIGTERM"))?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(system("await SIGINT"))?;
-    let hangup = signal(SignalKind::hangup()).map_err(system("await SIGHUP"))?;
+    let mut terminate =
+        signal(SignalKind::terminate()).map_err(system("install the SIGTERM handler"))?;
+    let mut interrupt =
+        signal(SignalKind::interrupt()).map_err(system("install the SIGINT handler"))?;
+    let hangup = signal(SignalKind::hangup()).map_err(system("install the SIGHUP handler"))?;
     let listeners = bind(&config)?;
     let (registry, readiness) = (Registry::new(), Readiness::new(READINESS));
     registry.on_render(Box::new(process_metrics));
@@ -186,7 +188,7 @@ async fn serve(
     let stopped = match failure {
         None => node.stop().await.map_err(|error| ProcessError::Start(Box::new(error))),
         Some(failure) => {
-            error!(%failure, "the node ends");
+            error!(%failure, "the node is exiting");
             // A disk that hangs must not keep it.
             let _ = tokio::time::timeout(STOP_MAX, node.stop()).await;
             Err(ProcessError::Failed(failure))
@@ -233,7 +235,7 @@ fn operators(
     let serving = http::serve(listener, sources, async { drop(stopped.await) });
     let task = tokio::spawn(async move {
         if let Err(error) = serving.await {
-            warn!(%error, "health and metrics are not served");
+            warn!(%error, "cannot serve health and metrics");
         }
     });
     Ok((stop, Some(task)))
@@ -298,14 +300,15 @@ fn seams(
         .map_err(|source| ProcessError::Directory { path: home.to_owned(), source })?;
     let open = |path: &PathBuf| -> Arc<dyn Dir> {
         Arc::new(StdDir::create(path).unwrap_or_else(|error| {
-            warn!(directory = %path.display(), %error, "a log directory cannot be made");
+            warn!(directory = %path.display(), %error, "cannot create a log directory");
             StdDir::at(path)
         }))
     };
     let store = RocksStore::open(&path).map_err(|source| ProcessError::Store { path, source })?;
-    let threads = "start threads for files";
-    let seed =
-        SysRng.try_next_u64().map_err(|error| system("draw a seed")(io::Error::other(error)))?;
+    let threads = "start the file I/O threads";
+    let seed = SysRng
+        .try_next_u64()
+        .map_err(|error| system("generate a random seed")(io::Error::other(error)))?;
     Ok(Seams {
         clock: Arc::new(SystemClock),
         directories: config.data_dirs.iter().map(open).collect(),
@@ -358,13 +361,11 @@ fn cluster_seams(
 /// What was promised to be durable may not be: nothing may be answered any more.
 fn end_the_process() -> FatalHook {
     Arc::new(|fatal: Fatal| {
-        let remedy = "if a disk failed or is full, see to that and start the node again; if its \
-                      data are damaged, move its log directories and metadata.log.dir away and \
-                      start it: it joins anew, and 'ottla quorum add-voter' makes it a voter again";
-        error!(
-            cause = in_words(&fatal),
-            remedy, "the metadata quorum cannot go on; the process ends"
-        );
+        let remedy = "if a disk failed or is full, fix it and restart the node; if its data is \
+                      corrupt, move its log directories and metadata.log.dir aside and restart \
+                      it: it rejoins from scratch, and 'ottla quorum add-voter' makes it a voter \
+                      again";
+        error!(cause = in_words(&fatal), remedy, "fatal error in the metadata quorum; exiting");
         std::process::abort();
     })
 }
@@ -386,7 +387,7 @@ fn raise_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        warn!(%error, "the limit of open files stays as it is");
+        warn!(%error, "cannot raise the open file limit");
     }
 }
 

@@ -41,7 +41,9 @@ pub enum RecoverError {
     #[error(transparent)]
     Process(#[from] ProcessError),
     /// There is no store.
-    #[error("there is no metadata store at {0}: is this the survivor's configuration file?")]
+    #[error(
+        "there is no metadata store at {0}: check that this is the surviving node's config file"
+    )]
     NoStore(PathBuf),
     /// The store is another node's.
     #[error("the metadata store belongs to node {found}, but node.id is {node}")]
@@ -53,8 +55,8 @@ pub enum RecoverError {
     },
     /// There is no majority to give up.
     #[error(
-        "the metadata quorum lives: node {leader} leads it in term {term}, with {active} of its \
-         {voters} voters. Start node {node}, and it takes part again"
+        "the metadata quorum is available: node {leader} is the leader in term {term}, with \
+         {active} of {voters} voters active. Start node {node} to rejoin it"
     )]
     Alive {
         /// Who was asked to go on alone.
@@ -177,7 +179,8 @@ async fn look_around(
     let socket = any_port(&config.cluster_listener.host).and_then(Socket::bind);
     let socket = socket.map_err(system("open a socket"))?;
     let seed = SysRng.try_next_u64();
-    let seed = seed.map_err(|error| system("draw a seed")(std::io::Error::other(error)))?;
+    let seed =
+        seed.map_err(|error| system("generate a random seed")(std::io::Error::other(error)))?;
     let seams = transport::Seams { socket, clock, resolver: Arc::new(SystemResolver), seed };
     let transport_config = TransportConfig::new(config, member.directory_id);
     let started = Transport::start(transport_config, &credentials, seams, Arc::new(Away));
@@ -193,7 +196,7 @@ struct Away;
 
 impl Service for Away {
     fn admit(&self, _: &PeerInfo) -> Result<(), Cow<'static, str>> {
-        Err(Cow::Borrowed("this node does not run; somebody may be about to recover from it"))
+        Err(Cow::Borrowed("this node is offline; a quorum recovery from it may be in progress"))
     }
 
     fn message(&self, _: &Arc<PeerInfo>, _: Bytes) {}

@@ -62,16 +62,16 @@ pub(super) async fn run(
             info!(
                 replicas = placed,
                 ?grace,
-                "replicas of a failed log directory begin anew in another one"
+                "re-creating replicas of a failed log directory in another one"
             );
         }
         if placed < replicas && said.is_none_or(|said| said.elapsed() >= SAY_EVERY) {
             said = Some(Instant::now());
             warn!(
                 replicas = replicas - placed,
-                "no log directory of this node has room for replicas of a failed one: free some \
-                 space, repair the disk and restart the node, or move them to other nodes \
-                 (ottla topic reassign)"
+                "no log directory on this node has enough free space for the replicas of a failed \
+                 one: free some space, repair the disk and restart the node, or reassign them to \
+                 other nodes (ottla topic reassign)"
             );
         }
     }

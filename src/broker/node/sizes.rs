@@ -85,7 +85,7 @@ async fn report(
         let deadline = Instant::now() + PATIENCE;
         if let Err(error) = controllers.request(request, None, deadline).await {
             // It is told anew soon; until then it goes by what it knows.
-            debug!(%error, "the controller was not told how large partitions are");
+            debug!(%error, "cannot report partition sizes to the controller");
             return;
         }
     }

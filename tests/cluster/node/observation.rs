@@ -34,5 +34,5 @@ async fn a_node_that_stops_is_not_ready() {
     eventually("the node is ready", || readiness.is_ready().then_some(())).await;
     served.stop().await;
     let reasons: Vec<_> = readiness.conditions().into_iter().filter_map(|one| one.reason).collect();
-    assert!(reasons.contains(&"the node stops".to_owned()), "{reasons:?}");
+    assert!(reasons.contains(&"the node is shutting down".to_owned()), "{reasons:?}");
 }

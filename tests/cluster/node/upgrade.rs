@@ -13,6 +13,6 @@ async fn an_older_release_than_the_cluster_was_upgraded_to_says_that_it_needs_a_
         .err()
         .unwrap()
         .to_string();
-    assert!(refused.contains("start a newer release"), "{refused}");
+    assert!(refused.contains("run a newer release"), "{refused}");
     TestCluster::standalone(&machine, &[]).await.stop().await;
 }

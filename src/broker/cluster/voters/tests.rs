@@ -171,14 +171,14 @@ async fn a_transfer_to_a_dead_voter_is_refused_and_holds_nothing_up() {
         }
     };
     let (refused, ()) = tokio::join!(leader.transfer_to(2), changes);
-    assert!(refused.contains("node 2 was not heard of lately"), "{refused}");
+    assert!(refused.contains("node 2 has not responded recently"), "{refused}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_transfer_that_does_not_come_about_ends() {
     let leader = Leader::of_three().await;
     let refused = leader.transfer_to(3).await;
-    assert!(refused.contains("node 3 did not take over in time"), "{refused}");
+    assert!(refused.contains("transfer to node 3 timed out"), "{refused}");
     leader.propose().await;
 }
 
