@@ -27,15 +27,3 @@ mod suspicion;
 mod throttle;
 mod topics;
 mod unclean_election;
-
-// The names under which `planned_stop` uses the harness.
-use common as wait;
-mod machine {
-    pub(crate) use crate::common::{TestCluster as World, TestNode as Served};
-
-    impl Served {
-        pub(crate) fn figure(&self, name: &str) -> Option<f64> {
-            self.metric(name)
-        }
-    }
-}

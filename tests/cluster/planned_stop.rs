@@ -29,10 +29,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::{
-    machine::{Served, World},
-    wait::{LONG, eventually},
-};
+use crate::common::{LONG, TestCluster, TestNode, eventually};
 
 const TOPIC: &str = "t";
 const PARTITIONS: i32 = 6;
@@ -117,7 +114,7 @@ fn record() -> Record {
 }
 
 /// The leaders of all partitions, as `node` knows them.
-fn leaders(node: &Served) -> Vec<i32> {
+fn leaders(node: &TestNode) -> Vec<i32> {
     let image = node.node.context().image();
     let topic = image.topic_by_name(TOPIC).unwrap();
     let leaders = topic.partitions.values().map(|partition| partition.leader);
@@ -126,7 +123,7 @@ fn leaders(node: &Served) -> Vec<i32> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stops_refuses_nothing_before_others_lead() {
-    let world = World::new(3);
+    let world = TestCluster::new(3);
     let mut nodes = world.three(&[]).await;
     let topic = NewTopic {
         name: TOPIC.to_owned(),
@@ -177,7 +174,7 @@ async fn a_node_that_stops_refuses_nothing_before_others_lead() {
 }
 
 /// One heartbeat of a node that stops, and nothing else of its stop.
-async fn says_that_it_stops(node: &Served) {
+async fn says_that_it_stops(node: &TestNode) {
     let context = node.node.context();
     let own = context.image().broker(context.node_id()).cloned().unwrap();
     let request = BrokerHeartbeatRequest::default()
@@ -192,15 +189,15 @@ async fn says_that_it_stops(node: &Served) {
 
 /// A partition on three nodes, one of which is to stop.
 struct Stopping {
-    nodes: Vec<Served>,
+    nodes: Vec<TestNode>,
     leader: i32,
     writer: Writer,
-    _world: World,
+    _world: TestCluster,
 }
 
 impl Stopping {
     async fn new() -> Self {
-        let world = World::new(3);
+        let world = TestCluster::new(3);
         let nodes = world.three(&[]).await;
         let topic = NewTopic {
             name: TOPIC.to_owned(),
@@ -218,11 +215,11 @@ impl Stopping {
         Self { nodes, leader, writer, _world: world }
     }
 
-    fn node(&self, id: i32) -> &Served {
+    fn node(&self, id: i32) -> &TestNode {
         &self.nodes[usize::try_from(id).unwrap() - 1]
     }
 
-    fn stops(&self) -> &Served {
+    fn stops(&self) -> &TestNode {
         self.node(self.leader)
     }
 
@@ -343,7 +340,7 @@ async fn consumers_that_come_to_the_next_leader_too_early_are_answered_when_it_l
     let hand_over = async {
         for api in ["OffsetForLeaderEpoch", "ListOffsets", "Fetch"] {
             let series = format!("ottla_requests_total{{api=\"{api}\"}}");
-            let started = || cluster.node(successor).figure(&series).filter(|count| *count > 0.0);
+            let started = || cluster.node(successor).metric(&series).filter(|count| *count > 0.0);
             eventually("the request reaches the successor", started).await;
         }
         assert_eq!(leaders(cluster.node(successor))[0], cluster.leader);
@@ -372,7 +369,7 @@ async fn a_consumer_is_not_kept_waiting_at_one_node_while_another_stops() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_changes_while_the_former_controller_closes_its_logs() {
-    let world = World::new(3);
+    let world = TestCluster::new(3);
     let mut nodes = world.three(&[]).await;
     let former = nodes[0].describe().await.leader;
     let stops = nodes.remove(usize::try_from(former).unwrap() - 1);
