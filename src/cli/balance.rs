@@ -70,7 +70,7 @@ impl MoveRow {
     }
 
     pub(super) const COLUMNS: [&'static str; 6] =
-        ["topic", "partition", "from", "to", "copied by", "bytes"];
+        ["topic", "partition", "from", "to", "adding", "bytes"];
 
     /// The partition, and who shall hold it.
     pub(super) fn wanted(&self) -> (Partition, Option<Vec<i32>>) {
@@ -82,31 +82,31 @@ impl MoveRow {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BalanceError {
     /// There is no such node.
-    #[error("no node {0} is registered")]
+    #[error("node {0} is not registered")]
     Unknown(i32),
     /// All others hold the partition already, are away, or are being emptied themselves.
     #[error(
-        "node {node} cannot be emptied: no other node can take {count} of its partitions, \
-         {first} for one{}", away_too(.away)
+        "cannot drain node {node}: no other node can host {count} of its partitions, including \
+         {first}{}", away_too(.away)
     )]
     NoTaker { node: i32, count: usize, first: Partition, away: Vec<i32> },
     /// A target's disk is too small for what it would be sent.
     #[error(
-        "node {node} has no room for what would go there: {needed_bytes} bytes, and \
-         it can take {usable_bytes}"
+        "node {node} has insufficient disk space for the reassigned replicas: {needed_bytes} \
+         bytes needed, {usable_bytes} available"
     )]
     Full { node: i32, needed_bytes: u64, usable_bytes: u64 },
     /// A target does not answer.
-    #[error("{count} partitions wait for node {node}, which is away")]
+    #[error("{count} partition(s) waiting for node {node}, which is offline")]
     Away { node: i32, count: usize },
     /// A target has lost the log directory that it was to copy to.
-    #[error("{count} partitions wait for node {node}, whose log directory for them has failed")]
+    #[error("{count} partition(s) waiting for node {node}, whose log directory has failed")]
     Failed { node: i32, count: usize },
     /// Nobody is there to copy from.
-    #[error("{count} partitions have no leader to copy them from, {first} for one")]
+    #[error("{count} partition(s) without a leader to replicate from, including {first}")]
     NoLeader { first: Partition, count: usize },
     /// It takes longer than was to be waited.
-    #[error("nothing has left node {node} for {waited:?}; {left} partitions are on it still")]
+    #[error("draining node {node} made no progress for {waited:?}; {left} partition(s) remain")]
     Stalled { node: i32, left: usize, waited: Duration },
 }
 
@@ -388,7 +388,7 @@ pub(super) fn rows(plan: &Plan<Partition>) -> Vec<MoveRow> {
 }
 
 fn away_too(away: &[i32]) -> String {
-    if away.is_empty() { String::new() } else { format!("; away is node {}", join(away)) }
+    if away.is_empty() { String::new() } else { format!("; offline nodes: {}", join(away)) }
 }
 
 fn node_id(node: i32) -> NodeId {

@@ -13,63 +13,63 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Cert {
-    /// Make a CA, and with it the id of a new cluster
+    /// Create a certificate authority (CA) and a new cluster ID
     Ca {
-        /// Where its certificate and its key go; keep the key off the nodes
+        /// Output directory for the CA certificate and key; keep the key off the nodes
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
-        /// A cluster that exists, for another CA beside its first; a new cluster where not given
+        /// ID of an existing cluster, to create an additional CA for it (default: a new cluster ID)
         #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true)]
         cluster: Option<String>,
-        /// How many days it lasts
+        /// Validity period in days
         #[arg(long, default_value_t = 3650, value_name = "DAYS")]
         days: u32,
     },
-    /// Make a node's certificate, signed by a CA of 'cert ca'
+    /// Create a node certificate signed by a CA from 'ottla cert ca'
     Node(Node),
-    /// Make a key and a request, for a CA of your own to sign
+    /// Create a private key and a certificate signing request (CSR) for your own CA
     Request(OwnCa),
-    /// Show whose certificates are, and when they end
+    /// Show the identity and expiry date of certificates
     Show {
-        /// A certificate (PEM), or a directory that 'cert' made
+        /// PEM certificate file, or a directory created by 'ottla cert'
         path: PathBuf,
     },
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Node {
-    /// The directory of the CA
+    /// Directory that contains the CA
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
-    /// The node's id
+    /// Node ID
     #[arg(long, value_name = "ID")]
     node: u32,
-    /// A host name or address of the node; may be given again
+    /// Host name or IP address of the node (repeatable)
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
-    /// Where its files go; a directory node-ID beside the CA where not given
+    /// Output directory (default: node-ID inside the CA directory)
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// How many days it lasts
+    /// Validity period in days
     #[arg(long, default_value_t = 365, value_name = "DAYS")]
     days: u32,
-    /// Replace a certificate that exists; a running node takes it up by itself
+    /// Replace an existing certificate; a running node reloads it automatically
     #[arg(long)]
     renew: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct OwnCa {
-    /// The node's id
+    /// Node ID
     #[arg(long, value_name = "ID")]
     node: u32,
-    /// The cluster's id, as the first request printed it; a new one where not given
+    /// Cluster ID printed by the first request (default: a new cluster ID)
     #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true)]
     cluster: Option<String>,
-    /// A host name or address of the node; may be given again
+    /// Host name or IP address of the node (repeatable)
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
-    /// Where the key and the request go
+    /// Output directory for the key and the CSR
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 }
@@ -108,9 +108,9 @@ fn ca(
         let files = vec![dir];
         return out.json(&Made { cluster_id, files });
     }
-    out.note(&format!("made the CA of cluster {cluster_id} in {shown}"))?;
+    out.note(&format!("created the CA for cluster {cluster_id} in {shown}"))?;
     out.note(&format!(
-        "  next: for every node, 'ottla cert node --ca {shown} --node ID --host NAME'"
+        "  next: for each node, run 'ottla cert node --ca {shown} --node ID --host NAME'"
     ))
 }
 
@@ -130,8 +130,8 @@ fn make_node(node: Node, now_ms: i64, out: &mut Out) -> Result<(), Failure> {
     if out.is_json() {
         return out.json(&Made { cluster_id, files: vec![ca, certificate, key] });
     }
-    out.note(&format!("made the certificate of node {} of cluster {cluster_id}", new.node_id))?;
-    out.note("  next: in the node's file, with the paths that they have there:")?;
+    out.note(&format!("created the certificate for node {} of cluster {cluster_id}", new.node_id))?;
+    out.note("  next: copy the files to the node and set their paths in its configuration:")?;
     for (name, path) in [("ca", ca), ("cert", certificate), ("key", key)] {
         out.note(&format!("    ottla.cluster.tls.{name} = {:?}", path.display().to_string()))?;
     }
@@ -147,10 +147,10 @@ fn make_request(own: OwnCa, out: &mut Out) -> Result<(), Failure> {
     if out.is_json() {
         return out.json(&Made { cluster_id, files: vec![&path] });
     }
-    out.note(&format!("made a request for node {} of cluster {cluster_id}", own.node))?;
+    out.note(&format!("created a signing request for node {} of cluster {cluster_id}", own.node))?;
     out.note(&format!(
-        "  next: have your CA sign {}, with its names and its extended key usages (serverAuth, \
-         clientAuth) as they are; for the other nodes pass --cluster {cluster_id}",
+        "  next: sign {} with your CA, keeping its names and extended key usages (serverAuth, \
+         clientAuth); for the other nodes, pass --cluster {cluster_id}",
         path.display()
     ))
 }
@@ -173,7 +173,7 @@ fn show(path: &Path, now_ms: i64, out: &mut Out) -> Result<(), Failure> {
     };
     if files.is_empty() {
         return Err(Failure::usage(format!(
-            "{} holds neither ca.crt nor node.crt",
+            "{} contains neither ca.crt nor node.crt",
             path.display()
         )));
     }
@@ -198,7 +198,11 @@ fn show(path: &Path, now_ms: i64, out: &mut Out) -> Result<(), Failure> {
             one.node_id.map_or_else(|| "-".to_owned(), |id| id.to_string()),
             if one.hosts.is_empty() { "-".to_owned() } else { one.hosts.join(",") },
             one.last_day().to_string(),
-            if row.valid { row.days_left.to_string() } else { "not valid now".to_owned() },
+            if row.valid {
+                row.days_left.to_string()
+            } else {
+                "expired or not yet valid".to_owned()
+            },
         ]
     })
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     failure::Failure,
     operator::OperatorArgs,
-    output::{EVERY, Out, progress, tell},
+    output::{EVERY, Out, label, progress, tell},
     recover::{self, RecoverArgs},
 };
 use crate::{
@@ -29,15 +29,15 @@ const OTHERS: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Cluster {
-    /// Name the first voters of a new cluster, once, asking any of its nodes
+    /// Bootstrap a new cluster by choosing its initial voters; run once, against any node
     Bootstrap {
         #[command(flatten)]
         operator: OperatorArgs,
-        /// Node ids of the first voters; one, three or five
+        /// Node IDs of the initial voters: one, three or five
         #[arg(long, required = true, value_delimiter = ',', value_name = "ID,…")]
         voters: Vec<u32>,
     },
-    /// Show how a node stands, and what each node of its cluster holds and how far it is behind
+    /// Show cluster health, and each node's replicas, leaders and replication lag
     Status {
         #[command(flatten)]
         operator: OperatorArgs,
@@ -46,26 +46,26 @@ pub(super) enum Cluster {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Quorum {
-    /// Show the voters and learners of the metadata quorum, and how far each is
+    /// Show the metadata quorum's voters and learners, and their lag
     Describe {
         #[command(flatten)]
         operator: OperatorArgs,
     },
-    /// Make a node a voter, once it has caught up
+    /// Promote a learner to voter once it has caught up
     AddVoter(Voter),
-    /// Take a node its vote; it stays a learner and a broker
+    /// Demote a voter to learner; the node remains a broker
     RemoveVoter(Voter),
-    /// Have a voter lead the quorum
+    /// Transfer quorum leadership to a voter
     TransferLeader(Voter),
-    /// Go on with one survivor alone, offline, after the majority of the voters is lost for good
+    /// Rebuild the quorum from one stopped node after a majority of voters is permanently lost
     Recover(RecoverArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Voter {
-    /// The node
+    /// Node ID
     node: u32,
-    /// Its directory, where it had several; `ottla quorum describe` shows them
+    /// Directory ID, if the node has had more than one; see 'ottla quorum describe'
     #[arg(long, value_name = "ID")]
     directory: Option<String>,
     #[command(flatten)]
@@ -116,11 +116,11 @@ async fn bootstrap(
 ) -> Result<(), Failure> {
     let named: BTreeSet<u32> = voters.iter().copied().collect();
     if named.len() < voters.len() {
-        return Err(Failure::usage("--voters names a node twice"));
+        return Err(Failure::usage("--voters contains a duplicate node ID"));
     }
     if named.len().is_multiple_of(2) {
         let text =
-            "warning: an even number of voters survives no more losses than one voter less would";
+            "warning: an even number of voters tolerates no more failures than one voter fewer";
         eprintln_people(out, text)?;
     }
     let request = BootstrapRequest { voters: named };
@@ -129,14 +129,14 @@ async fn bootstrap(
         return out.json(&founded);
     }
     let FoundingSummary { cluster_id, voters, unconfirmed, leader } = founded;
-    out.note(&format!("cluster {cluster_id} is there, with voters {}", listed(&voters)))?;
+    out.note(&format!("bootstrapped cluster {cluster_id} with voters {}", listed(&voters)))?;
     if !unconfirmed.is_empty() {
         let unconfirmed = listed(&unconfirmed);
-        out.note(&format!("voters {unconfirmed} have yet to confirm; they do by themselves"))?;
+        out.note(&format!("voters {unconfirmed} have not confirmed yet; no action is needed"))?;
     }
     match leader {
-        Some(leader) => out.note(&format!("node {leader} leads its metadata quorum")),
-        None => out.note("no leader yet: see `ottla cluster status`, and the nodes' logs"),
+        Some(leader) => out.note(&format!("node {leader} is the metadata quorum leader")),
+        None => out.note("no quorum leader yet: check 'ottla cluster status' and the node logs"),
     }
 }
 
@@ -215,7 +215,7 @@ fn nodes(nodes: &[BrokerSummary], out: &mut Out) -> Result<(), Failure> {
         "state",
         "replicas",
         "offline",
-        "leads",
+        "leaders",
         "bytes",
         "lag records",
         "lag bytes",
@@ -235,7 +235,7 @@ fn nodes(nodes: &[BrokerSummary], out: &mut Out) -> Result<(), Failure> {
         let LagFigures { records, bytes, time_ms, .. } = one.lag;
         vec![
             one.node.to_string(),
-            one.state.name().to_owned(),
+            label(one.state.name()).to_owned(),
             said(|node| node.replicas),
             said(|node| node.offline_replicas),
             said(|node| node.leaders),
@@ -260,16 +260,16 @@ fn remarks(summary: &ClusterSummary) -> Vec<String> {
     let planned: u64 = figures.filter_map(|figures| figures.planned_moves).sum();
     if running + waiting > 0 || planned > 0 {
         remarks.push(format!(
-            "Moves: {running} running, {waiting} waiting for a node or directory that is away; \
-             {by_balancer} of them by the balancer, which has planned {planned} more. See 'ottla \
-             topic reassign --verify'."
+            "Reassignments: {running} running, {waiting} waiting for an offline node or log \
+             directory. The balancer started {by_balancer} of them and has planned {planned} \
+             more. See 'ottla topic reassign --verify'."
         ));
     }
     let silent = summary.nodes.iter().filter(|node| node.state == BrokerState::Silent);
     let silent: Vec<u32> = silent.map(|node| node.node).collect();
     if !silent.is_empty() {
         remarks.push(format!(
-            "Node {} did not answer in time: sums are without what it would say.",
+            "No response from node(s) {}: the totals exclude them.",
             listed(&silent)
         ));
     }
@@ -295,9 +295,9 @@ async fn describe(
         described.leader,
         described.term,
         described.committed,
-        if described.changing { ", a change is under way" } else { "" }
+        if described.changing { ", voter change in progress" } else { "" }
     ))?;
-    let columns = ["node", "role", "peer", "log end", "behind", "active", "directory"];
+    let columns = ["node", "role", "peer", "log end", "lag", "active", "directory"];
     out.rows(&described.members, &columns, |one| {
         vec![
             one.node.to_string(),
@@ -336,7 +336,12 @@ async fn change(
     if out.is_json() {
         return out.json(&serde_json::json!({ "node": node, "outcome": outcome }));
     }
-    out.note(&format!("node {node} {outcome}"))
+    let result = match change {
+        VotersChangeRequest::Add => "is a voter",
+        VotersChangeRequest::Remove => "is no longer a voter",
+        VotersChangeRequest::Lead => "is the quorum leader",
+    };
+    out.note(&format!("node {node} {result}"))
 }
 
 /// Shows how far a learner is behind; where no bar can, says so now and then.
@@ -350,7 +355,7 @@ async fn watch(operator: &OperatorArgs, node: u32, patience: Duration) {
             now.members.iter().find(|one| one.node == node && one.role == MemberRole::Learner);
         let Some(learner) = learner else { continue };
         let bar = bar.get_or_insert_with(|| {
-            progress(Some(now.committed), &format!("node {node} catches up"))
+            progress(Some(now.committed), &format!("node {node} catching up"))
         });
         bar.set_length(now.committed);
         bar.set_position(learner.log_end.min(now.committed));
@@ -364,6 +369,6 @@ async fn watch(operator: &OperatorArgs, node: u32, patience: Duration) {
 
 fn how_far(learner: &MemberSummary) -> String {
     let MemberSummary { node, behind, active, .. } = learner;
-    let silent = if *active { "" } else { ", and was not heard of lately" };
-    format!("node {node} still misses {behind} entries{silent}")
+    let silent = if *active { "" } else { ", and has not responded recently" };
+    format!("node {node} is {behind} entries behind{silent}")
 }

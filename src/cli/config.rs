@@ -11,46 +11,47 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Config {
-    /// Show settings: those that somebody set, the named ones, or all
+    /// Show the configs of a topic, broker or group
     Get {
         #[command(flatten)]
         of: Of,
-        /// Which; those that somebody set where not given
+        /// Config keys (default: all keys that are explicitly set)
         keys: Vec<String>,
-        /// Show those that nobody set as well
+        /// Include keys that have their default value
         #[arg(long)]
         all: bool,
     },
-    /// Change settings
+    /// Set dynamic configs
     Set {
         #[command(flatten)]
         of: Of,
-        /// What to change
+        /// Configs to set
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = key_value)]
         settings: Vec<(String, String)>,
-        /// Add the values to lists instead of replacing them
+        /// Append the values to list configs instead of replacing them
         #[arg(long, conflicts_with = "subtract")]
         append: bool,
-        /// Take the values from lists
+        /// Remove the values from list configs
         #[arg(long)]
         subtract: bool,
-        /// Only check whether it could be done
+        /// Validate the change without applying it
         #[arg(long)]
         dry_run: bool,
     },
-    /// Take settings back to what counts without them
+    /// Remove dynamic configs, restoring the inherited or default values
     Unset {
         #[command(flatten)]
         of: Of,
-        /// Which
+        /// Config keys
         #[arg(required = true)]
         keys: Vec<String>,
     },
-    /// Say what a key means, what it accepts, its default and, with a resource, its value there
+    /// Show a key's description, valid values and default; needs no cluster unless --topic or
+    /// --broker is given
     Explain {
         #[command(flatten)]
         of: MaybeOf,
-        /// Which; all where not given
+        /// Config key (default: list all keys)
         key: Option<String>,
     },
 }
@@ -58,16 +59,16 @@ pub(super) enum Config {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(super) struct Of {
-    /// Of a topic
+    /// Use this topic's configs
     #[arg(long)]
     topic: Option<String>,
-    /// Of one broker, by its id
+    /// Use this broker's configs
     #[arg(long, value_name = "ID")]
     broker: Option<i32>,
-    /// Of all brokers
+    /// Use the cluster-wide broker defaults
     #[arg(long)]
     brokers: bool,
-    /// Of a consumer group
+    /// Use this consumer group's configs
     #[arg(long)]
     group: Option<String>,
 }
@@ -75,13 +76,13 @@ pub(super) struct Of {
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(super) struct MaybeOf {
-    /// Show the value of a topic
+    /// Also show the key's current value for this topic
     #[arg(long)]
     topic: Option<String>,
-    /// Show the value of a broker
+    /// Also show the key's current value for this broker
     #[arg(long, value_name = "ID")]
     broker: Option<i32>,
-    /// The kind of key, where a name is used for several
+    /// Only show keys of this resource type
     #[arg(long, value_enum)]
     scope: Option<Kind>,
 }
@@ -123,12 +124,12 @@ pub(super) async fn run(command: Config, shared: &Shared, out: &mut Out) -> Resu
             };
             let changes: Vec<_> = settings.into_iter().map(|(key, v)| change(key, v)).collect();
             shared.client()?.alter_configs(&of.resource(), &changes, dry_run).await?;
-            out.note(if dry_run { "valid" } else { "set" })
+            out.note(if dry_run { "valid; nothing changed (dry run)" } else { "configs set" })
         }
         Config::Unset { of, keys } => {
             let changes: Vec<_> = keys.into_iter().map(ConfigChange::Unset).collect();
             shared.client()?.alter_configs(&of.resource(), &changes, false).await?;
-            out.note("unset")
+            out.note("configs unset")
         }
         Config::Explain { of, key } => explain(of, key, shared, out).await,
     }
@@ -183,6 +184,9 @@ struct Explained {
     source: Option<&'static str>,
 }
 
+/// The JSON value of `changes` for a broker key that cannot be set dynamically.
+const READ_ONLY: &str = "in the file only";
+
 const SCOPES: [(Scope, &str); 4] = [
     (Scope::Topic, "topic"),
     (Scope::Broker, "broker"),
@@ -198,7 +202,7 @@ fn explained(definition: &'static Definition, scope: Scope, name: &'static str) 
         default: definition.default,
         accepts: definition.validator.describe(),
         changes: match (scope, definition.is_read_only()) {
-            (Scope::Broker, true) => "in the file only",
+            (Scope::Broker, true) => READ_ONLY,
             _ => "while the node runs",
         },
         documentation: definition.documentation,
@@ -230,7 +234,7 @@ async fn explain(
                 listed.map(move |definition| explained(definition, scope, name))
             })
             .collect();
-        return out.rows(&all, &["key", "scope", "type", "default", "meaning"], |row| {
+        return out.rows(&all, &["key", "scope", "type", "default", "description"], |row| {
             vec![
                 row.key.to_owned(),
                 row.scope.to_owned(),
@@ -247,7 +251,7 @@ async fn explain(
     if found.is_empty() {
         let near = scopes.filter_map(|(scope, _)| nearest(scope, &key)).next();
         let near = near.map_or_else(String::new, |near| format!("; did you mean '{near}'?"));
-        return Err(Failure::usage(format!("there is no key '{key}'{near}")));
+        return Err(Failure::usage(format!("unknown config key '{key}'{near}")));
     }
     let resource = match (of.topic, of.broker) {
         (Some(topic), _) => Some(Resource::Topic(topic)),
@@ -272,9 +276,13 @@ fn show(found: &[Explained], out: &mut Out) -> Result<(), Failure> {
         out.note(&format!("  type:     {}", row.value_type))?;
         out.note(&format!("  default:  {}", row.default.unwrap_or("(none)")))?;
         if let Some(accepts) = &row.accepts {
-            out.note(&format!("  accepts:  {accepts}"))?;
+            out.note(&format!("  valid:    {accepts}"))?;
         }
-        out.note(&format!("  changes:  {}", row.changes))?;
+        let update = match row.changes {
+            READ_ONLY => "read-only (edit the configuration file and restart)",
+            _ => "dynamic (no restart needed)",
+        };
+        out.note(&format!("  update:   {update}"))?;
         if let Some(differs) = row.differs_from_kafka {
             out.note(&format!("  differs from Kafka: {differs}"))?;
         }
@@ -283,7 +291,7 @@ fn show(found: &[Explained], out: &mut Out) -> Result<(), Failure> {
         }
         if let Some(source) = row.source {
             let value = row.value.as_deref().unwrap_or("(none)");
-            out.note(&format!("  value:    {value} (from: {source})"))?;
+            out.note(&format!("  value:    {value} (source: {source})"))?;
         }
     }
     Ok(())

@@ -14,33 +14,33 @@ use crate::client::{
 
 #[derive(Debug, Args)]
 pub(super) struct ConsumeArgs {
-    /// Where from
+    /// Topic to consume from
     topic: String,
-    /// Which partitions; all where not given
+    /// Partitions to consume, separated by commas (default: all)
     #[arg(short, long, value_delimiter = ',', conflicts_with = "group")]
     partition: Vec<i32>,
     #[command(flatten)]
     start: Start,
-    /// Read as a member of this group, and commit
+    /// Join this consumer group and commit offsets
     #[arg(short, long)]
     group: Option<String>,
-    /// How the group shares out partitions: range or roundrobin
+    /// Partition assignment strategy: range or roundrobin
     #[arg(long, default_value = "range", requires = "group", value_parser = assignor)]
     assignor: Assignor,
-    /// Stop after so many records
+    /// Exit after this many records
     #[arg(short = 'n', long, value_name = "COUNT")]
     max_records: Option<u64>,
-    /// Stop at the offsets that were the ends when it started
+    /// Exit at the end offsets that the partitions had when the command started
     #[arg(long, conflicts_with = "group")]
     until_end: bool,
-    /// Stop when nothing came for so long
-    #[arg(long, value_parser = times::duration, value_name = "DURATION")]
-    idle: Option<Duration>,
-    /// How to print a record: %t topic, %p partition, %o offset, %T timestamp, %k key, %v value,
-    /// %h headers, \n, \t, \0 and \\
+    /// Exit if no record arrives for this long
+    #[arg(long, alias = "idle", value_parser = times::duration, value_name = "DURATION")]
+    idle_timeout: Option<Duration>,
+    /// Record format: %t topic, %p partition, %o offset, %T timestamp, %k key, %v value, %h
+    /// headers; escapes: %%, \n, \t, \0 and \\
     #[arg(short, long, default_value = "%v\\n")]
     format: String,
-    /// Only records of committed transactions
+    /// Use read_committed isolation: skip records of open and aborted transactions
     #[arg(long)]
     read_committed: bool,
 }
@@ -48,13 +48,13 @@ pub(super) struct ConsumeArgs {
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 struct Start {
-    /// Start with the oldest records; with a group, where it has committed nothing
+    /// Start at the earliest offset; with --group, only for partitions without a committed offset
     #[arg(long)]
     from_beginning: bool,
     /// Start at this offset
     #[arg(long, conflicts_with = "group", value_name = "OFFSET")]
     offset: Option<i64>,
-    /// Start at the first records at or after this time, in ms or as 2026-01-31T12:00:00Z
+    /// Start at the first record at or after this time (epoch milliseconds or 2026-01-31T12:00:00Z)
     #[arg(long, conflicts_with = "group", value_name = "TIME", value_parser = times::timestamp_ms)]
     from_timestamp: Option<i64>,
 }
@@ -133,7 +133,7 @@ async fn print_all(
     out: &mut Out,
 ) -> Result<(), Failure> {
     let format = Piece::parse(&args.format).map_err(Failure::usage)?;
-    let wait = args.idle.unwrap_or(Duration::from_millis(500));
+    let wait = args.idle_timeout.unwrap_or(Duration::from_millis(500));
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     let mut printed = 0u64;
     let done = |consumer: &Consumer| {
@@ -151,7 +151,7 @@ async fn print_all(
         };
         let Some(fetched) = polled else {
             out.writer().flush()?;
-            if args.idle.is_some() || finished {
+            if args.idle_timeout.is_some() || finished {
                 return Ok(());
             }
             continue;
@@ -243,7 +243,12 @@ impl Piece {
                         Some('t') => '\t',
                         Some('0') => '\0',
                         Some('\\') => '\\',
-                        other => return Err(format!("--format: '\\{}'", other.unwrap_or(' '))),
+                        other => {
+                            return Err(format!(
+                                "--format: unknown escape '\\{}'",
+                                other.unwrap_or(' ')
+                            ));
+                        }
                     });
                     continue;
                 }
@@ -259,7 +264,12 @@ impl Piece {
                         literal.push('%');
                         continue;
                     }
-                    other => return Err(format!("--format: '%{}'", other.unwrap_or(' '))),
+                    other => {
+                        return Err(format!(
+                            "--format: unknown placeholder '%{}'",
+                            other.unwrap_or(' ')
+                        ));
+                    }
                 },
                 other => {
                     literal.push(other);

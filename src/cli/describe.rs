@@ -24,18 +24,18 @@ const WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub(super) struct Describe {
-    /// Which; all where none is named
+    /// Topics to describe (default: all)
     topics: Vec<String>,
-    /// Show only partitions of which a replica is out of sync, other than one being added
+    /// Only show partitions with a replica outside the ISR, ignoring replicas being added
     #[arg(long)]
     under_replicated_partitions: bool,
-    /// Show only partitions with fewer replicas in sync than min.insync.replicas
+    /// Only show partitions whose ISR is smaller than min.insync.replicas
     #[arg(long)]
     under_min_isr_partitions: bool,
-    /// Show only partitions with just as many replicas in sync as min.insync.replicas
+    /// Only show partitions whose ISR size equals min.insync.replicas
     #[arg(long)]
     at_min_isr_partitions: bool,
-    /// Show only partitions that nobody leads
+    /// Only show partitions without a leader
     #[arg(long)]
     unavailable_partitions: bool,
 }
@@ -161,7 +161,7 @@ pub(super) async fn run(args: &Describe, client: &Client, out: &mut Out) -> Resu
         return out.json(&described);
     }
     if described.is_empty() && args.is_narrowed() {
-        return out.note("No partition is in that state.");
+        return out.note("No partitions match the filter.");
     }
     described.iter().try_for_each(|topic| print(topic, out))
 }
@@ -308,17 +308,18 @@ fn remarks(topic: &Described) -> Vec<String> {
         }
     }
     let nodes: Vec<_> =
-        by_node.iter().map(|(node, count)| format!("node {node} in {count}")).collect();
+        by_node.iter().map(|(node, count)| format!("{count} on node {node}")).collect();
     let under = topic.partitions.iter().filter(|row| row.state.under_replicated).count();
     if under > 0 {
         remarks.push(format!(
-            "Under-replicated partitions: {under}. Out of sync is {}.",
+            "Under-replicated partitions: {under}. Out-of-sync replicas: {}.",
             nodes.join(", ")
         ));
     }
     if !topic.silent.is_empty() {
         remarks.push(format!(
-            "Node {} did not answer: what it leads is shown without offsets and lag.",
+            "No response from node(s) {}: offsets and lag are missing for the partitions they \
+             lead.",
             join(&topic.silent)
         ));
     }

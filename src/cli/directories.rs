@@ -13,21 +13,22 @@ use crate::client::{Client, Partition, ReplicaPlace};
 
 #[derive(Debug, Args)]
 pub(super) struct Directories {
-    /// Of which nodes; of all where none is named
+    /// Node IDs (default: all online nodes)
     nodes: Vec<u32>,
-    /// List the replicas in them too
+    /// List the replicas in each directory
     #[arg(long)]
     replicas: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct MoveReplica {
-    /// The node
+    /// Node ID
     node: u32,
-    /// Which replicas, as TOPIC-PARTITION
+    /// Replicas to move, as TOPIC-PARTITION
     #[arg(required = true, value_parser = partition)]
     replicas: Vec<Partition>,
-    /// The directory, as the node's log.dirs has it; where a replica is already, its move is cancelled
+    /// Destination, as written in the node's log.dirs; a replica's current directory cancels its
+    /// move
     #[arg(long, value_name = "DIRECTORY")]
     to: String,
 }
@@ -37,7 +38,7 @@ fn partition(text: &str) -> Result<Partition, String> {
         let partition: i32 = partition.parse().ok()?;
         (!topic.is_empty()).then(|| Partition::new(topic, partition))
     });
-    parsed.ok_or_else(|| "a replica is named as TOPIC-PARTITION, such as orders-0".to_owned())
+    parsed.ok_or_else(|| "expected TOPIC-PARTITION, such as orders-0".to_owned())
 }
 
 #[derive(Serialize)]
@@ -112,13 +113,12 @@ pub(super) async fn list(
                 row.topic.clone(),
                 row.partition.to_string(),
                 row.bytes.to_string(),
-                row.state.to_owned(),
+                if row.state == "arriving" { "future" } else { "current" }.to_owned(),
                 or_dash(row.lag),
             ]
         });
     }
-    let columns =
-        ["node", "directory", "state", "replicas", "bytes", "arriving", "usable", "total"];
+    let columns = ["node", "directory", "state", "replicas", "bytes", "future", "usable", "total"];
     out.rows(&rows, &columns, |row| {
         vec![
             row.node.to_string(),
@@ -141,5 +141,5 @@ pub(super) async fn move_replicas(
     let node = i32::try_from(args.node).unwrap_or(-1);
     let outcomes = client.move_replicas(node, &args.replicas, &args.to).await?;
     per_element(outcomes, "replica", "moves", |_| false, out)?;
-    out.note("`ottla node directories --replicas` shows how far it is.")
+    out.note("Check progress with 'ottla node directories --replicas'.")
 }

@@ -33,10 +33,10 @@ pub(super) enum Failure {
         source: io::Error,
     },
     /// Output that is no JSON.
-    #[error("cannot print as JSON: {0}")]
+    #[error("cannot write JSON output: {0}")]
     Json(#[from] serde_json::Error),
     /// Several elements, some of which failed; each was reported on its own.
-    #[error("{failed} of {total} failed")]
+    #[error("{failed} of {total} operations failed")]
     Partial {
         /// How many failed.
         failed: usize,
@@ -46,19 +46,22 @@ pub(super) enum Failure {
         unreachable: bool,
     },
     /// A check that found something.
-    #[error("{0} problems found")]
+    #[error("found {0} problem(s) in the log segments")]
     Problems(usize),
+    /// An end-to-end benchmark did not consume everything it produced.
+    #[error("{0} acknowledged batch(es) were not consumed before the benchmark timed out")]
+    Unconsumed(usize),
     /// Replicas that are not alike.
-    #[error("{0} partitions or batches differ or are damaged")]
+    #[error("found {0} diverged partition(s) or corrupt batch(es)")]
     Differences(usize),
     /// A checkpoint that is none.
-    #[error("{} is no checkpoint of offsets", path.display())]
+    #[error("{} is not a valid offset checkpoint file", path.display())]
     Checkpoint {
         /// Which.
         path: PathBuf,
     },
     /// A benchmark could not go on.
-    #[error("the measurement stopped: {0}")]
+    #[error("the benchmark failed: {0}")]
     Bench(#[source] ClientError),
     /// A node does not start, or did not end in order.
     #[error(transparent)]
@@ -128,97 +131,110 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
     use crate::client::WireError as E;
     let step = match failure {
         Failure::Client(error) | Failure::Bench(error) => match (error.wire(), error) {
-            (Some(E::UnknownTopicOrPartition), _) => "see 'ottla topic list' for what exists",
+            (Some(E::UnknownTopicOrPartition), _) => {
+                "run 'ottla topic list' to see the existing topics"
+            }
             (Some(E::TopicAlreadyExists), _) => {
-                "'ottla topic alter' changes a topic; 'ottla topic delete' makes room for a new one"
+                "change the topic with 'ottla topic alter', or delete it first with 'ottla topic \
+                 delete'"
             }
-            (Some(E::InvalidConfig), _) => "'ottla config explain KEY' says what a key accepts",
+            (Some(E::InvalidConfig), _) => "run 'ottla config explain KEY' to see the valid values",
             (Some(E::InvalidReplicationFactor), _) => {
-                "ask for at most as many replicas as there are brokers"
+                "use a replication factor between 1 and the number of brokers"
             }
-            (Some(E::InvalidPartitions), _) => "the number of partitions can only grow",
+            (Some(E::InvalidPartitions), _) => {
+                "use a positive partition count; an existing topic's count can only increase"
+            }
             (Some(E::NonEmptyGroup | E::UnknownMemberId), _) => {
                 "stop the group's consumers first; 'ottla group describe' lists them"
             }
-            (Some(E::GroupIdNotFound), _) => "see 'ottla group list' for what exists",
+            (Some(E::GroupIdNotFound), _) => "run 'ottla group list' to see the existing groups",
             (Some(E::MessageTooLarge), _) => {
-                "send smaller batches, or raise max.message.bytes of the topic"
+                "send smaller batches, or raise the topic's max.message.bytes"
             }
             (_, ClientError::Address(_)) => "pass --bootstrap-server HOST:PORT",
             (_, ClientError::OutOfRange { .. }) => {
-                "start --from-beginning, or see 'ottla topic describe' for the offsets there are"
+                "use --from-beginning, or run 'ottla topic describe' to see the valid offset range"
             }
             (_, ClientError::OutcomeUnknown) => {
-                "read the topic's end before you write the same records again"
+                "the records may have been written; check the end of the topic before you retry"
             }
             _ if error.is_unreachable() => {
-                "is a broker running there? Check --bootstrap-server, or raise --timeout"
+                "check that a broker is running at --bootstrap-server, or raise --timeout"
             }
             _ => return None,
         },
-        Failure::Usage(_) => "'--help' lists what the command takes",
-        Failure::Batch(_) => "'ottla log verify DIR' checks a log on disk",
+        Failure::Usage(_) => "run the command with --help to see its usage",
+        Failure::Batch(_) => "run 'ottla log verify DIR' to check the log on disk",
         Failure::Problems(_) => {
-            "stop the node and let it recover: it cuts a torn tail and fetches the rest anew"
+            "restart the node: log recovery truncates a torn tail, and the replica then catches \
+             up from the leader"
         }
+        Failure::Unconsumed(_) => "lower --rate, or check the brokers with 'ottla cluster status'",
         Failure::Differences(_) => {
-            "'ottla log dump' shows a segment's batches; a replica that is wrong is fetched anew \
-             after its directory is emptied while its node is stopped"
+            "inspect the batches with 'ottla log dump'; to rebuild a bad replica from the leader, \
+             stop its node, wipe the replica's directory and start the node"
         }
-        Failure::Checkpoint { .. } => "was it being written? Stop the node, and look again",
-        Failure::Partial { .. } => "the lines above say why; the others are done",
+        Failure::Checkpoint { .. } => {
+            "the node may have been writing the file; stop the node and retry"
+        }
+        Failure::Partial { .. } => "see the errors above; the other operations succeeded",
         Failure::Recover(RecoverError::Process(ProcessError::Store { .. })) => {
-            "is the node running? Only a stopped one is recovered"
+            "check that the node is stopped; recovery only works offline"
         }
         Failure::Recover(RecoverError::Alive { .. }) => {
-            "'ottla quorum describe' on a node that runs shows the voters; a lost one is replaced \
-             with 'ottla quorum remove-voter' and 'add-voter'"
+            "run 'ottla quorum describe' against a running node to list the voters; replace a \
+             lost voter with 'ottla quorum remove-voter' and 'add-voter'"
         }
         Failure::Recover(RecoverError::Quorum(_)) => {
-            "'ottla quorum recover' without --confirm shows what the node holds"
+            "run 'ottla quorum recover' without --confirm to inspect the node's metadata log"
         }
         Failure::Node(ProcessError::Store { source, .. }) if source.is_damage() => {
-            "where other nodes have the metadata, move this node's log directories away and start \
-             it: it joins anew, and 'ottla quorum add-voter' makes it a voter again"
+            "if other nodes have the metadata, move this node's log directories aside and start \
+             it: it rejoins as a new member, and 'ottla quorum add-voter' makes it a voter again"
         }
         Failure::Node(ProcessError::Store { .. }) => {
-            "is another node using the directory? Stop it, or name another directory"
+            "if another node is using the directory, stop that node or choose another directory"
         }
-        Failure::Node(ProcessError::Bind { .. }) => "stop what uses the port, or name another",
+        Failure::Node(ProcessError::Bind { .. }) => {
+            "stop the process that uses the port, or choose another port"
+        }
         Failure::Node(ProcessError::Directory { .. }) => {
-            "name a directory that this user may write to"
+            "choose a directory that this user can write to"
         }
         Failure::Operator(OperatorError::Unreachable { .. } | OperatorError::Strange { .. }) => {
-            "is a node running there? --http takes its ottla.http.listener"
+            "check that the node is running and that --http matches its ottla.http.listener"
         }
         Failure::Operator(OperatorError::TimedOut { .. } | OperatorError::Unavailable(_)) => {
-            "'ottla cluster status' and /readyz of the nodes say what they wait for"
+            "check 'ottla cluster status' and each node's /readyz to see what is blocking"
         }
         Failure::Balance(error) => match error {
-            BalanceError::Unknown(_) => "see 'ottla node list' for what exists",
+            BalanceError::Unknown(_) => "run 'ottla node list' to see the registered nodes",
             BalanceError::NoTaker { .. } => {
-                "add a node, bring back one that is away, or lower the number of replicas"
+                "add a node, restart an offline node, or lower the replication factor"
             }
             BalanceError::Full { .. } => {
-                "make room there, shorten the retention of large topics, or add a node"
+                "free disk space on that node, shorten the retention of large topics, or add a \
+                 node"
             }
             BalanceError::Away { .. } => {
-                "start it, or take the moves back with 'ottla topic reassign --cancel'"
+                "start that node, or cancel the reassignments with 'ottla topic reassign --cancel'"
             }
             BalanceError::Failed { .. } => {
-                "'ottla node directories' shows it. Mend the disk, or take the moves back with 'ottla \
-                 topic reassign --cancel'"
+                "find the directory with 'ottla node directories' and repair its disk, or cancel \
+                 the reassignments with 'ottla topic reassign --cancel'"
             }
             BalanceError::NoLeader { .. } => {
-                "'ottla topic describe --unavailable-partitions' says who could lead: bring back one \
-                 of those nodes"
+                "list the eligible leaders with 'ottla topic describe --unavailable-partitions' \
+                 and start one of those nodes"
             }
             BalanceError::Stalled { .. } => {
-                "'ottla topic reassign --verify' shows how far each is; run this again to go on"
+                "check progress with 'ottla topic reassign --verify'; run this command again to \
+                 resume"
             }
         },
-        Failure::Dev(_) => "the end of that log says why",
-        Failure::File { .. } => "check that the path exists and can be read",
+        Failure::Dev(_) => "see the end of that log file for the cause",
+        Failure::File { .. } => "check that the path exists and that this user can access it",
         _ => return None,
     };
     Some(step.to_owned())

@@ -18,19 +18,19 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Group {
-    /// List groups
+    /// List consumer groups
     List,
-    /// Show the members of groups, how far they have read and how much is left
+    /// Show the members, committed offsets and lag of consumer groups
     Describe {
-        /// Which
+        /// Group IDs
         #[arg(required = true)]
         groups: Vec<String>,
     },
-    /// Move a group without members to other offsets
+    /// Reset the committed offsets of a group that has no active members
     ResetOffsets(Reset),
-    /// Delete groups without members, their offsets included
+    /// Delete groups that have no active members, including their offsets
     Delete {
-        /// Which
+        /// Group IDs
         #[arg(required = true)]
         groups: Vec<String>,
     },
@@ -38,18 +38,18 @@ pub(super) enum Group {
 
 #[derive(Debug, Args)]
 pub(super) struct Reset {
-    /// Which
+    /// Group ID
     group: String,
-    /// A topic, or TOPIC:0,1,2 for some partitions; may be given again; all that the group has
-    /// committed where not given
+    /// Topic to reset, or TOPIC:0,1,2 for specific partitions (repeatable; default: all partitions
+    /// with a committed offset)
     #[arg(short, long, value_name = "TOPIC[:PARTITIONS]")]
     topic: Vec<String>,
     #[command(flatten)]
     to: To,
-    /// Only show what would be done; so it is where neither is given
+    /// Show the new offsets without committing them (the default)
     #[arg(long, conflicts_with = "execute")]
     dry_run: bool,
-    /// Do it
+    /// Commit the new offsets
     #[arg(long)]
     execute: bool,
 }
@@ -57,25 +57,25 @@ pub(super) struct Reset {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct To {
-    /// To the oldest records
+    /// Reset to the earliest offset
     #[arg(long)]
     to_earliest: bool,
-    /// Behind the newest records
+    /// Reset to the latest offset
     #[arg(long)]
     to_latest: bool,
-    /// To where it is: commits the present offsets anew
+    /// Commit the current offsets again
     #[arg(long)]
     to_current: bool,
-    /// To this offset
+    /// Reset to this offset
     #[arg(long, value_name = "OFFSET")]
     to_offset: Option<i64>,
-    /// To the first records at or after this time, in ms or as 2026-01-31T12:00:00Z
+    /// Reset to the first record at or after this time (epoch milliseconds or 2026-01-31T12:00:00Z)
     #[arg(long, value_name = "TIME", value_parser = times::timestamp_ms)]
     to_timestamp: Option<i64>,
-    /// To the first records that are at most so old, such as 2h or PT2H
+    /// Reset to the offset this long before now, such as 2h or PT2H
     #[arg(long, value_name = "DURATION", value_parser = times::duration)]
     by_duration: Option<Duration>,
-    /// By so many records onwards, or back where negative
+    /// Shift the offsets by this many records; a negative number rewinds
     #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
     shift_by: Option<i64>,
 }
@@ -113,7 +113,7 @@ async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
             coordinator: group.coordinator,
         })
         .collect();
-    out.rows(&rows, &["group", "state", "kind", "coordinator"], |row| {
+    out.rows(&rows, &["group", "state", "type", "coordinator"], |row| {
         let coordinator = row.coordinator.to_string();
         vec![row.group.clone(), row.state.clone(), row.kind.clone(), coordinator]
     })
@@ -237,7 +237,7 @@ async fn reset(args: Reset, client: &Client, out: &mut Out) -> Result<(), Failur
     };
     if partitions.is_empty() {
         return Err(Failure::usage(format!(
-            "group {} has committed nothing: name its topics with --topic",
+            "group {} has no committed offsets; specify topics with --topic",
             args.group
         )));
     }
@@ -266,7 +266,7 @@ async fn reset(args: Reset, client: &Client, out: &mut Out) -> Result<(), Failur
         ]
     })?;
     if !args.execute {
-        out.note("Nothing was changed: pass --execute to do it.")?;
+        out.note("Dry run: no offsets changed. Pass --execute to commit them.")?;
     }
     Ok(())
 }
@@ -278,8 +278,11 @@ async fn named_partitions(names: &[String], client: &Client) -> Result<Vec<Parti
             None => (name.as_str(), None),
             Some((topic, numbers)) => {
                 let numbers = numbers.split(',').map(str::parse::<i32>).collect::<Result<_, _>>();
-                let numbers: Vec<_> =
-                    numbers.map_err(|_| Failure::usage(format!("'{name}' is not TOPIC:0,1,2")))?;
+                let numbers: Vec<_> = numbers.map_err(|_| {
+                    Failure::usage(format!(
+                        "invalid --topic '{name}': expected TOPIC or TOPIC:0,1,2"
+                    ))
+                })?;
                 (topic, Some(numbers))
             }
         };

@@ -62,9 +62,13 @@ impl Cluster {
         let leaving = self.leaving(node);
         let copies = leaving.flat_map(|one| one.adding.iter().map(|to| (&one.partition, *to)));
         let listed = copies
-            .map(|(at, to)| format!("{at} to node {to}, {} bytes missing", self.missing(at, to)));
+            .map(|(at, to)| format!("{at} to node {to}, {} bytes left", self.missing(at, to)));
         let listed: Vec<_> = listed.take(5).collect();
-        if listed.is_empty() { "nothing is on the move".to_owned() } else { listed.join("; ") }
+        if listed.is_empty() {
+            "no reassignments in progress".to_owned()
+        } else {
+            listed.join("; ")
+        }
     }
 }
 
@@ -111,7 +115,7 @@ impl Watch {
         let mut hold_ups = cluster.hold_ups(node);
         hold_ups.extend(stuck);
         for one in hold_ups.iter().filter(is_new) {
-            tell(bar, &format!("held up: {one}"))?;
+            tell(bar, &format!("blocked: {one}"))?;
         }
         self.told = hold_ups;
         let waited = now.saturating_duration_since(self.since);
@@ -126,17 +130,17 @@ impl Watch {
         if waited >= UNNAMED && self.told.is_empty() && !self.told_stalled {
             self.told_stalled = true;
             let way = cluster.on_the_way(node);
-            tell(bar, &format!("nothing was copied for {} s: {way}", waited.as_secs()))?;
+            tell(bar, &format!("no progress for {} s: {way}", waited.as_secs()))?;
         }
         if bar.is_hidden() && now.saturating_duration_since(self.said) >= EVERY {
             self.said = now;
             // Zero until some have left.
             let rest = match bar.eta().as_secs() {
                 0 => String::new(),
-                seconds => format!(", for about {seconds} s more"),
+                seconds => format!(", about {seconds} s left"),
             };
             let way = cluster.on_the_way(node);
-            tell(bar, &format!("{left} partitions are on node {node} still{rest}: {way}"))?;
+            tell(bar, &format!("{left} partition(s) remain on node {node}{rest}: {way}"))?;
         }
         Ok(())
     }
@@ -233,6 +237,6 @@ mod tests {
         watch.look(&cluster, None, &bar).unwrap();
         cluster.reassignments = vec![leaving(0, 3)];
         let error = watch.look(&cluster, None, &bar).unwrap_err();
-        assert_eq!(error.to_string(), "1 partitions wait for node 3, which is away");
+        assert_eq!(error.to_string(), "1 partition(s) waiting for node 3, which is offline");
     }
 }

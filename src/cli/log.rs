@@ -18,24 +18,24 @@ use crate::client::{RawBatch, batches};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Log {
-    /// Print the batches, and with --records the records, of segments
+    /// Print the record batches in log segments
     Dump {
-        /// A .log file, or a directory of them
+        /// Segment (.log) file, or a directory to search for segments
         path: PathBuf,
-        /// Print records too
+        /// Also print each record
         #[arg(long)]
         records: bool,
     },
-    /// Check lengths, checksums, offsets and records of all segments below a directory; with
-    /// --cluster, compare the replicas of every partition
+    /// Check the lengths, CRCs, offsets and records of segments, or compare replicas with --cluster
     Verify {
-        /// A .log file, or a directory
+        /// Segment (.log) file, or a directory to search for segments
         #[arg(required_unless_present = "cluster", conflicts_with = "cluster")]
         path: Option<PathBuf>,
-        /// Compare what is committed, batch by batch, over the log directories of a cluster's nodes
+        /// Compare the committed batches of each partition across the log directories given with
+        /// --dir
         #[arg(long, requires = "dirs")]
         cluster: bool,
-        /// A node's log directory, best once the node has stopped; once for each
+        /// Log directory of a node, preferably a stopped one (repeatable)
         #[arg(long = "dir", value_name = "DIR", requires = "cluster")]
         dirs: Vec<PathBuf>,
     },
@@ -193,7 +193,7 @@ fn dump(path: &Path, records: bool, out: &mut Out) -> Result<(), Failure> {
                 row.codec.to_owned(),
                 row.max_timestamp_ms.to_string(),
                 row.size_bytes.to_string(),
-                if row.valid { "ok" } else { "WRONG" }.to_owned(),
+                if row.valid { "ok" } else { "INVALID" }.to_owned(),
             ]
         })?;
         for record in segment.batches.iter().flat_map(|batch| &batch.records) {
@@ -252,7 +252,7 @@ fn check(file: PathBuf) -> Result<Checked, Failure> {
     for batch in batches(bytes) {
         if batch.base_offset < next_offset {
             problems.push(format!(
-                "at {position}: offset {} where {next_offset} or more is due",
+                "position {position}: base offset {}, expected at least {next_offset}",
                 batch.base_offset
             ));
         }
@@ -264,7 +264,7 @@ fn check(file: PathBuf) -> Result<Checked, Failure> {
             Ok(())
         });
         if let Err(error) = read {
-            problems.push(format!("at {position}: {error}"));
+            problems.push(format!("position {position}: {error}"));
         }
         next_offset = batch.last_offset + 1;
         position += batch.bytes.len();
@@ -272,7 +272,10 @@ fn check(file: PathBuf) -> Result<Checked, Failure> {
         records += u64::try_from(batch.count).unwrap_or(0);
     }
     if position < size_bytes {
-        problems.push(format!("at {position}: {} bytes that are no batch", size_bytes - position));
+        problems.push(format!(
+            "position {position}: {} trailing bytes are not a valid batch",
+            size_bytes - position
+        ));
     }
     Ok(Checked { file, batches: count, records, size_bytes, problems })
 }

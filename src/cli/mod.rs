@@ -61,7 +61,7 @@ struct Cli {
 /// Options of every command that talks to a cluster.
 #[derive(Debug, Args)]
 struct Shared {
-    /// Brokers to ask first, as HOST:PORT[,HOST:PORT…]
+    /// Bootstrap brokers, separated by commas
     #[arg(
         short,
         long,
@@ -72,57 +72,57 @@ struct Shared {
         value_name = "HOST:PORT"
     )]
     bootstrap_server: Vec<String>,
-    /// How to print results
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
     output: Format,
-    /// How long an operation may take with all its retries, such as 500ms, 30s or 2m
+    /// Timeout for an operation including its retries, such as 500ms, 30s or 2m
     #[arg(long, global = true, value_parser = times::duration, default_value = "30s")]
     timeout: Duration,
-    /// Log what the client does, on standard error, such as debug or ottla::client=trace
+    /// Log to standard error with this filter, such as debug or ottla::client=trace
     #[arg(long, global = true, env = "OTTLA_LOG", value_name = "FILTER")]
     log_level: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a node as its configuration file says
+    /// Run a node from a configuration file
     Server(ServerArgs),
-    /// Run an embedded cluster for development: no file, bootstrapped by itself, data kept
+    /// Run a local development cluster that needs no configuration and keeps its data
     Dev(DevArgs),
-    /// Bootstrap a cluster, and see how a node stands
+    /// Bootstrap a cluster or show its status
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    /// Show and change who votes on the cluster's metadata
+    /// Describe, change or recover the metadata quorum
     #[command(subcommand)]
     Quorum(cluster::Quorum),
-    /// List the nodes, and empty one before it goes
+    /// List and decommission nodes, and manage their log directories
     #[command(subcommand)]
     Node(node::Node),
-    /// Make, list, describe, alter, reassign and delete topics
+    /// Create, list, describe, alter, reassign and delete topics
     #[command(subcommand)]
     Topic(topic::Topic),
-    /// Read and change configurations, and explain their keys
+    /// Get, set and explain topic, broker and group configs
     #[command(subcommand)]
     Config(config::Config),
-    /// List, describe, reset and delete consumer groups
+    /// List, describe and delete consumer groups, and reset their offsets
     #[command(subcommand)]
     Group(group::Group),
-    /// Write records, one per line of standard input or of a file
+    /// Produce one record per line of standard input or a file
     Produce(produce::ProduceArgs),
-    /// Read records
+    /// Consume records and print them to standard output
     Consume(consume::ConsumeArgs),
-    /// Look into the segments of a log directory, offline
+    /// Dump and verify log segments on disk, without a running node
     #[command(subcommand)]
     Log(log::Log),
-    /// Make and show the certificates by which nodes know each other
+    /// Create and inspect the TLS certificates that authenticate nodes to each other
     #[command(subcommand)]
     Cert(cert::Cert),
-    /// Measure throughput and latency of a cluster
+    /// Benchmark a cluster's throughput and latency
     #[command(subcommand)]
     Bench(bench::Bench),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completions {
-        /// Which shell
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
 }

@@ -15,7 +15,7 @@ use super::{
     directories::{self, Directories, MoveReplica},
     failure::Failure,
     hold_ups::Watch,
-    output::{Out, progress},
+    output::{Out, label, progress},
     reassign::{self, print},
     throttle::Throttled,
     times,
@@ -28,35 +28,41 @@ const LOOK: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Node {
-    /// List the nodes, those that are away among them
+    /// List all registered nodes, including fenced ones
     List,
-    /// Move all replicas of a node to others, and keep it empty
+    /// Drain a node: reassign all its replicas and exclude it from new assignments
     Decommission(Decommission),
-    /// List the log directories of nodes, and what lies in them
+    /// List log directories with their state and disk usage
     Directories(Directories),
-    /// Move replicas of a node to another of its log directories
+    /// Move replicas between log directories of one node
     MoveReplica(MoveReplica),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Decommission {
-    /// The node
+    /// Node ID
     node: u32,
-    /// Only show which replicas would move from where to where
+    /// Show the reassignment plan without executing it
     #[arg(long, conflicts_with = "cancel")]
     plan: bool,
-    /// Stop, take back what is on the move, and let the node have replicas again
+    /// Cancel the drain and its reassignments, and allow new replicas on the node
     #[arg(long)]
     cancel: bool,
-    /// How many partitions move at a time
+    /// Maximum number of concurrent partition reassignments
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     concurrent: usize,
-    /// Let no node send, nor take, more bytes a second of it; until the end
+    /// Limit reassignment traffic per node, in bytes per second, until the drain finishes
     #[arg(long, value_name = "BYTES")]
     throttle: Option<u64>,
-    /// Give up when nothing has been copied for so long; what has begun goes on
-    #[arg(long, value_parser = times::duration, default_value = "10m")]
-    patience: Duration,
+    /// Fail after this long without progress; running reassignments continue
+    #[arg(
+        long,
+        alias = "patience",
+        value_parser = times::duration,
+        default_value = "10m",
+        value_name = "DURATION"
+    )]
+    stall_timeout: Duration,
 }
 
 pub(super) async fn run(command: Node, client: &Client, out: &mut Out) -> Result<(), Failure> {
@@ -115,12 +121,12 @@ async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
         }
     };
     let rows: Vec<Row> = cluster.brokers.iter().map(row).collect();
-    out.rows(&rows, &["node", "address", "rack", "state", "replicas", "leads", "bytes"], |row| {
+    out.rows(&rows, &["node", "address", "rack", "state", "replicas", "leaders", "bytes"], |row| {
         vec![
             row.node.to_string(),
             row.address.clone(),
             row.rack.clone().unwrap_or_else(|| "-".to_owned()),
-            row.state.to_owned(),
+            label(row.state).to_owned(),
             row.replicas.to_string(),
             row.leads.to_string(),
             row.bytes.map_or_else(|| "-".to_owned(), |bytes| bytes.to_string()),
@@ -139,8 +145,8 @@ async fn decommission(
     let mut cluster = Cluster::ask(client).await?;
     let total = cluster.holds(node);
     out.note(&estimate(node, total, cluster.bytes(node), args.throttle))?;
-    let bar = progress(Some(total as u64), &format!("partitions have left node {node}"));
-    let mut watch = Watch::new(node, total, args.patience);
+    let bar = progress(Some(total as u64), &format!("draining node {node}"));
+    let mut watch = Watch::new(node, total, args.stall_timeout);
     let mut throttled = Throttled::default();
     loop {
         let left = cluster.holds(node);
@@ -172,20 +178,20 @@ async fn decommission(
         return out.json(&Done { node, moved: total });
     }
     out.note(&format!(
-        "Node {node} is empty; {total} partitions have left it. Take its vote, if it has one, with \
-         'ottla quorum remove-voter {node}', and stop it."
+        "Node {node} is drained; {total} partition(s) reassigned. If it is a voter, run 'ottla \
+         quorum remove-voter {node}'. Then stop it."
     ))
 }
 
 /// What is about to happen, and how long it takes as far as that is known.
 fn estimate(node: i32, partitions: usize, bytes: Option<u64>, throttle: Option<u64>) -> String {
-    let size = bytes.map_or_else(|| "of unknown size".to_owned(), |all| format!("{all} bytes"));
-    let begin = format!("{partitions} partitions leave node {node}: {size}");
+    let size = bytes.map_or_else(|| "size unknown".to_owned(), |all| format!("{all} bytes"));
+    let begin = format!("Reassigning {partitions} partition(s) from node {node}: {size}");
     match (bytes, throttle.filter(|rate| *rate > 0)) {
         // Others may send and take at the same time, but one node's rate is certain.
         (Some(bytes), Some(rate)) => {
             let seconds = bytes.div_ceil(rate);
-            format!("{begin}, about {seconds} s if it is sent at {rate} bytes a second.")
+            format!("{begin}, about {seconds} s at {rate} bytes per second.")
         }
         _ => format!("{begin}."),
     }
@@ -234,7 +240,9 @@ async fn cancel(
     set_drain(node, false, client).await?;
     let wanted: Vec<_> = cluster.leaving(node).map(|one| (one.partition.clone(), None)).collect();
     if wanted.is_empty() {
-        return out.note(&format!("Node {node} gets replicas again; nothing was on the move."));
+        return out.note(&format!(
+            "Node {node} accepts new replicas again; no reassignments were in progress."
+        ));
     }
     let outcomes = client.reassign(&wanted).await?;
     per_element(outcomes, "partition", "cancelled", |_| false, out)

@@ -19,7 +19,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Which node to ask.
 #[derive(Debug, Clone, Args)]
 pub(super) struct OperatorArgs {
-    /// The operator endpoint (ottla.http.listener) of any node, as HOST:PORT
+    /// HTTP endpoint (ottla.http.listener) of any node
     #[arg(
         short = 'H',
         long = "http",
@@ -34,10 +34,10 @@ pub(super) struct OperatorArgs {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OperatorError {
     /// Nobody is there.
-    #[error("no node answers at {address}: {reason}")]
+    #[error("cannot reach a node at {address}: {reason}")]
     Unreachable { address: String, reason: Box<str> },
     /// It did not answer in time.
-    #[error("{address} did not answer in time")]
+    #[error("request to {address} timed out")]
     TimedOut { address: String },
     /// It will not.
     #[error("{0}")]
@@ -46,7 +46,9 @@ pub(super) enum OperatorError {
     #[error("{0}")]
     Unavailable(Box<str>),
     /// Something else is there.
-    #[error("{address} is not the operator endpoint of a node of this release")]
+    #[error(
+        "unexpected response from {address}: not the HTTP endpoint of a node of this Ottla version"
+    )]
     Strange { address: String },
 }
 

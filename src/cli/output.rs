@@ -17,9 +17,9 @@ pub(super) const EVERY: Duration = Duration::from_secs(10);
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// For people
+    /// Human-readable text and tables
     Table,
-    /// For scripts
+    /// JSON for scripts
     Json,
 }
 
@@ -113,6 +113,18 @@ pub(super) fn progress(total: Option<u64>, what: &str) -> indicatif::ProgressBar
 /// A line on standard error, beside the bar if there is one.
 pub(super) fn tell(bar: &indicatif::ProgressBar, line: &str) -> io::Result<()> {
     bar.suspend(|| writeln!(io::stderr(), "{line}"))
+}
+
+/// The table text for a state or result. JSON output keeps the value that scripts match on.
+pub(super) fn label(value: &str) -> &str {
+    match value {
+        "there" => "online",
+        "away" => "fenced",
+        "silent" => "unresponsive",
+        "begun" | "moves" => "started",
+        "absent" => "not found",
+        other => other,
+    }
 }
 
 /// Numbers as people write lists.

@@ -29,33 +29,33 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(super) struct ProduceArgs {
-    /// Where to
+    /// Topic to produce to
     topic: String,
-    /// Which partition; by the key, or else batch by batch, where not given
+    /// Partition to produce to (default: chosen by key, or per batch for records without a key)
     #[arg(short, long)]
     partition: Option<i32>,
-    /// What separates the key from the value in a line; no keys where not given
+    /// Separator between the key and the value in each line (default: records have no key)
     #[arg(short, long, value_name = "TEXT")]
     key_separator: Option<String>,
-    /// A key for all records
+    /// Key for every record
     #[arg(long, conflicts_with = "key_separator")]
     key: Option<String>,
-    /// A header for all records; may be given again
+    /// Header for every record (repeatable)
     #[arg(short = 'H', long, value_name = "NAME=VALUE", value_parser = key_value)]
     header: Vec<(String, String)>,
-    /// Take empty values as tombstones
+    /// Send empty values as null (tombstones)
     #[arg(long)]
     empty_is_null: bool,
-    /// The codec of batches
+    /// Compression codec
     #[arg(short, long, value_enum, default_value_t = Codec::None)]
     compression: Codec,
-    /// When a record counts as written
+    /// Acknowledgements required for each write
     #[arg(long, value_enum, default_value_t = AcksArg::All)]
     acks: AcksArg,
-    /// How long a batch waits for more records
+    /// Time to wait for more records before sending a batch
     #[arg(long, default_value = "5ms", value_parser = times::duration)]
     linger: Duration,
-    /// When a batch is full, in bytes
+    /// Batch size limit in bytes
     #[arg(long, default_value_t = 64 << 10)]
     batch_bytes: usize,
     /// Read this file instead of standard input
@@ -86,12 +86,12 @@ impl From<Codec> for Compression {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum AcksArg {
-    /// All in-sync replicas
+    /// Wait for all in-sync replicas
     All,
-    /// The leader
+    /// Wait for the leader only
     #[value(name = "1", alias = "leader")]
     Leader,
-    /// Nobody
+    /// Do not wait for an acknowledgement
     #[value(name = "0", alias = "none")]
     None,
 }
@@ -173,7 +173,7 @@ fn record(args: &ProduceArgs, line: &[u8], headers: Vec<Header>) -> Result<Recor
             let at = line.windows(separator.len().max(1)).position(|w| w == separator.as_bytes());
             let Some(at) = at else {
                 return Err(Failure::usage(format!(
-                    "a line without the separator '{separator}': {}",
+                    "input line has no key separator '{separator}': {}",
                     String::from_utf8_lossy(&line[..line.len().min(60)])
                 )));
             };

@@ -15,34 +15,35 @@ use crate::client::{Client, Partition, Reassignment, retrying};
 
 #[derive(Debug, Args)]
 pub(super) struct Reassign {
-    /// Which topics; all where none is named
+    /// Topics to reassign (default: all)
     topics: Vec<String>,
     #[command(flatten)]
     what: What,
-    /// Move at most so many partitions
+    /// Reassign at most this many partitions
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
-    /// Let no node send, nor take, more bytes a second of it, until --lift-throttles
+    /// Limit reassignment traffic per node, in bytes per second, until --remove-throttles is run
     #[arg(long, value_name = "BYTES", requires = "execute")]
     throttle: Option<u64>,
-    /// Take all throttles of brokers and topics away, once nothing is on the move
-    #[arg(long, requires = "verify")]
-    lift_throttles: bool,
+    /// With --verify, remove all broker and topic replication throttles if no reassignment is in
+    /// progress
+    #[arg(long, alias = "lift-throttles", requires = "verify")]
+    remove_throttles: bool,
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct What {
-    /// Show which replicas would move from where to where, and how much that is
+    /// Show the reassignment plan and the amount of data to copy
     #[arg(long)]
     plan: bool,
-    /// Make the plan and begin to carry it out
+    /// Generate the plan and start the reassignments
     #[arg(long)]
     execute: bool,
-    /// Show what is on the move, and how far
+    /// Show the progress of running reassignments
     #[arg(long)]
     verify: bool,
-    /// Cancel what is on the move
+    /// Cancel running reassignments
     #[arg(long)]
     cancel: bool,
 }
@@ -65,7 +66,7 @@ pub(super) async fn run(args: Reassign, client: &Client, out: &mut Out) -> Resul
             let full = cluster.full(None, &args.topics, limit);
             match full {
                 Some(full) if moves.is_empty() => return Err(full.into()),
-                Some(full) => out.note(&format!("It cannot be even: {full}."))?,
+                Some(full) => out.note(&format!("Cannot balance fully: {full}."))?,
                 None => {}
             }
             match execute {
@@ -82,13 +83,13 @@ pub(super) fn print(moves: &[MoveRow], out: &mut Out) -> Result<(), Failure> {
 
 fn summary(moves: &[MoveRow], out: &mut Out) -> Result<(), Failure> {
     if moves.is_empty() {
-        return out.note("Everything is even: there is nothing to move.");
+        return out.note("Replicas and leaders are balanced: nothing to move.");
     }
     let copied = moves.iter().filter(|one| !one.copies.is_empty()).count();
     let bytes: u64 = moves.iter().filter_map(|one| one.bytes).sum();
     out.note(&format!(
-        "{copied} partitions would be copied, {bytes} bytes in all; {} only get another order. \
-         --execute does it.",
+        "{copied} partition(s) would be copied, {bytes} bytes in total; {} would only change \
+         replica order. Pass --execute to start.",
         moves.len() - copied
     ))
 }
@@ -109,7 +110,7 @@ async fn carry_out(
     let wanted: Vec<_> = moves.iter().map(MoveRow::wanted).collect();
     let outcomes = client.relocate(&wanted).await?;
     per_element(outcomes, "partition", "begun", |_| false, out)?;
-    out.note("--verify shows how far it is, --cancel takes it back.")
+    out.note("Check progress with --verify, or cancel with --cancel.")
 }
 
 #[derive(Debug, Serialize)]
@@ -135,14 +136,14 @@ async fn verify(
     let progress: Vec<Progress> = listed.clone().map(|one| progress(cluster, one)).collect();
     if progress.is_empty() {
         if cluster.reassignments.is_empty() {
-            throttles(cluster, args.lift_throttles, client, out).await?;
+            throttles(cluster, args.remove_throttles, client, out).await?;
         }
         if out.is_json() {
             return out.json(&progress);
         }
-        return out.note("Nothing is on the move.");
+        return out.note("No reassignments in progress.");
     }
-    let columns = ["topic", "partition", "replicas", "adding", "removing", "copied", "of"];
+    let columns = ["topic", "partition", "replicas", "adding", "removing", "copied", "total"];
     let bytes = |bytes: Option<u64>| bytes.map_or_else(|| "?".to_owned(), |b| b.to_string());
     out.rows(&progress, &columns, |one| {
         vec![
@@ -171,11 +172,11 @@ pub(super) async fn throttles(
     let Some(found) = throttle::find(client, cluster).await? else { return Ok(()) };
     if lift {
         throttle::lift(client, &found).await?;
-        return out.note(&format!("The throttles of {found} are taken away."));
+        return out.note(&format!("Removed the replication throttles on {found}."));
     }
     out.note(&format!(
-        "Throttles are in force: {found}. If they are not meant to stay, 'ottla topic reassign \
-         --verify --lift-throttles' takes them away."
+        "Replication throttles are set on {found}. To remove them, run 'ottla topic reassign \
+         --verify --remove-throttles'."
     ))
 }
 
@@ -206,7 +207,7 @@ async fn cancel(
     let listed = cluster.reassignments.iter().filter(|one| is_named(topics, &one.partition));
     let wanted: Vec<_> = listed.map(|one| (one.partition.clone(), None)).collect();
     if wanted.is_empty() {
-        return out.note("Nothing is on the move.");
+        return out.note("No reassignments in progress.");
     }
     let outcomes = client.reassign(&wanted).await?;
     per_element(outcomes, "partition", "cancelled", |_| false, out)

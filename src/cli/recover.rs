@@ -9,11 +9,11 @@ use crate::node::{self, Survivor};
 
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
-    /// The configuration file of the survivor, which must not run
+    /// Configuration file of the surviving node, which must be stopped
     #[arg(short, long, value_name = "FILE")]
     config: PathBuf,
-    /// What a call without this option prints: does it
-    #[arg(long, value_name = "TEXT")]
+    /// Perform the recovery; pass the confirmation token printed by a run without this option
+    #[arg(long, value_name = "TOKEN")]
     confirm: Option<String>,
 }
 
@@ -24,9 +24,10 @@ pub(super) async fn run(args: &RecoverArgs, out: &mut Out) -> Result<(), Failure
     }
     if let Some(peer) = survivor.recovered_as {
         return out.note(&format!(
-            "node {} is the only voter of cluster {} now, as peer {peer}. Start it.\n\
-             Never start any other former member with its old disk: empty its log directories and \
-             metadata.log.dir first, and it joins anew. `ottla quorum add-voter` then makes it a voter.",
+            "node {} is now the only voter of cluster {}, as peer {peer}. Start it.\n\
+             Never start another former member with its old data. Wipe its log directories and \
+             metadata.log.dir first, so that it joins as a new member. Then promote it with \
+             'ottla quorum add-voter'.",
             survivor.node, survivor.cluster_id
         ));
     }
@@ -35,7 +36,7 @@ pub(super) async fn run(args: &RecoverArgs, out: &mut Out) -> Result<(), Failure
 
 fn inspect(survivor: &Survivor, out: &mut Out) -> Result<(), Failure> {
     out.note(&format!(
-        "node {}, peer {}, of cluster {}. The voters it knew:",
+        "node {}, peer {}, cluster {}. Last known voters:",
         survivor.node, survivor.peer, survivor.cluster_id
     ))?;
     out.rows(&survivor.voters, &["node", "peer", "directory"], |voter| {
@@ -49,15 +50,15 @@ fn inspect(survivor: &Survivor, out: &mut Out) -> Result<(), Failure> {
     })?;
     out.note(&format!(
         "
-Only where a majority of the voters is lost for good: as long as it can be started, start it.
-Compare LAST TERM, then LAST INDEX on all survivors, and recover the one where they are highest.
+Recover only if a majority of the voters is permanently lost. If you can restart them, do that.
+Compare LAST TERM, then LAST INDEX, on all surviving nodes, and recover the node with the highest.
 
-What is lost: every change of metadata after index {}, acknowledged or not, such as topics,
-configurations and members that the lost voters agreed on and this node never received.
-What is kept: everything up to there, also changes that were never acknowledged.
-What must never be: a former member started with its old disk. Enough of the former voters would go
-on as the former cluster, beside the new one. Empty the data directories of every other member
-first, survivors too; the records in them are lost unless they are copied elsewhere before.
+Lost: every metadata change after index {}, even if acknowledged. This includes topics, configs
+and membership changes that the lost voters committed and this node never received.
+Kept: every change up to that index, including changes that were never acknowledged.
+Warning: never start a former member with its old data. A majority of the former voters would
+resume the old cluster alongside the new one (split brain). First wipe the data directories of all
+other members, including survivors. Their records are lost unless you copy them elsewhere first.
 
 To make this node the only voter:
   ottla quorum recover --config FILE --confirm {}",

@@ -101,7 +101,7 @@ pub(super) fn verify(directories: &[PathBuf], out: &mut Out) -> Result<(), Failu
         "committed",
         "batches",
         "records",
-        "behind",
+        "lagging",
         "problems",
     ];
     out.rows(&compared, &columns, |row| {
@@ -222,7 +222,7 @@ fn bytes(batch: Option<&RawBatch>) -> Option<&Bytes> {
 
 fn describe(replica: &Replica, batch: Option<&RawBatch>) -> String {
     let node = &replica.node;
-    let Some(batch) = batch else { return format!("node {node} has no further batch") };
+    let Some(batch) = batch else { return format!("node {node} has no more batches") };
     let (epoch, crc) = batch.header().map_or((-1, 0), |header| (header.leader_epoch.0, header.crc));
     format!(
         "node {node} has {}..={} of epoch {epoch}, {} bytes, CRC {crc:08x}",

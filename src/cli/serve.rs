@@ -10,10 +10,10 @@ use crate::node;
 /// Arguments of `server`.
 #[derive(Debug, Clone, Args)]
 pub struct ServerArgs {
-    /// The node's configuration file (TOML)
+    /// Node configuration file (TOML)
     #[arg(short, long, value_name = "FILE")]
     pub config: PathBuf,
-    /// End when the process that started it does
+    /// Exit when the parent process exits
     #[arg(long, hide = true)]
     pub end_with_parent: bool,
 }
@@ -21,19 +21,19 @@ pub struct ServerArgs {
 /// Arguments of `dev`.
 #[derive(Debug, Clone, Args)]
 pub struct DevArgs {
-    /// How many nodes, each a process of its own; up to five of them vote
+    /// Number of nodes, each in its own process; up to five are voters
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=99))]
     pub nodes: u16,
-    /// Where data is kept, and found again at the next start
+    /// Data directory, reused on the next start
     #[arg(long, default_value = ".ottla", value_name = "DIR")]
     pub dir: PathBuf,
-    /// The first node's port for clients; those of further nodes count up
+    /// Kafka port of the first node; further nodes use consecutive ports
     #[arg(long, default_value_t = 9092, value_name = "PORT")]
     pub kafka_port: u16,
-    /// The first node's port for other nodes; those of further nodes count up
+    /// Inter-node port of the first node; further nodes use consecutive ports
     #[arg(long, default_value_t = 9192, value_name = "PORT")]
     pub cluster_port: u16,
-    /// The first node's port for operators; those of further nodes count up
+    /// HTTP port of the first node; further nodes use consecutive ports
     #[arg(long, default_value_t = 9644, value_name = "PORT")]
     pub http_port: u16,
 }

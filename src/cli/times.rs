@@ -4,7 +4,9 @@ use std::time::Duration;
 
 /// Reads `250ms`, `90s`, `5m`, `2h`, `7d` or, as ISO 8601 has it, `P1DT2H30M5S`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("'{text}' is not a duration, such as 500ms, 30s, 5m, 2h, 7d or PT1H30M");
+    let wrong = || {
+        format!("invalid duration '{text}': use a form such as 500ms, 30s, 5m, 2h, 7d or PT1H30M")
+    };
     let iso = text.strip_prefix('P');
     let mut rest = iso.unwrap_or(text);
     let mut total = 0.0;
@@ -50,7 +52,11 @@ pub(super) fn timestamp_ms(text: &str) -> Result<i64, String> {
     if let Ok(number) = text.parse() {
         return Ok(number);
     }
-    let wrong = || format!("'{text}' is no time, such as 1767225600000 or 2026-01-01T00:00:00Z");
+    let wrong = || {
+        format!(
+            "invalid timestamp '{text}': use a form such as 1767225600000 or 2026-01-01T00:00:00Z"
+        )
+    };
     let read: toml::value::Datetime = text.parse().map_err(|_| wrong())?;
     let date = read.date.ok_or_else(wrong)?;
     let days = days_since_epoch(i64::from(date.year), date.month.into(), date.day.into());

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::{
     describe::{self, Describe},
     failure::Failure,
-    output::Out,
+    output::{Out, label},
     reassign::{self, Reassign},
 };
 use crate::client::{
@@ -15,26 +15,26 @@ use crate::client::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Topic {
-    /// Make a topic
+    /// Create a topic
     Create(Create),
     /// List topics
     List {
-        /// List those that the cluster keeps for itself as well
+        /// Include internal topics
         #[arg(long)]
         internal: bool,
     },
-    /// Show the partitions and settings of topics, what is wrong, and how far followers are behind
+    /// Show each topic's configs, leaders, ISR, offsets and follower lag
     Describe(Describe),
-    /// Add partitions, or change settings
+    /// Add partitions to a topic or change its configs
     Alter(Alter),
-    /// Spread the replicas and leaders of topics evenly over the nodes
+    /// Reassign partitions to balance replicas and leaders across nodes
     Reassign(Reassign),
-    /// Delete topics and all that is in them
+    /// Delete topics and all their records
     Delete {
-        /// Which
+        /// Topics to delete
         #[arg(required = true)]
         topics: Vec<String>,
-        /// Do not mind topics that do not exist
+        /// Ignore topics that do not exist
         #[arg(long)]
         if_exists: bool,
     },
@@ -42,36 +42,36 @@ pub(super) enum Topic {
 
 #[derive(Debug, Args)]
 pub(super) struct Create {
-    /// Its name
+    /// Topic name
     topic: String,
-    /// How many partitions; the broker's default where not given
+    /// Number of partitions (default: the broker's num.partitions)
     #[arg(short, long)]
     partitions: Option<i32>,
-    /// How many replicas of each; the broker's default where not given
+    /// Replicas per partition (default: the broker's default.replication.factor)
     #[arg(short, long)]
     replication_factor: Option<i16>,
-    /// A setting; may be given again
+    /// Topic config to set (repeatable)
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
-    /// Do not mind a topic that exists
+    /// Succeed if the topic already exists
     #[arg(long)]
     if_not_exists: bool,
-    /// Only check whether it could be made
+    /// Validate the request without creating the topic
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Alter {
-    /// Which
+    /// Topic name
     topic: String,
-    /// How many partitions it should have; only more than now
+    /// New total number of partitions; must be greater than the current number
     #[arg(short, long)]
     partitions: Option<i32>,
-    /// A setting to change; may be given again
+    /// Topic config to set (repeatable)
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
-    /// A setting to take back to its default; may be given again
+    /// Topic config to reset to its default (repeatable)
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
 }
@@ -140,7 +140,7 @@ pub(super) fn per_element(
         })
         .collect();
     out.rows(&rows, &[column, "result", "error"], |row| {
-        vec![row.name.clone(), row.result.clone(), row.error.clone().unwrap_or_default()]
+        vec![row.name.clone(), label(&row.result).to_owned(), row.error.clone().unwrap_or_default()]
     })?;
     if failed == 0 { Ok(()) } else { Err(Failure::Partial { failed, total, unreachable }) }
 }
@@ -162,7 +162,7 @@ async fn create(args: Create, client: &Client, out: &mut Out) -> Result<(), Fail
     };
     let made = match client.create_topic(&topic, args.dry_run).await {
         Err(error) if args.if_not_exists && error.wire() == Some(WireError::TopicAlreadyExists) => {
-            return out.note(&format!("topic {} exists already", topic.name));
+            return out.note(&format!("topic {} already exists", topic.name));
         }
         made => made?,
     };
@@ -220,7 +220,7 @@ async fn alter(args: Alter, client: &Client, out: &mut Out) -> Result<(), Failur
     let set = args.config.into_iter().map(|(key, value)| ConfigChange::Set(key, value));
     let changes: Vec<_> = set.chain(args.unset.into_iter().map(ConfigChange::Unset)).collect();
     if changes.is_empty() && args.partitions.is_none() {
-        return Err(Failure::usage("nothing to change: give --partitions, --config or --unset"));
+        return Err(Failure::usage("nothing to change: pass --partitions, --config or --unset"));
     }
     if !changes.is_empty() {
         client.alter_configs(&Resource::Topic(args.topic.clone()), &changes, false).await?;

@@ -41,11 +41,11 @@ async fn a_node_whose_replicas_fit_nowhere_is_not_begun_to_be_emptied() {
     let client = nodes[0].client();
     machines[1].first().set_capacity(Some((RECORDS * RECORD_BYTES / 2) as u64));
     let refused = nodes[0].command("node decommission 1").await;
-    refused.assert(1, "node 2 has no room for what would go there");
+    refused.assert(1, "node 2 has insufficient disk space");
     assert!(client.list_reassignments().await.unwrap().is_empty(), "nothing has begun");
 
     machines[1].first().set_capacity(None);
-    nodes[0].command("node decommission 1").await.assert(0, "Node 1 is empty");
+    nodes[0].command("node decommission 1").await.assert(0, "Node 1 is drained");
     assert_eq!(replicas(&client, "t").await, [2]);
 }
 
@@ -54,7 +54,7 @@ async fn a_dead_node_is_emptied_under_a_throttle_with_an_estimate() {
     let (_, mut nodes) = start(3, &[1, 3]).await;
     nodes.remove(2).stop().await;
     let emptied = nodes[0].command("node decommission 3 --throttle 2000000").await;
-    emptied.assert(0, "about 2 s if it is sent at 2000000 bytes a second");
+    emptied.assert(0, "about 2 s at 2000000 bytes per second");
     assert_eq!(replicas(&nodes[0].client(), "t").await, [1, 2]);
     rate_is(&nodes[0], 2, None).await;
 }
@@ -71,7 +71,7 @@ async fn an_operators_own_rate_is_back_also_where_a_topic_is_deleted_on_its_way(
     };
     let (emptied, ()) =
         tokio::join!(nodes[0].command("node decommission 1 --throttle 100"), delete);
-    emptied.assert(0, "Node 1 is empty");
+    emptied.assert(0, "Node 1 is drained");
     rate_is(&nodes[0], 2, Some("4711")).await;
 }
 
@@ -86,15 +86,15 @@ async fn a_move_that_waits_for_a_dead_node_says_so_and_ends_when_that_is_emptied
         }
     };
     let held_up = tokio::select! {
-        ran = asked.command("node decommission 1 --patience 2s") => ran,
+        ran = asked.command("node decommission 1 --stall-timeout 2s") => ran,
         never = writes => never,
     };
-    held_up.assert(3, "1 partitions wait for node 3, which is away");
-    asked.command("topic reassign --verify").await.assert(3, "wait for node 3");
+    held_up.assert(3, "1 partition(s) waiting for node 3, which is offline");
+    asked.command("topic reassign --verify").await.assert(3, "waiting for node 3");
     let waiting = nodes.iter().find_map(|node| node.metric("ottla_moves{state=\"waiting\"}"));
     assert_eq!(waiting, Some(1.0));
 
-    asked.command("node decommission 3 --patience 20s").await.assert(0, "Node 3 is empty");
+    asked.command("node decommission 3 --stall-timeout 20s").await.assert(0, "Node 3 is drained");
     let mut holders = replicas(&client, "t").await;
     holders.sort_unstable();
     assert_eq!(holders, [2, 4, 5]);
@@ -109,5 +109,5 @@ async fn no_move_is_planned_for_evenness_that_would_wait_for_a_dead_node() {
     moving(&client, 0).await;
     nodes[0].command("topic reassign --plan").await.assert(0, "would be copied");
     nodes.remove(2).stop().await;
-    nodes[0].command("topic reassign --plan").await.assert(0, "there is nothing to move");
+    nodes[0].command("topic reassign --plan").await.assert(0, "nothing to move");
 }

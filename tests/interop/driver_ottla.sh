@@ -69,9 +69,9 @@ configs() {
 }
 
 status() {
-  ottla cluster status | has "there"
+  ottla cluster status | has online
   ottla --output json cluster status | has '"under_replicated": 0'
-  ottla node list | has "there"
+  ottla node list | has online
   fails 1 'already belongs to a cluster' cluster bootstrap --voters 1
   fails 3 'ottla.http.listener' cluster status --http 127.0.0.1:1
 }
@@ -89,9 +89,9 @@ quorum() {
 reassign() {
   local waited=0
   fails 1 'ottla topic list' topic reassign --plan "$topic-none"
-  ottla topic reassign --plan "$topic" | has 'nothing to move\|partitions would be copied'
+  ottla topic reassign --plan "$topic" | has 'nothing to move\|would be copied'
   ottla topic reassign --execute "$topic"
-  until ottla topic reassign --verify "$topic" | has 'othing is on the move'; do
+  until ottla topic reassign --verify "$topic" | has 'No reassignments in progress'; do
     waited=$((waited + 1))
     [ "$waited" -lt 300 ]
     sleep 0.1
@@ -110,14 +110,14 @@ delete() {
   fails 1 UnknownTopicOrPartition topic describe "$topic"
 }
 
-check 'makes, alters and describes topics' topics
-check 'writes records and reads them back' records
+check 'creates, alters and describes topics' topics
+check 'produces and consumes records' records
 check 'describes, resets and deletes groups' groups
-check 'changes, shows and explains settings' configs
-check 'shows how the cluster stands' status
+check 'changes, shows and explains configs' configs
+check 'shows the cluster status' status
 if [ "$replicas" = 3 ]; then
-  check 'hands the quorum over' quorum
-  check 'spreads leaders evenly' reassign
+  check 'transfers quorum leadership' quorum
+  check 'balances leaders' reassign
   check 'compares the replicas of all partitions' verify
 fi
 check 'deletes topics' delete

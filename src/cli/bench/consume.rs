@@ -30,22 +30,22 @@ use crate::{
 pub(in crate::cli) struct ConsumeArgs {
     #[command(flatten)]
     pub(super) common: Common,
-    /// How many consumers, each with partitions and connections of its own
+    /// Number of consumers, each with its own partitions and connections
     #[arg(long, default_value_t = 1)]
     consumers: usize,
-    /// Stop after so many records; at the present end where not given
+    /// Stop after this many records (default: at the current end offsets)
     #[arg(short = 'n', long)]
     max_records: Option<u64>,
-    /// Stop after so long
+    /// Stop after this long
     #[arg(long, value_parser = times::duration, default_value = "1h")]
     duration: Duration,
-    /// The most that one answer brings of one partition, in bytes
+    /// Maximum bytes per partition in a fetch response
     #[arg(long, default_value_t = 1 << 20)]
     partition_max_bytes: i32,
-    /// Check the checksum of each batch, as Java's consumer does
+    /// Verify each batch's CRC, as the Java consumer does
     #[arg(long)]
     check_crcs: bool,
-    /// Decompress and read each record
+    /// Decompress and decode every record
     #[arg(long)]
     decode: bool,
 }

@@ -30,33 +30,34 @@ use crate::client::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Bench {
-    /// Write as fast as possible, or at a fixed rate
+    /// Measure produce throughput and latency, at maximum speed or a fixed rate
     Produce(produce::ProduceArgs),
-    /// Read as fast as possible
+    /// Measure consume throughput
     Consume(consume::ConsumeArgs),
-    /// Write at a fixed rate and read along: the time from due to read
+    /// Measure end-to-end latency at a fixed rate, from a record's scheduled send time until it is
+    /// consumed
     EndToEnd(produce::EndToEndArgs),
 }
 
 /// What is common to all measurements.
 #[derive(Debug, Clone, Args)]
 struct Common {
-    /// Which topic; made where it does not exist
+    /// Topic to use; the produce and end-to-end benchmarks create it if needed
     #[arg(short, long, default_value = "bench")]
     topic: String,
-    /// How many partitions the topic gets where it is made
+    /// Number of partitions if the topic is created
     #[arg(long, default_value_t = 1)]
     partitions: i32,
-    /// How many replicas the topic gets where it is made
+    /// Replication factor if the topic is created; -1 uses the broker's default
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     replication_factor: i16,
-    /// A setting for the topic, such as flush.messages=1; may be given again
+    /// Topic config to set, such as flush.messages=1 (repeatable)
     #[arg(long, value_name = "KEY=VALUE", value_parser = super::topic::key_value)]
     topic_config: Vec<(String, String)>,
-    /// How many threads the client may use
+    /// Number of client threads
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// A broker's process id on this machine: reports its CPU time as well; may be given again
+    /// Also report the CPU time of this local broker process (repeatable)
     #[arg(long, value_name = "PID")]
     broker_pid: Vec<u32>,
 }
@@ -64,37 +65,37 @@ struct Common {
 /// What is written.
 #[derive(Debug, Clone, Args)]
 struct LoadArgs {
-    /// How large a record's value is, in bytes
+    /// Record value size in bytes
     #[arg(long, default_value_t = 100)]
     record_size: usize,
-    /// How large a batch may get before compression, in bytes
+    /// Maximum batch size in bytes, before compression
     #[arg(long, default_value_t = 16 << 10)]
     batch_bytes: usize,
-    /// How large a request may get, in bytes
+    /// Maximum request size in bytes
     #[arg(long, default_value_t = 1 << 20)]
     request_bytes: usize,
-    /// When a batch counts as written
+    /// Acknowledgements required for each write
     #[arg(long, value_enum, default_value_t = AcksArg::All)]
     acks: AcksArg,
-    /// The codec of batches
+    /// Compression codec
     #[arg(long, value_enum, default_value_t = Codec::None)]
     compression: Codec,
-    /// How many producers, each with an identity and connections of its own
+    /// Number of producers, each with its own producer ID and connections
     #[arg(long, default_value_t = 1)]
     producers: usize,
-    /// How many requests each producer keeps in flight at each broker
+    /// In-flight requests per producer and broker
     #[arg(long, default_value_t = 5)]
     in_flight: usize,
-    /// Turn idempotence off
+    /// Disable idempotence
     #[arg(long)]
     no_idempotence: bool,
-    /// How long to measure
+    /// Duration of the measurement
     #[arg(long, value_parser = times::duration, default_value = "10s")]
     duration: Duration,
-    /// How long to write before anything counts
+    /// Warm-up time before the measurement starts
     #[arg(long, value_parser = times::duration, default_value = "2s")]
     warm_up: Duration,
-    /// At a fixed rate: how long records are gathered into batches
+    /// Time to collect records into a batch when producing at a fixed rate
     #[arg(long, value_parser = times::duration, default_value = "1ms")]
     linger: Duration,
 }

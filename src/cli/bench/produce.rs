@@ -34,8 +34,7 @@ pub(in crate::cli) struct ProduceArgs {
     pub(super) common: Common,
     #[command(flatten)]
     load: LoadArgs,
-    /// A fixed rate for all producers together, in records per second; as fast as possible where
-    /// not given
+    /// Total rate of all producers, in records per second (default: unlimited)
     #[arg(long, value_name = "RECORDS")]
     rate: Option<f64>,
 }
@@ -46,10 +45,10 @@ pub(in crate::cli) struct EndToEndArgs {
     pub(super) common: Common,
     #[command(flatten)]
     load: LoadArgs,
-    /// The rate for all producers together, in records per second
+    /// Total rate of all producers, in records per second
     #[arg(long, value_name = "RECORDS", default_value_t = 1000.0)]
     rate: f64,
-    /// How long a fetch waits at the broker for records
+    /// Maximum time the broker waits for records before it responds to a fetch
     #[arg(long, value_parser = crate::cli::times::duration, default_value = "500ms")]
     fetch_wait: Duration,
 }
@@ -150,7 +149,10 @@ pub(super) async fn end_to_end(
     out: &mut Out,
 ) -> Result<(), Failure> {
     if args.load.acks == AcksArg::None {
-        return Err(Failure::usage("end-to-end needs offsets, so --acks cannot be 0"));
+        return Err(Failure::usage(
+            "--acks 0 is not supported: the end-to-end benchmark needs the offsets from produce \
+             responses",
+        ));
     }
     args.common.prepare(client).await?;
     let topic = client.topic(&args.common.topic).await?;
@@ -202,6 +204,6 @@ pub(super) async fn end_to_end(
     report.print(out)?;
     match join.missing() {
         0 => Ok(()),
-        missing => Err(Failure::Problems(missing)),
+        missing => Err(Failure::Unconsumed(missing)),
     }
 }
