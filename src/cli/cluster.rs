@@ -34,7 +34,7 @@ pub(super) enum Cluster {
         #[command(flatten)]
         operator: OperatorArgs,
         /// Node IDs of the initial voters: one, three or five
-        #[arg(long, required = true, value_delimiter = ',', value_name = "ID,…")]
+        #[arg(long, required = true, value_delimiter = ',', value_name = "ID,...")]
         voters: Vec<u32>,
     },
     /// Show cluster health, and each node's replicas, leaders and replication lag

@@ -15,6 +15,7 @@ mod dev;
 mod directories;
 mod failure;
 mod group;
+mod help;
 mod hold_ups;
 mod log;
 mod node;
@@ -31,7 +32,7 @@ mod topic;
 
 use std::{io::Write as _, process::ExitCode, sync::Arc, time::Duration};
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::{Args, FromArgMatches as _, Parser, Subcommand};
 
 pub use self::serve::{DevArgs, ServerArgs};
 use self::{
@@ -43,14 +44,8 @@ use crate::{
     client::{Client, ClientConfig, TcpConnect},
 };
 
-const EXIT_CODES: &str = "Exit codes:
-  0  done
-  1  failed: the cluster or the machine said no, or a check found something
-  2  the command line is not valid
-  3  nothing answered in time: not reachable, no leader, timed out";
-
 #[derive(Debug, Parser)]
-#[command(name = "ottla", version, about, after_help = EXIT_CODES, propagate_version = true)]
+#[command(name = "ottla", version, about, propagate_version = true)]
 struct Cli {
     #[command(flatten)]
     shared: Shared,
@@ -65,7 +60,7 @@ struct Shared {
     #[arg(
         short,
         long,
-        global = true,
+        global = true, help_heading = help::GLOBAL_OPTIONS,
         env = "OTTLA_BOOTSTRAP",
         value_delimiter = ',',
         default_value = "127.0.0.1:9092",
@@ -73,13 +68,34 @@ struct Shared {
     )]
     bootstrap_server: Vec<String>,
     /// Output format
-    #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
+    #[arg(
+        short,
+        long,
+        global = true,
+        help_heading = help::GLOBAL_OPTIONS,
+        value_enum,
+        default_value_t = Format::Table,
+        value_name = "FORMAT"
+    )]
     output: Format,
     /// Timeout for an operation including its retries, such as 500ms, 30s or 2m
-    #[arg(long, global = true, value_parser = times::duration, default_value = "30s")]
+    #[arg(
+        long,
+        global = true,
+        help_heading = help::GLOBAL_OPTIONS,
+        value_parser = times::duration,
+        default_value = "30s",
+        value_name = "DURATION"
+    )]
     timeout: Duration,
     /// Log to standard error with this filter, such as debug or ottla::client=trace
-    #[arg(long, global = true, env = "OTTLA_LOG", value_name = "FILTER")]
+    #[arg(
+        long,
+        global = true,
+        help_heading = help::GLOBAL_OPTIONS,
+        env = "OTTLA_LOG",
+        value_name = "FILTER"
+    )]
     log_level: Option<String>,
 }
 
@@ -147,7 +163,8 @@ impl Shared {
 #[must_use]
 pub fn main() -> ExitCode {
     // Prints its own message and ends with 2 where the arguments are not valid.
-    let cli = Cli::parse();
+    let matches = help::command().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         // Whoever read the output has seen enough.
@@ -169,7 +186,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
     let command = match command {
         Command::Completions { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "ottla", &mut script);
+            clap_complete::generate(shell, &mut help::command(), "ottla", &mut script);
             return Ok(std::io::stdout().write_all(&script)?);
         }
         Command::Server(args) => return serve::server(args),
@@ -212,6 +229,6 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
+        help::command().debug_assert();
     }
 }

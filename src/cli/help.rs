@@ -1,0 +1,217 @@
+//! Adds examples to every command's help and hides the global options that a command ignores.
+//!
+//! Hidden global options are still accepted, so a script can pass the same ones to every command.
+
+use clap::{Arg, Command, CommandFactory as _};
+
+use super::Cli;
+
+/// The help heading of the options that may appear before or after the command name.
+pub(super) const GLOBAL_OPTIONS: &str = "Global options";
+
+/// Each exit code and its meaning.
+pub(super) const EXIT_CODES: [(u8, &str); 4] = [
+    (0, "Success"),
+    (1, "The operation failed, or a check found problems"),
+    (2, "Invalid command line or node configuration"),
+    (3, "Cluster unavailable: unreachable, no leader, or timed out"),
+];
+
+const ROOT_EXAMPLES: [&str; 4] = [
+    "ottla dev",
+    "ottla topic create orders --partitions 6",
+    "ottla produce orders --file orders.txt",
+    "ottla consume orders --from-beginning",
+];
+
+/// Each example appears in the help of the command that it starts with.
+const EXAMPLES: &[&str] = &[
+    "ottla server --config /etc/ottla/ottla.toml",
+    "ottla dev",
+    "ottla dev --nodes 3 --dir ./ottla-data",
+    "ottla cluster bootstrap --voters 1,2,3",
+    "ottla cluster status --http node1:9644",
+    "ottla quorum describe",
+    "ottla quorum add-voter 4 --timeout 5m",
+    "ottla quorum remove-voter 2",
+    "ottla quorum transfer-leader 3",
+    "ottla quorum recover --config /etc/ottla/ottla.toml",
+    "ottla quorum recover --config /etc/ottla/ottla.toml --confirm TOKEN",
+    "ottla node list --bootstrap-server node1:9092",
+    "ottla node decommission 4 --plan",
+    "ottla node decommission 4 --throttle 50000000 --stall-timeout 30m",
+    "ottla node directories 1 --replicas",
+    "ottla node move-replica 1 orders-0 orders-1 --to /mnt/disk2/ottla",
+    "ottla topic create orders --partitions 6 --replication-factor 3",
+    "ottla topic create users --config cleanup.policy=compact --if-not-exists",
+    "ottla topic list --output json",
+    "ottla topic describe orders",
+    "ottla topic describe --under-replicated-partitions",
+    "ottla topic alter orders --partitions 12 --config retention.ms=86400000",
+    "ottla topic reassign --plan",
+    "ottla topic reassign orders --execute --throttle 50000000",
+    "ottla topic reassign --verify --remove-throttles",
+    "ottla topic delete orders --if-exists",
+    "ottla config get --topic orders",
+    "ottla config get --broker 1 --all",
+    "ottla config set --topic orders retention.ms=86400000",
+    "ottla config set --brokers ottla.balancer.enable=false",
+    "ottla config unset --topic orders retention.ms",
+    "ottla config explain min.insync.replicas",
+    "ottla group list",
+    "ottla group describe billing",
+    "ottla group reset-offsets billing --to-earliest",
+    "ottla group reset-offsets billing --topic orders:0,1 --shift-by -100 --execute",
+    "ottla group delete billing",
+    "ottla produce orders --file orders.txt",
+    "ottla produce orders --key-separator : --compression zstd",
+    "ottla consume orders --from-beginning --until-end",
+    "ottla consume orders --group billing --max-records 100 --output json",
+    "ottla log dump /var/lib/ottla/orders-0 --records",
+    "ottla log verify /var/lib/ottla",
+    "ottla log verify --cluster --dir .ottla/node-1 --dir .ottla/node-2",
+    "ottla cert ca --dir certs",
+    "ottla cert node --ca certs --node 1 --host node1.example.com",
+    "ottla cert request --node 1 --host node1.example.com --dir certs/node-1",
+    "ottla cert show certs/node-1",
+    "ottla bench produce --partitions 6 --record-size 1024 --duration 30s",
+    "ottla bench consume --consumers 3",
+    "ottla bench end-to-end --rate 10000",
+    "ottla completions bash",
+];
+
+/// The complete command line definition.
+pub(super) fn command() -> Command {
+    let root = Cli::command();
+    let globals: Vec<Arg> =
+        root.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
+    let codes = EXIT_CODES.map(|(code, meaning)| format!("{code}  {meaning}")).join("\n  ");
+    root.after_help(format!("{}\n\nExit codes:\n  {codes}", examples_section(&ROOT_EXAMPLES)))
+        .mut_subcommands(|command| with_help(command, "ottla", &globals))
+}
+
+fn with_help(command: Command, parent: &str, globals: &[Arg]) -> Command {
+    let path = format!("{parent} {}", command.get_name());
+    let shown: Vec<_> = if command.has_subcommands() {
+        let first = |child: &Command| examples(&format!("{path} {}", child.get_name())).next();
+        command.get_subcommands().filter_map(first).collect()
+    } else {
+        examples(&path).collect()
+    };
+    // clap does not propagate a global option to a command that has its own copy.
+    let copies = globals.iter().map(|arg| arg.clone().hide(!uses(&path, arg.get_id().as_str())));
+    command
+        .args(copies)
+        .after_help(examples_section(&shown))
+        .mut_subcommands(|child| with_help(child, &path, globals))
+}
+
+/// The examples of the command at `path`, such as `ottla topic create`.
+pub(super) fn examples(path: &str) -> impl Iterator<Item = &'static str> {
+    EXAMPLES.iter().copied().filter(move |example| {
+        example.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+    })
+}
+
+fn examples_section(examples: &[&str]) -> String {
+    format!("Examples:\n  {}", examples.join("\n  "))
+}
+
+/// Whether the global option with this ID affects the command at `path`.
+fn uses(path: &str, id: &str) -> bool {
+    let words: Vec<_> = path.split(' ').skip(1).collect();
+    match words[..] {
+        ["server" | "dev" | "completions"] => false,
+        ["log" | "cert", ..] => id == "output",
+        ["quorum", "recover"] => matches!(id, "output" | "log_level"),
+        ["cluster" | "quorum", ..] => matches!(id, "output" | "timeout"),
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{FromArgMatches as _, Parser as _, error::ErrorKind};
+
+    use super::*;
+
+    fn parse(line: &str) -> String {
+        let matches = command().try_get_matches_from(line.split(' '));
+        let matches = matches.unwrap_or_else(|error| panic!("{line}: {error}"));
+        format!("{:?}", Cli::from_arg_matches(&matches).unwrap())
+    }
+
+    fn help(path: &str) -> String {
+        let words = path.split(' ').chain(["--help"]);
+        let error = command().term_width(0).try_get_matches_from(words).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{path}");
+        error.to_string()
+    }
+
+    #[test]
+    fn every_command_has_an_example_in_its_help() {
+        let mut pending = vec![("ottla".to_owned(), command())];
+        while let Some((path, command)) = pending.pop() {
+            assert!(help(&path).contains(&format!("Examples:\n  {path}")), "{path}");
+            for child in command.get_subcommands() {
+                pending.push((format!("{path} {}", child.get_name()), child.clone()));
+            }
+        }
+    }
+
+    #[test]
+    fn every_example_parses() {
+        for example in EXAMPLES.iter().chain(&ROOT_EXAMPLES) {
+            parse(example);
+        }
+    }
+
+    #[test]
+    fn help_lists_only_the_global_options_that_a_command_uses() {
+        let listed = |path| {
+            let help = help(path);
+            let section = help.split_once(GLOBAL_OPTIONS).map_or("", |(_, section)| section);
+            let section = section.split("Examples:").next().unwrap();
+            ["--bootstrap-server", "--output", "--timeout", "--log-level"]
+                .map(|option| section.contains(option))
+        };
+        assert_eq!(listed("ottla topic list"), [true; 4]);
+        assert_eq!(listed("ottla cluster status"), [false, true, true, false]);
+        assert_eq!(listed("ottla quorum recover"), [false, true, false, true]);
+        assert_eq!(listed("ottla log dump"), [false, true, false, false]);
+        assert!(!help("ottla server").contains(GLOBAL_OPTIONS));
+    }
+
+    #[test]
+    fn every_command_accepts_global_options_in_any_position() {
+        let globals = "-b a:1,b:2 -o json --timeout 7s --log-level debug";
+        for example in EXAMPLES.iter().filter(|example| {
+            !["--bootstrap-server", "--output", "--timeout"].iter().any(|o| example.contains(o))
+        }) {
+            let (first, rest) = example.split_once(' ').unwrap();
+            let (second, tail) = rest.split_at(rest.find(' ').unwrap_or(rest.len()));
+            for line in [
+                format!("{first} {globals} {rest}"),
+                format!("{first} {second} {globals}{tail}"),
+                format!("{example} {globals}"),
+            ] {
+                let plain = Cli::try_parse_from(line.split(' ')).unwrap();
+                assert_eq!(plain.shared.timeout.as_secs(), 7, "{line}");
+                assert_eq!(parse(&line), format!("{plain:?}"), "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn renamed_options_keep_their_old_names_as_hidden_aliases() {
+        for (path, old, new, rest) in [
+            ("ottla node decommission", "--patience", "--stall-timeout", "2s 1"),
+            ("ottla consume", "--idle", "--idle-timeout", "2s orders"),
+            ("ottla topic reassign", "--lift-throttles", "--remove-throttles", "--verify"),
+        ] {
+            let with = |option| parse(&format!("{path} {option} {rest}"));
+            assert_eq!(with(old), with(new));
+            assert!(help(path).split_whitespace().all(|word| word != old), "{old}");
+        }
+    }
+}
