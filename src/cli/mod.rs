@@ -24,6 +24,8 @@ mod output;
 mod produce;
 mod reassign;
 mod recover;
+#[cfg(test)]
+mod reference;
 mod replicas;
 mod serve;
 mod throttle;
