@@ -1,0 +1,185 @@
+#!/usr/bin/env bash
+# Writes a data directory with a released binary, and the contents that later builds must return.
+#
+# Usage: write-fixture.sh BINARY NODES OUTPUT
+# Creates OUTPUT.tar.gz and OUTPUT.jsonl. Needs cc, jq, kcat, ss and GNU tar.
+set -euo pipefail
+
+binary=$(realpath "${1:?path of the released binary}")
+nodes=${2:?number of nodes}
+output=$(realpath -m "${3:?output path without an extension}")
+
+work=$(mktemp -d)
+pid=
+stop() {
+    if [[ -n $pid ]]; then
+        kill "$pid"
+        wait "$pid"
+        pid=
+    fi
+}
+trap 'stop || true; rm -rf "$work"' EXIT
+cd "$work"
+
+fail() {
+    echo "error: $*" >&2
+    tail -n 20 stderr data/*.log >&2 || true
+    exit 1
+}
+
+# Producer state expires after at most 24 days and committed offsets after 7, and no dynamic config
+# can prevent that. The nodes therefore run with a wall clock that is 100 years ahead.
+cc -shared -fPIC -o future.so -x c - <<'EOF'
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    int result = syscall(SYS_clock_gettime, clock, now);
+    if (result == 0 && clock == CLOCK_REALTIME) now->tv_sec += 100L * 365 * 24 * 3600;
+    return result;
+}
+EOF
+
+# The metadata stores these ports, and a restored node dials them until it finds its peers through
+# the seeds. Stay below the range of the tests and the kernel's ephemeral range.
+while :; do
+    port=$((10000 + RANDOM % 800 * 10))
+    [[ -n $(ss -Hantu "sport >= :$port and sport <= :$((port + 9))") ]] || break
+done
+bootstrap=127.0.0.1:$port
+
+ottla() { "$binary" --bootstrap-server "$bootstrap" "$@"; }
+
+# Runs a command until it succeeds, for about a minute.
+eventually() {
+    for _ in {1..300}; do
+        if "$@"; then return; fi
+        sleep 0.2
+    done
+    fail "timed out: $*"
+}
+
+start() {
+    : >stdout
+    LD_PRELOAD=$work/future.so "$binary" dev --nodes "$nodes" --dir data --kafka-port "$port" \
+        --cluster-port $((port + 3)) --http-port $((port + 6)) >stdout 2>stderr &
+    pid=$!
+    eventually grep -q '^ready:' stdout
+}
+
+# Prints KEY:VALUE lines with the numbers FIRST to LAST. The values compress well.
+records() {
+    for number in $(seq "$2" "$3"); do
+        echo "key-$((number % 5)):$1 $number ottla ottla ottla ottla ottla ottla"
+    done
+}
+
+# Writes with librdkafka's idempotent producer.
+produce() {
+    kcat -b "$bootstrap" -P -K : -Z -X enable.idempotence=true -X linger.ms=100 -t "$@"
+}
+
+# Writes the records FIRST to LAST to every topic but the compacted one.
+write_round() {
+    for partition in 0 1 2; do
+        records "plain-$partition" "$@" |
+            kcat -b "$bootstrap" -P -K : -t plain -p "$partition" -H origin=kcat -H empty=
+    done
+    for codec in "${codecs[@]}"; do
+        records "$codec" "$@" | ottla produce "$codec" -k : --compression "$codec" --linger 100ms
+    done
+    records idempotent "$@" | produce idempotent -X batch.num.messages=2
+}
+
+is_compacted() {
+    for node in $(seq "$nodes"); do
+        ottla log dump "data/node-$node/compacted-0" -o json 2>/dev/null |
+            jq -e '[.[].batches[].count] | add == 6' >/dev/null || return 1
+    done
+}
+
+is_in_sync() {
+    ottla topic describe "${topics[@]}" __consumer_offsets -o json |
+        jq -e "all(.[].partitions[]; .isr | length == $nodes)" >/dev/null
+}
+
+# Records the output of a command, reduced by a jq filter, as one line of the expected contents.
+expect() {
+    local filter=$1
+    shift
+    ottla "$@" -o json | jq -cs --arg command "$*" "{command: \$command, output: map($filter)}"
+}
+
+expected_contents() {
+    expect 'map({topic, id, partitions, replication_factor})' topic list
+    for topic in "${topics[@]}"; do
+        expect . consume "$topic" --partition 0 --from-beginning --until-end
+        expect 'map({key, value})' config get --topic "$topic"
+    done
+    expect . consume plain --partition 1 --from-beginning --until-end
+    expect . consume plain --partition 2 --from-beginning --until-end
+    expect 'map({key, value})' config get --brokers
+    for node in $(seq "$nodes"); do
+        expect 'map({key, value})' config get --broker "$node" max.connections
+    done
+    expect 'map({group, partitions: [.partitions[] | {topic, partition, committed, end_offset}]})' \
+        group describe subscribed assigned
+}
+
+codecs=(gzip snappy lz4 zstd)
+topics=(plain compacted idempotent "${codecs[@]}")
+
+start
+ottla config set --brokers log.retention.ms=-1 log.cleaner.backoff.ms=500 ottla.balancer.enable=false
+ottla topic create plain --partitions 3 --config retention.ms=-1 --config max.message.bytes=500000
+ottla topic create compacted --config cleanup.policy=compact --config segment.ms=1 \
+    --config min.cleanable.dirty.ratio=0 --config delete.retention.ms=9000000000000
+for topic in idempotent "${codecs[@]}" deleted; do
+    ottla topic create "$topic" --config retention.ms=-1
+done
+ottla topic delete deleted
+write_round 1 6
+
+# Five keys with four values each, a tombstone, and a last record that rolls the segment.
+for first in 1 6 11 16; do
+    records compacted "$first" $((first + 4)) | produce compacted
+done
+echo key-2: | produce compacted
+echo last:record | produce compacted
+eventually is_compacted
+ottla config unset --topic compacted segment.ms
+ottla consume plain --group subscribed --from-beginning --max-records 18 >/dev/null
+
+# The restart flushes RocksDB's write-ahead log to SST files. Later changes stay in the new log.
+stop
+start
+eventually is_in_sync
+write_round 7 10
+ottla config set --topic plain max.message.bytes=600000
+for node in $(seq "$nodes"); do
+    ottla config set --broker "$node" max.connections=$((2000 + node))
+done
+ottla group reset-offsets assigned --topic plain:1 --topic zstd --to-offset 4 --execute
+eventually is_in_sync
+expected_contents >expected.jsonl
+cluster_id=$(ottla cluster status --http "127.0.0.1:$((port + 6))" -o json | jq -r .cluster_id)
+stop
+
+for codec in "${codecs[@]}"; do
+    ottla log dump "data/node-1/$codec-0" -o json |
+        jq -e --arg codec "$codec" 'all(.[].batches[]; .codec == $codec)' >/dev/null ||
+        fail "topic $codec has a batch with another codec"
+done
+for node in $(seq "$nodes"); do
+    compgen -G "data/node-$node/quorum/*.sst" >/dev/null || fail "node $node has no SST file"
+done
+
+# Certificates expire, so the test issues new ones for this cluster ID.
+echo "$cluster_id" >data/cluster-id
+rm -rf data/certificates data/node-*.{toml,log} data/node-*/quorum/LOG*
+if grep -rlF "$work" data; then fail "these files contain the path $work"; fi
+
+mkdir -p "$(dirname "$output")"
+tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime=2026-01-01 --directory data . |
+    gzip -9n >"$output.tar.gz"
+cp expected.jsonl "$output.jsonl"
