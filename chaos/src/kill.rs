@@ -1,47 +1,32 @@
-//! A real process that is killed (SIGKILL) again and again under load, on one directory.
+//! Live scenario: a single node is killed (SIGKILL) repeatedly under load.
 //!
-//! A killed process loses nothing that it wrote, but is interrupted at any instruction: this tests
-//! recovery, the real store and the real files. Power cuts are the simulation's part.
+//! A killed process loses nothing that it wrote, but can be interrupted at any instruction. This
+//! tests recovery with the real store and real files. The simulation covers power loss.
 
-use std::{
-    env,
-    fs::File,
-    io,
-    net::TcpListener,
-    path::{Path, PathBuf},
-    process::{ExitStatus, Stdio},
-    sync::Arc,
-    time::Duration,
-};
+use std::{env, io, path::PathBuf, process::ExitStatus, time::Duration};
 
-use ottla::{
-    base::{Clock as _, SystemClock},
-    client::{Client, ClientConfig, ClientError, Compression, TcpConnect},
-};
+use ottla::client::{ClientConfig, ClientError};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::{Child, Command},
-    sync::watch,
-    time,
+    process::Command,
+    time::{sleep, timeout},
 };
 
 use crate::{
-    check::{Anomaly, check},
+    check::Anomaly,
     history::Summary,
-    load::{Load, Shared},
+    live::{self, LiveScenario, Records},
+    nodes::{LOOK, Nodes, NodesError, PATIENCE, SHUTDOWN},
 };
 
-/// How long a start or an orderly end may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const NODE: u32 = 1;
 
 /// What to run.
 #[derive(Debug, Clone)]
 pub struct KillConfig {
     /// The program; see [`binary`].
     pub binary: PathBuf,
-    /// Where the node keeps its data and this suite the node's output (`ottla.log`).
+    /// The directory for the node's data (`node-1`) and log (`node-1.log`).
     pub directory: PathBuf,
     /// How often the node is killed.
     pub rounds: u32,
@@ -86,6 +71,17 @@ pub enum KillError {
     Client(#[from] ClientError),
 }
 
+impl From<NodesError> for KillError {
+    fn from(error: NodesError) -> Self {
+        match error {
+            NodesError::Ended { status, .. } => Self::Ended(status),
+            NodesError::TooLate(SHUTDOWN) => Self::NotEnding,
+            NodesError::TooLate(_) => Self::NotReady,
+            other => Self::Prepare(io::Error::other(other)),
+        }
+    }
+}
+
 /// The program to test: `OTTLA_BIN`, or the one that was built beside this one.
 ///
 /// # Errors
@@ -107,158 +103,95 @@ pub fn binary() -> io::Result<PathBuf> {
     Err(io::Error::new(io::ErrorKind::NotFound, says))
 }
 
-/// Runs to the end, telling `progress` of every round and what is acknowledged so far.
+/// Runs the scenario. After each round, `progress` receives the round and the number of
+/// acknowledged records.
 ///
 /// # Errors
-/// Where the node does not come up or go down as it should.
+/// If the node fails to start or stop, or exits unexpectedly.
 pub async fn run(
     config: &KillConfig,
-    mut progress: impl FnMut(u32, usize),
+    progress: impl FnMut(u32, usize),
 ) -> Result<Report, KillError> {
-    let mut rng = StdRng::seed_from_u64(config.seed);
-    let node = Program::prepare(config).map_err(KillError::Prepare)?;
-    let mut child = node.start_ready().await?;
-    let client = Client::new(
-        ClientConfig {
-            bootstrap: vec![format!("127.0.0.1:{}", node.ports[0])],
-            client_id: "chaos".to_owned(),
+    // Nodes start through a wrapper, which would report a missing binary only as an exit code.
+    let probe = Command::new(&config.binary).arg("--version").output().await;
+    probe.map_err(|source| KillError::Run { path: config.binary.clone(), source })?;
+    let mut nodes =
+        Nodes::prepare(&config.binary, &config.directory, NODE).map_err(KillError::Prepare)?;
+    nodes.require_clean_exit();
+    live::run(nodes, NODE, |nodes| Run::start(config, nodes, progress), drop).await
+}
+
+struct Run<P> {
+    nodes: Nodes,
+    records: Records,
+    rng: StdRng,
+    rounds: u32,
+    on_round: P,
+}
+
+impl<P> Run<P> {
+    async fn start(config: &KillConfig, mut nodes: Nodes, on_round: P) -> Result<Self, KillError> {
+        nodes.wait_for(NODE, "/readyz").await?;
+        let mut rng = StdRng::seed_from_u64(config.seed);
+        let timeouts = ClientConfig {
             connect_timeout: Duration::from_secs(1),
             request_timeout: Duration::from_secs(10),
             operation_timeout: Duration::from_secs(120),
-            seed: rng.random(),
             ..ClientConfig::default()
-        },
-        Arc::new(TcpConnect),
-    )?;
-    let load = Load {
-        topic: "numbers".to_owned(),
-        partitions: 3,
-        replication_factor: 1,
-        min_insync_replicas: 1,
-        compression: Compression::Lz4,
-        pause: Duration::from_millis(2),
-        filling_bytes: 2_000,
-        started_ms: SystemClock.wall_ms(),
-        seed: rng.random(),
-        emptied: Arc::default(),
-    };
-    load.create_topic(&client).await?;
-    let history = Shared::default();
-    let (stop, stopped) = watch::channel(false);
-    let writing = tokio::spawn({
-        let (load, client, history, stopped) =
-            (load.clone(), client.clone(), history.clone(), stopped.clone());
-        async move { load.write(1, &client, &history, stopped).await }
-    });
-    let consuming = tokio::spawn({
-        let (load, client, history) = (load.clone(), client.clone(), history.clone());
-        async move { load.consume(2, &client, &history, stopped).await }
-    });
-    for round in 1..=config.rounds {
-        time::sleep(Duration::from_millis(rng.random_range(50..=1_200))).await;
-        kill(&mut child).await?;
-        if rng.random_bool(0.2) {
-            // Killed while it recovers, too.
-            child = node.start()?;
-            time::sleep(Duration::from_millis(rng.random_range(1..=300))).await;
-            kill(&mut child).await?;
-        }
-        child = node.start_ready().await?;
-        progress(round, history.lock().acknowledged_count());
-    }
-    let before = history.lock().acknowledged_count();
-    let carried_on = async {
-        while history.lock().acknowledged_count() <= before {
-            time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    // Where it does not carry on, the records that are given up say why.
-    let _ = time::timeout(PATIENCE, carried_on).await;
-    stop.send_replace(true);
-    for task in [writing, consuming] {
-        if let Err(error) = task.await {
-            history.lock().failed(0, &error);
-        }
-    }
-    load.read(3, &client, &history).await?;
-    terminate(&mut child).await?;
-    let history = history.lock();
-    Ok(Report { summary: Summary::of(history.ops()), anomalies: check(history.ops()) })
-}
-
-struct Program {
-    binary: PathBuf,
-    directory: PathBuf,
-    log: PathBuf,
-    ports: [u16; 3],
-}
-
-impl Program {
-    fn prepare(config: &KillConfig) -> io::Result<Self> {
-        // Held all at once, so that they differ.
-        let held = [(); 3].map(|()| TcpListener::bind(("127.0.0.1", 0)));
-        let mut ports = [0; 3];
-        for (port, held) in ports.iter_mut().zip(held) {
-            *port = held?.local_addr()?.port();
-        }
-        let log = config.directory.join("ottla.log");
-        let directory = config.directory.join("data");
-        Ok(Self { binary: config.binary.clone(), directory, log, ports })
-    }
-
-    fn start(&self) -> Result<Child, KillError> {
-        let log = open_log(&self.log).map_err(KillError::Prepare)?;
-        let mut command = Command::new(&self.binary);
-        command.arg("dev").arg("--dir").arg(&self.directory);
-        for (flag, port) in ["--kafka-port", "--cluster-port", "--http-port"].iter().zip(self.ports)
-        {
-            command.arg(flag).arg(port.to_string());
-        }
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
-        command.spawn().map_err(|source| KillError::Run { path: self.binary.clone(), source })
-    }
-
-    async fn start_ready(&self) -> Result<Child, KillError> {
-        let mut child = self.start()?;
-        let out = child.stdout.take().expect("its output is piped");
-        let mut lines = BufReader::new(out).lines();
-        let ready = async {
-            while let Ok(Some(line)) = lines.next_line().await {
-                if line.starts_with("ready") {
-                    return true;
-                }
-            }
-            false
         };
-        match time::timeout(PATIENCE, ready).await {
-            Ok(true) => Ok(child),
-            Ok(false) => Err(KillError::Ended(child.wait().await.map_err(KillError::Prepare)?)),
-            Err(_) => Err(KillError::NotReady),
+        let client = nodes.client([NODE], rng.random(), timeouts)?;
+        let mut records = Records::create(client, live::default_load(3, 1, rng.random())).await?;
+        records.start_producer();
+        records.start_consumer();
+        Ok(Self { nodes, records, rng, rounds: config.rounds, on_round })
+    }
+
+    async fn restart_after(&mut self, delay_ms: u64) -> Result<(), NodesError> {
+        sleep(Duration::from_millis(delay_ms)).await;
+        self.nodes.kill(NODE).await?;
+        self.nodes.start(NODE, &[NODE])
+    }
+}
+
+impl<P: FnMut(u32, usize)> LiveScenario for Run<P> {
+    type Report = Report;
+    type Error = KillError;
+
+    fn nodes(&mut self) -> &mut Nodes {
+        &mut self.nodes
+    }
+
+    async fn steps(&mut self, _: &mut impl FnMut(String)) -> Result<(), KillError> {
+        for round in 1..=self.rounds {
+            let delay_ms = self.rng.random_range(50..=1_200);
+            self.restart_after(delay_ms).await?;
+            if self.rng.random_bool(0.2) {
+                // Kills the node during recovery as well.
+                let delay_ms = self.rng.random_range(1..=300);
+                self.restart_after(delay_ms).await?;
+            }
+            self.nodes.wait_for(NODE, "/readyz").await?;
+            let acknowledged = self.records.history.lock().acknowledged_count();
+            (self.on_round)(round, acknowledged);
         }
+        Ok(())
     }
-}
 
-fn open_log(path: &Path) -> io::Result<File> {
-    File::options().create(true).append(true).open(path)
-}
-
-/// Kills a node that must still be alive.
-async fn kill(child: &mut Child) -> Result<(), KillError> {
-    if let Some(status) = child.try_wait().map_err(KillError::Prepare)? {
-        return Err(KillError::Ended(status));
+    async fn check_running(&mut self, progress: &mut impl FnMut(String)) -> Result<(), KillError> {
+        let history = &self.records.history;
+        let before = history.lock().acknowledged_count();
+        let resumed = async {
+            while history.lock().acknowledged_count() <= before {
+                sleep(LOOK).await;
+            }
+        };
+        // If writes do not resume, the failed deliveries in the history show why.
+        let _ = timeout(PATIENCE, resumed).await;
+        Ok(self.records.finish(progress).await?)
     }
-    child.kill().await.map_err(KillError::Prepare)
-}
 
-async fn terminate(child: &mut Child) -> Result<(), KillError> {
-    let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-    if let Some(pid) = pid {
-        kill_process(pid, Signal::TERM).map_err(|error| KillError::Prepare(error.into()))?;
-    }
-    match time::timeout(PATIENCE, child.wait()).await {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(KillError::Ended(status)),
-        Ok(Err(error)) => Err(KillError::Prepare(error)),
-        Err(_) => Err(KillError::NotEnding),
+    async fn report(self) -> Result<Report, KillError> {
+        let (summary, anomalies) = self.records.check();
+        Ok(Report { summary, anomalies })
     }
 }

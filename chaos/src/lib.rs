@@ -1,23 +1,20 @@
-//! Breaks Ottla nodes and checks that nothing they acknowledged is lost, doubled or moved.
+//! Injects faults into Ottla nodes and checks that no acknowledged record is lost, duplicated or
+//! reordered.
 //!
-//! - [`history`]: what clients did and what they were told.
-//! - [`mod@check`]: the rules that a history is held to.
-//! - [`network`]: a network of the suite's own, which loses, delays, doubles or reorders packets.
-//! - [`clock`]: wall clocks that are off.
-//! - [`disk`]: disks of the suite's own, which lose what was not synced, fill up, fail and rot.
-//! - `drive`: does a scenario to a cluster, whatever that is made of.
-//! - [`scenario`], [`run`], [`report`]: real processes, what is done to them, and what came of it.
-//! - [`sim`]: a whole node in a simulated network, on simulated disks, in virtual time. Equal seeds
-//!   give equal runs, to the packet.
-//! - [`kill`]: a real process that is killed again and again.
-//! - [`quorum`]: real processes of a cluster, whose leader is killed or paused, or whose voters
-//!   change.
-//! - [`replicas`]: the same under a load of records, whose nodes are killed, paused and restarted;
-//!   in the end all replicas must be equal.
-//! - [`grow`]: the same, to which an empty node is added that gets its share.
+//! - [`history`]: the requests of clients and their responses.
+//! - [`mod@check`]: the guarantees that a history is checked against.
+//! - [`network`], [`clock`], [`disk`]: fault injection for packets, wall clocks and disks.
+//! - [`scenario`], `drive`: fault schedules, and applying one to a real or simulated cluster.
+//! - [`sim`]: whole nodes with a simulated network, disks and time. A seed replays a run exactly.
+//! - `live`: the driver for real processes, which [`nodes`] starts. Its scenarios are:
+//!   - [`run`]: a fault schedule under a mixed workload, with a [`report`].
+//!   - [`kill`]: a single node is killed repeatedly.
+//!   - [`quorum`]: the quorum leader is killed or paused, the voters change, or a majority is lost.
+//!   - [`replicas`]: nodes are killed, paused and restarted; replicas must end up identical.
+//!   - [`grow`]: an empty node joins and receives its share of the replicas.
 //!
-//! Loads of records are written with the project's own idempotent producer and `acks=all`: none of
-//! its deliveries may fail in a run, as every outage is shorter than its delivery timeout.
+//! Record workloads use Ottla's idempotent producer with `acks=all`. No delivery may fail, because
+//! every outage is shorter than the delivery timeout.
 
 mod certificates;
 pub mod check;
@@ -30,6 +27,7 @@ pub mod grow;
 pub mod hangup;
 pub mod history;
 pub mod kill;
+mod live;
 pub mod load;
 pub mod network;
 pub mod nodes;

@@ -226,11 +226,11 @@ fn run(command: Command) -> anyhow::Result<bool> {
         Command::Check { file } => suite::check(&file)?,
         Command::Page { dir } => suite::page(&dir)?,
         Command::Sim(args) => simulate::run(&args)?,
-        Command::Kill(args) => kill(args)?,
+        Command::Kill(args) => kill(&args)?,
         Command::Quorum(args) => quorum(&args)?,
         Command::Learner(args) => learner(&args)?,
         Command::Lost(args) => lost(&args)?,
-        Command::Replicas(args) => replicas(args)?,
+        Command::Replicas(args) => replicas(&args)?,
         Command::Grow(args) => grow(&args)?,
     })
 }
@@ -258,38 +258,34 @@ impl Place {
     fn keep(self) -> PathBuf {
         self.temporary.map_or(self.path, TempDir::keep)
     }
+
+    /// Keeps the directory if the run failed. Returns `passed`.
+    fn keep_unless(self, passed: bool) -> bool {
+        if !passed {
+            eprintln!("node data and logs are kept in {}", self.keep().display());
+        }
+        passed
+    }
 }
 
-fn kill(args: KillArgs) -> anyhow::Result<bool> {
-    let place = Place::new(args.dir.as_deref())?;
-    let config = KillConfig {
-        binary: kill::binary()?,
-        directory: place.path.clone(),
-        rounds: args.rounds,
-        seed: args.seed,
+fn kill(args: &KillArgs) -> anyhow::Result<bool> {
+    let KillArgs { rounds, seed, .. } = *args;
+    let running = async |binary, directory, progress: &mut dyn FnMut(String)| {
+        let config = KillConfig { binary, directory, rounds, seed };
+        kill::run(&config, |round, acknowledged| {
+            progress(format!("round {round} of {rounds}: {acknowledged} records acknowledged"));
+        })
+        .await
     };
-    let running = kill::run(&config, |round, acknowledged| {
-        println!("round {round} of {}: {acknowledged} acknowledged", args.rounds);
-    });
-    let report = match until_ended(running)? {
-        Ok(report) => report,
-        Err(error) => {
-            // What the node said is needed.
-            let kept = place.keep();
-            return Err(error).with_context(|| format!("see {}", kept.display()));
-        }
-    };
+    let (report, place) = run_live(args.dir.as_deref(), Output::Text, running)?;
     println!("{:?}", report.summary);
     show(&report.anomalies);
-    if !report.anomalies.is_empty() {
-        println!("the data is kept in {}", place.keep().display());
-    }
-    Ok(report.anomalies.is_empty())
+    Ok(place.keep_unless(report.anomalies.is_empty()))
 }
 
 fn quorum(args: &QuorumArgs) -> anyhow::Result<bool> {
     let QuorumArgs { nodes, rounds, seed, .. } = *args;
-    on_nodes(args.output, async |binary, directory, progress| {
+    on_nodes(None, args.output, async |binary, directory, progress| {
         let config = QuorumConfig { binary, directory, nodes, rounds, seed };
         match args.grow {
             true => quorum::grow(&config, progress).await,
@@ -299,7 +295,7 @@ fn quorum(args: &QuorumArgs) -> anyhow::Result<bool> {
 }
 
 fn learner(args: &LearnerArgs) -> anyhow::Result<bool> {
-    on_nodes(args.output, async |binary, directory, progress| {
+    on_nodes(None, args.output, async |binary, directory, progress| {
         let LearnerArgs { rounds, seed, .. } = *args;
         let config = QuorumConfig { binary, directory, nodes: 4, rounds, seed };
         learner::run(&config, args.records, progress).await
@@ -307,7 +303,7 @@ fn learner(args: &LearnerArgs) -> anyhow::Result<bool> {
 }
 
 fn grow(args: &GrowArgs) -> anyhow::Result<bool> {
-    on_nodes(args.output, async |binary, directory, progress| {
+    on_nodes(None, args.output, async |binary, directory, progress| {
         let config = GrowConfig {
             binary,
             directory,
@@ -322,39 +318,45 @@ fn grow(args: &GrowArgs) -> anyhow::Result<bool> {
 }
 
 fn lost(args: &LostArgs) -> anyhow::Result<bool> {
-    on_nodes(args.output, async |binary, directory, progress| {
+    on_nodes(None, args.output, async |binary, directory, progress| {
         let config = QuorumConfig { binary, directory, nodes: 4, rounds: 1, seed: args.seed };
         lost::run(&config, progress).await
     })
 }
 
-/// What came of nodes of one cluster.
+/// The report of a live scenario.
 trait Shown: serde::Serialize {
+    /// Prints the measurements as text.
     fn show(&self);
-    /// What does not hold.
+    /// The failed checks.
     fn broken(&self) -> &[String];
 }
 
-/// Runs nodes in a directory that is kept where something does not hold.
-fn on_nodes<R: Shown, E: std::error::Error + Send + Sync + 'static>(
+/// Runs a live scenario in `dir`, or in a temporary directory that is kept after an error.
+fn run_live<R, E: std::error::Error + Send + Sync + 'static>(
+    dir: Option<&Path>,
     output: Output,
     run: impl AsyncFnOnce(PathBuf, PathBuf, &mut dyn FnMut(String)) -> Result<R, E>,
-) -> anyhow::Result<bool> {
-    let place = Place::new(None)?;
-    let as_text = output == Output::Text;
+) -> anyhow::Result<(R, Place)> {
+    let place = Place::new(dir)?;
     let mut progress = |line| {
-        if as_text {
+        if output == Output::Text {
             println!("{line}");
         }
     };
-    let running = run(kill::binary()?, place.path.clone(), &mut progress);
-    let report = match until_ended(running)? {
-        Ok(report) => report,
-        Err(error) => {
-            let kept = place.keep();
-            return Err(error).with_context(|| format!("see {}", kept.display()));
-        }
-    };
+    match until_ended(run(kill::binary()?, place.path.clone(), &mut progress))? {
+        Ok(report) => Ok((report, place)),
+        Err(error) => Err(error).context(format!("run failed; see {}", place.keep().display())),
+    }
+}
+
+/// Runs a live scenario and prints its report. Returns whether every check passed.
+fn on_nodes<R: Shown, E: std::error::Error + Send + Sync + 'static>(
+    dir: Option<&Path>,
+    output: Output,
+    run: impl AsyncFnOnce(PathBuf, PathBuf, &mut dyn FnMut(String)) -> Result<R, E>,
+) -> anyhow::Result<bool> {
+    let (report, place) = run_live(dir, output, run)?;
     match output {
         Output::Text => {
             report.show();
@@ -362,11 +364,7 @@ fn on_nodes<R: Shown, E: std::error::Error + Send + Sync + 'static>(
         }
         Output::Json => println!("{}", serde_json::to_string_pretty(&report)?),
     }
-    let holds = report.broken().is_empty();
-    if !holds {
-        eprintln!("the data is kept in {}", place.keep().display());
-    }
-    Ok(holds)
+    Ok(place.keep_unless(report.broken().is_empty()))
 }
 
 /// Runs it unless this program is told to end. The nodes end with what runs them.
@@ -406,66 +404,45 @@ fn unless_ended<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
     ended?.context("it broke off")
 }
 
-fn replicas(args: ReplicasArgs) -> anyhow::Result<bool> {
-    let place = Place::new(args.dir.as_deref())?;
+fn replicas(args: &ReplicasArgs) -> anyhow::Result<bool> {
     let faults = match args.fault {
         Faults::Kill => vec![Fault::Kill],
         Faults::Pause => vec![Fault::Pause],
         Faults::Stop => vec![Fault::Stop],
         Faults::All => vec![Fault::Kill, Fault::Pause, Fault::Stop],
     };
-    let config = ReplicasConfig {
-        binary: kill::binary()?,
-        directory: place.path.clone(),
-        nodes: args.nodes,
-        replication_factor: args.replication_factor,
-        length: args.minutes.map_or(Length::Rounds(args.rounds), |minutes| {
-            Length::For(Duration::from_secs(60 * minutes))
-        }),
-        faults,
-        seed: args.seed,
-    };
-    let as_text = args.output == Output::Text;
-    let progress = |line| {
-        if as_text {
-            println!("{line}");
-        }
-    };
-    let report = match until_ended(replicas::run(&config, progress))? {
-        Ok(report) => report,
-        Err(error) => {
-            let kept = place.keep();
-            return Err(error).with_context(|| format!("see {}", kept.display()));
-        }
-    };
-    match args.output {
-        Output::Text => show_replicas(&report),
-        Output::Json => println!("{}", serde_json::to_string_pretty(&report)?),
-    }
-    if !report.broken.is_empty() {
-        eprintln!("the data is kept in {}", place.keep().display());
-    }
-    Ok(report.broken.is_empty())
+    let length = args.minutes.map_or(Length::Rounds(args.rounds), |minutes| {
+        Length::For(Duration::from_secs(60 * minutes))
+    });
+    let ReplicasArgs { nodes, replication_factor, seed, .. } = *args;
+    on_nodes(args.dir.as_deref(), args.output, async |binary, directory, progress| {
+        let config =
+            ReplicasConfig { binary, directory, nodes, replication_factor, length, faults, seed };
+        replicas::run(&config, progress).await
+    })
 }
 
-fn show_replicas(report: &replicas::Report) {
-    println!("{:?}, {} batches compared", report.summary, report.compared_batches);
-    println!("without faults: gaps of up to {} ms", report.usual_gap_ms);
-    let figures = [
-        ("leader killed: written again after", report.kill),
-        ("leader paused: written again after", report.pause),
-        ("stopped and started: longest gap", report.stop),
-        ("the same without what the disk stalled:", report.stop_alone),
-    ];
-    for (what, figures) in figures {
-        let Some(figures) = figures else { continue };
-        println!(
-            "{what} {} ms at the median, {} ms at p99, {} ms at worst, of {}",
-            figures.median_ms, figures.p99_ms, figures.worst_ms, figures.count
-        );
+impl Shown for replicas::Report {
+    fn broken(&self) -> &[String] {
+        &self.broken
     }
-    for broken in report.broken.iter().take(20) {
-        println!("  {broken}");
+
+    fn show(&self) {
+        println!("{:?}, {} batches compared", self.summary, self.compared_batches);
+        println!("without faults: gaps of up to {} ms", self.usual_gap_ms);
+        let figures = [
+            ("leader killed: written again after", self.kill),
+            ("leader paused: written again after", self.pause),
+            ("stopped and started: longest gap", self.stop),
+            ("the same without what the disk stalled:", self.stop_alone),
+        ];
+        for (what, figures) in figures {
+            let Some(figures) = figures else { continue };
+            println!(
+                "{what} {} ms at the median, {} ms at p99, {} ms at worst, of {}",
+                figures.median_ms, figures.p99_ms, figures.worst_ms, figures.count
+            );
+        }
     }
 }
 

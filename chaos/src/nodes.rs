@@ -9,10 +9,14 @@ use std::{
     os::unix::process::ExitStatusExt as _,
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
-use ottla::cert::CertError;
+use ottla::{
+    cert::CertError,
+    client::{Client, ClientConfig, ClientError, TcpConnect},
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::{
@@ -36,6 +40,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const LOOK: Duration = Duration::from_millis(20);
 /// How long a node may take to say how it stands; a paused one says nothing.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// The subject of [`NodesError::TooLate`] when a node ignores SIGTERM.
+pub(crate) const SHUTDOWN: &str = "a node to shut down";
 
 /// Why the nodes cannot be run.
 #[derive(Debug, thiserror::Error)]
@@ -100,6 +106,8 @@ pub(crate) struct Nodes {
     run_older: BTreeSet<u32>,
     /// Those that may end by themselves, for what was done to them.
     excused: BTreeSet<u32>,
+    /// Whether dying from SIGTERM, without handling it, counts as a failure.
+    clean_exit_required: bool,
     /// What all nodes are told besides.
     further: Vec<(String, String)>,
 }
@@ -156,6 +164,7 @@ impl Nodes {
             older: None,
             run_older: BTreeSet::new(),
             excused: BTreeSet::new(),
+            clean_exit_required: false,
             further: Vec::new(),
         }
     }
@@ -269,6 +278,11 @@ impl Nodes {
         }
     }
 
+    /// Requires exit code 0 after SIGTERM. For scenarios that never stop a node during startup.
+    pub(crate) const fn require_clean_exit(&mut self) {
+        self.clean_exit_required = true;
+    }
+
     /// What their network is, where they have one of their own.
     pub(crate) fn network(&self) -> Option<&Network> {
         self.network.as_ref()
@@ -287,6 +301,18 @@ impl Nodes {
     pub(crate) fn kafka_address(&self, node: u32) -> String {
         let Place { told, kafka, .. } = self.places[&node];
         format!("{told}:{kafka}")
+    }
+
+    /// A client that bootstraps from `known` nodes and takes its timeouts from `base`.
+    pub(crate) fn client(
+        &self,
+        known: impl IntoIterator<Item = u32>,
+        seed: u64,
+        base: ClientConfig,
+    ) -> Result<Client, ClientError> {
+        let bootstrap = known.into_iter().map(|node| self.kafka_address(node)).collect();
+        let config = ClientConfig { bootstrap, client_id: "chaos".to_owned(), seed, ..base };
+        Client::new(config, Arc::new(TcpConnect))
     }
 
     /// Where a node keeps its logs.
@@ -434,12 +460,12 @@ impl Nodes {
     async fn ended(&mut self, node: u32) -> Result<(), NodesError> {
         let Some(mut child) = self.running.remove(&node) else { return Ok(()) };
         let ended = timeout(PATIENCE, child.wait()).await;
-        let status = ended.map_err(|_| NodesError::TooLate("a node's end"))??;
+        let status = ended.map_err(|_| NodesError::TooLate(SHUTDOWN))??;
         if let Some(disks) = &self.disks {
             disks.settle(node)?;
         }
-        // One that has just been started may not mind signals yet.
-        let too_early = status.signal() == Some(Signal::TERM.as_raw());
+        // A node that has just started may not have installed its signal handler yet.
+        let too_early = !self.clean_exit_required && status.signal() == Some(Signal::TERM.as_raw());
         if status.success() || too_early || self.excused.contains(&node) {
             return Ok(());
         }
@@ -469,13 +495,24 @@ impl Nodes {
         Ok(())
     }
 
-    /// Founds the cluster.
+    /// Waits until a GET of `path` on a node returns 200.
+    pub(crate) async fn wait_for(&mut self, node: u32, path: &str) -> Result<(), NodesError> {
+        let deadline = Instant::now() + PATIENCE;
+        while Instant::now() < deadline {
+            let response = timeout(ANSWER_MAX, ask(self.places[&node], "GET", path, "")).await;
+            if matches!(response, Ok(Ok((200, _)))) {
+                return Ok(());
+            }
+            self.are_alive()?;
+            sleep(LOOK).await;
+        }
+        Err(NodesError::TooLate("a node to start"))
+    }
+
+    /// Bootstraps the cluster.
     pub(crate) async fn bootstrap(&mut self, voters: &[u32]) -> Result<(), NodesError> {
         for node in voters {
-            while self.standing(*node).await.is_none() {
-                self.are_alive()?;
-                sleep(LOOK).await;
-            }
+            self.wait_for(*node, "/cluster").await?;
         }
         let asked = json!({ "voters": voters });
         self.operate(voters[0], "/cluster/bootstrap", asked).await

@@ -1,45 +1,33 @@
-//! A cluster of real processes under a load of records, to which an empty node is added.
+//! Live scenario: an empty node joins a cluster under a record workload.
 //!
-//! Checked: the balancer gives the new node its share by itself, until each node is within a tenth
-//! of even by replicas, bytes and leaders; no node takes more of what moves in any second than the
-//! balancer's throttle allows; the producer's p99 stays under twice what it was; no node is taken for
-//! dead over the load; nothing acknowledged is lost or doubled, and in the end all replicas are equal
-//! to the byte.
+//! Checks that the balancer brings every node within 10% of the mean in replicas, bytes and
+//! leaders; that reassignment traffic stays under the throttle in every second; that produce p99
+//! stays under twice its baseline; that no live node is fenced; that no acknowledged record is lost
+//! or duplicated; and that replicas end up byte-identical.
 //!
-//! What the new node takes is counted by what arrived there, not by what the throttle let pass.
+//! Traffic is measured as bytes received by the new node, independently of the throttle's count.
 
 mod report;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
-use ottla::{
-    base::{Clock as _, SystemClock},
-    client::{
-        Acks, Client, ClientConfig, Compression, NewTopic, Producer, ProducerConfig, Record,
-        TcpConnect,
-    },
-};
+use ottla::client::{Acks, ClientConfig, Compression, NewTopic, Producer, ProducerConfig, Record};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use tokio::{
-    sync::watch,
-    task::JoinHandle,
-    time::{Instant, interval, sleep},
-};
+use tokio::time::{Instant, interval, sleep};
 
 pub use self::report::{Latency, Report, Share};
 use crate::{
-    check::check,
-    history::{Summary, What},
-    load::{Load, Shared},
+    history::What,
+    live::{self, LiveScenario, Records, TOPIC as LOAD, compare, in_sync},
+    load::Load,
     nodes::{Nodes, NodesError},
-    replicas::{ReplicasError, compare, create_topic, in_sync},
+    replicas::ReplicasError,
 };
 
 /// The node that is added; those before it are the voters.
 const ADDED: u32 = 4;
 const VOTERS: [u32; 3] = [1, 2, 3];
-/// What is written to, and what only lies there.
-const LOAD: &str = "numbers";
+/// The topic that is filled once, to give the balancer data to move.
 const BALLAST: &str = "ballast";
 const LOAD_PARTITIONS: i32 = 12;
 const BALLAST_PARTITIONS: i32 = 36;
@@ -77,120 +65,129 @@ pub struct GrowConfig {
 struct Run<'a> {
     config: &'a GrowConfig,
     nodes: Nodes,
-    client: Client,
-    load: Load,
-    history: Shared,
-    stop: watch::Sender<bool>,
-    tasks: Vec<JoinHandle<()>>,
+    records: Records,
+    report: Report,
 }
 
-/// What has arrived at the new node by when.
+/// Samples of the total bytes that the new node has received.
 type Arrivals = Vec<(Instant, f64)>;
 
-/// Runs to the end, telling `progress` of every part.
+/// Runs the scenario and reports each phase to `progress`.
 ///
 /// # Errors
-/// Where the nodes do not come up or go down as they should, or do not carry on.
+/// If a node fails to start or stop, or the cluster does not become balanced.
 pub async fn run(
     config: &GrowConfig,
-    mut progress: impl FnMut(String),
+    progress: impl FnMut(String),
 ) -> Result<Report, ReplicasError> {
-    let mut run = Run::start(config).await?;
-    progress("filling".to_owned());
-    run.fill().await?;
-    in_sync(&mut run.nodes, &run.client, BALLAST, REPLICATION_FACTOR).await?;
-    let before = run.shares(&VOTERS).await?;
-    run.work();
-    // Connections are made, and the disk gets done with what was filled in.
-    sleep(config.usual).await;
-    let from_us = run.now_us();
-    sleep(config.usual).await;
-    let grown_us = run.now_us();
-    progress(format!("usual: {}", run.latency(from_us, grown_us)));
-    run.nodes.start(ADDED, &VOTERS)?;
-    let (began, arrivals) = run.until_even(&mut progress).await?;
-    let even_us = run.now_us();
-    let took = began.elapsed();
-    sleep(config.usual).await;
-    let ended_us = run.now_us();
-    let after = run.shares(&[1, 2, 3, ADDED]).await?;
-    let throttled = run.nodes.metric(ADDED, THROTTLED).await.unwrap_or_default();
-    let mut false_alarms = 0.0;
-    for node in VOTERS {
-        let counted = run.nodes.metric(node, SILENCED).await;
-        false_alarms += counted.ok_or(NodesError::TooLate("an answer with a node's figures"))?;
+    let mut nodes = Nodes::prepare(&config.binary, &config.directory, ADDED)?;
+    let rate = config.throttle_bytes_per_second.to_string();
+    nodes.set("ottla.balancer.throttle.bytes.per.second", &rate);
+    // The default intervals would dominate the measured time.
+    nodes.set("ottla.balancer.check.interval.seconds", "2");
+    nodes.set("leader.imbalance.check.interval.seconds", "2");
+    live::run(nodes, ADDED - 1, |nodes| Run::start(config, nodes), progress).await
+}
+
+impl LiveScenario for Run<'_> {
+    type Report = Report;
+    type Error = ReplicasError;
+
+    fn nodes(&mut self) -> &mut Nodes {
+        &mut self.nodes
     }
-    let mut report = Report {
-        before,
-        after,
-        took_ms: took.as_millis() as u64,
-        throttle_bytes_per_second: config.throttle_bytes_per_second,
-        throttled_bytes: throttled as u64,
-        most_bytes_per_second: run.fastest(&arrivals),
-        false_alarms: false_alarms as u64,
-        usual: run.latency(from_us, grown_us),
-        meanwhile: run.latency(grown_us, even_us),
-        afterwards: run.latency(even_us, ended_us),
-        summary: Summary::default(),
-        compared_batches: 0,
-        missed: Vec::new(),
-    };
-    run.finish(&mut report, &mut progress).await?;
-    report.judge();
-    Ok(report)
+
+    async fn steps(&mut self, progress: &mut impl FnMut(String)) -> Result<(), ReplicasError> {
+        progress("writing the initial data".to_owned());
+        self.fill().await?;
+        in_sync(&mut self.nodes, &self.records.client, BALLAST, REPLICATION_FACTOR).await?;
+        self.report.before = self.shares(&VOTERS).await?;
+        self.records.start_producer();
+        // Warm-up: connections open, and the disk finishes writing the initial data.
+        sleep(self.config.usual).await;
+        let from_us = self.now_us();
+        sleep(self.config.usual).await;
+        let grown_us = self.now_us();
+        progress(format!("baseline latency: {}", self.latency(from_us, grown_us)));
+        self.nodes.start(ADDED, &VOTERS)?;
+        let (started, arrivals) = self.until_even(progress).await?;
+        let even_us = self.now_us();
+        self.report.took_ms = started.elapsed().as_millis() as u64;
+        sleep(self.config.usual).await;
+        let ended_us = self.now_us();
+        self.report.after = self.shares(&[1, 2, 3, ADDED]).await?;
+        let throttled = self.nodes.metric(ADDED, THROTTLED).await.unwrap_or_default();
+        self.report.throttled_bytes = throttled as u64;
+        for node in VOTERS {
+            let fenced = self.nodes.metric(node, SILENCED).await;
+            self.report.false_alarms +=
+                fenced.ok_or(NodesError::TooLate("a node's metrics"))? as u64;
+        }
+        self.report.throttle_bytes_per_second = self.config.throttle_bytes_per_second;
+        self.report.most_bytes_per_second = self.fastest(&arrivals);
+        self.report.usual = self.latency(from_us, grown_us);
+        self.report.meanwhile = self.latency(grown_us, even_us);
+        self.report.afterwards = self.latency(even_us, ended_us);
+        Ok(())
+    }
+
+    async fn check_running(
+        &mut self,
+        progress: &mut impl FnMut(String),
+    ) -> Result<(), ReplicasError> {
+        self.records.finish(progress).await?;
+        for topic in [LOAD, BALLAST] {
+            in_sync(&mut self.nodes, &self.records.client, topic, REPLICATION_FACTOR).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_stopped(&mut self) -> Result<(), ReplicasError> {
+        for (topic, partitions) in [(LOAD, LOAD_PARTITIONS), (BALLAST, BALLAST_PARTITIONS)] {
+            let directories = (1..=ADDED).map(|node| self.nodes.data(node)).collect();
+            let binary = &self.config.binary;
+            let found = compare(binary, directories, topic, partitions, REPLICATION_FACTOR).await?;
+            self.report.compared_batches += found.batches;
+            self.report.missed.extend(found.problems);
+        }
+        Ok(())
+    }
+
+    async fn report(self) -> Result<Report, ReplicasError> {
+        let (summary, anomalies) = self.records.check();
+        let mut report = Report { summary, ..self.report };
+        report.missed.extend(anomalies.iter().map(ToString::to_string));
+        report.judge();
+        Ok(report)
+    }
 }
 
 impl<'a> Run<'a> {
-    /// Nodes and topics.
-    async fn start(config: &'a GrowConfig) -> Result<Self, ReplicasError> {
+    /// Creates both topics.
+    async fn start(config: &'a GrowConfig, nodes: Nodes) -> Result<Self, ReplicasError> {
         let mut rng = StdRng::seed_from_u64(config.seed);
-        let mut nodes = Nodes::prepare(&config.binary, &config.directory, ADDED)?;
-        let rate = config.throttle_bytes_per_second.to_string();
-        nodes.set("ottla.balancer.throttle.bytes.per.second", &rate);
-        // By default it looks every half a minute, and hands leaderships back every five.
-        nodes.set("ottla.balancer.check.interval.seconds", "2");
-        nodes.set("leader.imbalance.check.interval.seconds", "2");
-        for node in VOTERS {
-            nodes.start(node, &VOTERS)?;
-        }
-        nodes.bootstrap(&VOTERS).await?;
-        nodes.leader().await?;
-        let client_config = ClientConfig {
-            bootstrap: VOTERS.iter().map(|node| nodes.kafka_address(*node)).collect(),
-            client_id: "chaos".to_owned(),
-            seed: rng.random(),
-            ..ClientConfig::default()
-        };
-        let client = Client::new(client_config, Arc::new(TcpConnect))?;
+        let client = nodes.client(VOTERS, rng.random(), ClientConfig::default())?;
         let load = Load {
-            topic: LOAD.to_owned(),
-            partitions: LOAD_PARTITIONS,
-            replication_factor: REPLICATION_FACTOR,
-            min_insync_replicas: 2,
             compression: Compression::None,
-            // Half of it on average.
+            // The mean pause is half of this.
             pause: Duration::from_secs(2) / config.records_per_second.max(1),
-            filling_bytes: 2_000,
-            started_ms: SystemClock.wall_ms(),
-            seed: rng.random(),
-            emptied: Arc::default(),
+            ..live::default_load(LOAD_PARTITIONS, REPLICATION_FACTOR, rng.random())
         };
-        create_topic(&load, &client).await?;
+        let records = Records::create(client, load).await?;
         let ballast = NewTopic {
             name: BALLAST.to_owned(),
             partitions: Some(BALLAST_PARTITIONS),
             replication_factor: Some(REPLICATION_FACTOR),
             configs: vec![("min.insync.replicas".to_owned(), "2".to_owned())],
         };
-        client.create_topic(&ballast, false).await?;
-        let (history, stop) = (Shared::default(), watch::Sender::new(false));
-        Ok(Self { config, nodes, client, load, history, stop, tasks: Vec::new() })
+        records.client.create_topic(&ballast, false).await?;
+        Ok(Self { config, nodes, records, report: Report::default() })
     }
 
     /// Partitions of three sizes.
     async fn fill(&self) -> Result<(), ReplicasError> {
         let config = ProducerConfig { acks: Acks::All, ..ProducerConfig::default() };
-        let producer = Producer::new(self.client.clone(), config);
+        let producer = Producer::new(self.records.client.clone(), config);
         let records = (self.config.ballast_mib << 20) / RECORD_BYTES as u64;
         let weight = |partition: i32| u64::try_from(partition % 3 + 1).unwrap_or(1);
         let weights: u64 = (0..BALLAST_PARTITIONS).map(weight).sum();
@@ -209,21 +206,13 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn work(&mut self) {
-        let (load, client, history) =
-            (self.load.clone(), self.client.clone(), self.history.clone());
-        let stopped = self.stop.subscribe();
-        let writing = async move { load.write(1, &client, &history, stopped).await };
-        self.tasks.push(tokio::spawn(writing));
-    }
-
     fn now_us(&self) -> u64 {
-        self.history.lock().now_us()
+        self.records.history.lock().now_us()
     }
 
     /// Of the records that were due in that time.
     fn latency(&self, from_us: u64, to_us: u64) -> Latency {
-        let history = self.history.lock();
+        let history = self.records.history.lock();
         let took = history.ops().iter().filter_map(|op| match op.what {
             What::Send { due_us, .. } if (from_us..to_us).contains(&due_us) => {
                 Some(op.ended_us?.saturating_sub(due_us))
@@ -235,10 +224,10 @@ impl<'a> Run<'a> {
 
     /// What each node has of both topics.
     async fn shares(&self, nodes: &[u32]) -> Result<Vec<Share>, ReplicasError> {
-        self.client.refresh(&[LOAD, BALLAST], false).await?;
+        self.records.client.refresh(&[LOAD, BALLAST], false).await?;
         let ids: Vec<i32> = nodes.iter().filter_map(|node| i32::try_from(*node).ok()).collect();
-        let disks = self.client.disk_use(&ids).await;
-        let view = self.client.view();
+        let disks = self.records.client.disk_use(&ids).await;
+        let view = self.records.client.view();
         let topics = [LOAD, BALLAST].iter().filter_map(|name| view.topic(name));
         let all: Vec<_> = topics.flat_map(|topic| &topic.partitions).collect();
         let share = |(node, id): (&u32, i32)| {
@@ -280,7 +269,7 @@ impl<'a> Run<'a> {
                 continue;
             }
             let shares = self.shares(&[1, 2, 3, ADDED]).await?;
-            let moving = self.client.list_reassignments().await?.len();
+            let moving = self.records.client.list_reassignments().await?.len();
             if look.is_multiple_of(50) {
                 let waited = began.elapsed().as_secs();
                 progress(format!("after {waited} s: {moving} partitions move, {}", shares[3]));
@@ -306,39 +295,8 @@ impl<'a> Run<'a> {
             };
             most = most.max((has - had) / (*to - *from).as_secs_f64());
         }
-        let load = u64::from(self.config.records_per_second) * self.load.filling_bytes as u64;
+        let load =
+            u64::from(self.config.records_per_second) * self.records.load.filling_bytes as u64;
         (most as u64).saturating_sub(load / 2)
-    }
-
-    /// Ends the load, reads everything, ends the nodes, and compares what they have.
-    async fn finish(
-        mut self,
-        report: &mut Report,
-        progress: &mut impl FnMut(String),
-    ) -> Result<(), ReplicasError> {
-        self.stop.send_replace(true);
-        for task in std::mem::take(&mut self.tasks) {
-            if let Err(error) = task.await {
-                self.history.lock().failed(0, &error);
-            }
-        }
-        progress("reading everything".to_owned());
-        self.load.read(2, &self.client, &self.history).await?;
-        for topic in [LOAD, BALLAST] {
-            in_sync(&mut self.nodes, &self.client, topic, REPLICATION_FACTOR).await?;
-        }
-        self.nodes.stop_all().await?;
-        progress("comparing the replicas".to_owned());
-        for (topic, partitions) in [(LOAD, LOAD_PARTITIONS), (BALLAST, BALLAST_PARTITIONS)] {
-            let directories = (1..=ADDED).map(|node| self.nodes.data(node)).collect();
-            let binary = &self.config.binary;
-            let found = compare(binary, directories, topic, partitions, REPLICATION_FACTOR).await?;
-            report.compared_batches += found.batches;
-            report.missed.extend(found.problems);
-        }
-        let history = self.history.lock();
-        report.summary = Summary::of(history.ops());
-        report.missed.extend(check(history.ops()).iter().map(ToString::to_string));
-        Ok(())
     }
 }

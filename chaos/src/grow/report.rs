@@ -77,7 +77,7 @@ impl fmt::Display for Latency {
 }
 
 /// What came of a run.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub struct Report {
     /// What the nodes had before the new one came.
     pub before: Vec<Share>,

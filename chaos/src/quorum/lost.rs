@@ -1,7 +1,7 @@
-//! A majority of the voters that is lost for good, and what `ottla quorum recover` makes of the
-//! survivor, on real processes.
+//! Live scenario: a majority of the voters is lost permanently, and `ottla quorum recover` rebuilds
+//! the quorum from the survivor.
 
-use std::{fs, process::Output};
+use std::{fs, future::ready, process::Output};
 
 use kafka_protocol::{
     messages::{ApiKey, CreateTopicsRequest, TopicName, create_topics_request::CreatableTopic},
@@ -16,7 +16,10 @@ use tokio::{
 };
 
 use super::{QuorumConfig, QuorumError, changes};
-use crate::nodes::{LOOK, Nodes, PATIENCE};
+use crate::{
+    live::{self, LiveScenario},
+    nodes::{LOOK, Nodes, PATIENCE},
+};
 
 const SURVIVOR: u32 = 1;
 /// Topics that are made before the loss.
@@ -43,40 +46,55 @@ struct Run {
     report: Report,
 }
 
-/// Loses two of three voters, recovers the third, and gives it two new ones.
+/// Destroys two of three voters, recovers the third, and adds two new voters.
 ///
 /// # Errors
-/// Where the nodes do not come up or go down as they should.
+/// If a node fails to start or stop, or a topic cannot be created.
 pub async fn run(
     config: &QuorumConfig,
-    mut progress: impl FnMut(String),
+    progress: impl FnMut(String),
 ) -> Result<Report, QuorumError> {
     let nodes = Nodes::prepare(&config.binary, &config.directory, 4)?;
-    let mut run = Run { nodes, config: config.clone(), report: Report::default() };
-    run.begin().await?;
-    progress("three voters have topics".to_owned());
-    run.refuses_while_alive().await?;
-    progress(format!("while the others live: {}", run.report.refused_alive));
-    run.lose().await?;
-    progress("two are lost, and the survivor is recovered".to_owned());
-    run.go_on().await?;
-    progress("two new nodes vote".to_owned());
-    Ok(run.report)
+    let start = |nodes| ready(Ok(Run { nodes, config: config.clone(), report: Report::default() }));
+    live::run(nodes, 3, start, progress).await
 }
 
-impl Run {
-    async fn begin(&mut self) -> Result<(), QuorumError> {
-        for node in 1..=3 {
-            self.nodes.start(node, &[1, 2, 3])?;
-        }
-        self.nodes.bootstrap(&[1, 2, 3]).await?;
+impl LiveScenario for Run {
+    type Report = Report;
+    type Error = QuorumError;
+
+    fn nodes(&mut self) -> &mut Nodes {
+        &mut self.nodes
+    }
+
+    async fn steps(&mut self, progress: &mut impl FnMut(String)) -> Result<(), QuorumError> {
         for number in 0..TOPICS {
             self.make(SURVIVOR, &format!("before-{number}")).await?;
         }
-        // All of them are to be in the survivor's log, also if it does not lead.
-        self.lists(SURVIVOR).await
+        // The survivor's log must contain every topic, even if it is a follower.
+        self.lists(SURVIVOR).await?;
+        progress(format!("created {TOPICS} topics on three voters"));
+        self.refuses_while_alive().await?;
+        progress(format!("recovery with a live quorum is rejected: {}", self.report.refused_alive));
+        self.lose().await?;
+        progress("destroyed two voters and recovered the survivor".to_owned());
+        self.go_on().await?;
+        progress("added two new voters".to_owned());
+        Ok(())
     }
 
+    /// The new quorum must accept changes without the survivor.
+    async fn check_running(&mut self, _: &mut impl FnMut(String)) -> Result<(), QuorumError> {
+        self.nodes.stop(SURVIVOR).await?;
+        self.make(2, "without-the-first").await
+    }
+
+    async fn report(self) -> Result<Report, QuorumError> {
+        Ok(self.report)
+    }
+}
+
+impl Run {
     /// Makes a topic through `node`, as soon as that works.
     async fn make(&mut self, node: u32, name: &str) -> Result<(), QuorumError> {
         let client = changes::client(self.nodes.kafka_address(node), self.config.seed)?;
@@ -200,10 +218,6 @@ impl Run {
             self.nodes.change_voters(node, "add", node, PATIENCE).await?;
             self.lists(node).await?;
         }
-        // The new quorum is one: it does without the survivor.
-        self.nodes.stop(SURVIVOR).await?;
-        self.make(2, "without-the-first").await?;
-        self.nodes.stop_all().await?;
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
-//! A cluster of real processes whose quorum's leader is killed or paused, or whose voters change,
-//! while topics are made and deleted through every node.
+//! Live scenarios: the quorum leader is killed or paused, or the voters change, while topics are
+//! created and deleted through every node.
 //!
-//! Checked: no acknowledged change is lost, none is applied twice, and each node lists in the end
-//! what it should. Measured: how long nobody gets a change acknowledged.
+//! Checks that no acknowledged change is lost or applied twice, and that every node ends up listing
+//! the expected topics. Measures how long metadata changes stall.
 
 mod changes;
 pub mod learner;
@@ -25,6 +25,7 @@ use self::changes::{REQUEST_TIMEOUT, Shared, Writer};
 pub use self::model::Broken;
 use crate::{
     figures::Figures,
+    live::{self, LiveScenario},
     nodes::{LOOK, Nodes, NodesError, PATIENCE},
 };
 
@@ -133,7 +134,15 @@ pub struct Report {
     pub broken: Vec<String>,
 }
 
+/// The steps that a run takes.
+#[derive(Clone, Copy)]
+enum Plan {
+    LeaderFaults { rounds: u32 },
+    VoterChanges,
+}
+
 struct Run {
+    plan: Plan,
     nodes: Nodes,
     model: Shared,
     rng: StdRng,
@@ -143,15 +152,24 @@ struct Run {
 }
 
 impl Run {
-    fn prepare(config: &QuorumConfig, places: u32) -> Result<Self, QuorumError> {
-        Ok(Self {
-            nodes: Nodes::prepare(&config.binary, &config.directory, places)?,
+    /// Starts the workload on every running node and waits until each has acknowledged a change.
+    async fn start(plan: Plan, seed: u64, nodes: Nodes) -> Result<Self, QuorumError> {
+        let voters: Vec<u32> = nodes.running().collect();
+        let mut run = Self {
+            plan,
+            nodes,
             model: Shared::default(),
-            rng: StdRng::seed_from_u64(config.seed),
+            rng: StdRng::seed_from_u64(seed),
             writers: JoinSet::new(),
             stop: watch::Sender::new(false),
             report: Report::default(),
-        })
+        };
+        let started = Instant::now();
+        for node in &voters {
+            run.write(*node)?;
+        }
+        run.all_acknowledged(started, &voters).await?;
+        Ok(run)
     }
 
     /// Makes and deletes topics through `node` from now on.
@@ -260,33 +278,6 @@ impl Run {
         Ok(())
     }
 
-    /// Ends the changes, compares what each node lists with what it should, and ends the nodes.
-    async fn finish(mut self) -> Result<Report, QuorumError> {
-        self.stop.send_replace(true);
-        while self.writers.join_next().await.is_some() {}
-        // What was not answered is over by then.
-        sleep(REQUEST_TIMEOUT).await;
-        let mut broken = Vec::new();
-        for node in self.nodes.running().collect::<Vec<_>>() {
-            broken.extend(self.compare(node).await?);
-        }
-        self.nodes.stop_all().await?;
-        let model = self.model.lock();
-        let mut report = self.report;
-        report.broken = model.broken.iter().chain(&broken).map(ToString::to_string).collect();
-        (report.created, report.deleted) = (model.created(), model.deleted());
-        (report.unknown, report.refused) = (model.unknown, model.refused.clone());
-        let gaps = |fault, of: fn(&Round) -> u64| {
-            let rounds = report.rounds.iter().filter(|round| round.fault == fault);
-            Figures::of(rounds.map(of).collect())
-        };
-        let figures = |fault| (gaps(fault, |r| r.gap_ms), gaps(fault, |r| r.all_ms));
-        let (kills, pauses) = (figures(Fault::Kill), figures(Fault::Pause));
-        (report.kill, report.kill_all) = kills;
-        (report.pause, report.pause_all) = pauses;
-        Ok(report)
-    }
-
     /// A node may be behind for a moment.
     async fn compare(&self, node: u32) -> Result<Vec<Broken>, QuorumError> {
         let client = changes::client(self.nodes.kafka_address(node), 0)?;
@@ -310,60 +301,91 @@ impl Run {
     }
 }
 
-/// Kills and pauses leaders by turns.
+/// Alternately kills and pauses the quorum leader.
 ///
 /// # Errors
-/// Where the nodes do not come up or go down as they should.
+/// If a node fails to start or stop, or the quorum does not recover from a fault.
 pub async fn break_leaders(
     config: &QuorumConfig,
-    mut progress: impl FnMut(String),
+    progress: impl FnMut(String),
 ) -> Result<Report, QuorumError> {
-    let mut run = Run::prepare(config, config.nodes)?;
-    let all: Vec<u32> = (1..=config.nodes).collect();
-    for node in &all {
-        run.nodes.start(*node, &all)?;
-    }
-    run.nodes.bootstrap(&all).await?;
-    let begun = Instant::now();
-    for node in &all {
-        run.write(*node)?;
-    }
-    run.all_acknowledged(begun, &all).await?;
-    for round in 1..=config.rounds {
-        let fault = if round % 2 == 1 { Fault::Kill } else { Fault::Pause };
-        let done = run.round(round, fault).await?;
-        progress(format!(
-            "round {round} of {}: {fault:?} node {}: {} ms, through each other node {} ms",
-            config.rounds, done.leader, done.gap_ms, done.all_ms
-        ));
-        run.report.rounds.push(done);
-    }
-    run.finish().await
+    let nodes = Nodes::prepare(&config.binary, &config.directory, config.nodes)?;
+    let plan = Plan::LeaderFaults { rounds: config.rounds };
+    live::run(nodes, config.nodes, |nodes| Run::start(plan, config.seed, nodes), progress).await
 }
 
-/// Grows a cluster from one voter to three and five, and shrinks it to three that are all others.
+/// Grows the quorum from one voter to five, then shrinks it to nodes 4, 5 and 6.
 ///
 /// # Errors
-/// Where the nodes do not come up or go down as they should.
+/// If a node fails to start or stop, or a voter change fails.
 pub async fn grow(
     config: &QuorumConfig,
-    mut progress: impl FnMut(String),
+    progress: impl FnMut(String),
 ) -> Result<Report, QuorumError> {
-    let mut run = Run::prepare(config, 6)?;
-    run.nodes.start(1, &[1])?;
-    run.nodes.bootstrap(&[1]).await?;
-    let begun = Instant::now();
-    run.write(1)?;
-    run.all_acknowledged(begun, &[1]).await?;
-    for node in 2..=5 {
-        run.join(node, &mut progress).await?;
+    let nodes = Nodes::prepare(&config.binary, &config.directory, 6)?;
+    live::run(nodes, 1, |nodes| Run::start(Plan::VoterChanges, config.seed, nodes), progress).await
+}
+
+impl LiveScenario for Run {
+    type Report = Report;
+    type Error = QuorumError;
+
+    fn nodes(&mut self) -> &mut Nodes {
+        &mut self.nodes
     }
-    for node in 1..=2 {
-        run.leave(node, &mut progress).await?;
+
+    async fn steps(&mut self, progress: &mut impl FnMut(String)) -> Result<(), QuorumError> {
+        let Plan::LeaderFaults { rounds } = self.plan else {
+            for node in 2..=5 {
+                self.join(node, progress).await?;
+            }
+            for node in 1..=2 {
+                self.leave(node, progress).await?;
+            }
+            self.join(6, progress).await?;
+            return self.leave(3, progress).await;
+        };
+        for round in 1..=rounds {
+            let fault = if round % 2 == 1 { Fault::Kill } else { Fault::Pause };
+            let done = self.round(round, fault).await?;
+            progress(format!(
+                "round {round} of {rounds}: {fault:?} node {}: changes resumed after {} ms, on \
+                 all other nodes after {} ms",
+                done.leader, done.gap_ms, done.all_ms
+            ));
+            self.report.rounds.push(done);
+        }
+        Ok(())
     }
-    run.join(6, &mut progress).await?;
-    run.leave(3, &mut progress).await?;
-    run.finish().await
+
+    async fn check_running(&mut self, _: &mut impl FnMut(String)) -> Result<(), QuorumError> {
+        self.stop.send_replace(true);
+        while self.writers.join_next().await.is_some() {}
+        // Lets requests without a response complete or expire.
+        sleep(REQUEST_TIMEOUT).await;
+        for node in self.nodes.running().collect::<Vec<_>>() {
+            let broken = self.compare(node).await?;
+            self.report.broken.extend(broken.iter().map(ToString::to_string));
+        }
+        Ok(())
+    }
+
+    async fn report(self) -> Result<Report, QuorumError> {
+        let model = self.model.lock();
+        let mut report = self.report;
+        report.broken.splice(..0, model.broken.iter().map(ToString::to_string));
+        (report.created, report.deleted) = (model.created(), model.deleted());
+        (report.unknown, report.refused) = (model.unknown, model.refused.clone());
+        let gaps = |fault, of: fn(&Round) -> u64| {
+            let rounds = report.rounds.iter().filter(|round| round.fault == fault);
+            Figures::of(rounds.map(of).collect())
+        };
+        let figures = |fault| (gaps(fault, |r| r.gap_ms), gaps(fault, |r| r.all_ms));
+        let (kills, pauses) = (figures(Fault::Kill), figures(Fault::Pause));
+        (report.kill, report.kill_all) = kills;
+        (report.pause, report.pause_all) = pauses;
+        Ok(report)
+    }
 }
 
 impl Run {

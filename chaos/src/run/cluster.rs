@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep};
 use super::{RunError, TOPIC, monitor::Monitor};
 use crate::{
     drive::{Backend, Disks, Leads, Links, NO_ROOM, VoterChange},
+    live,
     nodes::{LOOK, Nodes, NodesError, PATIENCE},
-    replicas,
     scenario::{Fault, Files},
 };
 
@@ -64,7 +64,7 @@ impl Processes {
                 }
                 sleep(LOOK).await;
             }
-            replicas::in_sync(&mut self.nodes, &self.client, topic, self.factor).await?;
+            live::in_sync(&mut self.nodes, &self.client, topic, self.factor).await?;
             failed.extend(self.nodes.failed_directories(node).await.into_iter().flatten());
         }
         Ok(failed)

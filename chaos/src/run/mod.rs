@@ -10,16 +10,14 @@ mod monitor;
 mod work;
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use ottla::{
-    base::{Clock as _, SystemClock},
-    client::{Client, ClientConfig, ClientError, Compression, TcpConnect},
-};
+use ottla::client::{Client, ClientConfig, ClientError};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
     sync::watch,
@@ -34,17 +32,16 @@ use crate::{
     disk::Disks,
     drive::{Done, Driver, REPLACED_AFTER_MS},
     history::{Op, Summary, What},
+    live::{self, LiveScenario, TOPIC},
     load::{Asked, Clients, Load, Shared},
     network::{Network, NetworkError, NetworkKind},
     nodes::{LOOK, Nodes, NodesError, PATIENCE},
-    replicas::{self, ReplicasError},
+    replicas::ReplicasError,
     report::{Report, slices},
     scenario::{Fault, Scenario},
 };
 
-/// The topic that is written.
-const TOPIC: &str = "numbers";
-/// Into how many partitions.
+/// The partition count of the topic.
 const PARTITIONS: i32 = 6;
 /// How long clients work before the first fault.
 const BEFORE: Duration = Duration::from_secs(2);
@@ -130,6 +127,8 @@ struct Run<'a> {
     done: Done,
     anomalies: Vec<Anomaly>,
     figures: Figures,
+    /// Log directories that failed permanently; their replicas have moved elsewhere.
+    failed_directories: BTreeSet<PathBuf>,
 }
 
 /// How the cluster fared, as far as the run got.
@@ -142,34 +141,31 @@ struct Figures {
     in_sync: Option<Duration>,
 }
 
-/// Runs to the end, telling `progress` of everything that is done.
+/// Runs the fault schedule and reports each fault to `progress`.
 ///
 /// # Errors
-/// Where the nodes do not come up or go down as they should.
+/// If the cluster cannot be set up. Later failures of the cluster are anomalies in the report.
 pub async fn run(
     config: &RunConfig,
     mut progress: impl FnMut(String),
 ) -> Result<Outcome, RunError> {
-    let mut run = Run::start(config, &mut progress).await?;
-    sleep(BEFORE).await;
-    let history = Arc::clone(&run.history);
-    let Run { cluster, rng, done, .. } = &mut run;
-    let until = Instant::now() + config.scenario.length();
-    let driver = Driver::new(cluster, history, rng, done, &mut progress);
-    let ended = match driver.run(&config.scenario).await {
-        Ok(over) => run.finish(over, until, &mut progress).await,
-        Err(error) => Err(error.into()),
-    };
-    if let Err(error) = ended {
-        // So that what is on their disks can be looked at.
-        run.cluster.nodes.abandon().await;
-        let anomaly = fault_of_cluster(error)?;
-        progress(format!("the run breaks off: {anomaly}"));
-        let reason = anomaly.says.clone();
-        run.history.lock().did(0, What::BrokenOff { reason });
-        run.anomalies.push(anomaly);
+    let mut rng = StdRng::seed_from_u64(config.seed);
+    let mut done = Done::default();
+    let (mut nodes, no_disks) =
+        prepare(config, &mut rng, &mut done.left_out, &mut progress).await?;
+    if config.scenario.steps.iter().any(|step| matches!(step.fault, Fault::Skew { .. })) {
+        let clocks = Clocks::new(config.nodes, &config.directory).map_err(NodesError::from)?;
+        nodes.go_by(clocks);
     }
-    run.outcome().await
+    if let Some(older) = &config.old_binary {
+        nodes.begin_with(older);
+    }
+    nodes.set("offsets.topic.replication.factor", &config.replication_factor.to_string());
+    if !config.flush {
+        nodes.set("log.flush.interval.messages", &i64::MAX.to_string());
+    }
+    let start = |nodes| Run::start(config, nodes, rng, done, no_disks);
+    live::run(nodes, config.nodes, start, progress).await
 }
 
 /// The longest time between two records of a writer, where so many share the rate: up to twice the mean.
@@ -196,42 +192,17 @@ fn fault_of_cluster(error: RunError) -> Result<Anomaly, RunError> {
 impl<'a> Run<'a> {
     async fn start(
         config: &'a RunConfig,
-        progress: &mut impl FnMut(String),
+        nodes: Nodes,
+        mut rng: StdRng,
+        done: Done,
+        no_disks: Option<String>,
     ) -> Result<Self, RunError> {
-        let mut rng = StdRng::seed_from_u64(config.seed);
-        let mut done = Done::default();
-        let (mut nodes, no_disks) = prepare(config, &mut rng, &mut done.left_out, progress).await?;
-        if config.scenario.steps.iter().any(|step| matches!(step.fault, Fault::Skew { .. })) {
-            let clocks = Clocks::new(config.nodes, &config.directory).map_err(NodesError::from)?;
-            nodes.go_by(clocks);
-        }
-        if let Some(older) = &config.old_binary {
-            nodes.begin_with(older);
-        }
-        nodes.set("offsets.topic.replication.factor", &config.replication_factor.to_string());
-        if !config.flush {
-            nodes.set("log.flush.interval.messages", &i64::MAX.to_string());
-        }
-        let all: Vec<u32> = (1..=config.nodes).collect();
-        for node in &all {
-            nodes.start(*node, &all)?;
-        }
-        nodes.bootstrap(&all).await?;
-        nodes.leader().await?;
         let client = connect(&nodes, config, REQUEST_TIMEOUT, PATIENCE, &mut rng)?;
         let load = Load {
-            topic: TOPIC.to_owned(),
-            partitions: PARTITIONS,
-            replication_factor: config.replication_factor,
-            min_insync_replicas: 2.min(config.replication_factor),
-            compression: Compression::Lz4,
             pause: pause(config.rate, 1),
-            filling_bytes: 2_000,
-            started_ms: SystemClock.wall_ms(),
-            seed: rng.random(),
-            emptied: Arc::default(),
+            ..live::default_load(PARTITIONS, config.replication_factor, rng.random())
         };
-        replicas::create_topic(&load, &client).await?;
+        live::create_topic(&load, &client).await?;
         let history = Shared::default();
         let watching = connect(&nodes, config, LOOK * 25, LOOK * 25, &mut rng)?;
         let monitor = Monitor::start(watching, nodes.watcher(), TOPIC, Arc::clone(&history));
@@ -258,6 +229,7 @@ impl<'a> Run<'a> {
             done,
             anomalies: Vec::new(),
             figures: Figures::default(),
+            failed_directories: BTreeSet::new(),
         };
         run.work()?;
         run.written_since(Instant::now(), PATIENCE).await?;
@@ -284,18 +256,26 @@ impl<'a> Run<'a> {
         }
         Ok(None)
     }
+}
 
-    /// The faults are `over`: what must come about now, and what the whole run shows. Clients work
-    /// at least `until` then.
-    async fn finish(
-        &mut self,
-        over: Instant,
-        until: Instant,
-        progress: &mut impl FnMut(String),
-    ) -> Result<(), RunError> {
+impl LiveScenario for Run<'_> {
+    type Report = Outcome;
+    type Error = RunError;
+
+    fn nodes(&mut self) -> &mut Nodes {
+        &mut self.cluster.nodes
+    }
+
+    /// Applies the fault schedule, then waits for the cluster to recover under load.
+    async fn steps(&mut self, progress: &mut impl FnMut(String)) -> Result<(), RunError> {
+        sleep(BEFORE).await;
+        let (scenario, history) = (&self.config.scenario, Arc::clone(&self.history));
+        let until = Instant::now() + scenario.length();
+        let Self { cluster, rng, done, .. } = self;
+        let over = Driver::new(cluster, history, rng, done, progress).run(scenario).await?;
         self.figures.written = self.written_since(over, WRITTEN_AGAIN).await?;
         self.anomalies.extend(unwritten(&self.history.lock(), PARTITIONS, over));
-        let in_sync = replicas::in_sync(
+        let in_sync = live::in_sync(
             &mut self.cluster.nodes,
             &self.cluster.client,
             TOPIC,
@@ -314,32 +294,49 @@ impl<'a> Run<'a> {
         }
         self.anomalies.extend(undecided(&self.history.lock(), over));
         self.figures.written_until = Some(Instant::now());
+        Ok(())
+    }
+
+    async fn check_running(&mut self, progress: &mut impl FnMut(String)) -> Result<(), RunError> {
         self.end_work().await?;
-        progress("reading everything".to_owned());
+        progress("reading all records".to_owned());
         self.load.committed(LAST_READER, &self.cluster.client, &self.history).await?;
         self.load.read(LAST_READER, &self.cluster.client, &self.history).await?;
         self.load.read_topics(LAST_READER, &self.asked, &self.history).await;
         self.arrived().await?;
-        let failed = self.cluster.restart_failed(TOPIC, progress).await?;
+        self.failed_directories = self.cluster.restart_failed(TOPIC, progress).await?;
         self.cluster.monitor.stop();
-        self.cluster.nodes.stop_all().await?;
-        progress("comparing the replicas".to_owned());
+        Ok(())
+    }
+
+    async fn check_stopped(&mut self) -> Result<(), RunError> {
         let directories = (1..=self.config.nodes)
             .flat_map(|node| self.cluster.nodes.log_directories(node))
-            .filter(|directory| !failed.contains(directory))
+            .filter(|directory| !self.failed_directories.contains(directory))
             .collect();
         self.cluster.nodes.unmount()?;
         let RunConfig { binary, replication_factor, .. } = self.config;
         let compared =
-            replicas::compare(binary, directories, TOPIC, PARTITIONS, *replication_factor).await?;
+            live::compare(binary, directories, TOPIC, PARTITIONS, *replication_factor).await?;
         let diverged = compared.problems.into_iter();
         let diverged = diverged.map(|says| Anomaly::of_cluster(Kind::Diverged, says));
         self.anomalies.extend(diverged);
         Ok(())
     }
 
-    /// What came of it.
-    async fn outcome(&mut self) -> Result<Outcome, RunError> {
+    fn aborted(
+        &mut self,
+        error: RunError,
+        progress: &mut impl FnMut(String),
+    ) -> Result<(), RunError> {
+        let anomaly = fault_of_cluster(error)?;
+        progress(format!("run aborted: {anomaly}"));
+        self.history.lock().did(0, What::BrokenOff { reason: anomaly.says.clone() });
+        self.anomalies.push(anomaly);
+        Ok(())
+    }
+
+    async fn report(mut self) -> Result<Outcome, RunError> {
         let leaders = self.cluster.monitor.finish().await;
         for node in 1..=self.config.nodes {
             self.anomalies.extend(panics(node, &self.cluster.nodes.log(node))?);
@@ -412,16 +409,13 @@ fn connect(
     operation_timeout: Duration,
     rng: &mut StdRng,
 ) -> Result<Client, ClientError> {
-    let config = ClientConfig {
-        bootstrap: (1..=config.nodes).map(|node| nodes.kafka_address(node)).collect(),
-        client_id: "chaos".to_owned(),
+    let timeouts = ClientConfig {
         connect_timeout: Duration::from_secs(1),
         request_timeout,
         operation_timeout,
-        seed: rng.random(),
         ..ClientConfig::default()
     };
-    Client::new(config, Arc::new(TcpConnect))
+    nodes.client(1..=config.nodes, rng.random(), timeouts)
 }
 
 /// Panics that a node's output tells of.

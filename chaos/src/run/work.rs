@@ -3,19 +3,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ottla::client::{Client, ClientConfig, ClientError, TcpConnect};
-use rand::{RngExt as _, rngs::StdRng};
-use tokio::{
-    task::JoinHandle,
-    time::{Instant, sleep},
-};
+use ottla::client::ClientConfig;
+use rand::RngExt as _;
+use tokio::time::{Instant, sleep};
 
 use super::{REQUEST_TIMEOUT, Run, RunError, TOPIC, connect, pause};
 use crate::{
     check::{Anomaly, Kind, unread},
+    live::{self, join_clients},
     load::{Role, Worker},
-    nodes::{LOOK, Nodes, PATIENCE},
-    replicas::{self, ReplicasError},
+    nodes::{LOOK, PATIENCE},
+    replicas::ReplicasError,
 };
 
 /// How soon after the last write all consumers must have read everything. A member that was cut
@@ -76,7 +74,12 @@ impl Run<'_> {
     /// Sets to work who changes topics and moves replicas, and who asks each node what it knows.
     fn administer(&mut self) -> Result<(), RunError> {
         for node in 1..=self.config.nodes {
-            let client = connect_to(&self.cluster.nodes, &[node], ADMIN_TIMEOUT, &mut self.rng)?;
+            let timeouts = ClientConfig {
+                connect_timeout: Duration::from_secs(1),
+                request_timeout: ADMIN_TIMEOUT,
+                ..ClientConfig::default()
+            };
+            let client = self.cluster.nodes.client([node], self.rng.random(), timeouts)?;
             self.asked.push((node, client));
         }
         let (changing, watching) = self.load.operate(
@@ -94,8 +97,7 @@ impl Run<'_> {
     /// Writers end, then consumers, once these have read everything.
     pub(super) async fn end_work(&mut self) -> Result<(), RunError> {
         self.stop_writing.send_replace(true);
-        let writers = std::mem::take(&mut self.writers);
-        self.join(writers).await;
+        join_clients(std::mem::take(&mut self.writers), &self.history).await;
         let written = Instant::now();
         let unread = loop {
             let unread = unread(self.history.lock().ops(), &self.config.clients.readers());
@@ -107,8 +109,7 @@ impl Run<'_> {
         };
         self.anomalies.extend(unread);
         self.stop_reading.send_replace(true);
-        let readers = std::mem::take(&mut self.readers);
-        self.join(readers).await;
+        join_clients(std::mem::take(&mut self.readers), &self.history).await;
         Ok(())
     }
 
@@ -130,8 +131,7 @@ impl Run<'_> {
             sleep(LOOK * 10).await;
         }
         let factor = self.config.replication_factor;
-        match replicas::in_sync(&mut self.cluster.nodes, &self.cluster.client, TOPIC, factor).await
-        {
+        match live::in_sync(&mut self.cluster.nodes, &self.cluster.client, TOPIC, factor).await {
             Ok(()) => Ok(()),
             Err(error @ ReplicasError::OutOfSync(_)) => {
                 // Told of before, where they never were.
@@ -143,30 +143,4 @@ impl Run<'_> {
             Err(error) => Err(error.into()),
         }
     }
-
-    async fn join(&self, tasks: Vec<JoinHandle<()>>) {
-        for task in tasks {
-            if let Err(error) = task.await {
-                self.history.lock().failed(0, &error);
-            }
-        }
-    }
-}
-
-/// A client that knows these nodes, and others only if it is told of them.
-fn connect_to(
-    nodes: &Nodes,
-    known: &[u32],
-    request_timeout: Duration,
-    rng: &mut StdRng,
-) -> Result<Client, ClientError> {
-    let config = ClientConfig {
-        bootstrap: known.iter().map(|node| nodes.kafka_address(*node)).collect(),
-        client_id: "chaos".to_owned(),
-        connect_timeout: Duration::from_secs(1),
-        request_timeout,
-        seed: rng.random(),
-        ..ClientConfig::default()
-    };
-    Client::new(config, Arc::new(TcpConnect))
 }
