@@ -80,7 +80,7 @@ def table(runs, faults):
             continue
         acknowledged = sum(run["acknowledged"] for run in of_kind)
         broken = sum(run["anomalies"] > 0 for run in of_kind)
-        yield f"\n{len(of_kind):,} {kind} runs, {acknowledged:,} writes acknowledged; {broken} runs broke a promise."
+        yield f"\n{len(of_kind):,} {kind} runs, {acknowledged:,} writes acknowledged; {broken} runs violated a guarantee."
 
 
 main(Path(sys.argv[1]))

@@ -17,13 +17,13 @@ use crate::{children, unless_ended};
 
 #[derive(Args)]
 pub(crate) struct BugsArgs {
-    /// Only this one
+    /// Plant only the bug with this name
     #[arg(long)]
     bug: Option<String>,
-    /// How many runs each may take
+    /// Maximum number of runs per bug
     #[arg(long, default_value_t = 10)]
     runs: u64,
-    /// The first seed
+    /// Seed of the first run
     #[arg(long, default_value_t = 0)]
     seed: u64,
 }
@@ -53,7 +53,7 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
     let wanted = |name: &str| args.bug.as_deref().is_none_or(|bug| bug == name);
     if !PLANTED.iter().any(|(name, ..)| wanted(name)) {
         let known: Vec<_> = PLANTED.iter().map(|(name, ..)| *name).collect();
-        bail!("there is no such bug; there are {}", known.join(", "));
+        bail!("unknown bug; use one of {}", known.join(", "));
     }
     println!("{:<26} {:>4}  found as", "bug", "runs");
     let mut all_found = true;
@@ -106,8 +106,8 @@ fn one(
     let said = fs::read_to_string(directory.path().join("node-1.log")).unwrap_or_default();
     if !said.contains(CONFESSION) {
         bail!(
-            "the nodes do not make the mistake {bug}: build them with `cargo build -p ottla -p \
-             chaos --features ottla/planted-bugs`; they said: {}",
+            "the nodes did not enable the planted bug {bug}: build them with `cargo build -p ottla -p \
+             chaos --features ottla/planted-bugs`; error output: {}",
             String::from_utf8_lossy(&child.stderr).trim()
         );
     }

@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
-/// Whether this program is ending, and starts none any more.
+/// Whether chaos is shutting down, and starts none any more.
 static IS_OVER: Mutex<bool> = Mutex::new(false);
 /// How often to look whether they have ended, and how many times at most.
 const LOOK: Duration = Duration::from_millis(20);
@@ -29,7 +29,7 @@ pub(crate) fn output(child: Child) -> io::Result<Output> {
 }
 
 fn ending() -> io::Error {
-    io::Error::new(io::ErrorKind::Interrupted, "this program is ending")
+    io::Error::new(io::ErrorKind::Interrupted, "chaos is shutting down")
 }
 
 /// Ends all of them. Nothing is written to the directory then.

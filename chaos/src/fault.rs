@@ -313,8 +313,8 @@ impl fmt::Display for Fault {
 impl fmt::Display for Which {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::First => "the disk with the metadata",
-            Self::Second => "a disk of logs",
+            Self::First => "metadata disk",
+            Self::Second => "log disk",
             Self::All => "all disks",
         })
     }

@@ -58,13 +58,13 @@ pub enum KillError {
     #[error("cannot prepare the run")]
     Prepare(#[source] io::Error),
     /// The node ended though nobody ended it.
-    #[error("the node ended by itself: {0}")]
+    #[error("the node exited unexpectedly: {0}")]
     Ended(ExitStatus),
     /// The node serves nobody.
-    #[error("the node does not get ready within {PATIENCE:?}")]
+    #[error("the node was not ready within {PATIENCE:?}")]
     NotReady,
     /// The node does not heed SIGTERM.
-    #[error("the node does not end in order within {PATIENCE:?}")]
+    #[error("the node did not finish its controlled shutdown within {PATIENCE:?}")]
     NotEnding,
     /// The client cannot go on.
     #[error(transparent)]
@@ -99,7 +99,8 @@ pub fn binary() -> io::Result<PathBuf> {
     if path.exists() {
         return Ok(path);
     }
-    let says = format!("{} is not there: `cargo build -p ottla` makes it", path.display());
+    let says =
+        format!("{} does not exist: run `cargo build -p ottla` or set OTTLA_BIN", path.display());
     Err(io::Error::new(io::ErrorKind::NotFound, says))
 }
 

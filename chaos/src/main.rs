@@ -1,4 +1,4 @@
-//! The command line of the chaos suite. Exits with 0 where everything holds, 1 where not.
+//! The command line of the chaos suite. Exit codes: 0 passed, 1 a check failed, 2 could not run.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "the output of a command")]
 
 mod bugs;
@@ -37,9 +37,16 @@ use tokio::{
     sync::oneshot,
 };
 
-/// Breaks Ottla nodes and checks that nothing acknowledged is lost
+const AFTER_HELP: &str = "\
+Example:
+  chaos run --random --seconds 30
+
+Set OTTLA_BIN to choose the `ottla` binary; the default is the one beside `chaos`.
+Exit codes: 0 all checks passed, 1 a check failed, 2 the run could not finish.";
+
+/// Inject faults into Ottla nodes and check that no acknowledged write is lost
 #[derive(Parser)]
-#[command(name = "chaos", version)]
+#[command(name = "chaos", version, after_help = AFTER_HELP)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -47,152 +54,168 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// A cluster of real processes and clients that work, to which a scenario is done
+    /// Run a fault scenario against a cluster of real processes under load
+    #[command(after_help = "Example:\n  chaos run leaders-killed --nodes 5")]
     Run(suite::RunArgs),
-    /// The scenarios that come along
+    /// List the built-in scenarios
+    #[command(after_help = "Example:\n  chaos scenarios")]
     Scenarios,
-    /// Plants mistakes in real nodes, one after the other, and says how many runs find each
+    /// Plant known bugs in real nodes, one at a time, and count the runs needed to detect each
+    #[command(after_help = "Example:\n  chaos bugs --bug skip-truncation --runs 3")]
     Bugs(bugs::BugsArgs),
-    /// Holds a recorded history to the rules again
+    /// Check a recorded history against the guarantees
+    #[command(after_help = "Example:\n  chaos check my-run/history.jsonl")]
     Check {
-        /// The history of a run, `history.jsonl`
+        /// The `history.jsonl` file of a run
         file: PathBuf,
     },
-    /// Writes the page of a run anew, from its `report.json` and `history.jsonl`
+    /// Regenerate a run's HTML report from its `report.json` and `history.jsonl`
+    #[command(after_help = "Example:\n  chaos page my-run")]
     Page {
-        /// Where the run kept them
+        /// The run's directory
         dir: PathBuf,
     },
-    /// Whole nodes in a simulation, under faults that a seed repeats
+    /// Run whole nodes in a deterministic simulation; a seed replays a run exactly
+    #[command(after_help = "Example:\n  chaos sim --seeds 20 --fault all")]
     Sim(simulate::SimArgs),
-    /// A real process, killed again and again
+    /// Kill a single node repeatedly under load and check its recovery
+    #[command(after_help = "Example:\n  chaos kill --rounds 5")]
     Kill(KillArgs),
-    /// Real nodes of a cluster, whose quorum's leader is killed or paused, or whose voters change
+    /// Kill and pause the quorum leader, or change the voters, during metadata changes
+    #[command(after_help = "Example:\n  chaos quorum --rounds 10")]
     Quorum(QuorumArgs),
-    /// Real nodes, of which a learner was away for many records and catches up by a snapshot
+    /// Measure how a learner that is far behind catches up from a snapshot
+    #[command(after_help = "Example:\n  chaos learner --records 100000 --rounds 2")]
     Learner(LearnerArgs),
-    /// Real nodes that lose the majority of their voters, and what is recovered from the survivor
+    /// Destroy a majority of the voters and recover the quorum from the survivor
+    #[command(after_help = "Example:\n  chaos lost --output json")]
     Lost(LostArgs),
-    /// Real nodes that replicate records, killed, paused, or stopped and started again
+    /// Kill, pause and restart nodes under load, then compare the replicas
+    #[command(after_help = "Example:\n  chaos replicas --fault kill --rounds 10")]
     Replicas(ReplicasArgs),
-    /// Real nodes under load, to which an empty one is added that gets its share
+    /// Add an empty node to a cluster under load and check the rebalance
+    #[command(after_help = "Example:\n  chaos grow --mib 128 --seconds 5")]
     Grow(GrowArgs),
 }
 
 #[derive(Args)]
 struct KillArgs {
-    /// How often the node is killed
+    /// Number of times to kill the node
     #[arg(long, default_value_t = 20)]
     rounds: u32,
-    /// Decides the load and the times of the kills
+    /// Random seed for the workload and the timing of the kills
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Where to keep the node's data and output; a temporary directory where none
+    /// Directory for the node's data and log [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
 #[derive(Args)]
 struct QuorumArgs {
-    /// How many nodes, all of them voters
+    /// Number of nodes; all are voters
     #[arg(long, default_value_t = 3)]
     nodes: u32,
-    /// How often the leader is killed or paused, by turns
+    /// Number of faults; kills and pauses of the leader alternate
     #[arg(long, default_value_t = 50)]
     rounds: u32,
-    /// Grow from one voter to three and five, and shrink to three others, instead
+    /// Change the voters instead: grow from one to five, then shrink to three new ones
     #[arg(long, conflicts_with_all = ["nodes", "rounds"])]
     grow: bool,
-    /// Decides the load, and when and for how long a leader is away
+    /// Random seed for the workload and the timing of faults
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How to print what came of it
+    /// Output format
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
 
 #[derive(Args)]
 struct LearnerArgs {
-    /// How many records of metadata the learner misses; fewer than 20,000 need no snapshot
+    /// Number of metadata records the learner misses; fewer than 20,000 need no snapshot
     #[arg(long, default_value_t = 1_000_000)]
     records: u64,
-    /// How often it catches up, all but the first time with an empty disk; a disk that stalls for a
-    /// moment decides the 99th percent of one time
+    /// Number of catch-ups, each after the first from a wiped disk; with only one, a brief disk
+    /// stall can dominate p99
     #[arg(long, default_value_t = 5)]
     rounds: u32,
-    /// Decides the pauses of clients
+    /// Random seed for client back-off
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How to print what came of it
+    /// Output format
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
 
 #[derive(Args)]
 struct LostArgs {
-    /// Decides the pauses of clients
+    /// Random seed for client back-off
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How to print what came of it
+    /// Output format
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
 
 #[derive(Args)]
 struct ReplicasArgs {
-    /// How many nodes, all of them voters
+    /// Number of nodes; all are voters
     #[arg(long, default_value_t = 3)]
     nodes: u32,
-    /// How many of them hold each partition
+    /// Number of replicas per partition
     #[arg(long, default_value_t = 3)]
     replication_factor: i16,
-    /// How often something is done to a node
+    /// Number of faults
     #[arg(long, default_value_t = 20)]
     rounds: u32,
-    /// Go on for that long instead
+    /// Run for this many minutes instead of a number of rounds
     #[arg(long, conflicts_with = "rounds")]
     minutes: Option<u64>,
-    /// Decides the load, and what is done to whom and when
+    /// Random seed for the workload and the type, target and timing of faults
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// What is done
+    /// Type of fault to inject
     #[arg(long, value_enum, default_value_t = Faults::All)]
     fault: Faults,
-    /// Where to keep the nodes' data and output; a temporary directory where none
+    /// Directory for the nodes' data and logs [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// How to print what came of it
+    /// Output format
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
 
 #[derive(Args)]
 struct GrowArgs {
-    /// How much lies on each of the first nodes, in MiB
+    /// Initial data on each of the first three nodes, in MiB
     #[arg(long, default_value_t = 512)]
     mib: u64,
-    /// The balancer's throttle: how many bytes a second a node takes of what moves
+    /// Limit the balancer's reassignment traffic per node, in bytes per second
     #[arg(long, default_value_t = 8 << 20, value_name = "BYTES")]
     throttle: u64,
-    /// How many records a second are written meanwhile
+    /// Records produced per second
     #[arg(long, default_value_t = 200)]
     rate: u32,
-    /// For how many seconds writes are measured before and after
+    /// Seconds to measure produce latency before and after the rebalance
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Decides the load
+    /// Random seed for the workload
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How to print what came of it
+    /// Output format
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Faults {
+    /// SIGKILL, then restart
     Kill,
+    /// SIGSTOP for one to five seconds
     Pause,
+    /// Controlled shutdown, then restart
     Stop,
+    /// A random one of these in each round
     All,
 }
 
@@ -202,7 +225,7 @@ enum Output {
     Json,
 }
 
-/// The exit code where nothing is known of the promises; 1 says that one was broken.
+/// The exit code of a run without a verdict; 1 means that a guarantee was violated.
 const COULD_NOT_RUN: u8 = 2;
 
 fn main() -> ExitCode {
@@ -217,7 +240,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether every promise held.
+/// Returns whether every guarantee held.
 fn run(command: Command) -> anyhow::Result<bool> {
     Ok(match command {
         Command::Run(args) => suite::run(args)?,
@@ -251,7 +274,7 @@ impl Place {
             let temporary = tempfile::Builder::new().prefix("ottla-chaos-").tempdir()?;
             return Ok(Self { path: temporary.path().to_owned(), temporary: Some(temporary) });
         };
-        fs::create_dir_all(path).with_context(|| format!("cannot make {}", path.display()))?;
+        fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self { path: path.to_owned(), temporary: None })
     }
 
@@ -376,7 +399,7 @@ fn until_ended<T>(running: impl Future<Output = T>) -> anyhow::Result<T> {
             report = running => Ok(report),
             _ = ctrl_c() => Err(anyhow::anyhow!("interrupted")),
             _ = terminate.recv() => Err(anyhow::anyhow!("terminated")),
-            _ = hung_up() => Err(anyhow::anyhow!("hung up")),
+            _ = hung_up() => Err(anyhow::anyhow!("terminated by SIGHUP")),
         }
     })
 }
@@ -401,7 +424,7 @@ fn unless_ended<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
     if ended.is_err() {
         children::end();
     }
-    ended?.context("it broke off")
+    ended?.context("the worker thread exited without a result")
 }
 
 fn replicas(args: &ReplicasArgs) -> anyhow::Result<bool> {
@@ -431,15 +454,15 @@ impl Shown for replicas::Report {
         println!("{:?}, {} batches compared", self.summary, self.compared_batches);
         println!("without faults: gaps of up to {} ms", self.usual_gap_ms);
         let figures = [
-            ("leader killed: written again after", self.kill),
-            ("leader paused: written again after", self.pause),
-            ("stopped and started: longest gap", self.stop),
-            ("the same without what the disk stalled:", self.stop_alone),
+            ("leader killed: writes resumed after", self.kill),
+            ("leader paused: writes resumed after", self.pause),
+            ("controlled restart: longest write gap", self.stop),
+            ("controlled restart, excluding disk stalls:", self.stop_alone),
         ];
         for (what, figures) in figures {
             let Some(figures) = figures else { continue };
             println!(
-                "{what} {} ms at the median, {} ms at p99, {} ms at worst, of {}",
+                "{what} {} ms median, {} ms p99, {} ms max ({} samples)",
                 figures.median_ms, figures.p99_ms, figures.worst_ms, figures.count
             );
         }
@@ -454,7 +477,7 @@ impl Shown for Report {
     fn show(&self) {
         let Self { created, deleted, unknown, refused, .. } = self;
         println!(
-            "{created} topics created, {deleted} deleted; {unknown} unknown, refused {refused:?}"
+            "{created} topics created, {deleted} deleted; {unknown} with unknown outcome; rejected: {refused:?}"
         );
         let gaps = [("killed", self.kill, self.kill_all), ("paused", self.pause, self.pause_all)];
         for (what, any, all) in gaps {
@@ -462,7 +485,7 @@ impl Shown for Report {
                 let Some(figures) = figures else { continue };
                 println!(
                     "leader {what} {} times: a change is acknowledged through {through} other \
-                     node after {} ms at the median, {} ms at p99, {} ms at worst",
+                     node after {} ms median, {} ms p99, {} ms max",
                     figures.count, figures.median_ms, figures.p99_ms, figures.worst_ms
                 );
             }
@@ -480,17 +503,17 @@ impl Shown for learner::Report {
 
     fn show(&self) {
         println!(
-            "{} records in {} entries, written in {} ms; caught up by a snapshot in {} ms",
+            "{} records in {} entries, written in {} ms; caught up from a snapshot in {} ms",
             self.records, self.entries, self.written_ms, self.caught_up_ms
         );
-        for (when, latency) in [("usually", self.usual), ("meanwhile", self.meanwhile)] {
+        for (when, latency) in [("at baseline", self.usual), ("during catch-up", self.meanwhile)] {
             let Latency { count, median_us, p99_us } = latency;
             println!(
-                "changes {when}: {median_us} µs at the median, {p99_us} µs at p99, of {count}"
+                "change latency {when}: {median_us} µs median, {p99_us} µs p99 ({count} samples)"
             );
         }
         for Memory { node, idle_mib, most_mib } in &self.memory {
-            println!("node {node}: {idle_mib} MiB idle, {most_mib} MiB at most");
+            println!("node {node}: {idle_mib} MiB idle, {most_mib} MiB peak");
         }
     }
 }
@@ -504,19 +527,19 @@ impl Shown for grow::Report {
         self.before.iter().for_each(|share| println!("before: {share}"));
         self.after.iter().for_each(|share| println!("after: {share}"));
         println!(
-            "even after {} ms; {} bytes moved to the new node, {} at most in any second, of {} \
-             that may",
+            "balanced after {} ms; {} bytes moved to the new node, peak {} bytes/s with a throttle \
+             of {} bytes/s",
             self.took_ms,
             self.throttled_bytes,
             self.most_bytes_per_second,
             self.throttle_bytes_per_second
         );
         for (when, latency) in
-            [("usually", self.usual), ("meanwhile", self.meanwhile), ("then", self.afterwards)]
+            [("before", self.usual), ("during", self.meanwhile), ("after", self.afterwards)]
         {
-            println!("writes {when}: {latency}");
+            println!("produce latency {when} the rebalance: {latency}");
         }
-        println!("nodes taken for dead that were not: {}", self.false_alarms);
+        println!("live nodes fenced by the failure detector: {}", self.false_alarms);
         println!("{:?}, {} batches compared", self.summary, self.compared_batches);
     }
 }
@@ -529,7 +552,7 @@ impl Shown for lost::Report {
     fn show(&self) {
         println!("{}\n{}", self.refused_alive, self.refused_unconfirmed);
         println!(
-            "{} topics kept, the first change {} ms after the survivor's start",
+            "{} topics preserved; first change acknowledged {} ms after the survivor started",
             self.kept, self.recovered_ms
         );
     }

@@ -50,13 +50,13 @@ pub enum NodesError {
     #[error("cannot prepare or run the nodes")]
     Io(#[from] io::Error),
     /// Certificates cannot be made.
-    #[error("cannot make the nodes' certificates")]
+    #[error("cannot create the nodes' certificates")]
     Certificates(#[from] CertError),
     /// What the nodes' disks hold cannot be kept.
     #[error(transparent)]
     Disks(#[from] DiskError),
     /// A node ended though nobody ended it.
-    #[error("node {node} ended by itself ({status}); its log is {}", log.display())]
+    #[error("node {node} exited unexpectedly ({status}); see {}", log.display())]
     Ended {
         /// Which.
         node: u32,
@@ -66,7 +66,7 @@ pub enum NodesError {
         log: PathBuf,
     },
     /// A node refused what an operator may ask.
-    #[error("node {node} refused {path}: {answer}")]
+    #[error("node {node} rejected {path}: {answer}")]
     Refused {
         /// Which.
         node: u32,
@@ -84,7 +84,7 @@ pub enum NodesError {
         said: String,
     },
     /// Something does not come about.
-    #[error("{0} does not come about within {PATIENCE:?}")]
+    #[error("timed out waiting for {0}")]
     TooLate(&'static str),
 }
 
@@ -235,7 +235,7 @@ impl Nodes {
             .kill_on_drop(true)
             .output();
         let output = timeout(PATIENCE, running).await;
-        let output = output.map_err(|_| NodesError::TooLate("the end of a command"))??;
+        let output = output.map_err(|_| NodesError::TooLate("an `ottla` command to finish"))??;
         if output.status.success() {
             return Ok(());
         }
@@ -534,7 +534,7 @@ impl Nodes {
     async fn operate(&self, node: u32, path: &str, body: Value) -> Result<(), NodesError> {
         let place = self.places[&node];
         let asking = timeout(PATIENCE, ask(place, "POST", path, &body.to_string())).await;
-        match asking.map_err(|_| NodesError::TooLate("an answer"))?? {
+        match asking.map_err(|_| NodesError::TooLate("an HTTP response"))?? {
             (200, _) => Ok(()),
             (_, answer) => Err(NodesError::Refused { node, path: path.to_owned(), answer }),
         }
@@ -592,7 +592,7 @@ impl Nodes {
             }
             sleep(LOOK).await;
         }
-        Err(NodesError::TooLate("a leader that all nodes know"))
+        Err(NodesError::TooLate("all nodes to agree on a quorum leader"))
     }
 }
 

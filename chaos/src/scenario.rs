@@ -156,7 +156,7 @@ impl Scenario {
             };
             steps.push(Step { at: round(at), lasts: round(lasts), fault: *fault, target });
         }
-        let description = format!("faults by lot, about {} a minute", mix.per_minute);
+        let description = format!("Random faults, about {} per minute", mix.per_minute);
         Self { name: "random".to_owned(), description, seconds: mix.seconds, steps }
     }
 
@@ -206,7 +206,7 @@ impl Scenario {
             !(step.at >= 0.0 && step.lasts >= 0.0 && step.at + step.lasts <= self.seconds)
         })?;
         Some(format!(
-            "step {} of {} does not lie within its {} seconds: correct its `at` and `for`",
+            "step {} of {} does not fit within its {} seconds: correct its `at` and `for`",
             bad + 1,
             self.name,
             self.seconds

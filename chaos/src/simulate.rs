@@ -29,51 +29,51 @@ use crate::{
 
 #[derive(Args, Clone)]
 pub(crate) struct SimArgs {
-    /// A scenario that comes along (see `chaos scenarios`), or a file; faults by lot where none is
-    /// named
+    /// Name of a built-in scenario (see `chaos scenarios`), or a scenario file [default: random
+    /// faults]
     scenario: Option<String>,
-    /// How many seeds to run, each in a process of its own
+    /// Number of seeds to run, each in its own process
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// The first seed
+    /// First seed
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How many seeds to run at a time
+    /// Number of seeds to run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// How many nodes, all of them voters; of one alone, crashes are all that is done to it
+    /// Number of nodes; all are voters. With one node, the only faults are crashes
     #[arg(long, default_value_t = 3)]
     nodes: u32,
-    /// How many of them hold each partition
+    /// Number of replicas per partition
     #[arg(long, default_value_t = 3)]
     replication_factor: i16,
-    /// Whether a write is flushed before it is acknowledged
+    /// Flush each write to disk before acknowledging it
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     flush: bool,
-    /// How long faults go on, if by lot
+    /// Duration of the random faults, in simulated seconds
     #[arg(long, default_value_t = 20.0)]
     seconds: f64,
-    /// How many begin per minute, if by lot
+    /// Average number of random faults per minute
     #[arg(long, default_value_t = 20.0)]
     per_minute: f64,
-    /// Which ones, if by lot, or `all`; where none is named, those of processes, network and disks
+    /// Types of random fault, comma-separated, or `all` [default: process, network and disk faults]
     #[arg(long, value_delimiter = ',', value_parser = fault)]
     fault: Vec<String>,
-    /// How often a node that is alone is crashed
+    /// Number of crashes, with --nodes 1
     #[arg(long, default_value_t = 6)]
     crashes: u32,
-    /// Print everything that happens, packets included
+    /// Print every event, including packets
     #[arg(long)]
     trace: bool,
-    /// Of the first seed with which something does not hold, fewer faults are found that show it, and
-    /// written to this file; where none is named, to `fewest.toml` beside its report
+    /// File for the minimised scenario that reproduces the first failing seed [default:
+    /// `fewest.toml` beside its report]
     #[arg(long, value_name = "FILE")]
     shrink: Option<PathBuf>,
-    /// Keep the report of each run there, for `scripts/chaos` to sum up; where none is named, those of
-    /// runs in which something does not hold are in ./chaos-reports
+    /// Directory for the report of every run, which `scripts/chaos` summarises. By default only
+    /// failed runs are kept, in ./chaos-reports
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Run the one seed in this very process, which a panic ends
+    /// Run one seed in this process; a panic aborts it
     #[arg(long, hide = true)]
     here: bool,
 }
@@ -86,7 +86,7 @@ const LAST_LINES: usize = 20;
 /// Runs simulated nodes.
 pub(crate) fn run(args: &SimArgs) -> anyhow::Result<bool> {
     if args.seeds == 0 {
-        bail!("--seeds is at least 1");
+        bail!("--seeds must be at least 1");
     }
     let place = Place::new(None)?;
     let (args, at) = (args.clone(), place.path);
@@ -107,7 +107,7 @@ fn alone(args: &SimArgs) -> anyhow::Result<bool> {
     println!("seed {seed}: {:?}, {:?} in {:?}", report.summary, report.trace, report.took);
     show(&report.anomalies);
     if let Some(broken) = &report.broken {
-        println!("  the run broke off: {broken}");
+        println!("  run aborted: {broken}");
     }
     Ok(report.holds())
 }
@@ -156,16 +156,16 @@ fn shorten(args: &SimArgs, file: &Path, scratch: &Path) -> anyhow::Result<()> {
         ..args.clone()
     };
     let shortest = config(args, args.seed)?.scenario.shrink(|shorter| {
-        println!("  {} steps left?", shorter.steps.len());
+        println!("  minimising: trying {} steps", shorter.steps.len());
         write(shorter)?;
         let status = start(&again, args.seed, Stdio::null, scratch)?.wait()?;
-        ensure!(!could_not_run(status), "{} cannot be run", file.display());
+        ensure!(!could_not_run(status), "cannot run scenario {}", file.display());
         Ok(!status.success())
     })?;
     write(&shortest)?;
-    println!("fewest faults, in {}:", file.display());
+    println!("minimised scenario, saved in {}:", file.display());
     start(&again, args.seed, Stdio::inherit, scratch)?.wait()?;
-    println!("again: {}", repeat(&again, args.seed));
+    println!("reproduce with: {}", repeat(&again, args.seed));
     Ok(())
 }
 
@@ -177,7 +177,7 @@ fn place_of(dir: &Path, scenario: &Scenario, nodes: u32, seed: u64) -> PathBuf {
 /// Keeps the report of a run, and where something does not hold, a page that proves it.
 fn keep(dir: &Path, Outcome { report, ops, .. }: &Outcome) -> anyhow::Result<()> {
     let dir = place_of(dir, &report.scenario, report.nodes, report.seed);
-    fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     fs::write(dir.join("report.json"), serde_json::to_vec(report)?)?;
     if !report.holds() {
         fs::write(dir.join("report.html"), report.to_html(ops))?;
@@ -193,7 +193,7 @@ fn keep_trace(dir: &Path, args: &SimArgs, seed: u64, scratch: &Path) -> anyhow::
     let dir = place_of(dir, &config(args, seed)?.scenario, args.nodes, seed);
     fs::write(dir.join("trace.txt"), output.stdout)
         .with_context(|| format!("cannot write to {}", dir.display()))?;
-    println!("  its report, its history and all that happened: {}", dir.display());
+    println!("  report, history and trace: {}", dir.display());
     Ok(())
 }
 
@@ -206,7 +206,7 @@ fn tell(args: &SimArgs, outcome: &Outcome) -> anyhow::Result<()> {
     let Report { seed, summary, seconds, longest_gap_ms, .. } = report;
     println!("seed {seed}: {summary:?}, longest gap {longest_gap_ms} ms, {trace:?} in {seconds} s");
     for left_out in &report.left_out {
-        println!("  left out: {left_out}");
+        println!("  skipped: {left_out}");
     }
     if !report.holds() {
         for event in &report.events {
@@ -233,7 +233,7 @@ fn all(args: &SimArgs, scratch: &Path) -> anyhow::Result<bool> {
     let mut first_broken = None;
     let mut running: VecDeque<(u64, Child)> = VecDeque::new();
     let mut wait = |(seed, child): (u64, Child)| -> anyhow::Result<()> {
-        let output = children::output(child).context("a run of one seed")?;
+        let output = children::output(child).context("cannot wait for a simulation process")?;
         if matches!(output.status.code(), Some(0 | 1)) || could_not_run(output.status) {
             print!("{}", String::from_utf8_lossy(&output.stdout));
         } else if args.nodes > 1 {
@@ -246,7 +246,7 @@ fn all(args: &SimArgs, scratch: &Path) -> anyhow::Result<bool> {
                 keep_trace(&kept, args, seed, scratch)?;
                 first_broken.get_or_insert(seed);
             }
-            println!("seed {seed} fails; again: {}", repeat(args, seed));
+            println!("seed {seed} fails; reproduce with: {}", repeat(args, seed));
             failed.push(seed);
         }
         Ok(())
@@ -266,7 +266,7 @@ fn all(args: &SimArgs, scratch: &Path) -> anyhow::Result<bool> {
         shorten(&SimArgs { seed, ..args.clone() }, &file, scratch)?;
     }
     let (seeds, held) = (args.seeds, args.seeds - failed.len() as u64);
-    println!("{held} of {seeds} seeds held");
+    println!("{held} of {seeds} seeds passed");
     Ok(failed.is_empty())
 }
 
@@ -280,7 +280,7 @@ fn last_words(Output { status, stderr, .. }: &Output) -> String {
     let said = String::from_utf8_lossy(stderr);
     let lines: Vec<_> = said.lines().collect();
     let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
-    format!("the simulation ended by itself ({status}): {last}")
+    format!("the simulation exited unexpectedly ({status}): {last}")
 }
 
 /// A run of one seed, in a process of its own, whose temporary files are in `scratch`.
@@ -290,7 +290,7 @@ fn start(
     output: fn() -> Stdio,
     scratch: &Path,
 ) -> anyhow::Result<Child> {
-    let program = env::current_exe().context("where this program is")?;
+    let program = env::current_exe().context("cannot locate the chaos executable")?;
     let dir = args.dir.iter().flat_map(|dir| [OsStr::new("--dir"), dir.as_os_str()]);
     // It ends with this one, however that ends.
     let mut command = Command::new("setpriv");

@@ -24,50 +24,50 @@ use crate::{Output, Place, REPORTS, until_ended};
 
 #[derive(Args)]
 pub(crate) struct RunArgs {
-    /// A scenario that comes along (see `chaos scenarios`), or a file
+    /// Name of a built-in scenario (see `chaos scenarios`), or a scenario file
     #[arg(required_unless_present = "random")]
     scenario: Option<String>,
-    /// Faults by lot, as the seed says, instead
+    /// Inject random faults, chosen by the seed, instead of a scenario
     #[arg(long, conflicts_with = "scenario")]
     random: bool,
-    /// How long faults go on, if by lot
+    /// Duration of the random faults, in seconds
     #[arg(long, default_value_t = 60.0, requires = "random")]
     seconds: f64,
-    /// How many begin per minute, if by lot
+    /// Average number of random faults per minute
     #[arg(long, default_value_t = 20.0, requires = "random")]
     per_minute: f64,
-    /// Which ones, if by lot, or `all`; where none is named, those of processes, network and disks
+    /// Types of random fault, comma-separated, or `all` [default: process, network and disk faults]
     #[arg(long, value_delimiter = ',', value_parser = fault, requires = "random")]
     fault: Vec<String>,
-    /// Decides who is hit, and the load
+    /// Random seed for the fault targets and the workload
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How many nodes, all of them voters
+    /// Number of nodes; all are voters
     #[arg(long, default_value_t = 3)]
     nodes: u32,
-    /// How many of them hold each partition
+    /// Number of replicas per partition
     #[arg(long, default_value_t = 3)]
     replication_factor: i16,
-    /// Whether a write is flushed before it is acknowledged
+    /// Flush each write to disk before acknowledging it
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     flush: bool,
-    /// How many records are written per second, whatever becomes of those before
+    /// Records produced per second, without waiting for earlier acknowledgements
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// What joins the nodes; where not named, namespaces if they can be had, or else the proxy
+    /// Network between the nodes [default: namespaces if available, otherwise proxy]
     #[arg(long, value_enum)]
     network: Option<Joined>,
-    /// Whose clients work
+    /// Client library for the workload
     #[arg(long, value_enum, default_value_t = Client::Both)]
     client: Client,
-    /// A program of another version, which nodes begin with; `change-version` has them change
+    /// Start the nodes with this older `ottla` binary; the `change-version` fault switches versions
     #[arg(long, value_name = "PATH")]
     old_binary: Option<PathBuf>,
-    /// Where to keep the report, the history, and the nodes' data and output; where none is named, the
-    /// report is in ./chaos-reports, and the rest is kept only if something does not hold
+    /// Empty directory for the report, history, node data and logs. By default the report goes to
+    /// ./chaos-reports; if the run fails, everything is kept in a temporary directory
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// How to print what came of it
+    /// Output format
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
@@ -82,11 +82,11 @@ enum Joined {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Client {
-    /// The project's own
+    /// Ottla's Rust client
     Own,
-    /// The one that most stock clients are built on
+    /// librdkafka, which many Kafka clients are built on
     Librdkafka,
-    /// Both, in one group
+    /// Both, in one consumer group
     Both,
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn fault(name: &str) -> Result<String, String> {
     if name == ALL || Fault::names().contains(&name) {
         return Ok(name.to_owned());
     }
-    Err(format!("there are {}, and {ALL}", Fault::names().join(", ")))
+    Err(format!("unknown fault; use one of {}, or {ALL}", Fault::names().join(", ")))
 }
 
 /// Prints the scenarios that come along.
@@ -130,7 +130,9 @@ fn judge(ops: &[Op]) -> anyhow::Result<Vec<Anomaly>> {
     match broke_off {
         None => anomalies.extend(check::unread(ops, &BTreeSet::new())),
         Some(reason) if anomalies.is_empty() => {
-            bail!("the run broke off, and nobody read what is there in the end: {reason}");
+            bail!(
+                "cannot check for lost writes, because the run aborted before its final read: {reason}"
+            );
         }
         Some(_) => {}
     }
@@ -142,7 +144,7 @@ pub(crate) fn page(dir: &Path) -> anyhow::Result<bool> {
     let json = dir.join("report.json");
     let text = fs::read(&json).with_context(|| format!("cannot read {}", json.display()))?;
     let report: Report = serde_json::from_slice(&text)
-        .with_context(|| format!("{} is no report of a run", json.display()))?;
+        .with_context(|| format!("{} is not a valid chaos report", json.display()))?;
     let ops = history::read_ops(&dir.join("history.jsonl"))?;
     fs::write(dir.join("report.html"), report.to_html(&ops))?;
     Ok(true)
@@ -193,7 +195,7 @@ pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
         Ok(outcome) => outcome,
         Err(error) => {
             place.keep();
-            return Err(error).with_context(|| format!("see {}", directory.display()));
+            return Err(error).with_context(|| format!("run failed; see {}", directory.display()));
         }
     };
     let report = &outcome.report;
@@ -204,7 +206,7 @@ pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
     } else {
         directory
     };
-    fs::create_dir_all(&kept).with_context(|| format!("cannot make {}", kept.display()))?;
+    fs::create_dir_all(&kept).with_context(|| format!("cannot create {}", kept.display()))?;
     fs::write(kept.join("report.html"), report.to_html(&outcome.ops))?;
     fs::write(kept.join("report.json"), serde_json::to_vec_pretty(report)?)?;
     match args.output {
@@ -214,7 +216,7 @@ pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
     if !report.holds() {
         place.keep();
     }
-    eprintln!("the report is {}", kept.join("report.html").display());
+    eprintln!("report: {}", kept.join("report.html").display());
     Ok(report.holds())
 }
 
@@ -242,11 +244,9 @@ pub(crate) fn named_scenario(name: &str) -> anyhow::Result<Scenario> {
         return Ok(scenario);
     }
     let text = fs::read_to_string(name).with_context(|| {
-        format!(
-            "{name} is no scenario that comes along (`chaos scenarios` lists them), and no file"
-        )
+        format!("{name} is not a built-in scenario or a readable file; see `chaos scenarios`")
     })?;
-    toml::from_str(&text).with_context(|| format!("{name} is no scenario"))
+    toml::from_str(&text).with_context(|| format!("{name} is not a valid scenario file"))
 }
 
 /// The command that does the same again, with nodes of the same source.
@@ -287,22 +287,22 @@ fn show(report: &Report) {
     println!("{:?}", report.summary);
     let after = |ms: Option<u64>| ms.map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms"));
     println!(
-        "longest time without writes to a partition: {} ms; after the last fault all partitions \
-         were written within {}, and all replicas in sync within {}",
+        "longest write gap in any partition: {} ms; recovery after the last fault: all partitions \
+         writable: {}, all replicas in sync: {}",
         report.longest_gap_ms,
         after(report.written_after_ms),
         after(report.in_sync_after_ms)
     );
     for left_out in &report.left_out {
-        println!("left out: {left_out}");
+        println!("skipped: {left_out}");
     }
     for anomaly in report.anomalies.iter().take(20) {
         println!("  {anomaly}");
     }
     if report.holds() {
-        println!("every promise held");
+        println!("all guarantees held");
     } else {
-        println!("{} anomalies; again: {}", report.anomalies.len(), report.repeat);
+        println!("{} anomalies; reproduce with: {}", report.anomalies.len(), report.repeat);
     }
 }
 

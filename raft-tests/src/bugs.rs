@@ -1,9 +1,9 @@
-//! The mistakes that the simulations must find, planted one after the other.
+//! Known bugs that the simulations must detect, planted one at a time.
 
 #[cfg(feature = "planted-bugs")]
 pub(crate) use self::hunt::all;
 
-/// Refuses: a build without the feature makes no mistakes on purpose.
+/// Fails, because a build without the feature has no planted bugs.
 #[cfg(not(feature = "planted-bugs"))]
 pub(crate) fn all(_: u64, _: Option<&str>) -> anyhow::Result<()> {
     anyhow::bail!("the bugs are not compiled in: add --features planted-bugs")
@@ -17,7 +17,7 @@ mod hunt {
     use ottla::{base::Planted, quorum, replication};
     use raft_tests::{Options, Outcome, replica, run, sweep::sweep};
 
-    /// What became of the mistakes.
+    /// The results so far.
     #[derive(Default)]
     struct Hunt<'a> {
         only: Option<&'a str>,
@@ -26,15 +26,15 @@ mod hunt {
         missed: Vec<&'static str>,
     }
 
-    /// Plants each mistake, or only one, until a seed finds it, and prints a table of them.
+    /// Runs seeds against each bug, or only one, until a seed detects it, and prints a table.
     ///
     /// # Errors
-    /// Where one is not found within `seeds` seeds.
+    /// If a bug is not detected within `seeds` seeds.
     pub(crate) fn all(seeds: u64, only: Option<&str>) -> anyhow::Result<()> {
         let mut hunt = Hunt { only, seeds, ..Hunt::default() };
         println!(
-            "{:<26} {:<8} {:>10} {:>11}  broken promise",
-            "bug", "of", "found by", "seeds tried"
+            "{:<26} {:<8} {:>10} {:>11}  violated invariant",
+            "bug", "core", "found by", "seeds tried"
         );
         hunt.each("quorum", &quorum::core::Bug::ALL, |bug, seed| {
             run(Options { bug: Planted::one(bug), ..Options::new(seed) })
@@ -43,7 +43,7 @@ mod hunt {
             replica::run(Options { bug: Planted::one(bug), ..Options::new(seed) })
         });
         if hunt.planted == 0 {
-            bail!("there is no such bug");
+            bail!("unknown bug; run without --only to list all bugs");
         }
         if !hunt.missed.is_empty() {
             bail!("not found within {seeds} seeds: {}", hunt.missed.join(", "));

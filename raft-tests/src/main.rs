@@ -16,9 +16,10 @@ use raft_tests::{Options, Outcome, Trace, replica, run, story, sweep::sweep};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Simulates the metadata quorum and checks its promises after every event.
+/// Simulate the metadata quorum and check its invariants after every event.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "Example:\n  raft-tests --seeds 1000")]
 struct Arguments {
     #[command(flatten)]
     seeds: Seeds,
@@ -28,43 +29,47 @@ struct Arguments {
 
 #[derive(Debug, Args)]
 struct Seeds {
-    /// How many seeds to run.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first of them, or the only one with --trace.
+    /// First seed, or the only seed with --trace.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How many first voters, or replicas; by the seed if not given.
+    /// Number of initial voters or replicas [default: chosen by the seed].
     #[arg(long)]
     nodes: Option<usize>,
-    /// Run --seed alone and print every event.
+    /// Run only --seed and print every event.
     #[arg(long)]
     trace: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Plants mistakes in the cores of quorum and replicas, one after the other, and says which
-    /// seed finds each; fails where none does. Needs --features planted-bugs.
+    /// Plant known bugs in the quorum and replication cores, one at a time, and report the seed
+    /// that detects each. Fails if a bug goes undetected. Requires --features planted-bugs.
+    #[command(after_help = "Example:\n  raft-tests bugs --seeds 2000")]
     Bugs {
-        /// How many seeds each may take.
+        /// Maximum number of seeds per bug.
         #[arg(long, default_value_t = 10_000)]
         seeds: u64,
-        /// Only this one.
+        /// Plant only the bug with this name.
         #[arg(long)]
         only: Option<String>,
     },
-    /// Simulates the replicas of one partition.
+    /// Simulate the replicas of one partition.
+    #[command(after_help = "Example:\n  raft-tests replica --seed 7 --trace")]
     Replica(Seeds),
-    /// Compares stories with what happens; see `raft-tests/src/story.rs`.
+    /// Check golden traces against actual behaviour; see `raft-tests/src/story.rs`.
+    #[command(after_help = "Example:\n  raft-tests stories raft-tests/golden/*.txt")]
     Stories {
-        /// The files, such as raft-tests/golden/*.txt.
+        /// Golden trace files, such as raft-tests/golden/*.txt.
         files: Vec<PathBuf>,
-        /// Write what happens into the files instead.
+        /// Update the files with the actual output instead of checking them.
         #[arg(long)]
         rewrite: bool,
     },
-    /// Measures the metadata state machine with many partitions; with --release.
+    /// Benchmark the metadata state machine with many partitions; build with --release.
+    #[command(after_help = "Example:\n  raft-tests metadata --partitions 100000")]
     Metadata(metadata::Size),
 }
 
@@ -100,7 +105,7 @@ impl Seeds {
         let progress = |done: u64| {
             if done.is_multiple_of(1000) {
                 let per_second = done as f64 / began.elapsed().as_secs_f64();
-                eprintln!("{done} of {count} seeds, {per_second:.0} a second");
+                eprintln!("{done} of {count} seeds, {per_second:.0} per second");
             }
         };
         let one = |seed| one(self.nodes, Trace::None, seed);
@@ -111,7 +116,7 @@ impl Seeds {
         if let Some((seed, violation)) = result.broken.first() {
             let nodes = self.nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
             bail!(
-                "seed {seed}: {}: {}\nsee it again with: cargo run --profile sim -p raft-tests \
+                "seed {seed}: {}: {}\nreproduce with: cargo run --profile sim -p raft-tests \
                  --{command} --seed {seed} --trace{nodes}",
                 violation.promise,
                 violation.detail
@@ -119,7 +124,9 @@ impl Seeds {
         }
         let seconds = began.elapsed().as_secs_f64();
         let (seeds, counts) = (result.seeds, result.counts);
-        println!("{seeds} seeds in {seconds:.0} s: no promise broken in\n{counts:#?}");
+        println!(
+            "{seeds} seeds in {seconds:.0} s: no invariant violated. Events covered:\n{counts:#?}"
+        );
         Ok(())
     }
 }

@@ -106,7 +106,7 @@ pub(super) fn check(ops: &[Op]) -> Vec<Anomaly> {
     let mut anomalies = Vec::new();
     for (topic, calls) in &calls {
         if !is_linearizable(calls) {
-            let says = format!("no order of what was asked of {topic} explains the answers");
+            let says = format!("the admin operations on {topic} are not linearizable");
             let proof = calls.iter().map(|call| call.id).collect();
             anomalies.push(Anomaly { proof, ..Anomaly::of_cluster(Kind::NotLinearizable, says) });
         }
@@ -166,7 +166,7 @@ fn stale(ops: &[Op], calls: &BTreeMap<&str, Vec<Call>>) -> Vec<Anomaly> {
             let told = topics.get(*topic).copied();
             if told != due {
                 let says = format!(
-                    "node {node} told that {topic} has {}, long after it had {}",
+                    "node {node} reported {topic} with {}, long after it had {}",
                     partitions(told),
                     partitions(due)
                 );
@@ -179,7 +179,8 @@ fn stale(ops: &[Op], calls: &BTreeMap<&str, Vec<Call>>) -> Vec<Anomaly> {
 }
 
 fn partitions(count: Option<i32>) -> String {
-    count.map_or_else(|| "none, as it is not there".to_owned(), |it| format!("{it} partitions"))
+    count
+        .map_or_else(|| "no partitions (no such topic)".to_owned(), |it| format!("{it} partitions"))
 }
 
 /// Who asks a node asks it one time after the other.
@@ -191,7 +192,7 @@ fn back(ops: &[Op]) -> Vec<Anomaly> {
         for (partition, _, epoch) in leaders {
             let newest = newest.entry((op.process, *node, *partition)).or_insert((*epoch, id));
             if *epoch < newest.0 {
-                let says = format!("node {node} told leader epoch {epoch} after {}", newest.0);
+                let says = format!("node {node} reported leader epoch {epoch} after {}", newest.0);
                 let proof = [newest.1, id];
                 anomalies.push(Anomaly::at(Kind::MetadataBack, *partition, says, &proof));
             }
@@ -226,7 +227,7 @@ fn not_moved(ops: &[Op]) -> Vec<Anomaly> {
         }
     }
     let anomaly = |(partition, (wanted, id)): (Partition, (&[i32], OpId))| {
-        let says = format!("no node ever told that it is on {wanted:?}, where it was moved to");
+        let says = format!("no node ever reported the reassigned replicas {wanted:?}");
         Anomaly::at(Kind::NotMoved, partition, says, &[id])
     };
     awaited.into_iter().map(anomaly).collect()

@@ -24,7 +24,7 @@ pub(super) fn check(ops: &[Op], log: &Log) -> Vec<Anomaly> {
                 let (leader, before) = *leaders.entry((*partition, epoch)).or_insert((*by, id));
                 if leader != *by {
                     let says = format!(
-                        "brokers {leader} and {by} both took records in leader epoch {epoch}"
+                        "brokers {leader} and {by} both accepted records in leader epoch {epoch}"
                     );
                     anomalies.push(Anomaly::at(Kind::TwoLeaders, *partition, says, &[before, id]));
                 }
@@ -35,7 +35,7 @@ pub(super) fn check(ops: &[Op], log: &Log) -> Vec<Anomaly> {
                         *leaders.entry((*partition, *epoch)).or_insert((*leader, id));
                     if other != *leader {
                         let says = format!(
-                            "brokers {other} and {leader} are both said to lead in leader epoch \
+                            "brokers {other} and {leader} were both reported as leader in epoch \
                              {epoch}"
                         );
                         let proof = [before, id];
@@ -48,8 +48,8 @@ pub(super) fn check(ops: &[Op], log: &Log) -> Vec<Anomaly> {
                     let kept = log.epoch(*partition, *offset);
                     if let Some(kept) = kept.filter(|kept| kept != epoch) {
                         let says = format!(
-                            "offset {offset} was read as of leader epoch {epoch}, and is of {kept} \
-                             in the end"
+                            "offset {offset} was read with leader epoch {epoch}, but has {kept} \
+                             in the final log"
                         );
                         anomalies.push(Anomaly::at(Kind::Disagreement, *partition, says, &[id]));
                     }
@@ -62,7 +62,7 @@ pub(super) fn check(ops: &[Op], log: &Log) -> Vec<Anomaly> {
         let (before, highest) = *newest.entry(partition).or_insert((offset, epoch));
         if epoch < highest {
             let says = format!(
-                "offset {offset} is of leader epoch {epoch}, and {before} before it of {highest}"
+                "offset {offset} has leader epoch {epoch}, but earlier offset {before} has {highest}"
             );
             anomalies.push(Anomaly::at(Kind::EpochBack, partition, says, &[id]));
         }

@@ -29,7 +29,7 @@ fn went_back(
     (began_us, id): (u64, OpId),
 ) -> Option<Anomaly> {
     let (due, by) = stored.get(&partition)?.before(began_us).filter(|(due, _)| offset < *due)?;
-    let says = format!("offset {due} was stored, and then {offset} {what}");
+    let says = format!("offset {due} was committed, and then {offset} {what}");
     Some(Anomaly::at(Kind::CommitBack, partition, says, &[by, id]))
 }
 
@@ -49,20 +49,20 @@ pub(super) fn check(ops: &[Op]) -> Vec<Anomaly> {
                 if let Some((since_us, fresh)) = begins.get_mut(&op.process)
                     && fresh.remove(partition)
                 {
-                    let read = (first, "was where a member began to read");
+                    let read = (first, "was a member's starting position");
                     anomalies.extend(went_back(&stored, *partition, read, (*since_us, id)));
                 }
                 let given = given.entry(*partition).or_default();
                 given.extend(records.iter().map(|(offset, _)| *offset));
             }
             What::Commit { partition, offset } => {
-                let now = (*offset, "was stored");
+                let now = (*offset, "was committed");
                 anomalies.extend(went_back(&stored, *partition, now, (op.began_us, id)));
                 let ended_us = op.ended_us.unwrap_or(u64::MAX);
                 stored.entry(*partition).or_default().0.push((ended_us, *offset, id));
             }
             What::Committed { partition, offset } => {
-                let told = (*offset, "was told");
+                let told = (*offset, "was returned as the committed offset");
                 anomalies.extend(went_back(&stored, *partition, told, (op.began_us, id)));
             }
             _ => {}
@@ -72,7 +72,7 @@ pub(super) fn check(ops: &[Op]) -> Vec<Anomaly> {
         let Some((offset, by)) = stored.before(u64::MAX) else { continue };
         let given = given.remove(&partition).unwrap_or_default();
         if let Some(missing) = (0..offset).find(|offset| !given.contains(offset)) {
-            let says = format!("offset {offset} is stored, and {missing} was given to nobody");
+            let says = format!("offset {offset} is committed, but no member received {missing}");
             anomalies.push(Anomaly::at(Kind::GroupSkip, partition, says, &[by]));
         }
     }

@@ -32,7 +32,7 @@ impl Log {
             let due = due.entry(*partition).or_default();
             for (offset, number) in records {
                 if *offset != *due {
-                    let says = format!("offset {offset} is read where {due} is due");
+                    let says = format!("read offset {offset}, expected {due}");
                     anomalies.push(Anomaly::at(Kind::Gap, *partition, says, &[id]));
                 }
                 *due = offset + 1;

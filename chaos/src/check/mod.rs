@@ -173,7 +173,7 @@ fn failures(ops: &[Op]) -> impl Iterator<Item = Anomaly> {
                     return None;
                 }
                 Outcome::GivenUp(reason) => reason,
-                Outcome::Unknown => "nothing was heard of it",
+                Outcome::Unknown => "no delivery report",
             };
             let says = format!("record {number}: {reason}");
             Some(Anomaly::at(Kind::GivenUp, *partition, says, &[id]))

@@ -33,7 +33,7 @@ pub(super) fn check(ops: &[Op], log: &Log) -> Vec<Anomaly> {
                 std::cmp::Ordering::Equal => None,
             };
             if let Some(kind) = kind {
-                let says = format!("offset {offset} was read where {expected} was due");
+                let says = format!("read offset {offset}, expected {expected}");
                 let proof: Vec<_> = due.1.into_iter().chain([id]).collect();
                 anomalies.push(Anomaly::at(kind, *partition, says, &proof));
             }
@@ -42,7 +42,7 @@ pub(super) fn check(ops: &[Op], log: &Log) -> Vec<Anomaly> {
             if found.map(|(number, _)| number) != Some(*number) {
                 let kind = if found.is_some() { Kind::Disagreement } else { Kind::LostRead };
                 let says = format!(
-                    "record {number} was read at offset {offset}, where {} is in the end",
+                    "record {number} was read at offset {offset}, but the final log has {}",
                     in_words(found)
                 );
                 let proof: Vec<_> = [id].into_iter().chain(found.map(|(_, id)| id)).collect();

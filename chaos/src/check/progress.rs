@@ -42,7 +42,7 @@ pub fn undecided(history: &History, over: Instant) -> Option<Anomaly> {
         }
         _ => false,
     };
-    let says = format!("no topic could be changed within {WRITTEN_AGAIN:?}");
+    let says = format!("no topic change succeeded within {WRITTEN_AGAIN:?}");
     let is_any = history.ops().iter().rev().any(is_decided);
     (!is_any).then(|| Anomaly::of_cluster(Kind::Unavailable, says))
 }
@@ -80,7 +80,7 @@ pub fn unread(ops: &[Op], readers: &BTreeSet<Process>) -> Vec<Anomaly> {
     for (partition, (end, id)) in ends {
         let mut behind = |who: &str, at: i64| {
             if at < end {
-                let says = format!("{who} is at offset {at}, and {end} is acknowledged");
+                let says = format!("{who} is at offset {at}, but {end} was acknowledged");
                 anomalies.push(Anomaly::at(Kind::Unread, partition, says, &[id]));
             }
         };

@@ -16,7 +16,7 @@ pub(super) fn check(ops: &[Op]) -> Vec<Anomaly> {
         let is_same_leader = (told.by, told.epoch) == (highest.0.by, highest.0.epoch);
         if is_same_leader && told.offset < highest.0.offset {
             let (told, before) = (told.offset, highest.0.offset);
-            let says = format!("high watermark {told} was told after {before}");
+            let says = format!("high watermark {told} was reported after {before}");
             let proof = [highest.1, id];
             anomalies.push(Anomaly::at(Kind::HighWatermarkBack, *partition, says, &proof));
         }

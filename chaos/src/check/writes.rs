@@ -29,7 +29,7 @@ pub(super) fn check(ops: &[Op], log: &Log) -> Vec<Anomaly> {
         let Outcome::Acknowledged(offset) = outcome else { continue };
         if *offset < 0 {
             if !log.has(*partition, *number) {
-                let says = format!("record {number} was acknowledged, and is not read");
+                let says = format!("record {number} was acknowledged, but is not in the final log");
                 anomalies.push(Anomaly::at(Kind::LostWrite, *partition, says, &[id]));
             }
             continue;
@@ -37,7 +37,7 @@ pub(super) fn check(ops: &[Op], log: &Log) -> Vec<Anomaly> {
         let found = log.at(*partition, *offset);
         if found.map(|(number, _)| number) != Some(*number) {
             let says = format!(
-                "record {number} was acknowledged at offset {offset}, where {} is read",
+                "record {number} was acknowledged at offset {offset}, but the final log has {}",
                 in_words(found)
             );
             let proof: Vec<_> = [id].into_iter().chain(found.map(|(_, id)| id)).collect();
@@ -72,8 +72,7 @@ fn aborted(ops: &[Op]) -> Vec<Anomaly> {
         for (offset, number) in records {
             // Each is told of once.
             let Some((id, why)) = refused.remove(number) else { continue };
-            let says =
-                format!("record {number} is read at offset {offset}, and was refused: {why}");
+            let says = format!("record {number} is at offset {offset}, but was rejected: {why}");
             anomalies.push(Anomaly::at(Kind::AbortedRead, *partition, says, &[id, read]));
         }
     }
@@ -87,7 +86,8 @@ fn order(sent: &BTreeMap<Number, Sent>, log: &Log) -> Vec<Anomaly> {
     let mut last: BTreeMap<(Process, Partition), (Number, OpId)> = BTreeMap::new();
     for (partition, offset, number, read) in log.records() {
         let Some(wrote) = sent.get(&number).filter(|wrote| wrote.partition == partition) else {
-            let says = format!("record {number} at offset {offset} was never sent there");
+            let says =
+                format!("record {number} at offset {offset} was never sent to this partition");
             anomalies.push(Anomaly::at(Kind::Invented, partition, says, &[read]));
             continue;
         };

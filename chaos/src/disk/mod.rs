@@ -44,12 +44,10 @@ const QUEUE_DEPTH: usize = 8;
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     /// No mount namespace, or no mount in it.
-    #[error(
-        "cannot mount a file system of the suite (FUSE): root's rights and /dev/fuse are needed"
-    )]
+    #[error("cannot mount the FUSE file system for disk faults: requires root and /dev/fuse")]
     Mount(#[source] io::Error),
     /// What backs a disk cannot be read or written.
-    #[error("cannot keep a disk's bytes in {}", path.display())]
+    #[error("cannot store disk contents in {}", path.display())]
     Objects {
         /// Where.
         path: PathBuf,

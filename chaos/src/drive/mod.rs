@@ -38,7 +38,7 @@ const VOTES_AGAIN: Duration = Duration::from_secs(3);
 /// get in sync.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// Why a node that everything lies on is not emptied.
-pub(crate) const NO_ROOM: &str = "decommission: no other node could take what a node has";
+pub(crate) const NO_ROOM: &str = "decommission: no spare node can take the replicas";
 /// How often something is looked at again.
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -144,7 +144,7 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
 
     fn leave_out(&mut self, why: String) {
         if !self.done.left_out.contains(&why) {
-            self.say(format!("left out: {why}"));
+            self.say(format!("skipped: {why}"));
             self.done.left_out.push(why);
         }
     }
@@ -183,18 +183,18 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
             // Emptying a node takes others that answer, and no fault ends meanwhile.
             let is_possible = can_spare_one && (fault != Fault::Decommission || self.is_calm());
             if !is_possible || !self.gets_in_sync().await {
-                self.leave_out(format!("{fault} at {} s: not all was in sync", step.at));
+                self.leave_out(format!("{fault} at {} s: some replicas were out of sync", step.at));
                 return Ok(());
             }
             self.bereft = hits.first().copied().filter(|_| fault.destroys());
         } else if fault.ends_uncleanly() && !self.is_made_good().await {
             // Whom the metadata still has in sync may be the one whose disk is empty, and the others
             // are no more trusted once they ended like that.
-            self.leave_out(format!("{fault} at {} s: a node had lost its disk", step.at));
+            self.leave_out(format!("{fault} at {} s: a node had already lost its disk", step.at));
             return Ok(());
         }
         if hits.is_empty() {
-            self.leave_out(format!("{fault} at {} s: no node was there for it", step.at));
+            self.leave_out(format!("{fault} at {} s: no target node was available", step.at));
             return Ok(());
         }
         let (from_ms, what) = (self.now_ms(), fault.to_string());
@@ -327,12 +327,12 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
                 Fault::Wipe => self.backend.wipe(*node)?,
                 Fault::Corrupt { files } => match self.backend.flip_bit(*node, files, self.rng)? {
                     Some(at) => {
-                        self.say(format!("         a bit flips at {at}"));
+                        self.say(format!("         flipped a bit at {at}"));
                         if files == Files::Logs {
                             self.damaged.insert(*node);
                         }
                     }
-                    None => self.leave_out(format!("{fault} of node {node}: it had no such file")),
+                    None => self.leave_out(format!("{fault} of node {node}: no matching file")),
                 },
                 _ => {}
             }

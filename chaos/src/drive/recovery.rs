@@ -95,7 +95,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
                 if self.backend.is_running(node) {
                     self.backend.stop(&[node]).await?;
                 } else {
-                    self.say(format!("         node {node} had ended by itself"));
+                    self.say(format!("         node {node} had exited on its own"));
                 }
                 self.backend.excuse(node, false);
                 self.backend.start(node).await?;
@@ -104,7 +104,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
                 self.backend.excuse(node, true);
                 self.backend.start(node).await?;
                 if self.refuses_to_start(node).await? {
-                    self.say(format!("         node {node} refuses to start, and is wiped"));
+                    self.say(format!("         node {node} fails to start; wiping its disks"));
                     self.come_back_empty(node).await?;
                 }
                 self.backend.excuse(node, false);
@@ -164,7 +164,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
         while !self.raises_level().await {
             self.backend.are_alive()?;
             if Instant::now() > until {
-                return Err(self.backend.too_late("that the level of the metadata is raised"));
+                return Err(self.backend.too_late("the metadata version to be raised"));
             }
             sleep(LOOK).await;
         }
@@ -190,7 +190,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
         while !self.backend.is_member(node).await {
             self.backend.are_alive()?;
             if Instant::now() > until {
-                return Err(self.backend.too_late("that a node joins"));
+                return Err(self.backend.too_late("a node to join"));
             }
             sleep(LOOK).await;
         }
@@ -205,7 +205,7 @@ async fn give_up_lost(operator: Client) -> Infallible {
     loop {
         sleep(LOOK * 50).await;
         if let Err(error) = elect_copies(&operator).await {
-            debug!(%error, "no copies are elected");
+            debug!(%error, "no replicas were elected");
         }
     }
 }

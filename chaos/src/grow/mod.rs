@@ -272,14 +272,17 @@ impl<'a> Run<'a> {
             let moving = self.records.client.list_reassignments().await?.len();
             if look.is_multiple_of(50) {
                 let waited = began.elapsed().as_secs();
-                progress(format!("after {waited} s: {moving} partitions move, {}", shares[3]));
+                progress(format!(
+                    "after {waited} s: {moving} partitions being reassigned, {}",
+                    shares[3]
+                ));
             }
             if moving == 0 && report::off(&shares).is_empty() {
                 return Ok((began, arrivals));
             }
             if Instant::now() >= until {
                 progress(format!("{shares:?}"));
-                return Err(NodesError::TooLate("an even share of the new node").into());
+                return Err(NodesError::TooLate("the cluster to become balanced").into());
             }
         }
     }

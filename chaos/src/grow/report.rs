@@ -37,7 +37,7 @@ impl fmt::Display for Share {
         let mib = bytes >> 20;
         write!(
             f,
-            "node {node} has {replicas} replicas of {mib} MiB, is preferred by {preferred} \
+            "node {node} has {replicas} replicas ({mib} MiB), is preferred leader of {preferred} \
              partitions and leads {leads}"
         )
     }
@@ -69,10 +69,7 @@ impl Latency {
 impl fmt::Display for Latency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { count, median_us, p99_us, worst_us } = self;
-        write!(
-            f,
-            "{median_us} µs at the median, {p99_us} µs at p99, {worst_us} µs at worst, of {count}"
-        )
+        write!(f, "{median_us} µs median, {p99_us} µs p99, {worst_us} µs max ({count} samples)")
     }
 }
 
@@ -112,15 +109,14 @@ impl Report {
         self.missed.extend(off(&self.after));
         let (most, rate) = (self.most_bytes_per_second, self.throttle_bytes_per_second);
         if most as f64 > SLACK * rate as f64 {
-            self.missed.push(format!("{most} bytes arrived in a second, where {rate} may"));
+            self.missed.push(format!("received {most} bytes/s, above the throttle of {rate}"));
         }
         if self.false_alarms > 0 {
-            self.missed
-                .push(format!("nodes that live were taken for dead {} times", self.false_alarms));
+            self.missed.push(format!("live nodes were fenced {} times", self.false_alarms));
         }
         let (usual, meanwhile) = (self.usual.p99_us, self.meanwhile.p99_us);
         if meanwhile as f64 > SLOWER_MAX * usual as f64 {
-            self.missed.push(format!("p99 of writes was {meanwhile} µs, and is {usual} µs else"));
+            self.missed.push(format!("p99 of writes rose from {usual} to {meanwhile} µs"));
         }
     }
 }
@@ -140,7 +136,7 @@ pub(super) fn off(shares: &[Share]) -> Vec<String> {
         let allowed = (OFF_MAX * mean).max(divisible);
         for share in shares.iter().filter(|one| (figure(one) as f64 - mean).abs() > allowed) {
             let has = figure(share);
-            found.push(format!("node {} has {has} {what} where {mean:.0} are even", share.node));
+            found.push(format!("node {} has {has} {what}; the mean is {mean:.0}", share.node));
         }
     }
     found
@@ -161,6 +157,6 @@ mod tests {
         let uneven = [share(1, 34, 330, 11), share(2, 30, 340, 8), share(3, 26, 230, 11)];
         let found = off(&uneven);
         assert_eq!(found.len(), 6, "{found:?}");
-        assert_eq!(found[0], "node 1 has 34 replicas where 30 are even");
+        assert_eq!(found[0], "node 1 has 34 replicas; the mean is 30");
     }
 }

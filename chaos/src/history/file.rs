@@ -20,7 +20,7 @@ pub enum HistoryFileError {
         source: io::Error,
     },
     /// A line.
-    #[error("line {line} of {} is no operation", path.display())]
+    #[error("line {line} of {} is not a valid operation", path.display())]
     Line {
         /// Of which file.
         path: PathBuf,

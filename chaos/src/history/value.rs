@@ -14,7 +14,7 @@ pub enum ReadError {
     #[error(transparent)]
     Batch(#[from] BatchError),
     /// The record.
-    #[error("the record at {partition}:{offset} carries no number")]
+    #[error("the record at {partition}:{offset} has no sequence number")]
     NoNumber {
         /// Where.
         partition: Partition,
@@ -22,7 +22,9 @@ pub enum ReadError {
         offset: i64,
     },
     /// The rest of the record.
-    #[error("record {number} at {partition}:{offset} has another key or filling than it was sent")]
+    #[error(
+        "record {number} at {partition}:{offset} differs in key or payload from the record sent"
+    )]
     Altered {
         /// Where.
         partition: Partition,

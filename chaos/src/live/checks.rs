@@ -68,7 +68,7 @@ pub(crate) async fn compare(
     }
     command.stdin(Stdio::null()).stderr(Stdio::inherit()).kill_on_drop(true);
     let output = timeout(PATIENCE * 10, command.output()).await;
-    let output = output.map_err(|_| NodesError::TooLate("the comparison of replicas"))??;
+    let output = output.map_err(|_| NodesError::TooLate("the replica comparison"))??;
     Ok(judge(&output.stdout, topic, partitions, replication_factor)?)
 }
 
@@ -109,12 +109,13 @@ fn judge(
         let ends: Vec<_> = replicas.iter().map(|replica| replica.log_end_offset).collect();
         let wanted = usize::try_from(replication_factor).unwrap_or(0);
         if ends.len() != wanted || ends.iter().any(|end| *end != to) {
-            let says = format!("{name}: {wanted} replicas should end at {to}; they do at {ends:?}");
+            let says =
+                format!("{name}: expected {wanted} replicas ending at offset {to}, found {ends:?}");
             found.problems.push(says);
         }
     }
     if seen != partitions {
-        found.problems.push(format!("{seen} of {partitions} partitions lie on disk"));
+        found.problems.push(format!("found {seen} of {partitions} partitions on disk"));
     }
     Ok(found)
 }

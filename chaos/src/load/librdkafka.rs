@@ -155,7 +155,7 @@ impl Load {
             consumed = consumed => if let Err(error) = consumed {
                 history.lock().failed(process, &error);
             },
-            () = too_late => tracing::warn!(process, "a member of librdkafka never left its group"),
+            () = too_late => tracing::warn!(process, "a librdkafka consumer never left its group"),
         }
     }
 }
@@ -191,11 +191,11 @@ async fn on_thread(
 
 #[derive(Debug, thiserror::Error)]
 enum OnThreadError {
-    #[error("no thread can be had for librdkafka")]
+    #[error("cannot start a librdkafka thread")]
     Thread(#[from] io::Error),
     #[error("librdkafka: {0}")]
     Kafka(#[from] KafkaError),
-    #[error("a thread with librdkafka panicked")]
+    #[error("a librdkafka thread panicked")]
     Panicked,
 }
 
@@ -268,7 +268,7 @@ impl ConsumerContext for Member {
             }
             Rebalance::Revoke(_) => Vec::new(),
             Rebalance::Error(error) => {
-                tracing::debug!(%error, "rebalance of librdkafka");
+                tracing::debug!(%error, "librdkafka rebalance");
                 return;
             }
         };
@@ -329,7 +329,7 @@ fn commit(
     // Refused while the group's members change, or not answered where its coordinator does:
     // whoever gets the partitions next reads them again.
     if let Err(error) = consumer.commit(&news, CommitMode::Sync) {
-        tracing::debug!(process, %error, "not stored by librdkafka");
+        tracing::debug!(process, %error, "librdkafka offset commit failed");
         return Ok(());
     }
     for (partition, offset) in noted {

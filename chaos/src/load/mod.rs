@@ -141,7 +141,7 @@ impl Load {
         let mut consumer = self.consumer(client, false);
         while !left.is_empty() {
             let Some(fetched) = consumer.poll(PATIENCE).await? else {
-                history.lock().failed(process, &"the end of the log is never reached");
+                history.lock().failed(process, &"the final read did not reach the log end offset");
                 return Ok(());
             };
             let partition = fetched.partition.partition;

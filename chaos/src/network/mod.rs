@@ -24,7 +24,7 @@ pub const CLIENTS: u32 = 0;
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
     /// An interface cannot be had.
-    #[error("cannot make a network interface (TUN): root's rights and /dev/net/tun are needed")]
+    #[error("cannot create a TUN interface: requires root and /dev/net/tun")]
     Tun(#[from] tokio_tun::Error),
     /// No addresses and ports for the proxy.
     #[error(
@@ -37,7 +37,7 @@ pub enum NetworkError {
         source: io::Error,
     },
     /// A command cannot be run.
-    #[error("cannot run `{command}`: iproute2 and util-linux are needed")]
+    #[error("cannot run `{command}`: install iproute2 and util-linux")]
     Run {
         /// Which.
         command: String,

@@ -114,7 +114,7 @@ async fn hold_namespace() -> Result<Child, NetworkError> {
     let name = format!("/proc/{}/comm", holder.id().unwrap_or_default());
     loop {
         if let Some(status) = holder.try_wait().map_err(failed)? {
-            let said = "it ended at once".to_owned();
+            let said = "it exited immediately".to_owned();
             return Err(NetworkError::Failed { command: command.join(" "), status, said });
         }
         match tokio::fs::read_to_string(&name).await.map_err(failed)?.trim() {

@@ -117,16 +117,16 @@ pub struct Report {
 impl Report {
     fn judge(mut self) -> Self {
         if self.caught_up_ms > CAUGHT_UP_MAX_MS {
-            self.missed.push(format!("it took {} ms to catch up", self.caught_up_ms));
+            self.missed.push(format!("the learner took {} ms to catch up", self.caught_up_ms));
         }
         let (usual, meanwhile) = (self.usual.p99_us, self.meanwhile.p99_us);
         if meanwhile as f64 > SLOWER_MAX * usual as f64 {
-            self.missed.push(format!("p99 of changes was {meanwhile} µs, and is {usual} µs else"));
+            self.missed.push(format!("p99 of changes rose from {usual} to {meanwhile} µs"));
         }
         for memory in &self.memory {
             let Memory { node, idle_mib, most_mib } = *memory;
             if most_mib > idle_mib + MEMORY_MAX_MIB {
-                let missed = format!("node {node} took {most_mib} MiB, and {idle_mib} MiB idle");
+                let missed = format!("node {node} grew from {idle_mib} to {most_mib} MiB");
                 self.missed.push(missed);
             }
         }
@@ -263,7 +263,7 @@ pub async fn run(
     caught_up(&mut nodes, target).await?;
     let had = nodes_applied(&nodes, LEARNER).await;
     nodes.stop(LEARNER).await?;
-    progress(format!("node {LEARNER} is away, node {leader} leads"));
+    progress(format!("node {LEARNER} is offline; node {leader} is the leader"));
 
     let per_entry = (records / ENTRIES).max(1);
     let entries = records.div_ceil(per_entry);
@@ -289,7 +289,7 @@ pub async fn run(
             nodes.wipe(LEARNER)?;
         }
         let took = measured.catch_up(&mut nodes, leader, &changes).await?;
-        progress(format!("caught up within {took:?}, {round} of {}", config.rounds));
+        progress(format!("caught up in {took:?} (round {round} of {})", config.rounds));
         nodes.stop(LEARNER).await?;
     }
     nodes.stop_all().await?;

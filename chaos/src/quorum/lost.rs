@@ -168,7 +168,7 @@ impl Run {
         let output = self.recover(confirm).await?;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         if output.status.success() || !said.contains(why) {
-            self.report.broken.push(format!("not refused since {why:?}: {said}"));
+            self.report.broken.push(format!("expected recovery to fail with {why:?}, got: {said}"));
         }
         Ok(said.lines().next().unwrap_or_default().to_owned())
     }
@@ -194,13 +194,13 @@ impl Run {
         let shown = self.recover(None).await?;
         let survivor: Value = serde_json::from_slice(&shown.stdout).unwrap_or_default();
         if survivor["voters"].as_array().map(Vec::len) != Some(3) {
-            self.report.broken.push(format!("the survivor knows other voters: {survivor}"));
+            self.report.broken.push(format!("expected the survivor to list 3 voters: {survivor}"));
         }
         let confirmation = survivor["confirmation"].as_str().unwrap_or_default().to_owned();
         let done = self.recover(Some(&confirmation)).await?;
         if !done.status.success() {
             let said = String::from_utf8_lossy(&done.stderr).into_owned();
-            self.report.broken.push(format!("not recovered: {said}"));
+            self.report.broken.push(format!("recovery failed: {said}"));
         }
         Ok(())
     }

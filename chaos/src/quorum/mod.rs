@@ -59,7 +59,7 @@ pub enum QuorumError {
     #[error(transparent)]
     Client(#[from] ClientError),
     /// Nothing is acknowledged any more.
-    #[error("no change is acknowledged through node {0} within {PATIENCE:?}")]
+    #[error("no metadata change was acknowledged through node {0} within {PATIENCE:?}")]
     Stuck(u32),
 }
 
@@ -263,7 +263,7 @@ impl Run {
         drop(model);
         let ms = |duration: Duration| duration.as_millis() as u64;
         progress(format!(
-            "{what}: {} ms, gap {} ms from {} ms on, slowest change {} ms",
+            "{what}: {} ms, gap {} ms starting at {} ms, slowest change {} ms",
             ms(took),
             ms(gap),
             ms(at - from),

@@ -40,15 +40,19 @@ pub enum Broken {
 impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AppliedTwice(name) => write!(f, "{name}: its only creation found it there"),
+            Self::AppliedTwice(name) => {
+                write!(f, "{name}: a single create request was applied twice")
+            }
             Self::AcknowledgedTwice(name) => {
                 write!(f, "{name}: its creation was acknowledged twice")
             }
-            Self::Lost(name) => write!(f, "{name}: its creation was acknowledged, and it was gone"),
+            Self::Lost(name) => write!(f, "{name}: created and acknowledged, but later missing"),
             Self::Missing(name, node) => write!(f, "{name}: node {node} does not list it"),
-            Self::Undead(name, node) => write!(f, "{name}: node {node} lists it, though deleted"),
+            Self::Undead(name, node) => {
+                write!(f, "{name}: node {node} lists it after its deletion")
+            }
             Self::Replaced(name, node) => {
-                write!(f, "{name}: node {node} lists another of that name")
+                write!(f, "{name}: node {node} lists it with a different topic ID")
             }
             Self::Silent(node, why) => write!(f, "node {node} does not list topics: {why}"),
         }

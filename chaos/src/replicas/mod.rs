@@ -76,7 +76,7 @@ pub enum ReplicasError {
     #[error(transparent)]
     Client(#[from] ClientError),
     /// Nothing is acknowledged any more.
-    #[error("no write to partition {partition} is acknowledged within {PATIENCE:?} after {what}")]
+    #[error("no write to partition {partition} was acknowledged within {PATIENCE:?} after {what}")]
     Stuck {
         /// Which.
         partition: i32,
@@ -84,10 +84,10 @@ pub enum ReplicasError {
         what: String,
     },
     /// Replicas stay out of sync.
-    #[error("not all replicas are in sync within {PATIENCE:?}: {0}")]
+    #[error("replicas are still out of sync after {PATIENCE:?}: {0}")]
     OutOfSync(String),
     /// The comparison prints no JSON.
-    #[error("cannot read what `ottla log verify --cluster` prints")]
+    #[error("cannot parse the output of `ottla log verify --cluster`")]
     Verify(#[from] serde_json::Error),
 }
 

@@ -46,22 +46,20 @@ impl fmt::Display for Round {
         }
         write!(f, ": ")?;
         match gaps_ms.iter().max() {
-            Some(worst) => write!(
-                f,
-                "{} partitions led, written again after {worst} ms at most",
-                gaps_ms.len()
-            )?,
-            None => write!(f, "no partition led")?,
+            Some(worst) => {
+                write!(f, "led {} partitions, writes resumed within {worst} ms", gaps_ms.len())?;
+            }
+            None => write!(f, "led no partitions")?,
         }
-        write!(f, "; longest gap {longest_ms} ms, from {from_ms} ms on")?;
+        write!(f, "; longest gap {longest_ms} ms, starting at {from_ms} ms")?;
         if *stalled_ms > 0 {
-            write!(f, ", as the disk stalled for {stalled_ms} ms")?;
+            write!(f, ", disk stalled for {stalled_ms} ms")?;
         }
         if self.core_stalled_ms > 0 {
-            write!(f, ", as a core stalled for {} ms", self.core_stalled_ms)?;
+            write!(f, ", CPU core stalled for {} ms", self.core_stalled_ms)?;
         }
         if !self.counts {
-            write!(f, " (not in sync before)")?;
+            write!(f, " (replicas were out of sync before the fault)")?;
         }
         Ok(())
     }

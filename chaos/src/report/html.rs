@@ -68,8 +68,8 @@ fn write_page(page: &mut String, report: &Report, ops: &[Op]) -> fmt::Result {
     timeline::write(page, report, ops)?;
     write!(
         page,
-        "<h2>What was done</h2><table><tr><th>from<th>to<th>what<th>nodes\
-         <th>some partition took no writes for"
+        "<h2>Injected faults</h2><table><tr><th>start<th>end<th>fault<th>nodes\
+         <th>longest write gap"
     )?;
     for event in &report.events {
         let to = event.to_ms.map_or_else(String::new, |ms| seconds(ms) + " s");
@@ -80,15 +80,18 @@ fn write_page(page: &mut String, report: &Report, ops: &[Op]) -> fmt::Result {
     }
     write!(page, "</table>")?;
     for left_out in &report.left_out {
-        write!(page, "<p>Left out: {}", Text(left_out))?;
+        write!(page, "<p>Skipped: {}", Text(left_out))?;
     }
     let repeat = Text(&report.repeat);
-    writeln!(page, "<h2>Again</h2><p>The same faults, by the same lot:<pre>{repeat}</pre></html>")
+    writeln!(
+        page,
+        "<h2>Reproduce</h2><p>Run the same faults with the same seed:<pre>{repeat}</pre></html>"
+    )
 }
 
 fn verdict(page: &mut String, report: &Report) -> fmt::Result {
     if report.holds() {
-        return write!(page, "<p class=holds>Every promise held.</p>");
+        return write!(page, "<p class=holds>All guarantees held.</p>");
     }
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for anomaly in &report.anomalies {
@@ -102,22 +105,19 @@ fn verdict(page: &mut String, report: &Report) -> fmt::Result {
 fn figures(page: &mut String, report: &Report) -> fmt::Result {
     let Report { summary, nodes, replication_factor, flush, .. } = report;
     let after = |ms: Option<u64>| ms.map_or_else(|| "never".to_owned(), |ms| seconds(ms) + " s");
-    let flushed = if *flush { "flushed before acknowledged" } else { "not flushed" };
+    let flushed = if *flush { "flush before ack" } else { "no flush before ack" };
     let rows = [
         (format!("{nodes} nodes"), format!("{replication_factor} replicas, {flushed}")),
         (count(summary.sent as u64), "records sent".to_owned()),
-        (count(summary.acknowledged as u64), "of them acknowledged".to_owned()),
-        (count(summary.given_up as u64), "given up by the impatient producer".to_owned()),
-        (count(summary.consumed as u64), "read meanwhile, by all consumers".to_owned()),
-        (count(summary.read as u64), "read in the end".to_owned()),
-        (
-            seconds(report.longest_gap_ms) + " s",
-            "longest without a write to some partition".to_owned(),
-        ),
-        (after(report.written_after_ms), "after the last fault: all partitions written".to_owned()),
-        (after(report.in_sync_after_ms), "after the last fault: all replicas in sync".to_owned()),
-        (count(report.packets_passed), "packets passed".to_owned()),
-        (count(report.packets_lost), "packets lost on purpose".to_owned()),
+        (count(summary.acknowledged as u64), "records acknowledged".to_owned()),
+        (count(summary.given_up as u64), "timed out (short-timeout producer)".to_owned()),
+        (count(summary.consumed as u64), "consumed during the run, all consumers".to_owned()),
+        (count(summary.read as u64), "records in the final read".to_owned()),
+        (seconds(report.longest_gap_ms) + " s", "longest write gap in any partition".to_owned()),
+        (after(report.written_after_ms), "from last fault to all partitions writable".to_owned()),
+        (after(report.in_sync_after_ms), "from last fault to all replicas in sync".to_owned()),
+        (count(report.packets_passed), "packets delivered".to_owned()),
+        (count(report.packets_lost), "packets dropped by faults".to_owned()),
     ];
     write!(page, "<div class=figures>")?;
     for (figure, what) in rows {
@@ -130,7 +130,7 @@ fn anomalies(page: &mut String, report: &Report, ops: &[Op]) -> fmt::Result {
     if report.anomalies.is_empty() {
         return Ok(());
     }
-    write!(page, "<h2>Anomalies, and the operations that prove them</h2>")?;
+    write!(page, "<h2>Anomalies and evidence</h2>")?;
     for (index, anomaly) in report.anomalies.iter().enumerate().take(SHOWN) {
         let Anomaly { kind, partition, says, proof } = anomaly;
         let place = partition.map_or_else(String::new, |it| format!(", partition {it}"));
@@ -145,7 +145,7 @@ fn anomalies(page: &mut String, report: &Report, ops: &[Op]) -> fmt::Result {
     }
     let more = report.anomalies.len().saturating_sub(SHOWN);
     if more > 0 {
-        write!(page, "<p>And {} more, in the file for machines.", count(more as u64))?;
+        write!(page, "<p>And {} more in report.json.", count(more as u64))?;
     }
     Ok(())
 }
@@ -156,11 +156,11 @@ fn in_words(id: usize, op: &Op) -> String {
         What::Send { partition, number, by, outcome, .. } => {
             let by = by.map_or_else(String::new, |by| format!(" by broker {by}"));
             let outcome = match outcome {
-                Outcome::Unknown => "nothing heard".to_owned(),
+                Outcome::Unknown => "no response".to_owned(),
                 Outcome::Acknowledged(offset) if *offset < 0 => "acknowledged".to_owned(),
                 Outcome::Acknowledged(offset) => format!("acknowledged at offset {offset}{by}"),
-                Outcome::GivenUp(why) => format!("given up: {why}"),
-                Outcome::Doubtful => "given up soon; it may be written".to_owned(),
+                Outcome::GivenUp(why) => format!("failed: {why}"),
+                Outcome::Doubtful => "timed out; may have been written".to_owned(),
                 Outcome::NotWritten(why) => format!("not written: {why}"),
             };
             format!("sends record {number} to partition {partition}: {outcome}")
@@ -264,7 +264,7 @@ mod tests {
             anomalies: Vec::new(),
         };
         let page = report.to_html(&ops);
-        assert!(page.contains("Every promise held") && page.contains("kill of node 2"));
+        assert!(page.contains("All guarantees held") && page.contains("kill of node 2"));
         assert!(page.contains("&lt;root&gt;") && page.contains("--random --seed 7"));
 
         let lost = Anomaly {

@@ -157,8 +157,8 @@ impl Plot<'_> {
     fn leaders(&mut self, report: &Report, partitions: usize) -> fmt::Result {
         for index in 0..=partitions {
             match index {
-                0 => self.lane("quorum's leader")?,
-                _ => self.lane(&format!("leader of {}", index - 1))?,
+                0 => self.lane("quorum leader")?,
+                _ => self.lane(&format!("leader, partition {}", index - 1))?,
             }
             for (leader, from_ms, to_ms) in spans(report, index, self.end_ms as u64) {
                 write!(
@@ -205,7 +205,7 @@ impl Plot<'_> {
         sorted.sort_unstable();
         let usual = sorted.get(sorted.len() * 95 / 100).copied().unwrap_or(0);
         let most = nice(f64::from(usual.max(1)) * 1.1 * 1_000.0 / SLICE_MS as f64);
-        self.title("writes acknowledged, per second")?;
+        self.title("acknowledged writes per second")?;
         for part in [0.0, 0.5, 1.0] {
             self.rule(CHART * (1.0 - part), &count((most * part) as u64))?;
         }
@@ -230,7 +230,7 @@ impl Plot<'_> {
     }
 
     fn latency(&mut self, report: &Report) -> fmt::Result {
-        self.title("latency from when a record was due: median, and 99 of 100")?;
+        self.title("produce latency from scheduled send time: median and p99")?;
         let height = |ms: f64| {
             let ms = ms.clamp(SHORTEST_MS, LONGEST_MS);
             CHART * (ms / SHORTEST_MS).ln() / (LONGEST_MS / SHORTEST_MS).ln()
@@ -254,7 +254,7 @@ impl Plot<'_> {
             write!(
                 self.page,
                 "<rect class=range x='{x:.1}' y='{:.1}' width='{width:.1}' height='{:.1}'>\
-                 <title>{} s: median {:.0} ms, 99 of 100 within {:.0} ms</title></rect>\
+                 <title>{} s: median {:.0} ms, p99 {:.0} ms</title></rect>\
                  <rect class=p50 x='{x:.1}' y='{:.1}' width='{width:.1}' height='2.5'/>\
                  <rect class=p99 x='{x:.1}' y='{:.1}' width='{width:.1}' height='2.5'/>",
                 bottom - p99,
@@ -310,7 +310,7 @@ impl Plot<'_> {
         write!(
             self.page,
             "<line class=over x1='{x:.1}' x2='{x:.1}' y1='8' y2='{:.1}'/><text class=title \
-             x='{:.1}' y='{:.1}'>faults are over</text>",
+             x='{:.1}' y='{:.1}'>last fault ends</text>",
             self.top,
             x + 4.0,
             self.top - 2.0 * CHART - GAP - 8.0

@@ -53,14 +53,14 @@ impl Processes {
             if self.nodes.failed_directories(node).await.is_none_or(|lost| lost.is_empty()) {
                 continue;
             }
-            progress(format!("node {node} has lost a disk, and starts anew"));
+            progress(format!("restarting node {node}, which has a failed disk"));
             self.nodes.stop(node).await?;
             self.start(node).await?;
             let until = Instant::now() + PATIENCE;
             while !self.nodes.is_member(node).await {
                 self.nodes.are_alive()?;
                 if Instant::now() > until {
-                    return Err(NodesError::TooLate("that a node joins").into());
+                    return Err(NodesError::TooLate("a node to join").into());
                 }
                 sleep(LOOK).await;
             }
@@ -83,7 +83,7 @@ impl Backend for Processes {
             return Some(NO_ROOM.to_owned());
         }
         if fault == Fault::ChangeVersion && !self.nodes.has_other_version() {
-            return Some("change-version: name a program of another with --old-binary".to_owned());
+            return Some("change-version: pass another version with --old-binary".to_owned());
         }
         self.no_disks.clone().filter(|_| fault.needs_disks())
     }

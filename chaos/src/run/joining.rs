@@ -19,7 +19,7 @@ pub(super) async fn join(
     let network = match Network::new(kind, config.nodes, seed).await {
         Err(error) if config.network.is_none() => {
             let why = with_causes(&error);
-            progress(format!("{why}; a proxy on loopback is between the nodes instead"));
+            progress(format!("{why}; using a loopback proxy instead"));
             left_out.extend(lacks(NetworkKind::Proxy, &config.scenario.steps));
             Network::new(NetworkKind::Proxy, config.nodes, seed).await?
         }
@@ -28,7 +28,7 @@ pub(super) async fn join(
             network?
         }
     };
-    left_out.iter().for_each(|it| progress(format!("left out: {it}")));
+    left_out.iter().for_each(|it| progress(format!("skipped: {it}")));
     Ok(Nodes::prepare_in(network, &config.binary, &config.directory, config.nodes))
 }
 
@@ -42,15 +42,15 @@ fn lacks(kind: NetworkKind, steps: &[Step]) -> Vec<String> {
     if has(|it| matches!(it, Fault::Lose { .. } | Fault::Duplicate { .. } | Fault::Reorder { .. }))
     {
         lacks.push(
-            "packets of clients that are lost, doubled or out of order: the proxy passes on the \
-             bytes of their connections, for which TCP would make good; those of nodes are"
+            "loss, duplication and reordering of client packets: the proxy forwards TCP streams, \
+             so these faults affect only traffic between nodes"
                 .to_owned(),
         );
     }
     if has(|it| matches!(it, Fault::Cut | Fault::CutIn | Fault::CutOut)) {
         lacks.push(
-            "connecting in vain to a node that is cut off: clients get a connection to the proxy, \
-             over which nothing comes"
+            "connection failures to a partitioned node: clients can connect to the proxy, but \
+             receive no data"
                 .to_owned(),
         );
     }

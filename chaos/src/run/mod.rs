@@ -397,7 +397,7 @@ async fn prepare(
             nodes.set("ottla.log.dir.replacement.grace.ms", REPLACED_AFTER_MS);
             None
         }
-        Err(error) => Some(format!("faults of disks: {}", with_causes(&error))),
+        Err(error) => Some(format!("disk faults: {}", with_causes(&error))),
     };
     Ok((nodes, no_disks))
 }

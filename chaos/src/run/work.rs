@@ -123,7 +123,8 @@ impl Run<'_> {
                 break;
             }
             if since.elapsed() >= PATIENCE {
-                let says = format!("{ours} partitions are still on the move after {PATIENCE:?}");
+                let says =
+                    format!("{ours} partitions are still being reassigned after {PATIENCE:?}");
                 self.anomalies.push(Anomaly::of_cluster(Kind::Unavailable, says));
                 break;
             }

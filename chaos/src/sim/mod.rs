@@ -136,7 +136,7 @@ impl Machine {
         let listener = SimListener::bind(PORT).await?;
         let listeners = vec![("PLAINTEXT".to_owned(), listener)];
         let _node = Node::start(self.config, seams, listeners).await?;
-        info!("the node serves");
+        info!("the node is ready");
         std::future::pending().await
     }
 
@@ -198,10 +198,10 @@ fn run_captured(config: SimConfig, trace: Trace) -> anyhow::Result<Report> {
         let (load, history, stopped) = (load.clone(), history.clone(), stopped.clone());
         async move {
             load.create_topic(&writer).await?;
-            info!("the topic is made");
+            info!("topic created");
             created.send_replace(true);
             load.write(1, &writer, &history, stopped).await;
-            info!("everything is written");
+            info!("all records written");
             Ok(load.read(3, &writer, &history).await?)
         }
     });
@@ -262,7 +262,7 @@ fn advance(sim: &mut turmoil::Sim<'_>, by: Duration) -> turmoil::Result {
     let until = sim.elapsed() + by;
     while sim.elapsed() < until {
         if sim.step()? {
-            return Err("the clients ended before the run did".into());
+            return Err("the clients exited before the run finished".into());
         }
     }
     Ok(())

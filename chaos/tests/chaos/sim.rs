@@ -111,5 +111,5 @@ fn a_simulation_that_ends_by_itself_is_reported() {
     assert!(!ran.status.success());
     let report = dir.path().join("random-3-simulated-seed-0/report.json");
     let report = std::fs::read_to_string(report).unwrap();
-    assert!(report.contains("the simulation ended by itself"), "{report}");
+    assert!(report.contains("the simulation exited unexpectedly"), "{report}");
 }

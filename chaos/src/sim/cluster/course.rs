@@ -109,7 +109,7 @@ impl Course {
     pub(super) async fn run(mut self, result: &Mutex<Result>) {
         *self.history.lock() = History::default();
         let ended = timeout(LONGEST, self.go()).await.unwrap_or_else(|_| {
-            let says = format!("the run does not end within {LONGEST:?}");
+            let says = format!("the run did not finish within {LONGEST:?}");
             Err(Anomaly::of_cluster(Kind::Unavailable, says))
         });
         let mut history = self.history.lock();
@@ -120,7 +120,7 @@ impl Course {
         self.result.anomalies.extend(check(history.ops()));
         for seat in &self.machines.world.seats {
             for why in seat.endings() {
-                let says = format!("node {} ended: {why}", seat.node);
+                let says = format!("node {} exited: {why}", seat.node);
                 self.result.anomalies.push(Anomaly::of_cluster(Kind::NodeFailed, says));
             }
         }
@@ -145,7 +145,7 @@ impl Course {
         let made = Instant::now();
         while let Err(error) = self.load.create_topic(&client).await {
             if made.elapsed() > COMES_UP {
-                return Err(failed("no topic can be made", &error));
+                return Err(failed("cannot create the topic", &error));
             }
             sleep(LOOK).await;
         }
@@ -166,7 +166,7 @@ impl Course {
         writers.extend(changing);
         readers.extend(watching);
         if self.written_since(Instant::now(), COMES_UP).await.is_none() {
-            return Err(failed("before any fault", &"not all partitions are written"));
+            return Err(failed("before any fault", &"some partitions accept no writes"));
         }
         let until = Instant::now() + self.scenario.length();
         let driver = Driver::new(
@@ -189,7 +189,7 @@ impl Course {
         self.written_until = Some(Instant::now());
         stop_writing.send_replace(true);
         join(writers).await;
-        info!("everything is written");
+        info!("all records written");
         // What was moved last arrives, too.
         if self.result.in_sync.is_some() {
             self.gets_in_sync().await;
@@ -210,7 +210,7 @@ impl Course {
             self.load.committed(of_reader, &client, &self.history).await?;
             self.load.read(of_reader, &client, &self.history).await
         };
-        read.await.map_err(|error| failed("the last reading", &error))?;
+        read.await.map_err(|error| failed("the final read", &error))?;
         self.load.read_topics(of_reader, &asked, &self.history).await;
         if let Some(says) = self.comes_about(EQUAL, Self::unequal).await {
             self.result.anomalies.push(Anomaly::of_cluster(Kind::Diverged, says));
@@ -294,7 +294,7 @@ impl Course {
 
     /// Which partition's replicas are not equal to the byte.
     fn unequal(&self) -> Option<String> {
-        let Some(image) = self.machines.image() else { return Some("no node serves".to_owned()) };
+        let Some(image) = self.machines.image() else { return Some("no node is ready".to_owned()) };
         let topic = image.topic_by_name(TOPIC)?;
         topic.partitions.iter().find_map(|(index, partition)| {
             let mut replicas = partition.replicas.iter().map(|node| {

@@ -118,7 +118,7 @@ impl Machines {
 
     /// Which partition has a replica out of sync, or on the move.
     pub(super) fn out_of_sync(&self) -> Option<String> {
-        let Some(image) = self.image() else { return Some("no node serves".to_owned()) };
+        let Some(image) = self.image() else { return Some("no node is ready".to_owned()) };
         let names = [TOPIC, "__consumer_offsets"];
         names.iter().find_map(|name| {
             let topic = image.topic_by_name(name)?;
@@ -192,7 +192,7 @@ impl Backend for Machines {
         for node in nodes {
             while self.seat(*node).life() == Life::Up {
                 if asked.elapsed() > STOPS {
-                    let says = format!("node {node} does not stop within {STOPS:?}");
+                    let says = format!("node {node} did not stop within {STOPS:?}");
                     return Err(Anomaly::of_cluster(Kind::NodeFailed, says));
                 }
                 sleep(LOOK).await;
@@ -311,7 +311,7 @@ impl Backend for Machines {
         ends: Option<Duration>,
     ) -> Result<(), Anomaly> {
         self.seat(node).renew_certificate(ends).map_err(|error| {
-            let says = format!("node {node} cannot be given another certificate: {error}");
+            let says = format!("cannot replace the certificate of node {node}: {error}");
             Anomaly::of_cluster(Kind::NodeFailed, says)
         })
     }
@@ -329,7 +329,7 @@ impl Backend for Machines {
         };
         let changed = self.seat(through).change_voter(node, change, within).await;
         changed.map_err(|error| {
-            let says = format!("node {through} refused to {change:?} voter {node}: {error}");
+            let says = format!("node {through} rejected {change:?} of voter {node}: {error}");
             Anomaly::of_cluster(Kind::Unavailable, says)
         })
     }
@@ -350,7 +350,7 @@ impl Backend for Machines {
         let holds = |image: Arc<MetadataImage>| image.partitions_of(NodeId(node)).next().is_some();
         while !cancel && self.image().is_none_or(holds) {
             if asked.elapsed() > PATIENCE {
-                return Err(self.too_late("that a node is emptied"));
+                return Err(self.too_late("a node to be drained"));
             }
             sleep(LOOK).await;
         }
@@ -372,7 +372,7 @@ impl Backend for Machines {
     }
 
     fn too_late(&self, what: &'static str) -> Anomaly {
-        Anomaly::of_cluster(Kind::Unavailable, format!("{what} does not come about"))
+        Anomaly::of_cluster(Kind::Unavailable, format!("timed out waiting for {what}"))
     }
 }
 

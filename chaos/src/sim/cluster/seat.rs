@@ -160,10 +160,10 @@ struct Ask {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum VoterChangeError {
     /// Whoever was asked does not run.
-    #[error("it does not run")]
+    #[error("the node is not running")]
     Down,
     /// Whoever was asked does not answer.
-    #[error("no answer in time")]
+    #[error("the request timed out")]
     TooLate,
     /// The cluster refuses.
     #[error(transparent)]
@@ -257,7 +257,7 @@ impl Seat {
         let credentials = match self.certificate.files.load(NodeId(self.node), now_ms) {
             Ok(credentials) => credentials,
             Err(error) => {
-                self.ends(format!("it does not start: {}", with_causes(&error)));
+                self.ends(format!("failed to start: {}", with_causes(&error)));
                 return std::future::pending().await;
             }
         };
@@ -299,7 +299,7 @@ impl Seat {
         tokio::select! {
             started = Node::start(Arc::clone(&self.config), seams, listeners) => match started {
                 Ok(node) => self.serve(node).await,
-                Err(error) => self.ends(format!("it does not start: {}", with_causes(&error))),
+                Err(error) => self.ends(format!("failed to start: {}", with_causes(&error))),
             },
             // A process that is told to stop while it starts may do so without a word.
             _ = stop.wait_for(|stop| *stop) => *self.life.lock() = Life::Ended,
@@ -321,14 +321,14 @@ impl Seat {
         tokio::select! {
             failure = node.failed() => self.ends(failure.to_string()),
             () = published.wait_until(|image| image.metadata_version() > release.0) => {
-                self.ends("its release does not read the metadata any more".to_owned());
+                self.ends("its release cannot read the current metadata version".to_owned());
             }
             _ = stop.wait_for(|stop| *stop) => {
                 let ended = node.stop().await;
                 info!(node = self.node, "has stopped");
                 match ended {
                     Ok(()) => *self.life.lock() = Life::Ended,
-                    Err(error) => self.ends(format!("it does not stop: {}", with_causes(&error))),
+                    Err(error) => self.ends(format!("failed to stop: {}", with_causes(&error))),
                 }
             }
         }
@@ -483,7 +483,7 @@ async fn found(operator: Operator, voters: BTreeSet<NodeId>) {
         let Some(cluster) = operator.cluster() else { continue };
         match cluster.bootstrap(&voters).await {
             Ok(_) | Err(ottla::cluster::BootstrapError::Exists { .. }) => return,
-            Err(error) => info!(%error, "not founded yet"),
+            Err(error) => info!(%error, "not bootstrapped yet"),
         }
     }
 }
