@@ -51,8 +51,28 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("client", &["base", "protocol"]),
     ("observability", &["base", "config", "net"]),
     (
+        "tasks",
+        &[
+            "base",
+            "protocol",
+            "config",
+            "metadata",
+            "quorum",
+            "controller",
+            "log",
+            "coordinator",
+            "group",
+            "replication",
+            "net",
+            "observability",
+            "transport",
+            "cluster",
+        ],
+    ),
+    (
         "node",
         &[
+            "tasks",
             "base",
             "protocol",
             "config",

@@ -18,6 +18,7 @@ pub mod node;
 pub mod observability;
 pub mod quorum;
 pub mod replication;
+mod tasks;
 pub mod transport;
 
 use ottla_core::{base, config, protocol};

@@ -1,7 +1,7 @@
 //! This broker's view of the cluster metadata: the published image and the state derived from it.
 //!
-//! The metadata publisher (`node::follow`) is the only writer. Request handlers and background tasks
-//! read through cheap clones. These handles refer to no other component, so they cannot be part of a
+//! `tasks::metadata_publisher` is the only writer. Request handlers and background tasks read
+//! through cheap clones. These handles refer to no other component, so they cannot be part of a
 //! reference cycle.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -144,7 +144,9 @@ fn connect(
         Transport::start(transport_config, &credentials, transport_seams, service)
     })?;
     let shown = transport.clone();
-    seams.registry.on_render(Box::new(move |render| super::figures::transport(&shown, render)));
+    seams
+        .registry
+        .on_render(Box::new(move |render| crate::tasks::collector::transport(&shown, render)));
     if let Some(watch) = watch {
         let renewed = transport.clone();
         // Ends with the runtime: it holds nothing but the transport.

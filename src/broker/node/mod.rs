@@ -7,27 +7,14 @@
 //! listeners. Clients are served from when the node's own registration is unfenced. Order of the
 //! stop: the other way round.
 
-mod assignments;
-mod broker;
-mod cleaner;
 mod dev;
 mod directories;
-mod failure;
-mod figures;
-mod follow;
-mod lag;
-mod limits;
-mod maintenance;
+mod endpoints;
 mod membership;
-mod moves;
 mod operator;
-mod pace;
 mod process;
 mod readiness;
 mod recover;
-mod replacement;
-mod replicate;
-mod sizes;
 
 use std::{
     io, mem,
@@ -62,10 +49,15 @@ use crate::{
     observability::{Readiness, Registry},
     quorum::{self, FatalHook, Quorum, Store},
     replication::{self, Partitions, PartitionsConfig},
+    tasks::{
+        assignments, cleaner, collector, failure, lag,
+        lifecycle::{self, REGISTRATION},
+        limits, maintenance, metadata_publisher, moves, replacement, replicate, sizes,
+    },
     transport,
 };
 
-use readiness::{DIRECTORIES, QUORUM, RECOVERY, REGISTRATION, SERVING};
+use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING};
 
 pub use dev::{DevNode, dev};
 pub use failure::NodeFailure;
@@ -178,7 +170,7 @@ pub enum StartError {
     Partitions(#[from] replication::OpenError),
     /// The controller refused this node.
     #[error(transparent)]
-    Registration(#[from] broker::RegistrationError),
+    Registration(#[from] lifecycle::RegistrationError),
     /// A listener does not know its address, or another has taken that meanwhile.
     #[error("cannot bind listener {name}: check whether its port is in use")]
     Listener {
@@ -201,10 +193,10 @@ const DRAIN: Duration = Duration::from_secs(5);
 /// A node that serves clients.
 pub struct Node {
     context: Context,
-    lifecycle: broker::Lifecycle,
+    lifecycle: lifecycle::Lifecycle,
     failures: failure::FailureMonitor,
     /// The node reports its on-demand metrics for as long as this lives.
-    _collector: Arc<figures::Collector>,
+    _collector: Arc<collector::Collector>,
     cluster: Cluster,
     quorum: Quorum,
     server: Arc<Server<Api>>,
@@ -216,7 +208,7 @@ pub struct Node {
     log_io: Blocking,
     /// Locked as long as the node lives.
     _home: Arc<LogDirectory>,
-    endpoints: Vec<broker::Endpoint>,
+    endpoints: Vec<lifecycle::Endpoint>,
     readiness: Readiness,
 }
 
@@ -250,7 +242,7 @@ impl Node {
         deciding: &mut JoinSet<()>,
     ) -> Result<Self, StartError> {
         let mut rng = StdRng::seed_from_u64(seams.seed);
-        let endpoints = broker::endpoints(&config, &listeners)?;
+        let endpoints = endpoints::advertised(&config, &listeners)?;
         let directories = directories::open(&config, &seams, &mut rng).await?;
         readiness::follow_directories(directories.logs(), &seams.readiness);
         let (cluster, quorum) =
@@ -310,7 +302,7 @@ impl Node {
         let recently_fenced = RecentlyFenced::default();
         let groups = groups(&config, &seams, &mut rng);
         replicate::start(&cluster, &partitions, tasks);
-        let publisher = follow::Publisher {
+        let publisher = metadata_publisher::Publisher {
             config: dynamic.clone(),
             published: published.clone(),
             recently_fenced: recently_fenced.clone(),
@@ -323,7 +315,7 @@ impl Node {
         spawn_log_tasks(&partitions, &dynamic, &published, &seams, &stop, tasks);
         let lag = lag::GroupLag::default();
         tasks.spawn(lag.clone().follow(groups.clone(), stop.clone()));
-        let collector = figures::Collector {
+        let collector = collector::Collector {
             published: published.clone(),
             partitions: Arc::clone(&partitions),
             quorum: handle.clone(),
@@ -340,7 +332,7 @@ impl Node {
                 .open()
                 .map_err(|source| StartError::Listener { name: name.clone(), source })?;
         }
-        let registration = broker::Registration {
+        let registration = lifecycle::Registration {
             endpoints: endpoints.clone(),
             cluster: membership::reached_at(&cluster, &config),
             directories: directories::working(directories.logs()),
@@ -348,7 +340,7 @@ impl Node {
             was_clean,
             release: seams.release,
         };
-        let lifecycle = broker::Lifecycle {
+        let lifecycle = lifecycle::Lifecycle {
             config: dynamic.clone(),
             published: published.clone(),
             partitions: Arc::clone(&partitions),

@@ -13,8 +13,6 @@ pub(super) const QUORUM: &str = "quorum";
 pub(super) const RECOVERY: &str = "log recovery";
 /// Some log directory works.
 pub(super) const DIRECTORIES: &str = "log directories";
-/// The controller knows this node and lets it lead.
-pub(super) const REGISTRATION: &str = "registration";
 /// Clients are listened to.
 pub(super) const SERVING: &str = "serving";
 

@@ -19,20 +19,20 @@ use crate::{
 };
 
 /// Reads the state of the node when its metrics are requested.
-pub(super) struct Collector {
-    pub(super) published: Published,
-    pub(super) partitions: Arc<Partitions>,
-    pub(super) quorum: Handle,
-    pub(super) cluster: Cluster,
-    pub(super) registry: Registry,
-    pub(super) lag: GroupLag,
-    pub(super) planned_moves: Arc<AtomicU64>,
+pub(crate) struct Collector {
+    pub(crate) published: Published,
+    pub(crate) partitions: Arc<Partitions>,
+    pub(crate) quorum: Handle,
+    pub(crate) cluster: Cluster,
+    pub(crate) registry: Registry,
+    pub(crate) lag: GroupLag,
+    pub(crate) planned_moves: Arc<AtomicU64>,
 }
 
 impl Collector {
     /// Connects the collector to the registry and the cluster plane. Both hold it weakly, because it
     /// holds them: the metrics are reported until the caller drops the returned reference.
-    pub(super) fn register(self) -> Arc<Self> {
+    pub(crate) fn register(self) -> Arc<Self> {
         let collector = Arc::new(self);
         let weak = Arc::downgrade(&collector);
         collector.cluster.serve_figures(Box::new(move || Some(weak.upgrade()?.summary())));
@@ -261,7 +261,7 @@ impl Collector {
 }
 
 /// Adds the figures of the connections to other nodes.
-pub(super) fn transport(transport: &Transport, render: &mut Render) {
+pub(crate) fn transport(transport: &Transport, render: &mut Render) {
     render.counter(
         "ottla_cluster_cpu_seconds_total",
         "Approximate CPU time spent on inter-node connections (encryption, packets, timers), \

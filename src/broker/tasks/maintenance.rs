@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use crate::{base::Clock, cluster::view::DynamicConfig, replication::Partitions};
 
 /// Runs until the node stops.
-pub(super) async fn run(
+pub(crate) async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     clock: Arc<dyn Clock>,

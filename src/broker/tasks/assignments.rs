@@ -42,7 +42,7 @@ enum AssignError {
 }
 
 /// Reports changed assignments until the node stops.
-pub(super) async fn run(
+pub(crate) async fn run(
     node: NodeId,
     partitions: Arc<Partitions>,
     quorum: Handle,

@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const REPORTS_PER_LOOK: u32 = 2;
 
 /// Reports sizes periodically until the node stops.
-pub(super) async fn run(
+pub(crate) async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     published: Published,

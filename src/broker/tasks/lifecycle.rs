@@ -13,22 +13,23 @@ use tokio::{
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::{StartError, readiness::REGISTRATION};
 use crate::{
     base::{BrokerEpoch, DirectoryId},
     cluster::{
         Controllers, LeaderError,
         view::{DynamicConfig, Published},
     },
-    config::{Address, NodeConfig, SecurityProtocol},
+    config::{Address, SecurityProtocol},
     controller::{Request, Response},
     metadata::{Broker, CLUSTER_LISTENER, Release},
-    net::Listener,
     observability::Readiness,
     protocol::{ResponseError, StrBytes},
     quorum::Handle,
     replication::Partitions,
 };
+
+/// The readiness check that passes once the controller has registered and unfenced this broker.
+pub(crate) const REGISTRATION: &str = "registration";
 
 /// How long the controller may take for one answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,51 +64,24 @@ fn remedy(refusal: ResponseError) -> String {
 
 /// Where clients reach this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Endpoint {
-    pub(super) name: String,
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) protocol: SecurityProtocol,
+pub(crate) struct Endpoint {
+    pub(crate) name: String,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) protocol: SecurityProtocol,
 }
 
 /// What this node tells the cluster of itself.
 #[derive(Debug, Clone)]
-pub(super) struct Registration {
-    pub(super) endpoints: Vec<Endpoint>,
+pub(crate) struct Registration {
+    pub(crate) endpoints: Vec<Endpoint>,
     /// Where other nodes reach this one; none for a node that is alone.
-    pub(super) cluster: Option<Address>,
-    pub(super) directories: Vec<DirectoryId>,
-    pub(super) incarnation: Uuid,
+    pub(crate) cluster: Option<Address>,
+    pub(crate) directories: Vec<DirectoryId>,
+    pub(crate) incarnation: Uuid,
     /// Its logs were closed in order, so that it may lead what it led.
-    pub(super) was_clean: bool,
-    pub(super) release: Release,
-}
-
-/// What the node advertises; a port of 0 stands for the one that was bound.
-pub(super) fn endpoints<L: Listener>(
-    config: &NodeConfig,
-    listeners: &[(String, L)],
-) -> Result<Vec<Endpoint>, StartError> {
-    let mut endpoints = Vec::with_capacity(listeners.len());
-    for advertised in &config.advertised_listeners {
-        let bound = listeners.iter().find(|(name, _)| *name == advertised.name);
-        let port = match (advertised.port, bound) {
-            (0, Some((name, listener))) => {
-                let address = listener.local_addr();
-                address
-                    .map_err(|source| StartError::Listener { name: name.clone(), source })?
-                    .port()
-            }
-            (port, _) => port,
-        };
-        endpoints.push(Endpoint {
-            name: advertised.name.clone(),
-            host: advertised.host.clone(),
-            port,
-            protocol: advertised.protocol,
-        });
-    }
-    Ok(endpoints)
+    pub(crate) was_clean: bool,
+    pub(crate) release: Release,
 }
 
 /// How long a refusal may last that time may cure.
@@ -127,12 +101,12 @@ const SILENCE: Duration = Duration::from_secs(2);
 
 /// Registers the broker, renews its lease and performs its controlled shutdown.
 #[derive(Clone)]
-pub(super) struct Lifecycle {
-    pub(super) config: DynamicConfig,
-    pub(super) published: Published,
-    pub(super) partitions: Arc<Partitions>,
-    pub(super) quorum: Handle,
-    pub(super) controllers: Controllers,
+pub(crate) struct Lifecycle {
+    pub(crate) config: DynamicConfig,
+    pub(crate) published: Published,
+    pub(crate) partitions: Arc<Partitions>,
+    pub(crate) quorum: Handle,
+    pub(crate) controllers: Controllers,
 }
 
 impl Lifecycle {
@@ -140,7 +114,7 @@ impl Lifecycle {
     ///
     /// # Errors
     /// If the controller rejects the registration.
-    pub(super) async fn register_at_startup(
+    pub(crate) async fn register_at_startup(
         &self,
         registration: &Registration,
         readiness: &Readiness,
@@ -168,7 +142,7 @@ impl Lifecycle {
     }
 
     /// Registers this node and waits until it is unfenced: from then on it may lead.
-    pub(super) async fn register(
+    pub(crate) async fn register(
         &self,
         registration: &Registration,
     ) -> Result<BrokerEpoch, RegistrationError> {
@@ -295,7 +269,7 @@ impl Lifecycle {
 
     /// Asks the controller to move this broker's leaderships to other brokers, if there are any, so
     /// that clients need not wait for its lease to expire.
-    pub(super) async fn controlled_shutdown(&self) {
+    pub(crate) async fn controlled_shutdown(&self) {
         let image = self.published.image();
         let node = self.config.node_id();
         // Also where it is fenced for all it knows: a heartbeat that undoes that may be on its way.
@@ -351,7 +325,7 @@ impl Lifecycle {
     }
 
     /// Keeps the lease of this node alive until it stops.
-    pub(super) async fn heartbeat(
+    pub(crate) async fn heartbeat(
         self,
         registration: Registration,
         mut epoch: BrokerEpoch,

@@ -40,15 +40,15 @@ pub enum NodeFailure {
 }
 
 /// Detects log directory failures that the node cannot survive.
-pub(super) struct FailureMonitor {
-    pub(super) config: DynamicConfig,
-    pub(super) published: Published,
-    pub(super) partitions: Arc<Partitions>,
+pub(crate) struct FailureMonitor {
+    pub(crate) config: DynamicConfig,
+    pub(crate) published: Published,
+    pub(crate) partitions: Arc<Partitions>,
 }
 
 impl FailureMonitor {
     /// Waits until the node must exit, and returns the reason.
-    pub(super) async fn watch(&self) -> NodeFailure {
+    pub(crate) async fn watch(&self) -> NodeFailure {
         let partitions = &self.partitions;
         let mut failures = partitions.failures();
         let mut seen = 0;

@@ -18,25 +18,25 @@ use crate::{
 
 /// The shards of the offsets topic that this node leads.
 #[derive(Debug, Default)]
-pub(super) struct LedShards {
+pub(crate) struct LedShards {
     offsets_topic: Option<TopicId>,
     shards: BTreeMap<PartitionIndex, LeaderEpoch>,
 }
 
 /// Applies metadata updates to the components of the broker, then publishes them.
 #[derive(Clone)]
-pub(super) struct Publisher {
-    pub(super) config: DynamicConfig,
-    pub(super) published: Published,
-    pub(super) recently_fenced: RecentlyFenced,
-    pub(super) partitions: Arc<Partitions>,
-    pub(super) groups: Groups,
-    pub(super) quorum: Handle,
+pub(crate) struct Publisher {
+    pub(crate) config: DynamicConfig,
+    pub(crate) published: Published,
+    pub(crate) recently_fenced: RecentlyFenced,
+    pub(crate) partitions: Arc<Partitions>,
+    pub(crate) groups: Groups,
+    pub(crate) quorum: Handle,
 }
 
 impl Publisher {
     /// Applies the first image.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         &self,
         updates: &mut Subscription<MetadataImage>,
     ) -> Result<LedShards, OpenError> {
@@ -48,7 +48,7 @@ impl Publisher {
     }
 
     /// Applies updates until the quorum stops.
-    pub(super) async fn run(self, mut updates: Subscription<MetadataImage>, mut led: LedShards) {
+    pub(crate) async fn run(self, mut updates: Subscription<MetadataImage>, mut led: LedShards) {
         while let Some(update) = updates.next().await {
             if let Err(error) = self.apply(update, &mut led).await {
                 warn!(%error, "cannot apply a metadata update; no further updates are applied");

@@ -5,22 +5,22 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Bytes that went and that the rate does not allow for yet.
-pub(super) struct Pace {
+pub(crate) struct Pace {
     debt_bytes: f64,
     since: Instant,
 }
 
 impl Pace {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { debt_bytes: 0.0, since: Instant::now() }
     }
 
-    pub(super) fn spend(&mut self, bytes: u64) {
+    pub(crate) fn spend(&mut self, bytes: u64) {
         self.debt_bytes += bytes as f64;
     }
 
     /// How long to wait at `rate` bytes a second before anything more is read.
-    pub(super) fn wait(&mut self, rate: f64) -> Option<Duration> {
+    pub(crate) fn wait(&mut self, rate: f64) -> Option<Duration> {
         let now = Instant::now();
         let passed = now.duration_since(self.since).as_secs_f64();
         self.since = now;

@@ -22,7 +22,7 @@ const TICK: Duration = Duration::from_millis(200);
 const WAIT: Duration = Duration::from_millis(20);
 
 /// Runs until the node stops.
-pub(super) async fn run(
+pub(crate) async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     mut stop: watch::Receiver<bool>,

@@ -16,7 +16,7 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Serves replica streams and spawns the replication tasks, which run until they are aborted.
-pub(super) fn start(cluster: &Cluster, partitions: &Arc<Partitions>, tasks: &mut JoinSet<()>) {
+pub(crate) fn start(cluster: &Cluster, partitions: &Arc<Partitions>, tasks: &mut JoinSet<()>) {
     // Weak, because the partitions hold the cluster to open streams.
     let weak = Arc::downgrade(partitions);
     cluster.serve_replicas(Box::new(move |class, stream| {

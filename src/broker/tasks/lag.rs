@@ -24,11 +24,11 @@ const MOST: usize = 10_000;
 
 /// The newest copy. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct GroupLag(Arc<Mutex<Arc<Vec<CommittedOffsets>>>>);
+pub(crate) struct GroupLag(Arc<Mutex<Arc<Vec<CommittedOffsets>>>>);
 
 impl GroupLag {
     /// Keeps the copy fresh until the node stops.
-    pub(super) async fn follow(self, groups: Groups, mut stop: watch::Receiver<bool>) {
+    pub(crate) async fn follow(self, groups: Groups, mut stop: watch::Receiver<bool>) {
         loop {
             let committed = groups.committed_offsets().await;
             *self.0.lock() = Arc::new(committed);
@@ -40,7 +40,7 @@ impl GroupLag {
     }
 
     /// Adds the lag of every group on every partition that is led here.
-    pub(super) fn render(
+    pub(crate) fn render(
         &self,
         image: &MetadataImage,
         partitions: &Partitions,

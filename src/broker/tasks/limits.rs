@@ -19,7 +19,7 @@ const CREATION_RATE: &str = "max.connection.creation.rate";
 const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
 /// The limits as they are set now.
-pub(super) fn limits(config: &DynamicConfig, image: &MetadataImage) -> Limits {
+pub(crate) fn limits(config: &DynamicConfig, image: &MetadataImage) -> Limits {
     let by_listener = of_listeners(config.node(), image);
     let config = config.current();
     let defaults = Limits::default();
@@ -81,7 +81,7 @@ fn of_listeners(
 }
 
 /// Applies configuration changes to the server until the task is aborted.
-pub(super) async fn follow<H: Handler>(
+pub(crate) async fn follow<H: Handler>(
     mut changes: watch::Receiver<()>,
     config: DynamicConfig,
     published: Published,

@@ -20,7 +20,7 @@ const TICK: Duration = Duration::from_millis(500);
 const SAY_EVERY: Duration = Duration::from_secs(600);
 
 /// Runs until the node stops.
-pub(super) async fn run(
+pub(crate) async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     published: Published,

@@ -42,7 +42,7 @@ const TICK: Duration = Duration::from_secs(1);
 const ROOM: Duration = Duration::from_secs(300);
 
 /// What compaction counts.
-pub(super) struct Metrics {
+pub(crate) struct Metrics {
     runs: Counter,
     failures: Counter,
     read_bytes: Counter,
@@ -54,7 +54,7 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         describe_counter!("ottla_compactions_total", "Completed log compactions.");
         describe_counter!("ottla_compactions_failed_total", "Failed log compactions.");
         describe_counter!("ottla_compaction_read_bytes_total", "Bytes of segments compacted.");
@@ -123,7 +123,7 @@ struct Cleaner {
 }
 
 /// Runs until the node stops.
-pub(super) async fn run(
+pub(crate) async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     clock: Arc<dyn Clock>,

@@ -1,0 +1,20 @@
+//! A broker's background tasks: registration and heartbeats, applying metadata, log maintenance and
+//! metrics collection.
+//!
+//! Each task takes the handles that it uses, and `node` starts it. No task depends on the request
+//! layer.
+
+pub(crate) mod assignments;
+pub(crate) mod cleaner;
+pub(crate) mod collector;
+pub(crate) mod failure;
+pub(crate) mod lag;
+pub(crate) mod lifecycle;
+pub(crate) mod limits;
+pub(crate) mod maintenance;
+pub(crate) mod metadata_publisher;
+pub(crate) mod moves;
+mod pace;
+pub(crate) mod replacement;
+pub(crate) mod replicate;
+pub(crate) mod sizes;
