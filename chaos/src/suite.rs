@@ -155,7 +155,9 @@ pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     // Whoever asked a disk may be killed before it is answered.
     let quiet = "fuser=off".parse().context("a directive of our own")?;
-    log.with_env_filter(EnvFilter::from_default_env().add_directive(quiet)).init();
+    let directives = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
+    let filter = EnvFilter::new(ottla::base::log_targets::to_targets(&directives));
+    log.with_env_filter(filter.add_directive(quiet)).init();
     let scenario = scenario(&args)?;
     if let Some(problem) = scenario.problem() {
         bail!(problem);
