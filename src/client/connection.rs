@@ -137,7 +137,7 @@ impl Pending {
         self.answer().await
     }
 
-    /// As [`Pending::wait`], and may be dropped and called again until it has answered.
+    /// Waits for the response. Cancel-safe: it may be dropped and called again until it returns.
     pub async fn answer(&mut self) -> Result<Bytes, ClientError> {
         let reply = tokio::select! {
             biased;
