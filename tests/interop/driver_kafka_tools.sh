@@ -15,8 +15,6 @@ compacted="$topic-compacted"
 
 tool() {
   local class=org.apache.kafka.tools.$1
-  # The one that has not moved there from the broker's jar.
-  if [ "$1" = ConfigCommand ]; then class=kafka.admin.ConfigCommand; fi
   shift
   timeout 90 java -XX:TieredStopAtLevel=1 -Xshare:auto -cp "$lib/*" "$class" "$@"
 }
