@@ -1,12 +1,21 @@
 //! The security model that the broker, the client and the command line share: principals,
-//! resources and ACLs. It does no I/O.
+//! resources, ACLs and the messages of the SASL mechanisms. It does no I/O.
 
 pub mod acl;
+pub mod jaas;
+mod mechanism;
+pub mod plain;
 mod principal;
+mod properties;
 mod resource;
+pub mod scram;
+mod secret;
 
+pub use mechanism::{Mechanism, UnknownMechanism};
 pub use principal::{Principal, PrincipalError};
+pub use properties::{Properties, PropertyError};
 pub use resource::{CLUSTER_NAME, Operation, Resource, ResourceType};
+pub use secret::{Secret, constant_time_eq, random_bytes};
 
 /// Defines an enum whose variants have Kafka's wire codes and names.
 macro_rules! wire_enum {

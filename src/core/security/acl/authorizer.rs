@@ -69,6 +69,13 @@ impl Authorizer {
         })
     }
 
+    /// Adds principals that may do everything.
+    #[must_use]
+    pub fn with_super_users(mut self, principals: impl IntoIterator<Item = Principal>) -> Self {
+        self.super_users.extend(principals);
+        self
+    }
+
     /// Decides `operation` on `resource` for `principal` connected from `address`.
     #[must_use]
     pub fn decide<'a>(
