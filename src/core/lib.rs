@@ -8,3 +8,5 @@ pub mod config;
 pub mod protocol;
 #[doc(hidden)]
 pub mod security;
+#[doc(hidden)]
+pub mod tls;
