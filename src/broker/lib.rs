@@ -4,6 +4,8 @@
 //! marked `#[doc(hidden)]` are public only for the `ottla` command line and may change.
 
 pub mod api;
+mod audit;
+mod auth;
 #[cfg(test)]
 mod captured_logs;
 pub mod cert;

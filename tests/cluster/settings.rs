@@ -272,10 +272,7 @@ async fn a_node_does_not_start_with_security_that_it_cannot_enforce() {
     let output = timeout(LONG, output).await.expect("the node started").unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{text}");
-    assert!(
-        text.contains("requires TLS and SASL") && text.contains("StandardAuthorizer"),
-        "{text}"
-    );
+    assert!(text.contains("requires TLS") && text.contains("StandardAuthorizer"), "{text}");
     assert!(!dir.path().join("data").exists());
 
     let settings = [("authorizer.class.name", "a.B")];

@@ -259,17 +259,33 @@ impl<'a> Launch<'a> {
             release,
             fatal: Arc::new(|fatal| panic!("fatal quorum error: {fatal}")),
         };
-        let listener =
-            TcpListener::reserve("127.0.0.1:0".parse().unwrap(), SocketBuffers::default()).unwrap();
-        let address = listener.local_addr().unwrap();
+        let reserve = |name: &String| {
+            let address = "127.0.0.1:0".parse().unwrap();
+            (name.clone(), TcpListener::reserve(address, SocketBuffers::default()).unwrap())
+        };
+        let listeners: Vec<_> = config.listeners.iter().map(|one| reserve(&one.name)).collect();
+        let addresses =
+            listeners.iter().map(|(name, one)| (name.clone(), one.local_addr().unwrap()));
+        let addresses: Vec<_> = addresses.collect();
+        let address = addresses[0].1;
         let node = tokio::spawn(async move {
             // Tasks of the previous incarnation can hold a directory lock briefly after its stop.
             for directory in seams.directories.iter().chain(&seams.metadata) {
                 eventually("the directory is unlocked", || directory.lock().ok().map(drop)).await;
             }
-            Node::start(config, seams, vec![("PLAINTEXT".to_owned(), listener)]).await
+            Node::start(config, seams, listeners).await
         });
         let machine = machine.clone();
-        StartingNode { operator, readiness, address, registry, log_io, port, machine, node }
+        StartingNode {
+            operator,
+            readiness,
+            address,
+            addresses,
+            registry,
+            log_io,
+            port,
+            machine,
+            node,
+        }
     }
 }

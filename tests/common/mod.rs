@@ -7,6 +7,7 @@ mod machine;
 mod node;
 mod port;
 mod resolver;
+pub(crate) mod secure;
 mod wait;
 mod wire;
 

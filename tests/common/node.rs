@@ -31,6 +31,7 @@ pub(crate) struct StartingNode {
     pub(crate) readiness: Readiness,
     /// The client listener. It rejects connections until the node serves.
     pub(crate) address: SocketAddr,
+    pub(super) addresses: Vec<(String, SocketAddr)>,
     pub(super) registry: Registry,
     pub(super) log_io: Blocking,
     pub(super) port: Option<Port>,
@@ -65,12 +66,14 @@ impl StartingNode {
     }
 
     pub(super) async fn try_serves(self) -> Result<TestNode, StartError> {
-        let Self { operator, readiness, address, registry, log_io, port, machine, node } = self;
+        let Self { operator, readiness, address, addresses, registry, log_io, port, machine, node } =
+            self;
         let node = timeout(LONG, node).await.expect("the node did not start").unwrap()?;
         Ok(TestNode {
             shared_client: new_client(&node),
             node,
             address,
+            addresses,
             registry,
             readiness,
             log_io,
@@ -84,8 +87,9 @@ impl StartingNode {
 /// A node that serves clients.
 pub(crate) struct TestNode {
     pub(crate) node: Node,
-    /// The client listener.
+    /// The first client listener.
     pub(crate) address: SocketAddr,
+    addresses: Vec<(String, SocketAddr)>,
     /// A client that keeps its connections and metadata cache between calls.
     pub(crate) shared_client: Client,
     pub(crate) registry: Registry,
@@ -128,6 +132,15 @@ impl TestNode {
         TcpStream::connect(self.address).await.unwrap()
     }
 
+    /// The address of a listener in the node's settings.
+    pub(crate) fn address_of(&self, listener: &str) -> SocketAddr {
+        self.addresses.iter().find(|(name, _)| name == listener).expect("no such listener").1
+    }
+
+    pub(crate) async fn connect_to(&self, listener: &str) -> TcpStream {
+        TcpStream::connect(self.address_of(listener)).await.unwrap()
+    }
+
     /// Asserts that the node responds to a valid request on a new connection.
     pub(crate) async fn assert_serves(&self) {
         let response = call(&mut self.connect().await, &ApiVersionsRequest::default(), 0).await;
@@ -137,7 +150,7 @@ impl TestNode {
 
     /// Runs the `ottla` binary against this node. `arguments` are separated by spaces.
     pub(crate) async fn command(&self, arguments: &str) -> CommandOutput {
-        let servers: Vec<_> = self.node.bootstrap_servers().collect();
+        let servers: Vec<_> = self.node.bootstrap_servers().take(1).collect();
         let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
         command.args(["--bootstrap-server", &servers.join(",")]).args(arguments.split(' '));
         let output = timeout(LONG, command.kill_on_drop(true).output()).await;
@@ -287,7 +300,7 @@ pub(crate) fn record(key: &str, value: Option<Vec<u8>>, timestamp_ms: i64) -> Re
 
 fn new_client(node: &Node) -> Client {
     let config = ClientConfig {
-        bootstrap: node.bootstrap_servers().collect(),
+        bootstrap: node.bootstrap_servers().take(1).collect(),
         operation_timeout: LONG / 2,
         ..ClientConfig::default()
     };

@@ -5,9 +5,9 @@ use kafka_protocol::{
     messages::{RequestHeader, ResponseHeader},
     protocol::{Decodable, Encodable, HeaderVersion, Request},
 };
+use ottla::client::Stream;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
     time::timeout,
 };
 
@@ -31,11 +31,12 @@ pub(crate) fn frame<R: Request>(request: &R, version: i16) -> Vec<u8> {
 
 /// Sends a request and waits for its response.
 pub(crate) async fn call<R: Request>(
-    stream: &mut TcpStream,
+    stream: &mut impl Stream,
     request: &R,
     version: i16,
 ) -> R::Response {
     stream.write_all(&frame(request, version)).await.unwrap();
+    stream.flush().await.unwrap();
     let mut bytes = receive(stream).await.expect("the connection was closed");
     let header = R::Response::header_version(version);
     ResponseHeader::decode(&mut bytes, header).unwrap();
@@ -43,7 +44,7 @@ pub(crate) async fn call<R: Request>(
 }
 
 /// The next response, or `None` if the node closed the connection.
-pub(crate) async fn receive(stream: &mut TcpStream) -> Option<Bytes> {
+pub(crate) async fn receive(stream: &mut impl Stream) -> Option<Bytes> {
     let read = async {
         let length = stream.read_u32().await.ok()?;
         let mut bytes = vec![0; length as usize];

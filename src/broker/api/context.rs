@@ -17,6 +17,8 @@ use super::{
     validate::ValidationSlots,
 };
 use crate::{
+    audit::Audit,
+    auth::Authenticator,
     base::{Clock, NodeId},
     cluster::{
         Cluster, Controllers, LeaderError,
@@ -69,6 +71,8 @@ pub struct Shared {
     pub(crate) listeners: OnceLock<ListenerControl>,
     /// `None` if every operation is allowed.
     pub(super) authorizer: Option<Authorizer>,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) audit: Audit,
     pub(super) fetch_sessions: FetchSessions,
     pub(super) producer_ids: ProducerIds,
     pub(super) recently_fenced: RecentlyFenced,
@@ -98,7 +102,8 @@ impl Context {
     #[must_use]
     pub fn new(parts: ContextParts) -> Self {
         let config = DynamicConfig::new(Arc::clone(&parts.node), &parts.published.image());
-        Self::with_state(parts, config, RecentlyFenced::default())
+        let (authenticator, audit) = Default::default();
+        Self::with_state(parts, config, RecentlyFenced::default(), authenticator, audit)
     }
 
     /// Creates a context that reads state which the metadata publisher keeps up to date.
@@ -106,6 +111,8 @@ impl Context {
         parts: ContextParts,
         config: DynamicConfig,
         recently_fenced: RecentlyFenced,
+        authenticator: Authenticator,
+        audit: Audit,
     ) -> Self {
         let slots = config.current().max_incremental_fetch_session_cache_slots;
         let limits = Limits {
@@ -117,6 +124,8 @@ impl Context {
         let producer_ids = ProducerIds::default();
         Self(Arc::new(Shared {
             authorizer: parts.node.authorizer(),
+            authenticator,
+            audit,
             parts,
             config,
             listeners: OnceLock::new(),

@@ -1,26 +1,30 @@
 //! The start of the request pipeline: decodes a frame under the memory guard, attaches the caller,
-//! and passes the request to the [`table`].
-
-use std::sync::Arc;
+//! and passes the request to the [`Session`] if it belongs to a login, otherwise to the [`table`].
 
 use tracing::debug;
 
 use super::{
     Context,
     reply::without_length,
-    request::{Caller, RequestContext},
+    request::RequestContext,
+    session::{Route, Session},
     table,
 };
 use crate::{
     config::SecurityProtocol,
-    net::{CloseReason, Connection, Frame, Handler, Reply, RequestMemory, Started},
+    net::{
+        CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Reply, RequestMemory,
+        Started,
+    },
     protocol::{
-        api::{self, Request},
-        messages::ApiKey,
+        api,
+        messages::{ApiKey, RequestKind},
     },
     replication::Carrier,
-    security::Principal,
 };
+
+/// The memory that a decoded request may take before the login, in addition to its frame.
+const LOGIN_DECODED_MAX_BYTES: usize = 4 << 10;
 
 /// Handles the requests of client connections.
 #[derive(Debug, Clone)]
@@ -36,37 +40,54 @@ impl Api {
     }
 }
 
-/// The state of one connection.
-#[derive(Debug)]
-pub struct Session {
-    caller: Arc<Caller>,
-    /// The security protocol of the connection's listener.
-    protocol: SecurityProtocol,
-}
-
 impl Handler for Api {
     type Session = Session;
 
     fn open(&self, connection: Connection) -> Session {
-        self.open_with_protocol(connection, SecurityProtocol::Plaintext)
+        self.open_secured(connection, SecurityProtocol::Plaintext.into())
     }
 
-    fn open_with_protocol(&self, connection: Connection, protocol: SecurityProtocol) -> Session {
-        let Connection { peer: address, listener, .. } = connection;
-        let caller = Arc::new(Caller { principal: Principal::anonymous(), address, listener });
-        Session { caller, protocol }
+    fn open_secured(&self, connection: Connection, security: ConnectionSecurity) -> Session {
+        Session::new(&self.context, connection, security)
+    }
+
+    fn gate(&self, session: &Session) -> Gate {
+        session.gate()
+    }
+
+    /// A re-authentication has a deadline, which must not run while a long poll delays it.
+    fn is_barrier(&self, request: &Frame) -> bool {
+        request.api_key() == Some(ApiKey::SaslHandshake as i16)
     }
 
     async fn start(&self, session: &Session, frame: Frame, memory: &mut RequestMemory) -> Started {
-        // No connection can authenticate, so only a listener that requires nothing may serve.
-        if session.protocol != SecurityProtocol::Plaintext {
-            return Reply::Close(CloseReason::NotAuthenticated).into();
+        let route = session.route(frame.api_key());
+        match route {
+            Route::Reject(cause) => return session.reject(&self.context, cause).into(),
+            Route::RawToken => {
+                return session.authenticate_raw(&self.context, &frame.payload).await.into();
+            }
+            Route::Table | Route::Handshake | Route::Authenticate => {}
         }
-        let frame_bytes = frame.payload.len();
-        let request = match decode(frame, memory).await {
+        let (caller, frame_bytes) = (session.caller(), frame.payload.len());
+        let decoded = match api::check_request(frame.payload) {
+            Ok(checked)
+                if checked.memory_bytes() > LOGIN_DECODED_MAX_BYTES
+                    && session.gate().login_deadline.is_some() =>
+            {
+                return session.reject(&self.context, "a login request has too many fields").into();
+            }
+            Ok(checked) => {
+                // The decoded form can be many times larger than the frame.
+                memory.grow(checked.memory_bytes()).await;
+                checked.decode()
+            }
+            Err(error) => Err(error),
+        };
+        let request = match decoded {
             Ok(request) => request,
             Err(error) => {
-                debug!(peer = %session.caller.address, %error, "cannot decode a request");
+                debug!(peer = %caller.address, %error, "cannot decode a request");
                 return undecodable(&error).into();
             }
         };
@@ -77,7 +98,7 @@ impl Handler for Api {
             .then(|| Carrier { bytes: frame_bytes, memory: Some(memory.share()) });
         let context = RequestContext {
             shared: self.context.clone(),
-            caller: Arc::clone(&session.caller),
+            caller,
             // A copy, because a slice would keep the whole frame in memory.
             client_id: request.header.client_id.as_deref().unwrap_or_default().into(),
             key,
@@ -85,15 +106,16 @@ impl Handler for Api {
             correlation_id: request.correlation_id(),
             carrier: carrier.unwrap_or_default(),
         };
-        table::dispatch(context, request.body).await
+        match (route, request.body) {
+            (Route::Handshake, RequestKind::SaslHandshake(request)) => {
+                session.handshake(&context, &request).await.into()
+            }
+            (Route::Authenticate, RequestKind::SaslAuthenticate(request)) => {
+                session.authenticate(&context, &request).await.into()
+            }
+            (_, body) => table::dispatch(context, body).await,
+        }
     }
-}
-
-/// Decodes a request once there is memory for its decoded form, which can be many times larger.
-async fn decode(frame: Frame, memory: &mut RequestMemory) -> Result<Request, api::DecodeError> {
-    let checked = api::check_request(frame.payload)?;
-    memory.grow(checked.memory_bytes()).await;
-    checked.decode()
 }
 
 fn undecodable(error: &api::DecodeError) -> Reply {

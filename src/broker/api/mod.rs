@@ -39,6 +39,7 @@ mod quorum;
 mod reject;
 mod reply;
 mod request;
+mod session;
 mod table;
 mod timestamps;
 mod topics;

@@ -2,10 +2,10 @@
 
 use std::{net::SocketAddr, ops::Deref, sync::Arc};
 
-use tracing::debug;
-
 use super::{Context, error::WireError, reject::Reject};
 use crate::{
+    audit::{Event, Kind},
+    config::SecurityProtocol,
     controller::{ControllerRequest, Requester},
     protocol::messages::ApiKey,
     replication::Carrier,
@@ -19,6 +19,11 @@ pub(super) struct Caller {
     pub(super) address: SocketAddr,
     /// The name of the listener that accepted the connection.
     pub(super) listener: Arc<str>,
+    #[allow(dead_code)]
+    pub(super) protocol: SecurityProtocol,
+    /// Whether the client logged in with a delegation token.
+    #[allow(dead_code)]
+    pub(super) is_token: bool,
 }
 
 /// The first argument of every handler. It dereferences to the node's [`Context`].
@@ -117,8 +122,17 @@ impl RequestContext {
         if self.may(operation, resource) {
             return Ok(());
         }
-        let Caller { principal, address, .. } = &*self.caller;
-        debug!(?principal, %address, api = ?self.key, %operation, %resource, "denied an operation");
+        let Caller { principal, address, listener, .. } = &*self.caller;
+        self.audit.record(Event {
+            kind: Kind::Denial,
+            succeeded: false,
+            principal: Some(principal.clone()),
+            address: *address,
+            listener: Arc::clone(listener),
+            action: format!("{:?}", self.key),
+            resource: resource.to_string(),
+            detail: format!("needs {operation}"),
+        });
         let message = format!("{principal} needs an ACL for {operation} on this {}", resource.kind);
         Err(WireError::new(resource.kind.denied(), message))
     }

@@ -19,6 +19,7 @@ use super::{
     discovery, fetch, group_handlers, log_dirs, offsets, produce, producers, quorum,
     reply::Outcome,
     request::RequestContext,
+    session,
 };
 use crate::{
     net::{CloseReason, Reply, Started},
@@ -90,6 +91,7 @@ api_table! {
     SyncGroup: deferred, Group(Read), group_handlers::sync_group;
     DescribeGroups: in_order, Each(Describe), group_handlers::describe_groups;
     ListGroups: in_order, InHandler, group_handlers::list_groups;
+    SaslHandshake: in_order, Anyone, session::unexpected_handshake;
     ApiVersions: in_order, Anyone, discovery::api_versions;
     CreateTopics: in_order, ClusterOr(Create, Each(Create)), admin::create_topics;
     DeleteTopics: in_order, InHandler, admin::delete_topics;
@@ -103,6 +105,7 @@ api_table! {
     AlterConfigs: in_order, Each(AlterConfigs), alter_configs::alter_configs;
     AlterReplicaLogDirs: in_order, Cluster(Alter), log_dirs::alter_replica_log_dirs;
     DescribeLogDirs: in_order, Cluster(Describe), log_dirs::describe_log_dirs;
+    SaslAuthenticate: in_order, Anyone, session::unexpected_authenticate;
     CreatePartitions: in_order, Each(Alter), admin::create_partitions;
     DeleteGroups: in_order, Each(Delete), group_handlers::delete_groups;
     ElectLeaders: in_order, Cluster(Alter), cluster::elect_leaders;

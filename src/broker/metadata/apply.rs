@@ -81,6 +81,7 @@ impl MetadataDelta {
             }
             Record::Pin(record) => self.set_pins(record),
             Record::AccessControlEntry(record) => self.change_acl(record),
+            Record::UserScramCredential(record) => self.change_scram_credential(record),
             Record::NoOp(_) => {}
             Record::VoterExclusion(record) => {
                 let id = NodeId(record.node_id);

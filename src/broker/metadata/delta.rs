@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::{
     base::{NodeId, PartitionIndex, TopicId, TopicPartition},
-    metadata::{ConfigResource, MetadataImage},
+    metadata::{ConfigResource, MetadataImage, users::CredentialKey},
     security::acl::Acl,
 };
 
@@ -20,6 +20,7 @@ pub struct MetadataDelta {
     pub(super) features: BTreeSet<Arc<str>>,
     /// The ACLs that were created or deleted.
     pub(super) acls: BTreeSet<Acl>,
+    pub(super) scram_credentials: BTreeSet<CredentialKey>,
     pub(super) cluster: bool,
     /// The numbers of requests that are remembered from here on, or no more.
     pub(super) requests: BTreeSet<u64>,
@@ -51,6 +52,7 @@ impl MetadataDelta {
             configs: BTreeMap::new(),
             features: BTreeSet::new(),
             acls: BTreeSet::new(),
+            scram_credentials: BTreeSet::new(),
             cluster: false,
             requests: BTreeSet::new(),
             excluded_voters: BTreeSet::new(),
@@ -109,6 +111,7 @@ impl MetadataDelta {
             && self.configs.is_empty()
             && self.features.is_empty()
             && self.acls.is_empty()
+            && self.scram_credentials.is_empty()
             && !self.cluster
             && self.requests.is_empty()
             && self.excluded_voters.is_empty()
@@ -143,6 +146,7 @@ impl MetadataDelta {
         }
         self.features.extend(later.features);
         self.acls.extend(later.acls);
+        self.scram_credentials.extend(later.scram_credentials);
         self.cluster |= later.cluster;
         self.requests.extend(later.requests);
         self.excluded_voters.extend(later.excluded_voters);

@@ -20,7 +20,8 @@ pub const METADATA_VERSION: &str = "ottla.metadata.version";
 pub const METADATA_VERSION_MIN: i32 = 1;
 /// The newest level that this release reads.
 pub const METADATA_VERSION_MAX: i32 = 3;
-/// The first level with ACLs, and at which requests to the controller carry the client's principal.
+/// The first level with ACLs, users, delegation tokens and quotas, and at which requests to the
+/// controller carry the client's principal.
 pub const SECURITY: i32 = 3;
 /// The level from which on decided requests are remembered.
 pub const REQUESTS: i32 = 2;

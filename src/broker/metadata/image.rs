@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 
+use super::users::CredentialKey;
 use crate::{
     base::{
         BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex,
@@ -14,6 +15,7 @@ use crate::{
         records::{BrokerEndpoint, BrokerFeature, PartitionRecord, RegisterBrokerRecord},
         requests::Requests,
     },
+    security::{acl::Acls, scram::ScramCredential},
 };
 
 /// The directory ids that name no directory (KIP-858).
@@ -339,7 +341,8 @@ pub struct MetadataImage {
     /// Derived: how many partitions there are.
     pub(super) partition_count: usize,
     pub(super) configs: OrdMap<ConfigResource, Overrides>,
-    pub(super) acls: crate::security::acl::Acls,
+    pub(super) acls: Acls,
+    pub(super) scram_credentials: OrdMap<CredentialKey, ScramCredential>,
     pub(super) next_producer_id: ProducerId,
     pub(super) requests: Requests,
     pub(super) excluded_voters: OrdSet<NodeId>,

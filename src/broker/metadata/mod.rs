@@ -31,6 +31,7 @@ pub mod records;
 mod recovery;
 mod requests;
 mod store;
+mod users;
 
 pub use crate::config::CLUSTER_LISTENER;
 pub use delta::{MetadataDelta, TopicDelta};

@@ -12,6 +12,7 @@
 use prost::Message;
 
 pub use super::acls::AccessControlEntryRecord;
+pub use super::users::UserScramCredentialRecord;
 use crate::{
     base::{BrokerEpoch, ClusterId, DirectoryId, NodeId, PartitionIndex, TopicId, TopicPartition},
     metadata::features,
@@ -110,6 +111,9 @@ pub enum Record {
     /// An ACL was created or deleted. Needs [`features::SECURITY`].
     #[prost(message, tag = "16")]
     AccessControlEntry(AccessControlEntryRecord),
+    /// A user's SCRAM credential was set or removed. Needs [`features::SECURITY`].
+    #[prost(message, tag = "17")]
+    UserScramCredential(UserScramCredentialRecord),
 }
 
 macro_rules! into_record {
@@ -139,6 +143,7 @@ into_record! {
     VoterExclusion(VoterExclusionRecord),
     Pin(PinRecord),
     AccessControlEntry(AccessControlEntryRecord),
+    UserScramCredential(UserScramCredentialRecord),
 }
 
 /// The cluster exists. Kafka keeps this id in `meta.properties` alone.
@@ -514,7 +519,7 @@ struct BatchMessage {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct RecordMessage {
-    #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
+    #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
     record: Option<Record>,
 }
 

@@ -52,6 +52,7 @@ const REQUEST: u8 = 8;
 const EXCLUDED_VOTER: u8 = 9;
 const PIN: u8 = 10;
 pub(super) const ACL: u8 = 11;
+pub(super) const SCRAM_CREDENTIAL: u8 = 12;
 
 fn feature_key(name: &str) -> Vec<u8> {
     [&[FEATURE], name.as_bytes()].concat()
@@ -167,6 +168,7 @@ impl MetadataImage {
             .chain(self.features.keys().map(|name| self.write_feature(name)))
             .chain(self.brokers.keys().map(|id| self.write_broker(*id)))
             .chain(self.acls.iter().map(|acl| self.write_acl(acl)))
+            .chain(self.scram_credentials.keys().map(|key| self.write_scram_credential(key)))
             .chain(self.topics.keys().map(|id| self.write_topic(*id)))
             .chain(partitions.map(|at| self.write_partition(at)))
             .chain(configs.map(|(resource, key)| self.write_config(resource, key)))
@@ -277,6 +279,7 @@ impl MetadataDelta {
         writes.extend(self.features.iter().map(|name| after.write_feature(name)));
         writes.extend(self.brokers.iter().map(|id| after.write_broker(*id)));
         writes.extend(self.acls.iter().map(|acl| after.write_acl(acl)));
+        writes.extend(self.scram_credentials.iter().map(|key| after.write_scram_credential(key)));
         for (id, topic) in &self.topics {
             if topic.created || topic.deleted {
                 writes.push(after.write_topic(*id));
@@ -304,6 +307,7 @@ impl MetadataDelta {
         self.topics.clear();
         self.brokers.clear();
         self.acls.clear();
+        self.scram_credentials.clear();
         self.configs.clear();
         self.features.clear();
         self.requests.clear();

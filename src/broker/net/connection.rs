@@ -16,7 +16,7 @@ use std::{
 
 use futures::{
     FutureExt, StreamExt,
-    future::{BoxFuture, Fuse},
+    future::{BoxFuture, Fuse, FusedFuture as _},
     stream::FuturesOrdered,
 };
 use tokio::{
@@ -27,14 +27,16 @@ use tokio::{
 
 use super::{
     Limits,
-    budget::{RequestMemory, Reservation},
+    budget::RequestMemory,
     frame::{FrameReader, ReadError},
-    handler::{CloseReason, Connection, Frame, Handler, Reply, Started},
+    handler::{CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Reply, Started},
     server::Shared,
     stream::{Outgoing, SendFile, split},
     write::{Means, WriteError, write_response},
 };
-use crate::config::SecurityProtocol;
+
+/// The largest request before a login. It fits a Kerberos ticket or an OAuth token with many groups.
+const LOGIN_REQUEST_MAX_BYTES: usize = 48 << 10;
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +51,12 @@ pub(super) enum End {
     Idle,
     #[error("timed out reading a request")]
     SlowRequest,
+    #[error("the client did not log in within ottla.authentication.timeout.ms")]
+    SlowLogin,
+    #[error(
+        "a request before the login is larger than 48 KiB; check the client's security.protocol"
+    )]
+    LargeLogin,
     #[error("the listener was closed")]
     Shutdown,
 }
@@ -98,12 +106,12 @@ impl Future for Waiting {
 pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     shared: &Shared<H>,
     connection: Connection,
-    protocol: SecurityProtocol,
+    security: ConnectionSecurity,
     stream: S,
     send_file: Option<SendFile<S>>,
     mut shutdown: watch::Receiver<Option<Instant>>,
 ) -> End {
-    let session = shared.handler.open_with_protocol(connection, protocol);
+    let session = shared.handler.open_secured(connection, security);
     let limits = shared.limits.load_full();
     let (mut incoming, outgoing) = split(stream, send_file);
     let mut outgoing = Some(outgoing);
@@ -111,6 +119,10 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     let mut waiting = FuturesOrdered::<Waiting>::new();
     let mut outbox = VecDeque::new();
     let mut starting: Option<BoxFuture<'_, Waiting>> = None;
+    // A barrier request that waits for the responses before it.
+    let mut held: Option<(Frame, RequestMemory)> = None;
+    let mut unmute = pin!(Fuse::terminated());
+    let mut muted_until = None;
     let mut writing = pin!(Fuse::terminated());
     let mut closing: Option<End> = None;
     let mut active_at = Instant::now();
@@ -128,6 +140,10 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                     let half = outgoing.take().expect("checked above");
                     writing.set(send(half, response, receipt, &shared.means).fuse());
                 }
+                Some((Reply::SendThenClose(response, reason), receipt)) => {
+                    outbox.push_front((Reply::Close(reason), None));
+                    outbox.push_front((Reply::Send(response), receipt));
+                }
                 Some((Reply::Silent, receipt)) => shared.finished(receipt, 0),
                 Some((Reply::Close(reason), _)) => {
                     outbox.clear();
@@ -142,11 +158,35 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
         if quiet && let Some(end) = closing.take() {
             return end;
         }
+        if quiet && let Some((frame, memory)) = held.take() {
+            starting = Some(start(shared, &session, frame, memory));
+            continue;
+        }
+        let Gate { login_deadline, muted_until: requested } = shared.handler.gate(&session);
+        if requested > muted_until
+            && let Some(until) = requested
+        {
+            muted_until = requested;
+            unmute.set(sleep_until(until).fuse());
+        }
+        let is_muted = !unmute.is_terminated();
+        let (in_flight_max, request_max_bytes, budget) = match login_deadline {
+            Some(_) => {
+                (1, limits.request_max_bytes.min(LOGIN_REQUEST_MAX_BYTES), &shared.login_budget)
+            }
+            None => {
+                (limits.max_in_flight_requests.max(1), limits.request_max_bytes, &shared.budget)
+            }
+        };
         let in_flight = waiting.len() + outbox.len() + usize::from(outgoing.is_none());
         let reads = closing.is_none()
             && starting.is_none()
-            && in_flight < limits.max_in_flight_requests.max(1);
-        let due = deadline(&reader, quiet, reads, active_at, &limits, &shared.means);
+            && held.is_none()
+            && !is_muted
+            && in_flight < in_flight_max;
+        let is_idle = quiet && !is_muted;
+        let due = deadline(&reader, is_idle, reads, active_at, &limits, &shared.means);
+        let due = login_deadline.map_or(due, |login| login.min(due));
         if due < timer.deadline() {
             timer.as_mut().reset(due);
         }
@@ -168,20 +208,34 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                 starting = None;
                 waiting.push_back(started);
             }
-            read = reader.next(&mut incoming, limits.request_max_bytes, &shared.budget), if reads => {
+            read = reader.next(&mut incoming, request_max_bytes, budget), if reads => {
                 let (frame, memory) = match read {
                     Ok(Some(read)) => read,
                     Ok(None) => continue,
+                    Err(ReadError::Length { length, .. })
+                        if usize::try_from(length).is_ok_and(|n| n <= limits.request_max_bytes) =>
+                    {
+                        return End::LargeLogin;
+                    }
                     Err(error) => return error.into(),
                 };
                 active_at = frame.received_at;
-                starting = Some(start(shared, &session, frame, memory));
+                let memory = RequestMemory::new(budget.clone(), memory, frame.payload.len());
+                if shared.handler.is_barrier(&frame) {
+                    held = Some((frame, memory));
+                } else {
+                    starting = Some(start(shared, &session, frame, memory));
+                }
             }
+            // The time that the connection was muted does not count against the client.
+            () = &mut unmute, if is_muted => active_at = Instant::now(),
             () = &mut timer => {
                 let now = Instant::now();
                 // Bytes that arrived meanwhile have put it off.
-                let due = deadline(&reader, quiet, reads, active_at, &limits, &shared.means);
-                if reader.waits_for_memory() {
+                let due = deadline(&reader, is_idle, reads, active_at, &limits, &shared.means);
+                if login_deadline.is_some_and(|login| now >= login) {
+                    return End::SlowLogin;
+                } else if reader.waits_for_memory() {
                     timer.as_mut().reset(now + shared.means.pace.grace);
                 } else if now >= due {
                     return if reader.partial().is_some() { End::SlowRequest } else { End::Idle };
@@ -205,14 +259,13 @@ fn start<'a, H: Handler>(
     shared: &'a Shared<H>,
     session: &'a H::Session,
     frame: Frame,
-    memory: Reservation,
+    mut memory: RequestMemory,
 ) -> BoxFuture<'a, Waiting> {
     let api_key = frame.api_key();
     let api = shared.metrics.api(api_key);
     api.requests.increment(1);
     api.request_bytes.record(frame.payload.len() as f64);
     let received_at = frame.received_at;
-    let mut memory = RequestMemory::new(shared.budget.clone(), memory, frame.payload.len());
     // What is awaited here is the start; the rest waits beside the requests that follow.
     #[expect(clippy::async_yields_async)]
     Box::pin(async move {

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::budget::RequestMemory;
-use crate::config::SecurityProtocol;
+use crate::{config::SecurityProtocol, security::Principal};
 
 /// Answers the requests of client connections.
 pub trait Handler: Send + Sync + 'static {
@@ -22,10 +22,19 @@ pub trait Handler: Send + Sync + 'static {
     /// A connection has been accepted.
     fn open(&self, connection: Connection) -> Self::Session;
 
-    /// Like [`Handler::open`], with the security protocol of the connection's listener. This is the
-    /// method that the server calls.
-    fn open_with_protocol(&self, connection: Connection, _: SecurityProtocol) -> Self::Session {
+    /// Like [`Handler::open`], with what the listener established. The server calls this method.
+    fn open_secured(&self, connection: Connection, _: ConnectionSecurity) -> Self::Session {
         self.open(connection)
+    }
+
+    /// The current restrictions on a connection. The server reads them after every event on it.
+    fn gate(&self, _: &Self::Session) -> Gate {
+        Gate::default()
+    }
+
+    /// Whether `request` may start only after the responses to all earlier requests have been sent.
+    fn is_barrier(&self, _request: &Frame) -> bool {
+        false
     }
 
     /// Starts to handle `request`.
@@ -54,6 +63,33 @@ pub trait Handler: Send + Sync + 'static {
     fn ends_last(&self, _: &Self::Session) -> bool {
         false
     }
+}
+
+/// What a listener has established about a connection before its first request.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ConnectionSecurity {
+    /// The listener's security protocol.
+    pub protocol: SecurityProtocol,
+    /// The principal of the client's certificate, if it presented one.
+    pub(crate) principal: Option<Principal>,
+}
+
+impl From<SecurityProtocol> for ConnectionSecurity {
+    fn from(protocol: SecurityProtocol) -> Self {
+        Self { protocol, principal: None }
+    }
+}
+
+/// Restrictions on reading a connection.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Gate {
+    /// Set until the client has logged in. Meanwhile its requests must be small and are served one
+    /// at a time, and the connection is closed at this time.
+    pub login_deadline: Option<Instant>,
+    /// No request is read before this time (KIP-219).
+    pub muted_until: Option<Instant>,
 }
 
 /// How a request was started.
@@ -92,6 +128,8 @@ pub enum Reply {
     Silent,
     /// The connection is closed, after the responses to earlier requests have been sent.
     Close(CloseReason),
+    /// The client gets a response, and then the connection is closed.
+    SendThenClose(Response, CloseReason),
 }
 
 impl From<Response> for Reply {

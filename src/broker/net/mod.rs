@@ -31,7 +31,8 @@ use std::{net::IpAddr, time::Duration};
 pub use budget::RequestMemory;
 pub(crate) use control::{ListenError, ListenerCommand, ListenerCommands, ListenerControl};
 pub use handler::{
-    CloseReason, Connection, Frame, Handler, Part, RecordSource, Reply, Response, Started,
+    CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Part, RecordSource, Reply,
+    Response, Started,
 };
 pub use listener::{Listener, SocketBuffers, TcpListener};
 pub(crate) use server::Closing;

@@ -60,6 +60,9 @@ pub(super) struct Shared<H> {
     pub(super) handler: Arc<H>,
     pub(super) limits: ArcSwap<Limits>,
     pub(super) budget: Budget,
+    /// Unbounded, so that clients that have not logged in cannot take memory from those that have.
+    /// Each of them has a small limit instead.
+    pub(super) login_budget: Budget,
     pub(super) means: Means,
     pub(super) metrics: Metrics,
     admission: Arc<Admission>,
@@ -85,6 +88,7 @@ impl<H: Handler> Server<H> {
         let shared = Shared {
             handler,
             budget: Budget::new(limits.request_memory_bytes),
+            login_budget: Budget::new(usize::MAX),
             means: Means { pool: Pool::new(limits.record_buffers), blocking, pace },
             limits: ArcSwap::from_pointee(limits),
             metrics: Metrics::new(),
@@ -187,9 +191,15 @@ impl<H: Handler> Server<H> {
             connections.spawn(async move {
                 let _place = place;
                 shared.metrics.connections.increment(1.0);
-                let end =
-                    connection::serve(&shared, connection, protocol, stream, L::SEND_FILE, stop)
-                        .await;
+                let end = connection::serve(
+                    &shared,
+                    connection,
+                    protocol.into(),
+                    stream,
+                    L::SEND_FILE,
+                    stop,
+                )
+                .await;
                 shared.metrics.connections.decrement(1.0);
                 shared.ended(peer, &end);
             });
@@ -226,13 +236,13 @@ async fn accept<L: Listener, H>(
 impl<H> Shared<H> {
     fn ended(&self, peer: std::net::SocketAddr, end: &End) {
         match end {
-            End::Read(ReadError::Length { .. }) => {
+            End::Read(ReadError::Length { .. }) | End::LargeLogin => {
                 self.metrics.closed_by_limit.increment(1);
                 if let Some(more) = self.misfits.permits() {
                     warn!(%peer, cause = %end, more, "closed a connection");
                 }
             }
-            End::Idle | End::SlowRequest => {
+            End::Idle | End::SlowRequest | End::SlowLogin => {
                 self.metrics.closed_by_limit.increment(1);
                 debug!(%peer, cause = %end, "closed a connection");
             }

@@ -524,8 +524,8 @@ impl Handler for NamesListener {
         String::new()
     }
 
-    fn open_with_protocol(&self, connection: Connection, protocol: SecurityProtocol) -> String {
-        format!("{} {protocol:?}", connection.listener)
+    fn open_secured(&self, connection: Connection, security: ConnectionSecurity) -> String {
+        format!("{} {:?}", connection.listener, security.protocol)
     }
 
     async fn start(&self, session: &String, _: Frame, _: &mut RequestMemory) -> Started {

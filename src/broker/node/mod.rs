@@ -34,6 +34,8 @@ use tracing::{info, warn};
 
 use crate::{
     api::{Api, Context, ContextParts},
+    audit::Audit,
+    auth::Authenticator,
     base::{
         Blocking, BlockingStopped, Clock, ClusterId, DirectoryId, NodeId, host_port, random_uuid,
     },
@@ -198,6 +200,9 @@ pub enum StartError {
     /// A pool has stopped.
     #[error(transparent)]
     Pool(#[from] BlockingStopped),
+    /// A TLS or SASL setting is invalid.
+    #[error(transparent)]
+    Security(Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// How long a stopping node waits for requests under way.
@@ -255,10 +260,16 @@ impl Node {
         deciding: &mut JoinSet<()>,
     ) -> Result<Self, StartError> {
         let mut rng = StdRng::seed_from_u64(seams.seed);
-        check_config(&config).map_err(|source| {
+        let invalid = |source| {
             let name = listeners.first().map(|(name, _)| name.clone()).unwrap_or_default();
             StartError::Listener { name, source }
-        })?;
+        };
+        check_config(&config).map_err(invalid)?;
+        let authenticator = metrics::with_local_recorder(&seams.registry, || {
+            Authenticator::new(config.layers(&(), &()))
+        });
+        let authenticator = authenticator.map_err(|error| StartError::Security(error.into()))?;
+        let audit = Audit::default();
         let directories = directories::open(&config, &seams, &mut rng).await?;
         readiness::follow_directories(directories.logs(), &seams.readiness);
         let (cluster, quorum) =
@@ -404,7 +415,8 @@ impl Node {
             groups,
             seed: rng.random(),
         };
-        let context = Context::with_state(parts, dynamic.clone(), recently_fenced);
+        let context =
+            Context::with_state(parts, dynamic.clone(), recently_fenced, authenticator, audit);
         let api = Arc::new(Api::new(context.clone()));
         let changes = dynamic.subscribe();
         let limits = limits::limits(&dynamic, &published.image(), &seams.log_io).await;

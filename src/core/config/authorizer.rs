@@ -1,7 +1,7 @@
 //! The keys that enable and tune the authorizer.
 
 use super::NodeConfig;
-use crate::security::{PrincipalError, acl::Authorizer};
+use crate::security::{Principal, PrincipalError, acl::Authorizer};
 
 pub(super) const CLASS: &str = "authorizer.class.name";
 pub(super) const SUPER_USERS: &str = "super.users";
@@ -27,8 +27,10 @@ impl NodeConfig {
         let value = |key| self.settings.get(key).map_or("", |text: &String| text.trim());
         let allow_if_no_acl = value(ALLOW_IF_NO_ACL).eq_ignore_ascii_case("true");
         // Startup rejects an invalid list. If that check was bypassed, only ACLs grant rights.
-        let authorizer =
-            || Authorizer::new(value(SUPER_USERS), allow_if_no_acl).unwrap_or_default();
+        let authorizer = || {
+            let listed = Authorizer::new(value(SUPER_USERS), allow_if_no_acl).unwrap_or_default();
+            listed.with_super_users(self.bootstrap_superuser_name().map(Principal::user))
+        };
         (!value(CLASS).is_empty()).then(authorizer)
     }
 }

@@ -150,6 +150,7 @@ impl Definition {
             || NodeConfig::KEYS.contains(&self.name)
             || ProduceConfig::KEYS.contains(&self.name)
             || super::authorizer::KEYS.contains(&self.name)
+            || super::security::KEYS_IN_EFFECT.contains(&self.name)
             || of_topics(self.name)
     }
 

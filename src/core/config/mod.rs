@@ -18,6 +18,7 @@
 
 mod alter;
 mod audit;
+mod authentication;
 mod authorizer;
 mod broker;
 mod definition;
@@ -41,6 +42,8 @@ pub use alter::{
 };
 #[doc(hidden)]
 pub use audit::{Finding, Ignored, RACK_AWARE_SELECTOR, audit_broker, audit_setting};
+#[doc(hidden)]
+pub use authentication::{Superuser, SuperuserError, read_password};
 pub use broker::BrokerConfig;
 pub use definition::{Definition, Importance, Scope, UpdateMode, ValueType};
 pub use describe::{

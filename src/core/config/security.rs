@@ -6,18 +6,28 @@
 //! Keys that only tune a feature, such as `ssl.keystore.location`, are not listed.
 //! Kafka ignores them too until a listener uses them, so they count as unused.
 
+use super::authentication;
 use super::authorizer::{self, STANDARD_AUTHORIZER};
 use super::definition::Scope;
 use super::keys::definition;
 use super::listener::{Listener, SecurityProtocol};
 use super::rules::Violation;
 
-/// The protocols that a client listener cannot use.
-const PROTOCOLS: [(SecurityProtocol, &str); 3] = [
-    (SecurityProtocol::Ssl, "TLS"),
-    (SecurityProtocol::SaslPlaintext, "SASL"),
-    (SecurityProtocol::SaslSsl, "TLS and SASL"),
+/// The authentication keys that have an effect.
+pub(super) const KEYS_IN_EFFECT: &[&str] = &[
+    authentication::FAILED_LOGIN_DELAY,
+    authentication::LOGIN_TIMEOUT,
+    authentication::SUPERUSER_NAME,
+    authentication::SUPERUSER_PASSWORD_FILE,
+    "connections.max.reauth.ms",
+    "sasl.enabled.mechanisms",
+    "sasl.jaas.config",
+    "sasl.server.callback.handler.class",
 ];
+
+/// The protocols that a client listener cannot use.
+const PROTOCOLS: [(SecurityProtocol, &str); 2] =
+    [(SecurityProtocol::Ssl, "TLS"), (SecurityProtocol::SaslSsl, "TLS")];
 
 /// The keys that request a protection unless they are empty or have their default value, each with
 /// the consequence of ignoring it.

@@ -3,3 +3,4 @@
 mod acls;
 mod every_api;
 mod requests;
+mod sasl;

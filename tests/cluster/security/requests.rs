@@ -6,7 +6,10 @@ use kafka_protocol::{
     messages::{create_acls_request::AclCreation, *},
     protocol::StrBytes,
 };
-use ottla::protocol::{ResponseError, api};
+use ottla::{
+    client::Stream,
+    protocol::{ResponseError, api},
+};
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpSocket, TcpStream},
@@ -70,12 +73,13 @@ pub(super) async fn connect_as_guest(address: SocketAddr) -> TcpStream {
 
 /// Sends a request. `None` means that the node closed the connection.
 pub(super) async fn send(
-    stream: &mut TcpStream,
+    stream: &mut impl Stream,
     key: ApiKey,
     version: i16,
     request: &RequestKind,
 ) -> Option<ResponseKind> {
     stream.write_all(&api::encode_request(key, version, 1, None, request).unwrap()).await.ok()?;
+    stream.flush().await.ok()?;
     Some(api::decode_response(key, version, receive(stream).await?).unwrap().body)
 }
 
@@ -115,6 +119,12 @@ pub(super) fn sample(
     let name = || TopicName(text(topic));
     let group = || GroupId(text("billing"));
     let (request, error): (RequestKind, _) = match key {
+        ApiKey::SaslHandshake => {
+            (SaslHandshakeRequest::default().into(), ResponseError::IllegalSaslState)
+        }
+        ApiKey::SaslAuthenticate => {
+            (SaslAuthenticateRequest::default().into(), ResponseError::IllegalSaslState)
+        }
         ApiKey::Produce => {
             let mut data = message!(
                 produce_request::TopicProduceData,

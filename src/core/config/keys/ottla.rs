@@ -8,6 +8,8 @@ use crate::config::validator::{
 
 definitions! {
     OTTLA:
+    "ottla.authentication.timeout.ms": Int = Some("30000"), at_least(1), Low, ReadOnly,
+        "Time that a client has to complete its TLS handshake, and then its SASL login";
     "ottla.balancer.check.interval.seconds": Int = Some("30"), at_least(1), Medium, ClusterWide,
         "Interval between the controller's checks for unbalanced replicas and leaders";
     "ottla.balancer.concurrent.moves": Int = Some("5"), at_least(1), High, ClusterWide,
@@ -19,6 +21,10 @@ definitions! {
         at_least(0), High, ClusterWide,
         "Rate limit per node for sending and for receiving balancer traffic, in bytes per second; \
          0 for no limit";
+    "ottla.bootstrap.superuser.name": String = None, Any, High, ReadOnly,
+        "Name of the SCRAM user that a new cluster starts with; it counts as one of super.users";
+    "ottla.bootstrap.superuser.password.file": String = None, Any, High, ReadOnly,
+        "File with the first password of ottla.bootstrap.superuser.name";
     "ottla.broker.drain": Boolean = Some("false"), Any, High, PerBroker,
         "Mark this broker for draining, so it receives no new replicas; set by `ottla node \
          decommission`";

@@ -94,8 +94,7 @@ fn security_that_cannot_be_enforced_stops_the_start_and_is_rejected_at_run_time(
     let map = "listener.security.protocol.map";
     let cases: [(&[(&str, &str)], &str); 12] = [
         (&[("listeners", "SSL://h:1")], "listener SSL requires TLS"),
-        (&[("listeners", "sasl_plaintext://h:1")], "listener SASL_PLAINTEXT requires SASL"),
-        (&[("listeners", "PLAINTEXT://h:1,SASL_SSL://h:2")], "requires TLS and SASL"),
+        (&[("listeners", "PLAINTEXT://h:1,SASL_SSL://h:2")], "requires TLS"),
         (&[("listeners", "OUTSIDE://h:1"), (map, "OUTSIDE:SSL")], "listener OUTSIDE requires"),
         (&[(map, "PLAINTEXT:SASL_SSL")], "listener PLAINTEXT requires"),
         (&[("authorizer.class.name", "a.StandardAuthorizer")], "authorizer.class.name"),

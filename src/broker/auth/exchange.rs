@@ -1,0 +1,57 @@
+//! One SASL exchange, whatever its mechanism.
+
+use std::sync::Arc;
+
+use super::{AuthError, Login, passwords::Passwords, scram::Scram};
+use crate::{config::NodeConfig, metadata::MetadataImage, security::plain::PlainMessage};
+
+/// The state that a step reads.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Environment<'a> {
+    #[allow(dead_code)]
+    pub(crate) node: &'a NodeConfig,
+    pub(crate) image: &'a MetadataImage,
+    pub(crate) now_ms: i64,
+}
+
+/// The server's response to one message of the client.
+#[derive(Debug)]
+pub(crate) enum Step {
+    /// The exchange continues.
+    Challenge(Vec<u8>),
+    /// The client is authenticated.
+    Done(Vec<u8>, Login),
+    /// The login has failed, but the mechanism reports that in a challenge first (RFC 7628, 3.2.2).
+    /// The error is the response to the client's next message.
+    #[allow(dead_code)]
+    Fail(Vec<u8>, AuthError),
+}
+
+/// An exchange in progress.
+#[derive(Debug)]
+pub(crate) enum Exchange {
+    Plain(Arc<Passwords>),
+    Scram(Box<Scram>),
+}
+
+impl Exchange {
+    /// Handles the client's next message. Must not be called after any result but a challenge.
+    ///
+    /// # Errors
+    /// If the login has failed.
+    pub(crate) async fn step(
+        &mut self,
+        message: &[u8],
+        environment: Environment<'_>,
+    ) -> Result<Step, AuthError> {
+        match self {
+            Self::Plain(passwords) => {
+                let PlainMessage { user, password } =
+                    PlainMessage::parse(message).map_err(AuthError::new)?;
+                let login = passwords.verify(environment.image, &user, &password).await?;
+                Ok(Step::Done(Vec::new(), login))
+            }
+            Self::Scram(scram) => scram.step(message, environment).await,
+        }
+    }
+}

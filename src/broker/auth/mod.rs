@@ -1,0 +1,149 @@
+//! Verifies who a client is: the server side of the SASL mechanisms, and passwords for HTTP.
+//!
+//! It owns the SASL settings of each listener. Users and tokens are read from the metadata image
+//! that the caller passes in. It knows nothing of Kafka's requests; `api::session` frames the
+//! exchange.
+//!
+//! Invariants: a client cannot tell an unknown user from a wrong password, no error contains a
+//! secret, and no password is hashed on a thread that serves requests.
+
+mod exchange;
+mod listener;
+mod metrics;
+mod passwords;
+mod scram;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+
+use crate::{
+    config::{BrokerLayers, ListenerSet},
+    metadata::MetadataImage,
+    security::{Mechanism, Principal, Secret},
+};
+pub(crate) use exchange::{Environment, Exchange, Step};
+use listener::Settings;
+pub(crate) use listener::{ListenerSasl, SaslConfigError};
+use passwords::Passwords;
+
+/// A verified identity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Login {
+    pub(crate) principal: Principal,
+    /// When the credential expires, in milliseconds since the epoch.
+    pub(crate) expires_at_ms: Option<i64>,
+    /// If the credential is a delegation token, the principal that requested it.
+    pub(crate) token_requester: Option<Principal>,
+}
+
+impl Login {
+    pub(crate) fn user(name: &str) -> Self {
+        Self { principal: Principal::user(name), expires_at_ms: None, token_requester: None }
+    }
+}
+
+/// A failed login. `Display` is the text for the client.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("Authentication failed: {message}")]
+pub(crate) struct AuthError {
+    message: String,
+    /// The cause for the operator, if the client must not learn it.
+    hidden_cause: Option<String>,
+    /// The identity that the client claimed.
+    pub(crate) claimed: Option<Principal>,
+}
+
+impl AuthError {
+    /// A failure whose cause the client may learn.
+    pub(crate) fn new(cause: impl ToString) -> Self {
+        Self { message: cause.to_string(), hidden_cause: None, claimed: None }
+    }
+
+    /// A wrong user name or password. Only the operator learns which.
+    pub(crate) fn bad_credentials(user: &str, cause: impl ToString) -> Self {
+        Self {
+            message: "Invalid username or password".to_owned(),
+            hidden_cause: Some(cause.to_string()),
+            claimed: Some(Principal::user(user)),
+        }
+    }
+
+    /// The cause for the log.
+    pub(crate) fn cause(&self) -> &str {
+        self.hidden_cause.as_deref().unwrap_or(&self.message)
+    }
+}
+
+/// The SASL mechanisms of a node's listeners. Cheap to clone.
+///
+/// Metrics go to the recorder that is current where it is created.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Authenticator {
+    listeners: Arc<Mutex<BTreeMap<String, Arc<ListenerSasl>>>>,
+    metrics: Arc<metrics::Metrics>,
+}
+
+impl Authenticator {
+    /// Prepares every SASL listener in `layers`.
+    ///
+    /// # Errors
+    /// If the SASL settings of one of them are invalid.
+    pub(crate) fn new(layers: BrokerLayers<'_>) -> Result<Self, SaslConfigError> {
+        let authenticator = Self::default();
+        for name in sasl_listeners(layers) {
+            authenticator.listener(&name, layers)?;
+        }
+        Ok(authenticator)
+    }
+
+    /// The mechanisms of a listener. They are rebuilt if its settings have changed.
+    ///
+    /// # Errors
+    /// If the settings are invalid.
+    pub(crate) fn listener(
+        &self,
+        name: &str,
+        layers: BrokerLayers<'_>,
+    ) -> Result<Arc<ListenerSasl>, SaslConfigError> {
+        let settings = Settings::of(name, layers)?;
+        let mut listeners = self.listeners.lock();
+        if let Some(known) = listeners.get(name).filter(|known| known.has_settings(&settings)) {
+            return Ok(Arc::clone(known));
+        }
+        let built = Arc::new(ListenerSasl::new(name, settings)?);
+        listeners.insert(name.to_owned(), Arc::clone(&built));
+        Ok(built)
+    }
+
+    /// Checks a password outside of SASL: against the PLAIN users in the JAAS setting of any
+    /// listener, then against the SCRAM credentials in `image`.
+    ///
+    /// # Errors
+    /// If neither accepts it.
+    #[allow(dead_code)]
+    pub(crate) async fn verify_password(
+        &self,
+        layers: BrokerLayers<'_>,
+        image: &MetadataImage,
+        user: &str,
+        password: &Secret,
+    ) -> Result<Login, AuthError> {
+        let listeners = sasl_listeners(layers).filter_map(|name| self.listener(&name, layers).ok());
+        let is_listed = listeners.into_iter().any(|listener| listener.lists(user, password));
+        if is_listed {
+            return Ok(Login::user(user));
+        }
+        Passwords::ScramStore.verify(image, user, password).await
+    }
+
+    /// Counts a finished SASL exchange.
+    pub(crate) fn count(&self, mechanism: Option<Mechanism>, succeeded: bool) {
+        self.metrics.count(mechanism, succeeded);
+    }
+}
+
+fn sasl_listeners(layers: BrokerLayers<'_>) -> impl Iterator<Item = String> + use<> {
+    let listeners = ListenerSet::resolve(layers).unwrap_or_default().listeners;
+    listeners.into_iter().filter(|one| one.protocol.has_sasl()).map(|one| one.name)
+}
