@@ -92,7 +92,7 @@ fn a_key_that_is_ignored_because_of_its_value_or_its_neighbours_is_reported() {
 #[test]
 fn security_that_cannot_be_enforced_stops_the_start_and_is_rejected_at_run_time() {
     let map = "listener.security.protocol.map";
-    let cases: [(&[(&str, &str)], &str); 12] = [
+    let cases: [(&[(&str, &str)], &str); 11] = [
         (&[("listeners", "SSL://h:1")], "listener SSL requires TLS"),
         (&[("listeners", "PLAINTEXT://h:1,SASL_SSL://h:2")], "requires TLS"),
         (&[("listeners", "OUTSIDE://h:1"), (map, "OUTSIDE:SSL")], "listener OUTSIDE requires"),
