@@ -97,7 +97,9 @@ pub(super) async fn write_response<S: AsyncRead + AsyncWrite + Unpin>(
             }
         }
     }
-    stream.flush().await.map_err(WriteError::Io)?;
+    // A TLS stream may still hold the last records.
+    let flushed = timeout_at(means.pace.deadline(started, written), stream.flush()).await;
+    flushed.map_err(|_| WriteError::TooSlow)?.map_err(WriteError::Io)?;
     Ok(total)
 }
 
@@ -329,5 +331,26 @@ impl Piece {
             Self::Memory(bytes) => bytes.is_empty(),
             Self::Pooled(range) => range.is_empty(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{BufWriter, duplex};
+
+    use super::*;
+    use crate::net::stream::split;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_that_stays_in_the_stream_buffer_times_out() {
+        let (_client, socket) = duplex(1);
+        let (_, mut stream) = split(BufWriter::new(socket), None);
+        let pace = Pace { grace: Duration::from_secs(30), bytes_per_second: 4096 };
+        let means = Means { pool: Pool::new(1), blocking: Blocking::inline(), pace };
+        let sent =
+            write_response(&mut stream, Bytes::from_static(b"response").into(), &means).await;
+        assert!(matches!(sent, Err(WriteError::TooSlow)), "{sent:?}");
     }
 }
