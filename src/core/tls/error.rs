@@ -2,6 +2,8 @@
 
 use std::io;
 
+use super::{MappingError, ReplacementError};
+
 /// Why a TLS configuration cannot be built. `origin` names a setting, and its file if it has one.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -52,6 +54,17 @@ pub enum TlsError {
          P-384, or Ed25519"
     )]
     UnsupportedKey { origin: String },
+    #[error("the certificate in the key store is malformed; issue a new one")]
+    MalformedCertificate,
+    #[error(
+        "ssl.engine.factory.class: Ottla cannot load Java classes; remove this key, and set \
+         ssl.keystore.location to a PEM or PKCS#12 file"
+    )]
+    EngineFactory,
+    #[error(transparent)]
+    Mapping(#[from] MappingError),
+    #[error(transparent)]
+    Replacement(#[from] ReplacementError),
     #[error("cannot use the trust store: {0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
     #[error("invalid TLS settings: {0}")]

@@ -3,29 +3,37 @@
 //! The functions here read files, so they block. Traffic between nodes has its own certificates and
 //! does not use this module.
 
+mod certificate;
+mod encrypted_key;
 mod error;
 mod principal;
 mod stores;
+#[cfg(test)]
+mod tests;
+mod trust;
 
 use std::{path::PathBuf, sync::Arc};
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig,
-    SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    },
+    ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, ServerName, UnixTime},
-    server::WebPkiClientVerifier,
+    pki_types::CertificateDer,
+    server::{NoServerSessionStorage, WebPkiClientVerifier},
     sign::SingleCertAndKey,
     version::{TLS12, TLS13},
 };
 
 use crate::security::Properties;
+pub use certificate::{CertificateInfo, ReplacementError};
 pub use error::TlsError;
 pub use principal::{MappingError, PrincipalMapper, distinguished_name};
+use trust::{ClientVerifier, ServerVerifier, Trust};
+
+/// Kafka's own values of `ssl.engine.factory.class`. They do not change which peers are accepted.
+const ENGINE_FACTORIES: [&str; 2] = [
+    "org.apache.kafka.common.security.ssl.DefaultSslEngineFactory",
+    "org.apache.kafka.common.security.ssl.CommonNameLoggingSslEngineFactory",
+];
 
 /// A server's configuration and the certificates in it.
 #[derive(Debug, Clone)]
@@ -43,6 +51,10 @@ pub struct ServerTls {
 /// # Errors
 /// If a setting or a file is missing or invalid.
 pub fn server_config(properties: &Properties) -> Result<ServerTls, TlsError> {
+    let factory = properties.get("ssl.engine.factory.class");
+    if factory.is_some_and(|class| !ENGINE_FACTORIES.contains(&class)) {
+        return Err(TlsError::EngineFactory);
+    }
     let (provider, versions) = algorithms(properties)?;
     let identity = stores::identity(properties, &provider)?.ok_or(TlsError::NoKeyStore)?;
     let client_auth = properties.get("ssl.client.auth").unwrap_or("none").to_ascii_lowercase();
@@ -51,19 +63,22 @@ pub fn server_config(properties: &Properties) -> Result<ServerTls, TlsError> {
         "required" | "requested" => {
             // Differs from Kafka, which then accepts every certificate of a public CA.
             let trusted = stores::trusted(properties)?.ok_or(TlsError::NoTrustStore)?;
-            let builder =
-                WebPkiClientVerifier::builder_with_provider(roots(&trusted)?, provider.clone());
-            let is_optional = client_auth == "requested";
-            let builder = if is_optional { builder.allow_unauthenticated() } else { builder };
-            (builder.build()?, trusted)
+            let trust = Trust::new(trusted.clone(), &provider)?;
+            let verifier = ClientVerifier::new(trust, &provider, client_auth == "required")?;
+            (Arc::new(verifier) as _, trusted)
         }
         _ => return Err(TlsError::ClientAuth),
     };
     let chain = identity.cert.clone();
-    let config = ServerConfig::builder_with_provider(provider)
+    let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    if !trusted.is_empty() {
+        // A resumed session skips verification, so a client could outlive its certificate.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
     Ok(ServerTls { config: Arc::new(config), chain, trusted })
 }
 
@@ -73,19 +88,16 @@ pub fn server_config(properties: &Properties) -> Result<ServerTls, TlsError> {
 /// If a setting or a file is invalid.
 pub fn client_config(properties: &Properties) -> Result<Arc<ClientConfig>, TlsError> {
     let (provider, versions) = algorithms(properties)?;
-    let roots = match stores::trusted(properties)? {
-        Some(trusted) => roots(&trusted)?,
-        None => system_roots(),
+    let trust = match stores::trusted(properties)? {
+        Some(trusted) => Trust::new(trusted, &provider)?,
+        None => Trust::system(&provider),
     };
-    let builder =
-        ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions)?;
     let name_check = properties.raw("ssl.endpoint.identification.algorithm").map(str::trim);
-    let builder = if name_check.is_some_and(|name| ["", "none"].contains(&name)) {
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyName(verifier.build()?)))
-    } else {
-        builder.with_root_certificates(roots)
-    };
+    let checks_name = !name_check.is_some_and(|name| ["", "none"].contains(&name));
+    let builder = ClientConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(&versions)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier { trust, checks_name }));
     Ok(Arc::new(match stores::identity(properties, &provider)? {
         Some(identity) => {
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
@@ -126,61 +138,4 @@ fn algorithms(
 /// The IANA name, which Java uses.
 fn suite_name(suite: &SupportedCipherSuite) -> String {
     suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
-}
-
-fn roots(trusted: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
-    if added == 0 { Err(TlsError::EmptyTrustStore) } else { Ok(Arc::new(roots)) }
-}
-
-fn system_roots() -> Arc<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    Arc::new(roots)
-}
-
-/// Verifies a server's chain but not its host name.
-#[derive(Debug)]
-struct AnyName(Arc<WebPkiServerVerifier>);
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        // The name is checked last, so this error means that the chain is valid.
-        match self.0.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            outcome => outcome,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
 }

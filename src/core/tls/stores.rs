@@ -13,7 +13,10 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::TlsError;
+use super::{
+    TlsError,
+    encrypted_key::{self, DecryptError},
+};
 use crate::security::Properties;
 
 const KEY_STORE: &str = "ssl.keystore.location";
@@ -158,14 +161,16 @@ fn parse_pem(text: &str, origin: String, properties: &Properties) -> Result<Stor
             "RSA PRIVATE KEY" => keys.push(PrivateKeyDer::Pkcs1(der.into())),
             "EC PRIVATE KEY" => keys.push(PrivateKeyDer::Sec1(der.into())),
             "ENCRYPTED PRIVATE KEY" => {
-                let encrypted = pkcs8::EncryptedPrivateKeyInfoRef::try_from(&der[..]);
-                let encrypted =
-                    encrypted.map_err(|_| TlsError::LegacyEncryption { origin: origin.clone() })?;
-                let Ok(key) = encrypted.decrypt(properties.raw(KEY_PASSWORD).unwrap_or_default())
-                else {
-                    return Err(TlsError::Password { origin, password_key: KEY_PASSWORD });
-                };
-                keys.push(pkcs8_key(key.as_bytes()));
+                let password = properties.raw(KEY_PASSWORD).unwrap_or_default();
+                match encrypted_key::decrypt(&der, password) {
+                    Ok(key) => keys.push(PrivateKeyDer::Pkcs8(key.into())),
+                    Err(DecryptError::Password) => {
+                        return Err(TlsError::Password { origin, password_key: KEY_PASSWORD });
+                    }
+                    Err(DecryptError::UnsupportedScheme) => {
+                        return Err(TlsError::LegacyEncryption { origin });
+                    }
+                }
             }
             _ => {}
         }
