@@ -23,4 +23,4 @@ pub mod replication;
 mod tasks;
 pub mod transport;
 
-use ottla_core::{base, config, protocol, security};
+use ottla_core::{base, config, protocol, security, tls};

@@ -124,7 +124,7 @@ async fn a_listener_that_cannot_be_served_is_rejected_and_not_stored() {
         assert!(code == INVALID_REQUEST && message.contains(cause), "{second}: {message}");
     }
     let (code, message) = &alter(&node, &[("1", &[("listeners", "SSL://127.0.0.1:0")])]).await[0];
-    assert!(*code == INVALID_REQUEST && message.contains("requires TLS"), "{message}");
+    assert!(*code == INVALID_REQUEST && message.contains("ssl.keystore.location"), "{message}");
     assert_eq!(node.node.context().image().config(&ConfigResource::broker(NodeId(1))), None);
     node.stop().await;
 }
@@ -272,7 +272,10 @@ async fn a_node_does_not_start_with_security_that_it_cannot_enforce() {
     let output = timeout(LONG, output).await.expect("the node started").unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{text}");
-    assert!(text.contains("requires TLS") && text.contains("StandardAuthorizer"), "{text}");
+    assert!(
+        text.contains("ssl.keystore.location") && text.contains("StandardAuthorizer"),
+        "{text}"
+    );
     assert!(!dir.path().join("data").exists());
 
     let settings = [("authorizer.class.name", "a.B")];

@@ -1,7 +1,7 @@
 //! AlterConfigs and IncrementalAlterConfigs.
 //!
 //! The controller decides each resource separately. As in Kafka, the broker first checks the changes
-//! that apply to itself, because only it knows its config file and can try to bind its ports.
+//! that apply to itself, because only it knows its config file and can try its ports and key stores.
 //!
 //! References: KIP-226 (dynamic broker configuration), KIP-339 (incremental changes).
 
@@ -17,11 +17,12 @@ use tokio::time::timeout;
 
 use super::{Context, error::WireError, request::RequestContext};
 use crate::{
+    auth::Authenticator,
     base::NodeId,
-    config::{self, Alteration, Change, ListenerSet, Operation, Target},
+    config::{self, Alteration, Change, ListenerSet, Operation, SecurityProtocol, Target},
     controller::ControllerRequest,
     metadata::{ConfigResource, ConfigResourceType},
-    net::ListenerCommand,
+    net::{ListenerCommand, Proposal},
     protocol::{ResponseError, StrBytes},
 };
 
@@ -37,11 +38,22 @@ enum Wanted<'a> {
     Whole(Vec<(&'a str, Option<&'a str>)>),
 }
 
+impl Wanted<'_> {
+    fn keys(&self) -> Vec<&str> {
+        match self {
+            Self::Incremental(list) => list.iter().map(|one| one.name).collect(),
+            Self::Whole(values) => values.iter().map(|(name, _)| *name).collect(),
+        }
+    }
+}
+
 /// The result of this broker's check of one resource.
 enum Checked {
     Forward,
-    /// Forward it; it changes this broker's listeners.
-    Listeners,
+    /// Forward it; it changes this broker's listeners, or these TLS keys of them.
+    Listeners {
+        tls_keys: Vec<String>,
+    },
     Rejected(WireError),
 }
 
@@ -122,23 +134,26 @@ async fn check_all<'a>(
         let wanted = is_checked.then(|| wanted(at)).flatten();
         all.push(match wanted.map(|wanted| check(context, name, &wanted)) {
             None | Some(Ok(None)) => Checked::Forward,
-            Some(Ok(Some(set))) => match listeners(context, ListenerCommand::Probe(set)).await {
-                Ok(()) => Checked::Listeners,
-                Err(cause) => Checked::Rejected(invalid(cause)),
-            },
+            Some(Ok(Some(proposal))) => {
+                let tls_keys = proposal.tls_keys.clone();
+                match listeners(context, ListenerCommand::Probe(proposal)).await {
+                    Ok(()) => Checked::Listeners { tls_keys },
+                    Err(cause) => Checked::Rejected(invalid(cause)),
+                }
+            }
             Some(Err(error)) => Checked::Rejected(error),
         });
     }
     all
 }
 
-/// Checks a change to the broker resource `name` against this node's file. Returns the node's new
-/// listeners if the change affects them.
+/// Checks a change to the broker resource `name` against this node's file. Returns the change if it
+/// affects the node's listeners.
 fn check(
     context: &Context,
     name: &str,
     wanted: &Wanted<'_>,
-) -> Result<Option<ListenerSet>, WireError> {
+) -> Result<Option<Proposal>, WireError> {
     let image = context.image();
     let (target, node) = match name.parse().map(NodeId) {
         Ok(node) if image.broker(node).is_some() => (Target::Broker, node),
@@ -158,7 +173,15 @@ fn check(
     if node != context.node_id() {
         // Deleting is allowed anywhere, so that a broker which is unreachable can be repaired.
         let changes = changes.unwrap_or_default();
-        return match changes.iter().filter(is_of_listeners).find(|one| one.value.is_some()) {
+        let tls =
+            [SecurityProtocol::Ssl, SecurityProtocol::SaslSsl].map(|one| i32::from(one.wire()));
+        let has_tls = image.broker(node).is_some_and(|broker| {
+            broker.endpoints.iter().any(|endpoint| tls.contains(&endpoint.security_protocol))
+        });
+        let needs_probe = |change: &&Change| {
+            is_of_listeners(change) || (has_tls && config::is_tls_key(&change.name))
+        };
+        return match changes.iter().filter(needs_probe).find(|one| one.value.is_some()) {
             Some(Change { name, .. }) => Err(invalid(format!(
                 "Only broker {node} can validate its {name}: send the request to that broker"
             ))),
@@ -170,7 +193,11 @@ fn check(
     if let Some(violation) = config::check_change(target, layers, &changes).first() {
         return Err(invalid(violation.to_string()));
     }
-    if target != Target::Broker || !changes.iter().any(|change| is_of_listeners(&change)) {
+    let keys = wanted.keys().into_iter().chain(changes.iter().map(|one| one.name.as_str()));
+    let tls_keys: Vec<_> = keys.filter(|key| config::is_tls_key(key)).map(str::to_owned).collect();
+    let changes_listeners = changes.iter().any(|change| is_of_listeners(&change));
+    let changes_sasl = changes.iter().any(|change| change.name.contains("sasl."));
+    if target != Target::Broker {
         return Ok(None);
     }
     for Change { name, value } in changes {
@@ -179,7 +206,12 @@ fn check(
             None => broker.remove(&name),
         };
     }
-    Ok(ListenerSet::resolve(context.node.layers(&broker, &cluster_default)).ok())
+    if changes_listeners || changes_sasl {
+        let after = context.node.layers(&broker, &cluster_default);
+        Authenticator::new(after).map_err(|error| invalid(error.to_string()))?;
+    }
+    let needs_probe = changes_listeners || !tls_keys.is_empty();
+    Ok(needs_probe.then_some(Proposal { settings: broker, tls_keys }))
 }
 
 fn accepted<R>(resources: Vec<R>, checked: &[Checked]) -> Vec<R> {
@@ -206,7 +238,12 @@ async fn decide<Q: ControllerRequest>(
     .into_iter();
     let mut outcomes = Vec::with_capacity(checked.len());
     for one in checked {
-        let changes_listeners = is_applied && matches!(one, Checked::Listeners);
+        let apply = match &one {
+            Checked::Listeners { tls_keys } if is_applied => {
+                Some(ListenerCommand::Apply { tls_keys: tls_keys.clone() })
+            }
+            _ => None,
+        };
         let mut result = match one {
             Checked::Rejected(error) => outcome(error),
             _ => {
@@ -214,9 +251,9 @@ async fn decide<Q: ControllerRequest>(
             }
         };
         // The client may connect to a new port as soon as it has the response.
-        if changes_listeners
+        if let Some(apply) = apply
             && result.0 == 0
-            && let Err(cause) = listeners(context, ListenerCommand::Apply).await
+            && let Err(cause) = listeners(context, apply).await
         {
             result = outcome(invalid(format!("The change is stored, but not in effect: {cause}")));
         }
@@ -230,7 +267,9 @@ async fn listeners(context: &Context, command: ListenerCommand) -> Result<(), St
     let timeout_ms = u64::try_from(context.broker_config().request_timeout_ms).unwrap_or(0);
     match timeout(Duration::from_millis(timeout_ms), control.call(command)).await {
         Ok(outcome) => outcome.map_err(|error| error.to_string()),
-        Err(_) => Err("timed out binding the listeners; check that their hosts resolve".to_owned()),
+        Err(_) => {
+            Err("timed out opening the listeners; check their hosts and key stores".to_owned())
+        }
     }
 }
 

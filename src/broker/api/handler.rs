@@ -11,6 +11,7 @@ use super::{
     table,
 };
 use crate::{
+    audit::{Event, Kind},
     config::SecurityProtocol,
     net::{
         CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Reply, RequestMemory,
@@ -48,7 +49,16 @@ impl Handler for Api {
     }
 
     fn open_secured(&self, connection: Connection, security: ConnectionSecurity) -> Session {
+        if let Some(principal) = &security.principal {
+            let login = tls_login(&connection);
+            let principal = Some(principal.clone());
+            self.context.audit.record(Event { succeeded: true, principal, ..login });
+        }
         Session::new(&self.context, connection, security)
+    }
+
+    fn handshake_failed(&self, connection: &Connection, cause: &dyn std::error::Error) {
+        self.context.audit.record(Event { detail: cause.to_string(), ..tls_login(connection) });
     }
 
     fn gate(&self, session: &Session) -> Gate {
@@ -115,6 +125,20 @@ impl Handler for Api {
             }
             (_, body) => table::dispatch(context, body).await,
         }
+    }
+}
+
+/// The audit event of a TLS handshake, without its outcome.
+fn tls_login(connection: &Connection) -> Event {
+    Event {
+        kind: Kind::Login,
+        succeeded: false,
+        principal: None,
+        address: connection.peer,
+        listener: connection.listener.clone(),
+        action: "SSL".to_owned(),
+        resource: String::new(),
+        detail: String::new(),
     }
 }
 

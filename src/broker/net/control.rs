@@ -1,8 +1,10 @@
 //! The channel through which request handlers reach the task that manages the listeners.
 
+use std::collections::BTreeMap;
+
 use tokio::sync::{mpsc, oneshot};
 
-use crate::config::ListenerSet;
+use crate::tls::TlsError;
 
 /// Commands that may wait for the task. Further senders wait for capacity.
 const QUEUE: usize = 16;
@@ -15,15 +17,25 @@ pub(crate) enum ListenError {
          belongs to this machine"
     )]
     Bind { listener: String, error: std::io::Error },
+    #[error("listener {listener}: {error}")]
+    Tls { listener: String, error: Box<TlsError> },
     #[error("the node is shutting down")]
     Stopped,
 }
 
+/// A change to this broker's settings that affects its listeners.
+pub(crate) struct Proposal {
+    /// The broker's dynamic settings after the change.
+    pub(crate) settings: BTreeMap<String, String>,
+    /// The TLS keys in the request. Their listeners reload their files even if no value changes.
+    pub(crate) tls_keys: Vec<String>,
+}
+
 pub(crate) enum ListenerCommand {
     /// Checks that the listeners could be opened, and changes nothing.
-    Probe(ListenerSet),
+    Probe(Proposal),
     /// Applies the published configuration now.
-    Apply,
+    Apply { tls_keys: Vec<String> },
 }
 
 pub(crate) type ListenerCommands =

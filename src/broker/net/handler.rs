@@ -27,6 +27,9 @@ pub trait Handler: Send + Sync + 'static {
         self.open(connection)
     }
 
+    /// A client's TLS handshake has failed, so the connection will not be opened.
+    fn handshake_failed(&self, _: &Connection, _cause: &dyn std::error::Error) {}
+
     /// The current restrictions on a connection. The server reads them after every event on it.
     fn gate(&self, _: &Self::Session) -> Gate {
         Gate::default()

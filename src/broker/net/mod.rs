@@ -7,6 +7,7 @@
 //! - Requests of a connection are started, and answered, in the order in which they arrived.
 //! - Memory is bounded: requests by `request_memory_bytes` plus the largest request, records under
 //!   way by the pool of buffers plus 4 KiB per slow client, pipelines by `max_in_flight_requests`.
+//!   TLS adds a fixed amount per connection.
 //! - No client holds anything for ever: every wait for one has a deadline.
 //!
 //! It must not decode requests beyond their API key, nor read files except through
@@ -20,16 +21,20 @@ mod frame;
 mod handler;
 mod listener;
 mod metrics;
+mod read_ahead;
 mod server;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod write;
 
 use std::{net::IpAddr, time::Duration};
 
 pub use budget::RequestMemory;
-pub(crate) use control::{ListenError, ListenerCommand, ListenerCommands, ListenerControl};
+pub(crate) use control::{
+    ListenError, ListenerCommand, ListenerCommands, ListenerControl, Proposal,
+};
 pub use handler::{
     CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Part, RecordSource, Reply,
     Response, Started,
@@ -38,6 +43,7 @@ pub use listener::{Listener, SocketBuffers, TcpListener};
 pub(crate) use server::Closing;
 pub use server::Server;
 pub use stream::SendFile;
+pub(crate) use tls::{TlsAcceptor, TlsSettings};
 
 use crate::base::HashMap;
 

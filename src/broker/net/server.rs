@@ -13,6 +13,7 @@ use std::{
 use arc_swap::ArcSwap;
 use futures::FutureExt as _;
 use tokio::{
+    io::AsyncWriteExt as _,
     sync::{oneshot, watch},
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
@@ -25,8 +26,9 @@ use super::{
     budget::{Budget, Pool},
     connection::{self, End},
     frame::{Pace, ReadError},
-    handler::{Connection, Handler},
+    handler::{Connection, ConnectionSecurity, Handler},
     metrics::Metrics,
+    tls::{Secured, TlsAcceptor},
     write::Means,
 };
 use crate::{
@@ -135,17 +137,22 @@ impl<H: Handler> Server<H> {
     /// # Errors
     /// If the listener's address is unknown.
     pub async fn serve<L: Listener>(&self, listener: L, name: &str) -> io::Result<()> {
-        self.serve_until(listener, name, SecurityProtocol::Plaintext, Closing::new().0).await
+        self.serve_until(listener, name, SecurityProtocol::Plaintext, None, Closing::new().0).await
     }
 
-    /// Like [`Server::serve`], for any security protocol, and also ends on `closing`.
+    /// Like [`Server::serve`], for any security protocol, and also ends on `closing`. `tls` must be
+    /// set if the protocol uses TLS.
     pub(crate) async fn serve_until<L: Listener>(
         &self,
         mut listener: L,
         name: &str,
         protocol: SecurityProtocol,
+        tls: Option<Arc<TlsAcceptor>>,
         closing: Closing,
     ) -> io::Result<()> {
+        if protocol.has_tls() != tls.is_some() {
+            return Err(io::Error::other("the TLS settings do not match the security protocol"));
+        }
         let local = listener.local_addr()?;
         let name: Arc<str> = name.into();
         let Closing { close, released } = closing;
@@ -187,21 +194,32 @@ impl<H: Handler> Server<H> {
             let id = shared.ids.fetch_add(1, Relaxed);
             let connection = Connection { id, peer, local, listener: Arc::clone(&name) };
             let shared = Arc::clone(shared);
-            let stop = drain.subscribe();
+            let (tls, stop) = (tls.clone(), drain.subscribe());
             connections.spawn(async move {
                 let _place = place;
                 shared.metrics.connections.increment(1.0);
-                let end = connection::serve(
-                    &shared,
-                    connection,
-                    protocol.into(),
-                    stream,
-                    L::SEND_FILE,
-                    stop,
-                )
-                .await;
+                let end = if let Some(tls) = tls {
+                    // Boxed, so that plaintext connections do not pay for its size.
+                    Box::pin(serve_tls::<L, H>(&shared, connection, protocol, &tls, stream, stop))
+                        .await
+                } else {
+                    let security = protocol.into();
+                    Some(
+                        connection::serve(
+                            &shared,
+                            connection,
+                            security,
+                            stream,
+                            L::SEND_FILE,
+                            stop,
+                        )
+                        .await,
+                    )
+                };
                 shared.metrics.connections.decrement(1.0);
-                shared.ended(peer, &end);
+                if let Some(end) = end {
+                    shared.ended(peer, &end);
+                }
             });
         }
         drop(listener);
@@ -221,6 +239,29 @@ impl<H: Handler> Server<H> {
         }
         Ok(())
     }
+}
+
+/// Serves a connection of a TLS listener. Returns `None` if it ends before its handshake does.
+async fn serve_tls<L: Listener, H: Handler>(
+    shared: &Shared<H>,
+    connection: Connection,
+    protocol: SecurityProtocol,
+    tls: &TlsAcceptor,
+    stream: L::Stream,
+    mut stop: watch::Receiver<Option<Instant>>,
+) -> Option<End> {
+    let handshake = tls.accept(stream, |error| shared.handler.handshake_failed(&connection, error));
+    let Secured { mut stream, principal } = tokio::select! {
+        biased;
+        _ = stop.wait_for(Option::is_some) => return None,
+        // Boxed, so that an established connection does not keep the handshake's memory.
+        secured = Box::pin(handshake) => secured?,
+    };
+    let security = ConnectionSecurity { protocol, principal };
+    let end = connection::serve(shared, connection, security, &mut stream, None, stop).await;
+    // Sends close_notify if the socket has space. Without it, clients report a truncated stream.
+    let _ = stream.shutdown().now_or_never();
+    Some(end)
 }
 
 /// Waits for room, then for a connection.

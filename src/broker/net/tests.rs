@@ -538,12 +538,18 @@ async fn a_connection_knows_its_listener_and_ends_when_that_is_closed() {
     let server = Server::new(Arc::new(NamesListener), Limits::default(), Blocking::inline());
     let (connect, streams) = mpsc::channel(1);
     let (closing, close, released) = Closing::new();
-    let serving = server.serve_until(Streams(streams), "OUTSIDE", SecurityProtocol::Ssl, closing);
+    let serving = server.serve_until(
+        Streams(streams),
+        "OUTSIDE",
+        SecurityProtocol::SaslPlaintext,
+        None,
+        closing,
+    );
     let client = async {
         let (mut client, accepted) = duplex(1 << 10);
         connect.send(accepted).await.unwrap();
         client.write_all(&request(1, ECHO, 0)).await.unwrap();
-        assert_eq!(response(&mut client).await, "OUTSIDE Ssl");
+        assert_eq!(response(&mut client).await, "OUTSIDE SaslPlaintext");
         close.send(()).unwrap();
         released.await.unwrap_err();
         assert!(connect.is_closed());

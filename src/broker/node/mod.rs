@@ -59,6 +59,7 @@ use crate::{
         limits,
         listeners::Listeners,
         maintenance, metadata_publisher, moves, replacement, replicate, sizes,
+        tls::{Source, TlsListeners},
     },
     transport,
 };
@@ -356,8 +357,15 @@ impl Node {
         .register();
 
         // Before clients are sent here, and not while the logs are recovered.
-        let listeners =
-            Listeners::open(listeners, dynamic.clone(), published.clone(), seams.log_io.clone());
+        let (clock, registry) = (Arc::clone(&seams.clock), seams.registry.clone());
+        let tls = TlsListeners::new(config.login_timeout(), clock, seams.log_io.clone(), registry);
+        let listeners = Listeners::open(
+            listeners,
+            dynamic.clone(),
+            published.clone(),
+            seams.log_io.clone(),
+            tls,
+        );
         let listeners =
             listeners.await.map_err(|(name, source)| StartError::Listener { name, source })?;
         let endpoints = listeners.endpoints();
@@ -570,9 +578,12 @@ fn compare_min_isr(config: &NodeConfig, image: &MetadataImage) {
     }
 }
 
-/// Fails if the node must not start with `config`, with one line for each reason.
+/// Fails if the node must not start with `config`, with one line for each reason. Reads the key
+/// stores of its listeners.
 fn check_config(config: &NodeConfig) -> io::Result<()> {
-    let reasons: Vec<_> = check_startup(config).iter().map(ToString::to_string).collect();
+    let mut reasons: Vec<_> = check_startup(config).iter().map(ToString::to_string).collect();
+    let tls = Source::all(config.layers(&(), &()), &config.listeners);
+    reasons.extend(tls.into_iter().filter_map(|source| Some(source.check().err()?.to_string())));
     if reasons.is_empty() {
         return Ok(());
     }

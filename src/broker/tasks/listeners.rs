@@ -13,15 +13,18 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use super::lifecycle::Endpoint;
+use super::{
+    lifecycle::Endpoint,
+    tls::{self, Source, TlsListeners, Trigger},
+};
 use crate::{
     base::Blocking,
     cluster::view::{DynamicConfig, Published},
     config::{self, ListenerSet, SecurityProtocol},
     metadata::ConfigResource,
     net::{
-        Closing, Handler, ListenError, Listener, ListenerCommand, ListenerCommands, Server,
-        SocketBuffers,
+        Closing, Handler, ListenError, Listener, ListenerCommand, ListenerCommands, Proposal,
+        Server, SocketBuffers,
     },
 };
 
@@ -51,6 +54,7 @@ pub(crate) struct Listeners<L> {
     published: Published,
     blocking: Blocking,
     bound: Vec<Bound<L>>,
+    tls: TlsListeners,
     applied: ListenerSet,
     /// The last failure, if the configuration is not applied.
     failure: Option<String>,
@@ -68,6 +72,7 @@ impl<L: Listener> Listeners<L> {
         config: DynamicConfig,
         published: Published,
         blocking: Blocking,
+        tls: TlsListeners,
     ) -> Result<Self, (String, io::Error)> {
         let node = config.node();
         let applied = ListenerSet::resolve(node.layers(&(), &())).unwrap_or_default();
@@ -89,9 +94,22 @@ impl<L: Listener> Listeners<L> {
         warn_of_controllers(&applied.controller);
         let endpoints = watch::Sender::new(endpoints(&node.advertised_listeners, &bound));
         let mut listeners =
-            Self { config, published, blocking, bound, applied, failure: None, endpoints };
+            Self { config, published, blocking, bound, tls, applied, failure: None, endpoints };
         // A failure is logged and retried. Meanwhile the file's listeners let an operator fix it.
-        let _ = listeners.apply().await;
+        if let Err(error) = listeners.apply().await
+            && let Some(name) = listeners.weaker_than_configured()
+        {
+            return Err((name, dynamic_settings_error(&error)));
+        }
+        let sources = listeners.tls_sources();
+        let loaded = listeners.tls.load_new(&sources).await.map_err(|error| {
+            let name = match &error {
+                ListenError::Tls { listener, .. } => listener.clone(),
+                _ => String::new(),
+            };
+            (name, dynamic_settings_error(&error))
+        })?;
+        listeners.tls.activate(&sources, loaded);
         for one in &mut listeners.bound {
             if let State::Reserved(socket) = &mut one.state {
                 socket.open().map_err(|error| (one.config.name.clone(), error))?;
@@ -115,22 +133,38 @@ impl<L: Listener> Listeners<L> {
         let mut changes = self.config.subscribe();
         // The configuration may have changed since the listeners were opened.
         changes.mark_changed();
+        let mut poll = time::interval_at(time::Instant::now() + tls::POLL, tls::POLL);
+        poll.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
         let follow = async {
+            // A deadline, because polls would keep restarting a relative sleep.
+            let mut retry_at = time::Instant::now() + RETRY;
             loop {
                 self.serve(&server, &mut serving);
                 tokio::select! {
                     biased;
-                    Ok(()) = changes.changed() => drop(self.apply().await),
+                    Ok(()) = changes.changed() => {
+                        let _ = self.apply().await;
+                        retry_at = time::Instant::now() + RETRY;
+                    }
                     Some((command, reply)) = commands.recv() => {
                         let outcome = match command {
-                            ListenerCommand::Probe(wanted) => self.probe(&wanted).await,
-                            ListenerCommand::Apply => self.apply().await,
+                            ListenerCommand::Probe(proposal) => self.probe(&proposal).await,
+                            ListenerCommand::Apply { tls_keys } => self.apply_now(&tls_keys).await,
                         };
                         // The client may have disconnected.
                         let _ = reply.send(outcome);
                     }
                     Some(_) = serving.join_next() => {}
-                    () = time::sleep(RETRY), if self.failure.is_some() => drop(self.apply().await),
+                    () = time::sleep_until(retry_at), if self.failure.is_some() => {
+                        let _ = self.apply().await;
+                        retry_at = time::Instant::now() + RETRY;
+                    }
+                    _ = poll.tick(), if !self.tls.is_empty() => {
+                        for source in self.tls_sources() {
+                            // A failure is logged and retried.
+                            let _ = self.tls.reload(&source, Trigger::Poll).await;
+                        }
+                    }
                 }
             }
         };
@@ -150,8 +184,10 @@ impl<L: Listener> Listeners<L> {
             let state = mem::replace(&mut one.state, State::Serving { close, released });
             let State::Reserved(socket) = state else { continue };
             let (server, config) = (Arc::clone(server), one.config.clone());
+            let tls = self.tls.acceptor(&config.name);
             serving.spawn(async move {
-                let served = server.serve_until(socket, &config.name, config.protocol, closing);
+                let served =
+                    server.serve_until(socket, &config.name, config.protocol, tls, closing);
                 if let Err(error) = served.await {
                     warn!(listener = config.name, %error, "a listener has stopped");
                 }
@@ -177,10 +213,39 @@ impl<L: Listener> Listeners<L> {
         outcome
     }
 
+    /// Applies the published configuration, and reloads the listeners that use one of `tls_keys`.
+    async fn apply_now(&mut self, tls_keys: &[String]) -> Result<(), ListenError> {
+        let mut outcome = self.apply().await;
+        for source in self.tls_sources().iter().filter(|source| source.depends_on(tls_keys)) {
+            outcome = outcome.and(self.tls.reload(source, Trigger::Request).await);
+        }
+        outcome
+    }
+
+    /// The published TLS settings of the bound listeners.
+    fn tls_sources(&self) -> Vec<Source> {
+        let listeners: Vec<_> = self.bound.iter().map(|one| one.config.clone()).collect();
+        self.with_layers(|layers| Source::all(layers, &listeners))
+    }
+
+    /// The name of a bound listener that the published configuration replaces with a secured one.
+    /// Serving it would admit clients that the operator has shut out.
+    fn weaker_than_configured(&self) -> Option<String> {
+        let wanted = self.with_layers(|layers| ListenerSet::resolve(layers).ok())?.listeners;
+        let is_secured = wanted.iter().any(|one| one.protocol != SecurityProtocol::Plaintext);
+        let is_replaced = |bound: &&config::Listener| {
+            !wanted.iter().any(|one| one.name == bound.name && one.protocol == bound.protocol)
+        };
+        let replaced = self.bound.iter().map(|one| &one.config).find(is_replaced);
+        replaced.filter(|_| is_secured).map(|one| one.name.clone())
+    }
+
     async fn change_to(&mut self, wanted: ListenerSet) -> Result<(), ListenError> {
         let set = wanted.clone();
         let advertised = self.blocking.run(move || set.advertised_with_host_names()).await;
         let advertised = advertised.map_err(|_| ListenError::Stopped)?;
+        let sources = self.with_layers(|layers| Source::all(layers, &wanted.listeners));
+        let loaded = self.tls.load_new(&sources).await?;
         let (mut added, deferred) = self.bind_free_ports(&wanted).await?;
 
         let is_kept = |one: &Bound<L>| wanted.listeners.contains(&one.config);
@@ -222,6 +287,7 @@ impl<L: Listener> Listeners<L> {
             warn_of_controllers(&wanted.controller);
         }
         self.bound.extend(added);
+        self.tls.activate(&sources, loaded);
         self.endpoints.send_replace(endpoints(&advertised, &self.bound));
         self.applied = wanted;
         Ok(())
@@ -241,8 +307,18 @@ impl<L: Listener> Listeners<L> {
         }
     }
 
-    async fn probe(&mut self, wanted: &ListenerSet) -> Result<(), ListenError> {
-        self.bind_free_ports(wanted).await.map(drop)
+    async fn probe(&mut self, proposal: &Proposal) -> Result<(), ListenError> {
+        let resolved = self.with_layers(|layers| {
+            let layers = config::BrokerLayers { broker: &proposal.settings, ..layers };
+            let wanted = ListenerSet::resolve(layers).ok()?;
+            Some((Source::all(layers, &wanted.listeners), wanted))
+        });
+        let Some((sources, wanted)) = resolved else { return Ok(()) };
+        self.tls.load_new(&sources).await?;
+        for source in sources.iter().filter(|source| source.depends_on(&proposal.tls_keys)) {
+            self.tls.check_change(source).await?;
+        }
+        self.bind_free_ports(&wanted).await.map(drop)
     }
 
     /// Binds the new listeners of `wanted`. Also returns those that need the port of a listener
@@ -308,6 +384,13 @@ fn endpoints<L>(advertised: &[config::Listener], bound: &[Bound<L>]) -> Vec<Endp
         Endpoint { name: one.name.clone(), host: one.host.clone(), port, protocol: one.protocol }
     };
     advertised.iter().map(endpoint).collect()
+}
+
+fn dynamic_settings_error(error: &ListenError) -> io::Error {
+    io::Error::other(format!(
+        "this broker's dynamic settings cannot be applied: {error}. Fix the cause, or delete the \
+         settings through another broker"
+    ))
 }
 
 fn warn_of_controllers(listeners: &[config::Listener]) {

@@ -20,3 +20,4 @@ mod pace;
 pub(crate) mod replacement;
 pub(crate) mod replicate;
 pub(crate) mod sizes;
+pub(crate) mod tls;

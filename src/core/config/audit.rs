@@ -6,7 +6,7 @@ use super::definition::Scope;
 use super::keys::{definition, listener_of};
 use super::layers::{BrokerLayers, Source};
 use super::listener::ListenerSet;
-use super::{authorizer, rules, security};
+use super::{authorizer, rules, security, tls};
 
 /// The end of the class name of Kafka's rack-aware replica selector (KIP-392).
 pub const RACK_AWARE_SELECTOR: &str = "RackAwareReplicaSelector";
@@ -72,7 +72,8 @@ pub fn audit_broker(layers: BrokerLayers<'_>) -> BTreeSet<Finding> {
             let text = layer.value(name).unwrap_or_default();
             let reason = audit_setting(Scope::Broker, name, text)
                 .or_else(|| broken_rule(layers, source, name))
-                .or_else(|| missing_listener(layers, name));
+                .or_else(|| missing_listener(layers, name))
+                .or_else(|| tls::unused(layers, name).map(Ignored::Unused));
             findings.extend(reason.map(|reason| Finding { key: name.to_owned(), source, reason }));
         }
     }
@@ -93,6 +94,7 @@ pub(super) fn is_unused_in_file(layers: BrokerLayers<'_>, name: &str) -> bool {
         _ => {
             matches!(audit_setting(Scope::Broker, name, text), Some(Ignored::Unused(_)))
                 || missing_listener(layers, name).is_some()
+                || tls::unused(layers, name).is_some()
         }
     }
 }

@@ -151,6 +151,7 @@ impl Definition {
             || ProduceConfig::KEYS.contains(&self.name)
             || super::authorizer::KEYS.contains(&self.name)
             || super::security::KEYS_IN_EFFECT.contains(&self.name)
+            || super::tls::KEYS.contains(&self.name)
             || of_topics(self.name)
     }
 

@@ -33,6 +33,7 @@ mod rules;
 mod security;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod topic;
 mod validator;
 mod value;
@@ -60,6 +61,8 @@ pub use node::{
 };
 #[doc(hidden)]
 pub use rules::{Violation, check_change, check_startup};
+#[doc(hidden)]
+pub use tls::is_tls_key;
 #[doc(hidden)]
 pub use topic::ProduceConfig;
 pub use topic::{CleanupPolicy, CompressionType, ThrottledReplicas, TimestampType, TopicConfig};

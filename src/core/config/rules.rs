@@ -69,18 +69,6 @@ pub enum Violation {
     /// There are too many client listeners.
     #[error("listeners: a node can have at most {LISTENERS_MAX} client listeners")]
     TooManyListeners,
-    /// A listener has a security protocol that is not implemented.
-    #[error(
-        "listeners: listener {listener} requires {missing}, which Ottla does not implement for \
-         clients, so it would accept anonymous plaintext connections. Remove it, or use PLAINTEXT \
-         (see listener.security.protocol.map) on a trusted network"
-    )]
-    InsecureListener {
-        /// The listener's name.
-        listener: String,
-        /// The features that it needs.
-        missing: &'static str,
-    },
     /// `authorizer.class.name` names a class other than Kafka's standard authorizer.
     #[error("authorizer.class.name: Ottla cannot load Java classes. Use {STANDARD_AUTHORIZER}")]
     UnknownAuthorizer,
@@ -243,7 +231,6 @@ fn check_connection_overrides(layers: BrokerLayers<'_>) -> Result<(), Violation>
 fn check_listeners(layers: BrokerLayers<'_>) -> Result<(), Violation> {
     let set =
         ListenerSet::parse(layers).map_err(|(key, error)| Violation::Listener { key, error })?;
-    set.listeners.iter().try_for_each(security::check_listener)?;
     if set.listeners.len() > LISTENERS_MAX {
         return Err(Violation::TooManyListeners);
     }

@@ -1,16 +1,12 @@
 //! Security settings that this release cannot enforce.
 //!
 //! Security fails closed: a node does not start with such a setting, and a dynamic change to one is
-//! rejected. When a feature is implemented, remove its rows from the two tables.
-//!
-//! Keys that only tune a feature, such as `ssl.keystore.location`, are not listed.
-//! Kafka ignores them too until a listener uses them, so they count as unused.
+//! rejected.
 
 use super::authentication;
 use super::authorizer::{self, STANDARD_AUTHORIZER};
 use super::definition::Scope;
 use super::keys::definition;
-use super::listener::{Listener, SecurityProtocol};
 use super::rules::Violation;
 
 /// The authentication keys that have an effect.
@@ -25,35 +21,16 @@ pub(super) const KEYS_IN_EFFECT: &[&str] = &[
     "sasl.server.callback.handler.class",
 ];
 
-/// The protocols that a client listener cannot use.
-const PROTOCOLS: [(SecurityProtocol, &str); 2] =
-    [(SecurityProtocol::Ssl, "TLS"), (SecurityProtocol::SaslSsl, "TLS")];
-
 /// The keys that request a protection unless they are empty or have their default value, each with
 /// the consequence of ignoring it.
-const KEYS: [(&str, &str); 5] = [
+const KEYS: [(&str, &str); 3] = [
     ("alter.config.policy.class.name", "Ottla cannot load Java classes, so no policy would apply"),
     ("create.topic.policy.class.name", "Ottla cannot load Java classes, so no policy would apply"),
     (
         "principal.builder.class",
-        "Ottla cannot load Java classes, so every client would be anonymous",
+        "Ottla cannot load Java classes, so ACLs would see other principals",
     ),
-    (
-        "security.inter.broker.protocol",
-        "this key would be ignored, because nodes use mutual TLS from ottla.cluster.tls.*",
-    ),
-    ("ssl.client.auth", "client TLS is not implemented, so no client would be authenticated"),
 ];
-
-/// Rejects a client listener whose security protocol is not implemented.
-pub(super) fn check_listener(listener: &Listener) -> Result<(), Violation> {
-    match PROTOCOLS.iter().find(|(protocol, _)| *protocol == listener.protocol) {
-        Some((_, missing)) => {
-            Err(Violation::InsecureListener { listener: listener.name.clone(), missing })
-        }
-        None => Ok(()),
-    }
-}
 
 /// Rejects a broker setting that requests a protection which is not implemented. `name` may have a
 /// listener prefix.

@@ -4,3 +4,4 @@ mod acls;
 mod every_api;
 mod requests;
 mod sasl;
+mod tls;

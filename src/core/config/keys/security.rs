@@ -107,7 +107,7 @@ definitions! {
     "ssl.keystore.password": Password = None, Any, Medium, PerBroker,
         "Password of the key store";
     "ssl.keystore.type": String = Some("JKS"), Any, Medium, PerBroker,
-        "Format of the key store";
+        "Format of the key store", differs "the format is detected from the content";
     "ssl.principal.mapping.rules": String = Some("DEFAULT"), Any, Low, ReadOnly,
         "Rules that turn distinguished names into short names";
     "ssl.protocol": String = Some("TLSv1.3"), Any, Medium, PerBroker,
@@ -125,7 +125,7 @@ definitions! {
     "ssl.truststore.password": Password = None, Any, Medium, PerBroker,
         "Password of the trust store";
     "ssl.truststore.type": String = Some("JKS"), Any, Medium, PerBroker,
-        "Format of the trust store";
+        "Format of the trust store", differs "the format is detected from the content";
     internal "super.users": String = Some(""), Any, Medium, ReadOnly,
         "Principals that the authorizer allows every operation, as User:NAME;…";
 }

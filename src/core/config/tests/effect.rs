@@ -77,6 +77,9 @@ fn a_key_that_is_ignored_because_of_its_value_or_its_neighbours_is_reported() {
         ("broker.id", "2"),
         ("log.dir", "'/a'\nlog.dirs = '/b'"),
         ("super.users", "'User:admin;User:ops'"),
+        ("ssl.keystore.location", "'/a'"),
+        ("listener.name.plaintext.ssl.keystore.location", "'/a'"),
+        ("ssl.client.auth", "'required'\nlisteners = 'SASL_SSL://h:1'"),
     ] {
         assert_eq!(warnings(&format!("{key} = {rest}")), [key]);
     }
@@ -84,6 +87,7 @@ fn a_key_that_is_ignored_because_of_its_value_or_its_neighbours_is_reported() {
         "replica.selector.class = 'org.apache.kafka.common.replica.RackAwareReplicaSelector'",
         "listener.name.plaintext.max.connections = 5",
         "broker.id = 1",
+        "ssl.client.auth = 'required'\nlisteners = 'SSL://h:1'",
     ] {
         assert!(warnings(line).is_empty(), "{line}");
     }
@@ -92,18 +96,12 @@ fn a_key_that_is_ignored_because_of_its_value_or_its_neighbours_is_reported() {
 #[test]
 fn security_that_cannot_be_enforced_stops_the_start_and_is_rejected_at_run_time() {
     let map = "listener.security.protocol.map";
-    let cases: [(&[(&str, &str)], &str); 11] = [
-        (&[("listeners", "SSL://h:1")], "listener SSL requires TLS"),
-        (&[("listeners", "PLAINTEXT://h:1,SASL_SSL://h:2")], "requires TLS"),
-        (&[("listeners", "OUTSIDE://h:1"), (map, "OUTSIDE:SSL")], "listener OUTSIDE requires"),
-        (&[(map, "PLAINTEXT:SASL_SSL")], "listener PLAINTEXT requires"),
+    let cases: [(&[(&str, &str)], &str); 5] = [
         (&[("authorizer.class.name", "a.StandardAuthorizer")], "authorizer.class.name"),
         (&[("super.users", "User:a;b")], "super.users"),
         (&[("create.topic.policy.class.name", "a.B")], "create.topic.policy.class.name"),
         (&[("alter.config.policy.class.name", "a.B")], "alter.config.policy.class.name"),
         (&[("listener.name.plaintext.principal.builder.class", "a.B")], "principal.builder.class"),
-        (&[("security.inter.broker.protocol", "SSL")], "security.inter.broker.protocol"),
-        (&[("ssl.client.auth", "required")], "ssl.client.auth"),
     ];
     for (settings, expected) in cases {
         let errors = startup_errors(settings);
@@ -114,7 +112,7 @@ fn security_that_cannot_be_enforced_stops_the_start_and_is_rejected_at_run_time(
     }
     let harmless = [
         ("authorizer.class.name", ""),
-        ("ssl.client.auth", "none"),
+        ("security.inter.broker.protocol", "SASL_SSL"),
         (map, "PLAINTEXT:PLAINTEXT,SSL:SSL"),
     ];
     assert_eq!(startup_errors(&harmless), [""; 0]);
@@ -193,7 +191,7 @@ fn an_invalid_stored_value_is_ignored_and_reported_and_blocks_nothing() {
     let file = set(&[("log.retention.hours", "1"), ("listeners", "PLAINTEXT://h:1")]);
     let cluster = set(&[("log.retention.ms", "0"), ("log.cleaner.max.compaction.lag.ms", "4")]);
     let broker = set(&[
-        ("listeners", "SSL://h:2"),
+        ("listeners", "UNMAPPED://h:2"),
         ("log.cleaner.min.compaction.lag.ms", "5"),
         ("log.roll.ms", "0"),
         ("num.partitions", "x"),

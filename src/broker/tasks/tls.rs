@@ -1,0 +1,343 @@
+//! Loads the key and trust stores of the TLS listeners, and reloads them when their files or
+//! settings change (KIP-226).
+//!
+//! A listener keeps its settings until new ones have loaded and passed every check. Files are
+//! reloaded once they are unchanged between two polls, so that a key and its certificate need not
+//! be replaced at the same instant.
+
+use std::{
+    collections::BTreeMap, fs, os::unix::fs::MetadataExt as _, path::Path, sync::Arc,
+    time::Duration,
+};
+
+use metrics::{Counter, counter, describe_counter};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::{error, info, warn};
+
+use crate::{
+    base::{Blocking, Clock},
+    config::{BrokerLayers, Listener, SecurityProtocol},
+    net::{ListenError, TlsAcceptor, TlsSettings},
+    observability::Registry,
+    security::Properties,
+    tls::{self, CertificateInfo, PrincipalMapper, TlsError},
+};
+
+/// The interval between polls of the files.
+pub(super) const POLL: Duration = Duration::from_secs(1);
+/// The interval between attempts to load what was rejected. It may become valid with time.
+const RETRY: Duration = Duration::from_secs(60);
+const DAY_MS: i64 = 24 * 3600 * 1000;
+/// How long before its expiry a certificate is reported, once a day.
+const EXPIRY_WARNING_MS: i64 = 30 * DAY_MS;
+
+/// The `ssl.*` settings of one listener.
+#[derive(Clone)]
+pub(crate) struct Source {
+    listener: Listener,
+    properties: Properties,
+}
+
+/// The size, inode and change time of each file, or `None` if it is missing.
+type Stamp = Vec<Option<(u64, u64, i64, i64)>>;
+
+/// The result of loading a [`Source`].
+pub(super) struct Loaded {
+    source: Source,
+    stamp: Stamp,
+    settings: Arc<TlsSettings>,
+    certificate: CertificateInfo,
+    /// The earliest expiry in the certificate chain.
+    expires_ms: i64,
+}
+
+impl Source {
+    /// The settings of the listeners that use TLS.
+    pub(crate) fn all(layers: BrokerLayers<'_>, listeners: &[Listener]) -> Vec<Self> {
+        let source = |listener: &Listener| {
+            let properties = layers.listener_tls_properties(listener)?;
+            Some(Self { listener: listener.clone(), properties })
+        };
+        listeners.iter().filter_map(source).collect()
+    }
+
+    /// Checks that the listener could start with these settings. Blocks.
+    pub(crate) fn check(self) -> Result<(), ListenError> {
+        self.load().map(drop)
+    }
+
+    /// Whether one of these broker keys is a TLS setting of the listener.
+    pub(super) fn depends_on(&self, keys: &[String]) -> bool {
+        keys.iter().any(|key| self.listener.uses_tls_key(key))
+    }
+
+    fn stamp(&self) -> Stamp {
+        let stamp = |path: &Path| {
+            let file = fs::metadata(path).ok()?;
+            Some((file.len(), file.ino(), file.ctime(), file.ctime_nsec()))
+        };
+        tls::files(&self.properties).iter().map(|path| stamp(path)).collect()
+    }
+
+    fn load(self) -> Result<Loaded, ListenError> {
+        // Before the files are read, so that the next poll finds a change in between.
+        let stamp = self.stamp();
+        let server = tls::server_config(&self.properties).map_err(|error| self.error(error))?;
+        let rules = self.properties.get("ssl.principal.mapping.rules").unwrap_or_default();
+        let mapper = PrincipalMapper::new(rules).map_err(|error| self.error(error))?;
+        let mut chain = server.chain.iter().map(|one| CertificateInfo::parse(one));
+        let certificate = chain.next().flatten();
+        let certificate = certificate.ok_or_else(|| self.error(TlsError::MalformedCertificate))?;
+        let expiries_ms = chain.flatten().map(|issuer| issuer.not_after_ms);
+        let expires_ms = expiries_ms.fold(certificate.not_after_ms, i64::min);
+        let mapper = (self.listener.protocol == SecurityProtocol::Ssl).then_some(mapper);
+        let settings = Arc::new(TlsSettings { config: server.config, mapper });
+        Ok(Loaded { source: self, stamp, settings, certificate, expires_ms })
+    }
+
+    fn error(&self, error: impl Into<TlsError>) -> ListenError {
+        ListenError::Tls { listener: self.listener.name.clone(), error: Box::new(error.into()) }
+    }
+}
+
+/// A listener whose settings are in use.
+struct Active {
+    loaded: Loaded,
+    acceptor: Arc<TlsAcceptor>,
+    /// The files at the last poll.
+    polled: Stamp,
+    rejected: Option<Rejected>,
+    warned_at_ms: Option<i64>,
+    reloads: Counter,
+    failed_reloads: Counter,
+}
+
+/// The last reload, if it failed.
+struct Rejected {
+    properties: Properties,
+    stamp: Stamp,
+    at: Instant,
+}
+
+/// What prompts a reload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger {
+    /// The periodic poll, which also finds settings that were changed through another broker.
+    Poll,
+    /// A client that altered the listener's settings waits for the result.
+    Request,
+}
+
+/// The TLS state of a node's client listeners.
+pub(crate) struct TlsListeners {
+    active: BTreeMap<String, Active>,
+    /// What the expiry metric reports. Unlike a registered gauge, it forgets a removed listener.
+    expiries_ms: Arc<Mutex<BTreeMap<String, i64>>>,
+    handshake_timeout: Duration,
+    clock: Arc<dyn Clock>,
+    blocking: Blocking,
+    registry: Registry,
+}
+
+impl TlsListeners {
+    pub(crate) fn new(
+        handshake_timeout: Duration,
+        clock: Arc<dyn Clock>,
+        blocking: Blocking,
+        registry: Registry,
+    ) -> Self {
+        let expiries_ms = Arc::<Mutex<BTreeMap<String, i64>>>::default();
+        let reported = Arc::downgrade(&expiries_ms);
+        registry.on_render(Box::new(move |render| {
+            let Some(expiries_ms) = reported.upgrade() else { return };
+            for (listener, expires_ms) in &*expiries_ms.lock() {
+                render.gauge(
+                    "ottla_tls_certificate_expiry_timestamp_seconds",
+                    "Expiry time of a client listener's certificate chain, in Unix seconds.",
+                    &[("listener", listener.as_str())],
+                    *expires_ms as f64 / 1000.0,
+                );
+            }
+        }));
+        Self { active: BTreeMap::new(), expiries_ms, handshake_timeout, clock, blocking, registry }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.active.is_empty()
+    }
+
+    pub(super) fn acceptor(&self, listener: &str) -> Option<Arc<TlsAcceptor>> {
+        self.active.get(listener).map(|active| Arc::clone(&active.acceptor))
+    }
+
+    /// Loads the settings of the listeners that are not active yet.
+    pub(super) async fn load_new(&self, sources: &[Source]) -> Result<Vec<Loaded>, ListenError> {
+        let mut loaded = Vec::new();
+        for source in sources.iter().filter(|source| self.find(source).is_none()) {
+            loaded.push(self.load(source).await?);
+        }
+        Ok(loaded)
+    }
+
+    /// Makes `sources` the active listeners. `new` is the result of [`Self::load_new`] for them.
+    pub(super) fn activate(&mut self, sources: &[Source], new: Vec<Loaded>) {
+        self.active.retain(|name, _| sources.iter().any(|source| source.listener.name == *name));
+        for loaded in new {
+            let name = loaded.source.listener.name.clone();
+            let activate = || Active::new(loaded, self.handshake_timeout);
+            let mut active = metrics::with_local_recorder(&self.registry, activate);
+            active.warn_of_expiry(self.clock.wall_ms());
+            self.active.insert(name, active);
+        }
+        self.publish_expiries();
+    }
+
+    /// Checks that an active listener could change to these settings.
+    pub(super) async fn check_change(&self, source: &Source) -> Result<(), ListenError> {
+        match self.find(source) {
+            Some(active) => self.load_replacement(active, source).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Reloads an active listener on request, or if its settings or files have changed. Logs a failure once.
+    pub(super) async fn reload(
+        &mut self,
+        source: &Source,
+        trigger: Trigger,
+    ) -> Result<(), ListenError> {
+        let Some(active) = self.find(source) else { return Ok(()) };
+        let polled = source.clone();
+        let stamp = self.blocking.run(move || polled.stamp()).await;
+        let stamp = stamp.map_err(|_| ListenError::Stopped)?;
+        let outcome = match active.is_due(source, &stamp, trigger) {
+            true => Some(self.load_replacement(active, source).await),
+            false => None,
+        };
+        let Some(active) = self.active.get_mut(&source.listener.name) else { return Ok(()) };
+        active.polled = stamp;
+        match outcome {
+            Some(Ok(loaded)) => active.replace(loaded),
+            Some(Err(error)) => {
+                active.reject(source, &error);
+                return Err(error);
+            }
+            None => {}
+        }
+        active.warn_of_expiry(self.clock.wall_ms());
+        self.publish_expiries();
+        Ok(())
+    }
+
+    /// A listener that changes its protocol counts as a new one.
+    fn find(&self, source: &Source) -> Option<&Active> {
+        let active = self.active.get(&source.listener.name);
+        active.filter(|active| active.loaded.source.listener.protocol == source.listener.protocol)
+    }
+
+    async fn load(&self, source: &Source) -> Result<Loaded, ListenError> {
+        let source = source.clone();
+        self.blocking.run(move || source.load()).await.map_err(|_| ListenError::Stopped)?
+    }
+
+    async fn load_replacement(
+        &self,
+        active: &Active,
+        source: &Source,
+    ) -> Result<Loaded, ListenError> {
+        let new = self.load(source).await?;
+        new.certificate
+            .check_replaces(&active.loaded.certificate, &source.properties, self.clock.wall_ms())
+            .map_err(|error| source.error(error))?;
+        Ok(new)
+    }
+
+    fn publish_expiries(&self) {
+        let expiries = self.active.iter().map(|(name, one)| (name.clone(), one.loaded.expires_ms));
+        *self.expiries_ms.lock() = expiries.collect();
+    }
+}
+
+impl Active {
+    fn new(loaded: Loaded, handshake_timeout: Duration) -> Self {
+        describe_counter!(
+            "ottla_tls_reloads_total",
+            "Reloads of a client listener's TLS settings, by result."
+        );
+        let listener = &loaded.source.listener.name;
+        let reloads = |result: &str| {
+            let labels = [("listener", listener.clone()), ("result", result.to_owned())];
+            counter!("ottla_tls_reloads_total", &labels)
+        };
+        let acceptor = TlsAcceptor::new(listener, Arc::clone(&loaded.settings), handshake_timeout);
+        Self {
+            acceptor: Arc::new(acceptor),
+            polled: loaded.stamp.clone(),
+            rejected: None,
+            warned_at_ms: None,
+            reloads: reloads("success"),
+            failed_reloads: reloads("failure"),
+            loaded,
+        }
+    }
+
+    fn is_due(&self, source: &Source, stamp: &Stamp, trigger: Trigger) -> bool {
+        let has_new_settings = source.properties != self.loaded.source.properties;
+        let has_new_files = *stamp != self.loaded.stamp && *stamp == self.polled;
+        let backs_off = self.rejection(source, stamp).is_some_and(|one| one.at.elapsed() < RETRY);
+        trigger == Trigger::Request || ((has_new_settings || has_new_files) && !backs_off)
+    }
+
+    fn rejection(&self, source: &Source, stamp: &Stamp) -> Option<&Rejected> {
+        self.rejected
+            .as_ref()
+            .filter(|one| one.stamp == *stamp && one.properties == source.properties)
+    }
+
+    fn replace(&mut self, loaded: Loaded) {
+        self.acceptor.replace(Arc::clone(&loaded.settings));
+        self.reloads.increment(1);
+        info!(
+            listener = loaded.source.listener.name, subject = loaded.certificate.subject,
+            valid_until = %date(loaded.expires_ms), "reloaded the TLS settings"
+        );
+        (self.loaded, self.rejected, self.warned_at_ms) = (loaded, None, None);
+    }
+
+    fn reject(&mut self, source: &Source, error: &ListenError) {
+        self.failed_reloads.increment(1);
+        if self.rejection(source, &self.polled).is_none() {
+            error!(%error, "cannot reload the TLS settings; keeping the current ones");
+        }
+        let (properties, stamp) = (source.properties.clone(), self.polled.clone());
+        self.rejected = Some(Rejected { properties, stamp, at: Instant::now() });
+    }
+
+    fn warn_of_expiry(&mut self, now_ms: i64) {
+        let left_ms = self.loaded.expires_ms.saturating_sub(now_ms);
+        if left_ms >= EXPIRY_WARNING_MS || self.warned_at_ms.is_some_and(|at| now_ms - at < DAY_MS)
+        {
+            return;
+        }
+        self.warned_at_ms = Some(now_ms);
+        let (listener, valid_until) =
+            (&self.loaded.source.listener.name, date(self.loaded.expires_ms));
+        if left_ms <= 0 {
+            error!(
+                listener, %valid_until,
+                "a listener's certificate has expired, so clients reject it; replace its key store"
+            );
+        } else {
+            warn!(
+                listener, %valid_until, days_left = left_ms / DAY_MS,
+                "a listener's certificate is about to expire; replace its key store"
+            );
+        }
+    }
+}
+
+fn date(unix_ms: i64) -> time::Date {
+    time::OffsetDateTime::from_unix_timestamp(unix_ms.div_euclid(1000))
+        .map_or(time::Date::MAX, time::OffsetDateTime::date)
+}
