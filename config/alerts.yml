@@ -86,3 +86,16 @@ groups:
         annotations:
           summary: "a certificate of {{ $labels.instance }} expires within two weeks"
           action: "Run ottla cert node --renew. The node reloads the certificate without a restart."
+      - alert: OttlaListenerCertificateExpires
+        expr: ottla_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "the certificate of listener {{ $labels.listener }} on {{ $labels.instance }} expires within two weeks"
+          action: "Replace the listener's key store. The node reloads it without a restart."
+      - alert: OttlaListenerCertificateRejected
+        expr: increase(ottla_tls_reloads_total{result="failure"}[3m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "listener {{ $labels.listener }} on {{ $labels.instance }} cannot reload its TLS settings"
+          action: "The node's log has the cause. Fix it before the node restarts, or the start may fail."
