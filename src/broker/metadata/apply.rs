@@ -82,6 +82,8 @@ impl MetadataDelta {
             Record::Pin(record) => self.set_pins(record),
             Record::AccessControlEntry(record) => self.change_acl(record),
             Record::UserScramCredential(record) => self.change_scram_credential(record),
+            Record::DelegationToken(record) => self.change_delegation_token(record),
+            Record::BootstrapSuperuser(record) => self.add_bootstrap_superuser(record),
             Record::NoOp(_) => {}
             Record::VoterExclusion(record) => {
                 let id = NodeId(record.node_id);

@@ -21,6 +21,8 @@ pub struct MetadataDelta {
     /// The ACLs that were created or deleted.
     pub(super) acls: BTreeSet<Acl>,
     pub(super) scram_credentials: BTreeSet<CredentialKey>,
+    pub(super) delegation_tokens: BTreeSet<Arc<str>>,
+    pub(super) bootstrap_superusers: BTreeSet<Arc<str>>,
     pub(super) cluster: bool,
     /// The numbers of requests that are remembered from here on, or no more.
     pub(super) requests: BTreeSet<u64>,
@@ -53,6 +55,8 @@ impl MetadataDelta {
             features: BTreeSet::new(),
             acls: BTreeSet::new(),
             scram_credentials: BTreeSet::new(),
+            delegation_tokens: BTreeSet::new(),
+            bootstrap_superusers: BTreeSet::new(),
             cluster: false,
             requests: BTreeSet::new(),
             excluded_voters: BTreeSet::new(),
@@ -112,6 +116,8 @@ impl MetadataDelta {
             && self.features.is_empty()
             && self.acls.is_empty()
             && self.scram_credentials.is_empty()
+            && self.delegation_tokens.is_empty()
+            && self.bootstrap_superusers.is_empty()
             && !self.cluster
             && self.requests.is_empty()
             && self.excluded_voters.is_empty()
@@ -147,6 +153,8 @@ impl MetadataDelta {
         self.features.extend(later.features);
         self.acls.extend(later.acls);
         self.scram_credentials.extend(later.scram_credentials);
+        self.delegation_tokens.extend(later.delegation_tokens);
+        self.bootstrap_superusers.extend(later.bootstrap_superusers);
         self.cluster |= later.cluster;
         self.requests.extend(later.requests);
         self.excluded_voters.extend(later.excluded_voters);

@@ -343,6 +343,8 @@ pub struct MetadataImage {
     pub(super) configs: OrdMap<ConfigResource, Overrides>,
     pub(super) acls: Acls,
     pub(super) scram_credentials: OrdMap<CredentialKey, ScramCredential>,
+    pub(super) delegation_tokens: super::DelegationTokens,
+    pub(super) bootstrap_superusers: OrdSet<Arc<str>>,
     pub(super) next_producer_id: ProducerId,
     pub(super) requests: Requests,
     pub(super) excluded_voters: OrdSet<NodeId>,

@@ -31,6 +31,8 @@ pub mod records;
 mod recovery;
 mod requests;
 mod store;
+mod superusers;
+mod tokens;
 mod users;
 
 pub use crate::config::CLUSTER_LISTENER;
@@ -47,3 +49,4 @@ pub(crate) use pins::Pin;
 pub use records::{Batch, DecodeError, Record};
 pub use requests::{ANSWER_MAX_BYTES, DecidedRequest, RequestId};
 pub use store::{ImageLoader, LoadError, Write};
+pub(crate) use tokens::DelegationTokens;

@@ -12,6 +12,8 @@
 use prost::Message;
 
 pub use super::acls::AccessControlEntryRecord;
+pub use super::superusers::BootstrapSuperuserRecord;
+pub use super::tokens::DelegationTokenRecord;
 pub use super::users::UserScramCredentialRecord;
 use crate::{
     base::{BrokerEpoch, ClusterId, DirectoryId, NodeId, PartitionIndex, TopicId, TopicPartition},
@@ -114,6 +116,12 @@ pub enum Record {
     /// A user's SCRAM credential was set or removed. Needs [`features::SECURITY`].
     #[prost(message, tag = "17")]
     UserScramCredential(UserScramCredentialRecord),
+    /// A delegation token was created, changed or removed. Needs [`features::SECURITY`].
+    #[prost(message, tag = "18")]
+    DelegationToken(DelegationTokenRecord),
+    /// The bootstrap superuser was created. Needs [`features::SECURITY`].
+    #[prost(message, tag = "20")]
+    BootstrapSuperuser(BootstrapSuperuserRecord),
 }
 
 macro_rules! into_record {
@@ -144,6 +152,8 @@ into_record! {
     Pin(PinRecord),
     AccessControlEntry(AccessControlEntryRecord),
     UserScramCredential(UserScramCredentialRecord),
+    DelegationToken(DelegationTokenRecord),
+    BootstrapSuperuser(BootstrapSuperuserRecord),
 }
 
 /// The cluster exists. Kafka keeps this id in `meta.properties` alone.
@@ -519,7 +529,10 @@ struct BatchMessage {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct RecordMessage {
-    #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(
+        oneof = "Record",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20"
+    )]
     record: Option<Record>,
 }
 

@@ -53,6 +53,8 @@ const EXCLUDED_VOTER: u8 = 9;
 const PIN: u8 = 10;
 pub(super) const ACL: u8 = 11;
 pub(super) const SCRAM_CREDENTIAL: u8 = 12;
+pub(super) const DELEGATION_TOKEN: u8 = 13;
+pub(super) const BOOTSTRAP_SUPERUSER: u8 = 15;
 
 fn feature_key(name: &str) -> Vec<u8> {
     [&[FEATURE], name.as_bytes()].concat()
@@ -169,6 +171,8 @@ impl MetadataImage {
             .chain(self.brokers.keys().map(|id| self.write_broker(*id)))
             .chain(self.acls.iter().map(|acl| self.write_acl(acl)))
             .chain(self.scram_credentials.keys().map(|key| self.write_scram_credential(key)))
+            .chain(self.delegation_tokens.keys().map(|id| self.write_delegation_token(id)))
+            .chain(self.bootstrap_superusers.iter().map(|name| super::superusers::write(name)))
             .chain(self.topics.keys().map(|id| self.write_topic(*id)))
             .chain(partitions.map(|at| self.write_partition(at)))
             .chain(configs.map(|(resource, key)| self.write_config(resource, key)))
@@ -280,6 +284,8 @@ impl MetadataDelta {
         writes.extend(self.brokers.iter().map(|id| after.write_broker(*id)));
         writes.extend(self.acls.iter().map(|acl| after.write_acl(acl)));
         writes.extend(self.scram_credentials.iter().map(|key| after.write_scram_credential(key)));
+        writes.extend(self.delegation_tokens.iter().map(|id| after.write_delegation_token(id)));
+        writes.extend(self.bootstrap_superusers.iter().map(|name| super::superusers::write(name)));
         for (id, topic) in &self.topics {
             if topic.created || topic.deleted {
                 writes.push(after.write_topic(*id));
@@ -308,6 +314,8 @@ impl MetadataDelta {
         self.brokers.clear();
         self.acls.clear();
         self.scram_credentials.clear();
+        self.delegation_tokens.clear();
+        self.bootstrap_superusers.clear();
         self.configs.clear();
         self.features.clear();
         self.requests.clear();

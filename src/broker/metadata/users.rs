@@ -58,6 +58,18 @@ impl MetadataImage {
         self.scram_credentials.get(&(Arc::from(user), hash))
     }
 
+    /// Whether `user` has a credential for any mechanism.
+    pub(crate) fn has_scram_user(&self, user: &str) -> bool {
+        ScramHash::ALL.into_iter().any(|hash| self.scram_credential(user, hash).is_some())
+    }
+
+    /// The users that have a credential, sorted and each once.
+    pub(crate) fn scram_users(&self) -> impl Iterator<Item = &str> {
+        let mut previous = None;
+        let users = self.scram_credentials.keys().map(|(user, _)| &**user);
+        users.filter(move |user| previous.replace(*user) != Some(*user))
+    }
+
     pub(super) fn write_scram_credential(&self, (user, hash): &CredentialKey) -> Write {
         let key = [&[store::SCRAM_CREDENTIAL, *hash as u8], user.as_bytes()].concat();
         let record = |one| UserScramCredentialRecord::new(user, *hash, Some(one)).into();

@@ -1,0 +1,84 @@
+//! Delegation tokens in the metadata: their record, and their keys in the store.
+//!
+//! The metadata holds no secret of a token. Brokers derive its HMAC from its id.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
+
+/// Creates, replaces or removes a delegation token. Times are milliseconds since the Unix epoch.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[non_exhaustive]
+pub struct DelegationTokenRecord {
+    #[prost(string, tag = "1")]
+    pub token_id: String,
+    /// The principal that a client acts as if it logs in with the token.
+    #[prost(string, tag = "2")]
+    pub owner: String,
+    /// The principal that created the token.
+    #[prost(string, tag = "3")]
+    pub requester: String,
+    /// The principals that may renew and expire the token, besides its owner.
+    #[prost(string, repeated, tag = "4")]
+    pub renewers: Vec<String>,
+    #[prost(int64, tag = "5")]
+    pub issue_timestamp_ms: i64,
+    /// No renewal extends the token beyond this time.
+    #[prost(int64, tag = "6")]
+    pub max_timestamp_ms: i64,
+    /// Never later than `max_timestamp_ms`.
+    #[prost(int64, tag = "7")]
+    pub expiry_timestamp_ms: i64,
+    /// If set, only `token_id` has a meaning.
+    #[prost(bool, tag = "8")]
+    pub removed: bool,
+}
+
+impl DelegationTokenRecord {
+    pub(crate) fn removal(token_id: &str) -> Self {
+        Self { token_id: token_id.to_owned(), removed: true, ..Self::default() }
+    }
+
+    pub(crate) const fn is_expired(&self, now_ms: i64) -> bool {
+        self.expiry_timestamp_ms < now_ms
+    }
+
+    /// Whether `principal` may renew and expire the token. As in Kafka, its requester may not.
+    pub(crate) fn is_renewable_by(&self, principal: &str) -> bool {
+        self.owner == principal || self.renewers.iter().any(|renewer| renewer == principal)
+    }
+
+    /// Whether `principal` is the owner, the requester or a renewer.
+    pub(crate) fn involves(&self, principal: &str) -> bool {
+        self.requester == principal || self.is_renewable_by(principal)
+    }
+}
+
+/// Tokens by id, including expired ones that are not removed yet.
+pub(crate) type DelegationTokens = OrdMap<Arc<str>, Arc<DelegationTokenRecord>>;
+
+impl MetadataImage {
+    pub(crate) const fn delegation_tokens(&self) -> &DelegationTokens {
+        &self.delegation_tokens
+    }
+
+    pub(super) fn write_delegation_token(&self, id: &str) -> Write {
+        let token = self.delegation_tokens.get(id);
+        let value = token.map(|token| encode_record(DelegationTokenRecord::clone(token).into()));
+        ([&[store::DELEGATION_TOKEN], id.as_bytes()].concat(), value)
+    }
+}
+
+impl MetadataDelta {
+    pub(super) fn change_delegation_token(&mut self, record: &DelegationTokenRecord) {
+        let id: Arc<str> = record.token_id.as_str().into();
+        if record.removed {
+            self.after.delegation_tokens.remove(&id);
+        } else {
+            self.after.delegation_tokens.insert(Arc::clone(&id), Arc::new(record.clone()));
+        }
+        self.delegation_tokens.insert(id);
+    }
+}
