@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     audit::Audit,
-    auth::Authenticator,
+    auth::{Authenticator, Tokens},
     base::{Clock, NodeId},
     cluster::{
         Cluster, Controllers, LeaderError,
@@ -73,6 +73,8 @@ pub struct Shared {
     pub(super) authorizer: Option<Authorizer>,
     pub(crate) authenticator: Authenticator,
     pub(crate) audit: Audit,
+    /// `None` if delegation tokens are disabled.
+    pub(crate) tokens: Option<Tokens>,
     pub(super) fetch_sessions: FetchSessions,
     pub(super) producer_ids: ProducerIds,
     pub(super) recently_fenced: RecentlyFenced,
@@ -126,6 +128,7 @@ impl Context {
             authorizer: parts.node.authorizer(),
             authenticator,
             audit,
+            tokens: Tokens::new(&parts.node),
             parts,
             config,
             listeners: OnceLock::new(),

@@ -42,7 +42,9 @@ mod request;
 mod session;
 mod table;
 mod timestamps;
+mod tokens;
 mod topics;
+mod users;
 mod validate;
 
 pub use context::{Context, ContextParts};

@@ -214,6 +214,56 @@ rejections! {
     };
 }
 
+// Users and delegation tokens.
+rejections! {
+    DescribeUserScramCredentialsRequest => |request, _, code, message, response| {
+        let results = each(request.users.as_deref().unwrap_or_default(), |user| {
+            describe_user_scram_credentials_response::DescribeUserScramCredentialsResult::default()
+                .with_user(user.name.clone())
+                .with_error_code(code)
+                .with_error_message(message())
+        });
+        response.with_error_code(code).with_error_message(message()).with_results(results)
+    };
+    AlterUserScramCredentialsRequest => |request, _, code, message, response| {
+        let deleted = request.deletions.iter().map(|one| &one.name);
+        let users: std::collections::BTreeSet<_> =
+            deleted.chain(request.upsertions.iter().map(|one| &one.name)).collect();
+        let results = users.into_iter().map(|user| {
+            alter_user_scram_credentials_response::AlterUserScramCredentialsResult::default()
+                .with_user(user.clone())
+                .with_error_code(code)
+                .with_error_message(message())
+        });
+        response.with_results(results.collect())
+    };
+    CreateDelegationTokenRequest => |_, _, code, _, response| {
+        response
+            .with_error_code(code)
+            .with_issue_timestamp_ms(token_timestamp(code))
+            .with_expiry_timestamp_ms(token_timestamp(code))
+            .with_max_timestamp_ms(token_timestamp(code))
+    };
+    RenewDelegationTokenRequest => |_, _, code, _, response| {
+        response.with_error_code(code).with_expiry_timestamp_ms(token_timestamp(code))
+    };
+    ExpireDelegationTokenRequest => |_, _, code, _, response| {
+        response.with_error_code(code).with_expiry_timestamp_ms(token_timestamp(code))
+    };
+    DescribeDelegationTokenRequest => |_, _, code, _, response| response.with_error_code(code);
+}
+
+/// Kafka returns -1 with the errors that its broker detects, and 0 with those of its controller.
+fn token_timestamp(code: i16) -> i64 {
+    use crate::protocol::ResponseError as E;
+    let of_broker = [
+        E::DelegationTokenRequestNotAllowed,
+        E::DelegationTokenAuthorizationFailed,
+        E::InvalidPrincipalType,
+    ];
+    -i64::from(of_broker.iter().any(|error| error.code() == code))
+}
+
 // The cluster.
 rejections! {
     ElectLeadersRequest => |request, version, code, message, response| {

@@ -19,10 +19,8 @@ pub(super) struct Caller {
     pub(super) address: SocketAddr,
     /// The name of the listener that accepted the connection.
     pub(super) listener: Arc<str>,
-    #[allow(dead_code)]
     pub(super) protocol: SecurityProtocol,
     /// Whether the client logged in with a delegation token.
-    #[allow(dead_code)]
     pub(super) is_token: bool,
 }
 

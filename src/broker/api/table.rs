@@ -19,7 +19,7 @@ use super::{
     discovery, fetch, group_handlers, log_dirs, offsets, produce, producers, quorum,
     reply::Outcome,
     request::RequestContext,
-    session,
+    session, tokens, users,
 };
 use crate::{
     net::{CloseReason, Reply, Started},
@@ -107,12 +107,18 @@ api_table! {
     DescribeLogDirs: in_order, Cluster(Describe), log_dirs::describe_log_dirs;
     SaslAuthenticate: in_order, Anyone, session::unexpected_authenticate;
     CreatePartitions: in_order, Each(Alter), admin::create_partitions;
+    CreateDelegationToken: in_order, InHandler, tokens::create;
+    RenewDelegationToken: in_order, InHandler, tokens::renew;
+    ExpireDelegationToken: in_order, InHandler, tokens::expire;
+    DescribeDelegationToken: in_order, InHandler, tokens::describe;
     DeleteGroups: in_order, Each(Delete), group_handlers::delete_groups;
     ElectLeaders: in_order, Cluster(Alter), cluster::elect_leaders;
     IncrementalAlterConfigs: in_order, Each(AlterConfigs), alter_configs::incremental_alter_configs;
     AlterPartitionReassignments: in_order, Cluster(Alter), cluster::alter_partition_reassignments;
     ListPartitionReassignments: in_order, Cluster(Describe), cluster::list_partition_reassignments;
     OffsetDelete: in_order, (Group(Delete), Each(Read)), group_handlers::offset_delete;
+    DescribeUserScramCredentials: in_order, Cluster(Describe), users::describe_credentials;
+    AlterUserScramCredentials: in_order, Cluster(Alter), users::alter_credentials;
     DescribeQuorum: in_order, Cluster(Describe), quorum::describe_quorum;
     UpdateFeatures: in_order, Cluster(Alter), cluster::update_features;
     DescribeCluster: in_order, Anyone, describe::describe_cluster;

@@ -8,7 +8,6 @@ use crate::{config::NodeConfig, metadata::MetadataImage, security::plain::PlainM
 /// The state that a step reads.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Environment<'a> {
-    #[allow(dead_code)]
     pub(crate) node: &'a NodeConfig,
     pub(crate) image: &'a MetadataImage,
     pub(crate) now_ms: i64,

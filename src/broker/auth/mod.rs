@@ -12,6 +12,7 @@ mod listener;
 mod metrics;
 mod passwords;
 mod scram;
+mod tokens;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,6 +27,7 @@ pub(crate) use exchange::{Environment, Exchange, Step};
 use listener::Settings;
 pub(crate) use listener::{ListenerSasl, SaslConfigError};
 use passwords::Passwords;
+pub(crate) use tokens::Tokens;
 
 /// A verified identity.
 #[derive(Debug, Clone, PartialEq, Eq)]

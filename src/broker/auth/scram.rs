@@ -1,6 +1,6 @@
-//! The SCRAM mechanisms, with credentials from the metadata.
+//! The SCRAM mechanisms, for the users and delegation tokens in the metadata.
 
-use super::{AuthError, Environment, Login, Step, passwords::UNKNOWN_USER};
+use super::{AuthError, Environment, Login, Step, passwords::UNKNOWN_USER, tokens};
 use crate::security::scram::{ClientFirst, ScramCredential, ScramError, ScramHash, ServerExchange};
 
 /// The server's side of one exchange.
@@ -23,37 +23,45 @@ impl Scram {
     ) -> Result<Step, AuthError> {
         let Some((first, exchange)) = self.started.take() else {
             let first = ClientFirst::parse(message).map_err(AuthError::new)?;
-            // Differs from Kafka, which fails here and so reveals that the user does not exist.
-            let credential = self.credential(&first, environment).cloned().unwrap_or_else(|| {
-                let seed = environment.image.cluster_id().map(|id| id.to_string());
-                ScramCredential::decoy(self.hash, seed.unwrap_or_default().as_bytes(), &first.user)
-            });
+            let credential = self.credential(&first, environment).await?;
             let (exchange, challenge) = ServerExchange::start(self.hash, first.clone(), credential);
             self.started = Some((first, exchange));
             return Ok(Step::Challenge(challenge));
         };
         // The credential may have been changed or deleted since the first message.
-        let current = self.credential(&first, environment);
-        match exchange.finish(message) {
-            Ok(verifier) if current == Some(exchange.credential()) => {
-                Ok(Step::Done(verifier, Login::user(&first.user)))
+        let login = if first.is_token {
+            tokens::login(&first.user, environment).map_err(str::to_owned)
+        } else {
+            match environment.image.scram_credential(&first.user, self.hash) {
+                Some(current) if current == exchange.credential() => Ok(Login::user(&first.user)),
+                Some(_) => Err(ScramError::Proof.to_string()),
+                None => Err(format!("{UNKNOWN_USER} or has no {} credential", self.hash.name())),
             }
-            Ok(_) | Err(ScramError::Proof) if current.is_none() => {
-                let cause = format!("{UNKNOWN_USER} or has no {} credential", self.hash.name());
+        };
+        match (exchange.finish(message), login) {
+            (Ok(verifier), Ok(login)) => Ok(Step::Done(verifier, login)),
+            (Ok(_) | Err(ScramError::Proof), login) => {
+                let cause = login.err().unwrap_or_else(|| ScramError::Proof.to_string());
                 Err(AuthError::bad_credentials(&first.user, cause))
             }
-            Ok(_) | Err(ScramError::Proof) => {
-                Err(AuthError::bad_credentials(&first.user, ScramError::Proof))
-            }
-            Err(error) => Err(AuthError::new(error)),
+            (Err(error), _) => Err(AuthError::new(error)),
         }
     }
 
-    fn credential<'a>(
+    /// The credential of the user or token, or a decoy if there is none.
+    // Differs from Kafka, which fails here and so reveals that the user does not exist.
+    async fn credential(
         &self,
         first: &ClientFirst,
-        environment: Environment<'a>,
-    ) -> Option<&'a ScramCredential> {
-        environment.image.scram_credential(&first.user, self.hash).filter(|_| !first.is_token)
+        environment: Environment<'_>,
+    ) -> Result<ScramCredential, AuthError> {
+        let seed = environment.image.cluster_id().map(|id| id.to_string()).unwrap_or_default();
+        let decoy = ScramCredential::decoy(self.hash, seed.as_bytes(), &first.user);
+        let found = if first.is_token {
+            tokens::credential(&first.user, self.hash, decoy.salt.clone(), environment).await?
+        } else {
+            environment.image.scram_credential(&first.user, self.hash).cloned()
+        };
+        Ok(found.unwrap_or(decoy))
     }
 }

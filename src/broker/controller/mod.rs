@@ -39,8 +39,10 @@ mod producer_ids;
 mod reassign;
 mod request;
 mod sizes;
+mod tokens;
 mod topics;
 mod upkeep;
+mod users;
 mod voters;
 pub mod wire;
 
@@ -69,9 +71,13 @@ pub(crate) use request::{ControllerRequest, Requester};
 pub use request::{Forwarded, Request, Response};
 use sizes::Sizes;
 pub use sizes::{DirectoryRoom, ReplicaSizesRequest, ReplicaSizesResponse, TopicSizes};
+pub use tokens::{DelegationTokenRequest, DelegationTokenResponse};
+pub(crate) use tokens::{TokenChange, TokenExpiry};
 pub(crate) use topics::illegal as illegal_topic_name;
 use upkeep::Upkeep;
 pub(crate) use upkeep::is_drained;
+pub(crate) use users::require_user_records;
+pub use users::{BootstrapSuperuserRequest, BootstrapSuperuserResponse};
 pub use voters::{ExcludeVoterRequest, ExcludeVoterResponse};
 
 /// What to propose, and what to answer once all of it is applied (at once where it is nothing).
@@ -189,6 +195,13 @@ impl Controller {
                 tracing::debug!(?requester, kind = ?request.kind(), "deciding a client's request");
                 self.decide(image, *request, now_ms, rng)
             }
+            Request::AlterUserScramCredentials(r) => {
+                users::alter(&view, &r).map(Response::AlterUserScramCredentials)
+            }
+            Request::BootstrapSuperuser(r) => {
+                users::bootstrap(&view, r).map(Response::BootstrapSuperuser)
+            }
+            Request::DelegationToken(r) => tokens::change(&view, r).map(Response::DelegationToken),
             Request::ExcludeVoter(r) => voters::exclude(&view, r).map(Response::ExcludeVoter),
             Request::ReplicaSizes(r) => self.sizes.report(image, &r).map(Response::ReplicaSizes),
         }

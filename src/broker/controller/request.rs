@@ -14,8 +14,9 @@ use kafka_protocol::{
 use prost::Message;
 
 use super::{
-    ExcludeVoterRequest, ExcludeVoterResponse, ReplicaSizesRequest, ReplicaSizesResponse,
-    wire::WireError,
+    BootstrapSuperuserRequest, BootstrapSuperuserResponse, DelegationTokenRequest,
+    DelegationTokenResponse, ExcludeVoterRequest, ExcludeVoterResponse, ReplicaSizesRequest,
+    ReplicaSizesResponse, wire::WireError,
 };
 use crate::security::Principal;
 
@@ -171,6 +172,8 @@ requests! {
         ElectLeaders(ElectLeadersRequest => ElectLeadersResponse) = 2;
         /// Starts or cancels reassignments.
         AlterPartitionReassignments(AlterPartitionReassignmentsRequest => AlterPartitionReassignmentsResponse) = 1;
+        /// Sets and deletes SCRAM credentials.
+        AlterUserScramCredentials(AlterUserScramCredentialsRequest => AlterUserScramCredentialsResponse) = 0;
         /// Creates ACLs.
         CreateAcls(CreateAclsRequest => CreateAclsResponse) = 3;
         /// Deletes the ACLs that filters match.
@@ -182,6 +185,10 @@ requests! {
         ExcludeVoter(ExcludeVoterRequest => ExcludeVoterResponse) = -1;
         /// Reports the sizes of a leader's partitions.
         ReplicaSizes(ReplicaSizesRequest => ReplicaSizesResponse) = -2;
+        /// Creates the superuser that a node's file names.
+        BootstrapSuperuser(BootstrapSuperuserRequest => BootstrapSuperuserResponse) = -3;
+        /// Creates, renews, expires or removes delegation tokens.
+        DelegationToken(DelegationTokenRequest => DelegationTokenResponse) = -4;
     }
 }
 

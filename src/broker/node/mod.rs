@@ -15,6 +15,7 @@ mod operator;
 mod process;
 mod readiness;
 mod recover;
+mod superuser;
 
 use std::{
     io, mem,
@@ -60,6 +61,7 @@ use crate::{
         listeners::Listeners,
         maintenance, metadata_publisher, moves, replacement, replicate, sizes,
         tls::{Source, TlsListeners},
+        token_expiry,
     },
     transport,
 };
@@ -300,6 +302,8 @@ impl Node {
 
         let image = handle.image();
         compare_min_isr(&config, &image);
+        let superuser =
+            superuser::PendingSuperuser::prepare(&config, &image, &seams.log_io).await?;
         let was_clean = directories.logs().iter().all(|one| one.log.was_clean());
         if !was_clean {
             let (cluster, image) = (cluster.clone(), Arc::clone(&image));
@@ -410,6 +414,9 @@ impl Node {
         tasks.spawn(lifecycle.clone().update_endpoints(registration.clone()));
         tasks.spawn(lifecycle.clone().heartbeat(registration, epoch, stop));
 
+        if let Some(superuser) = superuser {
+            superuser.create(published.clone(), cluster.controllers(), tasks).await;
+        }
         seams.readiness.set(REGISTRATION, Ok(()));
 
         let parts = ContextParts {
@@ -425,6 +432,14 @@ impl Node {
         };
         let context =
             Context::with_state(parts, dynamic.clone(), recently_fenced, authenticator, audit);
+        if let Some(tokens) = &context.tokens {
+            tasks.spawn(token_expiry::run(
+                tokens.expiry_check_interval,
+                context.quorum.clone(),
+                cluster.controllers(),
+                Arc::clone(&seams.clock),
+            ));
+        }
         let api = Arc::new(Api::new(context.clone()));
         let changes = dynamic.subscribe();
         let limits = limits::limits(&dynamic, &published.image(), &seams.log_io).await;

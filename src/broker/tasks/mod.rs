@@ -21,3 +21,4 @@ pub(crate) mod replacement;
 pub(crate) mod replicate;
 pub(crate) mod sizes;
 pub(crate) mod tls;
+pub(crate) mod token_expiry;

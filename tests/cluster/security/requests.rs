@@ -113,8 +113,8 @@ pub(super) fn sample(
     id: Uuid,
 ) -> (RequestKind, Option<ResponseError>) {
     use ResponseError::{
-        ClusterAuthorizationFailed as Cluster, GroupAuthorizationFailed as Group,
-        TopicAuthorizationFailed as Topic,
+        ClusterAuthorizationFailed as Cluster, DelegationTokenRequestNotAllowed as Token,
+        GroupAuthorizationFailed as Group, TopicAuthorizationFailed as Topic,
     };
     let name = || TopicName(text(topic));
     let group = || GroupId(text("billing"));
@@ -330,6 +330,25 @@ pub(super) fn sample(
                 partitions = vec![0]
             );
             (message!(ElectLeadersRequest, topic_partitions = Some(vec![data])).into(), Cluster)
+        }
+        ApiKey::DescribeUserScramCredentials => {
+            (DescribeUserScramCredentialsRequest::default().into(), Cluster)
+        }
+        ApiKey::AlterUserScramCredentials => {
+            let data = message!(
+                alter_user_scram_credentials_request::ScramCredentialUpsertion,
+                name = text("mallory"),
+                mechanism = 1,
+                iterations = 4_096,
+                salted_password = vec![0; 32].into()
+            );
+            (message!(AlterUserScramCredentialsRequest, upsertions = vec![data]).into(), Cluster)
+        }
+        ApiKey::CreateDelegationToken => (CreateDelegationTokenRequest::default().into(), Token),
+        ApiKey::RenewDelegationToken => (RenewDelegationTokenRequest::default().into(), Token),
+        ApiKey::ExpireDelegationToken => (ExpireDelegationTokenRequest::default().into(), Token),
+        ApiKey::DescribeDelegationToken => {
+            (DescribeDelegationTokenRequest::default().into(), Token)
         }
         ApiKey::CreateAcls => (
             message!(CreateAclsRequest, creations = vec![allow("*", ALL, TOPIC, "*")]).into(),

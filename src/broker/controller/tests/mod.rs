@@ -48,6 +48,7 @@ mod recovery;
 mod shutdown;
 mod topics;
 mod upkeep;
+mod users;
 
 const SESSION_MS: u64 = 9_000;
 /// More than brokers need.

@@ -25,6 +25,7 @@ enum Step {
     CreateAssigned(u8, Vec<u8>),
     Pin(u8, bool),
     Drain(u8, bool),
+    Credentials(u8, u8),
     Balance,
     Failover,
 }
@@ -52,6 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(t, to)| Step::CreateAssigned(t, to)),
         (0..4u8, prop::bool::weighted(0.7)).prop_map(|(t, pinned)| Step::Pin(t, pinned)),
         (1..5u8, any::<bool>()).prop_map(|(b, drain)| Step::Drain(b, drain)),
+        (0..2u8, any::<u8>()).prop_map(|(user, action)| Step::Credentials(user, action)),
         Just(Step::Balance),
         Just(Step::Balance),
         Just(Step::Failover),
@@ -127,6 +129,7 @@ impl World {
                 }
                 self.wait(1_000);
             }
+            Step::Credentials(user, action) => self.change_credentials(&name(user), action),
             Step::Failover => self.fail_over(),
             Step::Unregister(b) => {
                 let request =

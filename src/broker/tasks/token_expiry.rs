@@ -1,0 +1,40 @@
+//! Removes expired delegation tokens from the metadata. Only the active controller's node does so.
+//! A token is unusable from its expiry on, whether or not it is removed.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{self, Instant};
+use tracing::debug;
+
+use crate::{
+    base::Clock,
+    cluster::Controllers,
+    controller::{DelegationTokenRequest, Request, TokenChange},
+    quorum::Handle,
+};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Checks for expired tokens after every `interval`, until the task is aborted.
+pub(crate) async fn run(
+    interval: Duration,
+    quorum: Handle,
+    controllers: Controllers,
+    clock: Arc<dyn Clock>,
+) {
+    loop {
+        time::sleep(interval).await;
+        let now_ms = clock.wall_ms();
+        let is_due = quorum.status().is_leader()
+            && quorum.image().delegation_tokens().values().any(|token| token.is_expired(now_ms));
+        if !is_due {
+            continue;
+        }
+        let change = Some(TokenChange::RemoveExpired(()));
+        let request = Request::DelegationToken(DelegationTokenRequest { now_ms, change });
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        if let Err(error) = controllers.request(request, None, deadline).await {
+            debug!(%error, "cannot remove expired delegation tokens; the next check retries");
+        }
+    }
+}
