@@ -119,7 +119,7 @@ pub(super) struct Check {
     resources: Resources,
 }
 
-fn principal(text: &str) -> Result<Principal, &'static str> {
+pub(super) fn principal(text: &str) -> Result<Principal, &'static str> {
     if text.is_empty() {
         return Err("expected a user name or TYPE:NAME");
     }
@@ -396,7 +396,7 @@ fn print(acls: &[Acl], out: &mut Out) -> Result<(), Failure> {
 }
 
 /// Escapes control characters, so that a name cannot forge a row or control the terminal.
-fn cells<const N: usize>(texts: [&str; N]) -> Vec<String> {
+pub(super) fn cells<const N: usize>(texts: [&str; N]) -> Vec<String> {
     let escape =
         |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     texts.iter().map(|text| text.chars().map(escape).collect()).collect()

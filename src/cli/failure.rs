@@ -81,6 +81,15 @@ pub(super) enum Failure {
         /// Whether all of those that failed were out of reach.
         unreachable: bool,
     },
+    /// A `user` command needs an existing user.
+    #[error("user {0} does not exist; run 'ottla user list' to see the existing ones")]
+    NoSuchUser(String),
+    /// `user create` would replace a password.
+    #[error("user {0} already exists; run 'ottla user set-password' to change its password")]
+    UserExists(String),
+    /// A `token` command found no token with the given id.
+    #[error("no token that you may describe has this id; run 'ottla token list' to see the ids")]
+    NoSuchToken,
     /// `acl check` found a denial.
     #[error("access is denied")]
     Denied,
@@ -205,6 +214,18 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
             "run 'ottla feature list' to see the levels and the nodes that need an upgrade"
         }
         (Some(E::GroupIdNotFound), _) => "run 'ottla group list' to see the existing groups",
+        (Some(E::DelegationTokenAuthDisabled), _) => {
+            "set the same delegation.token.secret.key on every node"
+        }
+        (Some(E::DelegationTokenRequestNotAllowed), _) => {
+            "log in with SASL or a client certificate, and not with a token"
+        }
+        (Some(E::DelegationTokenAuthorizationFailed), _) => {
+            "add an ACL with 'ottla acl add NAME --operation create-tokens --user-principal OWNER'"
+        }
+        (Some(E::DelegationTokenOwnerMismatch), _) => "log in as the token's owner or a renewer",
+        (Some(E::DelegationTokenExpired), _) => "create a new token with 'ottla token create'",
+        (Some(E::InvalidPrincipalType), _) => "name owners and renewers as User:NAME",
         (Some(E::MessageTooLarge), _) => {
             "send smaller batches, or raise the topic's max.message.bytes"
         }

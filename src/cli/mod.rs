@@ -25,6 +25,7 @@ mod node;
 mod operator;
 mod output;
 mod partitions;
+mod password;
 mod pins;
 mod printer;
 mod produce;
@@ -41,7 +42,9 @@ mod storage_advice;
 mod target;
 mod throttle;
 mod times;
+mod token;
 mod topic;
+mod user;
 
 use std::{io::Write as _, process::ExitCode, sync::Arc, time::Duration};
 
@@ -141,6 +144,12 @@ enum Command {
     /// List, describe and delete consumer groups, and reset their offsets
     #[command(subcommand)]
     Group(group::Group),
+    /// Create, list and delete SCRAM users, and set their passwords
+    #[command(subcommand)]
+    User(user::UserCommand),
+    /// Create, list, renew and expire delegation tokens
+    #[command(subcommand)]
+    Token(token::TokenCommand),
     /// Add, list, remove and check ACLs
     #[command(subcommand)]
     Acl(acl::AclCommand),
@@ -245,6 +254,8 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Command::Topic(command) => topic::run(command, &shared.client()?, &mut out).await,
             Command::Config(command) => config::run(command, &shared, &mut out).await,
             Command::Group(command) => group::run(command, &shared.client()?, &mut out).await,
+            Command::User(command) => user::run(command, &shared.client()?, &mut out).await,
+            Command::Token(command) => token::run(command, &shared.client()?, &mut out).await,
             Command::Acl(command) => acl::run(command, &shared.client()?, &mut out).await,
             Command::Produce(args) => produce::run(args, &shared.client()?, &mut out).await,
             Command::Consume(args) => consume::run(args, &shared.client()?, &out).await,

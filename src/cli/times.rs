@@ -105,6 +105,21 @@ fn check_unit(number: i64) -> Result<(), String> {
     ))
 }
 
+/// Formats milliseconds since the epoch as `2026-01-31T12:00:00Z`. A time outside the years 1970 to
+/// 9999 stays a number.
+pub(super) fn utc(ms: i64) -> String {
+    let (days, seconds) = (ms / 86_400_000, ms / 1000 % 86_400);
+    if ms < 0 || days >= days_since_epoch(10_000, 1, 1) {
+        return ms.to_string();
+    }
+    let has_started = |year, month| days_since_epoch(year, month, 1) <= days;
+    let year = (1970..=1970 + days / 365).rfind(|year| has_started(*year, 1)).unwrap_or(1970);
+    let month = (1..=12).rfind(|month| has_started(year, *month)).unwrap_or(1);
+    let day = days - days_since_epoch(year, month, 1) + 1;
+    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+}
+
 /// Howard Hinnant's days_from_civil, for the Gregorian calendar.
 const fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
@@ -135,6 +150,14 @@ mod tests {
         for wrong in ["", "5", "P", "5x", "s", "P5M", "-1s", "P1\u{e9}"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn formatted_times_parse_again() {
+        for text in ["1970-01-01T00:00:00Z", "2024-02-29T23:59:59Z", "9999-12-31T01:02:03Z"] {
+            assert_eq!(utc(timestamp_ms(text).unwrap()), text);
+        }
+        assert_eq!([utc(-1), utc(i64::MAX)], ["-1".to_owned(), i64::MAX.to_string()]);
     }
 
     #[test]

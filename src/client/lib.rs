@@ -29,6 +29,8 @@ mod producer;
 pub mod raw;
 mod reassign;
 mod records;
+mod tokens;
+mod users;
 mod versions;
 mod wire;
 
@@ -55,4 +57,8 @@ pub use produce::Acks;
 pub use producer::{Delivery, Producer, ProducerConfig, Receipt, SendError};
 pub use reassign::{BrokerDescription, Directory, DiskUse, Reassignment, ReplicaPlace};
 pub use records::{Header, Record, partition_for_key};
+#[doc(hidden)]
+pub use tokens::DelegationToken;
+#[doc(hidden)]
+pub use users::ScramUser;
 pub use wire::{Compression, Error as WireError, FollowerLag};

@@ -1,0 +1,117 @@
+//! Describes, sets and deletes SCRAM credentials (KIP-554). The password is salted here and never
+//! sent. All calls are idempotent, so they are retried.
+
+use kafka_protocol::messages::{
+    AlterUserScramCredentialsRequest, ApiKey, DescribeUserScramCredentialsRequest,
+    alter_user_scram_credentials_request::{ScramCredentialDeletion, ScramCredentialUpsertion},
+    describe_user_scram_credentials_request::UserName,
+};
+
+use super::{
+    WireError,
+    admin::words,
+    cluster::{Client, Lane, Target},
+    codec::text,
+    error::ClientError,
+    retrying,
+};
+use crate::security::{Secret, random_bytes, scram::ScramHash};
+
+/// A user with at least one SCRAM credential.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScramUser {
+    pub name: String,
+    /// The mechanism and iteration count of each credential.
+    pub credentials: Vec<(ScramHash, u32)>,
+}
+
+#[doc(hidden)]
+impl Client {
+    /// Returns the user `name` if it exists, or all users, sorted by name.
+    ///
+    /// # Errors
+    /// The broker's rejection, or the failure to reach it.
+    pub async fn describe_users(&self, name: Option<&str>) -> Result<Vec<ScramUser>, ClientError> {
+        let names = name.map(|name| UserName::default().with_name(text(name)));
+        // An empty list, because Kafka fails to reject a request whose list is null.
+        let request =
+            DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::from_iter(names)));
+        let api = ApiKey::DescribeUserScramCredentials;
+        let response = retrying!(self, self.deadline(), async {
+            let response = self.call(Target::Any, Lane::GENERAL, &request).await?;
+            let message = words(&response.error_message);
+            ClientError::check(api, response.error_code, message, || "users".to_owned())?;
+            Ok(response)
+        })?;
+        let mut users = Vec::new();
+        for result in &response.results {
+            if result.error_code == WireError::ResourceNotFound.code() {
+                continue;
+            }
+            let (name, message) = (result.user.to_string(), words(&result.error_message));
+            ClientError::check(api, result.error_code, message, || format!("user {name}"))?;
+            let credentials = result.credential_infos.iter().filter_map(|info| {
+                Some((ScramHash::from_code(info.mechanism)?, info.iterations.try_into().ok()?))
+            });
+            users.push(ScramUser { name, credentials: credentials.collect() });
+        }
+        users.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(users)
+    }
+
+    /// Creates or replaces a user's credential for one mechanism. Hashes on the calling thread.
+    ///
+    /// # Errors
+    /// The controller's rejection, or the failure to reach a broker.
+    pub async fn set_scram_credential(
+        &self,
+        user: &str,
+        hash: ScramHash,
+        password: &Secret,
+        iterations: u32,
+    ) -> Result<(), ClientError> {
+        let salt = random_bytes::<32>().to_vec();
+        let salted_password = hash.salted_password(password.expose(), &salt, iterations);
+        let upsertion = ScramCredentialUpsertion::default()
+            .with_name(text(user))
+            .with_mechanism(hash.code())
+            .with_iterations(i32::try_from(iterations).unwrap_or(i32::MAX))
+            .with_salt(salt.into())
+            .with_salted_password(salted_password.into());
+        let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
+        self.alter_user(user, &request).await
+    }
+
+    /// Deletes a user's credential for one mechanism, if it exists.
+    ///
+    /// # Errors
+    /// The controller's rejection, or the failure to reach a broker.
+    pub async fn delete_scram_credential(
+        &self,
+        user: &str,
+        hash: ScramHash,
+    ) -> Result<(), ClientError> {
+        let deletion =
+            ScramCredentialDeletion::default().with_name(text(user)).with_mechanism(hash.code());
+        let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
+        match self.alter_user(user, &request).await {
+            Err(error) if error.wire() == Some(WireError::ResourceNotFound) => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    async fn alter_user(
+        &self,
+        user: &str,
+        request: &AlterUserScramCredentialsRequest,
+    ) -> Result<(), ClientError> {
+        let (api, subject) = (ApiKey::AlterUserScramCredentials, || format!("user {user}"));
+        retrying!(self, self.deadline(), async {
+            let response = self.call(Target::Any, Lane::GENERAL, request).await?;
+            let missing = || ClientError::Missing { api, subject: subject().into() };
+            let result = response.results.first().ok_or_else(missing)?;
+            ClientError::check(api, result.error_code, words(&result.error_message), subject)
+        })
+    }
+}
