@@ -5,3 +5,5 @@ mod every_api;
 mod requests;
 mod sasl;
 mod tls;
+mod tokens;
+mod users;

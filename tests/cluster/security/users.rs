@@ -1,0 +1,179 @@
+//! SCRAM users: their APIs and commands, and the bootstrap superuser.
+
+use std::{fs, process::Stdio};
+
+use kafka_protocol::messages::{
+    alter_user_scram_credentials_request::{ScramCredentialDeletion, ScramCredentialUpsertion},
+    describe_user_scram_credentials_request::UserName,
+    *,
+};
+use ottla::{metadata::Release, protocol::ResponseError};
+use ottla_core::security::scram::ScramHash::{self, Sha256, Sha512};
+use tempfile::NamedTempFile;
+use tokio::{io::AsyncWriteExt as _, net::TcpStream, process::Command, time::timeout};
+
+use super::requests::*;
+use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, secure::scram_login};
+
+/// Makes the harness's listener require SCRAM.
+pub(super) const SCRAM: &[(&str, &str)] = &[
+    ("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT"),
+    ("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512"),
+    ("connection.failed.authentication.delay.ms", "0"),
+];
+
+pub(super) fn password_file(password: &str) -> NamedTempFile {
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, format!("{password}\n")).unwrap();
+    file
+}
+
+/// The settings of the superuser `admin`.
+pub(super) fn superuser(file: &NamedTempFile) -> [(&str, &str); 2] {
+    [
+        ("ottla.bootstrap.superuser.name", "admin"),
+        ("ottla.bootstrap.superuser.password.file", file.path().to_str().unwrap()),
+    ]
+}
+
+pub(super) async fn log_in(
+    node: &TestNode,
+    hash: ScramHash,
+    user: &str,
+    password: &str,
+) -> Option<TcpStream> {
+    let mut stream = node.connect().await;
+    (scram_login(&mut stream, hash, user, password, false).await.error_code == 0).then_some(stream)
+}
+
+/// Sets a user's SCRAM-SHA-256 password.
+pub(super) async fn set_password(
+    stream: &mut TcpStream,
+    user: &str,
+    password: &str,
+) -> Vec<ResponseError> {
+    let upsertion = ScramCredentialUpsertion::default()
+        .with_name(text(user))
+        .with_mechanism(Sha256.code())
+        .with_iterations(4_096)
+        .with_salt("salt".into())
+        .with_salted_password(Sha256.salted_password(password, b"salt", 4_096).into());
+    let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
+    errors(&call(stream, &request, 0).await)
+}
+
+/// Each described user with its error code and its mechanisms.
+async fn describe(stream: &mut TcpStream, users: &[&str]) -> Vec<(String, i16, Vec<i8>)> {
+    let users = users.iter().map(|user| UserName::default().with_name(text(user))).collect();
+    let request = DescribeUserScramCredentialsRequest::default().with_users(Some(users));
+    let results = call(stream, &request, 0).await.results.into_iter().map(|result| {
+        let mechanisms = result.credential_infos.iter().map(|info| info.mechanism).collect();
+        (result.user.to_string(), result.error_code, mechanisms)
+    });
+    results.collect()
+}
+
+/// Everything that a node's metadata store holds.
+pub(super) fn stored_bytes(node: &TestNode) -> Vec<u8> {
+    node.node.context().image().writes().flat_map(|(_, value)| value.unwrap()).collect()
+}
+
+pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}
+
+#[tokio::test]
+async fn the_superuser_is_created_once_and_then_needs_no_file() {
+    let (machine, file) = (Machine::default(), password_file("first"));
+    let settings = [SCRAM, &[AUTHORIZER[0]], &superuser(&file)].concat();
+    fs::remove_file(&file).unwrap();
+    let failed = TestCluster::try_standalone(Release::THIS, &machine, &settings).await;
+    let error = failed.err().unwrap().to_string();
+    assert!(error.contains("ottla.bootstrap.superuser.password.file"), "{error}");
+
+    fs::write(&file, "first\n").unwrap();
+    let node = TestCluster::standalone(&machine, &settings).await;
+    assert!(log_in(&node, Sha256, "admin", "first").await.is_some());
+    let admin = &mut log_in(&node, Sha512, "admin", "first").await.unwrap();
+    assert_eq!(set_password(admin, "admin", "second").await, []);
+    let deletion = ScramCredentialDeletion::default().with_name(text("admin")).with_mechanism(2);
+    let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
+    assert_eq!(errors(&call(admin, &request, 0).await), []);
+    node.stop().await;
+
+    fs::remove_file(&file).unwrap();
+    let node = TestCluster::standalone(&machine, &settings).await;
+    for hash in ScramHash::ALL {
+        assert!(log_in(&node, hash, "admin", "first").await.is_none());
+    }
+    assert!(log_in(&node, Sha256, "admin", "second").await.is_some());
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn an_upgraded_cluster_gets_its_superuser_when_the_metadata_version_is_raised() {
+    let (machine, file) = (Machine::default(), password_file("first"));
+    TestCluster::try_standalone(Release(2), &machine, &[]).await.unwrap().stop().await;
+    let node = TestCluster::standalone(&machine, &superuser(&file)).await;
+    let stream = &mut node.connect().await;
+    assert_eq!(set_password(stream, "alice", "a").await, [ResponseError::UnsupportedVersion]);
+    assert_eq!(describe(stream, &[]).await, []);
+
+    node.client().upgrade_feature("ottla.metadata.version", 3, false).await.unwrap();
+    eventually("the superuser", || contains(&stored_bytes(&node), b"admin").then_some(())).await;
+    assert_eq!(describe(stream, &[]).await, [("admin".to_owned(), 0, vec![1, 2])]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn users_are_described_by_name_and_only_derived_keys_are_stored() {
+    let node = TestCluster::standalone(&Machine::default(), &[]).await;
+    let stream = &mut node.connect().await;
+    for user in ["alice", "bob"] {
+        assert_eq!(set_password(stream, user, "secret").await, []);
+    }
+    let expected = [
+        ("alice".to_owned(), 0, vec![1]),
+        ("bob".to_owned(), ResponseError::DuplicateResource.code(), vec![]),
+        ("carol".to_owned(), ResponseError::ResourceNotFound.code(), vec![]),
+    ];
+    assert_eq!(describe(stream, &["bob", "carol", "alice", "bob"]).await, expected);
+    let stored = stored_bytes(&node);
+    assert!(contains(&stored, b"alice"));
+    assert!(!contains(&stored, &Sha256.salted_password("secret", b"salt", 4_096)));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn the_command_line_manages_users() {
+    let machine = Machine::default();
+    let node = TestCluster::standalone(&machine, &[]).await;
+    let (file, empty) = (password_file("first"), password_file(""));
+    let from = |file: &NamedTempFile| format!("--password-file {}", file.path().display());
+    let create = |user| format!("user create {user} {}", from(&file));
+    node.command(&create("alice --iterations 5000")).await.assert(0, "created");
+    node.command(&create("alice")).await.assert(1, "already exists");
+    node.command(&create("alice --if-not-exists")).await.assert(0, "exists");
+    node.command(&create("User:bob")).await.assert(2, "without its principal type");
+    node.command(&format!("user create bob {}", from(&empty))).await.assert(1, "it is empty");
+    node.command(&create("bob")).await.assert(0, "created");
+    node.command("user list").await.assert(0, "SCRAM-SHA-256,SCRAM-SHA-512");
+    node.command("user delete bob").await.assert(0, "deleted");
+    node.command("user describe bob").await.assert(1, "does not exist");
+    node.command("user delete bob --if-exists").await.assert(0, "not found");
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
+    command.args(["-b", &node.address.to_string(), "user", "set-password", "alice"]);
+    command.args(["--mechanism", "scram-sha-512"]).stdin(Stdio::piped()).stdout(Stdio::null());
+    let mut child = command.kill_on_drop(true).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(b"with spaces \n").await.unwrap();
+    assert!(timeout(LONG, child.wait()).await.unwrap().unwrap().success());
+    node.command("user describe alice -o json").await.assert(0, "\"iterations\": 5000");
+    node.stop().await;
+
+    let node = TestCluster::standalone(&machine, SCRAM).await;
+    assert!(log_in(&node, Sha512, "alice", "with spaces ").await.is_some());
+    assert!(log_in(&node, Sha256, "alice", "first").await.is_none());
+    assert!(log_in(&node, Sha512, "bob", "first").await.is_none());
+    node.stop().await;
+}
