@@ -4,6 +4,7 @@
 pub mod acl;
 pub mod jaas;
 mod mechanism;
+pub mod oauth;
 pub mod plain;
 mod principal;
 mod properties;
