@@ -34,7 +34,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("replication", &["base", "protocol", "config", "transport", "metadata", "log", "coordinator"]),
     ("net", &["base", "protocol", "security", "config"]),
     ("audit", &["base", "security"]),
-    ("auth", &["base", "security", "config", "metadata"]),
+    ("auth", &["base", "security", "tls", "config", "metadata"]),
     (
         "api",
         &[

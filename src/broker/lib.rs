@@ -24,3 +24,9 @@ mod tasks;
 pub mod transport;
 
 use ottla_core::{base, config, protocol, security, tls};
+
+/// The validation of OAuth tokens, without I/O. Public for the fuzz targets.
+#[doc(hidden)]
+pub mod jwt {
+    pub use crate::auth::oauth::{Identity, KeySet, NotAKeySet, Policy, Token, TokenError};
+}

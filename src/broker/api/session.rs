@@ -236,7 +236,7 @@ impl Session {
                     challenge
                 }
                 Step::Done(message, login) => {
-                    let lifetime = self.log_in(&attempt, &login, environment.now_ms);
+                    let lifetime = self.log_in(&attempt, &login, context.clock.wall_ms());
                     self.record(context, mechanism, lifetime.as_ref().map(|_| &login));
                     return Ok((message.into(), lifetime?));
                 }

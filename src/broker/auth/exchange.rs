@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{AuthError, Login, passwords::Passwords, scram::Scram};
+use super::{AuthError, Login, oauth::OAuthBearer, passwords::Passwords, scram::Scram};
 use crate::{config::NodeConfig, metadata::MetadataImage, security::plain::PlainMessage};
 
 /// The state that a step reads.
@@ -22,7 +22,6 @@ pub(crate) enum Step {
     Done(Vec<u8>, Login),
     /// The login has failed, but the mechanism reports that in a challenge first (RFC 7628, 3.2.2).
     /// The error is the response to the client's next message.
-    #[allow(dead_code)]
     Fail(Vec<u8>, AuthError),
 }
 
@@ -31,6 +30,7 @@ pub(crate) enum Step {
 pub(crate) enum Exchange {
     Plain(Arc<Passwords>),
     Scram(Box<Scram>),
+    OAuthBearer(Arc<OAuthBearer>),
 }
 
 impl Exchange {
@@ -51,6 +51,7 @@ impl Exchange {
                 Ok(Step::Done(Vec::new(), login))
             }
             Self::Scram(scram) => scram.step(message, environment).await,
+            Self::OAuthBearer(oauth) => oauth.step(message, environment.now_ms).await,
         }
     }
 }

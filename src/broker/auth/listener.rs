@@ -2,8 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{exchange::Exchange, passwords::Passwords, scram::Scram};
+use super::{
+    exchange::Exchange,
+    oauth::{JwksMetrics, OAuthBearer, OAuthConfigError},
+    passwords::Passwords,
+    scram::Scram,
+};
 use crate::{
+    base::run_blocking_inline,
     config::BrokerLayers,
     security::{
         Mechanism, Properties, Secret, UnknownMechanism,
@@ -29,8 +35,13 @@ pub(super) enum Problem {
     NoMechanism,
     #[error("sasl.enabled.mechanisms: {0}")]
     Unknown(#[from] UnknownMechanism),
-    #[error("this build does not support {0}; remove it from sasl.enabled.mechanisms")]
-    Unsupported(Mechanism),
+    #[error(
+        "this build does not support GSSAPI, the default of sasl.enabled.mechanisms; list other \
+         mechanisms, or build Ottla with --features gssapi"
+    )]
+    NoGssapi,
+    #[error("OAUTHBEARER: {0}")]
+    OAuthBearer(#[from] OAuthConfigError),
     #[error("{JAAS} for {0}: {1}")]
     Jaas(Mechanism, JaasError),
     #[error("{JAAS} for {0} must name {1}, because Ottla cannot load Java classes")]
@@ -57,7 +68,9 @@ impl Settings {
             let mechanism = name.parse().map_err(|error| invalid(Problem::Unknown(error)))?;
             let all = layers.listener_properties(listener, Some(mechanism));
             // Only these, so that an unrelated change does not rebuild the mechanism.
-            let own = all.iter().filter(|(key, _)| key.contains("sasl."));
+            let own = all
+                .iter()
+                .filter(|(key, _)| key.starts_with("sasl.") || key.starts_with("ottla.sasl."));
             if mechanisms.iter().all(|(known, _)| *known != mechanism) {
                 mechanisms.push((mechanism, own.collect()));
             }
@@ -71,14 +84,20 @@ impl Settings {
 }
 
 /// What verifies the clients of one mechanism.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Verifier {
     Plain(Arc<Passwords>),
     Scram(ScramHash),
+    OAuthBearer(Arc<OAuthBearer>),
 }
 
 impl Verifier {
-    fn new(mechanism: Mechanism, properties: &Properties) -> Result<Self, Problem> {
+    fn new(
+        listener: &str,
+        mechanism: Mechanism,
+        properties: &Properties,
+        metrics: &JwksMetrics,
+    ) -> Result<Self, Problem> {
         match mechanism {
             Mechanism::Plain => {
                 check_handler(mechanism, properties, "PlainServerCallbackHandler")?;
@@ -90,7 +109,12 @@ impl Verifier {
                 jaas_entry(mechanism, properties, "ScramLoginModule")?;
                 Ok(Self::Scram(hash))
             }
-            Mechanism::OAuthBearer | Mechanism::Gssapi => Err(Problem::Unsupported(mechanism)),
+            Mechanism::OAuthBearer => {
+                let entry = jaas_entry(mechanism, properties, "OAuthBearerLoginModule")?;
+                let load = || OAuthBearer::new(listener, properties, entry.as_ref(), metrics);
+                Ok(Self::OAuthBearer(Arc::new(run_blocking_inline(load)?)))
+            }
+            Mechanism::Gssapi => Err(Problem::NoGssapi),
         }
     }
 
@@ -98,6 +122,7 @@ impl Verifier {
         match self {
             Self::Plain(passwords) => Exchange::Plain(Arc::clone(passwords)),
             Self::Scram(hash) => Exchange::Scram(Box::new(Scram::new(*hash))),
+            Self::OAuthBearer(oauth) => Exchange::OAuthBearer(Arc::clone(oauth)),
         }
     }
 }
@@ -110,9 +135,20 @@ pub(crate) struct ListenerSasl {
 }
 
 impl ListenerSasl {
-    pub(super) fn new(listener: &str, settings: Settings) -> Result<Self, SaslConfigError> {
-        let verifiers = settings.mechanisms.iter().map(|(mechanism, properties)| {
-            Ok((*mechanism, Verifier::new(*mechanism, properties)?))
+    /// Mechanisms whose settings are unchanged are taken from `previous`, with their cached keys.
+    pub(super) fn new(
+        listener: &str,
+        settings: Settings,
+        previous: Option<&Self>,
+        metrics: &JwksMetrics,
+    ) -> Result<Self, SaslConfigError> {
+        let verifiers = settings.mechanisms.iter().map(|wanted @ (mechanism, properties)| {
+            let mut known =
+                previous.iter().flat_map(|old| old.settings.mechanisms.iter().zip(&old.verifiers));
+            match known.find(|(settings, _)| *settings == wanted) {
+                Some((_, unchanged)) => Ok(unchanged.clone()),
+                None => Ok((*mechanism, Verifier::new(listener, *mechanism, properties, metrics)?)),
+            }
         });
         let verifiers = verifiers.collect::<Result<_, Problem>>();
         let verifiers = verifiers
@@ -134,6 +170,13 @@ impl ListenerSasl {
     pub(crate) fn start(&self, name: &str) -> Option<(Mechanism, Exchange)> {
         let (mechanism, verifier) = self.verifiers.iter().find(|(one, _)| one.name() == name)?;
         Some((*mechanism, verifier.exchange()))
+    }
+
+    pub(super) fn oauth_bearer(&self) -> Option<Arc<OAuthBearer>> {
+        self.verifiers.iter().find_map(|(_, verifier)| match verifier {
+            Verifier::OAuthBearer(oauth) => Some(Arc::clone(oauth)),
+            _ => None,
+        })
     }
 
     pub(super) fn has_settings(&self, settings: &Settings) -> bool {

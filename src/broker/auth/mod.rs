@@ -10,6 +10,7 @@
 mod exchange;
 mod listener;
 mod metrics;
+pub(crate) mod oauth;
 mod passwords;
 mod scram;
 mod tokens;
@@ -84,6 +85,7 @@ impl AuthError {
 pub(crate) struct Authenticator {
     listeners: Arc<Mutex<BTreeMap<String, Arc<ListenerSasl>>>>,
     metrics: Arc<metrics::Metrics>,
+    jwks_metrics: oauth::JwksMetrics,
 }
 
 impl Authenticator {
@@ -113,7 +115,8 @@ impl Authenticator {
         if let Some(known) = listeners.get(name).filter(|known| known.has_settings(&settings)) {
             return Ok(Arc::clone(known));
         }
-        let built = Arc::new(ListenerSasl::new(name, settings)?);
+        let previous = listeners.get(name).map(Arc::as_ref);
+        let built = Arc::new(ListenerSasl::new(name, settings, previous, &self.jwks_metrics)?);
         listeners.insert(name.to_owned(), Arc::clone(&built));
         Ok(built)
     }
@@ -137,6 +140,24 @@ impl Authenticator {
             return Ok(Login::user(user));
         }
         Passwords::ScramStore.verify(image, user, password).await
+    }
+
+    /// Checks an OAuth token outside of SASL, with the settings of any listener that has
+    /// OAUTHBEARER.
+    ///
+    /// # Errors
+    /// If none accepts it.
+    #[allow(dead_code)]
+    pub(crate) async fn verify_bearer(
+        &self,
+        layers: BrokerLayers<'_>,
+        token: &str,
+        now_ms: i64,
+    ) -> Result<Login, AuthError> {
+        let listeners: Vec<_> = sasl_listeners(layers)
+            .filter_map(|name| self.listener(&name, layers).ok()?.oauth_bearer())
+            .collect();
+        oauth::verify_with_any(&listeners, token, now_ms).await
     }
 
     /// Counts a finished SASL exchange.

@@ -2,6 +2,7 @@
 
 mod acls;
 mod every_api;
+mod oauth;
 mod requests;
 mod sasl;
 mod tls;

@@ -82,7 +82,7 @@ pub fn definition(scope: Scope, name: &str) -> Option<&'static Definition> {
     let plain = of(scope).get(key).copied().filter(|one| may_be_of_one_listener(one.name));
     plain.or_else(|| {
         let (_mechanism, key) = key.split_once('.')?;
-        of(scope).get(key).copied().filter(|one| one.name.starts_with("sasl."))
+        of(scope).get(key).copied().filter(|one| is_sasl(one.name))
     })
 }
 
@@ -101,7 +101,11 @@ fn may_be_of_one_listener(name: &str) -> bool {
         "socket.receive.buffer.bytes",
         "socket.send.buffer.bytes",
     ];
-    name.starts_with("ssl.") || name.starts_with("sasl.") || OTHERS.contains(&name)
+    name.starts_with("ssl.") || is_sasl(name) || OTHERS.contains(&name)
+}
+
+fn is_sasl(name: &str) -> bool {
+    name.starts_with("sasl.") || name.starts_with("ottla.sasl.")
 }
 
 /// The valid name that is most like this one, if any is alike enough to be what was meant.

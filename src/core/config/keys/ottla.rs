@@ -72,6 +72,9 @@ definitions! {
     "ottla.record.validation.enable": Boolean = Some("true"), Any, Low, ClusterWide,
         "Check every produced record, unless the topic overrides this; false trusts the batch \
          header";
+    "ottla.sasl.oauthbearer.allowed.algorithms": List =
+        Some("RS256,RS384,RS512,PS256,PS384,PS512,ES256,ES384,EdDSA"), Any, Medium, ReadOnly,
+        "Signature algorithms that an OAuth token may use; a subset of the default";
     "ottla.seeds": List = Some(""), Endpoints, High, ReadOnly,
         "Cluster listener addresses of the nodes to join, as HOST:PORT,…";
 }

@@ -1,0 +1,161 @@
+//! SASL/OAUTHBEARER (RFC 7628, KIP-255, KIP-768): verifies JWTs with an issuer's published keys.
+//!
+//! Invariants: a token is accepted only with an asymmetric signature by a key of the configured
+//! JWKS, and its session always ends. No token is logged or stored. Clients cannot make a node
+//! exceed the rate limit for requests to the issuer.
+
+mod cache;
+mod config;
+mod keys;
+mod provider;
+mod source;
+#[cfg(test)]
+mod tests;
+mod token;
+
+use std::sync::Arc;
+
+use futures::future::select_ok;
+use serde_json::json;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::{AuthError, Login, Step};
+use crate::security::{Properties, jaas::JaasEntry, oauth::parse_client_first};
+pub(super) use cache::JwksMetrics;
+use cache::{KeyCache, Snapshot};
+pub(super) use config::OAuthConfigError;
+pub use keys::{KeySet, NotAKeySet};
+use source::Source;
+pub use token::{Identity, Policy, Token, TokenError};
+
+/// The token rules and the keys of one listener.
+#[derive(Debug)]
+pub(crate) struct OAuthBearer {
+    policy: Policy,
+    keys: KeyCache,
+}
+
+impl OAuthBearer {
+    /// Checks the settings and starts to load the keys in the background. Reads files.
+    pub(super) fn new(
+        listener: &str,
+        properties: &Properties,
+        jaas: Option<&JaasEntry>,
+        metrics: &JwksMetrics,
+    ) -> Result<Self, OAuthConfigError> {
+        config::check_classes(properties)?;
+        let url = properties.get(config::JWKS_URL).ok_or(OAuthConfigError::NoJwks)?;
+        let (policy, schedule) = (config::policy(properties)?, config::schedule(properties)?);
+        let ssl: Properties = jaas.into_iter().flat_map(JaasEntry::options).collect();
+        let source = Arc::new(Source::new(url, &ssl)?);
+
+        if policy.issuer.is_none() {
+            warn!(listener, "OAUTHBEARER accepts tokens with any issuer claim");
+        }
+        if policy.audiences.is_empty() {
+            warn!(listener, "OAUTHBEARER accepts tokens that were issued for other services");
+        }
+        let location = source.to_string();
+        let fetch = move || {
+            let source = Arc::clone(&source);
+            async move { source.fetch().await }
+        };
+        Ok(Self { policy, keys: KeyCache::new(listener, location, schedule, metrics, fetch) })
+    }
+
+    /// Handles the client's first message, which is the only one of a successful exchange.
+    pub(super) async fn step(&self, message: &[u8], now_ms: i64) -> Result<Step, AuthError> {
+        let first = parse_client_first(message).map_err(AuthError::new)?;
+        let login = match self.verify(first.token, now_ms).await {
+            Ok(login) => login,
+            Err(error) => return Ok(error_challenge(error)),
+        };
+        if first.authorization_id.is_some_and(|name| name != login.principal.name()) {
+            let error = AuthError::new("the authorization id differs from the token's subject");
+            return Err(AuthError { claimed: Some(login.principal), ..error });
+        }
+        Ok(Step::Done(Vec::new(), login))
+    }
+
+    /// Verifies a token. If no cached key fits, refreshes the keys and tries again.
+    async fn verify(&self, token: &str, now_ms: i64) -> Result<Login, AuthError> {
+        let (started, mut snapshot) = (Instant::now(), self.keys.snapshot());
+        let mut outcome = self.verify_with(&snapshot, token, now_ms);
+        if outcome.as_ref().is_err_and(needs_other_keys) {
+            let stale = snapshot;
+            snapshot = self.keys.refreshed(&stale).await;
+            if !Arc::ptr_eq(&snapshot.keys, &stale.keys) {
+                let now_ms = now_ms.saturating_add(started.elapsed().as_millis() as i64);
+                outcome = self.verify_with(&snapshot, token, now_ms);
+            }
+        }
+        outcome.map_err(|error| match (error, &snapshot.failure) {
+            (TokenError::UnknownKey, Some(failure)) => keys_unavailable(failure),
+            (TokenError::UnknownKey, None) if !snapshot.is_initialized() => {
+                keys_unavailable("the issuer has not responded yet")
+            }
+            _ => AuthError::new(error),
+        })
+    }
+
+    fn verify_with(
+        &self,
+        snapshot: &Snapshot,
+        token: &str,
+        now_ms: i64,
+    ) -> Result<Login, TokenError> {
+        let token = Token::parse(token, &self.policy)?;
+        let identity = token.verify(&snapshot.keys, &self.policy, now_ms)?;
+        Ok(Login {
+            expires_at_ms: Some(identity.expires_at_ms),
+            ..Login::user(identity.principal.name())
+        })
+    }
+}
+
+/// Verifies a token with the rules of each listener. One that accepts it is enough.
+pub(super) async fn verify_with_any(
+    listeners: &[Arc<OAuthBearer>],
+    token: &str,
+    now_ms: i64,
+) -> Result<Login, AuthError> {
+    if listeners.is_empty() {
+        return Err(AuthError::new("no listener has OAUTHBEARER in sasl.enabled.mechanisms"));
+    }
+    // Cached keys first, so that a valid token does not cause requests to the other issuers.
+    let mut specific = None;
+    for listener in listeners {
+        match listener.verify_with(&listener.keys.snapshot(), token, now_ms) {
+            Ok(login) => return Ok(login),
+            Err(error) if needs_other_keys(&error) => {}
+            Err(error) => specific = specific.or(Some(error)),
+        }
+    }
+    let attempts = listeners.iter().map(|listener| Box::pin(listener.verify(token, now_ms)));
+    let outcome = select_ok(attempts).await.map(|(login, _)| login);
+    outcome.map_err(|last| specific.map_or(last, AuthError::new))
+}
+
+/// An issuer can also replace a key and keep its id, so a bad signature counts too.
+const fn needs_other_keys(error: &TokenError) -> bool {
+    matches!(error, TokenError::UnknownKey | TokenError::Signature)
+}
+
+/// The details concern the node's network, so only the operator learns them.
+fn keys_unavailable(cause: impl std::fmt::Display) -> AuthError {
+    let message = "the broker cannot load the issuer's keys (JWKS); try again later";
+    AuthError {
+        hidden_cause: Some(format!("cannot load the JWKS: {cause}")),
+        ..AuthError::new(message)
+    }
+}
+
+/// Reports a rejected token as RFC 7628, section 3.2.2, requires.
+fn error_challenge(error: AuthError) -> Step {
+    // Differs from Kafka, which sends only the status.
+    let description = json!(error.message);
+    let message = format!(r#"{{"status":"invalid_token","error_description":{description}}}"#);
+    let hidden_cause = Some(error.cause().to_owned());
+    Step::Fail(message.clone().into_bytes(), AuthError { message, hidden_cause, ..error })
+}
