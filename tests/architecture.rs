@@ -21,6 +21,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("protocol", &["base"]),
     ("security", &["protocol"]),
     ("tls", &["base", "security"]),
+    ("kerberos", &[]),
     ("cert", &["base"]),
     ("config", &["base", "protocol", "security"]),
     ("transport", &["base", "cert", "config"]),
@@ -34,7 +35,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("replication", &["base", "protocol", "config", "transport", "metadata", "log", "coordinator"]),
     ("net", &["base", "protocol", "security", "config"]),
     ("audit", &["base", "security"]),
-    ("auth", &["base", "security", "tls", "config", "metadata"]),
+    ("auth", &["base", "security", "tls", "kerberos", "config", "metadata"]),
     (
         "api",
         &[

@@ -23,6 +23,8 @@ pub mod replication;
 mod tasks;
 pub mod transport;
 
+#[cfg(feature = "gssapi")]
+use ottla_core::kerberos;
 use ottla_core::{base, config, protocol, security, tls};
 
 /// The validation of OAuth tokens, without I/O. Public for the fuzz targets.

@@ -5,6 +5,8 @@
 
 pub mod base;
 pub mod config;
+#[doc(hidden)]
+pub mod kerberos;
 pub mod protocol;
 #[doc(hidden)]
 pub mod security;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+#[cfg(feature = "gssapi")]
+use super::gssapi::GssapiExchange;
 use super::{AuthError, Login, oauth::OAuthBearer, passwords::Passwords, scram::Scram};
 use crate::{config::NodeConfig, metadata::MetadataImage, security::plain::PlainMessage};
 
@@ -31,6 +33,8 @@ pub(crate) enum Exchange {
     Plain(Arc<Passwords>),
     Scram(Box<Scram>),
     OAuthBearer(Arc<OAuthBearer>),
+    #[cfg(feature = "gssapi")]
+    Gssapi(GssapiExchange),
 }
 
 impl Exchange {
@@ -52,6 +56,8 @@ impl Exchange {
             }
             Self::Scram(scram) => scram.step(message, environment).await,
             Self::OAuthBearer(oauth) => oauth.step(message, environment.now_ms).await,
+            #[cfg(feature = "gssapi")]
+            Self::Gssapi(gssapi) => gssapi.step(message).await,
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+#[cfg(feature = "gssapi")]
+use super::gssapi::{Gssapi, GssapiConfigError, GssapiExchange};
 use super::{
     exchange::Exchange,
     oauth::{JwksMetrics, OAuthBearer, OAuthConfigError},
@@ -35,11 +37,15 @@ pub(super) enum Problem {
     NoMechanism,
     #[error("sasl.enabled.mechanisms: {0}")]
     Unknown(#[from] UnknownMechanism),
+    #[cfg(not(feature = "gssapi"))]
     #[error(
         "this build does not support GSSAPI, the default of sasl.enabled.mechanisms; list other \
          mechanisms, or build Ottla with --features gssapi"
     )]
     NoGssapi,
+    #[cfg(feature = "gssapi")]
+    #[error("GSSAPI: {0}")]
+    Gssapi(#[from] GssapiConfigError),
     #[error("OAUTHBEARER: {0}")]
     OAuthBearer(#[from] OAuthConfigError),
     #[error("{JAAS} for {0}: {1}")]
@@ -89,6 +95,8 @@ enum Verifier {
     Plain(Arc<Passwords>),
     Scram(ScramHash),
     OAuthBearer(Arc<OAuthBearer>),
+    #[cfg(feature = "gssapi")]
+    Gssapi(Arc<Gssapi>),
 }
 
 impl Verifier {
@@ -114,6 +122,14 @@ impl Verifier {
                 let load = || OAuthBearer::new(listener, properties, entry.as_ref(), metrics);
                 Ok(Self::OAuthBearer(Arc::new(run_blocking_inline(load)?)))
             }
+            #[cfg(feature = "gssapi")]
+            Mechanism::Gssapi => {
+                check_handler(mechanism, properties, "SaslServerCallbackHandler")?;
+                let entry = jaas_entry(mechanism, properties, "Krb5LoginModule")?;
+                let load = || Gssapi::new(properties, entry.as_ref());
+                Ok(Self::Gssapi(Arc::new(run_blocking_inline(load)?)))
+            }
+            #[cfg(not(feature = "gssapi"))]
             Mechanism::Gssapi => Err(Problem::NoGssapi),
         }
     }
@@ -123,6 +139,8 @@ impl Verifier {
             Self::Plain(passwords) => Exchange::Plain(Arc::clone(passwords)),
             Self::Scram(hash) => Exchange::Scram(Box::new(Scram::new(*hash))),
             Self::OAuthBearer(oauth) => Exchange::OAuthBearer(Arc::clone(oauth)),
+            #[cfg(feature = "gssapi")]
+            Self::Gssapi(gssapi) => Exchange::Gssapi(GssapiExchange::new(gssapi)),
         }
     }
 }

@@ -8,6 +8,8 @@
 //! secret, and no password is hashed on a thread that serves requests.
 
 mod exchange;
+#[cfg(feature = "gssapi")]
+mod gssapi;
 mod listener;
 mod metrics;
 pub(crate) mod oauth;

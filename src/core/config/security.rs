@@ -22,6 +22,7 @@ pub(super) const KEYS_IN_EFFECT: &[&str] = &[
     "delegation.token.secret.key",
     "sasl.enabled.mechanisms",
     "sasl.jaas.config",
+    "sasl.kerberos.principal.to.local.rules",
     "sasl.oauthbearer.allow.unverified.audience",
     "sasl.oauthbearer.allow.unverified.issuer",
     "sasl.oauthbearer.clock.skew.seconds",
