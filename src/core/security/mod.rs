@@ -8,6 +8,7 @@ pub mod oauth;
 pub mod plain;
 mod principal;
 mod properties;
+pub mod quota;
 mod resource;
 pub mod scram;
 mod secret;
