@@ -19,6 +19,7 @@ pub mod net;
 pub mod node;
 pub mod observability;
 pub mod quorum;
+mod quota;
 pub mod replication;
 mod tasks;
 pub mod transport;

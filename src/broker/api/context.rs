@@ -14,6 +14,7 @@ use super::{
     liveness::OutOfReach,
     probes::Probes,
     producers::ProducerIds,
+    throttler::Throttler,
     validate::ValidationSlots,
 };
 use crate::{
@@ -81,6 +82,7 @@ pub struct Shared {
     pub(super) out_of_reach: OutOfReach,
     pub(super) probes: Probes,
     pub(super) validation_slots: ValidationSlots,
+    pub(super) throttler: Throttler,
 }
 
 impl Deref for Context {
@@ -125,6 +127,7 @@ impl Context {
         let fetch_sessions = FetchSessions::new(limits, parts.seed);
         let producer_ids = ProducerIds::default();
         Self(Arc::new(Shared {
+            throttler: Throttler::new(&parts.node),
             authorizer: parts.node.authorizer(),
             authenticator,
             audit,

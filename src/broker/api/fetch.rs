@@ -21,6 +21,7 @@ use super::{
     fetch_session::{
         Asked, FINAL_EPOCH, FetchContext, INITIAL_EPOCH, PartitionKey, Reported, TopicKey,
     },
+    meter::Meter,
     reply::Outcome,
     topics::TopicRef,
 };
@@ -172,6 +173,7 @@ async fn handle(context: &RequestContext, mut request: FetchRequest) -> FetchRes
             _ => Isolation::ReadUncommitted,
         },
         source,
+        meter: context.meter.clone(),
     };
     let min_bytes = usize::try_from(request.min_bytes).unwrap_or(0);
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
@@ -289,6 +291,7 @@ struct Plan {
     max_bytes: usize,
     isolation: Isolation,
     source: Source,
+    meter: Option<Arc<Meter>>,
 }
 
 impl Plan {
@@ -353,11 +356,13 @@ impl Plan {
             is_cut: false,
             failed: false,
         };
+        // A quota shrinks the response instead of discarding it, so the session stays consistent.
+        let allowance = self.meter.as_deref().map_or(usize::MAX, Meter::fetch_allowance);
         for target in targets {
             let result = match &target.partition {
                 Err(error) => Err(error.clone()),
                 Ok(partition) => {
-                    let left = self.max_bytes.saturating_sub(look.bytes);
+                    let left = self.max_bytes.min(allowance).saturating_sub(look.bytes);
                     let left = u32::try_from(left).unwrap_or(u32::MAX);
                     let asked = u32::try_from(target.asked.max_bytes).unwrap_or(0);
                     let left = if target.is_redirected() { 0 } else { left.min(asked) };

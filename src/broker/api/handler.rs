@@ -1,21 +1,23 @@
 //! The start of the request pipeline: decodes a frame under the memory guard, attaches the caller,
-//! and passes the request to the [`Session`] if it belongs to a login, otherwise to the [`table`].
+//! and passes the request to the [`Session`] if it belongs to a login, otherwise to the [`meter`].
+
+use std::net::IpAddr;
 
 use tracing::debug;
 
 use super::{
     Context,
+    meter::{self, Usage},
     reply::without_length,
     request::RequestContext,
     session::{Route, Session},
-    table,
 };
 use crate::{
     audit::{Event, Kind},
     config::SecurityProtocol,
     net::{
-        CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Reply, RequestMemory,
-        Started,
+        Admit, CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Reply,
+        RequestMemory, Started,
     },
     protocol::{
         api,
@@ -44,6 +46,10 @@ impl Api {
 impl Handler for Api {
     type Session = Session;
 
+    fn admit(&self, address: IpAddr) -> Admit {
+        self.context.throttler.admit(self.context.image().quotas(), address)
+    }
+
     fn open(&self, connection: Connection) -> Session {
         self.open_secured(connection, SecurityProtocol::Plaintext.into())
     }
@@ -62,7 +68,9 @@ impl Handler for Api {
     }
 
     fn gate(&self, session: &Session) -> Gate {
-        session.gate()
+        let muted_until =
+            session.throttle().and_then(|throttle| throttle.muted_until(&self.context));
+        Gate { muted_until, ..session.gate() }
     }
 
     /// A re-authentication has a deadline, which must not run while a long poll delays it.
@@ -80,7 +88,8 @@ impl Handler for Api {
             Route::Table | Route::Handshake | Route::Authenticate => {}
         }
         let (caller, frame_bytes) = (session.caller(), frame.payload.len());
-        let decoded = match api::check_request(frame.payload) {
+        let mut usage = Usage::new(&self.context, frame_bytes);
+        let decoded = match usage.timed(|| api::check_request(frame.payload)) {
             Ok(checked)
                 if checked.memory_bytes() > LOGIN_DECODED_MAX_BYTES
                     && session.gate().login_deadline.is_some() =>
@@ -90,7 +99,7 @@ impl Handler for Api {
             Ok(checked) => {
                 // The decoded form can be many times larger than the frame.
                 memory.grow(checked.memory_bytes()).await;
-                checked.decode()
+                usage.timed(|| checked.decode())
             }
             Err(error) => Err(error),
         };
@@ -115,6 +124,7 @@ impl Handler for Api {
             version: request.version(),
             correlation_id: request.correlation_id(),
             carrier: carrier.unwrap_or_default(),
+            meter: None,
         };
         match (route, request.body) {
             (Route::Handshake, RequestKind::SaslHandshake(request)) => {
@@ -123,7 +133,7 @@ impl Handler for Api {
             (Route::Authenticate, RequestKind::SaslAuthenticate(request)) => {
                 session.authenticate(&context, &request).await.into()
             }
-            (_, body) => table::dispatch(context, body).await,
+            (_, body) => meter::dispatch(context, body, session.throttle(), usage).await,
         }
     }
 }

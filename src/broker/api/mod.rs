@@ -1,12 +1,12 @@
 //! The request pipeline and the handlers, one file per family of APIs.
 //!
 //! Every request takes one path: `handler` decodes it, `table` applies its access rule and calls its
-//! handler with a `RequestContext`, and `reply` encodes the response. The requests of a connection
-//! start one after the other, as in Kafka; only one that waits (for replicas, records or a
-//! rebalance) lets the next one start.
+//! handler with a `RequestContext`, `meter` charges its quotas, and `reply` encodes the response. The
+//! requests of a connection start one after the other, as in Kafka; only one that waits (for
+//! replicas, records or a rebalance) lets the next one start.
 //!
-//! State: fetch sessions, a block of producer ids and liveness probes. The image, the partitions and
-//! the coordinators belong to other modules.
+//! State: fetch sessions, quota usage, a block of producer ids and liveness probes. The image, the
+//! partitions and the coordinators belong to other modules.
 //!
 //! Must not: decide metadata changes (the controller does), or access a file.
 
@@ -31,16 +31,19 @@ mod handler;
 mod leadership;
 mod liveness;
 mod log_dirs;
+mod meter;
 mod offsets;
 mod probes;
 mod produce;
 mod producers;
 mod quorum;
+mod quotas;
 mod reject;
 mod reply;
 mod request;
 mod session;
 mod table;
+mod throttler;
 mod timestamps;
 mod tokens;
 mod topics;

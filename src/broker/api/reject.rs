@@ -296,6 +296,21 @@ rejections! {
         });
         response.with_error_code(code).with_error_message(message()).with_responses(results)
     };
+    DescribeClientQuotasRequest => |_, _, code, message, response| {
+        response.with_error_code(code).with_error_message(message()).with_entries(None)
+    };
+    AlterClientQuotasRequest => |request, _, code, message, response| {
+        use alter_client_quotas_response::*;
+        response.with_entries(each(&request.entries, |entry| {
+            let entity = each(&entry.entity, |part| {
+                EntityData::default()
+                    .with_entity_type(part.entity_type.clone())
+                    .with_entity_name(part.entity_name.clone())
+            });
+            let result = EntryData::default().with_entity(entity);
+            result.with_error_code(code).with_error_message(message())
+        }))
+    };
     CreateAclsRequest => |request, _, code, message, response| {
         response.with_results(each(&request.creations, |_| {
             create_acls_response::AclCreationResult::default()

@@ -1,4 +1,4 @@
-//! Encodes the outcome of a handler for the connection.
+//! Encodes the outcome of a handler for the connection, with its throttle time.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::ResponseKind;
 use tracing::error;
 
-use super::{fetch::FileRecords, request::RequestContext};
+use super::{fetch::FileRecords, meter::Meter, request::RequestContext, table};
 use crate::{
     net::{CloseReason, Part, Reply, Response},
     protocol::{
@@ -14,6 +14,7 @@ use crate::{
         fetch_response::{self, FetchResponse},
         frame,
     },
+    quota::throttle_time_ms,
 };
 
 /// The result of a request, before it is encoded.
@@ -27,7 +28,10 @@ pub(super) enum Outcome {
 }
 
 impl RequestContext {
-    pub(super) fn reply(&self, outcome: Outcome) -> Reply {
+    pub(super) fn reply(&self, mut outcome: Outcome) -> Reply {
+        if let Some(meter) = &self.meter {
+            throttle(meter, &mut outcome);
+        }
         let Self { key, version, correlation_id, .. } = *self;
         let encoded = match outcome {
             Outcome::Response(response) => {
@@ -47,6 +51,25 @@ impl RequestContext {
             },
             Reply::Send,
         )
+    }
+}
+
+/// Charges what the outcome has cost, and sets its throttle time.
+fn throttle(meter: &Meter, outcome: &mut Outcome) {
+    let field = match outcome {
+        Outcome::Response(response) => table::throttle_time_field(response),
+        Outcome::Fetch(response) => {
+            meter.charge_fetch(response);
+            Some(&mut response.throttle_time_ms)
+        }
+        Outcome::Silent | Outcome::Close(_) => None,
+    };
+    if let Some(from_controller) = field.as_deref() {
+        meter.apply_controller_throttle(*from_controller);
+    }
+    let throttle_ms = throttle_time_ms(meter.finish());
+    if let Some(field) = field {
+        *field = throttle_ms.max(*field);
     }
 }
 

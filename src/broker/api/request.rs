@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, ops::Deref, sync::Arc};
 
-use super::{Context, error::WireError, reject::Reject};
+use super::{Context, error::WireError, meter::Meter, reject::Reject, table};
 use crate::{
     audit::{Event, Kind},
     config::SecurityProtocol,
@@ -35,6 +35,8 @@ pub(super) struct RequestContext {
     pub(super) correlation_id: i32,
     /// The buffer that the records of a Produce request are slices of.
     pub(super) carrier: Carrier,
+    /// `None` if no quota applies to the request.
+    pub(super) meter: Option<Arc<Meter>>,
 }
 
 impl Deref for RequestContext {
@@ -68,6 +70,7 @@ impl RequestContext {
         let requester = Requester {
             principal: self.caller.principal.clone(),
             client_id: Arc::clone(&self.client_id),
+            enforcement: table::quota_class(self.key).enforcement(self.version),
         };
         self.call_controller(request, Some(requester), timeout_ms).await
     }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Context,
+    meter::Throttle,
     reply::Outcome,
     request::{Caller, RequestContext},
 };
@@ -41,6 +42,7 @@ struct State {
     phase: Phase,
     /// Set while a login is due or in progress.
     login_deadline: Option<Instant>,
+    throttle: Arc<Throttle>,
 }
 
 #[derive(Debug)]
@@ -103,6 +105,7 @@ impl Session {
         };
         Self(Mutex::new(State {
             caller: Arc::new(caller),
+            throttle: Arc::default(),
             phase: if has_sasl { Phase::Handshake } else { Phase::Open },
             login_deadline: has_sasl.then(|| Instant::now() + context.node.login_timeout()),
         }))
@@ -110,6 +113,12 @@ impl Session {
 
     pub(super) fn caller(&self) -> Arc<Caller> {
         Arc::clone(&self.0.lock().caller)
+    }
+
+    /// The connection's quota state. `None` during a login, which is neither charged nor delayed.
+    pub(super) fn throttle(&self) -> Option<Arc<Throttle>> {
+        let state = self.0.lock();
+        state.login_deadline.is_none().then(|| Arc::clone(&state.throttle))
     }
 
     pub(super) fn gate(&self) -> Gate {

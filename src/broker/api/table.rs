@@ -1,5 +1,5 @@
-//! The API table: the ordering, access rule and handler of every API. It produces both the dispatch
-//! and the list in ApiVersions.
+//! The API table: the ordering, access rule, quota class and handler of every API. It produces both
+//! the dispatch and the list in ApiVersions.
 //!
 //! The version range of each API is in [`APIS`], because the decoder and the client need it too.
 //! The build fails unless both lists have the same APIs.
@@ -11,12 +11,16 @@
 //! | `staged` | when the handler has returned a future, which yields the response later |
 //! | `records` | the same, but the future yields an [`Outcome`] |
 
-use kafka_protocol::messages::{ApiKey, RequestKind, api_versions_response::ApiVersion};
+use kafka_protocol::messages::{
+    ApiKey, RequestKind, ResponseKind, api_versions_response::ApiVersion,
+};
 
 use super::{
     access::{Access, Anyone, Cluster, ClusterOr, Each, Group, InHandler, Rule},
     acls, admin, alter_configs, cluster, configs, coordinators, delete_records, describe,
-    discovery, fetch, group_handlers, log_dirs, offsets, produce, producers, quorum,
+    discovery, fetch, group_handlers, log_dirs,
+    meter::QuotaClass::{self, *},
+    offsets, produce, producers, quorum, quotas,
     reply::Outcome,
     request::RequestContext,
     session, tokens, users,
@@ -63,8 +67,24 @@ macro_rules! start {
     }};
 }
 
+/// The first three responses have no such field.
+macro_rules! throttle_time_field {
+    (SaslHandshake, $response:ident) => {
+        None
+    };
+    (SaslAuthenticate, $response:ident) => {
+        None
+    };
+    (DescribeQuorum, $response:ident) => {
+        None
+    };
+    ($key:ident, $response:ident) => {
+        Some(&mut $response.throttle_time_ms)
+    };
+}
+
 macro_rules! api_table {
-    ($($key:ident: $ordering:ident, $rule:expr, $handler:path;)*) => {
+    ($($key:ident: $ordering:ident, $rule:expr, $class:expr, $handler:path;)*) => {
         const SERVED: &[Api] = &[$(versions(ApiKey::$key)),*];
 
         /// Authorizes a decoded request and starts its handler.
@@ -74,59 +94,77 @@ macro_rules! api_table {
                 _ => Reply::Close(CloseReason::UnsupportedRequest).into(),
             }
         }
+
+        /// The quotas that an API is charged to.
+        pub(super) const fn quota_class(key: ApiKey) -> QuotaClass {
+            match key {
+                $(ApiKey::$key => $class,)*
+                _ => Exempt,
+            }
+        }
+
+        /// The `throttle_time_ms` of a response, if it has one.
+        pub(super) const fn throttle_time_field(response: &mut ResponseKind) -> Option<&mut i32> {
+            match response {
+                $(ResponseKind::$key(_response) => throttle_time_field!($key, _response),)*
+                _ => None,
+            }
+        }
     };
 }
 
 api_table! {
-    Produce: records, InHandler, produce::start;
-    Fetch: records, InHandler, fetch::start;
-    ListOffsets: in_order, Each(Describe), offsets::list_offsets;
-    Metadata: deferred, InHandler, discovery::metadata;
-    OffsetCommit: in_order, (Group(Read), Each(Read)), group_handlers::offset_commit;
-    OffsetFetch: in_order, InHandler, group_handlers::offset_fetch;
-    FindCoordinator: in_order, InHandler, coordinators::find_coordinator;
-    JoinGroup: deferred, Group(Read), group_handlers::join_group;
-    Heartbeat: in_order, Group(Read), group_handlers::heartbeat;
-    LeaveGroup: in_order, Group(Read), group_handlers::leave_group;
-    SyncGroup: deferred, Group(Read), group_handlers::sync_group;
-    DescribeGroups: in_order, Each(Describe), group_handlers::describe_groups;
-    ListGroups: in_order, InHandler, group_handlers::list_groups;
-    SaslHandshake: in_order, Anyone, session::unexpected_handshake;
-    ApiVersions: in_order, Anyone, discovery::api_versions;
-    CreateTopics: in_order, ClusterOr(Create, Each(Create)), admin::create_topics;
-    DeleteTopics: in_order, InHandler, admin::delete_topics;
-    DeleteRecords: staged, Each(Delete), delete_records::start;
-    InitProducerId: in_order, InHandler, producers::init_producer_id;
-    OffsetForLeaderEpoch: in_order, ClusterOr(ClusterAction, Each(Describe)), offsets::offset_for_leader_epoch;
-    DescribeAcls: in_order, Cluster(Describe), acls::describe_acls;
-    CreateAcls: in_order, Cluster(Alter), acls::create_acls;
-    DeleteAcls: in_order, Cluster(Alter), acls::delete_acls;
-    DescribeConfigs: in_order, Each(DescribeConfigs), configs::describe_configs;
-    AlterConfigs: in_order, Each(AlterConfigs), alter_configs::alter_configs;
-    AlterReplicaLogDirs: in_order, Cluster(Alter), log_dirs::alter_replica_log_dirs;
-    DescribeLogDirs: in_order, Cluster(Describe), log_dirs::describe_log_dirs;
-    SaslAuthenticate: in_order, Anyone, session::unexpected_authenticate;
-    CreatePartitions: in_order, Each(Alter), admin::create_partitions;
-    CreateDelegationToken: in_order, InHandler, tokens::create;
-    RenewDelegationToken: in_order, InHandler, tokens::renew;
-    ExpireDelegationToken: in_order, InHandler, tokens::expire;
-    DescribeDelegationToken: in_order, InHandler, tokens::describe;
-    DeleteGroups: in_order, Each(Delete), group_handlers::delete_groups;
-    ElectLeaders: in_order, Cluster(Alter), cluster::elect_leaders;
-    IncrementalAlterConfigs: in_order, Each(AlterConfigs), alter_configs::incremental_alter_configs;
-    AlterPartitionReassignments: in_order, Cluster(Alter), cluster::alter_partition_reassignments;
-    ListPartitionReassignments: in_order, Cluster(Describe), cluster::list_partition_reassignments;
-    OffsetDelete: in_order, (Group(Delete), Each(Read)), group_handlers::offset_delete;
-    DescribeUserScramCredentials: in_order, Cluster(Describe), users::describe_credentials;
-    AlterUserScramCredentials: in_order, Cluster(Alter), users::alter_credentials;
-    DescribeQuorum: in_order, Cluster(Describe), quorum::describe_quorum;
-    UpdateFeatures: in_order, Cluster(Alter), cluster::update_features;
-    DescribeCluster: in_order, Anyone, describe::describe_cluster;
-    DescribeProducers: in_order, Each(Read), producers::describe_producers;
-    UnregisterBroker: in_order, Cluster(Alter), cluster::unregister_broker;
-    DescribeTopicPartitions: in_order, InHandler, describe::describe_topic_partitions;
-    AddRaftVoter: in_order, Cluster(Alter), quorum::add_raft_voter;
-    RemoveRaftVoter: in_order, Cluster(Alter), quorum::remove_raft_voter;
+    Produce: records, InHandler, ProduceBytes, produce::start;
+    Fetch: records, InHandler, FetchBytes, fetch::start;
+    ListOffsets: in_order, Each(Describe), RequestTime, offsets::list_offsets;
+    Metadata: deferred, InHandler, RequestTime, discovery::metadata;
+    OffsetCommit: in_order, (Group(Read), Each(Read)), RequestTime, group_handlers::offset_commit;
+    OffsetFetch: in_order, InHandler, RequestTime, group_handlers::offset_fetch;
+    FindCoordinator: in_order, InHandler, RequestTime, coordinators::find_coordinator;
+    JoinGroup: deferred, Group(Read), RequestTime, group_handlers::join_group;
+    Heartbeat: in_order, Group(Read), RequestTime, group_handlers::heartbeat;
+    LeaveGroup: in_order, Group(Read), RequestTime, group_handlers::leave_group;
+    SyncGroup: deferred, Group(Read), RequestTime, group_handlers::sync_group;
+    DescribeGroups: in_order, Each(Describe), RequestTime, group_handlers::describe_groups;
+    ListGroups: in_order, InHandler, RequestTime, group_handlers::list_groups;
+    SaslHandshake: in_order, Anyone, Exempt, session::unexpected_handshake;
+    ApiVersions: in_order, Anyone, RequestTime, discovery::api_versions;
+    CreateTopics: in_order, ClusterOr(Create, Each(Create)), Mutations(6), admin::create_topics;
+    DeleteTopics: in_order, InHandler, Mutations(5), admin::delete_topics;
+    DeleteRecords: staged, Each(Delete), RequestTime, delete_records::start;
+    InitProducerId: in_order, InHandler, RequestTime, producers::init_producer_id;
+    OffsetForLeaderEpoch: in_order, ClusterOr(ClusterAction, Each(Describe)), RequestTime, offsets::offset_for_leader_epoch;
+    DescribeAcls: in_order, Cluster(Describe), RequestTime, acls::describe_acls;
+    CreateAcls: in_order, Cluster(Alter), RequestTime, acls::create_acls;
+    DeleteAcls: in_order, Cluster(Alter), RequestTime, acls::delete_acls;
+    DescribeConfigs: in_order, Each(DescribeConfigs), RequestTime, configs::describe_configs;
+    AlterConfigs: in_order, Each(AlterConfigs), RequestTime, alter_configs::alter_configs;
+    AlterReplicaLogDirs: in_order, Cluster(Alter), RequestTime, log_dirs::alter_replica_log_dirs;
+    DescribeLogDirs: in_order, Cluster(Describe), RequestTime, log_dirs::describe_log_dirs;
+    SaslAuthenticate: in_order, Anyone, Exempt, session::unexpected_authenticate;
+    CreatePartitions: in_order, Each(Alter), Mutations(3), admin::create_partitions;
+    CreateDelegationToken: in_order, InHandler, RequestTime, tokens::create;
+    RenewDelegationToken: in_order, InHandler, RequestTime, tokens::renew;
+    ExpireDelegationToken: in_order, InHandler, RequestTime, tokens::expire;
+    DescribeDelegationToken: in_order, InHandler, RequestTime, tokens::describe;
+    DeleteGroups: in_order, Each(Delete), RequestTime, group_handlers::delete_groups;
+    ElectLeaders: in_order, Cluster(Alter), RequestTime, cluster::elect_leaders;
+    IncrementalAlterConfigs: in_order, Each(AlterConfigs), RequestTime, alter_configs::incremental_alter_configs;
+    AlterPartitionReassignments: in_order, Cluster(Alter), RequestTime, cluster::alter_partition_reassignments;
+    ListPartitionReassignments: in_order, Cluster(Describe), RequestTime, cluster::list_partition_reassignments;
+    OffsetDelete: in_order, (Group(Delete), Each(Read)), RequestTime, group_handlers::offset_delete;
+    DescribeClientQuotas: in_order, Cluster(DescribeConfigs), RequestTime, quotas::describe_client_quotas;
+    AlterClientQuotas: in_order, Cluster(AlterConfigs), RequestTime, quotas::alter_client_quotas;
+    DescribeUserScramCredentials: in_order, Cluster(Describe), RequestTime, users::describe_credentials;
+    AlterUserScramCredentials: in_order, Cluster(Alter), RequestTime, users::alter_credentials;
+    DescribeQuorum: in_order, Cluster(Describe), RequestTime, quorum::describe_quorum;
+    UpdateFeatures: in_order, Cluster(Alter), RequestTime, cluster::update_features;
+    DescribeCluster: in_order, Anyone, RequestTime, describe::describe_cluster;
+    DescribeProducers: in_order, Each(Read), RequestTime, producers::describe_producers;
+    UnregisterBroker: in_order, Cluster(Alter), RequestTime, cluster::unregister_broker;
+    DescribeTopicPartitions: in_order, InHandler, RequestTime, describe::describe_topic_partitions;
+    AddRaftVoter: in_order, Cluster(Alter), RequestTime, quorum::add_raft_voter;
+    RemoveRaftVoter: in_order, Cluster(Alter), RequestTime, quorum::remove_raft_voter;
 }
 
 const _: () = assert!(SERVED.len() == APIS.len(), "an API in APIS is missing from the table");

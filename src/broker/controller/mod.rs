@@ -36,6 +36,7 @@ mod isr;
 mod pins;
 mod placement;
 mod producer_ids;
+mod quotas;
 mod reassign;
 mod request;
 mod sizes;
@@ -60,6 +61,7 @@ use crate::{
     base::{ClusterId, NodeId},
     config::{BrokerConfig, BrokerLayers, TopicLayers, Value},
     metadata::{Batch, ConfigResource, MetadataImage, Release},
+    quota::{Buckets, MutationQuota},
 };
 
 pub(crate) use acls::require_acl_records;
@@ -67,6 +69,7 @@ use brokers::Lease;
 use damping::Damping;
 use draft::Draft;
 pub use draft::{ENTRY_MAX_BYTES, Refusal};
+pub(crate) use quotas::require_quota_records;
 pub(crate) use request::{ControllerRequest, Requester};
 pub use request::{Forwarded, Request, Response};
 use sizes::Sizes;
@@ -121,6 +124,8 @@ pub struct Controller {
     damping: Damping,
     upkeep: Upkeep,
     sizes: Sizes,
+    /// The usage of `controller_mutation_rate` quotas.
+    mutations: Buckets,
 }
 
 impl Controller {
@@ -129,7 +134,14 @@ impl Controller {
     pub fn activate(config: Config, image: &MetadataImage, now_ms: u64) -> Self {
         let upkeep = Upkeep::begin(&View { image, config: &config }, now_ms);
         let (leases, sizes) = (BTreeMap::new(), Sizes::default());
-        let mut controller = Self { config, leases, damping: Damping::new(), upkeep, sizes };
+        let mut controller = Self {
+            config,
+            leases,
+            damping: Damping::new(),
+            upkeep,
+            sizes,
+            mutations: Buckets::default(),
+        };
         controller.grant_leases(image, now_ms);
         controller
     }
@@ -158,11 +170,16 @@ impl Controller {
         rng: &mut dyn Rng,
     ) -> Decision {
         let view = View { image, config: &self.config };
+        let unlimited = &mut MutationQuota::default();
         match request {
-            Request::CreateTopics(r) => topics::create(&view, r, rng).map(Response::CreateTopics),
-            Request::DeleteTopics(r) => topics::delete(&view, r).map(Response::DeleteTopics),
+            Request::CreateTopics(r) => {
+                topics::create(&view, r, unlimited, rng).map(Response::CreateTopics)
+            }
+            Request::DeleteTopics(r) => {
+                topics::delete(&view, r, unlimited).map(Response::DeleteTopics)
+            }
             Request::CreatePartitions(r) => {
-                topics::create_partitions(&view, r, rng).map(Response::CreatePartitions)
+                topics::create_partitions(&view, r, unlimited, rng).map(Response::CreatePartitions)
             }
             Request::AlterConfigs(r) => configs::alter(&view, r).map(Response::AlterConfigs),
             Request::IncrementalAlterConfigs(r) => {
@@ -189,11 +206,14 @@ impl Controller {
             Request::AlterPartitionReassignments(r) => {
                 reassign::alter(&view, &r).map(Response::AlterPartitionReassignments)
             }
+            Request::AlterClientQuotas(r) => {
+                quotas::alter(&view, &r).map(Response::AlterClientQuotas)
+            }
             Request::CreateAcls(r) => acls::create(&view, &r).map(Response::CreateAcls),
             Request::DeleteAcls(r) => acls::delete(&view, &r).map(Response::DeleteAcls),
             Request::Forwarded(Forwarded { requester, request }) => {
                 tracing::debug!(?requester, kind = ?request.kind(), "deciding a client's request");
-                self.decide(image, *request, now_ms, rng)
+                self.decide_within_quota(image, &requester, *request, now_ms, rng)
             }
             Request::AlterUserScramCredentials(r) => {
                 users::alter(&view, &r).map(Response::AlterUserScramCredentials)

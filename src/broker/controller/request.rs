@@ -18,7 +18,7 @@ use super::{
     DelegationTokenResponse, ExcludeVoterRequest, ExcludeVoterResponse, ReplicaSizesRequest,
     ReplicaSizesResponse, wire::WireError,
 };
-use crate::security::Principal;
+use crate::{quota::Enforcement, security::Principal};
 
 /// A request to the controller, with the type of its response.
 pub(crate) trait ControllerRequest {
@@ -35,6 +35,8 @@ pub(crate) trait ControllerRequest {
 pub(crate) struct Requester {
     pub(crate) principal: Principal,
     pub(crate) client_id: Arc<str>,
+    /// How the mutation quota applies. It depends on the version of the client's request.
+    pub(crate) enforcement: Enforcement,
 }
 
 /// A client's request, with the client's identity.
@@ -174,6 +176,8 @@ requests! {
         AlterPartitionReassignments(AlterPartitionReassignmentsRequest => AlterPartitionReassignmentsResponse) = 1;
         /// Sets and deletes SCRAM credentials.
         AlterUserScramCredentials(AlterUserScramCredentialsRequest => AlterUserScramCredentialsResponse) = 0;
+        /// Sets and removes client quotas.
+        AlterClientQuotas(AlterClientQuotasRequest => AlterClientQuotasResponse) = 1;
         /// Creates ACLs.
         CreateAcls(CreateAclsRequest => CreateAclsResponse) = 3;
         /// Deletes the ACLs that filters match.

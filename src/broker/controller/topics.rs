@@ -25,11 +25,13 @@ use crate::{
         draft::{Draft, Refusal, wire},
         pins,
         placement::Placer,
+        quotas,
     },
     metadata::{
-        ConfigResource, MetadataImage, Partition, Record, directory,
+        ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition, Record, directory,
         records::{RemoveTopicRecord, TopicRecord},
     },
+    quota::MutationQuota,
 };
 
 /// The longest name, which leaves room for a partition's number in a file name.
@@ -58,12 +60,13 @@ fn each_once<'a, T>(
 pub(super) fn create(
     view: &View<'_>,
     request: CreateTopicsRequest,
+    quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Decision<CreateTopicsResponse> {
     let mut draft = Draft::new(view.image);
     let mut results = Vec::with_capacity(request.topics.len());
     for (topic, is_named_once) in each_once(&request.topics, |topic| topic.name.as_str()) {
-        let result = is_named_once.and_then(|()| create_one(view, &mut draft, topic, rng));
+        let result = is_named_once.and_then(|()| create_one(view, &mut draft, topic, quota, rng));
         let (code, message) = wire(&result);
         results.push(match result {
             Ok(created) => created,
@@ -82,6 +85,7 @@ fn create_one(
     view: &View<'_>,
     draft: &mut Draft,
     topic: &CreatableTopic,
+    quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Result<CreatableTopicResult, Refusal> {
     let image = draft.image().clone();
@@ -92,6 +96,11 @@ fn create_one(
     let values: BTreeMap<&str, Option<&str>> =
         topic.configs.iter().map(|c| (c.name.as_str(), c.value.as_deref())).collect();
     let configs = configs::of_new_topic(&view, name, &Vec::from_iter(values))?;
+    // Every group needs the offsets topic, whichever client happens to cause its creation.
+    let is_charged = name != OFFSETS_TOPIC;
+    if is_charged {
+        quotas::admit(quota)?;
+    }
     let assignments = if topic.assignments.is_empty() {
         place_new(&view, topic, rng)?
     } else {
@@ -111,6 +120,9 @@ fn create_one(
         records.extend(pins::pin_new(&image, id, 0..partitions));
     }
     draft.add(records)?;
+    if is_charged {
+        quota.charge(partitions as usize);
+    }
     Ok(CreatableTopicResult::default()
         .with_name(topic.name.clone())
         .with_topic_id(id.0)
@@ -391,6 +403,7 @@ fn draw_topic_id(image: &MetadataImage, rng: &mut dyn Rng) -> TopicId {
 pub(super) fn delete(
     view: &View<'_>,
     request: DeleteTopicsRequest,
+    quota: &mut MutationQuota<'_>,
 ) -> Decision<DeleteTopicsResponse> {
     // Up to version 5 topics are named, from version 6 on they may be identified.
     let named = request.topic_names.into_iter();
@@ -410,7 +423,10 @@ pub(super) fn delete(
                 let message = "The topic is specified more than once.";
                 return Err(Refusal::new(ResponseError::InvalidRequest, message));
             }
-            draft.add(vec![RemoveTopicRecord { topic_id: id.into() }.into()]).map(|()| id)
+            quotas::admit(quota)?;
+            draft.add(vec![RemoveTopicRecord { topic_id: id.into() }.into()])?;
+            quota.charge(view.image.topic(id).map_or(0, |topic| topic.partitions.len()));
+            Ok(id)
         });
         let (code, message) = wire(&result);
         let known = result.ok().and_then(|id| view.image.topic(id));
@@ -449,12 +465,13 @@ fn resolve(image: &MetadataImage, topic: &DeleteTopicState) -> Result<TopicId, R
 pub(super) fn create_partitions(
     view: &View<'_>,
     request: CreatePartitionsRequest,
+    quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Decision<CreatePartitionsResponse> {
     let mut draft = Draft::new(view.image);
     let mut results = Vec::with_capacity(request.topics.len());
     for (topic, is_named_once) in each_once(&request.topics, |topic| topic.name.as_str()) {
-        let result = is_named_once.and_then(|()| grow(&mut draft, topic, rng));
+        let result = is_named_once.and_then(|()| grow(&mut draft, topic, quota, rng));
         let (code, message) = wire(&result);
         results.push(
             CreatePartitionsTopicResult::default()
@@ -470,6 +487,7 @@ pub(super) fn create_partitions(
 fn grow(
     draft: &mut Draft,
     wanted: &CreatePartitionsTopic,
+    quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Result<(), Refusal> {
     let image = draft.image().clone();
@@ -487,6 +505,7 @@ fn grow(
             wanted.count
         ));
     }
+    quotas::admit(quota)?;
     let additional = count - current;
     let replication_factor =
         topic.partition(PartitionIndex(0)).map_or(1, |first| first.target_replicas().count());
@@ -515,5 +534,7 @@ fn grow(
     if wanted.assignments.is_some() {
         records.extend(pins::pin_new(&image, topic.id, current as i32..wanted.count));
     }
-    draft.add(records)
+    draft.add(records)?;
+    quota.charge(additional);
+    Ok(())
 }

@@ -27,6 +27,7 @@ use super::{Request, Requester, Response, driver::RequestId, request::Kind};
 use crate::{
     metadata::records,
     protocol::shape::{ShapeError, check_request, check_response},
+    quota::Enforcement,
 };
 
 const ENVELOPE_EMPTY: u8 = 0;
@@ -66,6 +67,8 @@ struct Envelope {
     principal: String,
     #[prost(string, tag = "3")]
     client_id: String,
+    #[prost(bool, tag = "4")]
+    is_quota_permissive: bool,
 }
 
 /// Encodes a request.
@@ -81,6 +84,7 @@ pub fn encode_request(request: &Request, id: Option<RequestId>) -> Result<Bytes,
                 id: id.map(|id| id.0.into()),
                 principal: outer.requester.principal.to_string(),
                 client_id: outer.requester.client_id.to_string(),
+                is_quota_permissive: outer.requester.enforcement == Enforcement::Permissive,
             };
             envelope.encode_length_delimited(&mut bytes).map_err(|_| WireError::Codec)?;
         }
@@ -126,7 +130,13 @@ pub fn decode_request(mut bytes: Bytes) -> Result<(Request, Option<RequestId>), 
         ENVELOPE_WITH_REQUESTER => {
             let envelope = Envelope::decode_length_delimited(&mut bytes)?;
             let principal = envelope.principal.parse().map_err(|_| WireError::Codec)?;
-            let requester = Requester { principal, client_id: envelope.client_id.into() };
+            let enforcement = if envelope.is_quota_permissive {
+                Enforcement::Permissive
+            } else {
+                Enforcement::Strict
+            };
+            let requester =
+                Requester { principal, client_id: envelope.client_id.into(), enforcement };
             (envelope.id.map(Into::into), Some(requester))
         }
         _ => return Err(WireError::Codec),
@@ -280,7 +290,11 @@ mod tests {
 
     #[test]
     fn the_requester_arrives_with_the_request() {
-        let requester = Requester { principal: Principal::user("alice"), client_id: "app".into() };
+        let requester = Requester {
+            principal: Principal::user("alice"),
+            client_id: "app".into(),
+            enforcement: Enforcement::Permissive,
+        };
         let forwarded = request().on_behalf_of(requester);
         for id in [None, Some(RequestId(Uuid::from_u128(7)))] {
             let bytes = encode_request(&forwarded, id).unwrap();

@@ -84,6 +84,7 @@ impl MetadataDelta {
             Record::UserScramCredential(record) => self.change_scram_credential(record),
             Record::DelegationToken(record) => self.change_delegation_token(record),
             Record::BootstrapSuperuser(record) => self.add_bootstrap_superuser(record),
+            Record::ClientQuota(record) => self.change_quota(record),
             Record::NoOp(_) => {}
             Record::VoterExclusion(record) => {
                 let id = NodeId(record.node_id);

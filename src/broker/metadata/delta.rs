@@ -6,7 +6,10 @@ use std::sync::Arc;
 use crate::{
     base::{NodeId, PartitionIndex, TopicId, TopicPartition},
     metadata::{ConfigResource, MetadataImage, users::CredentialKey},
-    security::acl::Acl,
+    security::{
+        acl::Acl,
+        quota::{Entity, QuotaKind},
+    },
 };
 
 /// What changed between two images. Costs memory by what changed, not by the size of the images.
@@ -18,6 +21,7 @@ pub struct MetadataDelta {
     pub(super) brokers: BTreeSet<NodeId>,
     pub(super) configs: BTreeMap<ConfigResource, BTreeSet<Arc<str>>>,
     pub(super) features: BTreeSet<Arc<str>>,
+    pub(super) quotas: BTreeSet<(Entity, QuotaKind)>,
     /// The ACLs that were created or deleted.
     pub(super) acls: BTreeSet<Acl>,
     pub(super) scram_credentials: BTreeSet<CredentialKey>,
@@ -53,6 +57,7 @@ impl MetadataDelta {
             brokers: BTreeSet::new(),
             configs: BTreeMap::new(),
             features: BTreeSet::new(),
+            quotas: BTreeSet::new(),
             acls: BTreeSet::new(),
             scram_credentials: BTreeSet::new(),
             delegation_tokens: BTreeSet::new(),
@@ -114,6 +119,7 @@ impl MetadataDelta {
             && self.brokers.is_empty()
             && self.configs.is_empty()
             && self.features.is_empty()
+            && self.quotas.is_empty()
             && self.acls.is_empty()
             && self.scram_credentials.is_empty()
             && self.delegation_tokens.is_empty()
@@ -151,6 +157,7 @@ impl MetadataDelta {
             self.configs.entry(resource).or_default().extend(keys);
         }
         self.features.extend(later.features);
+        self.quotas.extend(later.quotas);
         self.acls.extend(later.acls);
         self.scram_credentials.extend(later.scram_credentials);
         self.delegation_tokens.extend(later.delegation_tokens);

@@ -15,7 +15,7 @@ use crate::{
         records::{BrokerEndpoint, BrokerFeature, PartitionRecord, RegisterBrokerRecord},
         requests::Requests,
     },
-    security::{acl::Acls, scram::ScramCredential},
+    security::{acl::Acls, quota::Quotas, scram::ScramCredential},
 };
 
 /// The directory ids that name no directory (KIP-858).
@@ -341,6 +341,7 @@ pub struct MetadataImage {
     /// Derived: how many partitions there are.
     pub(super) partition_count: usize,
     pub(super) configs: OrdMap<ConfigResource, Overrides>,
+    pub(super) quotas: Quotas,
     pub(super) acls: Acls,
     pub(super) scram_credentials: OrdMap<CredentialKey, ScramCredential>,
     pub(super) delegation_tokens: super::DelegationTokens,

@@ -27,6 +27,7 @@ mod image;
 mod invariants;
 mod overrides;
 mod pins;
+mod quotas;
 pub mod records;
 mod recovery;
 mod requests;

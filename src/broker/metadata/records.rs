@@ -12,6 +12,7 @@
 use prost::Message;
 
 pub use super::acls::AccessControlEntryRecord;
+pub use super::quotas::{ClientQuotaRecord, QuotaEntityPart};
 pub use super::superusers::BootstrapSuperuserRecord;
 pub use super::tokens::DelegationTokenRecord;
 pub use super::users::UserScramCredentialRecord;
@@ -119,6 +120,9 @@ pub enum Record {
     /// A delegation token was created, changed or removed. Needs [`features::SECURITY`].
     #[prost(message, tag = "18")]
     DelegationToken(DelegationTokenRecord),
+    /// A client quota was set or removed. Needs [`features::SECURITY`].
+    #[prost(message, tag = "19")]
+    ClientQuota(ClientQuotaRecord),
     /// The bootstrap superuser was created. Needs [`features::SECURITY`].
     #[prost(message, tag = "20")]
     BootstrapSuperuser(BootstrapSuperuserRecord),
@@ -154,6 +158,7 @@ into_record! {
     UserScramCredential(UserScramCredentialRecord),
     DelegationToken(DelegationTokenRecord),
     BootstrapSuperuser(BootstrapSuperuserRecord),
+    ClientQuota(ClientQuotaRecord),
 }
 
 /// The cluster exists. Kafka keeps this id in `meta.properties` alone.
@@ -531,7 +536,7 @@ struct BatchMessage {
 struct RecordMessage {
     #[prost(
         oneof = "Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     record: Option<Record>,
 }

@@ -54,6 +54,7 @@ const PIN: u8 = 10;
 pub(super) const ACL: u8 = 11;
 pub(super) const SCRAM_CREDENTIAL: u8 = 12;
 pub(super) const DELEGATION_TOKEN: u8 = 13;
+pub(super) const CLIENT_QUOTA: u8 = 14;
 pub(super) const BOOTSTRAP_SUPERUSER: u8 = 15;
 
 fn feature_key(name: &str) -> Vec<u8> {
@@ -169,6 +170,7 @@ impl MetadataImage {
             .into_iter()
             .chain(self.features.keys().map(|name| self.write_feature(name)))
             .chain(self.brokers.keys().map(|id| self.write_broker(*id)))
+            .chain(self.quotas.iter().map(|(entity, kind, _)| self.write_quota(entity, kind)))
             .chain(self.acls.iter().map(|acl| self.write_acl(acl)))
             .chain(self.scram_credentials.keys().map(|key| self.write_scram_credential(key)))
             .chain(self.delegation_tokens.keys().map(|id| self.write_delegation_token(id)))
@@ -282,6 +284,7 @@ impl MetadataDelta {
         }
         writes.extend(self.features.iter().map(|name| after.write_feature(name)));
         writes.extend(self.brokers.iter().map(|id| after.write_broker(*id)));
+        writes.extend(self.quotas.iter().map(|(entity, kind)| after.write_quota(entity, *kind)));
         writes.extend(self.acls.iter().map(|acl| after.write_acl(acl)));
         writes.extend(self.scram_credentials.iter().map(|key| after.write_scram_credential(key)));
         writes.extend(self.delegation_tokens.iter().map(|id| after.write_delegation_token(id)));
@@ -312,6 +315,7 @@ impl MetadataDelta {
     fn forget_changes(&mut self) {
         self.topics.clear();
         self.brokers.clear();
+        self.quotas.clear();
         self.acls.clear();
         self.scram_credentials.clear();
         self.delegation_tokens.clear();

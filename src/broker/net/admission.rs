@@ -11,13 +11,39 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::Notify,
-    time::{Instant, sleep_until},
+    sync::{Notify, Semaphore},
+    time::{Instant, sleep, sleep_until},
 };
 use tracing::warn;
 
 use super::{Acceptance, Limits};
 use crate::base::{HashMap, LogLimit};
+
+/// The most rejected connections that are held open. Further ones are closed immediately, so that a
+/// flood does not use up the file descriptors.
+const HELD_MAX: usize = 128;
+
+/// A handler's decision about a new connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Admit {
+    /// Serve it.
+    Now,
+    /// Serve it after a delay.
+    After(Duration),
+    /// Close it after a delay, which slows down a client that reconnects immediately.
+    CloseAfter(Duration),
+}
+
+/// One permit for each rejected connection that is held open.
+#[derive(Debug)]
+struct Held(Semaphore);
+
+impl Default for Held {
+    fn default() -> Self {
+        Self(Semaphore::new(HELD_MAX))
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Admission {
@@ -25,6 +51,7 @@ pub(super) struct Admission {
     /// A connection ended, or limits changed.
     freed: Notify,
     waits: LogLimit,
+    held: Held,
 }
 
 #[derive(Debug, Default)]
@@ -84,6 +111,23 @@ pub(super) struct Place {
 }
 
 impl Admission {
+    /// Waits for the delay of a decision, and returns whether to serve the connection.
+    pub(super) async fn apply(&self, decision: Admit) -> bool {
+        match decision {
+            Admit::Now => true,
+            Admit::After(delay) => {
+                sleep(delay).await;
+                true
+            }
+            Admit::CloseAfter(delay) => {
+                if let Ok(_permit) = self.held.0.try_acquire() {
+                    sleep(delay).await;
+                }
+                false
+            }
+        }
+    }
+
     /// Waits until there is room for one more connection. Takes nothing: cancel safe.
     pub(super) async fn room(&self, listener: &str, limits: impl Fn() -> Arc<Limits>) {
         loop {

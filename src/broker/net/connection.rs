@@ -126,6 +126,7 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     let mut writing = pin!(Fuse::terminated());
     let mut closing: Option<End> = None;
     let mut active_at = Instant::now();
+    let mut unmuted_at = active_at;
     let mut timer = pin!(sleep_until(active_at + limits.max_idle));
     let mut stopping = pin!(async { drop(shutdown.wait_for(Option::is_some).await) });
 
@@ -184,8 +185,11 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
             && held.is_none()
             && !is_muted
             && in_flight < in_flight_max;
-        let is_idle = quiet && !is_muted;
-        let due = deadline(&reader, is_idle, reads, active_at, &limits, &shared.means);
+        // A mute does not count against a request in transit. It does count as idle time, because a
+        // muted connection cannot notice that the client has closed it.
+        let since =
+            if reads && reader.partial().is_some() { active_at.max(unmuted_at) } else { active_at };
+        let due = deadline(&reader, quiet, reads, since, &limits, &shared.means);
         let due = login_deadline.map_or(due, |login| login.min(due));
         if due < timer.deadline() {
             timer.as_mut().reset(due);
@@ -227,12 +231,11 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                     starting = Some(start(shared, &session, frame, memory));
                 }
             }
-            // The time that the connection was muted does not count against the client.
-            () = &mut unmute, if is_muted => active_at = Instant::now(),
+            () = &mut unmute, if is_muted => unmuted_at = Instant::now(),
             () = &mut timer => {
                 let now = Instant::now();
                 // Bytes that arrived meanwhile have put it off.
-                let due = deadline(&reader, is_idle, reads, active_at, &limits, &shared.means);
+                let due = deadline(&reader, quiet, reads, since, &limits, &shared.means);
                 if login_deadline.is_some_and(|login| now >= login) {
                     return End::SlowLogin;
                 } else if reader.waits_for_memory() {

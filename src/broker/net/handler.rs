@@ -5,19 +5,29 @@
 //! is handed back as a [`Started::Later`]. Responses leave in the order of their requests all the
 //! same.
 
-use std::{fmt, io, net::SocketAddr, os::fd::BorrowedFd, sync::Arc};
+use std::{
+    fmt, io,
+    net::{IpAddr, SocketAddr},
+    os::fd::BorrowedFd,
+    sync::Arc,
+};
 
 use bytes::{Buf, Bytes};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::budget::RequestMemory;
+use super::{admission::Admit, budget::RequestMemory};
 use crate::{config::SecurityProtocol, security::Principal};
 
 /// Answers the requests of client connections.
 pub trait Handler: Send + Sync + 'static {
     /// What the handler remembers about one connection. Dropped when the connection ends.
     type Session: Send + Sync + 'static;
+
+    /// Whether and when to serve a new connection from this address, before any TLS handshake.
+    fn admit(&self, _: IpAddr) -> Admit {
+        Admit::Now
+    }
 
     /// A connection has been accepted.
     fn open(&self, connection: Connection) -> Self::Session;

@@ -31,6 +31,7 @@ mod write;
 
 use std::{net::IpAddr, time::Duration};
 
+pub use admission::Admit;
 pub use budget::RequestMemory;
 pub(crate) use control::{
     ListenError, ListenerCommand, ListenerCommands, ListenerControl, Proposal,

@@ -195,8 +195,12 @@ impl<H: Handler> Server<H> {
             let connection = Connection { id, peer, local, listener: Arc::clone(&name) };
             let shared = Arc::clone(shared);
             let (tls, stop) = (tls.clone(), drain.subscribe());
+            let decision = shared.handler.admit(peer.ip());
             connections.spawn(async move {
                 let _place = place;
+                if !shared.admission.apply(decision).await {
+                    return;
+                }
                 shared.metrics.connections.increment(1.0);
                 let end = if let Some(tls) = tls {
                     // Boxed, so that plaintext connections do not pay for its size.

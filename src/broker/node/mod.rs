@@ -430,8 +430,9 @@ impl Node {
             groups,
             seed: rng.random(),
         };
-        let context =
-            Context::with_state(parts, dynamic.clone(), recently_fenced, authenticator, audit);
+        let context = metrics::with_local_recorder(&seams.registry, || {
+            Context::with_state(parts, dynamic.clone(), recently_fenced, authenticator, audit)
+        });
         if let Some(tokens) = &context.tokens {
             tasks.spawn(token_expiry::run(
                 tokens.expiry_check_interval,

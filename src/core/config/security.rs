@@ -9,7 +9,7 @@ use super::definition::Scope;
 use super::keys::definition;
 use super::rules::Violation;
 
-/// The authentication keys that have an effect.
+/// The authentication and quota keys that have an effect.
 pub(super) const KEYS_IN_EFFECT: &[&str] = &[
     authentication::FAILED_LOGIN_DELAY,
     authentication::LOGIN_TIMEOUT,
@@ -20,6 +20,10 @@ pub(super) const KEYS_IN_EFFECT: &[&str] = &[
     "delegation.token.expiry.time.ms",
     "delegation.token.max.lifetime.ms",
     "delegation.token.secret.key",
+    "controller.quota.window.num",
+    "controller.quota.window.size.seconds",
+    "quota.window.num",
+    "quota.window.size.seconds",
     "sasl.enabled.mechanisms",
     "sasl.jaas.config",
     "sasl.kerberos.principal.to.local.rules",

@@ -367,6 +367,14 @@ pub(super) fn sample(
         ApiKey::ListPartitionReassignments => {
             (ListPartitionReassignmentsRequest::default().into(), Cluster)
         }
+        ApiKey::DescribeClientQuotas => (DescribeClientQuotasRequest::default().into(), Cluster),
+        ApiKey::AlterClientQuotas => {
+            use alter_client_quotas_request::*;
+            let user = message!(EntityData, entity_type = text("user"), entity_name = None);
+            let op = message!(OpData, key = text("producer_byte_rate"), value = 1.0);
+            let entry = message!(EntryData, entity = vec![user], ops = vec![op]);
+            (message!(AlterClientQuotasRequest, entries = vec![entry]).into(), Cluster)
+        }
         ApiKey::DescribeQuorum => (DescribeQuorumRequest::default().into(), Cluster),
         ApiKey::UpdateFeatures => (UpdateFeaturesRequest::default().into(), Cluster),
         ApiKey::AddRaftVoter => (AddRaftVoterRequest::default().into(), Cluster),

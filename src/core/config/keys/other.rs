@@ -36,7 +36,8 @@ definitions! {
     "producer.purgatory.purge.interval.requests": Int = Some("1000"), Any, Medium, ReadOnly,
         "Purge interval of the produce purgatory, in requests";
     "quota.window.num": Int = Some("11"), at_least(1), Low, ReadOnly,
-        "Number of samples retained for client quotas";
+        "Number of samples in the window of client quotas",
+        differs "a token bucket enforces the quota, and allows a burst of a tenth of the window";
     "quota.window.size.seconds": Int = Some("1"), at_least(1), Low, ReadOnly,
         "Duration of each sample for client quotas";
     "telemetry.max.bytes": Int = Some("1048576"), at_least(1), Low, ReadOnly,

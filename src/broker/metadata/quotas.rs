@@ -1,0 +1,65 @@
+//! Client quotas in the metadata: their record, and their keys in the store.
+
+use prost::Message as _;
+
+use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
+use crate::security::quota::{Entity, QuotaKind, Quotas};
+
+/// Sets or removes one quota of an entity.
+#[derive(Clone, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct ClientQuotaRecord {
+    #[prost(message, repeated, tag = "1")]
+    pub entity: Vec<QuotaEntityPart>,
+    /// Kafka's configuration key, such as `producer_byte_rate`.
+    #[prost(string, tag = "2")]
+    pub key: String,
+    /// `None` removes the quota.
+    #[prost(double, optional, tag = "3")]
+    pub value: Option<f64>,
+}
+
+/// The user, client id or address of a quota entity.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[non_exhaustive]
+pub struct QuotaEntityPart {
+    #[prost(string, tag = "1")]
+    pub entity_type: String,
+    /// `None` for the default.
+    #[prost(string, optional, tag = "2")]
+    pub entity_name: Option<String>,
+}
+
+impl ClientQuotaRecord {
+    pub(crate) fn new(entity: &Entity, kind: QuotaKind, value: Option<f64>) -> Self {
+        let parts = entity.parts().into_iter().map(|(entity_type, entity_name)| QuotaEntityPart {
+            entity_type: entity_type.to_owned(),
+            entity_name,
+        });
+        Self { entity: parts.collect(), key: kind.key().to_owned(), value }
+    }
+}
+
+impl MetadataImage {
+    pub(crate) const fn quotas(&self) -> &Quotas {
+        &self.quotas
+    }
+
+    /// The key is the encoded record without its value.
+    pub(super) fn write_quota(&self, entity: &Entity, kind: QuotaKind) -> Write {
+        let record = ClientQuotaRecord::new(entity, kind, None);
+        let key = [&[store::CLIENT_QUOTA][..], &record.encode_to_vec()].concat();
+        let value = self.quotas.get(entity, kind);
+        (key, value.map(|_| encode_record(ClientQuotaRecord { value, ..record }.into())))
+    }
+}
+
+impl MetadataDelta {
+    pub(super) fn change_quota(&mut self, record: &ClientQuotaRecord) {
+        let parts = record.entity.iter().map(|one| (&*one.entity_type, one.entity_name.as_deref()));
+        let entity = Entity::from_parts(parts).expect("the controller writes only valid entities");
+        let kind = entity.kind(&record.key).expect("the controller writes only valid quota keys");
+        self.after.quotas.set(&entity, kind, record.value);
+        self.quotas.insert((entity, kind));
+    }
+}
