@@ -96,6 +96,9 @@ pub(super) enum Failure {
     /// `acl remove` found nothing to remove.
     #[error("no such ACL exists; run 'ottla acl list' to see the existing ones")]
     NoSuchAcl,
+    /// `quota remove` found nothing to remove.
+    #[error("no such quota is set; run 'ottla quota list' to see the existing ones")]
+    NoSuchQuota,
     /// A check that found something.
     #[error("found {0} problem(s) in the log segments")]
     Problems(usize),

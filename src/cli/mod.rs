@@ -30,6 +30,7 @@ mod pins;
 mod printer;
 mod produce;
 mod produce_report;
+mod quota;
 mod reassign;
 mod record_format;
 mod recover;
@@ -153,6 +154,9 @@ enum Command {
     /// Add, list, remove and check ACLs
     #[command(subcommand)]
     Acl(acl::AclCommand),
+    /// Set, list, remove and check client quotas
+    #[command(subcommand)]
+    Quota(quota::QuotaCommand),
     /// Produce one record per line of standard input or a file
     Produce(produce::ProduceArgs),
     /// Consume records and print them to standard output
@@ -257,6 +261,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Command::User(command) => user::run(command, &shared.client()?, &mut out).await,
             Command::Token(command) => token::run(command, &shared.client()?, &mut out).await,
             Command::Acl(command) => acl::run(command, &shared.client()?, &mut out).await,
+            Command::Quota(command) => quota::run(command, &shared.client()?, &mut out).await,
             Command::Produce(args) => produce::run(args, &shared.client()?, &mut out).await,
             Command::Consume(args) => consume::run(args, &shared.client()?, &out).await,
             Command::Log(command) => log::run(command, &mut out),

@@ -25,6 +25,7 @@ mod metadata;
 mod offsets;
 mod produce;
 mod producer;
+mod quotas;
 #[doc(hidden)]
 pub mod raw;
 mod reassign;
