@@ -3,6 +3,7 @@
 mod acls;
 mod every_api;
 mod oauth;
+mod quotas;
 mod requests;
 mod sasl;
 mod tls;
