@@ -12,7 +12,7 @@
 //! typed struct reads has the type of its field. A setting either takes effect or is reported:
 //! `rules` and `security` reject it, or `audit` names it as ignored.
 //!
-//! It must not read a clock or keep state; the only I/O is reading the node's file.
+//! It must not read a clock or keep state; the only I/O is reading configuration files.
 //!
 //! References: KIP-226 (dynamic broker configuration), KIP-339 (incremental changes).
 
@@ -29,6 +29,8 @@ mod keys;
 mod layers;
 mod listener;
 mod node;
+#[doc(hidden)]
+pub mod properties;
 mod rules;
 mod security;
 #[cfg(test)]
