@@ -58,7 +58,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "auth",
         ],
     ),
-    ("client", &["base", "protocol", "security"]),
+    ("client", &["base", "protocol", "security", "tls"]),
     ("observability", &["base", "config", "net"]),
     (
         "tasks",

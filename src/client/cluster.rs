@@ -15,24 +15,22 @@ use std::{
 
 use arc_swap::ArcSwap;
 use kafka_protocol::{
-    messages::{
-        ApiKey, ApiVersionsRequest, MetadataRequest, TopicName,
-        metadata_request::MetadataRequestTopic,
-    },
+    messages::{ApiKey, MetadataRequest, TopicName, metadata_request::MetadataRequestTopic},
     protocol::{Message, Request, StrBytes, VersionRange},
 };
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::wire::Error as WireError;
+use super::wire::{self, Error as WireError};
 use super::{
+    auth::ClientSecurity,
     codec,
     connect::Connect,
-    connection::{Connection, wait_until},
+    connection::{Connection, wait_for},
     error::ClientError,
+    handshake::Handshake,
     metadata::{ClusterView, PartitionView, TopicView},
-    versions::Versions,
 };
 
 /// How a client behaves towards a cluster.
@@ -175,6 +173,7 @@ pub struct Client(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     config: ClientConfig,
+    security: ClientSecurity,
     client_id: StrBytes,
     bootstrap: Vec<(Arc<str>, u16)>,
     connect: Arc<dyn Connect>,
@@ -189,17 +188,30 @@ struct Inner {
 }
 
 impl Client {
-    /// A client that connects when it is first used.
+    /// A client without TLS or SASL. It connects when it is first used.
     ///
     /// # Errors
-    /// Where a bootstrap address is not `host:port`.
+    /// If a bootstrap address is not `host:port`.
     pub fn new(config: ClientConfig, connect: Arc<dyn Connect>) -> Result<Self, ClientError> {
+        Self::with_security(config, ClientSecurity::default(), connect)
+    }
+
+    /// Like [`Client::new`], with TLS and SASL as `security` specifies.
+    ///
+    /// # Errors
+    /// If a bootstrap address is not `host:port`.
+    pub fn with_security(
+        config: ClientConfig,
+        security: ClientSecurity,
+        connect: Arc<dyn Connect>,
+    ) -> Result<Self, ClientError> {
         let bootstrap = config.bootstrap.iter().map(|address| parse_address(address));
         let inner = Inner {
             bootstrap: bootstrap.collect::<Result<_, _>>()?,
             client_id: codec::text(&config.client_id),
             rng: Mutex::new(SmallRng::seed_from_u64(config.seed)),
             config,
+            security,
             connect,
             slots: Mutex::default(),
             view: ArcSwap::default(),
@@ -294,10 +306,9 @@ impl Client {
     ) -> Result<R::Response, ClientError> {
         let version = choose(connection, codec::api_of::<R>(), versions)?;
         let frame = codec::encode(build(version)?.borrow(), version, &self.0.client_id)?;
-        let pending = connection.send(frame).await?;
-        let address = Arc::clone(pending.address());
-        let response = wait_until(connection, pending, Instant::now() + within).await?;
-        decode::<R>(connection, &address, response, version)
+        let mut pending = connection.send(frame).await?;
+        let response = wait_for(connection, &mut pending, within).await?;
+        decode::<R>(connection, response, version)
     }
 
     /// A live connection to `target`.
@@ -350,6 +361,8 @@ impl Client {
         for (host, port) in known.into_iter().chain(self.0.bootstrap.iter().cloned()) {
             match self.connection_to(Place { host, port, lane }).await {
                 Ok(connection) => return Ok(connection),
+                // Repeating a failed login on every broker could lock the account.
+                Err(error) if error.authentication().is_some() => return Err(error),
                 Err(error) => last = error,
             }
         }
@@ -363,58 +376,13 @@ impl Client {
         if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_closed()) {
             return Ok(Arc::clone(connection));
         }
-        *slot = None;
-        let connection = Arc::new(self.open(&place).await?);
+        let suspect_sasl = slot.as_ref().is_some_and(|closed| closed.closed_at_first_request());
+        let Inner { config, security, client_id, connect, .. } = &*self.0;
+        let (host, port) = (&*place.host, place.port);
+        let handshake = Handshake { config, security, connect: &**connect, client_id, host, port };
+        let connection = Arc::new(handshake.run(suspect_sasl).await?);
         *slot = Some(Arc::clone(&connection));
         Ok(connection)
-    }
-
-    async fn open(&self, place: &Place) -> Result<Connection, ClientError> {
-        let config = &self.0.config;
-        let address: Arc<str> = crate::base::host_port(&place.host, place.port).into();
-        self.0.connect.resolve_ahead(&place.host, place.port).await;
-        let connecting = self.0.connect.connect(&place.host, place.port);
-        let stream = match timeout(config.connect_timeout, connecting).await {
-            Ok(connected) => connected,
-            Err(_) => Err(std::io::ErrorKind::TimedOut.into()),
-        };
-        let stream = stream.map_err(|source| ClientError::Connect {
-            address: Arc::clone(&address),
-            source: Arc::new(source),
-        })?;
-        let mut connection = Connection::start(stream, address, config.max_response_bytes);
-        let versions = self.negotiate(&connection).await?;
-        connection.set_versions(versions);
-        Ok(connection)
-    }
-
-    /// Asks which versions a broker serves: in a flexible version first, then in the oldest.
-    async fn negotiate(&self, connection: &Connection) -> Result<Versions, ClientError> {
-        let request = ApiVersionsRequest::default()
-            .with_client_software_name(StrBytes::from_static_str("ottla"))
-            .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
-        for version in [3, 0] {
-            let request =
-                if version == 0 { ApiVersionsRequest::default() } else { request.clone() };
-            let frame = codec::encode(&request, version, &self.0.client_id)?;
-            let pending = connection.send(frame).await?;
-            let deadline = Instant::now() + self.0.config.request_timeout;
-            let response = wait_until(connection, pending, deadline).await?;
-            // A broker that does not serve the version says so in the oldest one.
-            let refused = response.get(4..6) == Some(&35i16.to_be_bytes()[..]);
-            if refused && version > 0 {
-                continue;
-            }
-            let address = connection.address();
-            let answer = decode::<ApiVersionsRequest>(connection, address, response, version)?;
-            ClientError::check(ApiKey::ApiVersions, answer.error_code, None, || {
-                address.to_string()
-            })?;
-            return Ok(Versions::from(&answer));
-        }
-        let VersionRange { min, max } = ApiVersionsRequest::VERSIONS;
-        let address = Arc::clone(connection.address());
-        Err(ClientError::UnsupportedVersion { address, api: ApiKey::ApiVersions, min, max })
     }
 
     /// A broker has named the leader of a partition.
@@ -547,17 +515,19 @@ pub(crate) fn choose(
     })
 }
 
-/// Reads a response; a malformed one ends the connection.
+/// Decodes a response and applies its throttle. A malformed response closes the connection.
 pub(crate) fn decode<R: Request>(
     connection: &Connection,
-    address: &Arc<str>,
     response: bytes::Bytes,
     version: i16,
 ) -> Result<R::Response, ClientError> {
+    let api = codec::api_of::<R>();
+    if connection.versions().expects_client_throttling() {
+        connection.throttle().extend(wire::throttle_time_ms(api, version, &response).unwrap_or(0));
+    }
     codec::decode::<R>(response, version).map_err(|source| {
         connection.close();
-        let address = Arc::clone(address);
-        ClientError::Malformed { address, api: codec::api_of::<R>(), source }
+        ClientError::Malformed { address: Arc::clone(connection.address()), api, source }
     })
 }
 

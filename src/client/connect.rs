@@ -77,19 +77,18 @@ impl Connect for TcpConnect {
     }
 }
 
-impl TcpConnect {
-    /// Connects to `address`, given as `HOST:PORT`. `timeout` starts after the first DNS lookup.
-    /// Returns `None` if it expires.
-    #[doc(hidden)]
-    pub async fn open(address: &str, timeout: Duration) -> Option<io::Result<TcpStream>> {
-        let parts = address.rsplit_once(':');
-        let Some((host, Ok(port))) = parts.map(|(host, port)| (host, port.parse())) else {
-            let reason = "the address must be of the form HOST:PORT";
-            return Some(Err(io::Error::new(io::ErrorKind::InvalidInput, reason)));
-        };
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        SYSTEM_DNS.prime(host, port).await;
-        tokio::time::timeout(timeout, connect_tcp(&SYSTEM_DNS, host, port)).await.ok()
+/// Lets HTTP clients share the DNS cache.
+#[derive(Debug)]
+pub(crate) struct CachedDns;
+
+impl reqwest::dns::Resolve for CachedDns {
+    fn resolve(&self, name: reqwest::dns::Name) -> reqwest::dns::Resolving {
+        Box::pin(async move {
+            // reqwest replaces port 0 with the URL's.
+            SYSTEM_DNS.prime(name.as_str(), 0).await;
+            let addresses = SYSTEM_DNS.addresses(name.as_str(), 0).await?;
+            Ok(Box::new(addresses.into_iter()) as reqwest::dns::Addrs)
+        })
     }
 }
 
@@ -139,16 +138,5 @@ mod tests {
             DnsCache::new(DNS_POLICY, move |_, _| Box::pin(async move { Ok(addresses.to_vec()) }));
         let stream = timeout(HANG_GUARD, connect_tcp(&dns, "broker", 1)).await.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), addresses[2]);
-    }
-
-    #[tokio::test]
-    async fn an_address_needs_a_host_and_a_port() {
-        let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = live.local_addr().unwrap().to_string();
-        TcpConnect::open(&address, HANG_GUARD).await.unwrap().unwrap();
-        for address in ["127.0.0.1", "127.0.0.1:http", "[::1]"] {
-            let error = TcpConnect::open(address, HANG_GUARD).await.unwrap().unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::InvalidInput, "{address}");
-        }
     }
 }

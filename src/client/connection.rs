@@ -4,26 +4,35 @@
 //! whole requests through a bounded queue; it numbers them in the order in which it writes them and
 //! answers them in that order, which is the order in which a broker answers.
 //!
+//! Before it writes, the task waits out a throttle and renews a SASL session that is about to expire.
+//! The login is pipelined behind the in-flight requests, and later requests wait for it.
+//!
 //! Invariant: the queue `waiting` holds exactly the requests that were written, expect a response
 //! and have not been answered, oldest first.
 
 use std::{
     io::{self, IoSlice},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::messages::ApiKey;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, WriteHalf},
     sync::{mpsc, oneshot},
     task::AbortHandle,
-    time::{Instant, timeout_at},
+    time::Instant,
 };
 
 use super::{
+    auth::{Channel, Login},
     connect::Stream,
     error::{ClientError, Malformed},
+    throttle::Throttle,
     versions::Versions,
 };
 
@@ -47,6 +56,19 @@ pub struct Frame {
     pub(crate) answered: bool,
 }
 
+impl Frame {
+    pub(crate) fn set_correlation_id(&mut self, correlation_id: i32) {
+        self.head[8..12].copy_from_slice(&correlation_id.to_be_bytes());
+    }
+}
+
+/// The state that the task shares with the handle.
+#[derive(Debug, Default)]
+struct Shared {
+    throttle: Throttle,
+    closed_at_first_request: AtomicBool,
+}
+
 struct Outgoing {
     frame: Frame,
     reply: oneshot::Sender<Result<Bytes, ClientError>>,
@@ -64,6 +86,7 @@ pub struct Connection {
     outgoing: mpsc::Sender<Outgoing>,
     address: Arc<str>,
     versions: Versions,
+    shared: Arc<Shared>,
     task: AbortHandle,
 }
 
@@ -77,23 +100,32 @@ pub struct Pending {
 }
 
 impl Connection {
-    /// Takes over `stream`. `max_response_bytes` bounds what one response may take.
+    /// Takes over `stream` after its handshake. `max_response_bytes` bounds one response.
     pub(crate) fn start(
         stream: Box<dyn Stream>,
         address: Arc<str>,
         max_response_bytes: usize,
+        versions: Versions,
+        login: Option<Login>,
     ) -> Self {
         let (outgoing, requests) = mpsc::channel(QUEUE);
-        let task = tokio::spawn(run(stream, Arc::clone(&address), requests, max_response_bytes));
-        Self { outgoing, address, versions: Versions::default(), task: task.abort_handle() }
+        let shared = Arc::<Shared>::default();
+        let (own_address, own_shared) = (Arc::clone(&address), Arc::clone(&shared));
+        let task = run(stream, own_address, requests, max_response_bytes, own_shared, login);
+        Self { outgoing, address, versions, shared, task: tokio::spawn(task).abort_handle() }
     }
 
     pub(crate) const fn versions(&self) -> &Versions {
         &self.versions
     }
 
-    pub(crate) fn set_versions(&mut self, versions: Versions) {
-        self.versions = versions;
+    pub(crate) fn throttle(&self) -> &Throttle {
+        &self.shared.throttle
+    }
+
+    /// Whether the broker closed the connection instead of responding to its first request.
+    pub(crate) fn closed_at_first_request(&self) -> bool {
+        self.shared.closed_at_first_request.load(Ordering::Relaxed)
     }
 
     pub(crate) const fn address(&self) -> &Arc<str> {
@@ -132,12 +164,8 @@ impl Drop for Connection {
 }
 
 impl Pending {
-    /// The response without its length, header included; empty where none was expected.
-    pub(crate) async fn wait(mut self) -> Result<Bytes, ClientError> {
-        self.answer().await
-    }
-
-    /// Waits for the response. Cancel-safe: it may be dropped and called again until it returns.
+    /// Waits for the response, which includes its header and is empty if none is expected.
+    /// Cancel-safe: it may be dropped and called again until it returns.
     pub async fn answer(&mut self) -> Result<Bytes, ClientError> {
         let reply = tokio::select! {
             biased;
@@ -149,29 +177,26 @@ impl Pending {
         let gone = || Err(ClientError::Disconnected { address: Arc::clone(&self.address) });
         reply.unwrap_or_else(gone)
     }
-
-    pub(crate) const fn address(&self) -> &Arc<str> {
-        &self.address
-    }
 }
 
-/// Waits for `pending` until `deadline`; a connection that misses it is closed, since nothing
-/// behind the late response can be told from a response that never comes.
-pub(crate) async fn wait_until(
+/// Waits for `pending` for `within`, plus the time for which the connection is throttled. A timeout
+/// closes the connection, because later responses cannot overtake the missing one.
+pub(crate) async fn wait_for(
     connection: &Connection,
-    pending: Pending,
-    deadline: Instant,
+    pending: &mut Pending,
+    within: Duration,
 ) -> Result<Bytes, ClientError> {
     let started = Instant::now();
-    let (api, address) = (pending.api, Arc::clone(&pending.address));
-    match timeout_at(deadline, pending.wait()).await {
-        Ok(reply) => reply,
-        Err(_) => {
-            connection.close();
-            let timeout_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-            Err(ClientError::Timeout { address, api, timeout_ms })
-        }
+    if let Some(reply) = connection.throttle().timeout(within, pending.answer()).await {
+        return reply;
     }
+    connection.close();
+    let timeout_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    Err(ClientError::Timeout {
+        address: Arc::clone(&pending.address),
+        api: pending.api,
+        timeout_ms,
+    })
 }
 
 async fn run(
@@ -179,49 +204,101 @@ async fn run(
     address: Arc<str>,
     requests: mpsc::Receiver<Outgoing>,
     max_response_bytes: usize,
+    shared: Arc<Shared>,
+    login: Option<Login>,
 ) {
-    let (reader, writer) = tokio::io::split(stream);
+    let (reader, stream) = tokio::io::split(stream);
     // Unbounded, but it holds no more than what the broker accepted without answering; the
     // producer and consumer bound that.
     let (waiting, answers) = mpsc::unbounded_channel();
+    let writer = Writer {
+        stream,
+        address: Arc::clone(&address),
+        waiting,
+        next_correlation_id: 0,
+        buffers: Vec::with_capacity(2 * SLICES),
+    };
     tokio::select! {
         biased;
-        () = write(writer, requests, waiting) => {}
-        () = read(reader, answers, &address, max_response_bytes) => {}
+        () = writer.run(requests, &shared.throttle, login) => {}
+        () = read(reader, answers, &address, max_response_bytes, &shared) => {}
     }
 }
 
-async fn write(
-    mut writer: impl AsyncWrite + Unpin,
-    mut requests: mpsc::Receiver<Outgoing>,
+/// The sending half of a connection.
+struct Writer {
+    stream: WriteHalf<Box<dyn Stream>>,
+    address: Arc<str>,
     waiting: mpsc::UnboundedSender<Waiting>,
-) {
-    let mut next_correlation_id = 0i32;
-    let mut taken = Vec::with_capacity(SLICES);
-    let mut buffers: Vec<Bytes> = Vec::with_capacity(2 * SLICES);
-    let mut silent = Vec::new();
-    while requests.recv_many(&mut taken, SLICES).await > 0 {
-        for Outgoing { mut frame, reply } in taken.drain(..) {
-            frame.head[8..12].copy_from_slice(&next_correlation_id.to_be_bytes());
-            buffers.push(frame.head.freeze());
-            buffers.append(&mut frame.parts);
-            if frame.answered {
-                let correlation_id = next_correlation_id;
-                if waiting.send(Waiting { correlation_id, api: frame.api, reply }).is_err() {
-                    return;
+    next_correlation_id: i32,
+    buffers: Vec<Bytes>,
+}
+
+impl Writer {
+    async fn run(
+        mut self,
+        mut requests: mpsc::Receiver<Outgoing>,
+        throttle: &Throttle,
+        mut login: Option<Login>,
+    ) {
+        let mut taken = Vec::with_capacity(SLICES);
+        while requests.recv_many(&mut taken, SLICES).await > 0 {
+            throttle.wait().await;
+            if let Some(login) = login.as_mut().filter(|login| login.is_due())
+                && let Err(error) = login.run(&mut self).await
+            {
+                let queued = std::iter::from_fn(|| requests.try_recv().ok());
+                for unsent in taken.drain(..).chain(queued) {
+                    drop(unsent.reply.send(Err(error.clone())));
                 }
-            } else {
-                silent.push(reply);
+                return;
             }
-            next_correlation_id = next_correlation_id.wrapping_add(1);
+            if self.write(&mut taken).await.is_err() {
+                return;
+            }
         }
-        if write_all(&mut writer, &mut buffers).await.is_err() || writer.flush().await.is_err() {
-            return;
+    }
+
+    /// Writes all of `requests`, which it leaves empty.
+    async fn write(&mut self, requests: &mut Vec<Outgoing>) -> io::Result<()> {
+        let mut unanswered = Vec::new();
+        for Outgoing { mut frame, reply } in requests.drain(..) {
+            let correlation_id = self.next_correlation_id;
+            self.next_correlation_id = correlation_id.wrapping_add(1);
+            frame.set_correlation_id(correlation_id);
+            self.buffers.push(frame.head.freeze());
+            self.buffers.append(&mut frame.parts);
+            if frame.answered {
+                let waiting = Waiting { correlation_id, api: frame.api, reply };
+                self.waiting.send(waiting).map_err(|_| io::ErrorKind::BrokenPipe)?;
+            } else {
+                unanswered.push(reply);
+            }
         }
-        for reply in silent.drain(..) {
+        write_all(&mut self.stream, &mut self.buffers).await?;
+        self.stream.flush().await?;
+        for reply in unanswered {
             // The caller may have stopped waiting.
             drop(reply.send(Ok(Bytes::new())));
         }
+        Ok(())
+    }
+}
+
+/// Has no timeout of its own: the request that waits behind the login closes the connection.
+impl Channel for Writer {
+    fn address(&self) -> &Arc<str> {
+        &self.address
+    }
+
+    async fn round_trip(&mut self, frame: Frame) -> Result<Bytes, ClientError> {
+        let (reply, response) = oneshot::channel();
+        if self.write(&mut vec![Outgoing { frame, reply }]).await.is_ok()
+            && let Ok(response) = response.await
+        {
+            return response;
+        }
+        Err(ClientError::Disconnected { address: Arc::clone(&self.address) })
     }
 }
 
@@ -260,8 +337,13 @@ async fn read(
     mut answers: mpsc::UnboundedReceiver<Waiting>,
     address: &Arc<str>,
     max_response_bytes: usize,
+    shared: &Shared,
 ) {
     let mut buffer = BytesMut::new();
+    if fill(&mut reader, &mut buffer, 4).await.is_err() {
+        shared.closed_at_first_request.store(!answers.is_empty(), Ordering::Relaxed);
+        return;
+    }
     loop {
         if fill(&mut reader, &mut buffer, 4).await.is_err() {
             return;
@@ -332,7 +414,13 @@ mod tests {
 
     fn pair() -> (Connection, DuplexStream) {
         let (near, far) = tokio::io::duplex(64);
-        (Connection::start(Box::new(near), "test:1".into(), 1024), far)
+        (Connection::start(Box::new(near), "test:1".into(), 1024, Versions::default(), None), far)
+    }
+
+    impl Pending {
+        async fn wait(mut self) -> Result<Bytes, ClientError> {
+            self.answer().await
+        }
     }
 
     async fn request(far: &mut DuplexStream) -> (i32, Vec<u8>) {
@@ -410,11 +498,31 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_missed_deadline_closes_the_connection() {
         let (connection, _far) = pair();
-        let pending = connection.send(frame(b"a")).await.unwrap();
-        let deadline = Instant::now() + std::time::Duration::from_secs(3);
-        let late = wait_until(&connection, pending, deadline).await;
+        let mut pending = connection.send(frame(b"a")).await.unwrap();
+        let late = wait_for(&connection, &mut pending, Duration::from_secs(3)).await;
         assert!(matches!(late, Err(ClientError::Timeout { timeout_ms: 3000, .. })));
         connection.outgoing.closed().await;
         assert!(connection.is_closed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttle_delays_requests_and_extends_their_timeout() {
+        let (connection, mut far) = pair();
+        let started = Instant::now();
+        connection.throttle().extend(10_000);
+        let mut pending = connection.send(frame(b"a")).await.unwrap();
+        let server = async {
+            let (correlation_id, _) = request(&mut far).await;
+            assert_eq!(started.elapsed().as_secs(), 10);
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            answer(&mut far, correlation_id, b"").await;
+        };
+        let client = wait_for(&connection, &mut pending, Duration::from_secs(3));
+        tokio::join!(server, client).1.unwrap();
+
+        connection.throttle().extend(i32::MAX);
+        let mut pending = connection.send(frame(b"b")).await.unwrap();
+        let late = wait_for(&connection, &mut pending, Duration::from_secs(3)).await;
+        assert!(matches!(late, Err(ClientError::Timeout { timeout_ms: 303_000, .. })));
     }
 }

@@ -4,12 +4,16 @@ use std::{io, sync::Arc};
 
 use kafka_protocol::messages::ApiKey;
 
-use super::wire::{CompressionError, Error as WireError, ShapeError};
+use super::{
+    auth::AuthenticationError,
+    rights::missing_right,
+    wire::{CompressionError, Error as WireError, ShapeError},
+};
 
 /// A failed call. Cheap to clone, since all records of a batch fail with the same one.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
-    /// No connection came about.
+    /// No connection was established. See [`ClientError::authentication`] for TLS and SASL.
     #[error("cannot connect to {address}: {source}")]
     Connect {
         /// `host:port`.
@@ -75,7 +79,7 @@ pub enum ClientError {
         version: i16,
     },
     /// The cluster said no.
-    #[error("{api:?} of {subject} failed with {error:?}{}", detail(.message))]
+    #[error("{api:?} of {subject} failed with {error:?}{}", detail(*.api, *.error, .message))]
     Refused {
         /// What was asked.
         api: ApiKey,
@@ -183,11 +187,26 @@ pub enum Malformed {
     FrameLength(i32),
 }
 
-fn detail(message: &Option<Arc<str>>) -> String {
-    message.as_ref().map_or_else(String::new, |text| format!(": {text}"))
+fn detail(api: ApiKey, error: WireError, message: &Option<Arc<str>>) -> String {
+    let message = message.as_ref().map(|text| format!(": {text}"));
+    let right = missing_right(api, error).map(|right| format!(" (requires {right})"));
+    message.into_iter().chain(right).collect()
 }
 
 impl ClientError {
+    pub(crate) fn connect(address: &Arc<str>, cause: impl Into<io::Error>) -> Self {
+        Self::Connect { address: Arc::clone(address), source: Arc::new(cause.into()) }
+    }
+
+    /// The failure of TLS or SASL that caused this error, if any. Such an error is not retried.
+    #[must_use]
+    pub fn authentication(&self) -> Option<&AuthenticationError> {
+        match self {
+            Self::Connect { source, .. } => source.get_ref()?.downcast_ref(),
+            _ => None,
+        }
+    }
+
     /// An error code of the cluster about `subject`.
     pub(crate) fn refused(
         api: ApiKey,
@@ -224,8 +243,8 @@ impl ClientError {
     #[must_use]
     pub fn is_retriable(&self) -> bool {
         match self {
-            Self::Connect { .. }
-            | Self::Disconnected { .. }
+            Self::Connect { .. } => self.authentication().is_none(),
+            Self::Disconnected { .. }
             | Self::Timeout { .. }
             | Self::NoLeader { .. }
             | Self::Missing { .. }
@@ -239,8 +258,8 @@ impl ClientError {
     #[must_use]
     pub fn is_unreachable(&self) -> bool {
         match self {
-            Self::Connect { .. }
-            | Self::Disconnected { .. }
+            Self::Connect { .. } => self.authentication().is_none(),
+            Self::Disconnected { .. }
             | Self::Timeout { .. }
             | Self::NoLeader { .. }
             | Self::UnknownBroker { .. }

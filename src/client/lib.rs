@@ -3,13 +3,16 @@
 //! [`Client`] holds connections and metadata and administers; [`Producer`] writes, [`Consumer`]
 //! reads. Bytes go over whatever [`Connect`] opens: the network in production, the simulation's
 //! own streams in tests. Retries have a budget and a deadline, and wait with a jitter that a seed
-//! decides. Responses pass the shape guard before the codec sees them.
+//! decides. Responses pass the shape guard before the codec sees them. [`ClientSecurity`] adds TLS
+//! and SASL.
 //!
-//! It must not read a clock besides tokio's, nor import anything above `protocol`.
+//! It must not import `config`, or read a clock besides tokio's except to check when a certificate or
+//! an OAuth token expires.
 
 mod acls;
 mod admin;
 mod assignment;
+mod auth;
 mod cluster;
 mod codec;
 mod connect;
@@ -20,6 +23,7 @@ mod error;
 mod features;
 mod fetched;
 mod groups;
+mod handshake;
 mod membership;
 mod metadata;
 mod offsets;
@@ -30,17 +34,22 @@ mod quotas;
 pub mod raw;
 mod reassign;
 mod records;
+mod rights;
+mod throttle;
 mod tokens;
 mod users;
 mod versions;
 mod wire;
 
-use ottla_core::{base, protocol, security};
+use ottla_core::{base, protocol, security, tls};
 
 pub use admin::{
     ConfigChange, ConfigEntry, ConfigSource, CreatedTopic, NewTopic, PerElement, Resource,
 };
 pub use assignment::Assignor;
+#[doc(hidden)]
+pub use auth::http;
+pub use auth::{AuthenticationError, ClientSecurity, SettingsError};
 #[doc(hidden)]
 pub use cluster::Retry;
 pub use cluster::{Client, ClientConfig, Lane, Target};

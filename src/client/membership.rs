@@ -429,7 +429,9 @@ impl Heartbeats {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "heartbeat failed");
-                    if heard.elapsed() >= self.config.session_timeout {
+                    let has_expired = heard.elapsed() >= self.config.session_timeout;
+                    // The rejoin reports an authentication error to the caller of `poll`.
+                    if has_expired || error.authentication().is_some() {
                         return true;
                     }
                     self.look_up_coordinator().await;

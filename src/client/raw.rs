@@ -4,11 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, ProduceRequest};
-use tokio::time::{Instant, timeout_at};
 
 use super::{
     Client, ClientError, Lane, Target, TopicView,
     cluster::{choose, decode},
+    connection::wait_for,
     produce,
     wire::Error as WireError,
 };
@@ -40,17 +40,7 @@ pub async fn answer_within(
     client: &Client,
 ) -> Result<Bytes, ClientError> {
     let timeout = client.config().request_timeout + Duration::from_secs(1);
-    match timeout_at(Instant::now() + timeout, pending.answer()).await {
-        Ok(answer) => answer,
-        Err(_) => {
-            connection.close();
-            Err(ClientError::Timeout {
-                address: Arc::clone(connection.address()),
-                api: ApiKey::Produce,
-                timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
-            })
-        }
-    }
+    wait_for(connection, pending, timeout).await
 }
 
 /// The partitions of a produce response with their base offsets; the first error in it fails.
@@ -60,7 +50,7 @@ pub fn base_offsets(
     version: i16,
     topic: &str,
 ) -> Result<Vec<(i32, i64)>, ClientError> {
-    let response = decode::<ProduceRequest>(connection, connection.address(), response, version)?;
+    let response = decode::<ProduceRequest>(connection, response, version)?;
     let mut offsets = Vec::new();
     for answered in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
         if let Some(error) = WireError::try_from_code(answered.error_code) {

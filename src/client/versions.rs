@@ -19,6 +19,12 @@ impl Versions {
         let shared = self.ranges[found].1.intersect(&ours);
         (!shared.is_empty()).then_some(shared.max)
     }
+
+    /// Whether the broker has KIP-219, which came with ApiVersions 2. An older broker delays the
+    /// response itself.
+    pub(crate) fn expects_client_throttling(&self) -> bool {
+        self.choose(ApiKey::ApiVersions, VersionRange { min: 2, max: i16::MAX }).is_some()
+    }
 }
 
 impl From<&ApiVersionsResponse> for Versions {

@@ -280,6 +280,9 @@ impl Task {
                 self.client.invalidate();
                 self.back_off();
             }
+            Side::Refreshed(Err(error)) if error.authentication().is_some() => {
+                self.fail_ready(&error);
+            }
             Side::Refreshed(Err(error)) => {
                 tracing::debug!(%error, "cannot refresh metadata");
                 self.back_off();
@@ -293,11 +296,16 @@ impl Task {
                 tracing::debug!(%error, "cannot get a producer id");
                 self.back_off();
             }
-            Side::Identified(Err(error)) => {
-                for queue in self.partitions.values_mut() {
-                    queue.ready.drain(..).for_each(|batch| batch.fail(error.clone(), None));
-                }
-            }
+            Side::Identified(Err(error)) => self.fail_ready(&error),
+        }
+    }
+
+    /// Fails every batch that is waiting to be sent.
+    fn fail_ready(&mut self, error: &ClientError) {
+        for batch in self.partitions.values_mut().flat_map(|queue| queue.ready.drain(..)) {
+            // Its sequence numbers would leave a gap.
+            self.resetting |= batch.sequence.is_some();
+            batch.fail(error.clone(), None);
         }
     }
 
@@ -516,15 +524,14 @@ async fn ask(
     let timeout = client.config().request_timeout;
     let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
     let frame = produce::encode(batches, acks, timeout_ms, version, client.client_id())?;
-    let pending = connection.send(frame).await?;
-    let address = Arc::clone(pending.address());
+    let mut pending = connection.send(frame).await?;
     // The broker counts the timeout from when it has read the request.
-    let deadline = Instant::now() + timeout + Duration::from_secs(1);
-    let response = connection::wait_until(&connection, pending, deadline).await?;
+    let within = timeout + Duration::from_secs(1);
+    let response = connection::wait_for(&connection, &mut pending, within).await?;
     if acks == Acks::None {
         return Ok(None);
     }
-    cluster::decode::<ProduceRequest>(&connection, &address, response, version).map(Some)
+    cluster::decode::<ProduceRequest>(&connection, response, version).map(Some)
 }
 
 fn read(response: &ProduceResponse, node: i32, partition: &Partition, client: &Client) -> Outcome {

@@ -98,6 +98,27 @@ pub fn check_response(key: ApiKey, version: i16, bytes: &[u8]) -> Result<Walked,
     walk.message(message)
 }
 
+/// The `throttle_time_ms` of a response, header included. `None` if the response has no such field
+/// or is malformed before it.
+#[doc(hidden)]
+#[must_use]
+pub fn throttle_time_ms(key: ApiKey, version: i16, bytes: &[u8]) -> Option<i32> {
+    let message = table::RESPONSES.find(key)?;
+    let mut walk = Walk::new(message, version, bytes).ok()?;
+    walk.take("header", 4).ok()?;
+    if key.response_header_version(version) >= 1 {
+        walk.tags(&[]).ok()?;
+    }
+    let is_present = |field: &&Field| field.tag.is_none() && field.versions.contains(version);
+    for field in message.fields.iter().filter(is_present) {
+        if field.name == "ThrottleTimeMs" {
+            return walk.array(field.name).ok().map(i32::from_be_bytes);
+        }
+        walk.field(field).ok()?;
+    }
+    None
+}
+
 struct Walk<'a> {
     rest: &'a [u8],
     size_bytes: usize,

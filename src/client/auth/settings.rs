@@ -1,0 +1,160 @@
+//! A client's security settings, built from Kafka's client properties.
+
+use std::{fmt, sync::Arc};
+
+use super::{credentials::Credentials, error::SettingsError, librdkafka};
+use crate::security::Properties;
+
+const PROTOCOL: &str = "security.protocol";
+
+/// How a client encrypts its connections and authenticates. The default is `PLAINTEXT`.
+///
+/// Clones share their cached OAuth token.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct ClientSecurity {
+    tls: Option<Arc<rustls::ClientConfig>>,
+    credentials: Option<Arc<Credentials>>,
+    /// Kept for HTTPS, which needs the `ssl.*` settings even if the Kafka listener does not.
+    properties: Arc<Properties>,
+}
+
+impl ClientSecurity {
+    /// Reads `security.protocol`, `ssl.*` and `sasl.*`, in Kafka's or librdkafka's spelling, and
+    /// ignores other keys. Blocks while it loads the key store and the trust store.
+    ///
+    /// # Errors
+    /// If a setting is invalid or unsupported, or a file cannot be used.
+    pub fn from_settings<K: Into<String>, V: Into<String>>(
+        settings: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Self, SettingsError> {
+        let properties: Properties = settings.into_iter().collect();
+        let protocol = properties.get(PROTOCOL).unwrap_or("PLAINTEXT").to_ascii_uppercase();
+        let (uses_tls, uses_sasl) = match protocol.as_str() {
+            "PLAINTEXT" => (false, false),
+            "SSL" => (true, false),
+            "SASL_PLAINTEXT" => (false, true),
+            "SASL_SSL" => (true, true),
+            _ => {
+                let reason = "must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, without quotes \
+                              or a trailing comment";
+                return Err(SettingsError::invalid(PROTOCOL, reason));
+            }
+        };
+        reject_placeholders(&properties)?;
+        let credentials = uses_sasl.then(|| Credentials::new(&librdkafka::sasl(&properties)));
+        Ok(Self {
+            credentials: credentials.transpose()?.map(Arc::new),
+            tls: uses_tls.then(|| tls_config(&properties)).transpose()?,
+            properties: Arc::new(properties),
+        })
+    }
+
+    /// Whether connections to brokers are encrypted.
+    #[must_use]
+    pub const fn uses_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// Whether the client logs in with SASL.
+    #[must_use]
+    pub const fn uses_sasl(&self) -> bool {
+        self.credentials.is_some()
+    }
+
+    pub(crate) const fn tls(&self) -> Option<&Arc<rustls::ClientConfig>> {
+        self.tls.as_ref()
+    }
+
+    pub(crate) const fn credentials(&self) -> Option<&Arc<Credentials>> {
+        self.credentials.as_ref()
+    }
+
+    /// The TLS configuration, whatever `security.protocol` is.
+    pub(super) fn https(&self) -> Result<Arc<rustls::ClientConfig>, SettingsError> {
+        self.tls.clone().map_or_else(|| tls_config(&self.properties), Ok)
+    }
+}
+
+impl fmt::Debug for ClientSecurity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mechanism = self.credentials.as_ref().map(|credentials| credentials.mechanism());
+        f.debug_struct("ClientSecurity")
+            .field("tls", &self.uses_tls())
+            .field("sasl", &mechanism)
+            .finish_non_exhaustive()
+    }
+}
+
+pub(super) fn tls_config(
+    properties: &Properties,
+) -> Result<Arc<rustls::ClientConfig>, SettingsError> {
+    crate::tls::client_config(&librdkafka::tls(properties)?)
+        .map_err(|error| SettingsError::Tls(error.into()))
+}
+
+/// Kafka would replace `${provider:…}` in a value. Sending it as a password would hide the cause.
+fn reject_placeholders(properties: &Properties) -> Result<(), SettingsError> {
+    const PROVIDERS: &str = "config.providers";
+    let is_used = |provider: &&str| {
+        properties.iter().any(|(_, value)| value.contains(&format!("${{{provider}:")))
+    };
+    if properties.list(PROVIDERS).iter().any(is_used) {
+        let reason = "is not supported; replace each ${…} placeholder with its value";
+        return Err(SettingsError::invalid(PROVIDERS, reason));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// SASL_PLAINTEXT with `lines`, which are separated by `|`.
+    fn sasl(lines: &str) -> Result<ClientSecurity, SettingsError> {
+        let lines = lines.split('|').filter_map(|line| line.split_once('='));
+        ClientSecurity::from_settings([(PROTOCOL, "sasl_plaintext")].into_iter().chain(lines))
+    }
+
+    #[test]
+    fn both_spellings_give_the_same_credentials_and_hide_them() {
+        for lines in [
+            "sasl.mechanism=SCRAM-SHA-512|sasl.jaas.config=M required username=a password=hunter2;",
+            "sasl.mechanisms=SCRAM-SHA-512|sasl.username=a|sasl.password=hunter2",
+        ] {
+            let security = sasl(lines).unwrap();
+            let credentials = &**security.credentials().unwrap();
+            let Credentials::Scram { password, is_token: false, .. } = credentials else {
+                panic!("{credentials:?}");
+            };
+            assert_eq!((&*password.user, password.secret.expose()), ("a", "hunter2"));
+            assert!(!format!("{security:?} {credentials:?}").contains("hunter2"));
+        }
+    }
+
+    #[test]
+    fn unusable_settings_are_errors_that_name_the_key() {
+        let oauth = "sasl.mechanism=OAUTHBEARER|sasl.oauthbearer.token.endpoint.url";
+        for (lines, expected) in [
+            ("security.protocol=TLS", "security.protocol must be PLAINTEXT, SSL"),
+            ("", "sasl.mechanism is GSSAPI (the default)"),
+            ("sasl.mechanism=AWS_MSK_IAM", "sasl.mechanism must be PLAIN"),
+            ("sasl.mechanism=PLAIN|sasl.password=hunter2", "both sasl.username and sasl.password"),
+            ("sasl.mechanism=PLAIN|sasl.jaas.config=M required password=hunter2;", "a username"),
+            (
+                "sasl.mechanism=PLAIN|sasl.jaas.config=M required password=\"hunter2",
+                "closing quote",
+            ),
+            ("config.providers=env|sasl.password=${env:P}", "config.providers is not supported"),
+            ("sasl.mechanism=OAUTHBEARER", "token.endpoint.url must be"),
+            (&format!("{oauth}=http://a:hunter2@localhost/"), "without a user name"),
+            (&format!("{oauth}=http://localhost/"), "client.id or the clientId option"),
+            (&format!("{oauth}=file:///t|sasl.login.callback.handler.class=a.B"), "cannot load"),
+            ("security.protocol=SSL|ssl.ca.location=/nonexistent", "cannot read ssl.ca.location"),
+            ("security.protocol=SSL|enable.ssl.certificate.verification=false", "cannot be false"),
+        ] {
+            let message = sasl(lines).unwrap_err().to_string();
+            assert!(message.contains(expected) && !message.contains("hunter2"), "{message}");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The ACL that a request needs, for the message of an authorization error.
+
+use kafka_protocol::messages::ApiKey;
+
+use super::wire::Error as WireError;
+
+/// The right whose absence makes `api` fail with `error`, such as `WRITE on the topic`.
+pub(crate) fn missing_right(api: ApiKey, error: WireError) -> Option<String> {
+    use ApiKey as A;
+    let resource = match error {
+        WireError::TopicAuthorizationFailed => "topic",
+        WireError::GroupAuthorizationFailed => "group",
+        WireError::ClusterAuthorizationFailed => "cluster",
+        WireError::TransactionalIdAuthorizationFailed => "transactional id",
+        _ => return None,
+    };
+    let operation = match api {
+        A::InitProducerId if resource == "cluster" => {
+            return Some("WRITE on a topic, or IDEMPOTENT_WRITE on the cluster".to_owned());
+        }
+        A::CreateTopics => return Some("CREATE on the topic or the cluster".to_owned()),
+        A::OffsetDelete if resource == "topic" => "READ",
+        A::Produce | A::InitProducerId | A::AddPartitionsToTxn | A::EndTxn => "WRITE",
+        A::Fetch
+        | A::DescribeProducers
+        | A::JoinGroup
+        | A::SyncGroup
+        | A::Heartbeat
+        | A::LeaveGroup
+        | A::OffsetCommit => "READ",
+        A::DeleteTopics | A::DeleteRecords | A::DeleteGroups | A::OffsetDelete => "DELETE",
+        A::DescribeConfigs | A::DescribeClientQuotas => "DESCRIBE_CONFIGS",
+        A::AlterConfigs | A::IncrementalAlterConfigs | A::AlterClientQuotas => "ALTER_CONFIGS",
+        A::Metadata
+        | A::ListOffsets
+        | A::OffsetForLeaderEpoch
+        | A::OffsetFetch
+        | A::FindCoordinator
+        | A::DescribeGroups
+        | A::DescribeTopicPartitions
+        | A::DescribeAcls
+        | A::DescribeLogDirs
+        | A::DescribeQuorum
+        | A::DescribeUserScramCredentials
+        | A::ListPartitionReassignments => "DESCRIBE",
+        A::CreatePartitions
+        | A::CreateAcls
+        | A::DeleteAcls
+        | A::AlterPartitionReassignments
+        | A::AlterReplicaLogDirs
+        | A::AlterUserScramCredentials
+        | A::ElectLeaders
+        | A::UpdateFeatures
+        | A::UnregisterBroker
+        | A::AddRaftVoter
+        | A::RemoveRaftVoter => "ALTER",
+        _ => return None,
+    };
+    Some(format!("{operation} on the {resource}"))
+}
