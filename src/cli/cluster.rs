@@ -7,8 +7,9 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::{
+    Shared,
     failure::Failure,
-    operator::{OperatorArgs, OperatorError},
+    operator::{Endpoint, OperatorArgs, OperatorError},
     output::{EVERY, Out, label, progress, tell},
     recover::{self, RecoverArgs},
 };
@@ -75,43 +76,43 @@ pub(super) struct Voter {
 #[derive(Deserialize)]
 struct Done {}
 
-pub(super) async fn run(
-    command: Cluster,
-    patience: Duration,
-    out: &mut Out,
-) -> Result<(), Failure> {
+pub(super) async fn run(command: Cluster, shared: &Shared, out: &mut Out) -> Result<(), Failure> {
     match command {
         Cluster::Bootstrap { operator, voters } => {
-            bootstrap(&operator, &voters, patience, out).await
+            bootstrap(&operator.endpoint(shared)?, &voters, shared.timeout, out).await
         }
-        Cluster::Status { operator } => status(&operator, patience, out).await,
+        Cluster::Status { operator } => {
+            status(&operator.endpoint(shared)?, shared.timeout, out).await
+        }
     }
 }
 
 pub(super) async fn run_quorum(
     command: Quorum,
-    patience: Duration,
+    shared: &Shared,
     out: &mut Out,
 ) -> Result<(), Failure> {
     match command {
-        Quorum::Describe { operator } => describe(&operator, patience, out).await,
+        Quorum::Describe { operator } => {
+            describe(&operator.endpoint(shared)?, shared.timeout, out).await
+        }
         Quorum::Recover(args) => recover::run(&args, out).await,
         Quorum::AddVoter(voter) => {
-            change(voter, VotersChangeRequest::Add, "is a voter", patience, out).await
+            change(voter, VotersChangeRequest::Add, "is a voter", shared, out).await
         }
         Quorum::RemoveVoter(voter) => {
-            change(voter, VotersChangeRequest::Remove, "is no voter", patience, out).await
+            change(voter, VotersChangeRequest::Remove, "is no voter", shared, out).await
         }
         Quorum::TransferLeader(voter) => {
-            change(voter, VotersChangeRequest::Lead, "leads the quorum", patience, out).await
+            change(voter, VotersChangeRequest::Lead, "leads the quorum", shared, out).await
         }
     }
 }
 
 async fn bootstrap(
-    operator: &OperatorArgs,
+    operator: &Endpoint,
     voters: &[u32],
-    patience: Duration,
+    timeout: Duration,
     out: &mut Out,
 ) -> Result<(), Failure> {
     let named: BTreeSet<u32> = voters.iter().copied().collect();
@@ -124,7 +125,7 @@ async fn bootstrap(
         eprintln_people(out, text)?;
     }
     let request = BootstrapRequest { voters: named };
-    let founded: FoundingSummary = operator.post("/cluster/bootstrap", &request, patience).await?;
+    let founded: FoundingSummary = operator.post("/cluster/bootstrap", &request, timeout).await?;
     if out.is_json() {
         return out.json(&founded);
     }
@@ -152,11 +153,11 @@ fn eprintln_people(out: &Out, text: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn status(operator: &OperatorArgs, patience: Duration, out: &mut Out) -> Result<(), Failure> {
+async fn status(operator: &Endpoint, timeout: Duration, out: &mut Out) -> Result<(), Failure> {
     // A node that does not answer is shown as such, and so not waited for as long as this one.
-    let others = patience.min(OTHERS);
+    let others = timeout.min(OTHERS);
     let path = format!("/cluster/status?timeout_ms={}", others.as_millis());
-    let status: ClusterStatus = operator.get(&path, patience + others).await?;
+    let status: ClusterStatus = operator.get(&path, timeout + others).await?;
     let summary = &status.summary;
     if out.is_json() {
         out.json(&status)?;
@@ -285,13 +286,9 @@ fn seconds(ms: u64) -> String {
     format!("{}.{}", ms / 1_000, ms % 1_000 / 100)
 }
 
-async fn describe(
-    operator: &OperatorArgs,
-    patience: Duration,
-    out: &mut Out,
-) -> Result<(), Failure> {
-    let path = format!("/quorum?timeout_ms={}", patience.as_millis());
-    let described: QuorumSummary = operator.get(&path, patience + MARGIN).await?;
+async fn describe(operator: &Endpoint, timeout: Duration, out: &mut Out) -> Result<(), Failure> {
+    let path = format!("/quorum?timeout_ms={}", timeout.as_millis());
+    let described: QuorumSummary = operator.get(&path, timeout + MARGIN).await?;
     if out.is_json() {
         return out.json(&described);
     }
@@ -320,17 +317,18 @@ async fn change(
     voter: Voter,
     change: VotersChangeRequest,
     outcome: &str,
-    patience: Duration,
+    shared: &Shared,
     out: &mut Out,
 ) -> Result<(), Failure> {
     let Voter { node, directory, operator } = voter;
-    let timeout_ms = u64::try_from(patience.as_millis()).ok();
+    let (operator, timeout) = (operator.endpoint(shared)?, shared.timeout);
+    let timeout_ms = u64::try_from(timeout.as_millis()).ok();
     let request = VotersRequest { change, node, directory, timeout_ms };
-    let asking = operator.post::<Done>("/quorum/voters", &request, patience + MARGIN);
+    let asking = operator.post::<Done>("/quorum/voters", &request, timeout + MARGIN);
     let watching = async {
         // Only an addition may take its time: the learner has to catch up.
         if change == VotersChangeRequest::Add {
-            watch(&operator, node, patience).await;
+            watch(&operator, node, timeout).await;
         }
         std::future::pending::<()>().await;
     };
@@ -350,12 +348,12 @@ async fn change(
 }
 
 /// Shows how far a learner is behind; where no bar can, says so now and then.
-async fn watch(operator: &OperatorArgs, node: u32, patience: Duration) {
+async fn watch(operator: &Endpoint, node: u32, timeout: Duration) {
     let mut bar: Option<indicatif::ProgressBar> = None;
     let mut said = Instant::now();
     loop {
         sleep(LOOK).await;
-        let Ok(now) = operator.get::<QuorumSummary>("/quorum", patience).await else { continue };
+        let Ok(now) = operator.get::<QuorumSummary>("/quorum", timeout).await else { continue };
         let learner =
             now.members.iter().find(|one| one.node == node && one.role == MemberRole::Learner);
         let Some(learner) = learner else { continue };

@@ -21,8 +21,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{failure::Failure, operator::OperatorArgs};
+use super::{failure::Failure, operator::Endpoint};
 use crate::{
+    client::ClientSecurity,
     cluster::NodeSummary,
     node::{BootstrapRequest, DevNode},
 };
@@ -180,7 +181,7 @@ async fn found(running: &mut [Running]) -> Result<(), Failure> {
         }
     }
     let first = &running[0].node;
-    let operator = OperatorArgs { address: first.http_address() };
+    let operator = Endpoint::new(&first.http_address(), &ClientSecurity::default())?;
     let request = BootstrapRequest { voters: (1..=u32::from(first.voters())).collect() };
     let asked = operator.post::<serde_json::Value>("/cluster/bootstrap", &request, ANSWER_MAX);
     let Err(failure) = asked.await else { return Ok(()) };
@@ -195,7 +196,7 @@ async fn found(running: &mut [Running]) -> Result<(), Failure> {
 
 /// Whether a node belongs to a cluster already.
 async fn is_member(node: &DevNode) -> Result<bool, Failure> {
-    let operator = OperatorArgs { address: node.http_address() };
+    let operator = Endpoint::new(&node.http_address(), &ClientSecurity::default())?;
     Ok(operator.get::<NodeSummary>("/cluster", ANSWER_MAX).await?.member)
 }
 

@@ -3,11 +3,15 @@
 use std::{error::Error as _, io, path::PathBuf};
 
 use super::{
-    balance::BalanceError, dev::DevError, lines::LineError, operator::OperatorError, storage_advice,
+    balance::BalanceError, dev::DevError, lines::LineError, operator::OperatorError,
+    profile_store::ProfileError, settings::SettingsFileError, storage_advice,
 };
 use crate::{
     cert::CertError,
-    client::{BatchError, ClientError, Partition, WireError},
+    client::{
+        AuthenticationError, BatchError, ClientError, Partition, SettingsError, WireError,
+        http::TokenEndpointUnavailable,
+    },
     log::{LogError, OpenError},
     node::{ProcessError, RecoverError, RecoveryError, StartError},
 };
@@ -24,6 +28,15 @@ pub(super) enum Failure {
     /// Arguments that clap cannot judge.
     #[error("{0}")]
     Usage(Box<str>),
+    /// Security settings that cannot be used.
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    /// The file of `--command-config` or of a profile.
+    #[error(transparent)]
+    SettingsFile(#[from] SettingsFileError),
+    /// A profile that cannot be found or created.
+    #[error(transparent)]
+    Profile(#[from] ProfileError),
     /// An operating system error that concerns no particular file.
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -153,6 +166,9 @@ impl Failure {
             Self::Incomplete { .. } | Self::DeliveryTimeout(_) => 3,
             Self::Operator(error) if error.is_unreachable() => 3,
             Self::Usage(_)
+            | Self::Settings(_)
+            | Self::SettingsFile(_)
+            | Self::Profile(_)
             | Self::Client(ClientError::Address(_))
             | Self::Node(ProcessError::Config(_))
             | Self::Recover(RecoverError::Process(ProcessError::Config(_))) => 2,
@@ -192,7 +208,21 @@ pub(super) fn with_causes(failure: &Failure) -> String {
 /// The next step after an error of the Kafka client.
 fn client_step(error: &ClientError) -> Option<&'static str> {
     use WireError as E;
+    if let ClientError::Connect { source, .. } = error
+        && let Some(step) = login_step(source)
+    {
+        return Some(step);
+    }
     Some(match (error.wire(), error) {
+        (
+            Some(
+                E::TopicAuthorizationFailed
+                | E::GroupAuthorizationFailed
+                | E::ClusterAuthorizationFailed
+                | E::TransactionalIdAuthorizationFailed,
+            ),
+            _,
+        ) => GRANT_RIGHT,
         (Some(E::UnknownTopicOrPartition), _) => {
             "run 'ottla topic list' to see the existing topics"
         }
@@ -267,6 +297,27 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
     })
 }
 
+/// The next step after a failure of TLS, of SASL or of the token endpoint.
+fn login_step(cause: &io::Error) -> Option<&'static str> {
+    let cause = cause.get_ref()?;
+    if cause.is::<TokenEndpointUnavailable>() {
+        return Some("check sasl.oauthbearer.token.endpoint.url and that its server is running");
+    }
+    Some(match cause.downcast_ref()? {
+        AuthenticationError::TlsRequired => {
+            "pass --command-config or --profile with security.protocol set to SSL or SASL_SSL"
+        }
+        AuthenticationError::SaslRequired { .. } => {
+            "pass --command-config or --profile with security.protocol set to SASL_SSL or \
+             SASL_PLAINTEXT, and with sasl.mechanism and sasl.jaas.config"
+        }
+        error => AuthenticationError::next_step(error),
+    })
+}
+
+const GRANT_RIGHT: &str = "have an administrator grant that right with 'ottla acl add'; 'ottla \
+                           acl check' shows which rule decides";
+
 /// The next step if a broker was reached but the operation timed out.
 const CHECK_CLUSTER: &str = "check the cluster with 'ottla cluster status', or raise --timeout";
 
@@ -304,6 +355,22 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
              --from-beginning"
         }
         Failure::Usage(_) => "run the command with --help to see its usage",
+        Failure::Settings(_) | Failure::SettingsFile(SettingsFileError::Invalid { .. }) => {
+            "correct that setting in the client properties or the profile"
+        }
+        Failure::SettingsFile(_) => "pass a readable file of Kafka client properties (KEY=VALUE)",
+        Failure::Profile(error) => error.next_step(),
+        Failure::Operator(OperatorError::Tls {
+            source: AuthenticationError::TlsNotEnabled,
+            ..
+        }) => "remove https:// from the address, or set ottla.http.tls.enable on the node",
+        Failure::Operator(OperatorError::Tls { source, .. }) => source.next_step(),
+        Failure::Operator(OperatorError::Token(cause)) => login_step(cause)?,
+        Failure::Operator(OperatorError::Unauthenticated { .. }) => {
+            "pass --command-config or --profile with a user's SASL credentials or client \
+             certificate; before bootstrap, only ottla.bootstrap.superuser.name can log in"
+        }
+        Failure::Operator(OperatorError::Forbidden { .. }) => GRANT_RIGHT,
         Failure::Batch(_) => "run 'ottla log verify DIR' to check the log on disk",
         Failure::Problems(_) => {
             "restart the node: log recovery truncates a torn tail, and the replica then catches \
@@ -347,9 +414,9 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
         Failure::Node(ProcessError::Bind { .. }) => {
             "stop the process that uses the port, or choose another port"
         }
-        Failure::Operator(OperatorError::Unreachable { .. } | OperatorError::Strange { .. }) => {
-            "check that the node is running and that --http matches its ottla.http.listener"
-        }
+        Failure::Operator(
+            OperatorError::Unreachable { .. } | OperatorError::UnexpectedResponse { .. },
+        ) => "check that the node is running and that --http matches its ottla.http.listener",
         Failure::Operator(OperatorError::TimedOut { .. } | OperatorError::Unavailable(_)) => {
             "check 'ottla cluster status' and each node's /readyz to see what is blocking"
         }

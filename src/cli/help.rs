@@ -14,7 +14,7 @@ pub(super) const GLOBAL_OPTIONS: &str = "Global options";
 pub(super) const EXIT_CODES: [(u8, &str); 4] = [
     (0, "Success"),
     (1, "The operation failed, or a check found problems"),
-    (2, "Invalid command line or node configuration"),
+    (2, "Invalid command line, client settings or node configuration"),
     (3, "Cluster unavailable: unreachable, no leader, or timed out"),
 ];
 
@@ -32,6 +32,7 @@ const EXAMPLES: &[&str] = &[
     "ottla dev --nodes 3 --dir ./ottla-data",
     "ottla cluster bootstrap --voters 1,2,3",
     "ottla cluster status --http node1:9644",
+    "ottla cluster status --http https://node1:9644 --command-config client.properties",
     "ottla quorum describe",
     "ottla quorum add-voter 4 --timeout 5m",
     "ottla quorum remove-voter 2",
@@ -113,6 +114,12 @@ const EXAMPLES: &[&str] = &[
     "ottla bench produce --partitions 6 --record-size 1024 --duration 30s",
     "ottla bench consume --consumers 3",
     "ottla bench end-to-end --rate 10000",
+    "ottla profile create prod --command-config client.properties --http https://node1:9644 --use",
+    "ottla profile create test --bootstrap-server node1:9093 --user alice --password-file secret",
+    "ottla profile list",
+    "ottla profile show prod",
+    "ottla profile use prod",
+    "ottla profile delete test",
     "ottla completions bash",
 ];
 
@@ -159,9 +166,12 @@ fn uses(path: &str, id: &str) -> bool {
     match words[..] {
         ["server" | "dev"] => id == "log_level",
         ["completions"] => false,
-        ["log" | "cert", ..] => id == "output",
+        ["profile", "create"] => matches!(id, "bootstrap_server" | "command_config" | "output"),
+        ["log" | "cert" | "profile", ..] => id == "output",
         ["quorum", "recover"] => matches!(id, "output" | "log_level"),
-        ["cluster" | "quorum", ..] => matches!(id, "output" | "timeout"),
+        ["cluster" | "quorum", ..] => {
+            matches!(id, "command_config" | "profile" | "output" | "timeout")
+        }
         _ => true,
     }
 }

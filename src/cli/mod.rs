@@ -28,8 +28,11 @@ mod partitions;
 mod password;
 mod pins;
 mod printer;
+mod private_file;
 mod produce;
 mod produce_report;
+mod profile;
+mod profile_store;
 mod quota;
 mod reassign;
 mod record_format;
@@ -38,6 +41,7 @@ mod recover;
 mod reference;
 mod replicas;
 mod serve;
+mod settings;
 mod signals;
 mod storage_advice;
 mod target;
@@ -47,7 +51,12 @@ mod token;
 mod topic;
 mod user;
 
-use std::{io::Write as _, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    io::Write as _,
+    process::ExitCode,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use clap::{ArgMatches, Args, FromArgMatches as _, Parser, Subcommand};
 
@@ -55,6 +64,7 @@ pub use self::serve::{DevArgs, ServerArgs};
 use self::{
     failure::{Failure, next_step, with_causes},
     output::{Format, Out},
+    settings::{Origins, Settings, SettingsArgs},
 };
 use crate::{
     base::log_targets,
@@ -86,6 +96,8 @@ struct Shared {
         value_name = "HOST:PORT"
     )]
     bootstrap_server: Vec<String>,
+    #[command(flatten)]
+    settings_args: SettingsArgs,
     /// Output format
     #[arg(
         short,
@@ -116,6 +128,11 @@ struct Shared {
         value_name = "FILTER"
     )]
     log_level: Option<String>,
+    #[arg(skip)]
+    origins: Origins,
+    /// Loaded on first use, so that a local command reads no profile.
+    #[arg(skip)]
+    settings: OnceLock<Settings>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -170,6 +187,9 @@ enum Command {
     /// Benchmark a cluster's throughput and latency
     #[command(subcommand)]
     Bench(bench::Bench),
+    /// Save and select connection settings for clusters
+    #[command(subcommand)]
+    Profile(profile::Profile),
     /// Print a shell completion script
     Completions {
         /// Shell to generate the script for
@@ -178,10 +198,19 @@ enum Command {
 }
 
 impl Shared {
+    fn settings(&self) -> Result<&Settings, Failure> {
+        if let Some(settings) = self.settings.get() {
+            return Ok(settings);
+        }
+        let loaded = Settings::load(&self.settings_args, self.origins, &self.bootstrap_server)?;
+        Ok(self.settings.get_or_init(|| loaded))
+    }
+
     fn client(&self) -> Result<Client, Failure> {
+        let settings = self.settings()?;
         let config = ClientConfig {
-            bootstrap: self.bootstrap_server.clone(),
-            client_id: "ottla-cli".to_owned(),
+            bootstrap: settings.bootstrap.clone(),
+            client_id: settings.client_id.clone(),
             connect_timeout: self.timeout.min(Duration::from_secs(5)),
             request_timeout: self.timeout,
             operation_timeout: self.timeout,
@@ -189,7 +218,7 @@ impl Shared {
             seed: u64::from(std::process::id()),
             ..ClientConfig::default()
         };
-        Ok(Client::new(config, Arc::new(TcpConnect))?)
+        Ok(Client::with_security(config, settings.security.clone(), Arc::new(TcpConnect))?)
     }
 }
 
@@ -220,7 +249,8 @@ pub fn main() -> ExitCode {
 }
 
 fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
-    let Cli { shared, command } = cli;
+    let Cli { mut shared, command } = cli;
+    shared.origins = Origins::new(matches);
     let target_check = target::plan(matches, &shared)?;
     let command = match command {
         Command::Completions { shell } => {
@@ -249,10 +279,8 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         }
         let mut out = Out::new(shared.output);
         match command {
-            Command::Cluster(command) => cluster::run(command, shared.timeout, &mut out).await,
-            Command::Quorum(command) => {
-                cluster::run_quorum(command, shared.timeout, &mut out).await
-            }
+            Command::Cluster(command) => cluster::run(command, &shared, &mut out).await,
+            Command::Quorum(command) => cluster::run_quorum(command, &shared, &mut out).await,
             Command::Node(command) => node::run(command, &shared.client()?, &mut out).await,
             Command::Feature(command) => feature::run(command, &shared.client()?, &mut out).await,
             Command::Topic(command) => topic::run(command, &shared.client()?, &mut out).await,
@@ -266,6 +294,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Command::Consume(args) => consume::run(args, &shared.client()?, &out).await,
             Command::Log(command) => log::run(command, &mut out),
             Command::Cert(command) => cert::run(command, &mut out),
+            Command::Profile(command) => profile::run(command, &shared, &mut out),
             Command::Bench(command) => bench::run(command, &shared, &mut out).await,
             Command::Server(_) | Command::Dev(_) | Command::Completions { .. } => Ok(()),
         }

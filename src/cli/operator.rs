@@ -1,139 +1,223 @@
-//! Asks a node's HTTP endpoint for operators.
+//! Requests to a node's operator HTTP endpoint, with the identity of the client settings.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
-use bytes::Bytes;
 use clap::Args;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::{Method, Request, StatusCode, client::conn::http1, header};
-use hyper_util::rt::TokioIo;
+use reqwest::{Method, StatusCode, Url};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
-use super::failure::Failure;
-use crate::client::TcpConnect;
+use super::{Shared, failure::Failure};
+use crate::client::{
+    AuthenticationError, ClientSecurity,
+    http::{RequestError, ServiceClient},
+};
 
-/// More than any answer has.
-const ANSWER_MAX_BYTES: usize = 16 << 20;
+/// Larger than any valid response.
+const RESPONSE_MAX_BYTES: usize = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) const DEFAULT_HTTP: &str = "127.0.0.1:9644";
 pub(super) const HTTP_VARIABLE: &str = "OTTLA_HTTP";
 
-/// Which node to ask.
+/// The node that receives the request.
 #[derive(Debug, Clone, Args)]
 pub(super) struct OperatorArgs {
-    /// HTTP endpoint (ottla.http.listener) of any node
     #[arg(
         short = 'H',
         long = "http",
         env = HTTP_VARIABLE,
         default_value = DEFAULT_HTTP,
-        value_name = "HOST:PORT"
+        value_name = "HOST:PORT",
+        help = "HTTP endpoint (ottla.http.listener) of any node; write https://HOST:PORT for TLS"
     )]
-    pub(super) address: String,
+    address: String,
 }
 
-/// Why a node's operator endpoint gave no answer.
+impl OperatorArgs {
+    pub(super) fn endpoint(&self, shared: &Shared) -> Result<Endpoint, Failure> {
+        let settings = shared.settings()?;
+        Endpoint::new(settings.http(&self.address), &settings.security)
+    }
+}
+
+/// Why a request to the operator endpoint failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OperatorError {
-    /// Nobody is there.
+    /// The connection failed.
     #[error("cannot reach a node at {address}: {reason}")]
     Unreachable { address: String, reason: Box<str> },
-    /// It did not answer in time.
+    /// No response arrived in time.
     #[error("request to {address} timed out")]
     TimedOut { address: String },
-    /// It will not.
+    /// The TLS handshake failed.
+    #[error("cannot connect to {address}: {source}")]
+    Tls { address: String, source: AuthenticationError },
+    /// No OAuth token is available.
+    #[error(transparent)]
+    Token(io::Error),
+    /// HTTP 401.
+    #[error("authentication at {address} failed: {reason}")]
+    Unauthenticated { address: String, reason: Box<str> },
+    /// HTTP 403.
+    #[error("{address} denied the request: {reason}")]
+    Forbidden { address: String, reason: Box<str> },
+    /// The node rejected the request.
     #[error("{0}")]
     Refused(Box<str>),
-    /// It cannot now.
+    /// The same request may succeed later.
     #[error("{0}")]
     Unavailable(Box<str>),
     /// The node belongs to no cluster, or its quorum has no leader.
     #[error("{0}")]
     NoQuorum(Box<str>),
-    /// Something else is there.
+    /// Another server listens at the address.
     #[error(
         "unexpected response from {address}: not the HTTP endpoint of a node of this Ottla version"
     )]
-    Strange { address: String },
+    UnexpectedResponse { address: String },
 }
 
 impl OperatorError {
-    pub(super) const fn is_unreachable(&self) -> bool {
-        !matches!(self, Self::Refused(_) | Self::Strange { .. })
+    pub(super) fn is_unreachable(&self) -> bool {
+        match self {
+            Self::Unreachable { .. }
+            | Self::TimedOut { .. }
+            | Self::Unavailable(_)
+            | Self::NoQuorum(_) => true,
+            Self::Token(error) => error.kind() != io::ErrorKind::PermissionDenied,
+            _ => false,
+        }
+    }
+
+    /// Whether TLS, the credentials or the ACLs caused the failure.
+    pub(super) const fn concerns_security(&self) -> bool {
+        matches!(
+            self,
+            Self::Tls { .. }
+                | Self::Token(_)
+                | Self::Unauthenticated { .. }
+                | Self::Forbidden { .. }
+        )
     }
 }
 
 #[derive(serde::Deserialize)]
 struct Problem {
-    error: String,
+    error: Box<str>,
 }
 
-impl OperatorArgs {
+/// The operator endpoint of one node.
+#[derive(Debug)]
+pub(super) struct Endpoint {
+    address: String,
+    client: ServiceClient,
+}
+
+impl Endpoint {
+    /// `address` is `HOST:PORT`, or a URL without a path.
+    pub(super) fn new(address: &str, security: &ClientSecurity) -> Result<Self, Failure> {
+        if address.contains('@') {
+            return Err(Failure::usage(
+                "the HTTP address cannot contain credentials; use --command-config or --profile",
+            ));
+        }
+        let url = parse(address).ok_or_else(|| OperatorError::Unreachable {
+            address: address.to_owned(),
+            reason: "the address must be of the form HOST:PORT or https://HOST:PORT".into(),
+        })?;
+        let client = ServiceClient::new(url, security, CONNECT_TIMEOUT)?;
+        Ok(Self { address: address.to_owned(), client })
+    }
+
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
         path: &str,
-        patience: Duration,
+        within: Duration,
     ) -> Result<T, Failure> {
-        self.ask(Method::GET, path, Bytes::new(), patience).await
+        Ok(self.request(Method::GET, path, Vec::new(), within).await?)
     }
 
     pub(super) async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
-        patience: Duration,
+        within: Duration,
     ) -> Result<T, Failure> {
-        self.ask(Method::POST, path, serde_json::to_vec(body)?.into(), patience).await
+        Ok(self.request(Method::POST, path, serde_json::to_vec(body)?, within).await?)
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn request<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
-        body: Bytes,
-        patience: Duration,
-    ) -> Result<T, Failure> {
+        body: Vec<u8>,
+        within: Duration,
+    ) -> Result<T, OperatorError> {
         let address = self.address.clone();
-        let late = || OperatorError::TimedOut { address: self.address.clone() };
-        let strange = || OperatorError::Strange { address: self.address.clone() };
-        let unreachable = |error: &dyn std::error::Error| OperatorError::Unreachable {
-            address: self.address.clone(),
-            reason: error.to_string().into(),
+        self.client.resolve_ahead().await;
+        let sending = self.client.request(method, path, body, RESPONSE_MAX_BYTES);
+        let (status, body) = match timeout(within, sending).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(RequestError::Tls(source))) => {
+                return Err(OperatorError::Tls { address, source });
+            }
+            Ok(Err(RequestError::Token(error))) => return Err(OperatorError::Token(error)),
+            Ok(Err(RequestError::TimedOut)) | Err(_) => {
+                return Err(OperatorError::TimedOut { address });
+            }
+            Ok(Err(error)) => {
+                return Err(OperatorError::Unreachable {
+                    address,
+                    reason: error.to_string().into(),
+                });
+            }
         };
-        let connecting = TcpConnect::open(&address, CONNECT_TIMEOUT).await;
-        let stream = connecting.ok_or_else(late)?.map_err(|error| unreachable(&error))?;
-        let exchange = async {
-            let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-                .await
-                .map_err(|error| unreachable(&error))?;
-            // Ends with the sender.
-            tokio::spawn(connection);
-            let request = Request::builder()
-                .method(method)
-                .uri(path)
-                .header(header::HOST, &address)
-                .header(header::CONTENT_TYPE, "application/json")
-                .body(Full::new(body))
-                .map_err(|error| unreachable(&error))?;
-            let response = sender.send_request(request).await;
-            let response = response.map_err(|error| unreachable(&error))?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), ANSWER_MAX_BYTES).collect().await;
-            let body = body.map_err(|error| unreachable(&*error))?.to_bytes();
-            Ok::<_, OperatorError>((status, body))
-        };
-        let (status, body) = timeout(patience, exchange).await.map_err(|_| late())??;
         if status.is_success() {
-            return Ok(serde_json::from_slice(&body).map_err(|_| strange())?);
+            let response = serde_json::from_slice(&body);
+            return response.map_err(|_| OperatorError::UnexpectedResponse { address });
         }
-        let problem: Problem = serde_json::from_slice(&body).map_err(|_| strange())?;
-        let text = problem.error.into();
-        Err(match status {
-            StatusCode::SERVICE_UNAVAILABLE => OperatorError::Unavailable(text),
-            _ => OperatorError::Refused(text),
+        let problem = serde_json::from_slice::<Problem>(&body).ok().map(|problem| problem.error);
+        // A reverse proxy may reject the credentials with a page of its own.
+        let reason = problem.clone().unwrap_or_else(|| format!("HTTP {status}").into());
+        Err(match (status, problem) {
+            (StatusCode::UNAUTHORIZED, _) => OperatorError::Unauthenticated { address, reason },
+            (StatusCode::FORBIDDEN, _) => OperatorError::Forbidden { address, reason },
+            (_, None) => OperatorError::UnexpectedResponse { address },
+            (StatusCode::SERVICE_UNAVAILABLE, _) => OperatorError::Unavailable(reason),
+            _ => OperatorError::Refused(reason),
+        })
+    }
+}
+
+fn parse(address: &str) -> Option<Url> {
+    let url = if address.contains("://") {
+        Url::parse(address)
+    } else {
+        address.rsplit_once(':')?.1.parse::<u16>().ok()?;
+        Url::parse(&format!("http://{address}"))
+    };
+    url.ok().filter(|url| {
+        ["http", "https"].contains(&url.scheme()) && url.path() == "/" && url.query().is_none()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_a_host_and_port_or_a_url_without_a_path() {
+        for (address, url) in [
+            ("node:9644", "http://node:9644/"),
+            ("[::1]:9644", "http://[::1]:9644/"),
+            ("HTTPS://node:9644/", "https://node:9644/"),
+            ("https://node", "https://node/"),
+        ] {
+            assert_eq!(parse(address).unwrap().as_str(), url);
         }
-        .into())
+        for address in ["", "node", "node:http", "[::1]", "ftp://node:1", "https://node:1/path"] {
+            assert_eq!(parse(address), None, "{address}");
+        }
     }
 }

@@ -6,13 +6,14 @@
 
 use std::{io::Write as _, time::Duration};
 
-use clap::{ArgMatches, parser::ValueSource};
+use clap::ArgMatches;
 use tokio::time::timeout;
 
 use super::{
     DEFAULT_BOOTSTRAP, Shared,
     failure::Failure,
-    operator::{DEFAULT_HTTP, HTTP_VARIABLE, OperatorArgs},
+    operator::{DEFAULT_HTTP, Endpoint, HTTP_VARIABLE},
+    settings::{BOOTSTRAP_KEY, HTTP_KEY, Origin, command_path, uses_http},
 };
 use crate::cluster::NodeSummary;
 
@@ -22,7 +23,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A comparison of the clusters at the bootstrap servers and at an HTTP endpoint.
 #[derive(Debug)]
 pub(super) struct TargetCheck {
-    http: OperatorArgs,
+    http: String,
     /// Whether the command uses the HTTP endpoint rather than the bootstrap servers.
     uses_http: bool,
     /// Whether the command fails if the other address does not respond.
@@ -31,13 +32,8 @@ pub(super) struct TargetCheck {
 
 /// Returns the check that must pass before the command in `matches` runs, if it needs one.
 pub(super) fn plan(matches: &ArgMatches, shared: &Shared) -> Result<Option<TargetCheck>, Failure> {
-    let (mut path, mut leaf) = (Vec::new(), matches);
-    while let Some((name, child)) = leaf.subcommand() {
-        path.push(name);
-        leaf = child;
-    }
-    let bootstrap = matches.value_source("bootstrap_server").unwrap_or(ValueSource::DefaultValue);
-    let has_flag = bootstrap == ValueSource::CommandLine;
+    let (path, leaf) = command_path(matches);
+    let has_flag = shared.origins.bootstrap == Origin::Flag;
     match path[..] {
         ["quorum", "recover"] if has_flag => Err(Failure::usage(
             "'quorum recover' does not accept --bootstrap-server: it changes the stopped node on \
@@ -53,23 +49,23 @@ pub(super) fn plan(matches: &ArgMatches, shared: &Shared) -> Result<Option<Targe
             }
             Ok(None)
         }
-        ["cluster" | "quorum", ..] => {
-            let http = leaf.value_source("address").unwrap_or(ValueSource::DefaultValue);
-            let address = leaf.get_one::<String>("address").cloned().unwrap_or_default();
-            let both_local =
-                shared.bootstrap_server == [DEFAULT_BOOTSTRAP] && address == DEFAULT_HTTP;
-            // A flag overrides a variable, and two variables each apply to their own commands.
-            let is_needed = if both_local { has_flag } else { has_flag || bootstrap > http };
-            let is_required = bootstrap > http && !both_local;
-            let http = OperatorArgs { address };
-            Ok(is_needed.then_some(TargetCheck { http, uses_http: true, is_required }))
+        ["profile", ..] => Ok(None),
+        _ if uses_http(&path) => {
+            let settings = shared.settings()?;
+            let given = leaf.get_one::<String>("address").map_or("", String::as_str);
+            let http = settings.http(given).to_owned();
+            let both_local = settings.bootstrap == [DEFAULT_BOOTSTRAP] && http == DEFAULT_HTTP;
+            // Two addresses of equal precedence each apply to their own commands.
+            let is_required = settings.bootstrap_origin > settings.http_origin && !both_local;
+            let check = TargetCheck { http, uses_http: true, is_required };
+            Ok((has_flag || is_required).then_some(check))
         }
         _ => {
-            let address = std::env::var(HTTP_VARIABLE).ok().filter(|address| {
-                bootstrap == ValueSource::DefaultValue && !["", DEFAULT_HTTP].contains(&&**address)
-            });
-            let http = address.map(|address| OperatorArgs { address });
-            Ok(http.map(|http| TargetCheck { http, uses_http: false, is_required: true }))
+            let settings = shared.settings()?;
+            let http = settings.http(&std::env::var(HTTP_VARIABLE).unwrap_or_default()).to_owned();
+            let is_needed =
+                settings.http_origin > settings.bootstrap_origin && http != DEFAULT_HTTP;
+            Ok(is_needed.then_some(TargetCheck { http, uses_http: false, is_required: true }))
         }
     }
 }
@@ -78,30 +74,41 @@ impl TargetCheck {
     /// Fails unless the command would act on the cluster that the user named.
     pub(super) async fn run(self, shared: &Shared) -> Result<(), Failure> {
         let (client, within) = (shared.client()?, shared.timeout.min(LOOKUP_TIMEOUT));
+        let settings = shared.settings()?;
+        let endpoint = Endpoint::new(&self.http, &settings.security)?;
         let (refreshed, node) = tokio::join!(
             timeout(within, client.refresh(&[], false)),
-            self.http.get::<NodeSummary>("/cluster", within),
+            endpoint.get::<NodeSummary>("/cluster", within),
         );
         let kafka_id = client.view().cluster_id.clone().filter(|_| matches!(refreshed, Ok(Ok(()))));
-        let http_id = node.ok().and_then(|node| node.cluster_id);
+        let http_id = node.as_ref().ok().and_then(|node| node.cluster_id.clone());
         let difference = match (kafka_id.as_deref(), http_id.as_deref()) {
             (Some(one), Some(other)) if one == other => return Ok(()),
             (Some(_), Some(_)) => "belongs to a different cluster",
-            _ if self.is_required => "could not be confirmed to belong to the same cluster",
+            _ if self.is_required => match (refreshed, node) {
+                (Ok(Err(error)), _) if error.authentication().is_some() => return Err(error.into()),
+                (_, Err(Failure::Operator(error))) if error.concerns_security() => {
+                    return Err(error.into());
+                }
+                _ => "could not be confirmed to belong to the same cluster",
+            },
             _ => return Ok(()),
         };
-        let (servers, http) = (shared.bootstrap_server.join(","), &self.http.address);
+        let (servers, http) = (settings.bootstrap.join(","), &self.http);
+        let is_direct = |origin| matches!(origin, Origin::Flag | Origin::Variable);
         Err(Failure::usage(if self.uses_http {
+            let option = "--bootstrap-server (or OTTLA_BOOTSTRAP)";
+            let source = if is_direct(settings.bootstrap_origin) { option } else { BOOTSTRAP_KEY };
             format!(
-                "--bootstrap-server (or OTTLA_BOOTSTRAP) names {servers}, but this command uses the \
-                 HTTP endpoint {http}, which {difference}. Pass --http HOST:PORT of a node in the \
-                 intended cluster instead"
+                "{source} names {servers}, but this command uses the HTTP endpoint {http}, which \
+                 {difference}. Pass --http HOST:PORT of a node in the intended cluster instead"
             )
         } else {
+            let source = if is_direct(settings.http_origin) { HTTP_VARIABLE } else { HTTP_KEY };
             format!(
-                "{HTTP_VARIABLE} names {http}, but this command uses the bootstrap server \
-                 {servers}, which {difference}. Pass --bootstrap-server HOST:PORT of a node in the \
-                 intended cluster, or set OTTLA_BOOTSTRAP"
+                "{source} names {http}, but this command uses the bootstrap server {servers}, \
+                 which {difference}. Pass --bootstrap-server HOST:PORT of a node in the intended \
+                 cluster, or set OTTLA_BOOTSTRAP"
             )
         }))
     }
@@ -112,12 +119,14 @@ mod tests {
     use clap::FromArgMatches as _;
 
     use super::*;
-    use crate::cli::{Cli, help};
+    use crate::cli::{Cli, help, settings::Origins};
 
     /// Whether the command line gets a check, and whether that is required.
     fn planned(line: &str) -> Result<Option<bool>, Failure> {
-        let matches = help::command().try_get_matches_from(line.split(' ')).unwrap();
-        let cli = Cli::from_arg_matches(&matches).unwrap();
+        let words = line.split(' ').chain(["--profile", ""]);
+        let matches = help::command().try_get_matches_from(words).unwrap();
+        let mut cli = Cli::from_arg_matches(&matches).unwrap();
+        cli.shared.origins = Origins::new(&matches);
         Ok(plan(&matches, &cli.shared)?.map(|check| check.is_required))
     }
 

@@ -1,0 +1,221 @@
+//! Resolves the addresses and the security settings that a command connects with.
+//!
+//! A command reads at most one properties file: `--command-config` or a profile. Files are never
+//! merged, so the credentials of one cluster cannot meet the address of another by accident. For the
+//! same reason the default profile applies only if no address is given.
+
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
+
+use clap::{ArgMatches, Args, parser::ValueSource};
+
+use super::{
+    failure::Failure,
+    help,
+    operator::HTTP_VARIABLE,
+    profile_store::{Name, ProfileStore},
+};
+use crate::{
+    client::{ClientSecurity, SettingsError},
+    config::properties::{self, PropertiesError},
+    security::Properties,
+};
+
+pub(super) const BOOTSTRAP_KEY: &str = "bootstrap.servers";
+/// librdkafka's name for [`BOOTSTRAP_KEY`].
+pub(super) const BROKER_LIST_KEY: &str = "metadata.broker.list";
+pub(super) const CLIENT_ID_KEY: &str = "client.id";
+pub(super) const HTTP_KEY: &str = "ottla.http.address";
+
+/// A properties file that cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SettingsFileError {
+    #[error("cannot read {}: {source}", path.display())]
+    Read { path: PathBuf, source: PropertiesError },
+    #[error("invalid settings in {}: {source}", path.display())]
+    Invalid { path: PathBuf, source: SettingsError },
+}
+
+/// The options that select a properties file.
+#[derive(Debug, Args)]
+pub(super) struct SettingsArgs {
+    /// Kafka client properties file with the TLS and SASL settings, and optionally the addresses
+    #[arg(
+        long,
+        global = true,
+        help_heading = help::GLOBAL_OPTIONS,
+        env = "OTTLA_COMMAND_CONFIG",
+        value_name = "FILE"
+    )]
+    pub(super) command_config: Option<OsString>,
+    /// Saved connection settings to use, see 'ottla profile'; an empty name selects none
+    #[arg(
+        long,
+        global = true,
+        help_heading = help::GLOBAL_OPTIONS,
+        env = "OTTLA_PROFILE",
+        value_name = "NAME"
+    )]
+    profile: Option<String>,
+}
+
+/// Where a value comes from, in ascending precedence.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Origin {
+    #[default]
+    BuiltIn,
+    DefaultProfile,
+    FileFromVariable,
+    Variable,
+    FileFromFlag,
+    Flag,
+}
+
+/// The origin of each connection option, before any file is read.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Origins {
+    pub(super) bootstrap: Origin,
+    pub(super) http: Origin,
+    pub(super) command_config: Origin,
+    profile: Origin,
+}
+
+impl Origins {
+    pub(super) fn new(matches: &ArgMatches) -> Self {
+        let origin = |matches: &ArgMatches, id| match matches.value_source(id) {
+            Some(ValueSource::CommandLine) => Origin::Flag,
+            Some(ValueSource::EnvVariable) => Origin::Variable,
+            _ => Origin::BuiltIn,
+        };
+        let http = match command_path(matches) {
+            (path, leaf) if uses_http(&path) => origin(leaf, "address"),
+            _ if std::env::var(HTTP_VARIABLE).is_ok_and(|text| !text.is_empty()) => {
+                Origin::Variable
+            }
+            _ => Origin::BuiltIn,
+        };
+        Self {
+            bootstrap: origin(matches, "bootstrap_server"),
+            http,
+            command_config: origin(matches, "command_config"),
+            profile: origin(matches, "profile"),
+        }
+    }
+}
+
+/// The names of a command and its subcommands, and the options of the last one.
+pub(super) fn command_path(matches: &ArgMatches) -> (Vec<&str>, &ArgMatches) {
+    let (mut path, mut leaf) = (Vec::new(), matches);
+    while let Some((name, child)) = leaf.subcommand() {
+        path.push(name);
+        leaf = child;
+    }
+    (path, leaf)
+}
+
+/// Whether the command at `path` has the option `--http` and sends its requests there.
+pub(super) fn uses_http(path: &[&str]) -> bool {
+    matches!(path, ["cluster" | "quorum", ..]) && path != ["quorum", "recover"]
+}
+
+/// The outcome of flags, variables and the properties file.
+#[derive(Debug)]
+pub(super) struct Settings {
+    pub(super) bootstrap: Vec<String>,
+    pub(super) bootstrap_origin: Origin,
+    /// The file's HTTP address, if it takes precedence over `--http`.
+    http: Option<String>,
+    pub(super) http_origin: Origin,
+    pub(super) client_id: String,
+    pub(super) security: ClientSecurity,
+}
+
+impl Settings {
+    /// `bootstrap` is the value of `--bootstrap-server`, which may be its default.
+    pub(super) fn load(
+        args: &SettingsArgs,
+        origins: Origins,
+        bootstrap: &[String],
+    ) -> Result<Self, Failure> {
+        let mut settings = Self {
+            bootstrap: bootstrap.to_vec(),
+            bootstrap_origin: origins.bootstrap,
+            http: None,
+            http_origin: origins.http,
+            client_id: "ottla-cli".to_owned(),
+            security: ClientSecurity::default(),
+        };
+        let Some((path, origin)) = select_file(args, origins)? else { return Ok(settings) };
+        let file = read(&path)?;
+        settings.security = ClientSecurity::from_settings(file.iter())
+            .map_err(|source| SettingsFileError::Invalid { path, source })?;
+        let servers = bootstrap_servers(&file);
+        if !servers.is_empty() && origin > origins.bootstrap {
+            (settings.bootstrap, settings.bootstrap_origin) = (servers, origin);
+        }
+        if let Some(address) = file.get(HTTP_KEY).filter(|_| origin > origins.http) {
+            (settings.http, settings.http_origin) = (Some(address.to_owned()), origin);
+        }
+        if let Some(client_id) = file.get(CLIENT_ID_KEY) {
+            client_id.clone_into(&mut settings.client_id);
+        }
+        Ok(settings)
+    }
+
+    /// The HTTP address to use. `given` is the value of `--http`, which may be its default.
+    pub(super) fn http<'a>(&'a self, given: &'a str) -> &'a str {
+        self.http.as_deref().unwrap_or(given)
+    }
+}
+
+pub(super) fn read(path: &Path) -> Result<Properties, SettingsFileError> {
+    properties::read(path).map_err(|source| SettingsFileError::Read { path: path.into(), source })
+}
+
+/// The file's bootstrap servers. Kafka's clients ignore a prefix such as `SASL_SSL://`.
+pub(super) fn bootstrap_servers(file: &Properties) -> Vec<String> {
+    let key = if file.get(BOOTSTRAP_KEY).is_some() { BOOTSTRAP_KEY } else { BROKER_LIST_KEY };
+    let address = |server: &str| server.split_once("://").map_or(server, |(_, rest)| rest).into();
+    file.list(key).into_iter().map(address).collect()
+}
+
+/// The properties file to read, and the precedence of its addresses.
+fn select_file(
+    args: &SettingsArgs,
+    origins: Origins,
+) -> Result<Option<(PathBuf, Origin)>, Failure> {
+    let file = args.command_config.as_ref().filter(|path| !path.is_empty());
+    let file = file.filter(|_| origins.command_config >= origins.profile);
+    let profile = args.profile.as_ref().filter(|name| !name.is_empty());
+    let profile = profile.filter(|_| origins.profile >= origins.command_config);
+    let origin = match origins.command_config.max(origins.profile) {
+        Origin::Flag => Origin::FileFromFlag,
+        _ => Origin::FileFromVariable,
+    };
+    match (file, profile) {
+        (Some(_), Some(_)) if origin == Origin::FileFromFlag => {
+            Err(Failure::usage("--command-config and --profile cannot be used together"))
+        }
+        (Some(_), Some(_)) => Err(Failure::usage(
+            "OTTLA_COMMAND_CONFIG and OTTLA_PROFILE are both set; unset one, or choose with \
+             --command-config or --profile",
+        )),
+        (Some(path), None) => Ok(Some((path.into(), origin))),
+        (None, Some(name)) => {
+            let name: Name = name.parse()?;
+            Ok(Some((ProfileStore::locate()?.existing(&name)?, origin)))
+        }
+        (None, None) => {
+            let has_address = origins.bootstrap.max(origins.http) > Origin::BuiltIn;
+            // Without a home directory there are no profiles.
+            let store = ProfileStore::locate().ok();
+            let Some(store) = store.filter(|_| !has_address && args.profile.is_none()) else {
+                return Ok(None);
+            };
+            let Some(name) = store.default_name()? else { return Ok(None) };
+            Ok(Some((store.existing(&name)?, Origin::DefaultProfile)))
+        }
+    }
+}
