@@ -10,6 +10,9 @@ KAFKA_VERSION=4.4.0
 ROCKSDB_LIB=librocksdb.a
 mkdir -p "$CACHE"
 
+# The scripts start their own clusters, so the user's connection settings must not apply.
+export OTTLA_PROFILE='' OTTLA_COMMAND_CONFIG=''
+
 say() {
   printf '\n== %s\n' "$*"
 }

@@ -14,6 +14,7 @@ use self::process::{Cluster, current_binary, eventually, run_json};
 /// Runs `ottla` with only the given `OTTLA_*` variables. Returns the exit code and both outputs.
 fn ottla(dir: &Path, variables: &[(&str, &str)], arguments: &str) -> (i32, String, String) {
     let mut command = Command::new(current_binary());
+    command.env("OTTLA_PROFILE", "");
     command.env_remove("OTTLA_BOOTSTRAP").env_remove("OTTLA_HTTP").envs(variables.iter().copied());
     let output = command.args(arguments.split(' ')).current_dir(dir).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();

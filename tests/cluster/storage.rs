@@ -80,6 +80,7 @@ async fn a_kafka_directory_is_rejected_before_anything_is_written() {
         let assert_rejected = async |arguments: &[&str]| {
             let before = tree(root.path());
             let mut command = Command::new(OTTLA);
+            command.env("OTTLA_PROFILE", "");
             command.args(arguments).current_dir(&root).kill_on_drop(true);
             let output = timeout(LONG, command.output()).await.expect("it started").unwrap();
             let error = String::from_utf8_lossy(&output.stderr);

@@ -152,6 +152,7 @@ impl TestNode {
     pub(crate) async fn command(&self, arguments: &str) -> CommandOutput {
         let servers: Vec<_> = self.node.bootstrap_servers().take(1).collect();
         let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
+        command.env("OTTLA_PROFILE", "");
         command.args(["--bootstrap-server", &servers.join(",")]).args(arguments.split(' '));
         let output = timeout(LONG, command.kill_on_drop(true).output()).await;
         let Output { status, stdout, stderr } = output.expect("the command did not exit").unwrap();

@@ -21,6 +21,7 @@ fn shell(directory: &Path, line: &str) -> Command {
     let path = format!("{}:{}", binaries.display(), env::var("PATH").unwrap_or_default());
     let mut command = Command::new("sh");
     command.args(["-c", line]).current_dir(directory).env("PATH", path).stdin(Stdio::null());
+    command.env("OTTLA_PROFILE", "");
     command
 }
 

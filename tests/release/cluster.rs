@@ -38,6 +38,7 @@ pub(crate) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T
 /// Runs `binary` in `dir` with arguments that are separated by whitespace.
 pub(crate) fn run(binary: &Path, dir: &Path, arguments: &str) -> Output {
     let mut command = Command::new(binary);
+    command.env("OTTLA_PROFILE", "");
     command.args(arguments.split_whitespace()).current_dir(dir).output().expect("run the binary")
 }
 

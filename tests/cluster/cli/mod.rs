@@ -67,6 +67,7 @@ impl Shell {
             .current_dir(&self.directory)
             .env("PATH", format!("{}:{}", binaries.display(), env::var("PATH").unwrap()))
             .env("OTTLA_BOOTSTRAP", &self.bootstrap)
+            .env("OTTLA_PROFILE", "")
             .env_remove("OTTLA_LOG")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
