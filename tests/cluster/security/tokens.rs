@@ -248,3 +248,34 @@ async fn users_and_tokens_survive_the_loss_of_the_controller_and_expired_tokens_
     let snapshot = image.writes().map(|(key, value)| (key, value.unwrap()));
     assert_eq!(MetadataImage::load(snapshot).unwrap(), *image);
 }
+
+#[tokio::test]
+async fn the_command_line_manages_tokens() {
+    let node = TestCluster::standalone(&Machine::default(), &with_plain(&[KEY])).await;
+    let properties = tempfile::NamedTempFile::new().unwrap();
+    let login = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config=\
+                 org.apache.kafka.common.security.plain.PlainLoginModule required \
+                 username=\"alice\" password=\"alice-secret\";";
+    std::fs::write(&properties, login).unwrap();
+    let path = properties.path().display();
+    let run =
+        async |line: &str| node.command(&format!("--command-config {path} token {line}")).await;
+
+    let created = run("create --renewer bob --max-lifetime 2h -o json").await;
+    created.assert(0, "User:bob");
+    let json: serde_json::Value = serde_json::from_str(&created.text).unwrap();
+    let (id, hmac) = (json[0]["token_id"].as_str().unwrap(), json[0]["hmac"].as_str().unwrap());
+    let time = |name: &str| json[0][name].as_i64().unwrap();
+    assert_eq!(time("max_timestamp_ms") - time("issue_timestamp_ms"), 7_200_000);
+    assert_eq!(scram_login(&mut node.connect().await, Sha256, id, hmac, true).await.error_code, 0);
+
+    let listed = run("list").await;
+    listed.assert(0, id);
+    assert!(!listed.text.contains(hmac));
+    run("list bob --show-hmac").await.assert(0, hmac);
+    run(&format!("renew {id} --period 1h")).await.assert(0, "User:alice");
+    run("create --renewer Group:ops").await.assert(1, "User:NAME");
+    run(&format!("expire {id}")).await.assert(0, id);
+    run(&format!("renew {id}")).await.assert(1, "ottla token list");
+    node.stop().await;
+}
