@@ -238,6 +238,9 @@ fn a_certificate_in_the_trust_store_is_accepted_but_only_a_ca_vouches_for_others
         )
     );
 
+    let error = login(&requiring(&text("ca.crt")), &[identity("self-signed")]).unwrap_err();
+    assert_eq!(error, CertificateError::UnknownIssuer.into());
+
     let alice = self_signed(params("alice", &[]));
     let server = requiring(&alice.pem());
     let own = inline(alice.key().serialize_pem(), alice.pem());

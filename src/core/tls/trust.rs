@@ -84,6 +84,10 @@ impl Trust {
     ) -> Result<(), Error> {
         let Some(certificate) = parse(der) else { return Err(error) };
         if !self.certificates.iter().any(|one| one[..] == der[..]) {
+            // rustls would complain that it is marked as a CA, which hides the cause.
+            if is_self_issued(&certificate) {
+                return Err(CertificateError::UnknownIssuer.into());
+            }
             if certificate.version() != X509Version::V1 {
                 return Err(error);
             }
@@ -164,9 +168,11 @@ fn parse_version_1(der: &[u8]) -> Option<X509Certificate<'_>> {
 
 /// Version 1 cannot mark a CA, so there a self-signed certificate counts as one.
 fn is_issuer(certificate: &X509Certificate<'_>) -> bool {
-    certificate.is_ca()
-        || (certificate.version() == X509Version::V1
-            && certificate.issuer().as_raw() == certificate.subject().as_raw())
+    certificate.is_ca() || (certificate.version() == X509Version::V1 && is_self_issued(certificate))
+}
+
+fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
+    certificate.issuer().as_raw() == certificate.subject().as_raw()
 }
 
 fn has_name_constraints(certificate: &X509Certificate<'_>) -> bool {
