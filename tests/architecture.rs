@@ -34,7 +34,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("coordinator", &["base", "protocol", "metadata"]),
     ("group", &["base", "protocol", "metadata", "coordinator"]),
     ("replication", &["base", "protocol", "config", "transport", "metadata", "log", "coordinator"]),
-    ("net", &["base", "protocol", "security", "config"]),
+    ("net", &["base", "protocol", "security", "tls", "config"]),
     ("audit", &["base", "security"]),
     ("auth", &["base", "security", "tls", "kerberos", "config", "metadata"]),
     (
@@ -65,6 +65,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &[
             "base",
             "protocol",
+            "security",
+            "tls",
             "config",
             "metadata",
             "quorum",
