@@ -15,6 +15,8 @@ use crate::{
 };
 
 const KEYS: Key = 12;
+/// Keeps the histories short enough for the linearizability check.
+const REPLAYED_READS_MAX: u64 = 24;
 
 impl Sim {
     /// Some clients do something. They do not wait for what they did before.
@@ -76,6 +78,20 @@ impl Sim {
         life.asked.insert(context, Reading { call, key });
         life.core.read_index(context);
         self.touched.push(host);
+    }
+
+    /// Sends a restarted node as many reads as its previous incarnation had received, and then a
+    /// duplicate of a response to one of those. The node must not take it for a response to its own.
+    pub(super) fn replay_delayed_read(&mut self, host: usize) {
+        let Some((response, reads)) = self.delayed_reads.remove(&host) else { return };
+        if self.nodes[host].life.is_none() || reads > REPLAYED_READS_MAX {
+            return;
+        }
+        for key in (0..KEYS).cycle().take(reads as usize) {
+            self.read(host, key);
+        }
+        let at = self.here(host);
+        self.at(1, Event::Deliver(Box::new(response), None, at));
     }
 
     /// The reads of this context may be answered once `index` is applied.

@@ -98,6 +98,8 @@ pub(crate) struct Sim {
     checker: Checker,
     history: History,
     values: u64,
+    /// By host: a read response that arrives again after a restart, and the reads before it.
+    delayed_reads: BTreeMap<usize, (Message, u64)>,
     /// Nodes whose cores may have something to do.
     touched: Vec<usize>,
     digest: u64,
@@ -218,6 +220,7 @@ impl Sim {
             checker: Checker::new(first),
             history: History::default(),
             values: 0,
+            delayed_reads: BTreeMap::new(),
             touched: Vec::new(),
             digest: 0,
             trace: Vec::new(),
@@ -368,7 +371,11 @@ impl Sim {
             Event::Clients => self.clients(),
             Event::Administer => self.administer()?,
             Event::Crash(host) => self.crash(host),
-            Event::Restart(host) => self.restart(host)?,
+            Event::Restart(host) if self.nodes[host].life.is_some() => {}
+            Event::Restart(host) => {
+                self.restart(host)?;
+                self.replay_delayed_read(host);
+            }
             Event::Fault => self.fault(),
             Event::Heal => self.heal(),
             Event::Look => {}

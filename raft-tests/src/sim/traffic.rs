@@ -53,6 +53,10 @@ impl Sim {
                 let pairs: Vec<_> = image.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
                 node.store.stage(true, &pairs).map_err(anyhow::Error::from)?;
             }
+            if message.get_msg_type() == MessageType::MsgReadIndexResp && arrived {
+                let reads = life.next_context;
+                self.delayed_reads.entry(host).or_insert_with(|| (message.clone(), reads));
+            }
             self.checker.received(node.peer_id, node.incarnation, &message);
             match life.core.step(message) {
                 Err(CoreError::Misdirected { .. }) => self.counts.misdirected += 1,
