@@ -73,9 +73,8 @@ fn data_moves_between_rocksdb_builds() {
 
 /// Opens a fixture that was written at `metadata_version`, upgrades it and opens it again.
 fn check_fixture(name: &str, nodes: u16, metadata_version: i32) {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/release/fixtures");
-    let dir = unpack(&fixtures.join(format!("{name}.tar.gz")));
-    let expected = read_expected(&fixtures.join(format!("{name}.jsonl")));
+    let dir = unpack_fixture(name);
+    let expected = read_expected(&fixture_file(name, "jsonl"));
     let last_batch = last_batch(&dir.path().join("node-1/idempotent-0"));
 
     let cluster = Cluster::start(&current_binary(), dir.path(), nodes);
@@ -108,10 +107,15 @@ fn finalized_metadata_version(cluster: &Cluster) -> Value {
     feature.expect("the metadata version")["level"].clone()
 }
 
+fn fixture_file(name: &str, extension: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/release/fixtures/{name}.{extension}"))
+}
+
 /// Unpacks a fixture and creates a CA for its cluster. `ottla dev` issues the node certificates.
-fn unpack(archive: &Path) -> TempDir {
+pub(crate) fn unpack_fixture(name: &str) -> TempDir {
+    let archive = fixture_file(name, "tar.gz");
     let dir = TempDir::new().expect("create a directory");
-    let status = Command::new("tar").arg("-xzf").arg(archive).current_dir(&dir).status();
+    let status = Command::new("tar").arg("-xzf").arg(&archive).current_dir(&dir).status();
     assert!(status.expect("run tar").success(), "cannot unpack {}", archive.display());
     let id = fs::read_to_string(dir.path().join("cluster-id")).expect("read the cluster ID");
     let create_ca = format!("cert ca --dir certificates --cluster {id}");

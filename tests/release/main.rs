@@ -10,3 +10,4 @@ mod json_fields;
 mod rust_paths;
 mod snapshot;
 mod surface;
+mod upgrade;

@@ -48,8 +48,9 @@ while :; do
 done
 bootstrap=127.0.0.1:$port
 
-# Release e26cc3e has no pins.
+# Release e26cc3e has no pins, users or quotas.
 has_pins() { "$binary" topic pins --help >/dev/null 2>&1; }
+has_users() { "$binary" user --help >/dev/null 2>&1; }
 
 ottla() { "$binary" --bootstrap-server "$bootstrap" "$@"; }
 
@@ -128,6 +129,10 @@ expected_contents() {
     expect 'map({group, partitions: [.partitions[] | {topic, partition, committed, end_offset}]})' \
         group describe subscribed assigned
     if has_pins; then expect . topic pins; fi
+    if has_users; then
+        expect . user list
+        expect . quota list
+    fi
 }
 
 codecs=(gzip snappy lz4 zstd)
@@ -143,6 +148,11 @@ for topic in idempotent "${codecs[@]}" deleted; do
 done
 ottla topic delete deleted
 if has_pins; then ottla topic pin plain:0,1; fi
+if has_users; then
+    echo secret | ottla user create alice
+    ottla quota set --user alice --client-id backfill --producer-byte-rate 1MiB
+    ottla quota set --default-ip --connection-creation-rate 1000
+fi
 write_round 1 6
 
 # Five keys with four values each, a tombstone, and a last record that rolls the segment.
