@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+/// Keeps the parsed message small, because its sender has not logged in.
+const EXTENSIONS_MAX: usize = 64;
 /// Ends the GS2 header, each key-value pair and the message.
 const SEPARATOR: char = '\u{1}';
 
@@ -37,6 +39,8 @@ pub enum MessageError {
     Separator,
     #[error("an OAUTHBEARER extension needs a name of ASCII letters and a printable ASCII value")]
     Extension,
+    #[error("the OAUTHBEARER message has more than {EXTENSIONS_MAX} extensions")]
+    Extensions,
     #[error("the OAUTHBEARER message needs exactly one `auth=Bearer TOKEN`")]
     Auth,
     #[error("the bearer token is empty or has an invalid character, such as a trailing newline")]
@@ -64,6 +68,7 @@ pub fn parse_client_first(message: &[u8]) -> Result<ClientFirst<'_>, MessageErro
         match pair.split_once('=') {
             Some(("auth", _)) if token.is_some() => return Err(MessageError::Auth),
             Some(("auth", value)) => token = Some(bearer_token(value)?),
+            _ if extensions.len() == EXTENSIONS_MAX => return Err(MessageError::Extensions),
             Some((key, value)) if is_extension(key, value) => extensions.push((key, value)),
             _ => return Err(MessageError::Extension),
         }
@@ -113,6 +118,16 @@ mod tests {
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
+
+    #[test]
+    fn the_number_of_extensions_is_limited() {
+        let parse = |count| {
+            let message = format!("n,,\x01auth=Bearer t\x01{}\x01", "a=\x01".repeat(count));
+            parse_client_first(message.as_bytes()).map(|first| first.extensions.len())
+        };
+        assert_eq!(parse(EXTENSIONS_MAX), Ok(EXTENSIONS_MAX));
+        assert_eq!(parse(EXTENSIONS_MAX + 1), Err(MessageError::Extensions));
+    }
 
     #[test]
     fn parses_the_example_of_rfc_7628() {

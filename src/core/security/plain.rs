@@ -2,6 +2,9 @@
 
 use super::Secret;
 
+/// The longest message. A server keeps a copy while the password waits to be hashed.
+const MESSAGE_MAX_BYTES: usize = 8 << 10;
+
 /// A client's user name and password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlainMessage {
@@ -16,6 +19,8 @@ pub struct PlainMessage {
 pub enum PlainError {
     #[error("the PLAIN message must be three UTF-8 fields separated by NUL")]
     Malformed,
+    #[error("the PLAIN message is longer than 8 KiB")]
+    TooLong,
     #[error("username not specified")]
     NoUser,
     #[error("password not specified")]
@@ -30,6 +35,9 @@ impl PlainMessage {
     /// # Errors
     /// If it is malformed, or requests another user's identity.
     pub fn parse(message: &[u8]) -> Result<Self, PlainError> {
+        if message.len() > MESSAGE_MAX_BYTES {
+            return Err(PlainError::TooLong);
+        }
         let text = str::from_utf8(message).map_err(|_| PlainError::Malformed)?;
         let fields: Vec<_> = text.splitn(4, '\0').collect();
         match fields[..] {
@@ -58,7 +66,8 @@ mod tests {
 
     #[test]
     fn each_fault_has_its_own_error() {
-        let cases: [(&[u8], _); 6] = [
+        let cases: [(&[u8], _); 7] = [
+            (&[b'a'; MESSAGE_MAX_BYTES + 1], PlainError::TooLong),
             (b"alice\0secret", PlainError::Malformed),
             (b"\0alice\0secret\0", PlainError::Malformed),
             (b"\0alice\0\xff", PlainError::Malformed),
