@@ -351,7 +351,7 @@ fn start(
     Ok(Attempt {
         mechanism,
         exchange,
-        max_session: sasl.max_session(),
+        max_session: sasl.max_session(mechanism),
         is_raw,
         is_reauthentication: previous.is_some(),
         failure: None,

@@ -21,6 +21,7 @@ use crate::{
 };
 
 const JAAS: &str = "sasl.jaas.config";
+const MAX_SESSION: &str = "connections.max.reauth.ms";
 const CALLBACK_HANDLER: &str = "sasl.server.callback.handler.class";
 
 /// Invalid SASL settings of a listener.
@@ -60,7 +61,6 @@ pub(super) enum Problem {
 #[derive(Debug, PartialEq)]
 pub(super) struct Settings {
     mechanisms: Vec<(Mechanism, Properties)>,
-    max_session: Option<Duration>,
 }
 
 impl Settings {
@@ -74,9 +74,9 @@ impl Settings {
             let mechanism = name.parse().map_err(|error| invalid(Problem::Unknown(error)))?;
             let all = layers.listener_properties(listener, Some(mechanism));
             // Only these, so that an unrelated change does not rebuild the mechanism.
-            let own = all
-                .iter()
-                .filter(|(key, _)| key.starts_with("sasl.") || key.starts_with("ottla.sasl."));
+            let own = all.iter().filter(|(key, _)| {
+                key.starts_with("sasl.") || key.starts_with("ottla.sasl.") || *key == MAX_SESSION
+            });
             if mechanisms.iter().all(|(known, _)| *known != mechanism) {
                 mechanisms.push((mechanism, own.collect()));
             }
@@ -84,8 +84,7 @@ impl Settings {
         if mechanisms.is_empty() {
             return Err(invalid(Problem::NoMechanism));
         }
-        let max_ms = common.parse::<u64>("connections.max.reauth.ms").ok().flatten();
-        Ok(Self { mechanisms, max_session: max_ms.filter(|ms| *ms > 0).map(Duration::from_millis) })
+        Ok(Self { mechanisms })
     }
 }
 
@@ -180,8 +179,9 @@ impl ListenerSasl {
     }
 
     /// `connections.max.reauth.ms`, if it is set.
-    pub(crate) const fn max_session(&self) -> Option<Duration> {
-        self.settings.max_session
+    pub(crate) fn max_session(&self, mechanism: Mechanism) -> Option<Duration> {
+        let (_, properties) = self.settings.mechanisms.iter().find(|(one, _)| *one == mechanism)?;
+        properties.parse(MAX_SESSION).ok()?.filter(|ms| *ms > 0).map(Duration::from_millis)
     }
 
     /// Starts an exchange, if the mechanism with this name is enabled.

@@ -122,7 +122,8 @@ async fn handshake_version_0_is_followed_by_raw_messages() {
 
 #[tokio::test]
 async fn a_client_can_reauthenticate_behind_pipelined_requests_but_not_change_its_identity() {
-    let node = serve_sasl(&[("connections.max.reauth.ms", "3600000")]).await;
+    let own = ("listener.name.outside.plain.connections.max.reauth.ms", "3600000");
+    let node = serve_sasl(&[("connections.max.reauth.ms", "1"), own]).await;
     let mut stream = log_in(&node, "alice").await;
     let metadata = frame(&MetadataRequest::default(), 12);
     let again = frame(&SaslHandshakeRequest::default().with_mechanism(text("PLAIN")), 1);

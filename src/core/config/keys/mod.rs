@@ -82,7 +82,10 @@ pub fn definition(scope: Scope, name: &str) -> Option<&'static Definition> {
     let plain = of(scope).get(key).copied().filter(|one| may_be_of_one_listener(one.name));
     plain.or_else(|| {
         let (_mechanism, key) = key.split_once('.')?;
-        of(scope).get(key).copied().filter(|one| is_sasl(one.name))
+        of(scope)
+            .get(key)
+            .copied()
+            .filter(|one| is_sasl(one.name) || one.name == "connections.max.reauth.ms")
     })
 }
 
