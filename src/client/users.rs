@@ -15,7 +15,10 @@ use super::{
     error::ClientError,
     retrying,
 };
-use crate::security::{Secret, random_bytes, scram::ScramHash};
+use crate::security::{
+    Secret,
+    scram::{ScramHash, random_salt},
+};
 
 /// A user with at least one SCRAM credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,7 +74,7 @@ impl Client {
         password: &Secret,
         iterations: u32,
     ) -> Result<(), ClientError> {
-        let salt = random_bytes::<32>().to_vec();
+        let salt = random_salt();
         let salted_password = hash.salted_password(password.expose(), &salt, iterations);
         let upsertion = ScramCredentialUpsertion::default()
             .with_name(text(user))

@@ -4,7 +4,7 @@
 //! that the caller passes in. It knows nothing of Kafka's requests; `api::session` frames the
 //! exchange.
 //!
-//! Invariants: a client cannot tell an unknown user from a wrong password, no error contains a
+//! Invariants: an unknown user and a wrong password get the same error, no error contains a
 //! secret, and no password is hashed on a thread that serves requests.
 
 mod exchange;

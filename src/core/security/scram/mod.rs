@@ -126,7 +126,7 @@ impl ScramCredential {
     /// Hashes a password with a random salt, which takes milliseconds.
     #[must_use]
     pub fn from_password(hash: ScramHash, password: &str, iterations: u32) -> Self {
-        let salt = random_bytes::<32>();
+        let salt = random_salt();
         let salted = hash.salted_password(password, &salt, iterations);
         Self::from_salted_password(hash, &salted, &salt, iterations)
     }
@@ -135,7 +135,7 @@ impl ScramCredential {
     /// Its salt depends only on `seed` and the user, because a changing one would reveal it.
     #[must_use]
     pub fn decoy(hash: ScramHash, seed: &[u8], user: &str) -> Self {
-        let salt = ScramHash::Sha256.hmac(seed, format!("{} {user}", hash.name()).as_bytes());
+        let salt = salt_from(&hash.hmac(seed, user.as_bytes()));
         Self::from_salted_password(hash, &random_bytes::<32>(), &salt, ITERATIONS_MIN)
     }
 
@@ -146,6 +146,29 @@ impl ScramCredential {
         let derived = Self::from_salted_password(hash, &salted, &self.salt, self.iterations);
         constant_time_eq(&derived.stored_key, &self.stored_key)
     }
+}
+
+/// A new salt.
+#[must_use]
+pub fn random_salt() -> Vec<u8> {
+    salt_from(&random_bytes::<17>())
+}
+
+/// Writes 130 bits in base 36. Kafka's tools create such salts, so a client cannot tell theirs from
+/// Ottla's or from a decoy's.
+fn salt_from(entropy: &[u8]) -> Vec<u8> {
+    let mut number = entropy[..17].to_vec();
+    number[0] &= 0b11;
+    let mut digits = Vec::new();
+    while digits.is_empty() || number.iter().any(|byte| *byte != 0) {
+        let remainder = number.iter_mut().fold(0, |remainder, byte| {
+            let dividend = remainder * 256 + usize::from(*byte);
+            *byte = (dividend / 36) as u8;
+            dividend % 36
+        });
+        digits.insert(0, b"0123456789abcdefghijklmnopqrstuvwxyz"[remainder]);
+    }
+    digits
 }
 
 impl fmt::Debug for ScramCredential {

@@ -77,6 +77,14 @@ fn a_decoy_keeps_its_salt() {
     assert_ne!(salt("eve"), salt("mallory"));
 }
 
+#[test]
+fn salts_have_the_form_that_kafkas_tools_give_them() {
+    assert_eq!(salt_from(&[0xff; 17]), b"1omfro7zwmumr3umxudzyj6scf");
+    for salt in [random_salt(), ScramCredential::decoy(HASH, b"seed", "eve").salt] {
+        assert!(salt.iter().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase()));
+    }
+}
+
 proptest! {
     #[test]
     fn any_user_name_survives_the_first_message(user in "[a=,2C3Dé]{1,12}", is_token: bool) {
