@@ -133,6 +133,10 @@ fn load(
 }
 
 fn read(path: &str) -> std::io::Result<Vec<u8>> {
+    // Opening a pipe would block until it has a writer.
+    if !std::fs::metadata(path)?.is_file() {
+        return Err(std::io::Error::other("it is not a regular file"));
+    }
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_MAX_BYTES {

@@ -379,3 +379,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_pipe_is_not_opened_as_a_key_store() {
+    let directory = tempfile::TempDir::new().unwrap();
+    let pipe = directory.path().join("pipe");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RUSR).unwrap();
+    let properties = Properties::from_iter([("ssl.keystore.location", pipe.to_str().unwrap())]);
+    let error = server_config(&properties).unwrap_err();
+    assert!(error.to_string().ends_with("it is not a regular file"), "{error}");
+}
