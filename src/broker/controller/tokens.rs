@@ -15,7 +15,9 @@ use crate::metadata::{MetadataImage, features, records::DelegationTokenRecord};
 // Differs from Kafka: it has no limits, although a client needs no ACL to create a token.
 const TOKENS_MAX: usize = 100_000;
 pub(super) const TOKENS_PER_REQUESTER_MAX: usize = 10_000;
-const TOKEN_MAX_BYTES: usize = 8 << 10;
+const TOKEN_MAX_BYTES: usize = 2 << 10;
+/// Each renewer takes far more memory than its encoding.
+const RENEWERS_MAX: usize = 16;
 
 /// A change to the delegation tokens.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -100,7 +102,7 @@ fn create(draft: &mut Draft, token: DelegationTokenRecord) -> Result<i64, Respon
     let of_requester = || tokens.values().filter(|one| one.requester == token.requester).count();
     let is_full = tokens.len() >= TOKENS_MAX
         || (tokens.len() >= TOKENS_PER_REQUESTER_MAX && of_requester() >= TOKENS_PER_REQUESTER_MAX);
-    if is_full || token.encoded_len() > TOKEN_MAX_BYTES {
+    if is_full || token.renewers.len() > RENEWERS_MAX || token.encoded_len() > TOKEN_MAX_BYTES {
         return Err(ResponseError::PolicyViolation);
     }
     let expiry_ms = token.expiry_timestamp_ms;

@@ -200,6 +200,8 @@ fn tokens_are_limited_per_requester_and_expired_ones_are_removed() {
     let other = DelegationTokenRecord { requester, expiry_timestamp_ms: 101, ..token("a") };
     let large = DelegationTokenRecord { renewers: vec!["x".repeat(8 << 10)], ..other.clone() };
     assert_eq!(create(large), Err(ResponseError::PolicyViolation));
+    let shared = DelegationTokenRecord { renewers: vec![String::new(); 17], ..other.clone() };
+    assert_eq!(create(shared), Err(ResponseError::PolicyViolation));
     assert_eq!(create(other), Ok(101));
 
     world.change_token(101, TokenChange::RemoveExpired(())).unwrap();
