@@ -35,7 +35,10 @@ const FIRST: &str = "PLAINTEXT://127.0.0.1:0";
 const INVALID_REQUEST: i16 = ResponseError::InvalidRequest.code();
 
 /// Sets keys on broker resources in one request to `node`. Returns each resource's error.
-async fn alter(node: &TestNode, resources: &[(&str, &[(&str, &str)])]) -> Vec<(i16, String)> {
+pub(crate) async fn alter(
+    node: &TestNode,
+    resources: &[(&str, &[(&str, &str)])],
+) -> Vec<(i16, String)> {
     let resources = resources.iter().map(|(name, settings)| {
         let configs = settings.iter().map(|(key, value)| {
             AlterableConfig::default()

@@ -173,13 +173,17 @@ fn check(
     if node != context.node_id() {
         // Deleting is allowed anywhere, so that a broker which is unreachable can be repaired.
         let changes = changes.unwrap_or_default();
-        let tls =
-            [SecurityProtocol::Ssl, SecurityProtocol::SaslSsl].map(|one| i32::from(one.wire()));
-        let has_tls = image.broker(node).is_some_and(|broker| {
-            broker.endpoints.iter().any(|endpoint| tls.contains(&endpoint.security_protocol))
-        });
+        let uses = |protocols: [SecurityProtocol; 2]| {
+            let mut endpoints = image.broker(node).into_iter().flat_map(|broker| &broker.endpoints);
+            let codes = protocols.map(|one| i32::from(one.wire()));
+            endpoints.any(|endpoint| codes.contains(&endpoint.security_protocol))
+        };
+        let has_tls = uses([SecurityProtocol::Ssl, SecurityProtocol::SaslSsl]);
+        let has_sasl = uses([SecurityProtocol::SaslPlaintext, SecurityProtocol::SaslSsl]);
         let needs_probe = |change: &&Change| {
-            is_of_listeners(change) || (has_tls && config::is_tls_key(&change.name))
+            is_of_listeners(change)
+                || (has_tls && config::is_tls_key(&change.name))
+                || (has_sasl && change.name.contains("sasl."))
         };
         return match changes.iter().filter(needs_probe).find(|one| one.value.is_some()) {
             Some(Change { name, .. }) => Err(invalid(format!(

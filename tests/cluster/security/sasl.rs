@@ -2,25 +2,32 @@
 
 use bytes::BufMut as _;
 use kafka_protocol::messages::*;
-use ottla::protocol::{ResponseError, api::APIS};
+use ottla::{
+    base::NodeId,
+    protocol::{ResponseError, api::APIS},
+};
 use ottla_core::security::scram::ScramHash;
 use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 
 use super::requests::*;
-use crate::common::{TestNode, call, frame, receive, secure::*, serve_with};
+use crate::common::{
+    TestCluster, TestNode, call, eventually, frame, receive, secure::*, serve_with,
+};
+use crate::settings::alter;
 
 const FAILED: i16 = ResponseError::SaslAuthenticationFailed.code();
 
-/// A node with a plaintext listener for the harness, and the SASL listener `OUTSIDE`.
+/// A plaintext listener for the harness, and the SASL listener `OUTSIDE`.
+const SASL: &[(&str, &str)] = &[
+    ("listeners", "PLAINTEXT://127.0.0.1:0,OUTSIDE://127.0.0.1:0"),
+    ("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT,OUTSIDE:SASL_PLAINTEXT"),
+    ("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512"),
+    ("listener.name.outside.plain.sasl.jaas.config", PLAIN_USERS),
+    ("connection.failed.authentication.delay.ms", "0"),
+];
+
 pub(super) async fn serve_sasl(settings: &[(&str, &str)]) -> TestNode {
-    let base = [
-        ("listeners", "PLAINTEXT://127.0.0.1:0,OUTSIDE://127.0.0.1:0"),
-        ("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT,OUTSIDE:SASL_PLAINTEXT"),
-        ("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512"),
-        ("listener.name.outside.plain.sasl.jaas.config", PLAIN_USERS),
-        ("connection.failed.authentication.delay.ms", "0"),
-    ];
-    serve_with(&[&base, settings].concat()).await
+    serve_with(&[SASL, settings].concat()).await
 }
 
 async fn log_in(node: &TestNode, user: &str) -> TcpStream {
@@ -177,4 +184,26 @@ async fn a_login_has_a_size_limit_and_a_deadline() {
     tokio::time::timeout(crate::common::LONG, deadline).await.unwrap();
     assert_eq!(receive(&mut node.connect_to("OUTSIDE").await).await, None);
     node.stop().await;
+}
+
+#[tokio::test]
+async fn a_dynamic_change_is_validated_by_its_broker_and_applies_to_the_next_login() {
+    let nodes = TestCluster::new(3).three(SASL).await;
+    let key = "listener.name.outside.plain.sasl.jaas.config";
+    eventually("node 2 knows node 1", || {
+        nodes[1].node.context().image().broker(NodeId(1)).map(drop)
+    })
+    .await;
+    for (node, cause) in [(&nodes[0], "a closing quote"), (&nodes[1], "Only broker 1")] {
+        let results =
+            alter(node, &[("1", &[(key, "PlainLoginModule required a=\"hunter2")])]).await;
+        assert!(results[0].1.contains(cause) && !results[0].1.contains("hunter2"), "{results:?}");
+    }
+    log_in(&nodes[0], "alice").await;
+
+    let users = "PlainLoginModule required user_bob=bob-secret;";
+    assert_eq!(alter(&nodes[0], &[("1", &[(key, users)])]).await[0].0, 0);
+    log_in(&nodes[0], "bob").await;
+    let stream = &mut nodes[0].connect_to("OUTSIDE").await;
+    assert_eq!(plain_login(stream, "alice", "alice-secret").await.error_code, FAILED);
 }
