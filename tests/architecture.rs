@@ -58,7 +58,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "auth",
         ],
     ),
-    ("client", &["base", "protocol", "security", "tls"]),
+    ("client", &["base", "protocol", "security", "tls", "kerberos"]),
     ("observability", &["base", "config", "net"]),
     (
         "tasks",

@@ -41,6 +41,8 @@ mod users;
 mod versions;
 mod wire;
 
+#[cfg(feature = "gssapi")]
+use ottla_core::kerberos;
 use ottla_core::{base, protocol, security, tls};
 
 pub use admin::{

@@ -1,5 +1,7 @@
 //! The SASL mechanism and its credentials, from `sasl.*` settings.
 
+#[cfg(feature = "gssapi")]
+use super::gssapi::Kerberos;
 use super::{error::SettingsError, oauth::OAuth};
 use crate::security::{Mechanism, Properties, Secret, jaas::JaasEntry, scram::ScramHash};
 
@@ -17,6 +19,8 @@ pub(crate) enum Credentials {
         is_token: bool,
     },
     OAuthBearer(Box<OAuth>),
+    #[cfg(feature = "gssapi")]
+    Gssapi(Kerberos),
 }
 
 /// A user name and its password.
@@ -45,10 +49,13 @@ impl Credentials {
                 Ok(Self::Scram { hash, password: Password::new(properties, jaas)?, is_token })
             }
             Mechanism::OAuthBearer => Ok(Self::OAuthBearer(OAuth::new(properties, jaas)?.into())),
+            #[cfg(feature = "gssapi")]
+            Mechanism::Gssapi => Kerberos::new(properties, jaas).map(Self::Gssapi),
+            #[cfg(not(feature = "gssapi"))]
             Mechanism::Gssapi => {
                 let reason = format!(
                     "is GSSAPI (the default), which this build does not support; set it to \
-                     {supported}"
+                     {supported}, or build Ottla with --features gssapi"
                 );
                 Err(SettingsError::invalid(MECHANISM, reason))
             }
@@ -60,6 +67,8 @@ impl Credentials {
             Self::Plain(_) => Mechanism::Plain,
             Self::Scram { hash, .. } => Mechanism::Scram(*hash),
             Self::OAuthBearer(_) => Mechanism::OAuthBearer,
+            #[cfg(feature = "gssapi")]
+            Self::Gssapi(_) => Mechanism::Gssapi,
         }
     }
 }

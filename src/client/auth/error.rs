@@ -103,6 +103,14 @@ pub enum AuthenticationError {
         /// The cause.
         reason: Box<str>,
     },
+    /// The Kerberos library provided no ticket for the broker.
+    #[error("cannot get a Kerberos ticket for {service}: {reason}")]
+    Ticket {
+        /// The broker's principal, without its realm.
+        service: Box<str>,
+        /// The cause.
+        reason: Box<str>,
+    },
 }
 
 impl AuthenticationError {
@@ -145,6 +153,10 @@ impl AuthenticationError {
                 "check the credentials, and that they are valid for this sasl.mechanism"
             }
             Self::InvalidExchange { .. } => "check that this address is the intended broker",
+            Self::Ticket { .. } => {
+                "run kinit or check the keytab, and check sasl.kerberos.service.name and the \
+                 broker's host name"
+            }
             Self::Token { .. } => {
                 "check sasl.oauthbearer.token.endpoint.url and the client ID, secret and scope"
             }

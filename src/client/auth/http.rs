@@ -87,6 +87,12 @@ impl ServiceClient {
                           password, an OAuth token or a client certificate";
             return Err(SettingsError::invalid(JAAS, reason));
         }
+        #[cfg(feature = "gssapi")]
+        if let Some(Credentials::Gssapi(_)) = credentials.as_deref() {
+            let reason = "is GSSAPI, which HTTP endpoints do not accept; use a password, an OAuth \
+                          token or a client certificate";
+            return Err(SettingsError::invalid("sasl.mechanism", reason));
+        }
         let tls = is_https.then(|| security.https()).transpose()?;
         let http = client(tls, connect_timeout, None)?;
         Ok(Self { http, url, credentials })
@@ -116,6 +122,9 @@ impl ServiceClient {
         let request = request.header(reqwest::header::CONTENT_TYPE, "application/json");
         let request = match self.credentials.as_deref() {
             None => request,
+            // Rejected by the constructor.
+            #[cfg(feature = "gssapi")]
+            Some(Credentials::Gssapi(_)) => request,
             Some(Credentials::Plain(password) | Credentials::Scram { password, .. }) => {
                 let Password { user, secret } = password;
                 request.basic_auth(user, Some(secret.expose()))

@@ -9,6 +9,8 @@ use kafka_protocol::{
 };
 use tokio::time::Instant;
 
+#[cfg(feature = "gssapi")]
+use super::gssapi::Kerberos;
 use super::{
     credentials::{Credentials, Password},
     error::{AuthenticationError, printable},
@@ -115,6 +117,8 @@ impl Login {
                 }
                 outcome
             }
+            #[cfg(feature = "gssapi")]
+            Credentials::Gssapi(kerberos) => self.gssapi(channel, kerberos).await,
         }
     }
 
@@ -164,6 +168,30 @@ impl Login {
             Err(error) if error.authentication().is_some() => Err(error),
             _ => Err(channel.failed(self.rejected(&String::from_utf8_lossy(&challenge)))),
         }
+    }
+
+    #[cfg(feature = "gssapi")]
+    #[expect(clippy::disallowed_methods, reason = "the simulation uses no SASL")]
+    async fn gssapi(
+        &mut self,
+        channel: &mut impl Channel,
+        kerberos: &Kerberos,
+    ) -> Result<(), ClientError> {
+        // Before the handshake, because the KDC can be slow.
+        let (kerberos, address) = (kerberos.clone(), Arc::clone(channel.address()));
+        let starting = tokio::task::spawn_blocking(move || kerberos.start(&address));
+        let started = starting.await.map_err(|_| ClientError::Closed)?;
+        let (mut exchange, first) = started.map_err(|error| channel.failed(error))?;
+        self.handshake(channel).await?;
+        let mut next = Some(first);
+        while let Some(message) = next {
+            let challenge = self.authenticate(channel, message).await?;
+            next = exchange.step(&challenge).map_err(|error| {
+                let (mechanism, reason) = (self.mechanism(), error.to_string().into());
+                channel.failed(AuthenticationError::InvalidExchange { mechanism, reason })
+            })?;
+        }
+        Ok(())
     }
 
     fn rejected(&self, reason: &str) -> AuthenticationError {

@@ -8,6 +8,8 @@
 
 mod credentials;
 mod error;
+#[cfg(feature = "gssapi")]
+mod gssapi;
 pub mod http;
 mod librdkafka;
 mod login;

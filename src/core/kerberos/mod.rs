@@ -1,8 +1,8 @@
 //! Kerberos for SASL/GSSAPI (RFC 4752), shared by the broker and the client.
 //!
 //! The Cargo feature `gssapi` links the system's GSS-API library and adds credentials and both
-//! sides of the exchange. Their calls read files and can contact the KDC, so run them off the async
-//! threads.
+//! sides of the exchange. Run them off the async threads: they read files and can contact the
+//! KDC. Only `Initiator::step` does no I/O.
 
 #[cfg(feature = "gssapi")]
 mod credential;
