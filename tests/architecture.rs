@@ -22,6 +22,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("security", &["protocol"]),
     ("tls", &["base", "security"]),
     ("kerberos", &[]),
+    ("http", &["base", "security", "tls"]),
     ("cert", &["base"]),
     ("config", &["base", "protocol", "security"]),
     ("transport", &["base", "cert", "config"]),
@@ -59,7 +60,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("client", &["base", "protocol", "security", "tls", "kerberos"]),
-    ("observability", &["base", "config", "net"]),
+    ("observability", &["base", "security", "http", "config", "net"]),
     (
         "tasks",
         &[
@@ -85,8 +86,10 @@ const IMPORTS: &[(&str, &[&str])] = &[
         "node",
         &[
             "tasks",
+            "http",
             "base",
             "protocol",
+            "security",
             "config",
             "metadata",
             "quorum",

@@ -6,6 +6,8 @@
 pub mod base;
 pub mod config;
 #[doc(hidden)]
+pub mod http;
+#[doc(hidden)]
 pub mod kerberos;
 pub mod protocol;
 #[doc(hidden)]

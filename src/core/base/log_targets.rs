@@ -4,9 +4,10 @@
 //! with the crate that defines the module (`ottla_broker::quorum`).
 
 /// Public path prefix and target prefix. The first match applies.
-const PREFIXES: [(&str, &str); 6] = [
+const PREFIXES: [(&str, &str); 7] = [
     ("ottla::base", "ottla_core::base"),
     ("ottla::config", "ottla_core::config"),
+    ("ottla::http", "ottla_core::http"),
     ("ottla::protocol", "ottla_core::protocol"),
     ("ottla::client", "ottla_client"),
     ("ottla::cli", "ottla::cli"),

@@ -1,0 +1,246 @@
+//! Routes with access rules, and the checks that run before their handlers.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    handler::Handler,
+    http::{HeaderValue, StatusCode, header, request::Parts},
+    middleware::{Next, from_fn_with_state},
+    response::{IntoResponse, Response},
+    routing::{MethodFilter, on},
+};
+use parking_lot::Mutex;
+
+use super::{
+    Access, Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy,
+    cross_site::is_cross_site, server::Peer,
+};
+use crate::security::Principal;
+
+/// The longest part of an unverified user name that is audited.
+const CLAIMED_NAME_MAX_CHARS: usize = 128;
+const NO_CREDENTIALS: &str = "this request needs authentication: send a user name and password \
+                              (Basic), a bearer token or a client certificate";
+const CROSS_SITE: &str =
+    "a page of another origin may not change anything; send the request directly";
+
+/// The routes of a service. `S` is the state that their handlers still need.
+pub struct Routes<G, S = ()> {
+    guard: Arc<G>,
+    router: Router<S>,
+}
+
+impl<G: Guard, S: Clone + Send + Sync + 'static> Routes<G, S> {
+    #[must_use]
+    pub fn new(guard: Arc<G>) -> Self {
+        Self { guard, router: Router::new() }
+    }
+
+    /// Adds a route. A handler for GET must not change anything, because any web page can make a
+    /// browser send that method.
+    ///
+    /// # Panics
+    /// If the route exists or its path is malformed.
+    #[must_use]
+    pub fn route<H: Handler<T, S>, T: 'static>(
+        self,
+        method: MethodFilter,
+        path: &str,
+        access: Access<G::Right>,
+        handler: H,
+    ) -> Self {
+        let mut route = on(method, handler);
+        if let Access::Needs(right) = access {
+            let state = (Arc::clone(&self.guard), right, Arc::<str>::from(path));
+            route = route.route_layer(from_fn_with_state(state, check::<G>));
+        }
+        Self { router: self.router.route(path, route), guard: self.guard }
+    }
+
+    /// Adds every route of `router`, and its fallback, under one rule.
+    ///
+    /// # Panics
+    /// If one of them exists.
+    #[must_use]
+    pub fn merge(self, access: Access<G::Right>, mut router: Router<S>) -> Self {
+        if let Access::Needs(right) = access {
+            let state = (Arc::clone(&self.guard), right, Arc::<str>::from("*"));
+            router = router.layer(from_fn_with_state(state, check::<G>));
+        }
+        Self { router: self.router.merge(router), guard: self.guard }
+    }
+
+    /// Provides the state for the routes so far. Later routes may need another.
+    #[must_use]
+    pub fn with_state<Later>(self, state: S) -> Routes<G, Later> {
+        Routes { guard: self.guard, router: self.router.with_state(state) }
+    }
+
+    pub(super) fn into_router(self) -> Router<S> {
+        self.router
+    }
+}
+
+/// The description of a change in its audit event. A guarded handler with an unsafe method extracts
+/// it as an `Extension`, and sets it before it makes the change.
+#[derive(Debug, Clone, Default)]
+pub struct AuditNote(Arc<Mutex<String>>);
+
+impl AuditNote {
+    /// `description` must not contain a secret.
+    pub fn set(&self, description: String) {
+        *self.0.lock() = description;
+    }
+}
+
+/// Why a handler does not run.
+enum Rejection {
+    Login { claimed: Option<Principal>, message: String, cause: String },
+    Denied { principal: Principal, error: HttpError },
+    Undecided(HttpError),
+}
+
+/// The guard, the right and the path of a route.
+type Rule<G> = (Arc<G>, <G as Guard>::Right, Arc<str>);
+
+async fn check<G: Guard>(
+    State((guard, right, path)): State<Rule<G>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (mut head, body) = request.into_parts();
+    let peer = head.extensions.get::<Arc<Peer>>().cloned();
+    let peer = peer.expect("only the server can call the routes, and it adds the peer");
+    let action = format!("{} {path}", head.method);
+    let caller = match admit(&*guard, &head, &peer, right).await {
+        Ok(principal) => Caller { principal, address: peer.address },
+        Err(rejection) => return reject(&*guard, rejection, peer.address, action).await,
+    };
+    head.extensions.insert(caller.clone());
+    if head.method.is_safe() {
+        return next.run(Request::from_parts(head, body)).await;
+    }
+    let note = AuditNote::default();
+    head.extensions.insert(note.clone());
+    let change = Change { guard: &*guard, caller, action, note, status: None };
+    let response = next.run(Request::from_parts(head, body)).await;
+    change.finish(response.status());
+    response
+}
+
+async fn admit<G: Guard>(
+    guard: &G,
+    head: &Parts,
+    peer: &Peer,
+    right: G::Right,
+) -> Result<Principal, Rejection> {
+    let policy = guard.policy(right).await.map_err(Rejection::Undecided)?;
+    if policy == Policy::Open {
+        return Ok(Principal::anonymous());
+    }
+    let identified = identify(guard, head, peer).await?;
+    let is_anonymous = identified.is_none();
+    let principal = identified.unwrap_or_else(Principal::anonymous);
+    let caller = Caller { principal, address: peer.address };
+    let error = if !head.method.is_safe() && is_cross_site(&head.headers, peer.is_encrypted) {
+        HttpError::forbidden(CROSS_SITE)
+    } else if is_anonymous && policy == Policy::Authenticated {
+        HttpError::new(StatusCode::UNAUTHORIZED, NO_CREDENTIALS)
+    } else {
+        match guard.authorize(&caller, right) {
+            Ok(()) => return Ok(caller.principal),
+            Err(error) if error.status().is_server_error() => {
+                return Err(Rejection::Undecided(error));
+            }
+            // Many clients send their credentials only after a 401.
+            Err(error) if is_anonymous => HttpError::new(StatusCode::UNAUTHORIZED, error),
+            Err(error) => error,
+        }
+    };
+    Err(Rejection::Denied { principal: caller.principal, error })
+}
+
+/// Returns `None` if there are no credentials. A wrong header never falls back to the certificate.
+async fn identify(
+    guard: &impl Guard,
+    head: &Parts,
+    peer: &Peer,
+) -> Result<Option<Principal>, Rejection> {
+    let unusable =
+        |cause: String| Rejection::Login { claimed: None, message: cause.clone(), cause };
+    let credentials = Credentials::from_headers(&head.headers);
+    let Some(credentials) = credentials.map_err(|error| unusable(error.to_string()))? else {
+        return peer.certificate.clone().transpose().map_err(unusable);
+    };
+    guard.authenticate(&credentials).await.map(Some).map_err(|LoginError { message, cause }| {
+        Rejection::Login { claimed: claimed_user(&credentials), message, cause }
+    })
+}
+
+async fn reject(
+    guard: &impl Guard,
+    rejection: Rejection,
+    address: SocketAddr,
+    action: String,
+) -> Response {
+    match rejection {
+        Rejection::Undecided(error) => error.into_response(),
+        Rejection::Denied { principal, error } => {
+            let (principal, detail) = (Some(principal), error.to_string());
+            guard.audit(Event { outcome: Outcome::Denied, principal, address, action, detail });
+            error.into_response()
+        }
+        Rejection::Login { claimed: principal, message, cause: detail } => {
+            let outcome = Outcome::LoginFailed;
+            guard.audit(Event { outcome, principal, address, action, detail });
+            tokio::time::sleep(guard.failure_delay()).await;
+            let error = HttpError::new(StatusCode::UNAUTHORIZED, message);
+            ([(header::CONNECTION, HeaderValue::from_static("close"))], error).into_response()
+        }
+    }
+}
+
+fn claimed_user(credentials: &Credentials) -> Option<Principal> {
+    let Credentials::Basic { user, .. } = credentials else { return None };
+    Some(Principal::user(&user.chars().take(CLAIMED_NAME_MAX_CHARS).collect::<String>()))
+}
+
+/// A change in progress. It is audited when dropped, because a client that disconnects cancels the
+/// handler, but not necessarily the change.
+struct Change<'a, G: Guard> {
+    guard: &'a G,
+    caller: Caller,
+    action: String,
+    note: AuditNote,
+    status: Option<StatusCode>,
+}
+
+impl<G: Guard> Change<'_, G> {
+    fn finish(mut self, status: StatusCode) {
+        self.status = Some(status);
+    }
+}
+
+impl<G: Guard> Drop for Change<'_, G> {
+    fn drop(&mut self) {
+        let note = self.note.0.lock().clone();
+        let failed = |cause: &str| match note.as_str() {
+            "" => (Outcome::ChangeFailed, cause.to_owned()),
+            note => (Outcome::ChangeFailed, format!("{note}: {cause}")),
+        };
+        let (outcome, detail) = match self.status {
+            Some(status) if status.is_success() => (Outcome::Changed, note.clone()),
+            Some(status) => failed(&status.to_string()),
+            None => failed("the connection closed, and the result is unknown"),
+        };
+        self.guard.audit(Event {
+            outcome,
+            principal: Some(self.caller.principal.clone()),
+            address: self.caller.address,
+            action: std::mem::take(&mut self.action),
+            detail,
+        });
+    }
+}

@@ -1,0 +1,244 @@
+//! The server over in-memory pipes, in simulated time.
+
+use std::{
+    future::pending,
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::{Extension, routing::MethodFilter};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},
+    sync::mpsc,
+    time::{Instant, sleep},
+};
+
+use super::*;
+use crate::security::{Principal, Properties};
+
+const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+const HOUR: Duration = Duration::from_secs(3600);
+const ADMIN: &str = "authorization: Bearer admin\r\n";
+
+struct Pipes(mpsc::UnboundedReceiver<DuplexStream>);
+
+impl Accept for Pipes {
+    type Stream = DuplexStream;
+
+    async fn accept(&mut self) -> io::Result<(DuplexStream, SocketAddr)> {
+        match self.0.recv().await {
+            Some(stream) => Ok((stream, PEER)),
+            None => pending().await,
+        }
+    }
+}
+
+/// A token is its user's name, and only `admin` has the right.
+struct Tokens {
+    policy: Policy,
+    events: Mutex<Vec<Event>>,
+}
+
+impl Guard for Tokens {
+    type Right = ();
+
+    async fn policy(&self, (): ()) -> Result<Policy, HttpError> {
+        Ok(self.policy)
+    }
+
+    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
+        match credentials {
+            Credentials::Bearer(token) => Ok(Principal::user(token.expose())),
+            Credentials::Basic { .. } => {
+                Err(LoginError { message: "wrong password".into(), cause: "no such user".into() })
+            }
+        }
+    }
+
+    fn authorize(&self, caller: &Caller, (): ()) -> Result<(), HttpError> {
+        if caller.principal.name() == "admin" { Ok(()) } else { Err(HttpError::forbidden("no")) }
+    }
+
+    fn audit(&self, event: Event) {
+        self.events.lock().push(event);
+    }
+}
+
+struct Served {
+    guard: Arc<Tokens>,
+    pipes: mpsc::UnboundedSender<DuplexStream>,
+}
+
+impl Served {
+    fn start(policy: Policy) -> Self {
+        let guard = Arc::new(Tokens { policy, events: Mutex::default() });
+        let echo = async |Extension(caller): Extension<Caller>, body: String| {
+            format!("{} {body}", caller.principal)
+        };
+        let slow = async |Extension(note): Extension<AuditNote>| {
+            note.set("a slow change".to_owned());
+            sleep(HOUR).await;
+        };
+        let routes = Routes::new(Arc::clone(&guard))
+            .route(MethodFilter::GET, "/health", Access::Public, async || "ok")
+            .route(MethodFilter::GET, "/echo", Access::Needs(()), echo)
+            .route(MethodFilter::PUT, "/echo", Access::Needs(()), echo)
+            .route(MethodFilter::POST, "/slow", Access::Needs(()), slow);
+        let (pipes, accepted) = mpsc::unbounded_channel();
+        tokio::spawn(Server::default().serve(Pipes(accepted), routes, pending()));
+        Self { guard, pipes }
+    }
+
+    async fn send(&self, text: &str) -> DuplexStream {
+        let (mut near, far) = duplex(1 << 17);
+        self.pipes.send(far).unwrap();
+        near.write_all(text.as_bytes()).await.unwrap();
+        near
+    }
+
+    async fn request(&self, route: &str, headers: &str) -> String {
+        let request = format!("{route} HTTP/1.1\r\nconnection: close\r\n{headers}\r\n");
+        until_closed(self.send(&request).await).await.0
+    }
+
+    fn outcomes(&self) -> Vec<Outcome> {
+        self.guard.events.lock().drain(..).map(|event| event.outcome).collect()
+    }
+}
+
+/// What the server sends, and how long it takes to close the connection.
+async fn until_closed(mut stream: DuplexStream) -> (String, Duration) {
+    let (started, mut text) = (Instant::now(), String::new());
+    stream.read_to_string(&mut text).await.unwrap();
+    (text, started.elapsed())
+}
+
+fn status(response: &str) -> &str {
+    response.split(' ').nth(1).unwrap_or_default()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_runs_only_for_a_caller_with_the_right() {
+    let served = Served::start(Policy::Authenticated);
+    assert_eq!(status(&served.request("GET /health", "authorization: ?\r\n").await), "200");
+    for route in ["GET /echo", "HEAD /echo", "PUT /echo"] {
+        let response = served.request(route, "").await;
+        assert_eq!(status(&response), "401");
+        assert!(response.contains("www-authenticate: Basic realm"), "{response}");
+        let response = served.request(route, "authorization: Bearer guest\r\n").await;
+        assert_eq!(status(&response), "403");
+        assert_eq!(served.outcomes(), [Outcome::Denied; 2]);
+    }
+    assert!(served.request("GET /echo", ADMIN).await.ends_with("User:admin "));
+    assert_eq!(served.outcomes(), []);
+    let cross_site = format!("{ADMIN}sec-fetch-site: cross-site\r\n");
+    assert_eq!(status(&served.request("PUT /echo", &cross_site).await), "403");
+    assert_eq!(status(&served.request("PUT /echo", ADMIN).await), "200");
+    assert_eq!(served.outcomes(), [Outcome::Denied, Outcome::Changed]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_service_ignores_credentials() {
+    let served = Served::start(Policy::Open);
+    let response = served.request("PUT /echo", "authorization: ?\r\n").await;
+    assert!(response.ends_with("User:ANONYMOUS "), "{response}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_login_is_delayed_and_closes_the_connection() {
+    let served = Served::start(Policy::Authorized);
+    // alice:secret
+    let request = "GET /echo HTTP/1.1\r\nauthorization: Basic YWxpY2U6c2VjcmV0\r\n\r\n";
+    let (response, took) = until_closed(served.send(request).await).await;
+    assert!(response.ends_with(r#"{"error":"wrong password"}"#), "{response}");
+    assert_eq!((status(&response), took), ("401", served.guard.failure_delay()));
+    let event = served.guard.events.lock().remove(0);
+    assert_eq!((event.outcome, &*event.detail), (Outcome::LoginFailed, "no such user"));
+    assert_eq!((event.principal, &*event.action), (Some(Principal::user("alice")), "GET /echo"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_is_audited_even_if_its_client_disconnects() {
+    let served = Served::start(Policy::Authenticated);
+    let stream = served.send(&format!("POST /slow HTTP/1.1\r\n{ADMIN}\r\n")).await;
+    sleep(Duration::from_secs(1)).await;
+    drop(stream);
+    sleep(Duration::from_secs(1)).await;
+    let event = served.guard.events.lock().remove(0);
+    assert_eq!(event.outcome, Outcome::ChangeFailed);
+    assert!(event.detail.starts_with("a slow change: the connection closed"), "{event:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_wait_for_a_client_has_a_deadline_but_a_handler_has_none() {
+    let (served, limits) = (Served::start(Policy::Open), Limits::default());
+    let health = "GET /health HTTP/1.1\r\n\r\n";
+    assert_eq!(until_closed(served.send("").await).await.1, limits.head_timeout);
+    assert_eq!(until_closed(served.send(health).await).await.1, limits.idle_timeout);
+
+    let mut trickling = served.send(health).await;
+    sleep(limits.idle_timeout / 2).await;
+    trickling.write_all(b"GET /he").await.unwrap();
+    sleep(limits.head_timeout / 2).await;
+    trickling.write_all(b"alth").await.unwrap();
+    assert_eq!(until_closed(trickling).await.1, limits.head_timeout / 2);
+
+    let partial = served.send("PUT /echo HTTP/1.1\r\ncontent-length: 9\r\n\r\nab").await;
+    let (response, took) = until_closed(partial).await;
+    assert_eq!((status(&response), took), ("400", limits.body_timeout));
+
+    assert_eq!(status(&served.request("POST /slow", "").await), "200");
+}
+
+#[tokio::test(start_paused = true)]
+async fn heads_and_bodies_are_bounded() {
+    let (served, limits) = (Served::start(Policy::Open), Limits::default());
+    let header = format!("padding: {}\r\n", "x".repeat(2 * limits.head_bytes));
+    assert_eq!(status(&served.request("GET /health", &header).await), "431");
+    let body = "x".repeat(limits.body_bytes + 1);
+    let request = format!("content-length: {}\r\n\r\n{body}", body.len());
+    assert_eq!(status(&served.request("PUT /echo", &request).await), "413");
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_connections_give_up_their_slots() {
+    let (served, limits) = (Served::start(Policy::Open), Limits::default());
+    let mut idle = Vec::new();
+    for _ in 0..limits.connections {
+        idle.push(served.send("GET /health HTTP/1.1\r\n\r\n").await);
+    }
+    let started = Instant::now();
+    assert_eq!(status(&served.request("GET /health", "").await), "200");
+    assert_eq!(started.elapsed(), Duration::from_secs(1));
+}
+
+#[test]
+fn tls_files_are_reloaded_once_they_have_settled_and_only_if_they_are_valid() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("server.pem");
+    let replace = |text: &str| {
+        // A new inode, because the change time may be too coarse to differ.
+        let new = directory.path().join("new");
+        std::fs::write(&new, text).unwrap();
+        std::fs::rename(new, &path).unwrap();
+    };
+    let issue = |year| {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        replace(&(key.serialize_pem() + &params.self_signed(&key).unwrap().pem()));
+        Some(params.not_after.unix_timestamp())
+    };
+    let first = issue(2100);
+    let settings = [("ssl.keystore.location", path.to_str().unwrap())];
+    let tls = Tls::load(Properties::from_iter(settings)).unwrap();
+    let polls = || [(); 3].map(|()| tls.poll().map(|reloaded| reloaded.is_ok()));
+    assert_eq!((polls(), tls.expiry_seconds()), ([None; 3], first));
+    replace("not a key");
+    assert_eq!((polls(), tls.expiry_seconds()), ([None, Some(false), None], first));
+    let second = issue(2101);
+    assert_eq!((polls(), tls.expiry_seconds()), ([None, Some(true), None], second));
+}

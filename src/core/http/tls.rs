@@ -1,0 +1,132 @@
+//! The TLS settings of a server, and their reload when the files change.
+
+use std::{fs, os::unix::fs::MetadataExt as _, path::PathBuf, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use rustls::ServerConfig;
+use tokio_rustls::TlsAcceptor;
+use tracing::{error, info};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use crate::{
+    base::Blocking,
+    security::{Principal, Properties},
+    tls::{self, MappingError, PrincipalMapper, TlsError},
+};
+
+/// The interval between polls of the files.
+const POLL: Duration = Duration::from_secs(1);
+
+/// Why a server cannot use its `ssl.*` settings.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsLoadError {
+    #[error(transparent)]
+    Stores(#[from] TlsError),
+    #[error(transparent)]
+    MappingRules(#[from] MappingError),
+}
+
+/// The size, inode and change time of each file, or `None` if it is missing.
+type Stamp = Vec<Option<(u64, u64, i64, i64)>>;
+
+/// A server's key, trusted CAs and principal mapping rules. Clones share them.
+#[derive(Debug, Clone)]
+pub struct Tls(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    properties: Properties,
+    mapper: PrincipalMapper,
+    current: Mutex<Loaded>,
+    files: Mutex<Files>,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    config: Arc<ServerConfig>,
+    expiry_seconds: Option<i64>,
+}
+
+#[derive(Debug)]
+struct Files {
+    /// At the last attempt to load them.
+    attempted: Stamp,
+    /// At the last poll.
+    polled: Stamp,
+}
+
+impl Tls {
+    /// Loads Kafka's `ssl.*` settings. Blocks.
+    ///
+    /// # Errors
+    /// If a setting or a file is missing or invalid.
+    pub fn load(properties: Properties) -> Result<Self, TlsLoadError> {
+        let rules = properties.get("ssl.principal.mapping.rules").unwrap_or("DEFAULT");
+        let mapper = PrincipalMapper::new(rules)?;
+        // Before the files are read, so that a poll finds a change in between.
+        let attempted = stamp(&properties);
+        let current = Mutex::new(Loaded::read(&properties)?);
+        let files = Mutex::new(Files { polled: attempted.clone(), attempted });
+        Ok(Self(Arc::new(Shared { properties, mapper, current, files })))
+    }
+
+    /// The earliest expiry in the server's certificate chain, in Unix seconds.
+    #[must_use]
+    pub fn expiry_seconds(&self) -> Option<i64> {
+        self.0.current.lock().expiry_seconds
+    }
+
+    /// Reloads the files when they change, until `blocking` stops. Open connections are unaffected.
+    pub async fn watch(self, blocking: Blocking) {
+        loop {
+            tokio::time::sleep(POLL).await;
+            let tls = self.clone();
+            match blocking.run(move || tls.poll()).await {
+                Ok(None) => {}
+                Ok(Some(Ok(()))) => info!("reloaded the TLS files for HTTP"),
+                Ok(Some(Err(error))) => {
+                    error!(%error, "cannot reload the TLS files for HTTP; keeping the current ones");
+                }
+                Err(_) => return,
+            }
+        }
+    }
+
+    /// Returns the result of a reload, if one was due. Files must be unchanged between two polls,
+    /// so that a key and its certificate need not be replaced at the same instant. Blocks.
+    pub(super) fn poll(&self) -> Option<Result<(), TlsError>> {
+        let found = stamp(&self.0.properties);
+        let mut files = self.0.files.lock();
+        if found != files.polled || found == files.attempted {
+            files.polled = found;
+            return None;
+        }
+        files.attempted = found;
+        Some(Loaded::read(&self.0.properties).map(|loaded| *self.0.current.lock() = loaded))
+    }
+
+    pub(super) fn acceptor(&self) -> TlsAcceptor {
+        Arc::clone(&self.0.current.lock().config).into()
+    }
+
+    pub(super) fn principal(&self, certificate: &[u8]) -> Result<Principal, String> {
+        self.0.mapper.principal(certificate).map_err(|error| error.to_string())
+    }
+}
+
+impl Loaded {
+    fn read(properties: &Properties) -> Result<Self, TlsError> {
+        let server = tls::server_config(properties)?;
+        let chain = server.chain.iter().filter_map(|der| X509Certificate::from_der(der).ok());
+        let expiry_seconds = chain.map(|(_, one)| one.validity().not_after.timestamp()).min();
+        Ok(Self { config: server.config, expiry_seconds })
+    }
+}
+
+fn stamp(properties: &Properties) -> Stamp {
+    let of_file = |path: PathBuf| {
+        let file = fs::metadata(path).ok()?;
+        Some((file.len(), file.ino(), file.ctime(), file.ctime_nsec()))
+    };
+    tls::files(properties).into_iter().map(of_file).collect()
+}
