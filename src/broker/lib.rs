@@ -26,7 +26,7 @@ pub mod transport;
 
 #[cfg(feature = "gssapi")]
 use ottla_core::kerberos;
-use ottla_core::{base, config, protocol, security, tls};
+use ottla_core::{base, config, http, protocol, security, tls};
 
 /// The validation of OAuth tokens, without I/O. Public for the fuzz targets.
 #[doc(hidden)]

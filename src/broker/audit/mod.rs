@@ -11,7 +11,6 @@ use crate::{base::LogLimit, security::Principal};
 pub(crate) enum Kind {
     Login,
     Denial,
-    #[allow(dead_code)]
     Change,
 }
 

@@ -124,42 +124,43 @@ impl Authenticator {
     }
 
     /// Checks a password outside of SASL: against the PLAIN users in the JAAS setting of any
-    /// listener, then against the SCRAM credentials in `image`.
+    /// listener, then against the SCRAM credentials in `image`. The future does not hold `layers`,
+    /// which is not `Send`.
     ///
     /// # Errors
     /// If neither accepts it.
-    #[allow(dead_code)]
-    pub(crate) async fn verify_password(
+    pub(crate) fn verify_password<'a>(
         &self,
         layers: BrokerLayers<'_>,
-        image: &MetadataImage,
-        user: &str,
-        password: &Secret,
-    ) -> Result<Login, AuthError> {
+        image: &'a MetadataImage,
+        user: &'a str,
+        password: &'a Secret,
+    ) -> impl Future<Output = Result<Login, AuthError>> + Send + use<'a> {
         let listeners = sasl_listeners(layers).filter_map(|name| self.listener(&name, layers).ok());
         let is_listed = listeners.into_iter().any(|listener| listener.lists(user, password));
-        if is_listed {
-            return Ok(Login::user(user));
+        async move {
+            if is_listed {
+                return Ok(Login::user(user));
+            }
+            Passwords::ScramStore.verify(image, user, password).await
         }
-        Passwords::ScramStore.verify(image, user, password).await
     }
 
     /// Checks an OAuth token outside of SASL, with the settings of any listener that has
-    /// OAUTHBEARER.
+    /// OAUTHBEARER. The future does not hold `layers` either.
     ///
     /// # Errors
     /// If none accepts it.
-    #[allow(dead_code)]
-    pub(crate) async fn verify_bearer(
+    pub(crate) fn verify_bearer<'a>(
         &self,
         layers: BrokerLayers<'_>,
-        token: &str,
+        token: &'a str,
         now_ms: i64,
-    ) -> Result<Login, AuthError> {
+    ) -> impl Future<Output = Result<Login, AuthError>> + Send + use<'a> {
         let listeners: Vec<_> = sasl_listeners(layers)
             .filter_map(|name| self.listener(&name, layers).ok()?.oauth_bearer())
             .collect();
-        oauth::verify_with_any(&listeners, token, now_ms).await
+        async move { oauth::verify_with_any(&listeners, token, now_ms).await }
     }
 
     /// Counts a finished SASL exchange.

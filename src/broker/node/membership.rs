@@ -95,6 +95,9 @@ pub(super) async fn begin(
     };
     let started = start(None).await;
     let was_member = started.is_ok();
+    if matches!(started, Ok(_) | Err(quorum::StartError::NotBootstrapped)) {
+        seams.operator.security.loaded(started.as_ref().ok().map(Quorum::handle));
+    }
     let mut quorum: Quorum = match started {
         Err(quorum::StartError::NotBootstrapped) => {
             let home = &directories.home().log;

@@ -9,6 +9,7 @@
 
 mod dev;
 mod directories;
+mod endpoint;
 mod foreign;
 mod membership;
 mod operator;
@@ -273,6 +274,11 @@ impl Node {
         });
         let authenticator = authenticator.map_err(|error| StartError::Security(error.into()))?;
         let audit = Audit::default();
+        seams.operator.security.provide(endpoint::Services {
+            authenticator: authenticator.clone(),
+            audit: audit.clone(),
+            blocking: seams.log_io.clone(),
+        });
         let directories = directories::open(&config, &seams, &mut rng).await?;
         readiness::follow_directories(directories.logs(), &seams.readiness);
         let (cluster, quorum) =
@@ -299,6 +305,7 @@ impl Node {
         deciding.spawn(driver.run());
         membership::keep(&cluster, &handle, &seams.readiness, &stop, tasks);
         membership::caught_up(&handle).await;
+        seams.operator.security.caught_up(handle.clone());
 
         let image = handle.image();
         compare_min_isr(&config, &image);

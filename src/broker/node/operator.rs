@@ -1,16 +1,15 @@
-//! What operators ask of a node beside its figures: the cluster and its voters.
+//! The operator endpoint's routes for the cluster and its voters.
 //!
-//! | request | answer |
+//! | Request | Response |
 //! |---|---|
-//! | `GET /cluster` | how this node stands: whether it takes part, and where the leader is |
-//! | `GET /cluster/status` | the same, with the metrics of each broker, any quorum problem and warnings |
-//! | `POST /cluster/bootstrap` `{"voters":[1,2,3]}` | founds the cluster |
-//! | `GET /quorum` | the quorum as its leader sees it |
-//! | `POST /quorum/voters` `{"change":"add","node":4}` | adds or removes a voter, or moves the leadership |
+//! | `GET /cluster` | This node's status: whether it is a member, and which node leads |
+//! | `GET /cluster/status` | The same, with each broker's metrics, any quorum problem and warnings |
+//! | `POST /cluster/bootstrap` `{"voters":[1,2,3]}` | Bootstraps the cluster |
+//! | `GET /quorum` | The quorum as its leader sees it |
+//! | `POST /quorum/voters` `{"change":"add","node":4}` | Adds or removes a voter, or transfers the leadership |
 //!
-//! What goes wrong is `{"error": …}` with 409 where it was refused, 503 where nobody could say. A
-//! body must be declared as JSON, so that no web page that an operator looks at can send one
-//! unasked.
+//! An error is `{"error": …}`, with 409 for a rejected change and 503 if no leader responded. A body
+//! must be declared as JSON, so that a web page cannot send one even to an unsecured node.
 
 use std::{
     collections::BTreeSet,
@@ -19,29 +18,34 @@ use std::{
 };
 
 use axum::{
-    Json, Router,
+    Extension, Json,
     extract::{Query, State},
     http::StatusCode,
     response::{IntoResponse, Response},
-    routing::{get, post},
+    routing::MethodFilter,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::endpoint::{STARTING, SecurityState};
 use crate::{
     base::{DirectoryId, NodeId},
-    cluster::{Cluster, FoundingSummary, LeaderError, QuorumSummary, VotersChange, VotersError},
+    cluster::{Cluster, FoundingSummary, QuorumSummary, VotersChange, VotersError},
+    http::{Access, AuditNote, Guard, HttpError, Routes},
+    observability::http::Right,
 };
 
-/// How long the leader may take, unless the request says otherwise.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The longest that a request may ask for.
-const LONGEST: Duration = Duration::from_secs(3600);
+/// How long the leader may take if the request sets no timeout.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// What operators may ask of a node; filled in once the node knows who it is. Clones share it.
+/// The parts of a node that the operator endpoint uses, added as the node starts. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Operator(Arc<OnceLock<Cluster>>);
+pub struct Operator {
+    cluster: Arc<OnceLock<Cluster>>,
+    pub(super) security: SecurityState,
+}
 
 /// A change of the voters that an operator asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,102 +82,94 @@ pub struct BootstrapRequest {
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Patience {
+struct TimeoutQuery {
     timeout_ms: Option<u64>,
 }
 
 fn deadline(timeout_ms: Option<u64>) -> Instant {
-    Instant::now() + timeout_ms.map_or(PATIENCE, Duration::from_millis).min(LONGEST)
-}
-
-type Failure = (StatusCode, Json<serde_json::Value>);
-
-fn failure(status: StatusCode, error: &dyn std::error::Error) -> Failure {
-    (status, Json(json!({ "error": error.to_string() })))
-}
-
-fn leader_failure(error: &LeaderError) -> Failure {
-    failure(StatusCode::SERVICE_UNAVAILABLE, error)
+    Instant::now() + timeout_ms.map_or(DEFAULT_TIMEOUT, Duration::from_millis).min(MAX_TIMEOUT)
 }
 
 impl Operator {
     pub(super) fn serve(&self, cluster: Cluster) {
-        drop(self.0.set(cluster));
+        drop(self.cluster.set(cluster));
     }
 
-    /// The node's part in its cluster, once it knows who it is.
+    /// The node's part in its cluster, once the node knows its identity.
     #[must_use]
     pub fn cluster(&self) -> Option<Cluster> {
-        self.0.get().cloned()
+        self.cluster.get().cloned()
     }
 
-    fn ready(&self) -> Result<Cluster, Failure> {
-        self.cluster().ok_or_else(|| {
-            let error = json!({ "error": "the node is starting: try again in a moment" });
-            (StatusCode::SERVICE_UNAVAILABLE, Json(error))
-        })
+    fn ready(&self) -> Result<Cluster, HttpError> {
+        self.cluster().ok_or_else(|| HttpError::unavailable(STARTING))
     }
 
-    pub(super) fn routes(&self) -> Router {
-        Router::new()
-            .route("/cluster", get(standing))
-            .route("/cluster/status", get(status))
-            .route("/cluster/bootstrap", post(bootstrap))
-            .route("/quorum", get(describe))
-            .route("/quorum/voters", post(change_voters))
+    pub(super) fn add_routes<G: Guard<Right = Right>>(&self, routes: Routes<G, Self>) -> Routes<G> {
+        use Access::Needs;
+        routes
+            .route(MethodFilter::GET, "/cluster", Needs(Right::Read), summary)
+            .route(MethodFilter::GET, "/cluster/status", Needs(Right::Read), status)
+            .route(MethodFilter::POST, "/cluster/bootstrap", Needs(Right::Bootstrap), bootstrap)
+            .route(MethodFilter::GET, "/quorum", Needs(Right::Read), describe)
+            .route(MethodFilter::POST, "/quorum/voters", Needs(Right::ChangeVoters), change_voters)
             .with_state(self.clone())
     }
 }
 
-async fn standing(State(operator): State<Operator>) -> Result<Response, Failure> {
+async fn summary(State(operator): State<Operator>) -> Result<Response, HttpError> {
     let cluster = operator.ready()?;
     Ok(Json(cluster.summary()).into_response())
 }
 
 async fn status(
     State(operator): State<Operator>,
-    Query(patience): Query<Patience>,
-) -> Result<Response, Failure> {
+    Query(query): Query<TimeoutQuery>,
+) -> Result<Response, HttpError> {
     let cluster = operator.ready()?;
-    Ok(Json(cluster.status(deadline(patience.timeout_ms)).await).into_response())
+    Ok(Json(cluster.status(deadline(query.timeout_ms)).await).into_response())
 }
 
 async fn bootstrap(
     State(operator): State<Operator>,
+    Extension(note): Extension<AuditNote>,
     Json(request): Json<BootstrapRequest>,
-) -> Result<Response, Failure> {
+) -> Result<Response, HttpError> {
+    note.set(format!("bootstrap with the voters {:?}", Vec::from_iter(&request.voters)));
     let voters = request.voters.into_iter().map(NodeId).collect();
     let founded = operator.ready()?.bootstrap(&voters).await;
-    let founded = founded.map_err(|error| failure(StatusCode::CONFLICT, &error))?;
+    let founded = founded.map_err(|error| HttpError::new(StatusCode::CONFLICT, error))?;
     Ok(Json(FoundingSummary::from(founded)).into_response())
 }
 
 async fn describe(
     State(operator): State<Operator>,
-    Query(patience): Query<Patience>,
-) -> Result<Response, Failure> {
+    Query(query): Query<TimeoutQuery>,
+) -> Result<Response, HttpError> {
     let cluster = operator.ready()?;
-    let described = cluster.describe(deadline(patience.timeout_ms)).await;
-    let described = described.map_err(|error| leader_failure(&error))?;
+    let described = cluster.describe(deadline(query.timeout_ms)).await;
+    let described = described.map_err(HttpError::unavailable)?;
     Ok(Json(QuorumSummary::from(&described)).into_response())
 }
 
 async fn change_voters(
     State(operator): State<Operator>,
+    Extension(note): Extension<AuditNote>,
     Json(request): Json<VotersRequest>,
-) -> Result<Response, Failure> {
+) -> Result<Response, HttpError> {
     let directory = request.directory.as_deref().map(str::parse::<DirectoryId>).transpose();
-    let directory = directory.map_err(|error| failure(StatusCode::BAD_REQUEST, &error))?;
-    let change = match request.change {
-        VotersChangeRequest::Add => VotersChange::Add,
-        VotersChangeRequest::Remove => VotersChange::Remove,
-        VotersChangeRequest::Lead => VotersChange::Lead,
+    let directory = directory.map_err(|error| HttpError::new(StatusCode::BAD_REQUEST, error))?;
+    let (change, description) = match request.change {
+        VotersChangeRequest::Add => (VotersChange::Add, "add voter"),
+        VotersChangeRequest::Remove => (VotersChange::Remove, "remove voter"),
+        VotersChangeRequest::Lead => (VotersChange::Lead, "transfer the leadership to voter"),
     };
+    note.set(format!("{description} {}", request.node));
     let (cluster, node) = (operator.ready()?, NodeId(request.node));
     let deadline = deadline(request.timeout_ms);
     match cluster.change_voters(change, node, directory, deadline).await {
         Ok(()) => Ok(Json(json!({})).into_response()),
-        Err(error @ VotersError::Refused(_)) => Err(failure(StatusCode::CONFLICT, &error)),
-        Err(VotersError::Leader(error)) => Err(leader_failure(&error)),
+        Err(error @ VotersError::Refused(_)) => Err(HttpError::new(StatusCode::CONFLICT, error)),
+        Err(VotersError::Leader(error)) => Err(HttpError::unavailable(error)),
     }
 }

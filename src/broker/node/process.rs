@@ -9,16 +9,12 @@ use std::{
 
 use futures::FutureExt as _;
 use rand::{TryRng, rngs::SysRng};
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    sync::oneshot,
-    task::JoinHandle,
-};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
 use super::{
     Beginning, ClusterSeams, Node, NodeFailure, Operator, READINESS, Seams, StartError,
-    readiness::RECOVERY,
+    endpoint::Endpoint, readiness::RECOVERY,
 };
 use crate::{
     base::{Blocking, SystemClock, host_port},
@@ -27,7 +23,7 @@ use crate::{
     log::{Dir, StdDir},
     metadata::Release,
     net::{Listener as _, SocketBuffers, TcpListener},
-    observability::{LogLevel, Readiness, Registry, http, logging, process_metrics},
+    observability::{LogLevel, Readiness, Registry, logging, process_metrics},
     quorum::{Fatal, FatalHook, RocksStore, StoreError},
     transport::{Socket, SystemResolver},
 };
@@ -180,8 +176,7 @@ async fn serve(
     let (registry, readiness) = (Registry::new(), Readiness::new(READINESS));
     registry.on_render(Box::new(process_metrics));
     let operator = Operator::default();
-    let (stop_operators, operators) =
-        operators(&config, &registry, &readiness, &operator, log_level)?;
+    let endpoint = Endpoint::start(&config, &registry, &readiness, &operator, log_level)?;
     let mut seams = seams(&config, registry, readiness.clone(), operator, beginning)?;
     if let Some(tls) = &config.cluster_tls {
         seams.cluster = Some(cluster_seams(&config, tls, &seams, hangup)?);
@@ -214,10 +209,9 @@ async fn serve(
             Err(ProcessError::Failed(failure))
         }
     };
-    // The last to go, so that the stop can be watched.
-    drop(stop_operators);
-    if let Some(operators) = operators {
-        let _ = operators.await;
+    // Last, so that operators can watch the shutdown.
+    if let Some(endpoint) = endpoint {
+        endpoint.stop().await;
     }
     stopped
 }
@@ -230,35 +224,6 @@ async fn give_up_start(signal: impl Future<Output = ()>, readiness: &Readiness) 
     {
         tokio::time::sleep(FINISH_START_MAX).await;
     }
-}
-
-/// Serves health, readiness and metrics from before the node's start until its end.
-fn operators(
-    config: &NodeConfig,
-    registry: &Registry,
-    readiness: &Readiness,
-    operator: &Operator,
-    log_level: LogLevel,
-) -> Result<(oneshot::Sender<()>, Option<JoinHandle<()>>), ProcessError> {
-    let (stop, stopped) = oneshot::channel();
-    let Some(address) = &config.http_listener else { return Ok((stop, None)) };
-    let listener = TcpListener::reserve_host(&address.host, address.port, SocketBuffers::default())
-        .and_then(|mut listener| listener.open().map(|()| listener))
-        .map_err(|source| ProcessError::Bind { address: address.to_string(), source })?;
-    let sources = http::Sources {
-        registry: registry.clone(),
-        readiness: readiness.clone(),
-        routes: operator.routes(),
-        log_level: Some(log_level),
-    };
-    // Ends when the sender is dropped.
-    let serving = http::serve(listener, sources, async { drop(stopped.await) });
-    let task = tokio::spawn(async move {
-        if let Err(error) = serving.await {
-            warn!(%error, "cannot serve health and metrics");
-        }
-    });
-    Ok((stop, Some(task)))
 }
 
 /// Reserves the ports of the client listeners in the file.

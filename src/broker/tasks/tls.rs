@@ -154,7 +154,7 @@ impl TlsListeners {
             for (listener, expires_ms) in &*expiries_ms.lock() {
                 render.gauge(
                     "ottla_tls_certificate_expiry_timestamp_seconds",
-                    "Expiry time of a client listener's certificate chain, in Unix seconds.",
+                    "Expiry time of a listener's certificate chain, in Unix seconds.",
                     &[("listener", listener.as_str())],
                     *expires_ms as f64 / 1000.0,
                 );

@@ -90,6 +90,9 @@ pub(super) fn is_unused_in_file(layers: BrokerLayers<'_>, name: &str) -> bool {
         authorizer::SUPER_USERS | authorizer::ALLOW_IF_NO_ACL => {
             layers.file.value(authorizer::CLASS).is_none_or(|class| class.trim().is_empty())
         }
+        _ if super::http::uses_tls_key(layers.file, name) => {
+            matches!(audit_setting(Scope::Broker, name, text), Some(Ignored::Unused(_)))
+        }
         "log.dir" => layers.file.value("log.dirs").is_some(),
         _ => {
             matches!(audit_setting(Scope::Broker, name, text), Some(Ignored::Unused(_)))

@@ -25,6 +25,7 @@ mod definition;
 mod describe;
 mod fields;
 mod host_name;
+mod http;
 mod keys;
 mod layers;
 mod listener;
@@ -53,6 +54,8 @@ pub use describe::{
     Entry, Synonym, describe_broker, describe_client_metrics, describe_cluster_default,
     describe_group, describe_topic,
 };
+#[doc(hidden)]
+pub use http::{HTTP_LISTENER, HttpTlsDisabled};
 pub use keys::{broker_synonyms, canonical_name, definition, definitions, nearest};
 pub use layers::{BrokerLayers, Found, Layer, Source, TopicLayers};
 #[doc(hidden)]

@@ -15,6 +15,8 @@ pub(super) const KEYS_IN_EFFECT: &[&str] = &[
     authentication::LOGIN_TIMEOUT,
     authentication::SUPERUSER_NAME,
     authentication::SUPERUSER_PASSWORD_FILE,
+    super::http::ANONYMOUS_METRICS,
+    super::http::TLS_ENABLE,
     "connections.max.reauth.ms",
     "delegation.token.expiry.check.interval.ms",
     "delegation.token.expiry.time.ms",

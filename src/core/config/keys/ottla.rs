@@ -56,6 +56,11 @@ definitions! {
         "PEM file with this node's private key";
     "ottla.http.listener": String = Some("127.0.0.1:9644"), Any, High, ReadOnly,
         "Listen address for health, readiness and metrics, as HOST:PORT; empty disables it";
+    "ottla.http.metrics.anonymous": Boolean = Some("false"), Any, Medium, ReadOnly,
+        "Serve /metrics without credentials or ACLs on a secured node";
+    "ottla.http.tls.enable": Boolean = Some("false"), Any, High, ReadOnly,
+        "Serve HTTPS on ottla.http.listener, with the file's ssl.* keys; the prefix \
+         listener.name.ottla_http. overrides them";
     "ottla.log.dir.replacement.grace.ms": Long = Some("600000"), at_least(-1), Medium, ClusterWide,
         "Time after a log directory fails before its replicas are re-created in another one; -1 \
          for never";

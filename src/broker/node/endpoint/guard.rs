@@ -1,0 +1,295 @@
+//! Access control for the operator endpoint, with the users and ACLs of the client listeners.
+//!
+//! | The node has | A request needs |
+//! |---|---|
+//! | Only plaintext listeners and no authorizer | Nothing |
+//! | Only plaintext listeners and an authorizer | The right; without credentials it is anonymous |
+//! | A secured listener | Credentials, and the right if there is an authorizer |
+//!
+//! Missing metadata never allows more: until the node has a complete image, only the users and
+//! superusers of its file count.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Once},
+    time::Duration,
+};
+
+use metrics::{Counter, counter, describe_counter};
+use tracing::warn;
+
+use super::{STARTING, SecurityState, Services, password_cache::PasswordCache, state::Stage};
+use crate::{
+    audit::{self, Kind},
+    auth::AuthError,
+    base::{Clock as _, SystemClock},
+    config::{HTTP_LISTENER, Listener, ListenerSet, NodeConfig, SecurityProtocol},
+    http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
+    metadata::{ConfigResource, MetadataImage},
+    observability::http::Right,
+    security::{
+        Operation, Principal, Resource, Secret,
+        acl::{Authorizer, Verdict},
+        scram::ScramHash,
+    },
+};
+
+/// How long a request waits for a starting node.
+const START_WAIT: Duration = Duration::from_secs(5);
+const NO_METADATA: &str = "this node has no cluster metadata yet";
+
+pub(super) struct NodeGuard {
+    config: Arc<NodeConfig>,
+    authorizer: Option<Authorizer>,
+    state: SecurityState,
+    passwords: PasswordCache,
+    /// Present if other hosts can reach the endpoint and it has no TLS.
+    plaintext_warning: Option<Once>,
+    failed_logins: Counter,
+    denials: Counter,
+}
+
+/// The dynamic settings of this broker, and the defaults for all brokers.
+type Overrides = [BTreeMap<String, String>; 2];
+
+impl NodeGuard {
+    /// Its metrics use the current recorder.
+    pub(super) fn new(
+        config: Arc<NodeConfig>,
+        state: SecurityState,
+        exposes_credentials: bool,
+    ) -> Self {
+        describe_counter!(
+            "ottla_http_rejections_total",
+            "Requests that the operator endpoint rejected, by reason."
+        );
+        let rejections =
+            |reason: &'static str| counter!("ottla_http_rejections_total", "reason" => reason);
+        let guard = Self {
+            authorizer: config.authorizer(),
+            config,
+            state,
+            passwords: PasswordCache::new(),
+            plaintext_warning: exposes_credentials.then(Once::new),
+            failed_logins: rejections("login"),
+            denials: rejections("denied"),
+        };
+        if guard.current_policy() == Policy::Authenticated {
+            guard.warn_of_plaintext();
+        }
+        guard
+    }
+
+    fn current_policy(&self) -> Policy {
+        let is_secured = |listeners: &[Listener]| {
+            listeners.iter().any(|one| one.protocol != SecurityProtocol::Plaintext)
+        };
+        let is_secured_dynamically = || {
+            let [broker, cluster_default] = self.overrides(&self.state.metadata().1);
+            let resolved = ListenerSet::resolve(self.config.layers(&broker, &cluster_default));
+            !resolved.is_ok_and(|set| !is_secured(&set.listeners))
+        };
+        // The file's listeners always count, because they serve if the dynamic ones cannot open.
+        if is_secured(&self.config.listeners) || is_secured_dynamically() {
+            Policy::Authenticated
+        } else if self.authorizer.is_some() {
+            Policy::Authorized
+        } else {
+            Policy::Open
+        }
+    }
+
+    fn warn_of_plaintext(&self) {
+        let Some(once) = &self.plaintext_warning else { return };
+        once.call_once(|| {
+            warn!(
+                "passwords and tokens for ottla.http.listener cross the network in plain text; set \
+                 ottla.http.tls.enable=true, or listen on a loopback address"
+            );
+        });
+    }
+
+    fn overrides(&self, image: &MetadataImage) -> Overrides {
+        [ConfigResource::broker(self.config.node_id), ConfigResource::all_brokers()]
+            .map(|resource| image.config_map(&resource))
+    }
+
+    /// The stage, and the image with the users and ACLs that count in it.
+    fn trusted_metadata(&self) -> (Stage, Arc<MetadataImage>) {
+        let (stage, image) = self.state.metadata();
+        (stage, if stage < Stage::Stored { Arc::default() } else { image })
+    }
+
+    async fn verify_password(
+        &self,
+        services: &Services,
+        image: &MetadataImage,
+        user: &str,
+        password: &Secret,
+    ) -> Result<Principal, AuthError> {
+        let is_pending_superuser = self.config.bootstrap_superuser_name() == Some(user)
+            && !image.has_scram_user(user)
+            && !image.has_bootstrapped_superuser(user);
+        let mut file_error = None;
+        if is_pending_superuser {
+            let config = Arc::clone(&self.config);
+            let read = services.blocking.run(move || config.bootstrap_superuser()).await;
+            match read.map_err(AuthError::new)? {
+                Ok(Some(first)) if first.password == *password => return Ok(Principal::user(user)),
+                Ok(_) => file_error = Some("the password is not the one in its file".to_owned()),
+                Err(error) => file_error = Some(error.to_string()),
+            }
+        }
+
+        let overrides = self.overrides(image);
+        let stored = ScramHash::ALL.map(|hash| image.scram_credential(user, hash));
+        let keys = stored.map(|one| one.map_or(&[][..], |credential| &credential.stored_key[..]));
+        let mut inputs = keys.to_vec();
+        for layer in &overrides {
+            // The JAAS users can be set dynamically. No key is empty, so this separates the layers.
+            inputs.push(&[]);
+            inputs.extend(layer.iter().flat_map(|(key, value)| [key.as_bytes(), value.as_bytes()]));
+        }
+        let verification = async {
+            let layers = || self.config.layers(&overrides[0], &overrides[1]);
+            let login = services.authenticator.verify_password(layers(), image, user, password);
+            login.await.map(drop)
+        };
+        match (self.passwords.verify(user, password, &inputs, verification).await, file_error) {
+            (Ok(()), _) => Ok(Principal::user(user)),
+            (Err(_), Some(cause)) => Err(AuthError::bad_credentials(user, cause)),
+            (Err(error), None) => Err(error),
+        }
+    }
+
+    async fn verify_bearer(
+        &self,
+        services: &Services,
+        image: &MetadataImage,
+        token: &Secret,
+    ) -> Result<Principal, AuthError> {
+        let [broker, cluster_default] = self.overrides(image);
+        let layers = || self.config.layers(&broker, &cluster_default);
+        let login =
+            services.authenticator.verify_bearer(layers(), token.expose(), SystemClock.wall_ms());
+        Ok(login.await?.principal)
+    }
+}
+
+impl Guard for NodeGuard {
+    type Right = Right;
+
+    async fn policy(&self, right: Right) -> Result<Policy, HttpError> {
+        if right == Right::ReadMetrics && self.config.http_allows_anonymous_metrics() {
+            return Ok(Policy::Open);
+        }
+        // The store may hold a secured listener, users and ACLs.
+        if !self.state.reaches(Stage::Incomplete, START_WAIT).await {
+            return Err(HttpError::unavailable(STARTING));
+        }
+        if right == Right::ChangeVoters && self.current_policy() != Policy::Open {
+            // `authorize` reports a timeout, but only to a caller that has the right.
+            self.state.reaches(Stage::CaughtUp, START_WAIT).await;
+        }
+        let policy = self.current_policy();
+        if policy == Policy::Authenticated {
+            self.warn_of_plaintext();
+        }
+        Ok(policy)
+    }
+
+    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
+        self.warn_of_plaintext();
+        let (stage, image) = self.trusted_metadata();
+        let verified = match (self.state.services(), credentials) {
+            (None, _) => Err(AuthError::new(STARTING)),
+            (Some(services), Credentials::Basic { user, password }) => {
+                self.verify_password(services, &image, user, password).await
+            }
+            (Some(services), Credentials::Bearer(token)) => {
+                self.verify_bearer(services, &image, token).await
+            }
+        };
+        verified.map_err(|error| {
+            let message = if stage < Stage::Stored {
+                format!("{error}; {NO_METADATA}, so it knows only the users in its config file")
+            } else {
+                error.to_string()
+            };
+            LoginError { message, cause: error.cause().to_owned() }
+        })
+    }
+
+    fn authorize(&self, caller: &Caller, right: Right) -> Result<(), HttpError> {
+        let (stage, image) = self.trusted_metadata();
+        if let Some(authorizer) = &self.authorizer {
+            let (principal, operation) = (&caller.principal, operation(right));
+            let address = Some(caller.address.ip());
+            let verdict =
+                authorizer.decide(image.acls(), principal, address, operation, Resource::CLUSTER);
+            // An ACL that is not loaded yet must not count as one that does not exist.
+            if stage < Stage::Stored && verdict != Verdict::SuperUser {
+                return Err(HttpError::forbidden(format!(
+                    "{principal} needs {operation} on the cluster, and {NO_METADATA}, so only \
+                     super.users and ottla.bootstrap.superuser.name have that right"
+                )));
+            }
+            if !verdict.is_allowed() {
+                let message = format!("{principal} needs an ACL for {operation} on the cluster");
+                return Err(HttpError::forbidden(message));
+            }
+        }
+        // The leader trusts this node's decision, and the caller may have lost its password or its
+        // right while this node was offline.
+        if right == Right::ChangeVoters && stage < Stage::CaughtUp {
+            return Err(HttpError::unavailable(
+                "this node has not caught up with a quorum leader since it started: see /readyz, or \
+                 use another node",
+            ));
+        }
+        Ok(())
+    }
+
+    fn audit(&self, event: Event) {
+        let Event { outcome, principal, address, action, detail } = event;
+        let kind = match outcome {
+            Outcome::LoginFailed => {
+                self.failed_logins.increment(1);
+                Kind::Login
+            }
+            Outcome::Denied => {
+                self.denials.increment(1);
+                Kind::Denial
+            }
+            Outcome::Changed | Outcome::ChangeFailed => Kind::Change,
+        };
+        let Some(services) = self.state.services() else { return };
+        services.audit.record(audit::Event {
+            kind,
+            succeeded: outcome == Outcome::Changed,
+            principal,
+            address,
+            listener: HTTP_LISTENER.into(),
+            action,
+            resource: if kind == Kind::Login {
+                String::new()
+            } else {
+                Resource::CLUSTER.to_string()
+            },
+            detail,
+        });
+    }
+
+    fn failure_delay(&self) -> Duration {
+        self.config.failed_login_delay()
+    }
+}
+
+/// The operation on the cluster that grants a right.
+const fn operation(right: Right) -> Operation {
+    match right {
+        Right::Read | Right::ReadMetrics => Operation::Describe,
+        Right::ChangeLogLevel => Operation::AlterConfigs,
+        Right::Bootstrap | Right::ChangeVoters => Operation::Alter,
+    }
+}

@@ -1,0 +1,106 @@
+//! The operator HTTP endpoint of a process: its listener, TLS and access control.
+//!
+//! It serves from before the node starts until after the node has stopped, so it reads the quorum's
+//! local image and never waits for a leader to decide who may read.
+
+mod guard;
+mod password_cache;
+mod state;
+
+use std::{io, sync::Arc};
+
+use axum::Router;
+use tokio::{sync::oneshot, task::JoinHandle};
+use tracing::warn;
+
+use super::{Operator, ProcessError};
+use crate::{
+    base::Blocking,
+    config::{HTTP_LISTENER, NodeConfig},
+    http::{Server, Tls},
+    net::{Listener as _, SocketBuffers, TcpListener},
+    observability::{LogLevel, Readiness, Registry, http},
+};
+use guard::NodeGuard;
+pub(super) use state::{SecurityState, Services};
+
+pub(super) const STARTING: &str = "the node is starting: try again in a moment";
+
+/// A running endpoint.
+pub(super) struct Endpoint {
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl Endpoint {
+    /// Binds `ottla.http.listener` and serves it. Returns `None` if that key is empty.
+    pub(super) fn start(
+        config: &Arc<NodeConfig>,
+        registry: &Registry,
+        readiness: &Readiness,
+        operator: &Operator,
+        log_level: LogLevel,
+    ) -> Result<Option<Self>, ProcessError> {
+        let Some(address) = &config.http_listener else { return Ok(None) };
+        let tls = start_tls(config, registry).map_err(|source| ProcessError::System {
+            what: "set up TLS for ottla.http.listener",
+            source,
+        })?;
+        let bind = || -> io::Result<_> {
+            let mut listener =
+                TcpListener::reserve_host(&address.host, address.port, SocketBuffers::default())?;
+            listener.open()?;
+            Ok((listener.local_addr()?, listener))
+        };
+        let (bound, listener) =
+            bind().map_err(|source| ProcessError::Bind { address: address.to_string(), source })?;
+        let exposes_credentials = tls.is_none() && !bound.ip().to_canonical().is_loopback();
+        let guard = metrics::with_local_recorder(registry, || {
+            NodeGuard::new(Arc::clone(config), operator.security.clone(), exposes_credentials)
+        });
+        let sources = http::Sources {
+            registry: registry.clone(),
+            readiness: readiness.clone(),
+            routes: Router::new(),
+            log_level: Some(log_level),
+        };
+        let routes = operator.add_routes(http::routes(Arc::new(guard), sources));
+        let (stop, stopped) = oneshot::channel();
+        let server = Server { tls, ..Server::default() };
+        let serving = http::serve_routes(server, listener, routes, async { drop(stopped.await) });
+        let task = tokio::spawn(async move {
+            if let Err(error) = serving.await {
+                warn!(%error, "cannot serve health and metrics");
+            }
+        });
+        Ok(Some(Self { stop, task }))
+    }
+
+    /// Waits a few seconds for in-flight requests.
+    pub(super) async fn stop(self) {
+        drop(self.stop);
+        let _ = self.task.await;
+    }
+}
+
+/// Loads the TLS files, if TLS is enabled, and watches them until the runtime stops.
+fn start_tls(config: &NodeConfig, registry: &Registry) -> io::Result<Option<Tls>> {
+    let invalid = |cause: String| io::Error::new(io::ErrorKind::InvalidInput, cause);
+    let properties = config.http_tls_properties().map_err(|error| invalid(error.to_string()))?;
+    let Some(properties) = properties else { return Ok(None) };
+    let tls = Tls::load(properties).map_err(|error| invalid(error.to_string()))?;
+    // Its own thread, so that a hung log disk does not delay a renewal.
+    tokio::spawn(tls.clone().watch(Blocking::threads("ottla-http-tls", 1, 1)?));
+    let reported = tls.clone();
+    registry.on_render(Box::new(move |render| {
+        if let Some(expiry_seconds) = reported.expiry_seconds() {
+            render.gauge(
+                "ottla_tls_certificate_expiry_timestamp_seconds",
+                "Expiry time of a listener's certificate chain, in Unix seconds.",
+                &[("listener", HTTP_LISTENER)],
+                expiry_seconds as f64,
+            );
+        }
+    }));
+    Ok(Some(tls))
+}
