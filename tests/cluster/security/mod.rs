@@ -3,6 +3,7 @@
 mod acls;
 mod client;
 mod every_api;
+mod http;
 mod oauth;
 mod quotas;
 mod requests;

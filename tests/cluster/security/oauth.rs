@@ -53,13 +53,13 @@ fn claims(changes: &Value) -> Value {
 }
 
 /// An ES256 signing key.
-struct Key {
+pub(super) struct Key {
     id: Option<&'static str>,
     pair: EcdsaKeyPair,
 }
 
 impl Key {
-    fn new(id: &'static str) -> Self {
+    pub(super) fn new(id: &'static str) -> Self {
         let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
         let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap();
@@ -70,7 +70,7 @@ impl Key {
         self.token_with(&json!({}))
     }
 
-    fn token_with(&self, changes: &Value) -> String {
+    pub(super) fn token_with(&self, changes: &Value) -> String {
         self.sign("ES256", changes)
     }
 
@@ -82,7 +82,7 @@ impl Key {
     }
 }
 
-fn jwks(keys: &[&Key]) -> String {
+pub(super) fn jwks(keys: &[&Key]) -> String {
     let jwk = |key: &&Key| {
         let (x, y) = key.pair.public_key().as_ref()[1..].split_at(32);
         json!({"kty": "EC", "crv": "P-256", "kid": key.id, "x": encode(x), "y": encode(y)})
