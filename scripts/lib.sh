@@ -204,6 +204,17 @@ need_node_clients() {
   export NODE_PATH=$npm/node_modules KAFKAJS_NO_PARTITIONER_WARNING=1
 }
 
+# Installs an OpenID Connect issuer and sets OIDC_PROVIDER to its package. Version 9 needs Node.js 22.
+need_oidc_provider() {
+  local version=8.8.1
+  local prefix=$CACHE/oidc-provider-$version
+  export OIDC_PROVIDER=$prefix/node_modules/oidc-provider
+  have_node || return 1
+  # npm writes this file last.
+  [ -f "$prefix/package-lock.json" ] ||
+    npm install --silent --no-audit --no-fund --prefix "$prefix" "oidc-provider@$version"
+}
+
 # Kafka's jars; KAFKA_LIB is where they lie. OTTLA_KAFKA_LIB names ones that are there already.
 need_kafka_jars() {
   KAFKA_LIB=${OTTLA_KAFKA_LIB:-$CACHE/kafka-$KAFKA_VERSION}

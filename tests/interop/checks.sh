@@ -6,12 +6,12 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 passed=0 failed=0
 
-# check NAME FUNCTION: runs a function in a shell of its own and counts what came of it.
+# check NAME FUNCTION [ARGUMENT…]: runs a function in a subshell and counts its outcome.
 check() {
-  local name=$1 function=$2
+  local name=$1
   # Not as a condition, in which -e would not count.
   set +e
-  (set -euo pipefail; "$function") >"$work/out" 2>&1
+  (set -euo pipefail; "${@:2}") >"$work/out" 2>&1
   local status=$?
   set -e
   if [ "$status" = 0 ]; then
