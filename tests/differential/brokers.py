@@ -34,7 +34,8 @@ COMMON = {
 class Profile:
     """The settings of a pair of nodes. Each profile costs one start of Kafka.
 
-    In a value, `{dir}` is the node's own directory and `{port}` its client port.
+    In a value, `{dir}` is the node's own directory and `{port}` its client port. `{sasl_port}` is a
+    second port, for a SASL listener.
     """
 
     name: str
@@ -73,15 +74,14 @@ class Broker:
     process: subprocess.Popen[bytes] | None = None
     # The versions of each API that the broker advertises.
     versions: dict[str, range] = field(default_factory=dict)
+    sasl_port: int = field(default_factory=lambda: free_port())
 
     def settings(self, *layers: dict[str, str]) -> dict[str, str]:
         merged = {"log.dirs": "{dir}/data", "listeners": f"PLAINTEXT://{HOST}:{{port}}", **COMMON}
         for layer in layers:
             merged |= layer
-        return {
-            key: value.replace("{dir}", str(self.directory)).replace("{port}", str(self.port))
-            for key, value in merged.items()
-        }
+        places = {"dir": self.directory, "port": self.port, "sasl_port": self.sasl_port}
+        return {key: value.format_map(places) for key, value in merged.items()}
 
     def spawn(self, *command: str | Path) -> subprocess.Popen[bytes]:
         with (self.directory / "output.log").open("ab") as log:
@@ -136,6 +136,22 @@ def kafka(profile: Profile, directory: Path, lib: Path) -> Iterator[Broker]:
         yield broker
 
 
+def _add_superuser(settings: dict[str, str], directory: Path) -> Path:
+    """Configures the principal that bootstraps a secured node. Returns its client settings."""
+    # The name belongs to no case, so it is left out of the listings that are compared.
+    name, password = "case-superuser", "bootstrap-password"
+    secret, client = directory / "password", directory / "superuser.properties"
+    secret.touch(0o600)
+    secret.write_text(password)
+    settings |= {"ottla.bootstrap.superuser.name": name, "ottla.bootstrap.superuser.password.file": str(secret)}
+    module = "org.apache.kafka.common.security.scram.ScramLoginModule"
+    client.write_text(
+        "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-512\n"
+        f'sasl.jaas.config={module} required username="{name}" password="{password}";\n'
+    )
+    return client
+
+
 @contextmanager
 def ottla(profile: Profile, directory: Path, binary: Path) -> Iterator[Broker]:
     directory.mkdir(parents=True)
@@ -143,10 +159,12 @@ def ottla(profile: Profile, directory: Path, binary: Path) -> Iterator[Broker]:
     http = f"{HOST}:{free_port()}"
     own = {"ottla.http.listener": http, "ottla.cluster.listener": f"{HOST}:{free_port(socket.SOCK_DGRAM)}"}
     settings = broker.settings(own, profile.settings, profile.ottla_only)
+    bootstrap = [binary, "cluster", "bootstrap", "--http", http, "--voters", str(NODE_ID)]
+    if "SASL" in settings["listeners"]:
+        bootstrap += ["--command-config", _add_superuser(settings, directory)]
     config = directory / "ottla.toml"
     config.write_text("".join(f'"{key}" = {json.dumps(value)}\n' for key, value in settings.items()))
     with _running(broker, binary, "server", "--config", config):
         # The command fails until the node listens.
-        bootstrap = [binary, "cluster", "bootstrap", "--http", http, "--voters", str(NODE_ID)]
         wait_until("Ottla is bootstrapped", lambda: broker.require_running() or broker.spawn(*bootstrap).wait() == 0)
         yield broker

@@ -21,12 +21,17 @@ IDS = {
     "leader": "member",
     "producer_id": "producer",
     "session_id": "session",
+    "token_id": "token",
+    "hmac": "hmac",
 }
 TEXTS = {"error_message", "batch_index_error_message"}
 TIMESTAMPS = {"timestamp", "base_timestamp", "max_timestamp", "last_timestamp", "log_append_time_ms"}
+# Times in a delegation token, which are compared in whole hours from the start of the run.
+TOKEN_TIMES = {f"{kind}_timestamp{unit}" for kind in ("issue", "expiry", "max") for unit in ("", "_ms")}
 READINGS = {
     "ApiVersions": {"finalized_features_epoch"},
     "DescribeLogDirs": {"total_bytes", "usable_bytes"},
+    "SaslAuthenticate": {"session_lifetime_ms"},
     "DescribeQuorum": {
         "leader_epoch",
         "high_watermark",
@@ -39,6 +44,12 @@ READINGS = {
 # The fields that identify an array element. The first group that is present applies.
 KEYS = [
     ("resource_type", "resource_name"),
+    ("token_id",),
+    ("principal_type", "principal_name"),
+    ("entity",),
+    ("entity_type",),
+    ("user",),
+    ("mechanism",),
     ("name",),
     ("topic",),
     ("topic_name",),
@@ -72,8 +83,8 @@ NAMESPACE = "case-"
 class Normalizer:
     """Normalizes the responses of one broker in one run of a case."""
 
-    def __init__(self, prefix: str, directory: str, port: int) -> None:
-        self.prefix, self.port = prefix, port
+    def __init__(self, prefix: str, directory: str, port: int, sasl_port: int | None = None) -> None:
+        self.prefix, self.ports = prefix, {port: "{port}", sasl_port: "{sasl_port}"}
         self.substitutions = {prefix: "", directory: "{dir}", f":{port}": ":{port}"}
         self.aliases: dict[tuple[str, Any], Any] = {}
 
@@ -104,6 +115,8 @@ class Normalizer:
 
     def _array(self, api: str, name: str, values: list[Any], place: str) -> Any:
         values = [value for value in values if not self._is_foreign(value)]
+        if name == "mechanisms":
+            values.sort()
         if name in ORDERED.get(api, ()) or not all(isinstance(value, dict) for value in values):
             return [self._value(api, "", value, f"{place}/{index}") for index, value in enumerate(values)]
         entries = []
@@ -119,11 +132,15 @@ class Normalizer:
         return keyed
 
     def _is_foreign(self, element: Any) -> bool:
-        """Whether an element of a listing is a topic or a group of another case."""
+        """Whether an element of a listing is a topic, group or user of another case."""
         if not isinstance(element, dict):
             return False
-        name = element.get("name") or element.get("topic") or element.get("group_id") or ""
+        name = next(filter(None, map(element.get, ("name", "topic", "group_id", "user", "principal_name"))), "")
         return name.startswith(NAMESPACE) and not name.startswith(self.prefix)
+
+    def _entity(self, part: Message) -> str:
+        name = part["entity_name"]
+        return f"{part['entity_type']}={'<default>' if name is None else name.replace(self.prefix, '')}"
 
     def _scalar(self, api: str, name: str, value: Any, place: str) -> Any:
         if value is None:
@@ -134,9 +151,13 @@ class Normalizer:
             return "<positive>" if value > 0 else value
         if name == "documentation":
             return "<text>"
-        if name == "port" and value == self.port:
-            return "{port}"
-        if name in IDS and value not in (NO_UUID, "", -1) and (name, value) != ("session_id", 0):
+        if name == "port" and value in self.ports:
+            return self.ports[value]
+        if name == "entity":
+            return ",".join(sorted(self._entity(part) for part in value))
+        if name in TOKEN_TIMES and value >= batches.STARTED_MS:
+            return f"<in {(value - batches.STARTED_MS) // 3_600_000} h>"
+        if name in IDS and value not in (NO_UUID, "", b"", -1) and (name, value) != ("session_id", 0):
             return self.aliases.setdefault((IDS[name], value), f"<{IDS[name]}: {place}>")
         # Cases use timestamps before the start of the run, or more than half an hour after it.
         if name in TIMESTAMPS and 0 <= value - batches.STARTED_MS < 1_800_000:

@@ -18,15 +18,20 @@ TIMEOUT_MS = 60_000
 CLOSED = {"connection": "closed"}
 # Kafka responds to these before its broker has applied the change.
 METADATA_WRITES = {
+    "AlterClientQuotas",
     "AlterConfigs",
     "AlterPartitionReassignments",
+    "AlterUserScramCredentials",
     "CreateAcls",
+    "CreateDelegationToken",
     "CreatePartitions",
     "CreateTopics",
     "DeleteAcls",
     "DeleteTopics",
     "ElectLeaders",
+    "ExpireDelegationToken",
     "IncrementalAlterConfigs",
+    "RenewDelegationToken",
     "UpdateFeatures",
 }
 BARRIER_TOPIC = NAMESPACE + "barrier"
@@ -135,7 +140,7 @@ class Session:
     ) -> None:
         self.broker, self.apis, self.versions = broker, apis, versions
         self.api, self.version, self.prefix = api, version, prefix
-        self.normalizer = Normalizer(prefix, str(broker.directory), broker.port)
+        self.normalizer = Normalizer(prefix, str(broker.directory), broker.port, broker.sasl_port)
         self.transcript: dict[str, Message] = {}
         # The request fields that compared requests have set, by API and version.
         self.coverage: dict[tuple[str, int], set[str]] = {}
@@ -148,8 +153,9 @@ class Session:
         for connection in self.connections:
             connection.close()
 
-    def connect(self, client_id: str | None = "differential", source: str = HOST) -> Connection:
-        self.connections.append(Connection(self.broker.port, client_id, source))
+    def connect(self, client_id: str | None = "differential", source: str = HOST, sasl: bool = False) -> Connection:
+        port = self.broker.sasl_port if sasl else self.broker.port
+        self.connections.append(Connection(port, client_id, source))
         return self.connections[-1]
 
     def name(self, suffix: str) -> str:

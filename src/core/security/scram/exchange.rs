@@ -126,7 +126,8 @@ impl ServerExchange {
         if binding != self.first.header.as_bytes() {
             return Err(ScramError::Malformed("its GS2 header has changed"));
         }
-        // librdkafka before 2.6.1 repeats its own nonce in front, and Kafka accepts that.
+        // Differs from Kafka: a prefix is accepted, because librdkafka before 2.6.1 repeats its own
+        // nonce there.
         if !field(fields.next(), "r=", "it has no nonce")?.ends_with(&self.nonce) {
             return Err(ScramError::Nonce);
         }
