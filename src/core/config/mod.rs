@@ -18,6 +18,7 @@
 
 mod alter;
 mod audit;
+mod audit_log;
 mod authentication;
 mod authorizer;
 mod broker;
@@ -46,6 +47,8 @@ pub use alter::{
 };
 #[doc(hidden)]
 pub use audit::{Finding, Ignored, RACK_AWARE_SELECTOR, audit_broker, audit_setting};
+#[doc(hidden)]
+pub use audit_log::{AuditConfig, AuditDestination};
 #[doc(hidden)]
 pub use authentication::{Superuser, SuperuserError, read_password};
 pub use broker::BrokerConfig;

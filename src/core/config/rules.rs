@@ -75,6 +75,9 @@ pub enum Violation {
     /// An entry of `super.users` is not a principal.
     #[error("super.users: {0}, and separate the entries with semicolons")]
     SuperUser(String),
+    /// An entry of `ottla.audit.excluded.principals` is not a principal.
+    #[error("ottla.audit.excluded.principals: {0}, and separate the entries with semicolons")]
+    AuditExclusion(String),
     /// A security setting would be ignored.
     #[error("{key}: {consequence}. Remove this key, and run Ottla only on a trusted network")]
     Unenforced {

@@ -3,6 +3,7 @@
 //! Security fails closed: a node does not start with such a setting, and a dynamic change to one is
 //! rejected.
 
+use super::audit_log;
 use super::authentication;
 use super::authorizer::{self, STANDARD_AUTHORIZER};
 use super::definition::Scope;
@@ -60,6 +61,8 @@ const KEYS: [(&str, &str); 3] = [
 pub(super) fn check_setting(name: &str, text: &str) -> Result<(), Violation> {
     let Some(key) = definition(Scope::Broker, name) else { return Ok(()) };
     match key.name {
+        audit_log::EXCLUDED_PRINCIPALS => audit_log::check_excluded_principals(text)
+            .map_err(|error| Violation::AuditExclusion(error.to_string()))?,
         authorizer::CLASS if !["", STANDARD_AUTHORIZER].contains(&text.trim()) => {
             return Err(Violation::UnknownAuthorizer);
         }

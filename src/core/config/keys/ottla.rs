@@ -2,12 +2,27 @@
 
 use crate::config::definition::definitions;
 use crate::config::validator::{
-    Validator::{Any, Between, Endpoints, OneOf},
+    Validator::{Any, Between, Endpoints, ListOf, OneOf},
     at_least,
 };
 
 definitions! {
     OTTLA:
+    "ottla.audit.destination": String = None, OneOf(&["none", "log", "topic"]), Medium, ReadOnly,
+        "Where audit events are written; defaults to log if a listener is secured or an authorizer \
+         is set, and to none otherwise";
+    "ottla.audit.excluded.principals": String = Some(""), Any, Low, ReadOnly,
+        "Principals whose audit events are not recorded, separated by semicolons";
+    "ottla.audit.kinds": List = Some("login,denial,change"),
+        ListOf { allowed: &["login", "denial", "change"], may_be_empty: false }, Low, ReadOnly,
+        "Kinds of audit events that are recorded";
+    "ottla.audit.max.changes.per.second": Int = Some("1000"), at_least(1), Low, ReadOnly,
+        "Rate limit per node for the audit events of applied changes";
+    "ottla.audit.max.events.per.second": Int = Some("100"), at_least(1), Low, ReadOnly,
+        "Rate limit per node for the audit events of each of successful logins, failed logins, \
+         denials and failed changes";
+    "ottla.audit.topic.replication.factor": Short = Some("3"), at_least(1), Low, ReadOnly,
+        "Target replication factor of the audit topic";
     "ottla.authentication.timeout.ms": Int = Some("30000"), at_least(1), Low, ReadOnly,
         "Time that a client has to complete its TLS handshake, and then its SASL login";
     "ottla.balancer.check.interval.seconds": Int = Some("30"), at_least(1), Medium, ClusterWide,

@@ -119,6 +119,13 @@ fn security_that_cannot_be_enforced_stops_the_start_and_is_rejected_at_run_time(
 }
 
 #[test]
+fn an_audit_exclusion_that_is_not_a_principal_stops_the_start() {
+    let key = "ottla.audit.excluded.principals";
+    assert!(startup_errors(&[(key, "User:a;b")])[0].starts_with(key));
+    assert_eq!(startup_errors(&[(key, "User:a; User:CN=b,O=c;")]), [""; 0]);
+}
+
+#[test]
 fn a_controller_listener_is_neither_a_client_listener_nor_advertised() {
     let names = |listeners: &[Listener]| -> Vec<String> {
         listeners.iter().map(|listener| listener.name.clone()).collect()
