@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal as _};
 
 use tracing_subscriber::{
     EnvFilter, Layer, Registry,
-    filter::{LevelFilter, ParseError},
+    filter::{FilterExt as _, LevelFilter, ParseError, Targets},
     fmt,
     layer::SubscriberExt as _,
     reload,
@@ -72,7 +72,9 @@ pub fn init(level: &str, format: LogFormat) -> Result<LogLevel, InitError> {
         LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    tracing_subscriber::registry().with(filter).with(lines).try_init()?;
+    // Lowering the level must not turn off the audit log.
+    let audit = Targets::new().with_target(log_targets::AUDIT_TARGET, LevelFilter::INFO);
+    tracing_subscriber::registry().with(lines.with_filter(filter.or(audit))).try_init()?;
     Ok(LogLevel { filter: handle })
 }
 

@@ -3,6 +3,9 @@
 //! Operators name a module by its public path (`ottla::quorum=debug`), but an event's target starts
 //! with the crate that defines the module (`ottla_broker::quorum`).
 
+/// The target of audit events. The log level does not apply to it.
+pub const AUDIT_TARGET: &str = "ottla_broker::audit";
+
 /// Public path prefix and target prefix. The first match applies.
 const PREFIXES: [(&str, &str); 7] = [
     ("ottla::base", "ottla_core::base"),
