@@ -4,13 +4,14 @@
 
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
-    DeleteTopicsRequest, DeleteTopicsResponse, delete_topics_request::DeleteTopicState,
+    DeleteTopicsRequest, DeleteTopicsResponse, TopicName, delete_topics_request::DeleteTopicState,
     delete_topics_response::DeletableTopicResult,
 };
 
 use super::{discovery::topic_name, error::WireError, reject::Reject, request::RequestContext};
 use crate::{
     base::TopicId,
+    metadata::AUDIT_TOPIC,
     protocol::ResponseError,
     security::{Operation, Resource},
 };
@@ -53,6 +54,7 @@ pub(super) async fn delete_topics(
             .topic_names
             .retain(|name| allows(&DeleteTopicState::default().with_name(Some(name.clone()))));
     }
+    denied.extend(remove_audit_topic(context, &mut request));
     let mut response = DeleteTopicsResponse::default();
     if !request.topics.is_empty() || !request.topic_names.is_empty() {
         let timeout_ms = request.timeout_ms;
@@ -60,6 +62,31 @@ pub(super) async fn delete_topics(
     }
     response.responses.extend(denied);
     response
+}
+
+/// Removes the audit topic from a request while this node writes to it, and returns its result.
+fn remove_audit_topic(
+    context: &RequestContext,
+    request: &mut DeleteTopicsRequest,
+) -> Option<DeletableTopicResult> {
+    if !context.audit.uses_topic() {
+        return None;
+    }
+    let id = context.image().topic_by_name(AUDIT_TOPIC).map(|topic| topic.id.0);
+    let is_named = |name: &TopicName| name.as_str() == AUDIT_TOPIC;
+    let is_audit = |topic: &mut DeleteTopicState| {
+        Some(topic.topic_id) == id || topic.name.as_ref().is_some_and(is_named)
+    };
+    let in_topics = request.topics.extract_if(.., is_audit).last().map(|topic| topic.topic_id);
+    let in_names = request.topic_names.extract_if(.., |name| is_named(name)).count() > 0;
+    let message = "The audit topic cannot be deleted while ottla.audit.destination is topic.";
+    (in_topics.is_some() || in_names).then(|| {
+        DeletableTopicResult::default()
+            .with_name(Some(topic_name(AUDIT_TOPIC)))
+            .with_topic_id(in_topics.unwrap_or_default())
+            .with_error_code(deletion_disabled(context.version).code.code())
+            .with_error_message(Some(message.into()))
+    })
 }
 
 /// Returns the topic's result if the caller may not delete it. The result for a topic id has the

@@ -20,7 +20,7 @@ use kafka_protocol::messages::{
 };
 
 use super::request::RequestContext;
-use super::{Context, table};
+use super::{Context, audit::PendingChange, table};
 use crate::{
     base::{NodeId, PartitionIndex, TopicId},
     config::BrokerConfig,
@@ -295,18 +295,14 @@ pub(super) async fn create(
     let topics = names.iter().map(|name| creatable(image, config, name)).collect();
     let request =
         CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(CREATE_TIMEOUT_MS);
-    match context.try_forward(request, CREATE_TIMEOUT_MS).await {
-        Ok(response) => response
-            .topics
-            .into_iter()
-            .filter_map(|topic| Some((topic.name, ResponseError::try_from_code(topic.error_code)?)))
-            .map(|(name, code)| (name, creation_code(code)))
-            .collect(),
-        Err(error) => {
-            let code = creation_code(error.code);
-            names.iter().map(|name| (topic_name(name), code)).collect()
-        }
-    }
+    let change = PendingChange::start(context, &request).await;
+    let response = change.finish(context.forward(request, CREATE_TIMEOUT_MS).await);
+    response
+        .topics
+        .into_iter()
+        .filter_map(|topic| Some((topic.name, ResponseError::try_from_code(topic.error_code)?)))
+        .map(|(name, code)| (name, creation_code(code)))
+        .collect()
 }
 
 /// How Metadata says that a topic was not created. What may be over soon has a code on which a

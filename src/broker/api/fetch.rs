@@ -232,6 +232,9 @@ fn targets(
 ) -> Vec<Target> {
     let replica =
         if version >= 15 { request.replica_state.replica_id.0 } else { request.replica_id.0 };
+    if replica >= 0 && !session.partitions.is_empty() {
+        context.record_denial(Operation::ClusterAction, Resource::CLUSTER);
+    }
     let mut checked: Option<(TopicKey, Result<(), WireError>)> = None;
     let target = |(key, asked): &(PartitionKey, Asked)| {
         let topic = match &key.0 {

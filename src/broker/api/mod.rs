@@ -14,6 +14,8 @@ mod access;
 mod acls;
 mod admin;
 mod alter_configs;
+mod audit;
+mod changes;
 mod cluster;
 mod configs;
 mod context;

@@ -4,7 +4,6 @@ use std::{net::SocketAddr, ops::Deref, sync::Arc};
 
 use super::{Context, error::WireError, meter::Meter, reject::Reject, table};
 use crate::{
-    audit::{Event, Kind},
     config::SecurityProtocol,
     controller::{ControllerRequest, Requester},
     protocol::messages::ApiKey,
@@ -123,17 +122,8 @@ impl RequestContext {
         if self.may(operation, resource) {
             return Ok(());
         }
-        let Caller { principal, address, listener, .. } = &*self.caller;
-        self.audit.record(Event {
-            kind: Kind::Denial,
-            succeeded: false,
-            principal: Some(principal.clone()),
-            address: *address,
-            listener: Arc::clone(listener),
-            action: format!("{:?}", self.key),
-            resource: resource.to_string(),
-            detail: format!("needs {operation}"),
-        });
+        self.record_denial(operation, resource);
+        let principal = &self.caller.principal;
         let message = format!("{principal} needs an ACL for {operation} on this {}", resource.kind);
         Err(WireError::new(resource.kind.denied(), message))
     }

@@ -17,8 +17,10 @@ use kafka_protocol::messages::{
 
 use super::{
     access::{Access, Anyone, Cluster, ClusterOr, Each, Group, InHandler, Rule},
-    acls, admin, alter_configs, cluster, configs, coordinators, delete_records, describe,
-    discovery, fetch, group_handlers, log_dirs,
+    acls, admin, alter_configs,
+    audit::PendingChange,
+    cluster, configs, coordinators, delete_records, describe, discovery, fetch, group_handlers,
+    log_dirs,
     meter::QuotaClass::{self, *},
     offsets, produce, producers, quorum, quotas,
     reply::Outcome,
@@ -37,7 +39,10 @@ macro_rules! respond {
         let mut request = $request;
         let response = match $rule.check(&$context, &mut request) {
             Access::Denied(response) => response,
-            access => access.complete($handler(&$context, request).await),
+            access => {
+                let change = PendingChange::start(&$context, &request).await;
+                access.complete(change.finish($handler(&$context, request).await))
+            }
         };
         $context.reply(Outcome::Response(response.into()))
     }};
@@ -51,9 +56,11 @@ macro_rules! start {
         match $rule.check(&$context, &mut request) {
             Access::Denied(response) => $context.reply(Outcome::Response(response.into())).into(),
             access => {
+                let change = PendingChange::start(&$context, &request).await;
                 let response = $handler(&$context, request).await;
                 Started::later(async move {
-                    $context.reply(Outcome::Response(access.complete(response.await).into()))
+                    let response = access.complete(change.finish(response.await));
+                    $context.reply(Outcome::Response(response.into()))
                 })
             }
         }

@@ -188,6 +188,12 @@ async fn set_expiry(
     submit(context, TokenChange::SetExpiry(change)).await
 }
 
+/// The id of the token that a request names by its HMAC, for the audit log.
+pub(super) async fn id_of(context: &RequestContext, hmac: &Bytes) -> Option<Arc<str>> {
+    let tokens = check_connection(context).and_then(|()| changeable(context)).ok()?;
+    find(context, tokens, hmac).await.ok()
+}
+
 /// The id of the token with this HMAC. Another node may have created the token a moment ago.
 async fn find(
     context: &RequestContext,

@@ -1,17 +1,51 @@
-//! The audit log: logins, denials and administrative changes.
+//! The audit log: logins, denials and admin changes.
+//!
+//! [`Audit`] filters events and queues them in a bounded, rate-limited buffer. The node's writer task
+//! (`tasks::audit`) moves them to the log or the audit topic. While no writer runs, they are logged
+//! immediately, so the handle works before the node starts and after it stops.
+//!
+//! Invariants:
+//! - Recording never waits for the writer.
+//! - A failed login is logged under every setting, and no other module logs it.
+//! - No event contains a secret. Callers guarantee this.
+
+mod buffer;
+mod entry;
+#[cfg(test)]
+mod tests;
 
 use std::{net::SocketAddr, sync::Arc};
 
-use tracing::{debug, warn};
+use metrics::{Counter, counter, describe_counter};
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
 
-use crate::{base::LogLimit, security::Principal};
+use self::buffer::{Admission, Buffer, Now, WINDOW};
+pub(crate) use self::entry::{DETAIL_MAX_BYTES, Entry, Outcome, Record, truncate};
+use crate::{
+    base::{Clock, SystemClock},
+    config::{AuditConfig, AuditDestination, BrokerLayers},
+    security::Principal,
+};
 
 /// The category of an [`Event`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Login,
     Denial,
     Change,
+}
+
+impl Kind {
+    const ALL: [Self; 3] = [Self::Login, Self::Denial, Self::Change];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Login => "login",
+            Self::Denial => "denial",
+            Self::Change => "change",
+        }
+    }
 }
 
 /// Something that a client did or attempted. No field may contain a secret.
@@ -32,19 +66,164 @@ pub(crate) struct Event {
 }
 
 /// Records events without blocking. Cheap to clone.
+///
+/// Until it is configured, it logs every kind of event under the default rate limits.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Audit {
-    failed_logins: Arc<LogLimit>,
+pub(crate) struct Audit(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    state: Mutex<State>,
+    recorded: Notify,
+}
+
+struct State {
+    config: AuditConfig,
+    /// The destination if the settings name none.
+    default_destination: AuditDestination,
+    clock: Arc<dyn Clock>,
+    /// The counters of all events and of suppressed events, by kind.
+    counters: [(Counter, Counter); Kind::ALL.len()],
+    buffer: Buffer,
+    has_writer: bool,
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self {
+            config: AuditConfig::resolve(BrokerLayers::DEFAULTS),
+            default_destination: AuditDestination::Log,
+            clock: Arc::new(SystemClock),
+            counters: Kind::ALL.map(|_| (Counter::noop(), Counter::noop())),
+            buffer: Buffer::default(),
+            has_writer: false,
+        }
+    }
+}
+
+impl std::fmt::Debug for State {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("State").field("config", &self.config).finish_non_exhaustive()
+    }
+}
+
+impl State {
+    fn destination_of(&self, kind: Kind) -> AuditDestination {
+        if self.config.kinds.iter().any(|name| name == kind.name()) {
+            self.config.destination.unwrap_or(self.default_destination)
+        } else {
+            AuditDestination::None
+        }
+    }
+
+    fn wants(&self, kind: Kind, principal: &str) -> bool {
+        self.destination_of(kind) != AuditDestination::None && !self.config.excludes(principal)
+    }
 }
 
 impl Audit {
+    /// Applies the settings in the node's file. The metrics use the current recorder.
+    pub(crate) fn configure(&self, file: BrokerLayers<'_>, clock: Arc<dyn Clock>) {
+        const EVENTS: &str = "ottla_audit_events_total";
+        const SUPPRESSED: &str = "ottla_audit_suppressed_events_total";
+        describe_counter!(EVENTS, "Audit events, including folded and suppressed ones.");
+        describe_counter!(SUPPRESSED, "Audit events that exceeded a limit and were only counted.");
+        let counters = Kind::ALL.map(|kind| {
+            (counter!(EVENTS, "kind" => kind.name()), counter!(SUPPRESSED, "kind" => kind.name()))
+        });
+        let is_on = AuditConfig::is_on_by_default(file);
+        let mut state = self.0.state.lock();
+        state.config = AuditConfig::resolve(file);
+        state.default_destination =
+            if is_on { AuditDestination::Log } else { AuditDestination::None };
+        (state.clock, state.counters) = (clock, counters);
+    }
+
+    /// Makes the log the default destination, because the node has become secured.
+    pub(crate) fn enable_by_default(&self) {
+        self.0.state.lock().default_destination = AuditDestination::Log;
+    }
+
+    /// Where the events of a kind are written.
+    pub(crate) fn destination_of(&self, kind: Kind) -> AuditDestination {
+        self.0.state.lock().destination_of(kind)
+    }
+
+    /// Whether events are written to the audit topic.
+    pub(crate) fn uses_topic(&self) -> bool {
+        self.0.state.lock().config.destination == Some(AuditDestination::Topic)
+    }
+
+    /// Whether an event would be recorded. Use it to avoid building one that would not.
+    pub(crate) fn wants(&self, kind: Kind, principal: &str) -> bool {
+        self.0.state.lock().wants(kind, principal)
+    }
+
     pub(crate) fn record(&self, event: Event) {
-        if event.kind != Kind::Login || event.succeeded {
-            debug!(?event, "audit event");
-        } else if let Some(more) = self.failed_logins.permits() {
-            let Event { principal, address, listener, action, detail, .. } = event;
-            let principal = principal.as_ref().map(Principal::as_str);
-            warn!(%address, listener = &*listener, action, principal, detail, more, "a login failed");
+        let Event { kind, succeeded, principal, address, listener, action, resource, detail } =
+            event;
+        let outcome = if succeeded { Outcome::Success } else { Outcome::Failure };
+        let entry = Entry {
+            principal: truncate(principal.as_ref().map_or("", Principal::as_str)).into(),
+            address: Some(address.ip().to_canonical()),
+            listener: listener.to_string(),
+            resource,
+            detail,
+            ..Entry::new(kind, outcome, action)
+        };
+        self.record_entry(entry, Some(address.port()));
+    }
+
+    /// Like [`Self::record`], for a caller that also has a client ID or an error code.
+    pub(crate) fn record_entry(&self, entry: Entry, port: Option<u16>) {
+        let entry = entry.truncated();
+        let mut state = self.0.state.lock();
+        // Anyone can claim an excluded name in a login that fails.
+        if !entry.is_failed_login() && !state.wants(entry.kind, &entry.principal) {
+            return;
         }
+        let per_second = if entry.is_applied_change() {
+            state.config.max_changes_per_second
+        } else {
+            state.config.max_events_per_second
+        };
+        let (kind, now) =
+            (entry.kind, Now { instant: Instant::now(), wall_ms: state.clock.wall_ms() });
+        let admission = state.buffer.push(entry, port, per_second.into(), now);
+        let (events, suppressed) = &state.counters[kind as usize];
+        events.increment(1);
+        suppressed.increment((admission == Admission::Suppressed).into());
+        let has_writer = state.has_writer;
+        drop(state);
+        if !has_writer {
+            self.take(false).iter().for_each(Record::log);
+        } else if admission != Admission::Folded {
+            self.0.recorded.notify_one();
+        }
+    }
+}
+
+/// The writer's side.
+impl Audit {
+    /// Sets whether a writer takes the queued events.
+    pub(crate) fn set_has_writer(&self, has_writer: bool) {
+        self.0.state.lock().has_writer = has_writer;
+    }
+
+    /// Waits until [`Self::take`] or [`Self::next_deadline`] may have a new result. Cancel-safe.
+    pub(crate) async fn recorded(&self) {
+        self.0.recorded.notified().await;
+    }
+
+    /// When the next count of repeated or suppressed events is due.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.0.state.lock().buffer.next_deadline()
+    }
+
+    /// Removes the queued events and the counts that are due, or all counts for a flush.
+    pub(crate) fn take(&self, is_flush: bool) -> Vec<Record> {
+        let mut state = self.0.state.lock();
+        let (now, wall_ms) = (Instant::now(), state.clock.wall_ms());
+        state.buffer.take(if is_flush { now + WINDOW } else { now }, wall_ms)
     }
 }

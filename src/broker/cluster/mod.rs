@@ -29,6 +29,7 @@
 //! References: Ongaro's thesis 4.1 (catching up), 6.2 (finding the leader); KIP-853, KIP-590
 //! (forwarding).
 
+mod audit;
 mod book;
 mod bootstrap;
 mod controllers;
@@ -64,6 +65,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::time::Instant;
 use uuid::Uuid;
 
+pub(crate) use self::audit::AuditAppendError;
 use self::formation::Formation;
 pub(crate) use self::loopback::loopback_warnings;
 pub use self::{
@@ -131,6 +133,7 @@ struct Shared {
     controller: OnceLock<driver::Client<Controller>>,
     replicas: OnceLock<ServeReplicas>,
     figures: OnceLock<SayFigures>,
+    audit: OnceLock<audit::ServeAudit>,
 }
 
 /// Serves a stream of replicas that a peer has opened. Must not block.
@@ -167,6 +170,7 @@ impl Cluster {
             controller: OnceLock::new(),
             replicas: OnceLock::new(),
             figures: OnceLock::new(),
+            audit: OnceLock::new(),
         }))
     }
 

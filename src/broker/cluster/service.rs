@@ -107,6 +107,7 @@ impl Cluster {
             },
             // The sender then returns NOT_LEADER_OR_FOLLOWER to its producer, which retries here.
             Ask::Produce(_) => Answer::refused("forwarded Produce requests are not supported"),
+            Ask::Audit(events) => self.append_audit_here(events).await,
             Ask::Controller(_) | Ask::Voters(_) | Ask::Describe(_) => {
                 self.serve_as_leader(ask, deadline).await
             }

@@ -41,6 +41,9 @@ pub(super) enum Ask {
     /// sends one and always rejects it.
     #[prost(bytes = "bytes", tag = "9")]
     Produce(Bytes),
+    /// Audit events for the leader of the audit topic. Older nodes reject it as unknown.
+    #[prost(bytes = "bytes", tag = "10")]
+    Audit(Bytes),
 }
 
 /// The answer to an [`Ask`].
@@ -78,7 +81,7 @@ pub(super) enum Answer {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AskFrame {
-    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     ask: Option<Ask>,
 }
 

@@ -17,6 +17,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use crate::{
     base::{NodeId, TopicPartition},
+    config::AuditConfig,
     controller::{
         Config, View,
         away::Away,
@@ -26,7 +27,7 @@ use crate::{
         election, reassign,
         sizes::Sizes,
     },
-    metadata::{Broker, ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition},
+    metadata::{AUDIT_TOPIC, Broker, ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition},
 };
 
 /// The most partitions that get their preferred leader in one go, as in Kafka.
@@ -188,10 +189,15 @@ fn spread(
     // the others when the cluster has grown.
     let of_offsets = view.broker_number("offsets.topic.replication.factor");
     let of_offsets = usize::try_from(of_offsets).unwrap_or(0);
+    let of_audit = view.with_broker_layers(AuditConfig::resolve).topic_replication_factor;
     let mut under_way = 0;
     let mut partitions = Vec::with_capacity(image.partition_count());
     for (number, topic) in image.topics().enumerate() {
-        let wanted = if *topic.name == *OFFSETS_TOPIC { of_offsets } else { 0 };
+        let wanted = match &*topic.name {
+            OFFSETS_TOPIC => of_offsets,
+            AUDIT_TOPIC => usize::try_from(of_audit).unwrap_or(0),
+            _ => 0,
+        };
         for (index, partition) in &topic.partitions {
             let is_reassigning = partition.is_reassigning();
             let missed = missed(image, partition);

@@ -39,6 +39,8 @@ mod users;
 pub use crate::config::CLUSTER_LISTENER;
 pub use delta::{MetadataDelta, TopicDelta};
 pub use features::Release;
+#[doc(hidden)]
+pub use image::AUDIT_TOPIC;
 pub(crate) use image::is_internal;
 pub use image::{
     Broker, ConfigResource, ConfigResourceType, MetadataImage, OFFSETS_TOPIC, Partition, Topic,

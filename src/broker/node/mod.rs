@@ -56,7 +56,10 @@ use crate::{
     quorum::{self, FatalHook, Quorum, Store},
     replication::{self, Partitions, PartitionsConfig},
     tasks::{
-        assignments, cleaner, collector, failure, lag,
+        assignments,
+        audit::{AuditWriter, follow_listeners},
+        audit_topic::AuditTopic,
+        cleaner, collector, failure, lag,
         lifecycle::{self, REGISTRATION},
         limits,
         listeners::Listeners,
@@ -215,6 +218,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 /// A node that serves clients.
 pub struct Node {
     context: Context,
+    audit_writer: AuditWriter,
     lifecycle: lifecycle::Lifecycle,
     failures: failure::FailureMonitor,
     /// The node reports its on-demand metrics for as long as this lives.
@@ -274,6 +278,10 @@ impl Node {
         });
         let authenticator = authenticator.map_err(|error| StartError::Security(error.into()))?;
         let audit = Audit::default();
+        let audit_writer = metrics::with_local_recorder(&seams.registry, || {
+            audit.configure(config.layers(&(), &()), Arc::clone(&seams.clock));
+            AuditWriter::spawn(&audit, config.node_id, &*seams.clock, tasks)
+        });
         seams.operator.security.provide(endpoint::Services {
             authenticator: authenticator.clone(),
             audit: audit.clone(),
@@ -354,6 +362,8 @@ impl Node {
         let led_shards = publisher.start(&mut follow).await?;
         tasks.spawn(publisher.run(follow, led_shards));
         spawn_log_tasks(&partitions, &dynamic, &published, &seams, &stop, tasks);
+        let audit_topic = AuditTopic::start(&config, &published, &partitions, &cluster);
+        tasks.spawn(follow_listeners(audit.clone(), dynamic.clone(), published.clone()));
         let lag = lag::GroupLag::default();
         tasks.spawn(lag.clone().follow(groups.clone(), stop.clone()));
         let collector = collector::Collector {
@@ -425,6 +435,7 @@ impl Node {
             superuser.create(published.clone(), cluster.controllers(), tasks).await;
         }
         seams.readiness.set(REGISTRATION, Ok(()));
+        audit_writer.attach(audit_topic).await;
 
         let parts = ContextParts {
             node: config,
@@ -469,6 +480,7 @@ impl Node {
         let Seams { log_io, readiness, .. } = seams;
         Ok(Self {
             context,
+            audit_writer,
             lifecycle,
             failures,
             _collector: collector,
@@ -512,6 +524,8 @@ impl Node {
     pub async fn stop(mut self) -> Result<(), StartError> {
         info!("stop");
         self.readiness.set(SERVING, Err("the node is shutting down".to_owned()));
+        // This node may have the audit topic's only replica, which is leaderless afterwards.
+        self.audit_writer.flush().await;
         self.stopping.send_replace(true);
         self.lifecycle.controlled_shutdown().await;
         self.server.stop(DRAIN);
@@ -519,6 +533,7 @@ impl Node {
         if time::timeout(DRAIN * 2, drained).await.is_err() {
             warn!("timed out waiting for connections to close");
         }
+        self.audit_writer.flush().await;
         self.context.groups.shut_down();
         // Logs may take a while to close.
         self.quorum.hand_over().await;

@@ -5,6 +5,8 @@
 //! layer.
 
 pub(crate) mod assignments;
+pub(crate) mod audit;
+pub(crate) mod audit_topic;
 pub(crate) mod cleaner;
 pub(crate) mod collector;
 mod config_report;

@@ -1,0 +1,241 @@
+//! The stored form of an audit event, and its encodings as JSON and as a log line.
+//!
+//! Clients choose most of the text. It is truncated here, and both encodings escape it, so it cannot
+//! forge a field or a line. `docs/audit.md` documents the JSON schema.
+
+use std::{borrow::Cow, net::IpAddr, sync::Arc};
+
+use serde::Serialize;
+use time::OffsetDateTime;
+use tracing::{Level, event};
+
+use super::Kind;
+use crate::base::{NodeId, log_targets::AUDIT_TARGET};
+
+/// Raised only if a field is removed or changes its meaning.
+const SCHEMA_VERSION: u32 = 1;
+/// The longest text in any field but `detail`.
+const TEXT_MAX_BYTES: usize = 512;
+/// The longest `detail`.
+pub(crate) const DETAIL_MAX_BYTES: usize = 4096;
+/// Ends a truncated text.
+const ELLIPSIS: &str = "…";
+/// The action of an event that counts suppressed events.
+pub(super) const SUPPRESSED: &str = "EventsSuppressed";
+
+/// How an action ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Outcome {
+    Success,
+    Failure,
+    /// The change may have been applied: it timed out, or its connection closed first.
+    Unknown,
+}
+
+impl Outcome {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Success => "success",
+            Self::Failure => "failure",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// What happened. Equal entries are repeats. An empty text means that the field does not apply.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Entry {
+    pub(crate) kind: Kind,
+    pub(crate) outcome: Outcome,
+    pub(crate) principal: String,
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) listener: String,
+    pub(crate) client_id: String,
+    pub(crate) action: String,
+    pub(crate) resource: String,
+    pub(crate) detail: String,
+    /// The name of a Kafka error code.
+    pub(crate) error: String,
+}
+
+impl Entry {
+    /// An entry whose other fields are empty.
+    pub(crate) fn new(kind: Kind, outcome: Outcome, action: impl Into<String>) -> Self {
+        Self {
+            kind,
+            outcome,
+            principal: String::new(),
+            address: None,
+            listener: String::new(),
+            client_id: String::new(),
+            action: action.into(),
+            resource: String::new(),
+            detail: String::new(),
+            error: String::new(),
+        }
+    }
+
+    /// Applies the length limits.
+    pub(super) fn truncated(mut self) -> Self {
+        for (text, max_bytes) in [
+            (&mut self.principal, TEXT_MAX_BYTES),
+            (&mut self.listener, TEXT_MAX_BYTES),
+            (&mut self.client_id, TEXT_MAX_BYTES),
+            (&mut self.action, TEXT_MAX_BYTES),
+            (&mut self.resource, TEXT_MAX_BYTES),
+            (&mut self.detail, DETAIL_MAX_BYTES),
+        ] {
+            if text.len() > max_bytes {
+                *text = truncate_to(text, max_bytes).into_owned();
+            }
+        }
+        self
+    }
+
+    pub(crate) fn is_failed_login(&self) -> bool {
+        self.kind == Kind::Login && self.outcome == Outcome::Failure
+    }
+
+    /// Whether it is a change that was or may have been applied. These have priority.
+    pub(crate) fn is_applied_change(&self) -> bool {
+        self.kind == Kind::Change && self.outcome != Outcome::Failure
+    }
+
+    /// The approximate memory that it takes in a queue.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let Self { principal, listener, client_id, action, resource, detail, error, .. } = self;
+        let texts = [principal, listener, client_id, action, resource, detail, error];
+        size_of::<Self>() + size_of::<Record>() + texts.map(String::capacity).iter().sum::<usize>()
+    }
+}
+
+/// Limits a client's text to the length of a field.
+pub(crate) fn truncate(text: &str) -> Cow<'_, str> {
+    truncate_to(text, TEXT_MAX_BYTES)
+}
+
+fn truncate_to(text: &str, max_bytes: usize) -> Cow<'_, str> {
+    if text.len() <= max_bytes {
+        return text.into();
+    }
+    let end = (0..=max_bytes - ELLIPSIS.len()).rfind(|end| text.is_char_boundary(*end));
+    [&text[..end.unwrap_or(0)], ELLIPSIS].concat().into()
+}
+
+/// An entry that is ready to be written.
+#[derive(Debug, Clone)]
+pub(crate) struct Record {
+    pub(crate) entry: Arc<Entry>,
+    /// The client's port. A record of repeats has none.
+    pub(crate) port: Option<u16>,
+    pub(crate) time_ms: i64,
+    /// The number of events that it stands for.
+    pub(crate) count: u64,
+}
+
+#[derive(Serialize)]
+struct Json<'a> {
+    version: u32,
+    id: &'a str,
+    time: String,
+    node: u32,
+    kind: &'static str,
+    outcome: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    principal: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    address: Option<IpAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    listener: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_id: Option<&'a str>,
+    action: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resource: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detail: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
+    count: u64,
+}
+
+fn present(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+impl Record {
+    /// The value of the record in the audit topic.
+    pub(crate) fn to_json(&self, node: NodeId, id: &str) -> Vec<u8> {
+        let entry = &*self.entry;
+        let json = Json {
+            version: SCHEMA_VERSION,
+            id,
+            time: rfc3339(self.time_ms),
+            node: node.0,
+            kind: entry.kind.name(),
+            outcome: entry.outcome.name(),
+            principal: present(&entry.principal),
+            address: entry.address,
+            port: self.port,
+            listener: present(&entry.listener),
+            client_id: present(&entry.client_id),
+            action: &entry.action,
+            resource: present(&entry.resource),
+            detail: present(&entry.detail),
+            error: present(&entry.error),
+            count: self.count,
+        };
+        serde_json::to_vec(&json).expect("texts and numbers serialize")
+    }
+
+    /// Writes one line to the node's log. The line has the event's own time, because it may be late.
+    pub(crate) fn log(&self) {
+        let entry = &*self.entry;
+        let message = match (entry.kind, entry.outcome) {
+            _ if entry.action == SUPPRESSED => "audit events were suppressed",
+            (Kind::Login, Outcome::Success) => "a login succeeded",
+            (Kind::Login, _) => "a login failed",
+            (Kind::Denial, _) => "an operation was denied",
+            (Kind::Change, Outcome::Success) => "a change was applied",
+            (Kind::Change, Outcome::Failure) => "a change failed",
+            (Kind::Change, Outcome::Unknown) => "a change may have been applied",
+        };
+        // Texts are passed as strings, which the formatters quote and escape.
+        macro_rules! log_at {
+            ($level:expr) => {
+                event!(
+                    target: AUDIT_TARGET,
+                    $level,
+                    kind = entry.kind.name(),
+                    outcome = entry.outcome.name(),
+                    principal = present(&entry.principal),
+                    address = entry.address.map(tracing::field::display),
+                    port = self.port,
+                    listener = present(&entry.listener),
+                    client_id = present(&entry.client_id),
+                    action = entry.action.as_str(),
+                    resource = present(&entry.resource),
+                    detail = present(&entry.detail),
+                    error = present(&entry.error),
+                    count = self.count,
+                    time = rfc3339(self.time_ms).as_str(),
+                    "{message}"
+                )
+            };
+        }
+        if entry.is_failed_login() || entry.kind == Kind::Denial || entry.action == SUPPRESSED {
+            log_at!(Level::WARN);
+        } else {
+            log_at!(Level::INFO);
+        }
+    }
+}
+
+fn rfc3339(time_ms: i64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp(time_ms.div_euclid(1000));
+    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let (hour, minute, second) = time.to_hms();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{:03}Z", time.date(), time_ms.rem_euclid(1000))
+}
