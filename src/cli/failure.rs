@@ -112,6 +112,9 @@ pub(super) enum Failure {
     /// `quota remove` found nothing to remove.
     #[error("no such quota is set; run 'ottla quota list' to see the existing ones")]
     NoSuchQuota,
+    /// `audit` found no audit topic.
+    #[error("the audit topic does not exist")]
+    NoAuditTopic,
     /// A check that found something.
     #[error("found {0} problem(s) in the log segments")]
     Problems(usize),
@@ -349,6 +352,9 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
             "correct that line or --key-separator"
         }
         Failure::Output(_) => "check the file or device that standard output is redirected to",
+        Failure::NoAuditTopic => {
+            "set ottla.audit.destination to topic on every node; the first event creates the topic"
+        }
         Failure::UnknownPartition { .. } => "partitions are numbered from 0",
         Failure::OffsetOutOfRange { .. } => {
             "choose an offset in that range, select other partitions with --partition, or use \

@@ -94,6 +94,8 @@ const EXAMPLES: &[&str] = &[
     "ottla acl remove alice --producer --topic orders",
     "ottla acl remove alice --all",
     "ottla acl check alice --operation write --topic orders",
+    "ottla audit --kind denial --principal alice",
+    "ottla audit --follow --json",
     "ottla group list",
     "ottla group describe billing",
     "ottla group reset-offsets billing --to-earliest",

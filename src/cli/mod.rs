@@ -5,6 +5,7 @@
 //! code. Progress goes to standard error, and only to a terminal.
 
 mod acl;
+mod audit;
 mod balance;
 mod bench;
 mod cert;
@@ -174,6 +175,8 @@ enum Command {
     /// Set, list, remove and check client quotas
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
+    /// Print logins, denials and admin changes from the audit topic
+    Audit(audit::AuditArgs),
     /// Produce one record per line of standard input or a file
     Produce(produce::ProduceArgs),
     /// Consume records and print them to standard output
@@ -290,6 +293,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Command::Token(command) => token::run(command, &shared.client()?, &mut out).await,
             Command::Acl(command) => acl::run(command, &shared.client()?, &mut out).await,
             Command::Quota(command) => quota::run(command, &shared.client()?, &mut out).await,
+            Command::Audit(args) => audit::run(args, &shared.client()?, &mut out).await,
             Command::Produce(args) => produce::run(args, &shared.client()?, &mut out).await,
             Command::Consume(args) => consume::run(args, &shared.client()?, &out).await,
             Command::Log(command) => log::run(command, &mut out),
