@@ -1,6 +1,7 @@
 //! Authentication, authorization and quotas, against whole nodes.
 
 mod acls;
+mod audit;
 mod client;
 mod every_api;
 mod http;
