@@ -274,7 +274,7 @@ impl Guard for NodeGuard {
             resource: if kind == Kind::Login {
                 String::new()
             } else {
-                Resource::CLUSTER.to_string()
+                format!("cluster:{}", Resource::CLUSTER.name)
             },
             detail,
         });
