@@ -5,6 +5,7 @@
 //! ends with this process whatever happens to it.
 
 use std::{
+    collections::BTreeMap,
     env, fs,
     io::Write as _,
     path::{Path, PathBuf},
@@ -21,7 +22,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{failure::Failure, operator::Endpoint};
+use super::{
+    dev_secure::Secure,
+    failure::Failure,
+    operator::{Endpoint, OperatorError},
+};
 use crate::{
     client::ClientSecurity,
     cluster::NodeSummary,
@@ -51,14 +56,28 @@ pub(super) enum DevError {
 
 struct Running {
     node: DevNode,
+    endpoint: Endpoint,
     child: Child,
     stdout: ChildStdout,
     log: PathBuf,
 }
 
+/// A node's settings. Creates its certificate if it has none.
+pub(super) fn settings(
+    node: &DevNode,
+    secure: Option<&Secure>,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let mut settings = node.settings().map_err(crate::node::ProcessError::from)?;
+    if let Some(secure) = secure {
+        secure.apply(&mut settings);
+    }
+    Ok(settings)
+}
+
 /// Runs `nodes` until SIGTERM or SIGINT, or until all of them have ended.
 pub(super) async fn run(
     nodes: Vec<DevNode>,
+    secure: Option<&Secure>,
     log_level: Option<&str>,
     ready: impl FnOnce(&str),
 ) -> Result<(), Failure> {
@@ -66,7 +85,7 @@ pub(super) async fn run(
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut running = Vec::with_capacity(nodes.len());
     for node in nodes {
-        running.push(start(node, log_level)?);
+        running.push(start(node, secure, log_level)?);
     }
     let outcome = tokio::select! {
         served = serve(&mut running) => served,
@@ -98,13 +117,23 @@ pub(super) async fn run(
     stop(running).await
 }
 
-fn start(node: DevNode, log_level: Option<&str>) -> Result<Running, Failure> {
+fn start(
+    node: DevNode,
+    secure: Option<&Secure>,
+    log_level: Option<&str>,
+) -> Result<Running, Failure> {
     let at = |path: &Path| {
         let path = path.to_owned();
         move |source| Failure::File { path, source }
     };
     fs::create_dir_all(&node.directory).map_err(at(&node.directory))?;
-    let settings = node.settings().map_err(crate::node::ProcessError::from)?;
+    let endpoint = match secure {
+        Some(secure) => {
+            Endpoint::new(&format!("https://{}", node.http_address()), &secure.security()?)?
+        }
+        None => Endpoint::new(&node.http_address(), &ClientSecurity::default())?,
+    };
+    let settings = settings(&node, secure)?;
     let lines = settings.iter().map(|(name, value)| format!("{name:?} = {value:?}\n"));
     let text: String = lines.collect();
     let number = node.number;
@@ -126,7 +155,7 @@ fn start(node: DevNode, log_level: Option<&str>) -> Result<Running, Failure> {
         .stdout
         .take()
         .ok_or_else(|| std::io::Error::other("cannot read the node's output"))?;
-    Ok(Running { node, child, stdout, log })
+    Ok(Running { node, endpoint, child, stdout, log })
 }
 
 /// Waits until all nodes serve; makes them a cluster where they are none yet.
@@ -164,7 +193,7 @@ async fn found(running: &mut [Running]) -> Result<(), Failure> {
     let until = Instant::now() + PATIENCE;
     for one in running.iter_mut() {
         loop {
-            match is_member(&one.node).await {
+            match is_member(one).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => break,
                 Err(_) => {}
@@ -180,14 +209,13 @@ async fn found(running: &mut [Running]) -> Result<(), Failure> {
             sleep(LOOK).await;
         }
     }
-    let first = &running[0].node;
-    let operator = Endpoint::new(&first.http_address(), &ClientSecurity::default())?;
+    let Running { node: first, endpoint, .. } = &running[0];
     let request = BootstrapRequest { voters: (1..=u32::from(first.voters())).collect() };
-    let asked = operator.post::<serde_json::Value>("/cluster/bootstrap", &request, ANSWER_MAX);
+    let asked = endpoint.post::<serde_json::Value>("/cluster/bootstrap", &request, ANSWER_MAX);
     let Err(failure) = asked.await else { return Ok(()) };
     for one in running {
         // A node without a place yet may ask itself a way into a cluster of earlier days.
-        if is_member(&one.node).await.unwrap_or(false) {
+        if is_member(one).await.unwrap_or(false) {
             return Ok(());
         }
     }
@@ -195,9 +223,12 @@ async fn found(running: &mut [Running]) -> Result<(), Failure> {
 }
 
 /// Whether a node belongs to a cluster already.
-async fn is_member(node: &DevNode) -> Result<bool, Failure> {
-    let operator = Endpoint::new(&node.http_address(), &ClientSecurity::default())?;
-    Ok(operator.get::<NodeSummary>("/cluster", ANSWER_MAX).await?.member)
+async fn is_member(node: &Running) -> Result<bool, Failure> {
+    match node.endpoint.get::<NodeSummary>("/cluster", ANSWER_MAX).await {
+        // A new node accepts the password file, so the password was changed in a cluster.
+        Err(Failure::Operator(OperatorError::Unauthenticated { .. })) => Ok(true),
+        summary => Ok(summary?.member),
+    }
 }
 
 async fn stop(mut running: Vec<Running>) -> Result<(), Failure> {

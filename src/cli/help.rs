@@ -30,6 +30,7 @@ const EXAMPLES: &[&str] = &[
     "ottla server --config /etc/ottla/ottla.toml",
     "ottla dev",
     "ottla dev --nodes 3 --dir ./ottla-data",
+    "ottla dev --secure",
     "ottla cluster bootstrap --voters 1,2,3",
     "ottla cluster status --http node1:9644",
     "ottla cluster status --http https://node1:9644 --command-config client.properties",

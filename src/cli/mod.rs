@@ -14,6 +14,7 @@ mod config;
 mod consume;
 mod describe;
 mod dev;
+mod dev_secure;
 mod directories;
 mod failure;
 mod feature;
@@ -141,7 +142,7 @@ enum Command {
     /// Run a node from a configuration file
     Server(ServerArgs),
     /// Run a local development cluster that needs no configuration and keeps its data
-    Dev(DevArgs),
+    Dev(serve::DevCommand),
     /// Bootstrap a cluster or show its status
     #[command(subcommand)]
     Cluster(cluster::Cluster),

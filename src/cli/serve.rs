@@ -4,7 +4,7 @@ use std::{io::Write as _, path::PathBuf};
 
 use clap::Args;
 
-use super::{dev, failure::Failure};
+use super::{dev, dev_secure::Secure, failure::Failure, output::warn};
 use crate::node;
 
 /// Arguments of `server`.
@@ -38,6 +38,16 @@ pub struct DevArgs {
     pub http_port: u16,
 }
 
+/// The options of `dev`, including those that the public [`DevArgs`] cannot gain.
+#[derive(Debug, Args)]
+pub(super) struct DevCommand {
+    #[command(flatten)]
+    args: DevArgs,
+    /// Require TLS, SASL and ACLs; creates a CA, a superuser and client settings in the data directory
+    #[arg(long)]
+    secure: bool,
+}
+
 pub(super) fn server(args: ServerArgs, log_level: Option<&str>) -> Result<(), Failure> {
     if args.end_with_parent {
         let term = Some(rustix::process::Signal::TERM);
@@ -46,7 +56,8 @@ pub(super) fn server(args: ServerArgs, log_level: Option<&str>) -> Result<(), Fa
     Ok(node::server_with_log_level(&args.config, log_level, announce)?)
 }
 
-pub(super) fn dev(args: &DevArgs, log_level: Option<&str>) -> Result<(), Failure> {
+pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), Failure> {
+    let args = &command.args;
     // Certificates and config files are written here before any node starts.
     node::check_directory(&args.dir)?;
     let node = |number| node::DevNode {
@@ -57,15 +68,34 @@ pub(super) fn dev(args: &DevArgs, log_level: Option<&str>) -> Result<(), Failure
         cluster_port: args.cluster_port,
         http_port: args.http_port,
     };
+    let secure = command.secure.then(|| Secure::prepare(&args.dir)).transpose()?;
+    let ready = |servers: &str| {
+        // A script may use the files as soon as it reads the announcement.
+        let http = node(1).http_address();
+        let written = secure.as_ref().map(|secure| secure.write_client_files(servers, &http));
+        announce(servers);
+        match written {
+            Some(Ok(instructions)) => print(&instructions),
+            Some(Err(error)) => warn(&format!("cannot write the client settings: {error}")),
+            None => {}
+        }
+    };
     if args.nodes == 1 {
-        return Ok(node::dev_with_log_level(&node(1), log_level, announce)?);
+        let settings = dev::settings(&node(1), secure.as_ref())?;
+        return Ok(node::dev_with_settings(settings, log_level, ready)?);
     }
+    let nodes = (1..=args.nodes).map(node).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(dev::run((1..=args.nodes).map(node).collect(), log_level, announce))
+    runtime.block_on(dev::run(nodes, secure.as_ref(), log_level, ready))
 }
 
-/// Tells a script that clients are served. A closed pipe is no reason to stop serving.
+/// Reports to a script that clients are served.
 fn announce(servers: &str) {
+    print(&format!("ready: bootstrap servers {servers}\n"));
+}
+
+/// A closed pipe is no reason to stop serving.
+fn print(text: &str) {
     let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "ready: bootstrap servers {servers}").and_then(|()| out.flush());
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }

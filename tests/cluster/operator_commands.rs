@@ -2,7 +2,7 @@
 
 #[expect(dead_code, reason = "the release tests use the rest")]
 #[path = "../release/cluster.rs"]
-mod process;
+pub(crate) mod process;
 
 use std::{path::Path, process::Command, sync::Arc};
 

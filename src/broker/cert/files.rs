@@ -261,7 +261,7 @@ fn refuse_existing(paths: &[&Path], remedy: &'static str) -> Result<(), CertErro
     }
 }
 
-fn make_directory(path: &Path) -> Result<(), CertError> {
+pub(super) fn make_directory(path: &Path) -> Result<(), CertError> {
     fs::create_dir_all(path).map_err(unwritable(path))
 }
 
@@ -279,7 +279,7 @@ fn create(path: &Path, text: &str, mode: u32, remedy: &'static str) -> Result<()
 }
 
 /// Writes a file, new or not, so that a reader finds the old or the new one, never a part.
-fn replace(path: &Path, text: &str, mode: u32) -> Result<(), CertError> {
+pub(super) fn replace(path: &Path, text: &str, mode: u32) -> Result<(), CertError> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.tmp", std::process::id()));
     let temporary = path.with_file_name(name);

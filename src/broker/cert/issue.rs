@@ -95,7 +95,10 @@ fn is_name(host: &str) -> bool {
     host.len() <= 253 && host.split('.').all(is_label)
 }
 
-fn validity(now_ms: i64, days: u32) -> Result<(OffsetDateTime, OffsetDateTime), CertError> {
+pub(super) fn validity(
+    now_ms: i64,
+    days: u32,
+) -> Result<(OffsetDateTime, OffsetDateTime), CertError> {
     let lifetime = || CertError::Lifetime { days };
     let now = OffsetDateTime::from_unix_timestamp(now_ms / 1000).map_err(|_| lifetime())?;
     let end = now.checked_add(Duration::days(i64::from(days))).ok_or_else(lifetime)?;

@@ -28,11 +28,14 @@ mod error;
 mod files;
 mod identity;
 mod issue;
+mod listener;
 mod summary;
 #[cfg(test)]
 mod tests;
 mod watch;
 
+#[doc(hidden)]
+pub use self::listener::development_listener;
 pub use self::{
     credentials::Credentials,
     error::{CertError, Role},

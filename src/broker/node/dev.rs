@@ -112,5 +112,17 @@ pub fn dev_with_log_level(
     log_level: Option<&str>,
     ready: impl FnOnce(&str),
 ) -> Result<(), ProcessError> {
-    process::run(NodeConfig::from_settings(node.settings()?)?, log_level, Beginning::Alone, ready)
+    dev_with_settings(node.settings()?, log_level, ready)
+}
+
+/// Like [`dev_with_log_level`], with a modified copy of [`DevNode::settings`].
+///
+/// # Errors
+/// See [`ProcessError`].
+pub fn dev_with_settings(
+    settings: BTreeMap<String, String>,
+    log_level: Option<&str>,
+    ready: impl FnOnce(&str),
+) -> Result<(), ProcessError> {
+    process::run(NodeConfig::from_settings(settings)?, log_level, Beginning::Alone, ready)
 }

@@ -72,9 +72,9 @@ use crate::{
 
 use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING};
 
-#[doc(hidden)]
-pub use dev::dev_with_log_level;
 pub use dev::{DevNode, dev};
+#[doc(hidden)]
+pub use dev::{dev_with_log_level, dev_with_settings};
 pub use failure::NodeFailure;
 #[doc(hidden)]
 pub use foreign::check_directory;

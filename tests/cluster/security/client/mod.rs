@@ -1,6 +1,7 @@
 //! The project's own client and command line on secured listeners.
 
 mod commands;
+mod dev;
 mod mocks;
 mod oauth;
 
