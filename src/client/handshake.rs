@@ -29,6 +29,9 @@ use super::{
 };
 use crate::base::host_port;
 
+/// A TLS record with an empty ClientHello, to which every TLS server responds with an alert.
+const TLS_PROBE: [u8; 9] = [22, 3, 1, 0, 4, 1, 0, 0, 0];
+
 /// Opens one connection.
 pub(crate) struct Handshake<'a> {
     pub(crate) config: &'a ClientConfig,
@@ -48,7 +51,14 @@ impl Handshake<'_> {
             stream = self.start_tls(Arc::clone(tls), stream).await?;
         }
         let mut channel = self.channel(stream);
-        let versions = self.negotiate(&mut channel).await?;
+        let versions = match self.negotiate(&mut channel).await {
+            Err(ClientError::Disconnected { .. })
+                if !self.security.uses_tls() && self.speaks_tls().await =>
+            {
+                return Err(self.failed(AuthenticationError::TlsRequired));
+            }
+            negotiated => negotiated?,
+        };
         let mut login = None;
         if let Some(credentials) = self.security.credentials() {
             let (credentials, client_id) = (Arc::clone(credentials), self.client_id.clone());
@@ -126,6 +136,18 @@ impl Handshake<'_> {
         self.channel(stream).call(&request, 0, &StrBytes::new()).await.is_ok()
     }
 
+    /// Whether the port responds to a TLS record with a TLS alert. Kafka sends one in response to
+    /// plaintext too, but Ottla does not.
+    async fn speaks_tls(&self) -> bool {
+        let Ok(mut stream) = self.open().await else { return false };
+        let probe = async {
+            stream.write_all(&TLS_PROBE).await?;
+            stream.flush().await?;
+            stream.read_i32().await
+        };
+        matches!(timeout(self.config.connect_timeout, probe).await, Ok(Ok(start)) if is_alert(start))
+    }
+
     /// Requests the broker's API versions: in a flexible version first, then in the oldest.
     async fn negotiate(&self, channel: &mut Sequential) -> Result<Versions, ClientError> {
         let request = ApiVersionsRequest::default()
@@ -147,6 +169,11 @@ impl Handshake<'_> {
         let VersionRange { min, max } = ApiVersionsRequest::VERSIONS;
         Err(ClientError::UnsupportedVersion { address, api, min, max })
     }
+}
+
+/// Whether these first four bytes of a response are the header of a TLS alert record.
+const fn is_alert(start: i32) -> bool {
+    matches!(start.to_be_bytes(), [21, 3, 0..=4, 0])
 }
 
 /// A stream with at most one request in flight.
@@ -173,8 +200,7 @@ impl Sequential {
         let written = write.await;
         let claimed = self.stream.read_i32().await?;
         written?;
-        // The header of a TLS alert record.
-        if matches!(claimed.to_be_bytes(), [21, 3, 0..=4, 0]) {
+        if is_alert(claimed) {
             return Err(AuthenticationError::TlsRequired.into());
         }
         let length = usize::try_from(claimed).unwrap_or(usize::MAX);
