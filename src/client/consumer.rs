@@ -92,6 +92,8 @@ pub struct Consumer {
     /// The partitions whose latest fetch was not an empty success, with the error if it failed.
     behind: BTreeMap<Partition, Option<ClientError>>,
     busy: BTreeSet<i32>,
+    /// The number of fetches sent to each broker.
+    turns: BTreeMap<i32, usize>,
     /// Who leads what is read. A task of its own, so that it goes on from poll to poll, and between
     /// them: a node that does not answer is noticed only after the request's timeout, which may be
     /// longer than a poll, and others may wait for the connection that is being made.
@@ -124,6 +126,7 @@ impl Consumer {
             delivered: BTreeMap::new(),
             behind: BTreeMap::new(),
             busy: BTreeSet::new(),
+            turns: BTreeMap::new(),
             lookup: None,
             fetches: FuturesUnordered::new(),
             ready: VecDeque::new(),
@@ -375,7 +378,12 @@ impl Consumer {
         if missing {
             self.back_off();
         }
-        for (node, asked) in leaders {
+        for (node, mut asked) in leaders {
+            // A broker fills a response in the order of the request, so a quota or a size limit
+            // would starve the last partitions of a fixed order.
+            let (turn, count) = (self.turns.entry(node).or_default(), asked.len());
+            asked.rotate_left(*turn % count);
+            *turn = turn.wrapping_add(1);
             self.busy.insert(node);
             let (client, lane, config) = (self.client.clone(), self.lane, self.config.clone());
             self.fetches.push(Box::pin(async move {

@@ -12,6 +12,7 @@ use kafka_protocol::{
     protocol::{Decodable, Encodable, HeaderVersion, Request},
 };
 use ottla::{
+    client::{Consumer, ConsumerConfig, Partition, Producer, ProducerConfig},
     metadata::{MetadataImage, Release},
     protocol::{ResponseError, api::APIS},
 };
@@ -20,7 +21,7 @@ use uuid::Uuid;
 
 use super::requests::*;
 use crate::common::{
-    Machine, TestCluster, TestNode, call, eventually, receive, record, serve, serve_with,
+    LONG, Machine, TestCluster, TestNode, call, eventually, receive, record, serve, serve_with,
 };
 
 const PRODUCE: &str = "producer_byte_rate";
@@ -122,10 +123,8 @@ impl Client {
 /// A batch of one record with 10,000 bytes. The node's client encodes it.
 async fn batch(node: &TestNode) -> Bytes {
     node.create_topic("template").await;
-    let producer = ottla::client::Producer::new(
-        node.client(),
-        ottla::client::ProducerConfig { idempotent: false, ..Default::default() },
-    );
+    let producer =
+        Producer::new(node.client(), ProducerConfig { idempotent: false, ..Default::default() });
     let receipt = producer.send("template", Some(0), record("key", Some(vec![7; 10_000]), 1)).await;
     receipt.unwrap().delivered().await.unwrap();
     records(&call(&mut node.connect().await, &fetch("template", 0), 12).await)
@@ -446,6 +445,27 @@ async fn connections_beyond_the_rate_of_their_address_are_closed() {
 }
 
 #[tokio::test]
+async fn a_consumer_whose_responses_are_limited_reads_its_partitions_in_turn() {
+    let node = serve().await;
+    let topics = ["a", "b"];
+    call(&mut node.connect().await, &create(&topics, 2), 7).await;
+    let partitions =
+        topics.iter().flat_map(|topic| [0, 1].map(|index| Partition::new(*topic, index)));
+    let producer = Producer::new(node.client(), ProducerConfig::default());
+    for Partition { topic, partition } in partitions.clone().cycle().take(16) {
+        let receipt = producer.send(&topic, Some(partition), record("key", None, 1)).await;
+        receipt.unwrap().delivered().await.unwrap();
+    }
+    let mut consumer =
+        Consumer::new(node.client(), ConsumerConfig { max_bytes: 1, ..ConsumerConfig::default() });
+    consumer.assign(partitions.clone().map(|partition| (partition, 0)));
+    for expected in partitions.cycle().take(8) {
+        assert_eq!(consumer.poll(LONG).await.unwrap().unwrap().partition, expected);
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn the_command_line_sets_checks_and_removes_quotas() {
     let node = serve().await;
     let default = "quota set --default-user --producer-byte-rate 1.5MiB --consumer-byte-rate 2MB/s";
@@ -487,7 +507,6 @@ async fn the_command_line_sets_checks_and_removes_quotas() {
 }
 
 mod timed {
-    use ottla::client::{Consumer, ConsumerConfig, Partition, Producer, ProducerConfig};
     use tokio::time::{Instant, timeout_at};
 
     use super::*;
