@@ -54,7 +54,8 @@ pub struct ProducerConfig {
     pub in_flight: usize,
     /// Whether records are written once although requests are repeated. Needs `acks` of all.
     pub idempotent: bool,
-    /// How long a record may take from being handed over to being acknowledged.
+    /// How long a record may take from being sent to being acknowledged. The time starts again
+    /// after each throttle of a successful write.
     pub delivery_timeout: Duration,
     /// How much may wait to be written; more makes `send` wait.
     pub buffer_bytes: usize,

@@ -64,6 +64,8 @@ pub(super) struct Task {
     failures: u32,
     /// Why the latest request for metadata or a producer id failed, if it did.
     side_error: Option<ClientError>,
+    /// When the last throttle ends. A delivery timeout starts no earlier.
+    throttled_until: Instant,
 }
 
 impl Task {
@@ -89,6 +91,7 @@ impl Task {
             wait_until: None,
             failures: 0,
             side_error: None,
+            throttled_until: Instant::now(),
         }
     }
 
@@ -203,14 +206,18 @@ impl Task {
         }
     }
 
-    /// Gives up batches that took too long.
+    /// Returns a function that gives the deadline of a batch.
+    fn expiry(&self) -> impl Fn(&Batch) -> Instant + use<> {
+        let (earliest, timeout) = (self.throttled_until, self.config.delivery_timeout);
+        move |batch| batch.since.max(earliest) + timeout
+    }
+
+    /// Fails the batches whose delivery timeout has expired.
     fn expire(&mut self) {
         let now = Instant::now();
-        let timeout = self.config.delivery_timeout;
+        let expiry = self.expiry();
         for (partition, queue) in &mut self.partitions {
-            while let Some(batch) =
-                queue.ready.front().filter(|batch| now.duration_since(batch.since) >= timeout)
-            {
+            while let Some(batch) = queue.ready.front().filter(|batch| now >= expiry(batch)) {
                 let error = if batch.maybe_written {
                     ClientError::OutcomeUnknown
                 } else {
@@ -332,7 +339,7 @@ impl Task {
         let lingering = self.partitions.values().filter_map(|queue| queue.open.as_ref());
         let lingering = lingering.map(|open| open.since + self.config.linger);
         let expiring = self.partitions.values().filter_map(|queue| queue.ready.front());
-        let expiring = expiring.map(|batch| batch.since + self.config.delivery_timeout);
+        let expiring = expiring.map(self.expiry());
         let ready = self.partitions.values().filter(|queue| !queue.ready.is_empty());
         let backing_off = ready.filter_map(|queue| queue.wait_until);
         let backing_off = backing_off.chain(self.wait_until.filter(|_| self.has_ready()));
@@ -422,6 +429,17 @@ impl Task {
         let Answered { node, batches, answer } = answered;
         if let Some(in_flight) = self.nodes.get_mut(&node) {
             *in_flight -= 1;
+        }
+        if let Ok(Some(response)) = &answer
+            && let Ok(throttle_ms @ 1..) = u64::try_from(response.throttle_time_ms)
+            && response
+                .responses
+                .iter()
+                .flat_map(|topic| &topic.partition_responses)
+                .any(|one| one.error_code == 0)
+        {
+            let until = Instant::now() + Duration::from_millis(throttle_ms);
+            self.throttled_until = self.throttled_until.max(until);
         }
         for (partition, batch) in batches {
             let outcome = match &answer {

@@ -559,6 +559,23 @@ mod timed {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_throttle_does_not_count_against_the_delivery_timeout() {
+        let node = serve().await;
+        node.create_topic("orders").await;
+        set(&node, "user", PRODUCE, 100_000.0).await;
+        let delivery_timeout = Duration::from_secs(1);
+        let config = ProducerConfig { batch_bytes: 1, delivery_timeout, ..Default::default() };
+        let (producer, mut receipts) = (Producer::new(node.client(), config), Vec::new());
+        for _ in 0..40 {
+            let record = record("", Some(vec![7; 10_000]), 1);
+            receipts.push(producer.send("orders", Some(0), record).await.unwrap());
+        }
+        for receipt in receipts {
+            receipt.delivered().await.unwrap();
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_client_that_reconnects_for_each_request_is_limited() {
         let node = serve().await;
         let batch = batch(&node).await;
