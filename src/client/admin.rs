@@ -253,6 +253,36 @@ impl Client {
     /// # Errors
     /// The failure to reach a broker; each topic has its own.
     pub async fn delete_topics(&self, topics: &[String]) -> Result<PerElement<()>, ClientError> {
+        let deadline = self.deadline();
+        let mut retry = crate::Retry::new(self, deadline);
+        let mut outcomes = self.delete_once(topics, deadline).await?;
+        let is_throttled =
+            |error: &ClientError| error.wire() == Some(crate::wire::Error::ThrottlingQuotaExceeded);
+        loop {
+            let (throttled, done): (PerElement<()>, _) =
+                outcomes.into_iter().partition(|(_, one)| one.as_ref().is_err_and(is_throttled));
+            outcomes = done;
+            let Some((_, Err(error))) = throttled.first().cloned() else { return Ok(outcomes) };
+            let names: Vec<_> = throttled.iter().map(|(name, _)| name.clone()).collect();
+            let again = async {
+                retry.again(error).await?;
+                self.delete_once(&names, deadline).await
+            };
+            match again.await {
+                Ok(more) => outcomes.extend(more),
+                Err(error) => {
+                    outcomes.extend(names.into_iter().map(|name| (name, Err(error.clone()))));
+                    return Ok(outcomes);
+                }
+            }
+        }
+    }
+
+    async fn delete_once(
+        &self,
+        topics: &[String],
+        deadline: tokio::time::Instant,
+    ) -> Result<PerElement<()>, ClientError> {
         let names = || topics.iter().map(|name| TopicName(text(name)));
         let api = ApiKey::DeleteTopics;
         let build = |version| {
@@ -264,7 +294,7 @@ impl Client {
                 request.with_topic_names(names().collect())
             })
         };
-        let response = retrying!(self, self.deadline(), async {
+        let response = retrying!(self, deadline, async {
             self.call_versioned::<DeleteTopicsRequest, DeleteTopicsRequest>(
                 Target::Controller,
                 Lane::GENERAL,

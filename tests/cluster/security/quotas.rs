@@ -466,6 +466,16 @@ async fn a_consumer_whose_responses_are_limited_reads_its_partitions_in_turn() {
 }
 
 #[tokio::test]
+async fn deleting_several_topics_waits_for_the_mutation_quota() {
+    let node = serve_with(&[("controller.quota.window.num", "1")]).await;
+    call(&mut node.connect().await, &create(&["a", "b", "c"], 30), 7).await;
+    set(&node, "user", MUTATIONS, 25.0).await;
+    let outcomes = node.client().delete_topics(&["a", "b", "c"].map(String::from)).await.unwrap();
+    assert_eq!(outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).count(), 3, "{outcomes:?}");
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn the_command_line_sets_checks_and_removes_quotas() {
     let node = serve().await;
     let default = "quota set --default-user --producer-byte-rate 1.5MiB --consumer-byte-rate 2MB/s";
