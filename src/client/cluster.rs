@@ -357,12 +357,20 @@ impl Client {
             known.rotate_left(first);
             known
         };
+        let is_of_credentials = |error: &crate::AuthenticationError| {
+            use crate::AuthenticationError::{Rejected, Token};
+            matches!(error, Rejected { .. } | Token { .. })
+        };
         let mut last = ClientError::Closed;
         for (host, port) in known.into_iter().chain(self.0.bootstrap.iter().cloned()) {
             match self.connection_to(Place { host, port, lane }).await {
                 Ok(connection) => return Ok(connection),
                 // Repeating a failed login on every broker could lock the account.
-                Err(error) if error.authentication().is_some() => return Err(error),
+                Err(error) if error.authentication().is_some_and(is_of_credentials) => {
+                    return Err(error);
+                }
+                // One broker's bad certificate is reported only if no other broker works.
+                Err(_) if last.authentication().is_some() => {}
                 Err(error) => last = error,
             }
         }

@@ -152,6 +152,18 @@ async fn certificates_are_verified_in_both_directions() {
 }
 
 #[tokio::test]
+async fn one_broker_with_a_bad_certificate_does_not_stop_the_client() {
+    let (ca, foreign) = (TestCa::new(), TestCa::new());
+    let bad = MockBroker::start(Some(&[("ssl.keystore.location", &foreign.key_store("a"))])).await;
+    let good = MockBroker::start(Some(&[("ssl.keystore.location", &ca.key_store("b"))])).await;
+    let bootstrap = vec![bad.address.to_string(), good.address.to_string()];
+    let settings = [("security.protocol", "SSL"), ("ssl.truststore.location", &ca.trust_store())];
+    let security = ClientSecurity::from_settings(settings).unwrap();
+    let config = ClientConfig { bootstrap, ..ClientConfig::default() };
+    ping(&Client::with_security(config, security, Arc::new(TcpConnect)).unwrap()).await.unwrap();
+}
+
+#[tokio::test]
 async fn scram_verifies_the_server_and_marks_a_delegation_token() {
     let broker = MockBroker::start(None).await;
     let settings = password("SCRAM-SHA-512", "id", mocks::SCRAM_PASSWORD);
