@@ -75,6 +75,19 @@ impl TargetCheck {
     pub(super) async fn run(self, shared: &Shared) -> Result<(), Failure> {
         let (client, within) = (shared.client()?, shared.timeout.min(LOOKUP_TIMEOUT));
         let settings = shared.settings()?;
+        let is_direct = |origin| matches!(origin, Origin::Flag | Origin::Variable);
+        let named = settings.bootstrap_origin.max(settings.http_origin);
+        // The comparison would send the file's credentials to an address that it does not name.
+        if self.is_required && settings.security.uses_sasl() && !is_direct(named) {
+            let (key, option) = match self.uses_http {
+                true => (HTTP_KEY, "--http"),
+                false => (BOOTSTRAP_KEY, "--bootstrap-server"),
+            };
+            return Err(Failure::usage(format!(
+                "the profile or properties file has credentials, but not the address that this \
+                 command uses. Add {key} to it, or pass {option} HOST:PORT"
+            )));
+        }
         let endpoint = Endpoint::new(&self.http, &settings.security)?;
         let (refreshed, node) = tokio::join!(
             timeout(within, client.refresh(&[], false)),
@@ -95,7 +108,6 @@ impl TargetCheck {
             _ => return Ok(()),
         };
         let (servers, http) = (settings.bootstrap.join(","), &self.http);
-        let is_direct = |origin| matches!(origin, Origin::Flag | Origin::Variable);
         Err(Failure::usage(if self.uses_http {
             let option = "--bootstrap-server (or OTTLA_BOOTSTRAP)";
             let source = if is_direct(settings.bootstrap_origin) { option } else { BOOTSTRAP_KEY };

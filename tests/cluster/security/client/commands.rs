@@ -65,6 +65,10 @@ async fn commands_log_in_with_a_properties_file_or_a_profile() {
     user.expect("produce t --file admin --command-config nobody", 1, "Invalid username").await;
     user.expect("bench consume -t t --command-config nobody", 1, "next: check the cred").await;
     user.expect(&format!("topic list -b {sasl}"), 1, "requires SASL authentication").await;
+    let stranger = MockHttp::start(None).await;
+    let status = format!("OTTLA_HTTP={} cluster status --command-config admin", stranger.address);
+    user.expect(&status, 2, "Add ottla.http.address").await;
+    assert!(stranger.take_requests().is_empty());
     user.expect("topic list --command-config missing", 2, "cannot read missing").await;
 
     user.expect("profile create root --command-config admin --use", 0, "created").await;
