@@ -122,11 +122,16 @@ impl Endpoint {
                 "the HTTP address cannot contain credentials; use --command-config or --profile",
             ));
         }
-        let url = parse(address).ok_or_else(|| OperatorError::Unreachable {
-            address: address.to_owned(),
-            reason: "the address must be of the form HOST:PORT or https://HOST:PORT".into(),
+        // A URL cannot hold the zone of a link-local address, so a name stands for that address.
+        let scoped = scoped_address(address);
+        let named = scoped.map(|scoped| format!("link-local.invalid:{}", scoped.port()));
+        let url = parse(named.as_deref().unwrap_or(address)).ok_or_else(|| {
+            OperatorError::Unreachable {
+                address: address.to_owned(),
+                reason: "the address must be of the form HOST:PORT or https://HOST:PORT".into(),
+            }
         })?;
-        let client = ServiceClient::new(url, security, CONNECT_TIMEOUT)?;
+        let client = ServiceClient::at(url, scoped, security, CONNECT_TIMEOUT)?;
         Ok(Self { address: address.to_owned(), client })
     }
 
@@ -194,12 +199,21 @@ fn parse(address: &str) -> Option<Url> {
     let url = if address.contains("://") {
         Url::parse(address)
     } else {
-        address.rsplit_once(':')?.1.parse::<u16>().ok()?;
-        Url::parse(&format!("http://{address}"))
+        let (host, port) = address.rsplit_once(':')?;
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        Url::parse(&format!("http://{}", crate::base::host_port(host, port.parse::<u16>().ok()?)))
     };
     url.ok().filter(|url| {
         ["http", "https"].contains(&url.scheme()) && url.path() == "/" && url.query().is_none()
     })
+}
+
+/// Parses an IPv6 address that has a zone, such as `[fe80::1%eth0]:9644`.
+fn scoped_address(address: &str) -> Option<std::net::SocketAddr> {
+    let (host, port) = address.rsplit_once(':')?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host.split_once('%')?.0.parse::<std::net::Ipv6Addr>().ok()?;
+    std::net::ToSocketAddrs::to_socket_addrs(&(host, port.parse::<u16>().ok()?)).ok()?.next()
 }
 
 #[cfg(test)]
@@ -211,11 +225,13 @@ mod tests {
         for (address, url) in [
             ("node:9644", "http://node:9644/"),
             ("[::1]:9644", "http://[::1]:9644/"),
+            ("::1:9644", "http://[::1]:9644/"),
             ("HTTPS://node:9644/", "https://node:9644/"),
             ("https://node", "https://node/"),
         ] {
             assert_eq!(parse(address).unwrap().as_str(), url);
         }
+        assert_eq!(scoped_address("[fe80::1%1]:9644"), "[fe80::1%1]:9644".parse().ok());
         for address in ["", "node", "node:http", "[::1]", "ftp://node:1", "https://node:1/path"] {
             assert_eq!(parse(address), None, "{address}");
         }

@@ -72,6 +72,19 @@ impl ServiceClient {
         security: &ClientSecurity,
         connect_timeout: Duration,
     ) -> Result<Self, SettingsError> {
+        Self::at(url, None, security, connect_timeout)
+    }
+
+    /// The same, but `address` replaces the lookup of the URL's host name.
+    ///
+    /// # Errors
+    /// See [`Self::new`].
+    pub fn at(
+        url: Url,
+        address: Option<std::net::SocketAddr>,
+        security: &ClientSecurity,
+        connect_timeout: Duration,
+    ) -> Result<Self, SettingsError> {
         let is_https = url.scheme() == "https";
         if security.uses_sasl() && security.uses_tls() && !is_https && !is_loopback(&url) {
             let reason = format!(
@@ -94,7 +107,11 @@ impl ServiceClient {
             return Err(SettingsError::invalid("sasl.mechanism", reason));
         }
         let tls = is_https.then(|| security.https()).transpose()?;
-        let http = client(tls, connect_timeout, None)?;
+        let mut http = builder(tls, connect_timeout)?;
+        if let Some((host, address)) = url.domain().zip(address) {
+            http = http.resolve(host, address);
+        }
+        let http = http.build().map_err(|error| SettingsError::Tls(error.into()))?;
         Ok(Self { http, url, credentials })
     }
 
@@ -149,6 +166,17 @@ pub(super) fn client(
     connect_timeout: Duration,
     timeout: Option<Duration>,
 ) -> Result<reqwest::Client, SettingsError> {
+    let mut builder = builder(tls, connect_timeout)?;
+    if let Some(timeout) = timeout {
+        builder = builder.timeout(timeout);
+    }
+    builder.build().map_err(|error| SettingsError::Tls(error.into()))
+}
+
+fn builder(
+    tls: Option<Arc<ClientConfig>>,
+    connect_timeout: Duration,
+) -> Result<reqwest::ClientBuilder, SettingsError> {
     let tls = match tls {
         Some(tls) => Arc::unwrap_or_clone(tls),
         None => {
@@ -159,18 +187,14 @@ pub(super) fn client(
                 .with_no_client_auth()
         }
     };
-    let mut builder = reqwest::Client::builder()
+    Ok(reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .dns_resolver(Arc::new(CachedDns))
         .no_proxy()
         .redirect(Policy::none())
         // Requests are rare, and one on a stale connection could not safely be repeated.
         .pool_max_idle_per_host(0)
-        .connect_timeout(connect_timeout);
-    if let Some(timeout) = timeout {
-        builder = builder.timeout(timeout);
-    }
-    builder.build().map_err(|error| SettingsError::Tls(error.into()))
+        .connect_timeout(connect_timeout))
 }
 
 pub(super) async fn send(
