@@ -67,6 +67,12 @@ impl RequestMemory {
     }
 }
 
+impl Reservation {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.permit.is_none() && self.overdraft.is_none()
+    }
+}
+
 impl Budget {
     pub(super) fn new(bytes: usize) -> Self {
         let total = bytes.clamp(1, Semaphore::MAX_PERMITS);

@@ -183,7 +183,8 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
         let reads = closing.is_none()
             && starting.is_none()
             && held.is_none()
-            && !is_muted
+            // Other connections may be waiting for that memory.
+            && (!is_muted || reader.holds_memory())
             && in_flight < in_flight_max;
         // A mute does not count against a request in transit. It does count as idle time, because a
         // muted connection cannot notice that the client has closed it.

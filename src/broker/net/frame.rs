@@ -111,6 +111,11 @@ impl FrameReader {
         self.waits_since.is_some()
     }
 
+    /// Whether the request that is arriving has taken memory that all connections share.
+    pub(super) fn holds_memory(&self) -> bool {
+        !self.reservation.is_empty()
+    }
+
     /// The request that is arriving, if any of it is here.
     pub(super) fn partial(&self) -> Option<Partial> {
         let started = self.started?;

@@ -476,6 +476,29 @@ async fn deleting_several_topics_waits_for_the_mutation_quota() {
 }
 
 #[tokio::test]
+async fn a_mute_does_not_interrupt_a_request_that_holds_memory() {
+    let node = serve().await;
+    let batch = batch(&node).await;
+    node.create_topic("orders").await;
+    set(&node, "client-id=app", FETCH, 1.0).await;
+    let mut client = Client::connect(&node, "app").await;
+    client.send(&fetch("orders", 0).with_min_bytes(1).with_max_wait_ms(60_000), 12).await;
+    let large = crate::common::frame(&produce(&batch.repeat(10).into(), 1), 9);
+    client.stream.write_all(&large[..90_000]).await.unwrap();
+    let holds_memory = async || {
+        node.assert_serves().await;
+        node.metric("ottla_request_memory_bytes").unwrap() >= 90_000.0
+    };
+    tokio::time::timeout(LONG, async { while !holds_memory().await {} }).await.unwrap();
+
+    call(&mut node.connect().await, &produce(&batch, -1), 9).await;
+    assert!(client.receive::<FetchRequest>(12).await.throttle_time_ms > 0);
+    client.stream.write_all(&large[90_000..]).await.unwrap();
+    assert!(receive(&mut client.stream).await.is_some());
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn the_command_line_sets_checks_and_removes_quotas() {
     let node = serve().await;
     let default = "quota set --default-user --producer-byte-rate 1.5MiB --consumer-byte-rate 2MB/s";
