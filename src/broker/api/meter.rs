@@ -151,6 +151,13 @@ pub(super) async fn dispatch(
 ) -> Started {
     let meter = throttle.and_then(|throttle| Meter::new(&context, throttle)).map(Arc::new);
     let first_delay = meter.as_ref().map_or(Duration::ZERO, |meter| meter.begin(&usage));
+    // A producer that times out sends its records again, which adds to its debt.
+    let first_delay = match &request {
+        RequestKind::Produce(produce) => {
+            first_delay.min(Duration::from_millis(produce.timeout_ms.try_into().unwrap_or(0)) / 2)
+        }
+        _ => first_delay,
+    };
     context.meter.clone_from(&meter);
     let mut start = pin!(table::dispatch(context, request));
     let started = poll_fn(|cx| match &meter {

@@ -620,6 +620,13 @@ mod timed {
             Client::connect(&node, "app").await.call(&produce(&batch, 1), 9).await;
         }
         assert!(started.elapsed() > Duration::from_millis(900));
+
+        set(&node, "user", PRODUCE, 1.0).await;
+        for _ in 0..2 {
+            let (request, started) = (produce(&batch, 1).with_timeout_ms(2_000), Instant::now());
+            Client::connect(&node, "app").await.call(&request, 9).await;
+            assert!(started.elapsed() < Duration::from_secs(2));
+        }
         node.stop().await;
     }
 }
