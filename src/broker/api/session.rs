@@ -69,8 +69,6 @@ struct Attempt {
     /// After SaslHandshake v0, the messages have no Kafka header.
     is_raw: bool,
     is_reauthentication: bool,
-    /// A failure that was recorded, and that the client receives after its next message.
-    failure: Option<AuthError>,
 }
 
 /// Where a frame goes.
@@ -229,29 +227,21 @@ impl Session {
         let Phase::Exchange(mut attempt) = self.take_phase() else {
             return Err(AuthError::new("no login is in progress"));
         };
-        if let Some(error) = attempt.failure {
-            return Err(error);
-        }
         let (image, mechanism) = (context.image(), Some(attempt.mechanism));
         let environment =
             Environment { node: &context.node, image: &image, now_ms: context.clock.wall_ms() };
         let step = attempt.exchange.step(message, environment).await;
-        let challenge =
-            match step.inspect_err(|error| self.record(context, mechanism, Err(error)))? {
-                Step::Challenge(challenge) => challenge,
-                Step::Fail(challenge, error) => {
-                    self.record(context, mechanism, Err(&error));
-                    attempt.failure = Some(error);
-                    challenge
-                }
-                Step::Done(message, login) => {
-                    let lifetime = self.log_in(&attempt, &login, context.clock.wall_ms());
-                    self.record(context, mechanism, lifetime.as_ref().map(|_| &login));
-                    return Ok((message.into(), lifetime?));
-                }
-            };
-        self.0.lock().phase = Phase::Exchange(attempt);
-        Ok((challenge.into(), None))
+        match step.inspect_err(|error| self.record(context, mechanism, Err(error)))? {
+            Step::Challenge(challenge) => {
+                self.0.lock().phase = Phase::Exchange(attempt);
+                Ok((challenge.into(), None))
+            }
+            Step::Done(message, login) => {
+                let lifetime = self.log_in(&attempt, &login, context.clock.wall_ms());
+                self.record(context, mechanism, lifetime.as_ref().map(|_| &login));
+                Ok((message.into(), lifetime?))
+            }
+        }
     }
 
     /// Starts the session, and returns its lifetime if it is limited.
@@ -354,7 +344,6 @@ fn start(
         max_session: sasl.max_session(mechanism),
         is_raw,
         is_reauthentication: previous.is_some(),
-        failure: None,
     })
 }
 

@@ -22,9 +22,6 @@ pub(crate) enum Step {
     Challenge(Vec<u8>),
     /// The client is authenticated.
     Done(Vec<u8>, Login),
-    /// The login has failed, but the mechanism reports that in a challenge first (RFC 7628, 3.2.2).
-    /// The error is the response to the client's next message.
-    Fail(Vec<u8>, AuthError),
 }
 
 /// An exchange in progress.

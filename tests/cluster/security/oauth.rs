@@ -167,25 +167,16 @@ async fn start(url: &str, settings: &[(&str, &str)]) -> TestNode {
     try_start(url, settings).await.unwrap()
 }
 
-/// Runs an exchange as Java does. Returns the session lifetime, or the error message.
+/// Runs an exchange. Returns the session lifetime, or the error message.
 async fn exchange(stream: &mut impl Stream, first: &str) -> Result<i64, String> {
-    let message = |response: SaslAuthenticateResponse| {
-        assert_eq!(response.error_code, SASL_AUTHENTICATION_FAILED);
-        response.error_message.unwrap().to_string()
-    };
     assert_eq!(handshake(stream, "OAUTHBEARER").await.error_code, 0);
     let response = authenticate(stream, first).await;
-    let error = if response.error_code != 0 {
-        message(response)
-    } else if response.auth_bytes.is_empty() {
+    if response.error_code == 0 {
+        assert!(response.auth_bytes.is_empty());
         return Ok(response.session_lifetime_ms);
-    } else {
-        let challenge: Value = serde_json::from_slice(&response.auth_bytes).unwrap();
-        assert_eq!(challenge["status"], "invalid_token");
-        let error = message(authenticate(stream, "\x01").await);
-        assert!(error.contains(challenge["error_description"].as_str().unwrap()), "{error}");
-        error
-    };
+    }
+    assert_eq!(response.error_code, SASL_AUTHENTICATION_FAILED);
+    let error = response.error_message.unwrap().to_string();
     assert_eq!(receive(stream).await, None, "the connection stayed open after: {error}");
     Err(error)
 }
@@ -244,12 +235,6 @@ async fn only_a_valid_token_logs_in() {
     ] {
         assert_fails(log_in(&node, &token).await, cause);
     }
-
-    // kafkajs and aiokafka take the error challenge for a success.
-    let mut stream = node.connect().await;
-    handshake(&mut stream, "OAUTHBEARER").await;
-    assert_eq!(authenticate(&mut stream, first_message("opaque")).await.error_code, 0);
-    assert!(!is_served(&mut stream).await);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 import asyncio
 import io
 import logging
+import os
 
 import secured
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
@@ -14,8 +15,11 @@ from secured import PREFIX, USERS, VALUES, WRONG_PASSWORD, expect_text, named, p
 
 
 class Issuer(AbstractTokenProvider):
+    def __init__(self, fetch):
+        self.fetch = fetch
+
     async def token(self):
-        return await asyncio.to_thread(secured.token)
+        return await asyncio.to_thread(self.fetch)
 
 
 LOG = io.StringIO()
@@ -31,7 +35,10 @@ SASL_SSL = {
     "security_protocol": "SASL_SSL",
     "ssl_context": create_ssl_context(cafile=path("ca.crt")),
 }
-OAUTH = SASL_SSL | {"sasl_mechanism": "OAUTHBEARER", "sasl_oauth_token_provider": Issuer()}
+
+
+def bearer(fetch):
+    return SASL_SSL | {"sasl_mechanism": "OAUTHBEARER", "sasl_oauth_token_provider": Issuer(fetch)}
 
 
 def sasl(mechanism, password=None):
@@ -72,9 +79,12 @@ def complete(function, config):
 CHECKS = [
     named("produces and consumes with a client certificate", complete, round_trip, CERTIFICATE),
     *(named(f"produces and consumes with {one}", complete, round_trip, sasl(one)) for one in USERS),
-    named("produces and consumes with OAUTHBEARER", complete, round_trip, OAUTH),
+    named("produces and consumes with OAUTHBEARER", complete, round_trip, bearer(secured.token)),
     *(named(f"reports a wrong {one} password", complete, rejected, sasl(one, WRONG_PASSWORD)) for one in USERS),
 ]
+# Kafka sends an error challenge, which this client takes for a success.
+if os.environ["SYSTEM"] != "kafka":
+    CHECKS.append(named("reports an unsigned token", complete, rejected, bearer(secured.unsigned_token)))
 
 if __name__ == "__main__":
     logging.basicConfig(stream=LOG)

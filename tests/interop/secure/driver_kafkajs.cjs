@@ -111,6 +111,10 @@ for (const [mechanism, user] of Object.entries(USERS)) {
   checks[`reports a wrong ${mechanism} password`] = () =>
     rejected({ sasl: { mechanism, ...user, password: env.WRONG_PASSWORD } }, /failed: Authentication failed/)
 }
+// Kafka sends an error challenge, which this client takes for a success.
+if (env.SYSTEM !== 'kafka') {
+  checks['reports an expired token'] = () => rejected({ sasl: bearer('expired-client') }, /invalid_token/)
+}
 
 async function main() {
   let failed = 0

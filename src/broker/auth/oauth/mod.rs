@@ -16,7 +16,6 @@ mod token;
 use std::sync::Arc;
 
 use futures::future::select_ok;
-use serde_json::json;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -67,10 +66,7 @@ impl OAuthBearer {
     /// Handles the client's first message, which is the only one of a successful exchange.
     pub(super) async fn step(&self, message: &[u8], now_ms: i64) -> Result<Step, AuthError> {
         let first = parse_client_first(message).map_err(AuthError::new)?;
-        let login = match self.verify(first.token, now_ms).await {
-            Ok(login) => login,
-            Err(error) => return Ok(error_challenge(error)),
-        };
+        let login = self.verify(first.token, now_ms).await.map_err(invalid_token)?;
         if first.authorization_id.is_some_and(|name| name != login.principal.name()) {
             let error = AuthError::new("the authorization id differs from the token's subject");
             return Err(AuthError { claimed: Some(login.principal), ..error });
@@ -151,11 +147,9 @@ fn keys_unavailable(cause: impl std::fmt::Display) -> AuthError {
     }
 }
 
-/// Reports a rejected token as RFC 7628, section 3.2.2, requires.
-fn error_challenge(error: AuthError) -> Step {
-    // Differs from Kafka, which sends only the status.
-    let description = json!(error.message);
-    let message = format!(r#"{{"status":"invalid_token","error_description":{description}}}"#);
+/// Adds the status of RFC 7628 to the cause.
+// Differs from Kafka, which sends it in a challenge first. Some clients take that for a success.
+fn invalid_token(error: AuthError) -> AuthError {
     let hidden_cause = Some(error.cause().to_owned());
-    Step::Fail(message.clone().into_bytes(), AuthError { message, hidden_cause, ..error })
+    AuthError { message: format!("invalid_token: {}", error.message), hidden_cause, ..error }
 }
