@@ -36,7 +36,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("group", &["base", "protocol", "metadata", "coordinator"]),
     ("replication", &["base", "protocol", "config", "transport", "metadata", "log", "coordinator"]),
     ("net", &["base", "protocol", "security", "tls", "config"]),
-    ("audit", &["base", "security", "config"]),
+    ("audit", &["base", "security", "config", "metadata"]),
     ("auth", &["base", "security", "tls", "kerberos", "config", "metadata"]),
     (
         "api",

@@ -43,9 +43,14 @@ pub(crate) struct CapturedLogs {
 impl CapturedLogs {
     /// The warnings and errors of one module, such as `ottla_broker::transport`.
     pub(crate) fn warnings_of(module: &str) -> Self {
+        Self::of(module, tracing::Level::WARN)
+    }
+
+    /// Collects the lines of `module` at `level` or above.
+    pub(crate) fn of(module: &str, level: tracing::Level) -> Self {
         let lines = Lines::default();
         let subscriber = tracing_subscriber::fmt()
-            .with_env_filter(EnvFilter::new(format!("off,{module}=warn")))
+            .with_env_filter(EnvFilter::new(format!("off,{module}={level}")))
             .with_ansi(false)
             .without_time()
             .with_writer(lines.clone())

@@ -101,6 +101,16 @@ impl Entry {
         self.kind == Kind::Change && self.outcome != Outcome::Failure
     }
 
+    /// Whether it is an applied change to what protects the cluster or its audit log. Only an
+    /// administrator can make such a change.
+    pub(super) fn is_privileged_change(&self) -> bool {
+        let (kind, name) = self.resource.split_once(':').unwrap_or_default();
+        self.is_applied_change()
+            && (matches!(&*self.action, "CreateAcls" | "DeleteAcls" | "AlterUserScramCredentials")
+                || matches!(kind, "broker" | "cluster")
+                || (kind, name) == ("topic", crate::metadata::AUDIT_TOPIC))
+    }
+
     /// The approximate memory that it takes in a queue.
     pub(crate) fn size_bytes(&self) -> usize {
         let Self { principal, listener, client_id, action, resource, detail, error, .. } = self;

@@ -189,12 +189,17 @@ impl Audit {
         };
         let (kind, now) =
             (entry.kind, Now { instant: Instant::now(), wall_ms: state.clock.wall_ms() });
+        let privileged = entry.is_privileged_change().then(|| entry.clone());
         let admission = state.buffer.push(entry, port, per_second.into(), now);
         let (events, suppressed) = &state.counters[kind as usize];
         events.increment(1);
         suppressed.increment((admission == Admission::Suppressed).into());
         let has_writer = state.has_writer;
         drop(state);
+        // Otherwise a request that is padded with harmless changes could hide it.
+        if let Some(entry) = privileged.filter(|_| admission == Admission::Suppressed) {
+            Record { entry: Arc::new(entry), port, time_ms: now.wall_ms, count: 1 }.log();
+        }
         if !has_writer {
             self.take(false).iter().for_each(Record::log);
         } else if admission != Admission::Folded {

@@ -68,6 +68,19 @@ async fn repeated_failed_logins_are_one_line_and_a_count_under_any_settings() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_flood_of_changes_cannot_hide_a_change_to_the_acls() {
+    let settings =
+        [("ottla.audit.destination", "log"), ("ottla.audit.max.changes.per.second", "1")];
+    let audit = configured(&settings);
+    audit.set_has_writer(true);
+    let logs = CapturedLogs::of(AUDIT_TARGET, tracing::Level::INFO);
+    for action in ["OffsetDelete"; 100].into_iter().chain(["DeleteAcls"]) {
+        audit.record(Event { action: action.to_owned(), ..event(Kind::Change, true, "eve", 1) });
+    }
+    assert!(logs.text().contains("DeleteAcls") && !logs.text().contains("OffsetDelete"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_displaces_no_other_class_and_the_limit_recovers() {
     let audit = configured(&[
         ("ottla.audit.destination", "log"),
