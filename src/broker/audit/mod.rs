@@ -160,9 +160,13 @@ impl Audit {
     }
 
     pub(crate) fn record(&self, event: Event) {
-        let Event { kind, succeeded, principal, address, listener, action, resource, detail } =
-            event;
-        let outcome = if succeeded { Outcome::Success } else { Outcome::Failure };
+        let outcome = if event.succeeded { Outcome::Success } else { Outcome::Failure };
+        self.record_as(event, outcome);
+    }
+
+    /// Like [`Self::record`], with `outcome` in place of the event's.
+    pub(crate) fn record_as(&self, event: Event, outcome: Outcome) {
+        let Event { kind, principal, address, listener, action, resource, detail, .. } = event;
         let entry = Entry {
             principal: truncate(principal.as_ref().map_or("", Principal::as_str)).into(),
             address: Some(address.ip().to_canonical()),

@@ -50,8 +50,10 @@ pub enum Outcome {
     Denied,
     /// A request with an unsafe method, such as POST, succeeded.
     Changed,
-    /// Such a request failed, or the connection closed before its result was known.
+    /// Such a request was rejected.
     ChangeFailed,
+    /// Such a request timed out or lost its connection, so it may have been applied.
+    ChangeUnknown,
 }
 
 /// A request that belongs in an audit log.

@@ -226,14 +226,17 @@ impl<G: Guard> Change<'_, G> {
 impl<G: Guard> Drop for Change<'_, G> {
     fn drop(&mut self) {
         let note = self.note.0.lock().clone();
-        let failed = |cause: &str| match note.as_str() {
-            "" => (Outcome::ChangeFailed, cause.to_owned()),
-            note => (Outcome::ChangeFailed, format!("{note}: {cause}")),
+        let with = |cause: &str| match note.as_str() {
+            "" => cause.to_owned(),
+            note => format!("{note}: {cause}"),
         };
         let (outcome, detail) = match self.status {
             Some(status) if status.is_success() => (Outcome::Changed, note.clone()),
-            Some(status) => failed(&status.to_string()),
-            None => failed("the connection closed, and the result is unknown"),
+            Some(status) if status.is_server_error() => {
+                (Outcome::ChangeUnknown, with(&status.to_string()))
+            }
+            Some(status) => (Outcome::ChangeFailed, with(&status.to_string())),
+            None => (Outcome::ChangeUnknown, with("the connection closed")),
         };
         self.guard.audit(Event {
             outcome,

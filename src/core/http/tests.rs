@@ -168,7 +168,7 @@ async fn a_change_is_audited_even_if_its_client_disconnects() {
     drop(stream);
     sleep(Duration::from_secs(1)).await;
     let event = served.guard.events.lock().remove(0);
-    assert_eq!(event.outcome, Outcome::ChangeFailed);
+    assert_eq!(event.outcome, Outcome::ChangeUnknown);
     assert!(event.detail.starts_with("a slow change: the connection closed"), "{event:?}");
 }
 

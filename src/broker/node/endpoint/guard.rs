@@ -261,10 +261,10 @@ impl Guard for NodeGuard {
                 self.denials.increment(1);
                 Kind::Denial
             }
-            Outcome::Changed | Outcome::ChangeFailed => Kind::Change,
+            Outcome::Changed | Outcome::ChangeFailed | Outcome::ChangeUnknown => Kind::Change,
         };
         let Some(services) = self.state.services() else { return };
-        services.audit.record(audit::Event {
+        let event = audit::Event {
             kind,
             succeeded: outcome == Outcome::Changed,
             principal,
@@ -277,7 +277,11 @@ impl Guard for NodeGuard {
                 format!("cluster:{}", Resource::CLUSTER.name)
             },
             detail,
-        });
+        };
+        match outcome {
+            Outcome::ChangeUnknown => services.audit.record_as(event, audit::Outcome::Unknown),
+            _ => services.audit.record(event),
+        }
     }
 
     fn failure_delay(&self) -> Duration {
