@@ -36,6 +36,8 @@ use crate::{
 
 /// How long a request waits for a starting node.
 const START_WAIT: Duration = Duration::from_secs(5);
+const BEHIND: &str = "this node has not caught up with a quorum leader since it started: see \
+    /readyz, or use another node";
 const NO_METADATA: &str = "this node has no cluster metadata yet";
 
 pub(super) struct NodeGuard {
@@ -187,11 +189,14 @@ impl Guard for NodeGuard {
         if !self.state.reaches(Stage::Incomplete, START_WAIT).await {
             return Err(HttpError::unavailable(STARTING));
         }
-        if right == Right::ChangeVoters && self.current_policy() != Policy::Open {
-            // `authorize` reports a timeout, but only to a caller that has the right.
-            self.state.reaches(Stage::CaughtUp, START_WAIT).await;
-        }
+        let is_behind =
+            right == Right::ChangeVoters && !self.state.reaches(Stage::CaughtUp, START_WAIT).await;
         let policy = self.current_policy();
+        // The missing metadata may add a secured listener. Under the other policies `authorize`
+        // reports this, but only to a caller that has the right.
+        if is_behind && policy == Policy::Open {
+            return Err(HttpError::unavailable(BEHIND));
+        }
         if policy == Policy::Authenticated {
             self.warn_of_plaintext();
         }
@@ -242,10 +247,7 @@ impl Guard for NodeGuard {
         // The leader trusts this node's decision, and the caller may have lost its password or its
         // right while this node was offline.
         if right == Right::ChangeVoters && stage < Stage::CaughtUp {
-            return Err(HttpError::unavailable(
-                "this node has not caught up with a quorum leader since it started: see /readyz, or \
-                 use another node",
-            ));
+            return Err(HttpError::unavailable(BEHIND));
         }
         Ok(())
     }
@@ -295,5 +297,20 @@ const fn operation(right: Right) -> Operation {
         Right::Read | Right::ReadMetrics => Operation::Describe,
         Right::ChangeLogLevel => Operation::AlterConfigs,
         Right::Bootstrap | Right::ChangeVoters => Operation::Alter,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_is_behind_changes_no_voter_even_if_its_file_is_unsecured() {
+        let config = NodeConfig::from_settings([("node.id".into(), "1".into())].into()).unwrap();
+        let state = SecurityState::default();
+        state.loaded(None);
+        let guard = NodeGuard::new(Arc::new(config), state, false);
+        assert_eq!(guard.policy(Right::Bootstrap).await, Ok(Policy::Open));
+        assert_eq!(guard.policy(Right::ChangeVoters).await, Err(HttpError::unavailable(BEHIND)));
     }
 }
