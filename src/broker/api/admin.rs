@@ -19,13 +19,20 @@ use crate::{
 /// CreateTopics 2–7. The response describes a topic only if the caller may describe its configs.
 pub(super) async fn create_topics(
     context: &RequestContext,
-    request: CreateTopicsRequest,
+    mut request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
-    if request.topics.is_empty() {
-        return CreateTopicsResponse::default();
+    // A client could otherwise choose the audit topic's retention.
+    let is_reserved = context.image().is_reserved(AUDIT_TOPIC);
+    let reserved = request.topics.extract_if(.., |one| is_reserved && *one.name == *AUDIT_TOPIC);
+    let reserved =
+        CreateTopicsRequest::default().with_topics(reserved.last().into_iter().collect());
+    let error = WireError::new(ResponseError::InvalidRequest, "Only nodes create the audit topic.");
+    let mut response = reserved.reject(context.version, &error);
+    if !request.topics.is_empty() {
+        let (timeout_ms, rejected) = (request.timeout_ms, response.topics);
+        response = context.forward(request, timeout_ms).await;
+        response.topics.extend(rejected);
     }
-    let timeout_ms = request.timeout_ms;
-    let mut response = context.forward(request, timeout_ms).await;
     for topic in response.topics.iter_mut().filter(|topic| topic.error_code == 0) {
         if !context.may(Operation::DescribeConfigs, Resource::topic(&topic.name)) {
             topic.topic_config_error_code = ResponseError::TopicAuthorizationFailed.code();

@@ -68,7 +68,7 @@ fn check(
     asked: &DeleteRecordsPartition,
 ) -> Outcome<Option<Offset>> {
     let partition = context.leader_partition(topic, PartitionIndex(asked.partition_index))?;
-    if topic.is_internal() {
+    if topic.is_reserved(context) {
         return Err(ResponseError::InvalidTopicException.into());
     }
     let policy = partition.config().cleanup_policy;

@@ -183,7 +183,7 @@ fn writable(
         let id = TopicPartition { topic: topic.id, partition: index };
         context.partitions.note_rejected(Destination { id, topic: &topic.name }, records);
     })?;
-    if topic.is_internal() {
+    if topic.is_reserved(context) {
         return Err(WireError::new(
             ResponseError::InvalidTopicException,
             format!("{} is an internal topic; clients cannot write to it", topic.name),

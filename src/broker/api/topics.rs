@@ -31,8 +31,8 @@ impl TopicRef {
         if self.by_id { self.id.0 == id } else { &*self.name == name }
     }
 
-    pub(crate) fn is_internal(&self) -> bool {
-        metadata::is_internal(&self.name)
+    pub(crate) fn is_reserved(&self, context: &super::Context) -> bool {
+        metadata::is_internal(&self.name) && context.image().is_reserved(&self.name)
     }
 
     fn unknown(&self) -> WireError {

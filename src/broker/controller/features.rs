@@ -13,7 +13,7 @@ use crate::{
         Decision, View, configs,
         draft::{Draft, Refusal, wire},
     },
-    metadata::{MetadataImage, features, records::FeatureLevelRecord},
+    metadata::{AUDIT_TOPIC, MetadataImage, features, records::FeatureLevelRecord},
 };
 
 /// The numbers of Kafka's `FeatureUpdate.UpgradeType`. Both kinds of downgrade are the same here:
@@ -98,6 +98,13 @@ fn update_one(
         return refuse(
             "The metadata may contain records that require the current level.".to_owned(),
         );
+    }
+    let reserves_name =
+        name == features::METADATA_VERSION && (current + 1..=level).contains(&features::SECURITY);
+    if reserves_name && image.topic_by_name(AUDIT_TOPIC).is_some() {
+        return refuse(format!(
+            "This level reserves the name {AUDIT_TOPIC}; copy that topic's records and delete it."
+        ));
     }
     let record = FeatureLevelRecord { name: name.to_owned(), feature_level: level };
     Ok((level != current).then_some(record))

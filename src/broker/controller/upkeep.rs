@@ -195,7 +195,7 @@ fn spread(
     for (number, topic) in image.topics().enumerate() {
         let wanted = match &*topic.name {
             OFFSETS_TOPIC => of_offsets,
-            AUDIT_TOPIC => usize::try_from(of_audit).unwrap_or(0),
+            AUDIT_TOPIC if image.is_reserved(AUDIT_TOPIC) => usize::try_from(of_audit).unwrap_or(0),
             _ => 0,
         };
         for (index, partition) in &topic.partitions {

@@ -263,6 +263,15 @@ pub(crate) fn is_internal(name: &str) -> bool {
     matches!(name, OFFSETS_TOPIC | AUDIT_TOPIC | "__transaction_state" | "__share_group_state")
 }
 
+impl MetadataImage {
+    /// Whether clients are kept from changing this topic's records. Below the level that reserves
+    /// its name, a topic named like the audit topic belongs to a user.
+    pub(crate) fn is_reserved(&self, name: &str) -> bool {
+        is_internal(name)
+            && (name != AUDIT_TOPIC || self.metadata_version() >= super::features::SECURITY)
+    }
+}
+
 /// What a configuration belongs to, with Kafka's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(i8)]

@@ -410,6 +410,27 @@ async fn below_the_feature_level_events_wait_for_the_topic_and_are_logged_at_shu
 }
 
 #[tokio::test]
+async fn a_users_topic_of_the_same_name_keeps_working_and_blocks_the_feature_level() {
+    let node = TestCluster::try_standalone(Release(2), &Machine::default(), &[]).await.unwrap();
+    node.create_topic(AUDIT_TOPIC).await;
+    let record = crate::common::record("key", None, 1);
+    node.produce(AUDIT_TOPIC, [record]).await[0].as_ref().unwrap();
+    node.stop().await;
+
+    let machine = Machine::default();
+    TestCluster::try_standalone(Release(2), &machine, &[]).await.unwrap().stop().await;
+    let node = TestCluster::standalone(&machine, &[]).await;
+    node.create_topic(AUDIT_TOPIC).await;
+    let upgrade = async || node.client().upgrade_feature("ottla.metadata.version", 3, false).await;
+    assert!(upgrade().await.unwrap_err().to_string().contains("reserves the name"));
+    assert_eq!(send_sample(&node, ApiKey::DeleteTopics, AUDIT_TOPIC).await, []);
+    upgrade().await.unwrap();
+    let errors = send_sample(&node, ApiKey::CreateTopics, AUDIT_TOPIC).await;
+    assert_eq!(errors, [ResponseError::InvalidRequest]);
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn the_settings_select_what_is_recorded() {
     let excluded = ("ottla.audit.excluded.principals", "User:a; User:ANONYMOUS");
     let cases: [(&[(&str, &str)], u64); 5] = [
