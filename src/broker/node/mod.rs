@@ -317,6 +317,7 @@ impl Node {
 
         let image = handle.image();
         compare_min_isr(&config, &image);
+        superuser::check_login_is_possible(&config, &image, &authenticator)?;
         let superuser =
             superuser::PendingSuperuser::prepare(&config, &image, &seams.log_io).await?;
         let was_clean = directories.logs().iter().all(|one| one.log.was_clean());

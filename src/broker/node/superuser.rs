@@ -14,11 +14,12 @@ use tracing::{info, warn};
 
 use super::StartError;
 use crate::{
+    auth::Authenticator,
     base::Blocking,
     cluster::{Controllers, view::Published},
     config::{NodeConfig, SuperuserError},
     controller::{BootstrapSuperuserRequest, Request, Response},
-    metadata::{MetadataImage, features, records::UserScramCredentialRecord},
+    metadata::{ConfigResource, MetadataImage, features, records::UserScramCredentialRecord},
     security::scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
 };
 
@@ -87,6 +88,29 @@ impl PendingSuperuser {
         published.wait_until(|image| image.has_bootstrapped_superuser(user)).await;
         info!(user, "the bootstrap superuser exists; its password file is no longer needed");
     }
+}
+
+/// No client could log in, not even to raise the metadata version.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "every listener needs a SCRAM user, but users need {feature} {level}. Start with a PLAINTEXT \
+     listener ('ottla dev' without --secure), and run 'ottla feature upgrade {feature}={level}'",
+    feature = features::METADATA_VERSION,
+    level = features::SECURITY
+)]
+struct LockedOut;
+
+/// Fails if the listeners admit only stored users, and the cluster cannot store any yet.
+pub(super) fn check_login_is_possible(
+    config: &NodeConfig,
+    image: &MetadataImage,
+    authenticator: &Authenticator,
+) -> Result<(), StartError> {
+    let broker = image.config(&ConfigResource::broker(config.node_id));
+    if !is_supported(image) && authenticator.needs_stored_users(config.layers(&broker, &())) {
+        return Err(StartError::Security(LockedOut.into()));
+    }
+    Ok(())
 }
 
 fn is_supported(image: &MetadataImage) -> bool {

@@ -114,6 +114,12 @@ async fn the_superuser_is_created_once_and_then_needs_no_file() {
 async fn an_upgraded_cluster_gets_its_superuser_when_the_metadata_version_is_raised() {
     let (machine, file) = (Machine::default(), password_file("first"));
     TestCluster::try_standalone(Release(2), &machine, &[]).await.unwrap().stop().await;
+    let only_scram = [
+        ("listeners", "SASL_PLAINTEXT://127.0.0.1:0"),
+        ("sasl.enabled.mechanisms", "SCRAM-SHA-256"),
+    ];
+    let locked_out = TestCluster::try_standalone(Release::THIS, &machine, &only_scram).await;
+    assert!(locked_out.err().unwrap().to_string().contains("ottla feature upgrade"));
     let node = TestCluster::standalone(&machine, &superuser(&file)).await;
     let stream = &mut node.connect().await;
     assert_eq!(set_password(stream, "alice", "a").await, [ResponseError::UnsupportedVersion]);
