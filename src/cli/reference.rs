@@ -54,7 +54,7 @@ default, configuration file, built-in default.
 A dynamic change must pass the same checks as the file, including those between keys. If a stored
 value is invalid, for example because the file has changed since, the node logs an error and uses
 the next value in the order above. Such a value does not block other changes.
-[Security settings](security.md#settings-that-stop-the-start) that Ottla cannot enforce are rejected.
+[Security settings](security.md#settings-that-prevent-startup) that Ottla cannot enforce are rejected.
 
 ## Listeners
 
