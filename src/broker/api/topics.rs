@@ -31,7 +31,7 @@ impl TopicRef {
         if self.by_id { self.id.0 == id } else { &*self.name == name }
     }
 
-    pub(crate) fn is_reserved(&self, context: &super::Context) -> bool {
+    pub(crate) fn is_reserved(&self, context: &Context) -> bool {
         metadata::is_internal(&self.name) && context.image().is_reserved(&self.name)
     }
 

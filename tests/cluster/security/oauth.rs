@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use kafka_protocol::messages::{MetadataRequest, SaslAuthenticateResponse};
+use kafka_protocol::messages::MetadataRequest;
 use ottla::{
     base::{Clock, SystemClock},
     client::Stream,
