@@ -6,6 +6,7 @@ mod cluster;
 mod commands;
 mod data;
 mod json_fields;
+mod records;
 #[rustfmt::skip]
 mod rust_paths;
 mod snapshot;
