@@ -20,19 +20,8 @@ fn equal(of: &[&str]) {
 }
 
 #[test]
-fn equal_seeds_give_equal_runs() {
-    equal(&["--nodes", "1"]);
-}
-
-#[test]
 fn equal_seeds_give_equal_runs_of_clusters() {
     equal(&["--nodes", "3"]);
-}
-
-#[test]
-fn different_seeds_give_different_runs() {
-    let digest = |seed| sim::run(SimConfig::of_seed(seed)).unwrap().trace.digest();
-    assert_ne!(digest(1), digest(2));
 }
 
 #[test]
@@ -97,6 +86,17 @@ fn a_simulation_that_ends_by_itself_is_reported() {
 /// These run in the `sweep` step of `scripts/test long`.
 mod long {
     use super::*;
+
+    #[test]
+    fn equal_seeds_give_equal_runs() {
+        equal(&["--nodes", "1"]);
+    }
+
+    #[test]
+    fn different_seeds_give_different_runs() {
+        let digest = |seed| sim::run(SimConfig::of_seed(seed)).unwrap().trace.digest();
+        assert_ne!(digest(1), digest(2));
+    }
 
     /// Three nodes with network, disk and process faults. These seeds have found bugs.
     #[test]
