@@ -11,4 +11,5 @@ mod records;
 mod rust_paths;
 mod snapshot;
 mod surface;
+#[cfg(test)]
 mod upgrade;

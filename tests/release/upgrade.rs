@@ -171,8 +171,11 @@ mod long {
         ottla("admin", "user create shop --password-file shop.password").unwrap();
         ottla("admin", "acl add shop --producer --topic orders").unwrap();
         for node in NODES {
-            let command = format!("topic describe orders -b 127.0.0.1:{}", secure.kafka + node - 1);
-            eventually(|| ottla("shop", &command));
+            let command = format!("topic list -b 127.0.0.1:{}", secure.kafka + node - 1);
+            eventually(|| {
+                let topics = format!("{:?}", ottla("shop", &command)?);
+                topics.contains("orders").then_some(()).ok_or(topics)
+            });
         }
         let shop = Writer::start(dir, "shop");
         let mut written = anonymous.finish();
