@@ -183,3 +183,41 @@ async fn the_command_line_manages_users() {
     assert!(log_in(&node, Sha512, "bob", "first").await.is_none());
     node.stop().await;
 }
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn users_and_acls_reach_a_new_node_in_a_snapshot() {
+        let (cluster, file) = (TestCluster::new(2), password_file("admin-secret"));
+        let settings = [SCRAM, &superuser(&file), &AUTHORIZER[..1]].concat();
+        let first = cluster.start_with(1, &Machine::default(), &[1], &settings);
+        first.bootstrap(&[1]).await.unwrap();
+        let first = first.serves().await;
+        let admin = &mut log_in(&first, Sha256, "admin", "admin-secret").await.unwrap();
+        for user in ["alice", "bob"] {
+            assert_eq!(set_password(admin, user, "secret").await, []);
+        }
+        let acl = allow("*", DESCRIBE, CLUSTER, "kafka-cluster").with_principal(text("User:alice"));
+        let request = CreateAclsRequest::default().with_creations(vec![acl]);
+        assert_eq!(errors(&call(admin, &request, 3).await), []);
+
+        // Fills the log until those records have been truncated from it.
+        let context = first.node.context();
+        let (last, mut filler) = (context.image().applied_index(), 0);
+        while context.quorum.status().log_start_index <= last {
+            filler += 1;
+            let acl = allow("*", READ, TOPIC, &format!("filler-{filler}"));
+            let request = CreateAclsRequest::default().with_creations(vec![acl]);
+            assert_eq!(errors(&call(admin, &request, 3).await), []);
+        }
+
+        let second = cluster.start_with(2, &Machine::default(), &[1], &settings).serves().await;
+        let denied = vec![ResponseError::ClusterAuthorizationFailed];
+        for (user, expected) in [("alice", vec![]), ("bob", denied)] {
+            let stream = &mut log_in(&second, Sha256, user, "secret").await.unwrap();
+            let response = call(stream, &DescribeUserScramCredentialsRequest::default(), 0).await;
+            assert_eq!(errors(&response), expected, "{user}");
+        }
+    }
+}
