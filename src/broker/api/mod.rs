@@ -27,6 +27,7 @@ mod discovery;
 mod error;
 mod fetch;
 mod fetch_session;
+mod grants;
 mod group_handlers;
 pub mod groups;
 mod handler;

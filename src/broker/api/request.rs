@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, ops::Deref, sync::Arc};
 
-use super::{Context, error::WireError, meter::Meter, reject::Reject, table};
+use super::{Context, error::WireError, grants::Grants, meter::Meter, reject::Reject, table};
 use crate::{
     config::SecurityProtocol,
     controller::{ControllerRequest, Requester},
@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The client at the other end of a connection.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct Caller {
     pub(super) principal: Principal,
     pub(super) address: SocketAddr,
@@ -21,6 +21,7 @@ pub(super) struct Caller {
     pub(super) protocol: SecurityProtocol,
     /// Whether the client logged in with a delegation token.
     pub(super) is_token: bool,
+    pub(super) grants: Grants,
 }
 
 /// The first argument of every handler. It dereferences to the node's [`Context`].
@@ -92,11 +93,12 @@ impl RequestContext {
     /// Whether the caller may perform `operation` on `resource`. Use it to filter a listing or to
     /// try an alternative right; use [`Self::authorize`] if `false` would reject something.
     pub(super) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        let Caller { principal, address, .. } = &*self.caller;
+        let Caller { principal, address, grants, .. } = &*self.caller;
         self.authorizer.as_ref().is_none_or(|authorizer| {
-            let image = self.image();
-            let acls = image.acls();
-            authorizer.decide(acls, principal, Some(address.ip()), operation, resource).is_allowed()
+            let (image, host) = (self.image(), Some(address.ip()));
+            grants.allows(image.applied_index(), operation, resource, || {
+                authorizer.decide(image.acls(), principal, host, operation, resource).is_allowed()
+            })
         })
     }
 

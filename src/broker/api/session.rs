@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Context,
+    grants::Grants,
     meter::Throttle,
     reply::Outcome,
     request::{Caller, RequestContext},
@@ -100,6 +101,7 @@ impl Session {
             listener: connection.listener,
             protocol,
             is_token: false,
+            grants: Grants::default(),
         };
         Self(Mutex::new(State {
             caller: Arc::new(caller),
@@ -268,7 +270,9 @@ impl Session {
         state.caller = Arc::new(Caller {
             principal: login.principal.clone(),
             is_token: login.token_requester.is_some(),
-            ..Caller::clone(&state.caller)
+            listener: Arc::clone(&state.caller.listener),
+            grants: Grants::default(),
+            ..*state.caller
         });
         let expires_at = lifetime.map(|lifetime| Instant::now() + lifetime);
         state.phase = Phase::Authenticated { mechanism: attempt.mechanism, expires_at };
