@@ -156,6 +156,8 @@ fn is_match(actual: &Value, expected: &Value) -> bool {
             actual.len() == expected.len()
                 && actual.iter().zip(expected).all(|(value, expected)| is_match(value, expected))
         }
+        // jq, which writes the expected contents, drops the fraction of 1.0.
+        (Value::Number(actual), _) if actual.is_f64() => actual.as_f64() == expected.as_f64(),
         _ => actual == expected,
     }
 }
