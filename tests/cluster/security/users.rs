@@ -204,12 +204,14 @@ mod long {
 
         // Fills the log until those records have been truncated from it.
         let context = first.node.context();
-        let (last, mut filler) = (context.image().applied_index(), 0);
+        let last = context.image().applied_index();
+        let filler = (0..100).map(|n| allow("10.0.0.1", READ, TOPIC, &format!("{n:04000}")));
+        let create = CreateAclsRequest::default().with_creations(filler.collect());
+        let filter = any_acl().with_host_filter(Some(text("10.0.0.1")));
+        let delete = DeleteAclsRequest::default().with_filters(vec![filter]);
         while context.quorum.status().log_start_index <= last {
-            filler += 1;
-            let acl = allow("*", READ, TOPIC, &format!("filler-{filler}"));
-            let request = CreateAclsRequest::default().with_creations(vec![acl]);
-            assert_eq!(errors(&call(admin, &request, 3).await), []);
+            assert_eq!(call(admin, &create, 3).await.results[0].error_code, 0);
+            assert_eq!(call(admin, &delete, 3).await.filter_results[0].matching_acls.len(), 100);
         }
 
         let second = cluster.start_with(2, &Machine::default(), &[1], &settings).serves().await;
