@@ -336,6 +336,13 @@ impl ConfigResource {
     pub fn all_brokers() -> Self {
         Self { kind: ConfigResourceType::Broker, name: "".into() }
     }
+
+    /// A group's configuration.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn group(group_id: &str) -> Self {
+        Self { kind: ConfigResourceType::Group, name: group_id.into() }
+    }
 }
 
 /// The cluster's metadata after some entry of its log.
