@@ -148,6 +148,7 @@ impl Definition {
         };
         BrokerConfig::KEYS.contains(&self.name)
             || super::AuditConfig::KEYS.contains(&self.name)
+            || super::TransactionConfig::KEYS.contains(&self.name)
             || NodeConfig::KEYS.contains(&self.name)
             || ProduceConfig::KEYS.contains(&self.name)
             || super::authorizer::KEYS.contains(&self.name)

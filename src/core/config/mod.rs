@@ -39,6 +39,7 @@ mod security;
 mod tests;
 mod tls;
 mod topic;
+mod transaction;
 mod validator;
 mod value;
 
@@ -74,5 +75,7 @@ pub use tls::is_tls_key;
 #[doc(hidden)]
 pub use topic::ProduceConfig;
 pub use topic::{CleanupPolicy, CompressionType, ThrottledReplicas, TimestampType, TopicConfig};
+#[doc(hidden)]
+pub use transaction::TransactionConfig;
 pub use validator::Validator;
 pub use value::{InvalidReason, Value};
