@@ -13,7 +13,9 @@ use crate::{
         Decision, View, configs,
         draft::{Draft, Refusal, wire},
     },
-    metadata::{AUDIT_TOPIC, MetadataImage, features, records::FeatureLevelRecord},
+    metadata::{
+        AUDIT_TOPIC, MetadataImage, TRANSACTION_TOPIC, features, records::FeatureLevelRecord,
+    },
 };
 
 /// The numbers of Kafka's `FeatureUpdate.UpgradeType`. Both kinds of downgrade are the same here:
@@ -29,7 +31,10 @@ pub(super) fn update(
     let mut draft = Draft::new(view.image);
     let mut results = Vec::with_capacity(request.feature_updates.len());
     let mut failure = None;
-    for update in &request.feature_updates {
+    // Other features depend on the metadata version, so one request can raise them all.
+    let mut updates: Vec<_> = request.feature_updates.iter().collect();
+    updates.sort_by_key(|update| update.feature.as_str() != features::METADATA_VERSION);
+    for update in updates {
         let result = update_one(draft.image(), update).and_then(|record| match record {
             Some(record) => draft.add(vec![record.into()]),
             None => Ok(()),
@@ -106,6 +111,34 @@ fn update_one(
             "This level reserves the name {AUDIT_TOPIC}; copy that topic's records and delete it."
         ));
     }
+    if let Some(reason) = coordinator_blocker(image, name, current, level) {
+        return refuse(reason);
+    }
     let record = FeatureLevelRecord { name: name.to_owned(), feature_level: level };
     Ok((level != current).then_some(record))
+}
+
+/// Why a feature of the coordinators cannot go from `current` to `level`.
+fn coordinator_blocker(
+    image: &MetadataImage,
+    name: &str,
+    current: i32,
+    level: i32,
+) -> Option<String> {
+    use features::{COORDINATOR_FEATURES, GROUP_VERSION, METADATA_VERSION, TRANSACTION_VERSION};
+    if ![TRANSACTION_VERSION, GROUP_VERSION].contains(&name) || level == current {
+        return None;
+    }
+    if level > 0 && image.metadata_version() < COORDINATOR_FEATURES {
+        return Some(format!("Raise {METADATA_VERSION} to {COORDINATOR_FEATURES} first."));
+    }
+    if name != TRANSACTION_VERSION || image.topic_by_name(TRANSACTION_TOPIC).is_none() {
+        return None;
+    }
+    match (current, level) {
+        // Created by hand, so it lacks the coordinator's configs. Clients could never write to it.
+        (0, _) => Some(format!("The topic {TRANSACTION_TOPIC} already exists; delete it first.")),
+        (_, 0) => Some("Transactions are in use, and level 0 would disable them.".to_owned()),
+        _ => None,
+    }
 }

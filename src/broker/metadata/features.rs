@@ -29,6 +29,15 @@ pub const REQUESTS: i32 = 2;
 pub const EXCLUDED_VOTERS: i32 = 2;
 /// The first level at which partitions can be pinned.
 pub const PINS: i32 = 3;
+/// The first level at which [`TRANSACTION_VERSION`] and [`GROUP_VERSION`] can be raised. It cannot
+/// be lowered, so a release that would misread the coordinators' records never rejoins.
+pub const COORDINATOR_FEATURES: i32 = 3;
+
+/// Kafka's feature for transactions. Level 2 is the protocol of KIP-890.
+// Differs from Kafka: level 0 means no transactions at all.
+pub const TRANSACTION_VERSION: &str = "transaction.version";
+/// Kafka's feature for groups. Level 1 adds the consumer protocol of KIP-848.
+pub const GROUP_VERSION: &str = "group.version";
 
 /// What this release knows of a feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +56,7 @@ pub struct SupportedFeature {
 pub const SUPPORTED: &[SupportedFeature] = &[
     // Eligible leader replicas (KIP-966).
     SupportedFeature { name: "eligible.leader.replicas.version", min: 0, max: 1, initial: 1 },
+    SupportedFeature { name: GROUP_VERSION, min: 0, max: 1, initial: 1 },
     // Kafka's own level. Its tools map the numbers to its releases (30 is 4.3-IV0), so it cannot
     // carry levels of ours.
     SupportedFeature { name: "metadata.version", min: 30, max: 30, initial: 30 },
@@ -56,6 +66,7 @@ pub const SUPPORTED: &[SupportedFeature] = &[
         max: METADATA_VERSION_MAX,
         initial: METADATA_VERSION_MAX,
     },
+    SupportedFeature { name: TRANSACTION_VERSION, min: 0, max: 2, initial: 2 },
 ];
 
 /// A release, by the newest level of `ottla.metadata.version` that it reads.
@@ -85,9 +96,10 @@ impl Release {
 
     /// What it knows of each feature.
     fn supported(self) -> impl Iterator<Item = SupportedFeature> {
-        SUPPORTED.iter().map(move |feature| match feature.name {
-            METADATA_VERSION => SupportedFeature { max: self.0, initial: self.0, ..*feature },
-            _ => *feature,
+        SUPPORTED.iter().filter_map(move |feature| match feature.name {
+            METADATA_VERSION => Some(SupportedFeature { max: self.0, initial: self.0, ..*feature }),
+            TRANSACTION_VERSION | GROUP_VERSION if self.0 < COORDINATOR_FEATURES => None,
+            _ => Some(*feature),
         })
     }
 
@@ -108,6 +120,18 @@ impl MetadataImage {
     #[must_use]
     pub fn metadata_version(&self) -> i32 {
         self.feature(METADATA_VERSION).unwrap_or(METADATA_VERSION_MIN)
+    }
+
+    /// The finalized level of `transaction.version`; 0 if transactions are disabled.
+    #[must_use]
+    pub fn transaction_version(&self) -> i32 {
+        self.feature(TRANSACTION_VERSION).unwrap_or(0)
+    }
+
+    /// Whether groups may use the consumer protocol of KIP-848.
+    #[must_use]
+    pub fn supports_consumer_groups(&self) -> bool {
+        self.feature(GROUP_VERSION).unwrap_or(0) >= 1
     }
 
     pub(crate) fn supports_pins(&self) -> bool {

@@ -43,8 +43,8 @@ pub use features::Release;
 pub use image::AUDIT_TOPIC;
 pub(crate) use image::is_internal;
 pub use image::{
-    Broker, ConfigResource, ConfigResourceType, MetadataImage, OFFSETS_TOPIC, Partition, Topic,
-    directory,
+    Broker, ConfigResource, ConfigResourceType, MetadataImage, OFFSETS_TOPIC, Partition,
+    TRANSACTION_TOPIC, Topic, directory,
 };
 pub use invariants::Violation;
 pub use overrides::Overrides;
