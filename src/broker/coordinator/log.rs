@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
 
-use crate::base::Offset;
+use crate::base::{Offset, ProducerEpoch, ProducerId};
 
 /// A future behind a pointer, so that the trait can be used as `dyn ShardLog`.
 pub type BoxFuture<'a, T> = futures::future::BoxFuture<'a, T>;
@@ -21,6 +21,24 @@ pub trait ShardLog: Send + Sync + 'static {
     /// # Errors
     /// See [`AppendError`], which says of each error whether the batch may be in the log.
     fn append(&self, batch: Bytes) -> BoxFuture<'_, Result<(), AppendError>>;
+
+    /// Appends several batches and waits until all are committed. After a rejection none is in the log.
+    ///
+    /// # Errors
+    /// See [`AppendError`].
+    fn append_all(&self, batches: Vec<Bytes>) -> BoxFuture<'_, Result<(), AppendError>> {
+        Box::pin(async move {
+            for (index, batch) in batches.into_iter().enumerate() {
+                match self.append(batch).await {
+                    Err(error) if index > 0 && error.is_refusal() => {
+                        return Err(AppendError::OutcomeUnknown);
+                    }
+                    result => result?,
+                }
+            }
+            Ok(())
+        })
+    }
 
     /// Where the log began and ended when this leadership began: what is to be replayed.
     ///
@@ -68,6 +86,22 @@ pub enum AppendError {
     /// The leadership ended before the batch was committed; it may be committed yet.
     #[error("leadership was lost before the batch was committed")]
     OutcomeUnknown,
+    /// Rejected: the log has a newer epoch of the batch's producer.
+    #[error("epoch {epoch} of producer {producer_id} is fenced")]
+    ProducerFenced {
+        /// The batch's producer.
+        producer_id: ProducerId,
+        /// The batch's epoch.
+        epoch: ProducerEpoch,
+    },
+    /// Rejected: the log has a marker for this producer from a newer transaction coordinator.
+    #[error("coordinator epoch {coordinator_epoch} is fenced for producer {producer_id}")]
+    CoordinatorFenced {
+        /// The marker's producer.
+        producer_id: ProducerId,
+        /// The marker's coordinator epoch.
+        coordinator_epoch: i32,
+    },
 }
 
 impl AppendError {
@@ -75,7 +109,10 @@ impl AppendError {
     #[must_use]
     pub const fn is_refusal(self) -> bool {
         match self {
-            Self::NotEnoughReplicas | Self::TooLarge => true,
+            Self::NotEnoughReplicas
+            | Self::TooLarge
+            | Self::ProducerFenced { .. }
+            | Self::CoordinatorFenced { .. } => true,
             Self::NotLeader | Self::Storage | Self::OutcomeUnknown => false,
         }
     }
@@ -86,6 +123,8 @@ impl AppendError {
         match self {
             Self::NotEnoughReplicas => ResponseError::CoordinatorNotAvailable,
             Self::TooLarge => ResponseError::UnknownServerError,
+            Self::ProducerFenced { .. } => ResponseError::InvalidProducerEpoch,
+            Self::CoordinatorFenced { .. } => ResponseError::TransactionCoordinatorFenced,
             Self::NotLeader | Self::Storage | Self::OutcomeUnknown => ResponseError::NotCoordinator,
         }
     }

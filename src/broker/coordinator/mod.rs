@@ -1,20 +1,18 @@
-//! Runs coordinators over their shards of an internal topic.
+//! Runs coordinators over the partitions of their internal topics.
 //!
-//! A coordinator's state is the fold of one partition's records. What decides is a [`Shard`]: a
-//! state machine without I/O that takes requests and the time and returns [`Effects`]. The
-//! [`Pipeline`] collects its records into batches and holds responses back until what they depend
-//! on is committed; it does no I/O either. The [`Runtime`] is the thin shell of tasks around them:
-//! one per loaded shard, which replays the partition, appends through a [`ShardLog`], keeps the
-//! timers and ends with the leadership.
+//! A coordinator's state is the result of replaying one partition's records. A [`Shard`] is a state
+//! machine without I/O that takes requests, metadata and the time, and returns [`Effects`]. The
+//! [`Pipeline`] batches its records and holds responses until their records are committed; it does
+//! no I/O either. The [`Runtime`] runs one task per shard, which replays the partition, appends
+//! through a [`ShardLog`], runs the timers and outbound effects, and exits when leadership is lost.
 //!
-//! The group coordinator is the first user. The transaction coordinator is to be another: nothing
-//! here knows what a record means, and no coordinator imports another.
+//! Nothing here knows what a record means, and no coordinator imports another.
 //!
 //! Invariants:
-//! - At most one batch of a shard is being appended; what arrives meanwhile shares the next ones.
-//! - A response leaves only after every record decided before it is committed, or fails with them.
-//! - A batch that was refused takes all later ones with it and the state goes back to before it.
-//! - A batch with an unknown outcome ends the shard, which then loads anew from the log.
+//! - A shard has at most one append in flight. Batches decided meanwhile share the next one.
+//! - A response is sent only after every record decided before it is committed, or fails with them.
+//! - If the log rejects an append, all later batches fail too and the state is rolled back.
+//! - If the outcome of an append is unknown, the shard is reloaded from the log.
 
 mod batches;
 mod log;
@@ -25,5 +23,8 @@ mod task;
 
 pub use log::{AppendError, BoxFuture, ReadError, ShardLog};
 pub use pipeline::Pipeline;
+pub(crate) use runtime::partition_for;
 pub use runtime::{Runtime, Settings};
+#[doc(hidden)]
+pub use shard::Outbox;
 pub use shard::{Effects, Failure, Now, Record, ReplayError, Shard, Source, Token};

@@ -1,11 +1,16 @@
-//! Between a shard and its log: what is decided, what is being appended, what waits for it.
+//! Batches a shard's records, and holds its responses until those records are committed.
 //!
-//! Holds no future and does no I/O: the caller appends what [`Pipeline::take_batch`] hands out and
-//! reports the outcome. So tests drive it without a runtime, one event at a time.
+//! It does no I/O: the caller appends what it takes from the pipeline and reports the outcome. Tests
+//! therefore drive it one event at a time.
 
-use std::{collections::VecDeque, mem, time::Duration};
+use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
-use super::{AppendError, Effects, Failure, Now, Record, Shard, Source, Token, shard::Atom};
+use bytes::Bytes;
+
+use super::{
+    AppendError, Effects, Failure, Now, Record, Shard, Source, Token, batches, shard::Atom,
+};
+use crate::{metadata::MetadataImage, protocol::batch::Marker};
 
 /// What a record adds to a batch beside its key and value, at most: lengths, deltas, attributes.
 const RECORD_OVERHEAD_BYTES: usize = 32;
@@ -15,13 +20,39 @@ const BATCH_HEADER_BYTES: usize = 61;
 /// A response on its way out.
 pub(super) type Reply<S> = (Token, Result<<S as Shard>::Response, Failure>);
 
-/// Records that go out as one batch, and what waits for them.
+/// The transactional producer, if any, that a batch is written for.
+#[derive(Clone, Copy)]
+struct Writer {
+    source: Source,
+    marker: Option<Marker>,
+}
+
+impl Writer {
+    const COORDINATOR: Self = Self { source: Source { transaction: None }, marker: None };
+
+    fn is_fenced_by(self, error: AppendError) -> bool {
+        match error {
+            AppendError::ProducerFenced { producer_id, epoch } => {
+                self.source.transaction == Some((producer_id, epoch))
+            }
+            AppendError::CoordinatorFenced { producer_id, coordinator_epoch } => {
+                self.marker.is_some_and(|it| {
+                    (it.producer_id, it.coordinator_epoch) == (producer_id, coordinator_epoch)
+                })
+            }
+            _ => false,
+        }
+    }
+}
+
+/// One batch, and what waits for it.
 struct Chunk<S: Shard> {
     records: Vec<Record>,
-    source: Source,
+    writer: Writer,
     size_bytes: usize,
     after: S::Checkpoint,
-    replies: Vec<Reply<S>>,
+    /// Each with the writer of its request's own records, which may differ from the batch's.
+    replies: Vec<(Writer, Reply<S>)>,
     continuations: Vec<S::Continuation>,
 }
 
@@ -35,7 +66,8 @@ pub struct Pipeline<S: Shard> {
     shard: S,
     /// What the committed records make up.
     settled: S::Checkpoint,
-    in_flight: Option<Chunk<S>>,
+    /// The batches of the append in flight.
+    in_flight: Vec<Chunk<S>>,
     waiting: VecDeque<Chunk<S>>,
     out: Vec<Reply<S>>,
     max_batch_bytes: usize,
@@ -49,7 +81,7 @@ impl<S: Shard> Pipeline<S> {
         let mut effects = Effects::new();
         shard.loaded(now, &mut effects);
         let (waiting, out) = (VecDeque::new(), vec![]);
-        let mut this = Self { shard, settled, in_flight: None, waiting, out, max_batch_bytes };
+        let mut this = Self { shard, settled, in_flight: vec![], waiting, out, max_batch_bytes };
         this.absorb(effects, now);
         this
     }
@@ -62,6 +94,10 @@ impl<S: Shard> Pipeline<S> {
     /// The shard, to look at.
     pub fn shard(&self) -> &S {
         &self.shard
+    }
+
+    pub(crate) const fn shard_mut(&mut self) -> &mut S {
+        &mut self.shard
     }
 
     /// When [`expire`](Self::expire) is to be called next, on the monotonic clock.
@@ -81,6 +117,13 @@ impl<S: Shard> Pipeline<S> {
         self.absorb(effects, now);
     }
 
+    /// Passes a metadata image to the shard.
+    pub(crate) fn metadata_changed(&mut self, image: &Arc<MetadataImage>, now: Now) {
+        let mut effects = Effects::new();
+        self.shard.metadata_changed(image, now, &mut effects);
+        self.absorb(effects, now);
+    }
+
     /// Lets the shard act on its timers.
     pub fn expire(&mut self, now: Now) {
         let mut effects = Effects::new();
@@ -88,37 +131,66 @@ impl<S: Shard> Pipeline<S> {
         self.absorb(effects, now);
     }
 
-    /// The next batch to append, unless one is under way: then `None`.
+    /// Starts an append of the next batch, unless one is in flight. A marker has no records.
     ///
     /// [`committed`](Self::committed) or [`failed`](Self::failed) must follow, once.
     pub fn take_batch(&mut self) -> Option<(&[Record], Source)> {
-        if self.in_flight.is_some() {
+        if !self.in_flight.is_empty() {
             return None;
         }
-        let chunk = self.in_flight.insert(self.waiting.pop_front()?);
-        Some((&chunk.records, chunk.source))
+        self.in_flight.push(self.waiting.pop_front()?);
+        self.in_flight.first().map(|chunk| (&chunk.records[..], chunk.writer.source))
     }
 
-    /// The batch under way is committed.
-    pub fn committed(&mut self, now: Now) {
-        let chunk = self.in_flight.take().expect("a batch was taken before its outcome came");
-        self.settled = chunk.after;
-        self.shard.committed(&self.settled);
-        self.out.extend(chunk.replies);
-        self.complete(chunk.continuations, Ok(()), now);
-    }
-
-    /// The batch under way is not in the log: the state goes back, and all that waits fails.
-    ///
-    /// For an error that is no refusal call [`unload`](Self::unload) instead.
-    pub fn failed(&mut self, error: AppendError, now: Now) {
-        assert!(error.is_refusal(), "the state can go back only if nothing was written: {error}");
-        let failure = match error {
-            // Its parts are not: the limit was lowered after they had been put together.
-            AppendError::TooLarge => Failure::CoordinatorNotAvailable,
-            error => error.response_error(),
+    /// Like [`take_batch`](Self::take_batch), but encodes as many batches as the size limit allows.
+    /// Each transactional producer needs its own batch, and this lets them share one flush.
+    pub(crate) fn take_append(&mut self, wall_ms: i64) -> Option<Vec<Bytes>> {
+        self.take_batch()?;
+        let mut size_bytes = self.in_flight[0].size_bytes;
+        while let Some(chunk) =
+            self.waiting.pop_front_if(|next| size_bytes + next.size_bytes <= self.max_batch_bytes)
+        {
+            size_bytes += chunk.size_bytes;
+            self.in_flight.push(chunk);
+        }
+        let encode = |chunk: &Chunk<S>| match chunk.writer.marker {
+            Some(marker) => marker.batch(wall_ms),
+            None => batches::encode(&chunk.records, chunk.writer.source, wall_ms),
         };
-        self.fail_pending(failure, now);
+        Some(self.in_flight.iter().map(encode).collect())
+    }
+
+    /// Reports that the append in flight is committed.
+    pub fn committed(&mut self, now: Now) {
+        assert!(!self.in_flight.is_empty(), "an outcome was reported without an append in flight");
+        let mut continuations = vec![];
+        for chunk in self.in_flight.drain(..) {
+            self.settled = chunk.after;
+            self.out.extend(chunk.replies.into_iter().map(|(_, reply)| reply));
+            continuations.extend(chunk.continuations);
+        }
+        self.shard.committed(&self.settled);
+        self.complete(continuations, Ok(()), now);
+    }
+
+    /// Reports that the log rejected the append in flight. The state is rolled back, and all requests
+    /// that wait for a record fail.
+    ///
+    /// If the batches may be in the log, call [`unload`](Self::unload) instead.
+    pub fn failed(&mut self, error: AppendError, now: Now) {
+        assert!(error.is_refusal(), "cannot roll back an append that may be in the log: {error}");
+        // Retriable: a single request is never too large here, unless the limit was just lowered.
+        let failure = Failure::CoordinatorNotAvailable;
+        let mut continuations = vec![];
+        for chunk in self.in_flight.drain(..).chain(self.waiting.drain(..)) {
+            self.out.extend(chunk.replies.into_iter().map(|(writer, (token, _))| {
+                let is_fenced = writer.is_fenced_by(error);
+                (token, Err(if is_fenced { error.response_error() } else { failure }))
+            }));
+            continuations.extend(chunk.continuations);
+        }
+        self.go_back(failure, now);
+        self.complete(continuations, Err(failure), now);
     }
 
     /// Responses that are due.
@@ -126,26 +198,17 @@ impl<S: Shard> Pipeline<S> {
         mem::take(&mut self.out)
     }
 
-    /// Ends the shard: everything that waits is answered, with `failure` where a record is lost.
+    /// Unloads the shard and returns all outstanding responses. Requests that wait for a record fail
+    /// with `failure`.
     pub fn unload(mut self, failure: Failure) -> Vec<Reply<S>> {
-        for chunk in self.in_flight.take().into_iter().chain(self.waiting.drain(..)) {
-            self.out.extend(chunk.replies.into_iter().map(|(token, _)| (token, Err(failure))));
+        for chunk in self.in_flight.drain(..).chain(self.waiting.drain(..)) {
+            self.out.extend(chunk.replies.into_iter().map(|(_, (token, _))| (token, Err(failure))));
         }
         let mut effects = Effects::new();
         self.shard.unload(&mut effects);
         self.out.append(&mut effects.immediate);
         self.out.append(&mut effects.replies);
         self.out
-    }
-
-    fn fail_pending(&mut self, failure: Failure, now: Now) {
-        let mut continuations = vec![];
-        for chunk in self.in_flight.take().into_iter().chain(self.waiting.drain(..)) {
-            self.out.extend(chunk.replies.into_iter().map(|(token, _)| (token, Err(failure))));
-            continuations.extend(chunk.continuations);
-        }
-        self.go_back(failure, now);
-        self.complete(continuations, Err(failure), now);
     }
 
     /// Takes the shard back to what is committed or on its way.
@@ -182,12 +245,14 @@ impl<S: Shard> Pipeline<S> {
             self.complete(effects.continuations, Err(failure), now);
             return;
         }
+        let mut writer = Writer::COORDINATOR;
         for atom in effects.atoms {
-            self.enqueue(atom);
+            writer = Writer { source: atom.source, marker: atom.marker };
+            self.enqueue(atom, writer);
         }
-        match self.waiting.back_mut().or(self.in_flight.as_mut()) {
+        match self.waiting.back_mut().or(self.in_flight.last_mut()) {
             Some(chunk) => {
-                chunk.replies.append(&mut effects.replies);
+                chunk.replies.extend(effects.replies.into_iter().map(|reply| (writer, reply)));
                 chunk.continuations.append(&mut effects.continuations);
             }
             None => {
@@ -197,10 +262,12 @@ impl<S: Shard> Pipeline<S> {
         }
     }
 
-    fn enqueue(&mut self, atom: Atom<S::Checkpoint>) {
-        let size = size_bytes(&atom.records);
+    fn enqueue(&mut self, atom: Atom<S::Checkpoint>, writer: Writer) {
+        let size =
+            if writer.marker.is_some() { RECORD_OVERHEAD_BYTES } else { size_bytes(&atom.records) };
         if let Some(chunk) = self.waiting.back_mut()
-            && chunk.source == atom.source
+            && chunk.writer.source == writer.source
+            && chunk.writer.marker.or(writer.marker).is_none()
             && chunk.size_bytes + size <= self.max_batch_bytes
         {
             chunk.records.extend(atom.records);
@@ -210,7 +277,7 @@ impl<S: Shard> Pipeline<S> {
         }
         self.waiting.push_back(Chunk {
             records: atom.records,
-            source: atom.source,
+            writer,
             size_bytes: BATCH_HEADER_BYTES + size,
             after: atom.after,
             replies: vec![],
@@ -219,15 +286,13 @@ impl<S: Shard> Pipeline<S> {
     }
 
     fn last_chunk(&self) -> Option<&Chunk<S>> {
-        self.waiting.back().or(self.in_flight.as_ref())
+        self.waiting.back().or(self.in_flight.last())
     }
 }
 
 fn size_bytes(records: &[Record]) -> usize {
     let sizes = records.iter().map(|record| {
-        RECORD_OVERHEAD_BYTES
-            + record.key.len()
-            + record.value.as_ref().map_or(0, bytes::Bytes::len)
+        RECORD_OVERHEAD_BYTES + record.key.len() + record.value.as_ref().map_or(0, Bytes::len)
     });
     sizes.sum()
 }

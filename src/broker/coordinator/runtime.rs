@@ -5,18 +5,21 @@ use std::{
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicU8, Ordering},
+        atomic::{AtomicI32, AtomicU8, Ordering},
     },
     time::Duration,
 };
 
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::Instant,
 };
 
-use super::{Failure, Shard, ShardLog, task};
-use crate::base::{Clock, LeaderEpoch, PartitionIndex};
+use super::{BoxFuture, Failure, Outbox, Shard, ShardLog, task};
+use crate::{
+    base::{Clock, LeaderEpoch, PartitionIndex},
+    metadata::MetadataImage,
+};
 
 /// Bounds of a runtime.
 #[derive(Debug, Clone, Copy)]
@@ -83,8 +86,16 @@ struct Entry<S: Shard> {
     log: Arc<dyn ShardLog>,
 }
 
+/// Starts a shard's next outbound effect, if it has one.
+pub(super) type StartEffect<S> =
+    Arc<dyn Fn(&mut S) -> Option<BoxFuture<'static, <S as Shard>::Request>> + Send + Sync>;
+
 struct Inner<S: Shard> {
-    make: Box<dyn Fn(PartitionIndex) -> S + Send + Sync>,
+    make: Box<dyn Fn(PartitionIndex, LeaderEpoch) -> S + Send + Sync>,
+    start_effect: StartEffect<S>,
+    metadata: watch::Sender<Option<Arc<MetadataImage>>>,
+    /// Of the internal topic; 0 while it does not exist.
+    partition_count: AtomicI32,
     settings: Settings,
     clock: Arc<dyn Clock>,
     started: Instant,
@@ -113,13 +124,58 @@ impl<S: Shard> Runtime<S> {
         clock: Arc<dyn Clock>,
         make: impl Fn(PartitionIndex) -> S + Send + Sync + 'static,
     ) -> Self {
+        Self::build(settings, clock, move |partition, _| make(partition), Arc::new(|_| None))
+    }
+
+    /// Creates a runtime whose shards have outbound effects, which `execute` performs.
+    #[doc(hidden)]
+    pub fn with_outbox(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        make: impl Fn(PartitionIndex, LeaderEpoch) -> S + Send + Sync + 'static,
+        execute: impl Fn(S::Effect) -> BoxFuture<'static, S::Request> + Send + Sync + 'static,
+    ) -> Self
+    where
+        S: Outbox,
+    {
+        let start_effect = Arc::new(move |shard: &mut S| shard.poll_effect().map(&execute));
+        Self::build(settings, clock, make, start_effect)
+    }
+
+    fn build(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        make: impl Fn(PartitionIndex, LeaderEpoch) -> S + Send + Sync + 'static,
+        start_effect: StartEffect<S>,
+    ) -> Self {
         Self(Arc::new(Inner {
             make: Box::new(make),
+            start_effect,
+            metadata: watch::Sender::new(None),
+            partition_count: AtomicI32::new(0),
             settings,
             clock,
             started: Instant::now(),
             shards: parking_lot::Mutex::default(),
         }))
+    }
+
+    /// Passes `image` to the shards. Call it before requests are served from that image.
+    pub(crate) fn publish(&self, image: &Arc<MetadataImage>) {
+        self.0.metadata.send_replace(Some(Arc::clone(image)));
+    }
+
+    /// Sets the partition count of the internal topic; 0 if it does not exist.
+    pub(crate) fn set_partition_count(&self, count: i32) {
+        self.0.partition_count.store(count.max(0), Ordering::Release);
+    }
+
+    /// The shard that stores `key`. Fails while the internal topic does not exist.
+    pub(crate) fn partition_for(&self, key: &str) -> Result<PartitionIndex, Failure> {
+        match self.0.partition_count.load(Ordering::Acquire) {
+            0 => Err(Failure::CoordinatorNotAvailable),
+            count => Ok(PartitionIndex(partition_for(key, count))),
+        }
     }
 
     /// This node leads `partition` since `leader_epoch`: loads its shard in a task of its own.
@@ -151,8 +207,10 @@ impl<S: Shard> Runtime<S> {
             settings: inner.settings,
             clock: Arc::clone(&inner.clock),
             started: inner.started,
+            metadata: inner.metadata.subscribe(),
+            start_effect: Arc::clone(&inner.start_effect),
         };
-        tokio::spawn(async move { task.run(|| (inner.make)(partition)).await });
+        tokio::spawn(async move { task.run(|| (inner.make)(partition, leader_epoch)).await });
     }
 
     /// This node leads `partition` no more, as of `leader_epoch`: ends its shard.
@@ -209,4 +267,13 @@ impl<S: Shard> Runtime<S> {
             Stage::Stopped => Err(Failure::NotCoordinator),
         }
     }
+}
+
+/// The partition, out of a positive `count`, that stores a group id or transactional id in Kafka.
+pub(crate) fn partition_for(key: &str, count: i32) -> i32 {
+    // Java's String.hashCode. Kafka takes its absolute value, and 0 for `i32::MIN`.
+    let hash = key
+        .encode_utf16()
+        .fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
+    hash.checked_abs().unwrap_or(0) % count
 }

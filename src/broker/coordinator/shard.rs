@@ -2,12 +2,16 @@
 //!
 //! References: KIP-848 ("Group Coordinator"), Kafka's coordinator runtime.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
 
-use crate::base::{ProducerEpoch, ProducerId};
+use crate::{
+    base::{ProducerEpoch, ProducerId},
+    metadata::MetadataImage,
+    protocol::batch::Marker,
+};
 
 /// What a caller is told instead of a response: Kafka's error code for it.
 pub type Failure = ResponseError;
@@ -68,6 +72,9 @@ pub trait Shard: Send + Sized + 'static {
     /// The part of the state that records make up. A clone must be cheap.
     type Checkpoint: Clone + Send + 'static;
 
+    /// Whether a record that cannot be replayed is skipped. If not, the load fails.
+    const SKIPS_UNKNOWN_RECORDS: bool = true;
+
     /// Takes in a record of the log, in order, before [`loaded`](Self::loaded).
     ///
     /// # Errors
@@ -79,6 +86,16 @@ pub trait Shard: Send + Sized + 'static {
 
     /// The log has been replayed: timers start.
     fn loaded(&mut self, now: Now, out: &mut Effects<Self>);
+
+    /// Receives the cluster's metadata: after [`loaded`](Self::loaded), and then before any request
+    /// that saw a newer image. Images may be skipped.
+    fn metadata_changed(
+        &mut self,
+        _image: &Arc<MetadataImage>,
+        _now: Now,
+        _out: &mut Effects<Self>,
+    ) {
+    }
 
     /// Whether whoever asks may as well ask again later: where much waits for the log, which may be
     /// for long, room is kept for the others.
@@ -124,6 +141,19 @@ pub trait Shard: Send + Sized + 'static {
     fn unload(&mut self, out: &mut Effects<Self>);
 }
 
+/// A shard that acts on other parts of the cluster.
+///
+/// The runtime polls after every input and runs the effects concurrently. Each yields a request that
+/// reports its outcome to the shard, and is cancelled if the shard is unloaded. An effect that depends
+/// on a record must be queued from [`Shard::complete`].
+pub trait Outbox: Shard {
+    /// An outbound action.
+    type Effect;
+
+    /// Removes the next queued effect.
+    fn poll_effect(&mut self) -> Option<Self::Effect>;
+}
+
 /// What a shard wants done after one input.
 pub struct Effects<S: Shard> {
     /// Groups of records, in order; each group goes into one batch.
@@ -140,6 +170,8 @@ pub struct Effects<S: Shard> {
 pub(super) struct Atom<C> {
     pub(super) records: Vec<Record>,
     pub(super) source: Source,
+    /// Set for a control batch, which has no `records`.
+    pub(super) marker: Option<Marker>,
     /// The state with these records and all before them.
     pub(super) after: C,
 }
@@ -159,8 +191,14 @@ impl<S: Shard> Effects<S> {
     /// Appends `records` in one batch, on behalf of a transaction's producer.
     pub fn write_from(&mut self, source: Source, records: Vec<Record>, after: S::Checkpoint) {
         if !records.is_empty() {
-            self.atoms.push(Atom { records, source, after });
+            self.atoms.push(Atom { records, source, marker: None, after });
         }
+    }
+
+    /// Appends a transaction marker, in order with the records. `after` already reflects it.
+    pub(crate) fn write_marker(&mut self, marker: Marker, after: S::Checkpoint) {
+        let source = Source { transaction: Some((marker.producer_id, marker.producer_epoch)) };
+        self.atoms.push(Atom { records: Vec::new(), source, marker: Some(marker), after });
     }
 
     /// Whether there is anything to append.

@@ -2,17 +2,21 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, sleep_until},
 };
 use tracing::{error, info, warn};
 
 use super::{
     AppendError, BoxFuture, Failure, Now, Pipeline, ReadError, Shard, ShardLog, Token, batches,
-    runtime::{Command, Settings, SharedStage, Stage},
+    runtime::{Command, Settings, SharedStage, Stage, StartEffect},
 };
-use crate::base::{Clock, HashMap, PartitionIndex};
+use crate::{
+    base::{Clock, HashMap, PartitionIndex},
+    metadata::MetadataImage,
+};
 
 /// Requests handled between two looks at the log.
 const REQUESTS_PER_TURN: usize = 256;
@@ -25,6 +29,8 @@ pub(super) struct Task<S: Shard> {
     pub(super) settings: Settings,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) started: Instant,
+    pub(super) metadata: watch::Receiver<Option<Arc<MetadataImage>>>,
+    pub(super) start_effect: StartEffect<S>,
 }
 
 /// How serving ended.
@@ -84,13 +90,18 @@ impl<S: Shard> Task<S> {
         let mut pipeline = Pipeline::new(shard, log.max_batch_bytes(), self.now());
         let mut waiting = Waiting::default();
         let mut append: Option<BoxFuture<'_, Result<(), AppendError>>> = None;
+        let mut effects = FuturesUnordered::new();
+        self.apply_metadata(&mut pipeline);
         self.stage.set(Stage::Active);
         let (end, failure) = loop {
             pipeline.set_max_batch_bytes(log.max_batch_bytes());
             if append.is_none()
-                && let Some((records, source)) = pipeline.take_batch()
+                && let Some(batches) = pipeline.take_append(self.clock.wall_ms())
             {
-                append = Some(log.append(batches::encode(records, source, self.clock.wall_ms())));
+                append = Some(log.append_all(batches));
+            }
+            while let Some(effect) = (self.start_effect)(pipeline.shard_mut()) {
+                effects.push(effect);
             }
             waiting.answer(pipeline.take_replies());
             let deadline = pipeline.next_deadline();
@@ -112,6 +123,10 @@ impl<S: Shard> Task<S> {
                     };
                     self.take_in(command, &mut pipeline, &mut waiting);
                 }
+                Some(outcome) = effects.next() => {
+                    pipeline.request(waiting.next_token(), outcome, self.now());
+                }
+                Ok(()) = self.metadata.changed() => self.apply_metadata(&mut pipeline),
                 () = until(self.started, deadline) => pipeline.expire(self.now()),
             }
         };
@@ -121,11 +136,21 @@ impl<S: Shard> Task<S> {
         end
     }
 
+    fn apply_metadata(&mut self, pipeline: &mut Pipeline<S>) {
+        let image = self.metadata.borrow_and_update().clone();
+        if let Some(image) = image {
+            pipeline.metadata_changed(&image, self.now());
+        }
+    }
+
     fn take_in(&mut self, first: Command<S>, pipeline: &mut Pipeline<S>, waiting: &mut Waiting<S>) {
         let now = self.now();
         let mut next = Some(first);
         for left in (0..REQUESTS_PER_TURN).rev() {
             let Some(Command { request, reply }) = next else { return };
+            if self.metadata.has_changed().unwrap_or(false) {
+                self.apply_metadata(pipeline);
+            }
             let is_full = pipeline.pending_bytes() >= self.settings.max_pending_bytes;
             if is_full && S::can_be_put_off(&request) {
                 drop(reply.send(Err(Failure::CoordinatorNotAvailable)));
@@ -153,9 +178,14 @@ impl<S: Shard> Default for Waiting<S> {
 }
 
 impl<S: Shard> Waiting<S> {
-    fn admit(&mut self, reply: oneshot::Sender<Result<S::Response, Failure>>) -> Token {
-        let token = Token(self.next);
+    /// A token without a caller; its response is discarded.
+    const fn next_token(&mut self) -> Token {
         self.next += 1;
+        Token(self.next - 1)
+    }
+
+    fn admit(&mut self, reply: oneshot::Sender<Result<S::Response, Failure>>) -> Token {
+        let token = self.next_token();
         self.replies.insert(token, reply);
         token
     }
@@ -222,6 +252,9 @@ async fn load<S: Shard>(
     }
     if skipped > 0 {
         error!(%partition, skipped, "a coordinator shard contains unrecognized records");
+        if !S::SKIPS_UNKNOWN_RECORDS {
+            return Err(ReadError::Storage);
+        }
     }
     let elapsed = started.elapsed();
     if records > 0 {

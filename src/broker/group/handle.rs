@@ -1,18 +1,11 @@
 //! How the rest of the node asks the group coordinator.
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicI32, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use kafka_protocol::messages::TopicName;
 use tracing::warn;
 
-use super::{CommittedOffsets, Config, GroupShard, Request, Response, partition_for};
+use super::{CommittedOffsets, Config, GroupShard, Request, Response};
 use crate::{
     base::{LeaderEpoch, PartitionIndex},
     coordinator::{Failure, Runtime, ShardLog},
@@ -30,15 +23,17 @@ const TELL_AGAIN: Duration = Duration::from_secs(1);
 pub struct Groups {
     runtime: Runtime<GroupShard>,
     config: Arc<Config>,
-    /// Of the offsets topic; 0 while there is none.
-    partitions: Arc<AtomicI32>,
 }
 
 impl Groups {
     /// A coordinator over the shards of `runtime`.
     #[must_use]
     pub fn new(runtime: Runtime<GroupShard>, config: Arc<Config>) -> Self {
-        Self { runtime, config, partitions: Arc::new(AtomicI32::new(0)) }
+        Self { runtime, config }
+    }
+
+    pub(crate) const fn runtime(&self) -> &Runtime<GroupShard> {
+        &self.runtime
     }
 
     /// What it is configured with.
@@ -49,7 +44,7 @@ impl Groups {
 
     /// The offsets topic has `partitions` partitions; 0 if it does not exist.
     pub fn topic_changed(&self, partitions: i32) {
-        self.partitions.store(partitions.max(0), Ordering::Release);
+        self.runtime.set_partition_count(partitions);
     }
 
     /// This node leads a partition of the offsets topic since `leader_epoch`.
@@ -77,10 +72,7 @@ impl Groups {
     /// # Errors
     /// `CoordinatorNotAvailable` while there is no offsets topic.
     pub fn partition_for(&self, group_id: &str) -> Result<PartitionIndex, Failure> {
-        match self.partitions.load(Ordering::Acquire) {
-            0 => Err(Failure::CoordinatorNotAvailable),
-            count => Ok(PartitionIndex(partition_for(group_id, count))),
-        }
+        self.runtime.partition_for(group_id)
     }
 
     /// The partitions of the offsets topic that this node leads.

@@ -33,6 +33,7 @@ mod state;
 mod subscription;
 mod sync;
 mod timers;
+mod transactions;
 
 #[cfg(test)]
 mod tests;
@@ -138,6 +139,9 @@ pub enum Request {
     TopicsDeleted(Vec<TopicName>),
     /// What all groups have committed.
     Committed,
+    /// Commits or aborts the pending offsets of a producer.
+    #[doc(hidden)]
+    EndTransaction(crate::protocol::batch::Marker),
 }
 
 /// What a shard answers. Errors that Kafka puts into the response are in the response.
@@ -155,6 +159,8 @@ pub enum Response {
     Delete(DeleteGroupsResponse),
     TopicsDeleted,
     Committed(CommittedOffsets),
+    #[doc(hidden)]
+    TransactionEnded,
 }
 
 /// The partition of the offsets topic that keeps `group_id`, as Kafka chooses it.
@@ -162,12 +168,7 @@ pub enum Response {
 /// `partitions` is the topic's number of partitions and positive.
 #[must_use]
 pub fn partition_for(group_id: &str, partitions: i32) -> i32 {
-    // Java's String.hashCode: over UTF-16 units, wrapping. Kafka takes the absolute value, with 0
-    // for the one number that has none.
-    let hash = group_id
-        .encode_utf16()
-        .fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
-    hash.checked_abs().unwrap_or(0) % partitions
+    crate::coordinator::partition_for(group_id, partitions)
 }
 
 fn wire(text: &str) -> StrBytes {

@@ -220,6 +220,7 @@ impl Shard for GroupShard {
             Request::List(request) => self.list(token, &request, out),
             Request::Delete { groups } => self.delete_groups(token, groups, now, out),
             Request::TopicsDeleted(topics) => self.topics_deleted(token, &topics, now, out),
+            Request::EndTransaction(marker) => self.end_transaction(token, marker, out),
             Request::Committed => {
                 let committed = CommittedOffsets(self.committed.clone());
                 out.reply_now(token, Response::Committed(committed));

@@ -64,24 +64,28 @@ impl ShardLog for InternalLog {
     }
 
     fn append(&self, batch: Bytes) -> BoxFuture<'_, Result<(), coordinator::AppendError>> {
+        self.append_all(vec![batch])
+    }
+
+    fn append_all(
+        &self,
+        batches: Vec<Bytes>,
+    ) -> BoxFuture<'_, Result<(), coordinator::AppendError>> {
         Box::pin(async move {
             self.check().map_err(|_| coordinator::AppendError::NotLeader)?;
-            let limit = self.partition.config().max_message_bytes;
-            if i64::try_from(batch.len()).unwrap_or(i64::MAX) > i64::from(limit) {
+            let limit = self.max_batch_bytes();
+            if batches.iter().any(|batch| batch.len() > limit) {
                 return Err(coordinator::AppendError::TooLarge);
             }
-            let carrier = Carrier { bytes: batch.len(), memory: None };
+            let carrier = Carrier { bytes: batches.iter().map(Bytes::len).sum(), memory: None };
             let (epoch, acks, origin) = (Some(self.leader_epoch), Acks::All, Origin::Coordinator);
-            let outcome = self.partition.append_in(epoch, vec![batch], carrier, acks, origin);
+            let outcome = self.partition.append_in(epoch, batches, carrier, acks, origin);
             match outcome.await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(AppendError::NotEnoughReplicas)) => {
                     Err(coordinator::AppendError::NotEnoughReplicas)
                 }
-                Ok(Err(AppendError::Log(log::AppendError::LargerThanSegment { .. }))) => {
-                    Err(coordinator::AppendError::TooLarge)
-                }
-                Ok(Err(AppendError::Log(_))) => Err(coordinator::AppendError::Storage),
+                Ok(Err(AppendError::Log(error))) => Err(shard_error(&error)),
                 Ok(Err(AppendError::NotLeader | AppendError::OutOfTurn)) | Err(_) => {
                     Err(coordinator::AppendError::OutcomeUnknown)
                 }
@@ -114,6 +118,19 @@ impl ShardLog for InternalLog {
 
     fn is_cut_off(&self) -> bool {
         self.partition.is_cut_off()
+    }
+}
+
+const fn shard_error(error: &log::AppendError) -> coordinator::AppendError {
+    match *error {
+        log::AppendError::LargerThanSegment { .. } => coordinator::AppendError::TooLarge,
+        log::AppendError::InvalidProducerEpoch { producer_id, found, .. } => {
+            coordinator::AppendError::ProducerFenced { producer_id, epoch: found }
+        }
+        log::AppendError::TransactionCoordinatorFenced { producer_id, found, .. } => {
+            coordinator::AppendError::CoordinatorFenced { producer_id, coordinator_epoch: found }
+        }
+        _ => coordinator::AppendError::Storage,
     }
 }
 

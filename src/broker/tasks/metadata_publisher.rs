@@ -1,28 +1,21 @@
 //! Applies metadata changes to logs, leaderships, coordinators and the configuration. Clients see an
 //! image only after the logs and coordinators have applied it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use kafka_protocol::messages::TopicName;
 use tracing::warn;
 
-use super::config_report;
+use super::{config_report, shards::LedShards};
 use crate::{
-    base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition},
+    base::PartitionIndex,
     cluster::view::{DynamicConfig, Published, RecentlyFenced},
     group::{Groups, OFFSETS_TOPIC},
     metadata::{ConfigResourceType, MetadataDelta, MetadataImage},
     protocol::StrBytes,
     quorum::{Handle, Subscription, Update},
-    replication::{InternalLog, OpenError, Partitions},
+    replication::{OpenError, Partitions},
 };
-
-/// The shards of the offsets topic that this node leads.
-#[derive(Debug, Default)]
-pub(crate) struct LedShards {
-    offsets_topic: Option<TopicId>,
-    shards: BTreeMap<PartitionIndex, LeaderEpoch>,
-}
 
 /// Applies metadata updates to the components of the broker, then publishes them.
 #[derive(Clone)]
@@ -93,38 +86,13 @@ impl Publisher {
         Ok(())
     }
 
-    fn update_coordinators(&self, image: &MetadataImage, led: &mut LedShards) {
-        let groups = &self.groups;
-        let topic = image.topic_by_name(OFFSETS_TOPIC);
-        let id = topic.map(|topic| topic.id);
-        if std::mem::replace(&mut led.offsets_topic, id) != id {
-            // One that was deleted and made again counts its epochs anew.
-            for (partition, epoch) in std::mem::take(&mut led.shards) {
-                groups.resigned(partition, epoch);
-            }
-        }
-        let Some(topic) = topic else { return groups.topic_changed(0) };
-        groups.topic_changed(i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX));
-        let node = self.config.node_id();
-        let is_registered = self.partitions.is_registered();
-        for (index, registered) in &topic.partitions {
-            let leads = is_registered && registered.leader == Some(node);
-            match led.shards.get(index).copied() {
-                Some(epoch) if leads && epoch == registered.leader_epoch => {}
-                Some(epoch) if !leads => {
-                    led.shards.remove(index);
-                    groups.resigned(*index, epoch);
-                }
-                _ if leads => {
-                    let id = TopicPartition { topic: topic.id, partition: *index };
-                    let Some(partition) = self.partitions.lookup(id) else { continue };
-                    let epoch = registered.leader_epoch;
-                    led.shards.insert(*index, epoch);
-                    groups.elected(*index, epoch, Arc::new(InternalLog::new(partition, epoch)));
-                    tokio::spawn(self.clone().delete_stale_offsets(*index));
-                }
-                _ => {}
-            }
+    fn update_coordinators(&self, image: &Arc<MetadataImage>, led: &mut LedShards) {
+        let (node, groups) = (self.config.node_id(), self.groups.runtime());
+        groups.publish(image);
+        for elected in
+            led.update(image.topic_by_name(OFFSETS_TOPIC), node, &self.partitions, groups)
+        {
+            tokio::spawn(self.clone().delete_stale_offsets(elected));
         }
     }
 

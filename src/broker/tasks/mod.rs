@@ -21,6 +21,7 @@ pub(crate) mod moves;
 mod pace;
 pub(crate) mod replacement;
 pub(crate) mod replicate;
+mod shards;
 pub(crate) mod sizes;
 pub(crate) mod tls;
 pub(crate) mod token_expiry;

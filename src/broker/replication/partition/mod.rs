@@ -19,6 +19,7 @@ mod leading;
 mod role;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -9,6 +9,7 @@
 
 mod builder;
 mod header;
+mod marker;
 mod records;
 mod scan;
 #[cfg(test)]
@@ -22,6 +23,8 @@ pub use builder::{BatchBuilder, BatchOptions, NewRecord, Producer};
 #[doc(hidden)]
 pub use header::add_sequence;
 pub use header::{Attributes, HEADER_BYTES, Header, LENGTH_PREFIX_BYTES, TimestampType};
+#[doc(hidden)]
+pub use marker::Marker;
 #[doc(hidden)]
 pub use records::varint;
 pub use records::{Record, RecordError, RecordHeaders, RecordLimits, Records};
