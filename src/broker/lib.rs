@@ -22,7 +22,9 @@ pub mod quorum;
 mod quota;
 pub mod replication;
 mod tasks;
+mod transaction;
 pub mod transport;
+mod txn_channel;
 
 #[cfg(feature = "gssapi")]
 use ottla_core::kerberos;

@@ -304,32 +304,6 @@ async fn a_request_without_time_is_not_carried_out_in_secret() {
 }
 
 #[tokio::test]
-async fn whoever_wants_transactions_is_told_at_once_that_there_are_none() {
-    let served = serve().await;
-    let mut stream = served.connect().await;
-    let refused = ResponseError::TransactionalIdAuthorizationFailed.code();
-    let key = StrBytes::from_static_str("id");
-    for version in 1..=6 {
-        let request = FindCoordinatorRequest::default().with_key_type(1);
-        let request = match version {
-            4.. => request.with_coordinator_keys(vec![key.clone()]),
-            _ => request.with_key(key.clone()),
-        };
-        let response = call(&mut stream, &request, version).await;
-        let code = response.coordinators.first().map_or(response.error_code, |one| one.error_code);
-        assert_eq!(code, refused, "version {version}");
-    }
-    for version in 0..=5 {
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(Some(key.clone().into()))
-            .with_transaction_timeout_ms(60_000);
-        let response = call(&mut stream, &request, version).await;
-        assert_eq!(response.error_code, refused, "version {version}");
-    }
-    served.node.stop().await.unwrap();
-}
-
-#[tokio::test]
 async fn a_batch_of_a_transaction_is_refused_and_holds_up_nobody() {
     let served = serve().await;
     let mut stream = served_topic(&served).await;

@@ -49,11 +49,13 @@ not_changes!(
     DescribeProducersRequest,
     DescribeQuorumRequest,
     DescribeTopicPartitionsRequest,
+    DescribeTransactionsRequest,
     DescribeUserScramCredentialsRequest,
     FindCoordinatorRequest,
     ListGroupsRequest,
     ListOffsetsRequest,
     ListPartitionReassignmentsRequest,
+    ListTransactionsRequest,
     MetadataRequest,
     OffsetFetchRequest,
     OffsetForLeaderEpochRequest,
@@ -61,6 +63,9 @@ not_changes!(
 
 // The regular traffic of clients. Logins have events of their own.
 not_changes!(
+    AddOffsetsToTxnRequest,
+    AddPartitionsToTxnRequest,
+    EndTxnRequest,
     HeartbeatRequest,
     InitProducerIdRequest,
     JoinGroupRequest,

@@ -34,6 +34,7 @@ use crate::{
     quorum,
     replication::Partitions,
     security::acl::Authorizer,
+    txn_channel::TxnChannel,
 };
 
 /// The parts of a node that requests are answered from.
@@ -70,6 +71,8 @@ pub struct Shared {
     config: DynamicConfig,
     /// Unset if the context does not belong to a `Node`.
     pub(crate) listeners: OnceLock<ListenerControl>,
+    /// Unset if the context does not belong to a `Node`.
+    pub(crate) txn_channel: OnceLock<TxnChannel>,
     /// `None` if every operation is allowed.
     pub(super) authorizer: Option<Authorizer>,
     pub(crate) authenticator: Authenticator,
@@ -135,6 +138,7 @@ impl Context {
             parts,
             config,
             listeners: OnceLock::new(),
+            txn_channel: OnceLock::new(),
             fetch_sessions,
             producer_ids,
             recently_fenced,

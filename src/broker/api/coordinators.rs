@@ -1,4 +1,5 @@
-//! FindCoordinator: which node keeps a group. Creates the offsets topic where it is missing.
+//! FindCoordinator: the node that coordinates a group or a transactional id. The first request
+//! creates the coordinator's topic.
 //!
 //! References: KIP-699 (several keys at once).
 
@@ -16,8 +17,8 @@ use super::{
 };
 use crate::{
     base::{NodeId, PartitionIndex, TopicPartition},
-    group::{OFFSETS_TOPIC, partition_for},
-    metadata::{MetadataImage, records::BrokerEndpoint},
+    coordinator::partition_for,
+    metadata::{MetadataImage, OFFSETS_TOPIC, TRANSACTION_TOPIC, records::BrokerEndpoint},
     protocol::{ResponseError, StrBytes},
     security::{Operation, Resource},
 };
@@ -42,27 +43,26 @@ pub(super) async fn find_coordinator(
         _ => context.authorize(Operation::ClusterAction, Resource::CLUSTER),
     };
     let access: Vec<_> = keys.iter().map(authorize).collect();
-    let needs_offsets = request.key_type == KEY_TYPE_GROUP && access.iter().any(Result::is_ok);
-    let mut image = context.settled_image().await;
-    if needs_offsets && image.topic_by_name(OFFSETS_TOPIC).is_none() {
-        let names = BTreeSet::from([OFFSETS_TOPIC.to_owned()]);
-        // Where it cannot be created, the client is told to come back, and does.
-        create(context, &image, &context.broker_config(), names).await;
-        image = context.image();
-    }
-    let find = |key: &str| match request.key_type {
-        KEY_TYPE_GROUP => match group_coordinator(&image, key, listener) {
-            Ok(found) if found.is_cut_off(context) => Err(unavailable(
-                "This node is isolated from the cluster, and the group may have a new \
-                     coordinator",
-            )),
-            found => found,
-        },
-        KEY_TYPE_TRANSACTION => Err(no_transactions()),
+    let topic = match request.key_type {
+        KEY_TYPE_GROUP => Ok(OFFSETS_TOPIC),
+        KEY_TYPE_TRANSACTION => context.transactions().map(|_| TRANSACTION_TOPIC),
         other => Err(WireError::new(
             ResponseError::InvalidRequest,
             format!("Unknown coordinator type {other}"),
         )),
+    };
+    context.settled_image().await;
+    if let Ok(topic) = topic
+        && access.iter().any(Result::is_ok)
+    {
+        create_if_missing(context, topic).await;
+    }
+    let image = context.image();
+    let find = |key: &str| match find_leader(&image, topic.clone()?, key, listener) {
+        Ok(found) if found.is_cut_off(context) => Err(unavailable(
+            "This node is isolated from the cluster, and the coordinator may have changed",
+        )),
+        found => found,
     };
     let found = keys
         .iter()
@@ -71,14 +71,13 @@ pub(super) async fn find_coordinator(
     respond(found.collect(), version)
 }
 
-/// What whoever wants transactions is told. librdkafka takes few codes for final here, and this is
-/// the only one among them that Java's client takes for final too; on others one or the other asks
-/// again until its time is over.
-pub(super) fn no_transactions() -> WireError {
-    WireError::new(
-        ResponseError::TransactionalIdAuthorizationFailed,
-        "Transactions are not supported yet: produce without transactional.id",
-    )
+/// Creates a coordinator's topic. If that fails, the caller finds no coordinator and the client retries.
+pub(super) async fn create_if_missing(context: &RequestContext, topic: &str) {
+    let image = context.image();
+    if image.topic_by_name(topic).is_none() {
+        let names = BTreeSet::from([topic.to_owned()]);
+        create(context, &image, &context.broker_config(), names).await;
+    }
 }
 
 /// Before version 4 a response holds one coordinator, in fields of its own.
@@ -100,7 +99,7 @@ fn unavailable(message: &'static str) -> WireError {
     WireError::new(ResponseError::CoordinatorNotAvailable, message)
 }
 
-/// Who keeps a group, with the partition of the offsets topic that makes it so.
+/// A coordinator, and the partition that it leads.
 struct Found<'a> {
     partition: TopicPartition,
     node: NodeId,
@@ -108,8 +107,7 @@ struct Found<'a> {
 }
 
 impl Found<'_> {
-    /// Whether nobody says who keeps the group by now, as this node hears no controller. It still does
-    /// itself, if it has all replicas that count.
+    /// Whether this node has lost contact with the controller, and so may not know of a new coordinator.
     fn is_cut_off(&self, context: &Context) -> bool {
         if self.node != context.node_id() {
             return context.may_be_dead(self.node);
@@ -118,20 +116,21 @@ impl Found<'_> {
     }
 }
 
-fn group_coordinator<'a>(
+fn find_leader<'a>(
     image: &'a MetadataImage,
-    group: &str,
+    topic: &str,
+    key: &str,
     listener: &str,
 ) -> Result<Found<'a>, WireError> {
     let topic = image
-        .topic_by_name(OFFSETS_TOPIC)
-        .ok_or_else(|| unavailable("The offsets topic does not exist yet"))?;
+        .topic_by_name(topic)
+        .ok_or_else(|| unavailable("The coordinator's topic does not exist yet"))?;
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX).max(1);
-    let partition = PartitionIndex(partition_for(group, count));
+    let partition = PartitionIndex(partition_for(key, count));
     let node = topic
         .partition(partition)
         .and_then(|partition| partition.leader)
-        .ok_or_else(|| unavailable("The group's partition of the offsets topic has no leader"))?;
+        .ok_or_else(|| unavailable("The coordinator's partition has no leader"))?;
     let endpoint = endpoint(image, node, listener)
         .ok_or_else(|| unavailable("The coordinator does not have this listener"))?;
     Ok(Found { partition: TopicPartition { topic: topic.id, partition }, node, endpoint })
@@ -163,11 +162,11 @@ mod tests {
     fn the_leader_of_its_partition_coordinates_a_group() {
         let image = image();
         let key = StrBytes::from_static_str("group");
-        let found = coordinator(&key, group_coordinator(&image, &key, "PLAINTEXT"));
+        let found = coordinator(&key, find_leader(&image, OFFSETS_TOPIC, &key, "PLAINTEXT"));
         assert_eq!((found.error_code, found.node_id.0, found.port), (0, 1, 9092));
         assert_eq!(found.host.as_str(), "host-1");
         let none = MetadataImage::default();
-        let found = coordinator(&key, group_coordinator(&none, &key, "PLAINTEXT"));
+        let found = coordinator(&key, find_leader(&none, OFFSETS_TOPIC, &key, "PLAINTEXT"));
         assert_eq!(found.error_code, ResponseError::CoordinatorNotAvailable.code());
         assert_eq!(found.node_id, NO_NODE);
     }
@@ -178,7 +177,7 @@ mod tests {
         let key = StrBytes::from_static_str("group");
         for image in [&image, &MetadataImage::default()] {
             for version in 0..=6 {
-                let found = coordinator(&key, group_coordinator(image, &key, "PLAINTEXT"));
+                let found = coordinator(&key, find_leader(image, OFFSETS_TOPIC, &key, "PLAINTEXT"));
                 let response = ResponseKind::FindCoordinator(respond(vec![found], version));
                 api::encode_response(ApiKey::FindCoordinator, version, 1, &response).unwrap();
             }

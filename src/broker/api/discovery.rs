@@ -23,11 +23,10 @@ use super::request::RequestContext;
 use super::{Context, audit::PendingChange, table};
 use crate::{
     base::{NodeId, PartitionIndex, TopicId},
-    config::BrokerConfig,
+    config::{BrokerConfig, TransactionConfig},
     controller::{self, illegal_topic_name},
-    group::OFFSETS_TOPIC,
     metadata::{
-        Broker, MetadataImage, Partition, Topic,
+        Broker, MetadataImage, OFFSETS_TOPIC, Partition, TRANSACTION_TOPIC, Topic,
         features::{self, SupportedFeature},
         is_internal,
         records::BrokerEndpoint,
@@ -276,8 +275,11 @@ fn missing(image: &MetadataImage, topics: &[MetadataRequestTopic]) -> BTreeSet<S
     by_name
         .filter_map(|topic| topic.name.as_deref())
         .filter(|name| image.topic_by_name(name).is_none() && illegal_topic_name(name).is_none())
-        // These belong to coordinators that know how to set them up.
-        .filter(|name| **name == *OFFSETS_TOPIC || !is_internal(name))
+        .filter(|name| match name.as_str() {
+            OFFSETS_TOPIC => true,
+            TRANSACTION_TOPIC => image.transaction_version() > 0,
+            name => !is_internal(name),
+        })
         .map(ToString::to_string)
         .collect()
 }
@@ -292,7 +294,8 @@ pub(super) async fn create(
     config: &BrokerConfig,
     names: BTreeSet<String>,
 ) -> Vec<Refused> {
-    let topics = names.iter().map(|name| creatable(image, config, name)).collect();
+    let transactions = TransactionConfig::resolve(context.node.layers(&(), &()));
+    let topics = names.iter().map(|name| creatable(image, config, &transactions, name)).collect();
     let request =
         CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(CREATE_TIMEOUT_MS);
     let change = PendingChange::start(context, &request).await;
@@ -317,31 +320,51 @@ const fn creation_code(code: ResponseError) -> ResponseError {
     }
 }
 
-/// A topic as it is created for a client that only named it.
-fn creatable(image: &MetadataImage, config: &BrokerConfig, name: &str) -> CreatableTopic {
+/// The settings of a topic that is created automatically.
+fn creatable(
+    image: &MetadataImage,
+    config: &BrokerConfig,
+    transactions: &TransactionConfig,
+    name: &str,
+) -> CreatableTopic {
+    let set = |name, value: &dyn ToString| {
+        CreatableTopicConfig::default()
+            .with_name(StrBytes::from_static_str(name))
+            .with_value(Some(value.to_string().into()))
+    };
     let topic = CreatableTopic::default().with_name(topic_name(name));
-    if name != OFFSETS_TOPIC {
-        return topic.with_num_partitions(-1).with_replication_factor(-1);
-    }
-    // Differs from Kafka: where there are fewer brokers than the offsets topic shall have replicas,
-    // it has as many as there are, so that groups work before the cluster has grown. One that is away
-    // counts: it gets its replicas when it comes back.
+    let (partitions, replication_factor, configs) = match name {
+        OFFSETS_TOPIC => (
+            config.offsets_topic_num_partitions,
+            config.offsets_topic_replication_factor,
+            vec![
+                set("cleanup.policy", &"compact"),
+                set("compression.type", &"producer"),
+                set("segment.bytes", &config.offsets_topic_segment_bytes),
+            ],
+        ),
+        TRANSACTION_TOPIC => (
+            transactions.topic_partitions,
+            transactions.topic_replication_factor,
+            vec![
+                set("cleanup.policy", &"compact"),
+                set("compression.type", &"uncompressed"),
+                set("min.insync.replicas", &transactions.topic_min_isr),
+                set("segment.bytes", &transactions.topic_segment_bytes),
+                set("unclean.leader.election.enable", &false),
+            ],
+        ),
+        _ => return topic.with_num_partitions(-1).with_replication_factor(-1),
+    };
+    // Differs from Kafka: the replication factor is limited to the number of brokers, so that groups
+    // and transactions work in a small cluster. An offline broker counts.
     let brokers =
         image.brokers().filter(|broker| !controller::is_drained(image, broker.id)).count();
     let brokers = i16::try_from(brokers).unwrap_or(i16::MAX).max(1);
-    let set = |name, value: String| {
-        CreatableTopicConfig::default()
-            .with_name(StrBytes::from_static_str(name))
-            .with_value(Some(value.into()))
-    };
     topic
-        .with_num_partitions(config.offsets_topic_num_partitions)
-        .with_replication_factor(config.offsets_topic_replication_factor.min(brokers))
-        .with_configs(vec![
-            set("cleanup.policy", "compact".to_owned()),
-            set("compression.type", "producer".to_owned()),
-            set("segment.bytes", config.offsets_topic_segment_bytes.to_string()),
-        ])
+        .with_num_partitions(partitions)
+        .with_replication_factor(replication_factor.min(brokers))
+        .with_configs(configs)
 }
 
 /// The cluster as Metadata shows it to one client.
@@ -603,7 +626,7 @@ pub(super) mod tests {
                 by_name("new"),
                 by_name("new"),
                 by_name("a b"),
-                by_name("__transaction_state"),
+                by_name("__share_group_state"),
                 by_id(3),
             ],
         );
@@ -613,10 +636,11 @@ pub(super) mod tests {
     #[test]
     fn the_offsets_topic_has_no_more_replicas_than_there_are_brokers() {
         // One of the two is fenced.
-        let topic = creatable(&image(), &BrokerConfig::default(), OFFSETS_TOPIC);
+        let transactions = TransactionConfig::resolve(crate::config::BrokerLayers::DEFAULTS);
+        let topic = creatable(&image(), &BrokerConfig::default(), &transactions, OFFSETS_TOPIC);
         assert_eq!((topic.num_partitions, topic.replication_factor), (50, 2));
         assert!(topic.configs.iter().any(|c| c.value.as_deref() == Some("compact")));
-        let topic = creatable(&image(), &BrokerConfig::default(), "new");
+        let topic = creatable(&image(), &BrokerConfig::default(), &transactions, "new");
         assert_eq!((topic.num_partitions, topic.replication_factor), (-1, -1));
     }
 

@@ -50,6 +50,7 @@ mod throttler;
 mod timestamps;
 mod tokens;
 mod topics;
+mod transactions;
 mod users;
 mod validate;
 

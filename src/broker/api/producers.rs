@@ -1,4 +1,4 @@
-//! Idempotent producers: InitProducerId and DescribeProducers.
+//! Producer ids: InitProducerId and DescribeProducers.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +10,14 @@ use kafka_protocol::messages::{
 use uuid::Uuid;
 
 use super::{
-    Context, coordinators, discovery::unknown_topic, error::WireError, reject::Reject,
-    request::RequestContext,
+    Context, discovery::unknown_topic, error::WireError, reject::Reject, request::RequestContext,
+    transactions,
 };
 use crate::{
     base::{PartitionIndex, ProducerId},
     protocol::ResponseError,
     security::{Operation, Resource, ResourceType},
+    transaction::{self, Producer},
 };
 
 /// How long a producer waits for the controller, before it is told to ask again.
@@ -27,7 +28,15 @@ const ALLOCATE_TIMEOUT_MS: i32 = 5_000;
 pub(super) struct ProducerIds(tokio::sync::Mutex<std::ops::Range<i64>>);
 
 impl ProducerIds {
-    async fn next(&self, context: &Context) -> Result<ProducerId, WireError> {
+    /// An id that no producer has had.
+    pub(super) async fn next(&self, context: &Context) -> Result<ProducerId, WireError> {
+        // Controller failures are temporary, but the Java client treats most of their codes as fatal.
+        let retriable =
+            |error| WireError { code: ResponseError::CoordinatorLoadInProgress, ..error };
+        self.allocate(context).await.map_err(retriable)
+    }
+
+    async fn allocate(&self, context: &Context) -> Result<ProducerId, WireError> {
         let mut block = self.0.lock().await;
         if let Some(id) = block.next() {
             return Ok(ProducerId(id));
@@ -47,7 +56,7 @@ impl ProducerIds {
     }
 }
 
-/// InitProducerId 0–5, for idempotent producers.
+/// InitProducerId 0–5.
 pub(super) async fn init_producer_id(
     context: &RequestContext,
     request: InitProducerIdRequest,
@@ -55,23 +64,30 @@ pub(super) async fn init_producer_id(
     if let Err(error) = authorize_producer(context, &request) {
         return request.reject(context.version, &error);
     }
-    // Transactions are not served: a client that asks for them must not believe that they are.
-    let id = match &request.transactional_id {
-        Some(id) if id.is_empty() => Err(WireError::from(ResponseError::InvalidRequest)),
-        Some(_) => Err(coordinators::no_transactions()),
-        // Whatever is wrong with the controller passes, and the Java client takes most codes for the
-        // producer's end.
-        None => context
-            .producer_ids
-            .next(context)
-            .await
-            .map_err(|error| WireError { code: ResponseError::CoordinatorLoadInProgress, ..error }),
-    };
-    match id {
-        Ok(id) => {
-            InitProducerIdResponse::default().with_producer_id(id.0.into()).with_producer_epoch(0)
+    let current = Producer::new(request.producer_id.0, request.producer_epoch);
+    let producer = match (&request.transactional_id, current.id.0, current.epoch.0) {
+        (_, -1, epoch) if epoch != -1 => Err(ResponseError::InvalidRequest),
+        (_, id, -1) if id != -1 => Err(ResponseError::InvalidRequest),
+        (None, ..) => {
+            let id = context.producer_ids.next(context).await;
+            id.map(|id| Producer::new(id.0, 0)).map_err(|error| error.code)
         }
-        Err(error) => request.reject(context.version, &error),
+        (Some(transactional_id), id, _) => {
+            let operation = transaction::Operation::Init {
+                timeout_ms: request.transaction_timeout_ms,
+                current: (id != -1).then_some(current),
+            };
+            transactions::change(context, transactional_id, operation).await
+        }
+    };
+    match producer {
+        Ok(Producer { id, epoch }) => InitProducerIdResponse::default()
+            .with_producer_id(id.0.into())
+            .with_producer_epoch(epoch.0),
+        Err(error) => {
+            let error = transactions::for_client(error, context.version >= 4);
+            request.reject(context.version, &error.into())
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use super::{
     offsets, produce, producers, quorum, quotas,
     reply::Outcome,
     request::RequestContext,
-    session, tokens, users,
+    session, tokens, transactions, users,
 };
 use crate::{
     net::{CloseReason, Reply, Started},
@@ -141,6 +141,9 @@ api_table! {
     DeleteRecords: staged, Each(Delete), RequestTime, delete_records::start;
     InitProducerId: in_order, InHandler, RequestTime, producers::init_producer_id;
     OffsetForLeaderEpoch: in_order, ClusterOr(ClusterAction, Each(Describe)), RequestTime, offsets::offset_for_leader_epoch;
+    AddPartitionsToTxn: in_order, InHandler, RequestTime, transactions::add_partitions;
+    AddOffsetsToTxn: in_order, InHandler, RequestTime, transactions::add_offsets;
+    EndTxn: in_order, InHandler, RequestTime, transactions::end_txn;
     DescribeAcls: in_order, Cluster(Describe), RequestTime, acls::describe_acls;
     CreateAcls: in_order, Cluster(Alter), RequestTime, acls::create_acls;
     DeleteAcls: in_order, Cluster(Alter), RequestTime, acls::delete_acls;
@@ -169,6 +172,8 @@ api_table! {
     DescribeCluster: in_order, Anyone, RequestTime, describe::describe_cluster;
     DescribeProducers: in_order, Each(Read), RequestTime, producers::describe_producers;
     UnregisterBroker: in_order, Cluster(Alter), RequestTime, cluster::unregister_broker;
+    DescribeTransactions: in_order, InHandler, RequestTime, transactions::describe;
+    ListTransactions: in_order, InHandler, RequestTime, transactions::list;
     DescribeTopicPartitions: in_order, InHandler, RequestTime, describe::describe_topic_partitions;
     AddRaftVoter: in_order, Cluster(Alter), RequestTime, quorum::add_raft_voter;
     RemoveRaftVoter: in_order, Cluster(Alter), RequestTime, quorum::remove_raft_voter;

@@ -5,7 +5,7 @@ use std::{error::Error as _, num::NonZeroUsize, thread};
 use bytes::Bytes;
 use tokio::{sync::Semaphore, task::yield_now};
 
-use super::{Context, coordinators, error::WireError};
+use super::{Context, error::WireError};
 use crate::{
     base::{Offset, run_blocking_inline},
     config::{self, CompressionType, ProduceConfig, TopicConfig, TopicLayers},
@@ -110,7 +110,7 @@ impl<'a> Validator<'a> {
         }
         if batch.is_transactional() {
             // No coordinator would end the transaction, so read_committed consumers would block.
-            return Err(coordinators::no_transactions().into());
+            return Err(WireError::from(ResponseError::TransactionalIdAuthorizationFailed).into());
         }
         let limit = usize::try_from(produce_config.max_decompressed_message_bytes).unwrap_or(0);
         // By default the limit for a whole batch is the lower one, and no second pass is needed.

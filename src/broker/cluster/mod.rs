@@ -47,6 +47,7 @@ mod snapshots;
 mod status;
 mod summary;
 mod suspicion;
+mod transactions;
 pub(crate) mod view;
 mod voters;
 mod wire;
@@ -134,6 +135,8 @@ struct Shared {
     replicas: OnceLock<ServeReplicas>,
     figures: OnceLock<SayFigures>,
     audit: OnceLock<audit::ServeAudit>,
+    transactions: OnceLock<transactions::ServeTransactions>,
+    transaction_queues: transactions::Queues,
 }
 
 /// Serves a stream of replicas that a peer has opened. Must not block.
@@ -171,6 +174,8 @@ impl Cluster {
             replicas: OnceLock::new(),
             figures: OnceLock::new(),
             audit: OnceLock::new(),
+            transactions: OnceLock::new(),
+            transaction_queues: transactions::Queues::default(),
         }))
     }
 

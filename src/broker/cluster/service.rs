@@ -71,6 +71,7 @@ impl Service for Plane {
         let Some(cluster) = self.cluster() else { return };
         match class {
             StreamClass::Snapshot => drop(tokio::spawn(snapshots::receive(cluster, stream))),
+            StreamClass::Transactions => cluster.accept_transactions(stream),
             StreamClass::Replica | StreamClass::CatchUp => {
                 // While this node opens its logs it is dropped, and the peer sees it cancelled.
                 if let Some(serve) = cluster.0.replicas.get() {

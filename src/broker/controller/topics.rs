@@ -28,7 +28,8 @@ use crate::{
         quotas,
     },
     metadata::{
-        ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition, Record, directory,
+        ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition, Record, TRANSACTION_TOPIC,
+        directory,
         records::{RemoveTopicRecord, TopicRecord},
     },
     quota::MutationQuota,
@@ -96,8 +97,8 @@ fn create_one(
     let values: BTreeMap<&str, Option<&str>> =
         topic.configs.iter().map(|c| (c.name.as_str(), c.value.as_deref())).collect();
     let configs = configs::of_new_topic(&view, name, &Vec::from_iter(values))?;
-    // Every group needs the offsets topic, whichever client happens to cause its creation.
-    let is_charged = name != OFFSETS_TOPIC;
+    // All clients need the coordinators' topics, whichever one causes their creation.
+    let is_charged = ![OFFSETS_TOPIC, TRANSACTION_TOPIC].contains(&name);
     if is_charged {
         quotas::admit(quota)?;
     }

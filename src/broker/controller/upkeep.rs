@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use crate::{
     base::{NodeId, TopicPartition},
-    config::AuditConfig,
+    config::{AuditConfig, TransactionConfig},
     controller::{
         Config, View,
         away::Away,
@@ -27,7 +27,10 @@ use crate::{
         election, reassign,
         sizes::Sizes,
     },
-    metadata::{AUDIT_TOPIC, Broker, ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition},
+    metadata::{
+        AUDIT_TOPIC, Broker, ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition,
+        TRANSACTION_TOPIC,
+    },
 };
 
 /// The most partitions that get their preferred leader in one go, as in Kafka.
@@ -185,16 +188,19 @@ fn spread(
     let is_lost =
         |node| grace_ms.is_some_and(|grace_ms| away.is_broker_lost(node, grace_ms, now_ms));
     let mut nodes = nodes(image, sizes, is_lost);
-    // Differs from Kafka: the topic is made with as many replicas as there are brokers by then, and gets
-    // the others when the cluster has grown.
+    // Differs from Kafka: internal topics start with at most one replica per broker, and get the
+    // others when the cluster grows.
     let of_offsets = view.broker_number("offsets.topic.replication.factor");
     let of_offsets = usize::try_from(of_offsets).unwrap_or(0);
+    let of_transactions =
+        view.with_broker_layers(TransactionConfig::resolve).topic_replication_factor;
     let of_audit = view.with_broker_layers(AuditConfig::resolve).topic_replication_factor;
     let mut under_way = 0;
     let mut partitions = Vec::with_capacity(image.partition_count());
     for (number, topic) in image.topics().enumerate() {
         let wanted = match &*topic.name {
             OFFSETS_TOPIC => of_offsets,
+            TRANSACTION_TOPIC => usize::try_from(of_transactions).unwrap_or(0),
             AUDIT_TOPIC if image.is_reserved(AUDIT_TOPIC) => usize::try_from(of_audit).unwrap_or(0),
             _ => 0,
         };

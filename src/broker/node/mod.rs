@@ -68,6 +68,7 @@ use crate::{
         token_expiry,
     },
     transport,
+    txn_channel::{Leaders, TxnChannel},
 };
 
 use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING};
@@ -351,6 +352,17 @@ impl Node {
         let published = Published::new(image);
         let recently_fenced = RecentlyFenced::default();
         let groups = groups(&config, &seams, &mut rng);
+        let leaders = Leaders {
+            node: config.node_id,
+            published: published.clone(),
+            partitions: Arc::clone(&partitions),
+            groups: groups.clone(),
+            quorum: handle.clone(),
+            cluster: cluster.clone(),
+        };
+        let transactions = metrics::with_local_recorder(&seams.registry, || {
+            TxnChannel::start(&config, Arc::clone(&seams.clock), leaders)
+        });
         replicate::start(&cluster, &partitions, tasks);
         let publisher = metadata_publisher::Publisher {
             config: dynamic.clone(),
@@ -358,6 +370,7 @@ impl Node {
             recently_fenced: recently_fenced.clone(),
             partitions: Arc::clone(&partitions),
             groups: groups.clone(),
+            transactions: transactions.clone(),
             quorum: handle.clone(),
         };
         let led_shards = publisher.start(&mut follow).await?;
@@ -452,6 +465,7 @@ impl Node {
         let context = metrics::with_local_recorder(&seams.registry, || {
             Context::with_state(parts, dynamic.clone(), recently_fenced, authenticator, audit)
         });
+        context.txn_channel.get_or_init(|| transactions);
         if let Some(tokens) = &context.tokens {
             tasks.spawn(token_expiry::run(
                 tokens.expiry_check_interval,
@@ -536,6 +550,9 @@ impl Node {
         }
         self.audit_writer.flush().await;
         self.context.groups.shut_down();
+        if let Some(transactions) = self.context.txn_channel.get() {
+            transactions.runtime().shut_down();
+        }
         // Logs may take a while to close.
         self.quorum.hand_over().await;
         self.tasks.shutdown().await;

@@ -11,11 +11,19 @@ use crate::{
     base::PartitionIndex,
     cluster::view::{DynamicConfig, Published, RecentlyFenced},
     group::{Groups, OFFSETS_TOPIC},
-    metadata::{ConfigResourceType, MetadataDelta, MetadataImage},
+    metadata::{ConfigResourceType, MetadataDelta, MetadataImage, TRANSACTION_TOPIC},
     protocol::StrBytes,
     quorum::{Handle, Subscription, Update},
     replication::{OpenError, Partitions},
+    txn_channel::TxnChannel,
 };
+
+/// The coordinator shards that this node leads.
+#[derive(Debug, Default)]
+pub(crate) struct Led {
+    groups: LedShards,
+    transactions: LedShards,
+}
 
 /// Applies metadata updates to the components of the broker, then publishes them.
 #[derive(Clone)]
@@ -25,6 +33,7 @@ pub(crate) struct Publisher {
     pub(crate) recently_fenced: RecentlyFenced,
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) groups: Groups,
+    pub(crate) transactions: TxnChannel,
     pub(crate) quorum: Handle,
 }
 
@@ -33,8 +42,8 @@ impl Publisher {
     pub(crate) async fn start(
         &self,
         updates: &mut Subscription<MetadataImage>,
-    ) -> Result<LedShards, OpenError> {
-        let mut led = LedShards::default();
+    ) -> Result<Led, OpenError> {
+        let mut led = Led::default();
         if let Some(update) = updates.next().await {
             self.apply(update, &mut led).await?;
         }
@@ -42,7 +51,7 @@ impl Publisher {
     }
 
     /// Applies updates until the quorum stops.
-    pub(crate) async fn run(self, mut updates: Subscription<MetadataImage>, mut led: LedShards) {
+    pub(crate) async fn run(self, mut updates: Subscription<MetadataImage>, mut led: Led) {
         while let Some(update) = updates.next().await {
             if let Err(error) = self.apply(update, &mut led).await {
                 warn!(%error, "cannot apply a metadata update; no further updates are applied");
@@ -51,11 +60,7 @@ impl Publisher {
         }
     }
 
-    async fn apply(
-        &self,
-        update: Update<MetadataImage>,
-        led: &mut LedShards,
-    ) -> Result<(), OpenError> {
+    async fn apply(&self, update: Update<MetadataImage>, led: &mut Led) -> Result<(), OpenError> {
         let (image, delta) = match &update {
             Update::Image { image, .. } => (image, None),
             Update::Delta { image, delta, .. } => (image, Some(&**delta)),
@@ -86,14 +91,17 @@ impl Publisher {
         Ok(())
     }
 
-    fn update_coordinators(&self, image: &Arc<MetadataImage>, led: &mut LedShards) {
+    fn update_coordinators(&self, image: &Arc<MetadataImage>, led: &mut Led) {
         let (node, groups) = (self.config.node_id(), self.groups.runtime());
         groups.publish(image);
         for elected in
-            led.update(image.topic_by_name(OFFSETS_TOPIC), node, &self.partitions, groups)
+            led.groups.update(image.topic_by_name(OFFSETS_TOPIC), node, &self.partitions, groups)
         {
             tokio::spawn(self.clone().delete_stale_offsets(elected));
         }
+        let (topic, transactions) =
+            (image.topic_by_name(TRANSACTION_TOPIC), self.transactions.runtime());
+        led.transactions.update(topic, node, &self.partitions, transactions);
     }
 
     /// Deletes the offsets of topics that were deleted while `partition` of the offsets topic was

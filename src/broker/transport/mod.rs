@@ -186,6 +186,8 @@ pub enum StreamClass {
     CatchUp,
     /// A snapshot of the metadata.
     Snapshot,
+    /// Calls between transaction coordinators and partition leaders. They are small, and go first.
+    Transactions,
 }
 
 /// Serves what peers send. Called on the runtime's threads: none of it may block.

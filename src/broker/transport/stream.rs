@@ -27,6 +27,7 @@ impl Class {
             Self::Stream(StreamClass::Snapshot) => 4,
             Self::Stream(StreamClass::Replica) => 5,
             Self::Stream(StreamClass::CatchUp) => 6,
+            Self::Stream(StreamClass::Transactions) => 7,
         }
     }
 
@@ -39,6 +40,7 @@ impl Class {
             (Lane::Bulk, 4) => Some(Self::Stream(StreamClass::Snapshot)),
             (Lane::Bulk, 5) => Some(Self::Stream(StreamClass::Replica)),
             (Lane::Bulk, 6) => Some(Self::Stream(StreamClass::CatchUp)),
+            (Lane::Bulk, 7) => Some(Self::Stream(StreamClass::Transactions)),
             _ => None,
         }
     }
@@ -46,6 +48,7 @@ impl Class {
     /// Which stream of a connection goes first: the one with the higher number.
     pub(super) const fn priority(self) -> i32 {
         match self {
+            Self::Stream(StreamClass::Transactions) => 3,
             Self::Messages(MessageClass::Urgent) | Self::Stream(StreamClass::Replica) => 2,
             Self::Messages(MessageClass::Log) | Self::Stream(StreamClass::CatchUp) => 1,
             Self::Request | Self::Stream(StreamClass::Snapshot) => 0,

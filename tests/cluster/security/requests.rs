@@ -258,6 +258,31 @@ pub(super) fn sample(
         ApiKey::InitProducerId => {
             (message!(InitProducerIdRequest, transactional_id = None).into(), Cluster)
         }
+        ApiKey::AddPartitionsToTxn if version >= 4 => {
+            (AddPartitionsToTxnRequest::default().into(), Cluster)
+        }
+        ApiKey::AddPartitionsToTxn => {
+            let data = message!(
+                add_partitions_to_txn_request::AddPartitionsToTxnTopic,
+                name = name(),
+                partitions = vec![0]
+            );
+            let request = message!(AddPartitionsToTxnRequest, v3_and_below_topics = vec![data]);
+            (request.into(), ResponseError::TransactionalIdAuthorizationFailed)
+        }
+        ApiKey::AddOffsetsToTxn => (
+            message!(AddOffsetsToTxnRequest, group_id = group()).into(),
+            ResponseError::TransactionalIdAuthorizationFailed,
+        ),
+        ApiKey::EndTxn => {
+            (EndTxnRequest::default().into(), ResponseError::TransactionalIdAuthorizationFailed)
+        }
+        ApiKey::DescribeTransactions => (
+            message!(DescribeTransactionsRequest, transactional_ids = vec![text("id").into()])
+                .into(),
+            ResponseError::TransactionalIdAuthorizationFailed,
+        ),
+        ApiKey::ListTransactions => return (ListTransactionsRequest::default().into(), None),
         ApiKey::OffsetForLeaderEpoch => {
             let data = message!(
                 offset_for_leader_epoch_request::OffsetForLeaderTopic,
