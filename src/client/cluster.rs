@@ -251,6 +251,12 @@ impl Client {
         &self.0.client_id
     }
 
+    /// A new KIP-848 member id.
+    pub(crate) fn new_member_id(&self) -> StrBytes {
+        let random = self.0.connect.entropy().unwrap_or_else(|| self.0.rng.lock().random());
+        codec::text(&format!("{}-{}", self.0.config.client_id, uuid::Uuid::from_u128(random)))
+    }
+
     /// The wait after that many attempts, with jitter.
     pub(crate) fn backoff(&self, attempts: u32) -> Duration {
         let config = &self.0.config;

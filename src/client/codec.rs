@@ -19,6 +19,11 @@ pub(crate) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
+/// A duration as a request field, saturating.
+pub(crate) fn millis(time: std::time::Duration) -> i32 {
+    i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
+}
+
 /// The API of a request type of the codec crate.
 pub(crate) fn api_of<R: Request>() -> ApiKey {
     ApiKey::try_from(R::KEY).expect("every request type of the codec carries a key of its own")

@@ -54,6 +54,12 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
         let _ = (host, port);
         Box::pin(std::future::ready(()))
     }
+
+    /// Random bits for an id that must be unique across processes. With `None`, the client derives
+    /// the id from [`ClientConfig::seed`](crate::ClientConfig::seed), so that a simulation replays.
+    fn entropy(&self) -> Option<u128> {
+        None
+    }
 }
 
 /// Connects over the machine's network. Caches DNS lookups for a few seconds, and races the
@@ -62,6 +68,10 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
 pub struct TcpConnect;
 
 impl Connect for TcpConnect {
+    fn entropy(&self) -> Option<u128> {
+        Some(uuid::Uuid::new_v4().as_u128())
+    }
+
     fn connect<'a>(
         &'a self,
         host: &'a str,

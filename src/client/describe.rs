@@ -145,10 +145,10 @@ impl Client {
     ) -> Result<BTreeMap<Partition, LeaderWord>, ClientError> {
         let mut words = self.leader_logs(node, partitions).await?;
         let of = |spec| partitions.iter().map(move |at| (at.clone(), spec)).collect::<Vec<_>>();
-        for (at, offset) in self.ask_offsets(node, of(OffsetSpec::Earliest)).await? {
+        for (at, offset) in self.ask_offsets(node, of(OffsetSpec::Earliest), false).await? {
             words.entry(at).or_default().start_offset = offset.ok().flatten();
         }
-        for (at, offset) in self.ask_offsets(node, of(OffsetSpec::Latest)).await? {
+        for (at, offset) in self.ask_offsets(node, of(OffsetSpec::Latest), false).await? {
             words.entry(at).or_default().end_offset = offset.ok().flatten();
         }
         Ok(words)

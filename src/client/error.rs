@@ -163,6 +163,21 @@ pub enum ClientError {
     /// A bootstrap address that is not `host:port`.
     #[error("'{0}' is not an address: expected HOST:PORT")]
     Address(Arc<str>),
+    /// The cluster has not finalized a feature that the call needs.
+    #[error("the feature {feature} is at level 0 in this cluster")]
+    FeatureDisabled {
+        /// The feature's name.
+        feature: &'static str,
+    },
+    /// A record was discarded because its transaction was aborted or had failed.
+    #[error("the record was discarded because its transaction cannot commit")]
+    TransactionAborted,
+    /// The caller dropped the future of a call that was part of a transaction.
+    #[error("a call to {operation} was cancelled before it completed")]
+    Cancelled {
+        /// The method.
+        operation: &'static str,
+    },
 }
 
 /// What is wrong with a response.
@@ -249,6 +264,8 @@ impl ClientError {
             | Self::NoLeader { .. }
             | Self::Missing { .. }
             | Self::UnknownBroker { .. } => true,
+            // The codec's table predates Kafka 4.0, which made this error retriable.
+            Self::Refused { error: WireError::ConcurrentTransactions, .. } => true,
             Self::Refused { error, .. } => error.is_retriable(),
             _ => false,
         }

@@ -1,7 +1,8 @@
 //! Reads and raises the cluster's feature levels (KIP-584).
 
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsRequest, UpdateFeaturesRequest, update_features_request::FeatureUpdateKey,
+    ApiKey, ApiVersionsRequest, ApiVersionsResponse, UpdateFeaturesRequest,
+    update_features_request::FeatureUpdateKey,
 };
 
 use super::{
@@ -11,6 +12,9 @@ use super::{
     error::ClientError,
     retrying,
 };
+
+const TRANSACTION_VERSION: &str = "transaction.version";
+const GROUP_VERSION: &str = "group.version";
 
 /// A feature, as one broker reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,30 +30,54 @@ pub struct Feature {
     pub max_supported: i16,
 }
 
+fn finalized_level(response: &ApiVersionsResponse, name: &str) -> i16 {
+    let found = response.finalized_features.iter().find(|feature| &*feature.name == name);
+    found.map_or(0, |feature| feature.max_version_level)
+}
+
 impl Client {
+    async fn api_versions(&self, target: Target) -> Result<ApiVersionsResponse, ClientError> {
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(text("ottla"))
+            .with_client_software_version(text(env!("CARGO_PKG_VERSION")));
+        retrying!(self, self.deadline(), async {
+            let response = self.call(target, Lane::GENERAL, &request).await?;
+            let subject = || "the broker's features".to_owned();
+            ClientError::check(ApiKey::ApiVersions, response.error_code, None, subject)?;
+            Ok(response)
+        })
+    }
+
+    /// The finalized `transaction.version`. Fails if the cluster has no transactions.
+    pub(crate) async fn transaction_version(&self) -> Result<i16, ClientError> {
+        let response = self.api_versions(Target::Any).await?;
+        // Kafka serves transactions at level 0, and Ottla does not.
+        let is_ottla = response.supported_features.iter().any(|f| f.name.starts_with("ottla."));
+        match finalized_level(&response, TRANSACTION_VERSION) {
+            0 if is_ottla => Err(ClientError::FeatureDisabled { feature: TRANSACTION_VERSION }),
+            level => Ok(level),
+        }
+    }
+
+    /// Fails unless the cluster serves the KIP-848 group protocol.
+    pub(crate) async fn require_consumer_groups(&self) -> Result<(), ClientError> {
+        match finalized_level(&self.api_versions(Target::Any).await?, GROUP_VERSION) {
+            0 => Err(ClientError::FeatureDisabled { feature: GROUP_VERSION }),
+            _ => Ok(()),
+        }
+    }
+
     /// The features that broker `node` supports, with their finalized levels.
     ///
     /// # Errors
     /// If the broker is unreachable or rejects the request.
     pub async fn describe_features(&self, node: i32) -> Result<Vec<Feature>, ClientError> {
-        let request = ApiVersionsRequest::default()
-            .with_client_software_name(text("ottla"))
-            .with_client_software_version(text(env!("CARGO_PKG_VERSION")));
-        let response = retrying!(self, self.deadline(), async {
-            let response = self.call(Target::Node(node), Lane::GENERAL, &request).await?;
-            let subject = || format!("node {node}");
-            ClientError::check(ApiKey::ApiVersions, response.error_code, None, subject)?;
-            Ok(response)
-        })?;
-        let features = response.supported_features.iter().map(|supported| {
-            let mut finalized = response.finalized_features.iter();
-            let finalized = finalized.find(|feature| feature.name == supported.name);
-            Feature {
-                name: supported.name.to_string(),
-                level: finalized.map_or(0, |feature| feature.max_version_level),
-                min_supported: supported.min_version,
-                max_supported: supported.max_version,
-            }
+        let response = self.api_versions(Target::Node(node)).await?;
+        let features = response.supported_features.iter().map(|supported| Feature {
+            name: supported.name.to_string(),
+            level: finalized_level(&response, &supported.name),
+            min_supported: supported.min_version,
+            max_supported: supported.max_version,
         });
         Ok(features.collect())
     }
@@ -65,17 +93,31 @@ impl Client {
         level: i16,
         validate_only: bool,
     ) -> Result<(), ClientError> {
+        self.upgrade_features(&[(name, level)], validate_only).await
+    }
+
+    /// Raises several features in one request. List a feature before those that depend on it.
+    ///
+    /// # Errors
+    /// As [`Client::upgrade_feature`].
+    pub async fn upgrade_features(
+        &self,
+        levels: &[(&str, i16)],
+        validate_only: bool,
+    ) -> Result<(), ClientError> {
         // The default upgrade type permits no downgrade.
-        let update =
-            FeatureUpdateKey::default().with_feature(text(name)).with_max_version_level(level);
+        let updates = levels.iter().map(|(name, level)| {
+            FeatureUpdateKey::default().with_feature(text(name)).with_max_version_level(*level)
+        });
+        let names = levels.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
         let request = UpdateFeaturesRequest::default()
             .with_timeout_ms(self.broker_timeout_ms())
             .with_validate_only(validate_only)
-            .with_feature_updates(vec![update]);
+            .with_feature_updates(updates.collect());
         retrying!(self, self.deadline(), async {
             let response = self.call(Target::Controller, Lane::GENERAL, &request).await?;
             let check = |code, message| {
-                ClientError::check(ApiKey::UpdateFeatures, code, message, || name.to_owned())
+                ClientError::check(ApiKey::UpdateFeatures, code, message, || names.clone())
             };
             check(response.error_code, words(&response.error_message))?;
             let mut results = response.results.iter();

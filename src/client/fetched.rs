@@ -247,7 +247,7 @@ mod tests {
     fn fetched(records: &[Record], codec: Compression) -> Fetched {
         let body = Body::encode(records, codec, None).unwrap();
         let mut bytes = BytesMut::new();
-        bytes.put_slice(&body.header(Writer::default()));
+        bytes.put_slice(&body.header(Writer::default(), false));
         bytes.put_slice(&body.bytes);
         let partition = Partition::new("t", 0);
         let bytes = bytes.freeze();
@@ -260,6 +260,55 @@ mod tests {
             leader_epoch: 0,
             aborted: Vec::new(),
         }
+    }
+
+    #[test]
+    fn aborted_and_control_batches_are_skipped() {
+        use crate::{
+            base::{ProducerEpoch, ProducerId},
+            protocol::batch::Marker,
+        };
+        let data = |id, transactional| {
+            let body = Body::encode(&[Record::default()], Compression::None, None).unwrap();
+            let writer = Writer { id: ProducerId(id), epoch: ProducerEpoch(0), base_sequence: 0 };
+            [&body.header(writer, transactional)[..], &body.bytes].concat()
+        };
+        let marker = |id, committed| {
+            let marker = Marker {
+                producer_id: ProducerId(id),
+                producer_epoch: ProducerEpoch(0),
+                committed,
+                coordinator_epoch: 0,
+                transaction_version: 1,
+            };
+            marker.batch(0).to_vec()
+        };
+        let log = [
+            data(1, true),
+            data(2, true),
+            data(3, false),
+            data(1, true),
+            marker(1, false),
+            marker(2, true),
+            data(1, true),
+            marker(1, true),
+            data(1, true),
+            marker(1, false),
+        ];
+        let mut bytes = BytesMut::new();
+        for (offset, batch) in (0..).zip(log) {
+            bytes.put_i64(offset);
+            bytes.put_slice(&batch[8..]);
+        }
+        let template = fetched(&[Record::default()], Compression::None);
+        let offsets = |from, aborted: &[(i64, i64)]| -> Vec<i64> {
+            let (bytes, aborted) = (bytes.clone().freeze(), aborted.to_vec());
+            let records = Fetched { bytes, from, aborted, ..template.clone() }.records().unwrap();
+            records.iter().map(|record| record.offset).collect()
+        };
+        assert_eq!(offsets(0, &[(1, 8), (1, 0)]), [1, 2, 6]);
+        assert_eq!(offsets(3, &[(1, 0), (1, 8)]), [6], "starting inside an aborted transaction");
+        assert_eq!(offsets(0, &[]), [0, 1, 2, 3, 6, 8], "read_uncommitted");
     }
 
     /// One fetch may bring ten thousand of them.

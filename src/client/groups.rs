@@ -13,9 +13,11 @@ use super::{
     assignment::decode_assignment,
     cluster::{Client, Lane, Target},
     codec::text,
+    consumer_groups::ConsumerGroupDescription,
     error::ClientError,
     offsets::Partition,
     retrying,
+    wire::Error as WireError,
 };
 
 /// The topic whose partition leaders are the group coordinators.
@@ -137,11 +139,42 @@ impl Client {
         Ok(AvailableGroups { groups: groups.into_values().collect(), leaderless })
     }
 
-    /// One group with its members.
+    /// One group of either type, with its members.
     ///
     /// # Errors
     /// The group's error, or the failure to reach its coordinator.
     pub async fn describe_group(&self, group: &str) -> Result<GroupDescription, ClientError> {
+        Ok(self.describe_group_with_details(group).await?.0)
+    }
+
+    /// Like [`Client::describe_group`], plus the details of a group that uses the consumer protocol.
+    ///
+    /// # Errors
+    /// As [`Client::describe_group`].
+    pub async fn describe_group_with_details(
+        &self,
+        group: &str,
+    ) -> Result<(GroupDescription, Option<ConsumerGroupDescription>), ClientError> {
+        use WireError::{GroupIdNotFound, UnsupportedVersion};
+        // DescribeGroups reports a consumer group as missing, or as Dead before version 6.
+        let classic = self.describe_classic_group(group).await;
+        let is_missing = match &classic {
+            Ok(described) => described.state == "Dead",
+            Err(error) => error.wire() == Some(GroupIdNotFound),
+        };
+        if is_missing {
+            match self.describe_consumer_group(group).await {
+                Ok(details) => return Ok((details.clone().into(), Some(details))),
+                Err(ClientError::UnsupportedVersion { .. }) => {}
+                Err(error)
+                    if matches!(error.wire(), Some(GroupIdNotFound | UnsupportedVersion)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok((classic?, None))
+    }
+
+    async fn describe_classic_group(&self, group: &str) -> Result<GroupDescription, ClientError> {
         let api = ApiKey::DescribeGroups;
         let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
         retrying!(self, self.deadline(), async {

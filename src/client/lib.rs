@@ -1,7 +1,8 @@
 //! A small Kafka client, for the command line, the benchmarks and the chaos suite.
 //!
-//! [`Client`] holds connections and metadata and administers; [`Producer`] writes, [`Consumer`]
-//! reads. Bytes go over whatever [`Connect`] opens: the network in production, the simulation's
+//! [`Client`] holds connections and metadata and administers; [`Producer`] and
+//! [`TransactionalProducer`] write, and [`Consumer`] reads.
+//! Bytes go over whatever [`Connect`] opens: the network in production, the simulation's
 //! own streams in tests. Retries have a budget and a deadline, and wait with a jitter that a seed
 //! decides. Responses pass the shape guard before the codec sees them. [`ClientSecurity`] adds TLS
 //! and SASL.
@@ -18,6 +19,8 @@ mod codec;
 mod connect;
 mod connection;
 mod consumer;
+mod consumer_groups;
+mod coordinator;
 mod describe;
 mod error;
 mod features;
@@ -37,6 +40,7 @@ mod records;
 mod rights;
 mod throttle;
 mod tokens;
+mod transaction;
 mod users;
 mod versions;
 mod wire;
@@ -56,7 +60,8 @@ pub use auth::{AuthenticationError, ClientSecurity, SettingsError};
 pub use cluster::Retry;
 pub use cluster::{Client, ClientConfig, Lane, Target};
 pub use connect::{Connect, Stream, TcpConnect};
-pub use consumer::{Consumer, ConsumerConfig};
+pub use consumer::{Consumer, ConsumerConfig, ConsumerEvent, Subscription};
+pub use consumer_groups::{ConsumerGroupDescription, ConsumerGroupMember};
 pub use describe::{LeaderWord, PartitionDescription, TopicDescription};
 pub use error::{ClientError, Malformed};
 pub use features::Feature;
@@ -64,13 +69,17 @@ pub use fetched::{BatchError, ConsumedRecord, Fetched, RawBatch, batches};
 pub use groups::{AvailableGroups, GroupDescription, GroupListing, GroupMember};
 pub use membership::GroupConfig;
 pub use metadata::{BrokerView, ClusterView, PartitionView, TopicView};
-pub use offsets::{Committed, OffsetSpec, Partition};
+pub use offsets::{Committed, GroupMetadata, OffsetSpec, Partition};
 pub use produce::Acks;
 pub use producer::{Delivery, Producer, ProducerConfig, Receipt, SendError};
 pub use reassign::{BrokerDescription, Directory, DiskUse, Reassignment, ReplicaPlace};
 pub use records::{Header, Record, partition_for_key};
 #[doc(hidden)]
 pub use tokens::DelegationToken;
+pub use transaction::{
+    ProducerState, TransactionConfig, TransactionDescription, TransactionError, TransactionFilter,
+    TransactionListing, TransactionalProducer,
+};
 #[doc(hidden)]
 pub use users::ScramUser;
 pub use wire::{Compression, Error as WireError, FollowerLag};

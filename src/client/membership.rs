@@ -33,9 +33,9 @@ use super::{
         Assignor, decode_assignment, decode_subscription, encode_assignment, encode_subscription,
     },
     cluster::{Client, Lane, Target},
-    codec::text,
+    codec::{millis, text},
     error::ClientError,
-    offsets::{Committer, Partition},
+    offsets::{GroupMetadata, Partition},
     retrying,
 };
 
@@ -97,7 +97,7 @@ impl Signal {
         }
     }
 
-    fn raise(&self, lost: bool) {
+    pub(crate) fn raise(&self, lost: bool) {
         self.lost.fetch_or(lost, Ordering::AcqRel);
         self.rejoin.store(true, Ordering::Release);
         self.changed.notify_one();
@@ -171,9 +171,13 @@ impl Membership {
         self.generation >= 0 && !self.signal.lost.load(Ordering::Acquire)
     }
 
-    pub(crate) fn committer(&self) -> Committer {
-        let instance = self.instance();
-        Committer { generation: self.generation, member: self.member.clone(), instance }
+    pub(crate) fn metadata(&self) -> GroupMetadata {
+        GroupMetadata {
+            group: self.config.group.clone(),
+            generation: self.generation,
+            member: self.member.to_string(),
+            instance: self.config.instance.clone(),
+        }
     }
 
     fn instance(&self) -> Option<StrBytes> {
@@ -256,7 +260,6 @@ impl Membership {
     }
 
     async fn ask_to_join(&self, node: Target) -> Result<JoinGroupResponse, ClientError> {
-        let millis = |time: Duration| i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
         let protocol = JoinGroupRequestProtocol::default()
             .with_name(StrBytes::from_static_str(self.config.assignor.name()))
             .with_metadata(encode_subscription(&self.topics));

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures::future::join_all;
 use kafka_protocol::{
     messages::{
-        ApiKey, BrokerId, FindCoordinatorRequest, GroupId, ListOffsetsRequest, OffsetCommitRequest,
-        OffsetFetchRequest, OffsetFetchResponse, TopicName,
+        ApiKey, BrokerId, GroupId, ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest,
+        OffsetFetchResponse, TopicName,
         list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
         offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
         offset_fetch_request::{
@@ -18,7 +18,6 @@ use kafka_protocol::{
 
 use super::wire::Error as WireError;
 use super::{
-    admin::words,
     cluster::{Client, Lane, Target},
     codec::text,
     error::ClientError,
@@ -94,20 +93,29 @@ impl Committed {
     }
 }
 
-/// Who commits: a member of a group's present generation, or nobody in particular.
-#[derive(Debug, Clone)]
-pub(crate) struct Committer {
-    pub(crate) generation: i32,
-    pub(crate) member: StrBytes,
-    pub(crate) instance: Option<StrBytes>,
+/// Identifies the group member that commits offsets, so that the coordinator can fence a zombie.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupMetadata {
+    /// The group id.
+    pub group: String,
+    /// The generation of a classic group, or the member epoch in a consumer group.
+    pub generation: i32,
+    /// The member id.
+    pub member: String,
+    /// The instance id of a static member.
+    pub instance: Option<String>,
 }
 
-impl Committer {
-    pub(crate) const OUTSIDER: Self =
-        Self { generation: -1, member: StrBytes::new(), instance: None };
+impl GroupMetadata {
+    /// The metadata of a consumer that assigns its own partitions and is not a member of `group`.
+    #[must_use]
+    pub fn standalone(group: impl Into<String>) -> Self {
+        Self { group: group.into(), generation: -1, member: String::new(), instance: None }
+    }
 }
 
-fn by_topic<T>(partitions: impl IntoIterator<Item = (Partition, T)>) -> ByTopic<T> {
+pub(crate) fn by_topic<T>(partitions: impl IntoIterator<Item = (Partition, T)>) -> ByTopic<T> {
     let mut topics = BTreeMap::<_, Vec<_>>::new();
     for (Partition { topic, partition }, value) in partitions {
         topics.entry(topic).or_default().push((partition, value));
@@ -124,6 +132,26 @@ impl Client {
         &self,
         specs: &[(Partition, OffsetSpec)],
     ) -> Result<BTreeMap<Partition, Option<i64>>, ClientError> {
+        self.list_offsets_with(specs, false).await
+    }
+
+    /// Like [`Client::list_offsets`] with `read_committed` isolation, in which
+    /// [`OffsetSpec::Latest`] is the last stable offset.
+    ///
+    /// # Errors
+    /// As [`Client::list_offsets`].
+    pub async fn list_stable_offsets(
+        &self,
+        specs: &[(Partition, OffsetSpec)],
+    ) -> Result<BTreeMap<Partition, Option<i64>>, ClientError> {
+        self.list_offsets_with(specs, true).await
+    }
+
+    pub(crate) async fn list_offsets_with(
+        &self,
+        specs: &[(Partition, OffsetSpec)],
+        read_committed: bool,
+    ) -> Result<BTreeMap<Partition, Option<i64>>, ClientError> {
         let mut found = BTreeMap::new();
         retrying!(self, self.deadline(), async {
             let mut leaders = BTreeMap::<i32, Vec<(Partition, OffsetSpec)>>::new();
@@ -133,7 +161,9 @@ impl Client {
                     leaders.entry(view.leader).or_default().push((partition.clone(), *spec));
                 }
             }
-            let asked = leaders.into_iter().map(|(leader, specs)| self.ask_offsets(leader, specs));
+            let asked = leaders
+                .into_iter()
+                .map(|(leader, specs)| self.ask_offsets(leader, specs, read_committed));
             let mut failed = None;
             for answer in join_all(asked).await {
                 match answer {
@@ -157,6 +187,7 @@ impl Client {
         &self,
         leader: i32,
         specs: Vec<(Partition, OffsetSpec)>,
+        read_committed: bool,
     ) -> Result<Vec<(Partition, Result<Option<i64>, ClientError>)>, ClientError> {
         let api = ApiKey::ListOffsets;
         let topics = by_topic(specs).into_iter().map(|(topic, partitions)| {
@@ -171,6 +202,7 @@ impl Client {
         });
         let request = ListOffsetsRequest::default()
             .with_replica_id(BrokerId(-1))
+            .with_isolation_level(i8::from(read_committed))
             .with_topics(topics.collect());
         let response = self.call(Target::Node(leader), Lane::GENERAL, &request).await?;
         let mut found = Vec::new();
@@ -187,42 +219,6 @@ impl Client {
         Ok(found)
     }
 
-    /// The node that coordinates `group`. Asks once.
-    ///
-    /// # Errors
-    /// As [`Client::call`], and the coordinator's absence.
-    pub(crate) async fn coordinator(&self, group: &str) -> Result<i32, ClientError> {
-        let api = ApiKey::FindCoordinator;
-        let build = |version| {
-            let request = FindCoordinatorRequest::default();
-            Ok(if version >= 4 {
-                request.with_coordinator_keys(vec![text(group)])
-            } else {
-                request.with_key(text(group))
-            })
-        };
-        let response = self
-            .call_versioned::<FindCoordinatorRequest, FindCoordinatorRequest>(
-                Target::Any,
-                Lane::GENERAL,
-                FindCoordinatorRequest::VERSIONS,
-                build,
-            )
-            .await?;
-        let subject = || group.to_owned();
-        match response.coordinators.first() {
-            Some(found) => {
-                ClientError::check(api, found.error_code, words(&found.error_message), subject)?;
-                Ok(found.node_id.0)
-            }
-            None => {
-                let message = words(&response.error_message);
-                ClientError::check(api, response.error_code, message, subject)?;
-                Ok(response.node_id.0)
-            }
-        }
-    }
-
     /// What `group` has committed: for `partitions`, or wherever it has committed.
     ///
     /// # Errors
@@ -232,9 +228,34 @@ impl Client {
         group: &str,
         partitions: Option<&[Partition]>,
     ) -> Result<BTreeMap<Partition, Committed>, ClientError> {
+        self.fetch_committed(group, partitions, false).await
+    }
+
+    /// Like [`Client::committed`], but waits while an open transaction has pending offsets for one
+    /// of the partitions (`require_stable`, KIP-447).
+    ///
+    /// # Errors
+    /// As [`Client::committed`], or `UnstableOffsetCommit` after the operation timeout.
+    pub async fn committed_stable(
+        &self,
+        group: &str,
+        partitions: Option<&[Partition]>,
+    ) -> Result<BTreeMap<Partition, Committed>, ClientError> {
+        self.fetch_committed(group, partitions, true).await
+    }
+
+    async fn fetch_committed(
+        &self,
+        group: &str,
+        partitions: Option<&[Partition]>,
+        require_stable: bool,
+    ) -> Result<BTreeMap<Partition, Committed>, ClientError> {
         let topics = partitions
             .map(|partitions| by_topic(partitions.iter().map(|partition| (partition.clone(), ()))));
-        let build = |version| Ok(offset_fetch(group, topics.as_ref(), version));
+        let build = |version| {
+            let request = offset_fetch(group, topics.as_ref(), version);
+            Ok(request.with_require_stable(require_stable && version >= 7))
+        };
         // All partitions can be asked for since version 2. Version 10 knows topics only by id.
         let versions = VersionRange { min: 2, max: OffsetFetchRequest::VERSIONS.max.min(9) };
         retrying!(self, self.deadline(), async {
@@ -260,19 +281,18 @@ impl Client {
         group: &str,
         offsets: &BTreeMap<Partition, Committed>,
     ) -> Result<(), ClientError> {
-        self.commit_as(group, &Committer::OUTSIDER, offsets).await
+        self.commit_as(&GroupMetadata::standalone(group), offsets).await
     }
 
     pub(crate) async fn commit_as(
         &self,
-        group: &str,
-        committer: &Committer,
+        committer: &GroupMetadata,
         offsets: &BTreeMap<Partition, Committed>,
     ) -> Result<(), ClientError> {
         if offsets.is_empty() {
             return Ok(());
         }
-        let api = ApiKey::OffsetCommit;
+        let (api, group) = (ApiKey::OffsetCommit, &committer.group);
         let topics = by_topic(offsets.clone()).into_iter().map(|(topic, partitions)| {
             let partitions = partitions.into_iter().map(|(partition, committed)| {
                 OffsetCommitRequestPartition::default()
@@ -290,8 +310,10 @@ impl Client {
             Ok(OffsetCommitRequest::default()
                 .with_group_id(GroupId(text(group)))
                 .with_generation_id_or_member_epoch(committer.generation)
-                .with_member_id(committer.member.clone())
-                .with_group_instance_id(committer.instance.clone().filter(|_| version >= 7))
+                .with_member_id(text(&committer.member))
+                .with_group_instance_id(
+                    committer.instance.as_deref().filter(|_| version >= 7).map(text),
+                )
                 .with_topics(topics.clone()))
         };
         let versions = VersionRange { max: 9, ..OffsetCommitRequest::VERSIONS };

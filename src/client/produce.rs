@@ -55,13 +55,12 @@ impl Addressed {
         body: &Body,
         writer: Writer,
     ) -> Self {
-        let header = body.header(writer);
+        let header = body.header(writer, false);
         Self { topic, topic_id, partition, header, body: body.bytes.clone() }
     }
 }
 
-/// The versions that can be used: topics are named by identity from 13 on, and version 12 stands
-/// for transactions that add partitions by themselves, which changes nothing here.
+/// The usable versions. From version 13 on, a request names topics by id.
 pub(crate) fn versions(all_ids_known: bool) -> VersionRange {
     let ours = ProduceRequest::VERSIONS;
     VersionRange { max: if all_ids_known { ours.max } else { ours.max.min(12) }, ..ours }
@@ -75,16 +74,27 @@ pub fn encode(
     version: i16,
     client_id: &StrBytes,
 ) -> Result<Frame, ClientError> {
+    encode_for(None, batches, acks, timeout_ms, version, client_id)
+}
+
+/// Like [`encode`], with an optional transactional id.
+pub(crate) fn encode_for(
+    transactional_id: Option<&str>,
+    batches: &[Addressed],
+    acks: Acks,
+    timeout_ms: i32,
+    version: i16,
+    client_id: &StrBytes,
+) -> Result<Frame, ClientError> {
     let api = ApiKey::Produce;
     let flexible = version >= 9;
     let header_version = ProduceRequest::header_version(version);
     let capacity = batches.iter().map(|b| 96 + b.topic.len()).sum::<usize>() + 32;
     let mut head = codec::head(api, version, header_version, client_id, capacity)?;
-    // No transactional id.
-    if flexible {
-        head.put_u8(0);
-    } else {
-        head.put_i16(-1);
+    match transactional_id {
+        Some(id) => put_name(&mut head, id, flexible),
+        None if flexible => head.put_u8(0),
+        None => head.put_i16(-1),
     }
     head.put_i16(acks.wire());
     head.put_i32(timeout_ms);
@@ -190,9 +200,12 @@ mod tests {
         fn the_codec_reads_what_is_written(
             batches in prop::collection::vec(addressed(), 0..4),
             version in 3i16..=13,
+            transactional_id in prop::option::of(".{1,20}"),
         ) {
             let id = StrBytes::from_static_str("me");
-            let frame = encode(&batches, Acks::All, 1234, version, &id).unwrap();
+            let transactional_id = transactional_id.as_deref();
+            let frame = encode_for(transactional_id, &batches, Acks::All, 1234, version, &id);
+            let frame = frame.unwrap();
             let mut bytes = frame.head;
             frame.parts.iter().for_each(|part| bytes.put_slice(part));
             let mut bytes = bytes.freeze();
@@ -202,6 +215,8 @@ mod tests {
             prop_assert_eq!(header.request_api_version, version);
             let request = ProduceRequest::decode(&mut bytes, version).unwrap();
             prop_assert!(bytes.is_empty());
+            let read_id = request.transactional_id.as_ref().map(|id| id.as_str());
+            prop_assert_eq!(read_id, transactional_id);
             prop_assert_eq!((request.acks, request.timeout_ms), (-1, 1234));
             let read = request.topic_data.iter();
             let read = read.flat_map(|topic| topic.partition_data.iter().map(move |p| (topic, p)));

@@ -92,14 +92,16 @@ impl Body {
     }
 
     /// The header of a batch with this body.
-    pub(crate) fn header(&self, writer: Writer) -> [u8; HEADER_BYTES] {
+    pub(crate) fn header(&self, writer: Writer, transactional: bool) -> [u8; HEADER_BYTES] {
         let mut header = batch::Header {
             base_offset: Offset::ZERO,
             batch_length: i32::try_from(self.size_bytes() - LENGTH_PREFIX_BYTES)
                 .unwrap_or(i32::MAX),
             leader_epoch: LeaderEpoch::NONE,
             crc: 0,
-            attributes: Attributes::default().with_compression(self.compression),
+            attributes: Attributes::default()
+                .with_compression(self.compression)
+                .with_transactional(transactional),
             compression: self.compression,
             last_offset_delta: self.count - 1,
             base_timestamp_ms: self.base_timestamp_ms,

@@ -20,7 +20,15 @@ pub(crate) fn missing_right(api: ApiKey, error: WireError) -> Option<String> {
         }
         A::CreateTopics => return Some("CREATE on the topic or the cluster".to_owned()),
         A::OffsetDelete if resource == "topic" => "READ",
-        A::Produce | A::InitProducerId | A::AddPartitionsToTxn | A::EndTxn => "WRITE",
+        A::WriteTxnMarkers => "ALTER",
+        A::AddOffsetsToTxn | A::TxnOffsetCommit if resource != "transactional id" => "READ",
+        A::ConsumerGroupHeartbeat if resource == "group" => "READ",
+        A::Produce
+        | A::InitProducerId
+        | A::AddPartitionsToTxn
+        | A::AddOffsetsToTxn
+        | A::TxnOffsetCommit
+        | A::EndTxn => "WRITE",
         A::Fetch
         | A::DescribeProducers
         | A::JoinGroup
@@ -37,6 +45,9 @@ pub(crate) fn missing_right(api: ApiKey, error: WireError) -> Option<String> {
         | A::OffsetFetch
         | A::FindCoordinator
         | A::DescribeGroups
+        | A::ConsumerGroupHeartbeat
+        | A::ConsumerGroupDescribe
+        | A::DescribeTransactions
         | A::DescribeTopicPartitions
         | A::DescribeAcls
         | A::DescribeLogDirs

@@ -1,10 +1,10 @@
 //! Batches of one partition on their way, in the order of their sequences.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{Delivery, Permit, Reply, SendError};
+use super::{Delivery, Permit, Reply, SendError, Transaction};
 use crate::{
     error::ClientError,
     records::{Body, Record},
@@ -14,6 +14,18 @@ use crate::{
 pub(super) struct Waiter {
     pub(super) reply: Reply,
     pub(super) _held: Permit,
+    pub(super) transaction: Option<Arc<Transaction>>,
+}
+
+impl Waiter {
+    /// Reports that the record failed, which also fails its transaction.
+    pub(super) fn fail(self, failed: &SendError) {
+        if let Some(transaction) = &self.transaction {
+            transaction.fail(failed.error.clone());
+        }
+        // The caller may have dropped the receipt.
+        drop(self.reply.send(Err(failed.clone())));
+    }
 }
 
 #[derive(Debug)]
@@ -45,9 +57,7 @@ impl Batch {
 
     pub(super) fn fail(self, error: ClientError, cause: Option<ClientError>) {
         let failed = SendError { error, maybe_written: self.maybe_written, cause };
-        for waiter in self.waiters {
-            drop(waiter.reply.send(Err(failed.clone())));
-        }
+        self.waiters.into_iter().for_each(|waiter| waiter.fail(&failed));
     }
 }
 
@@ -99,6 +109,16 @@ impl Queue {
     pub(super) fn may_send(&self, node: i32, limit: usize) -> bool {
         let limit = if self.flows { limit } else { 1 };
         self.in_flight < limit && (self.in_flight == 0 || self.node == node)
+    }
+
+    /// Fails the batches that are not in flight, because their transaction cannot commit.
+    pub(super) fn discard(&mut self) {
+        let error = ClientError::TransactionAborted;
+        self.ready.drain(..).for_each(|batch| batch.fail(error.clone(), None));
+        if let Some(open) = self.open.take() {
+            let failed = SendError { error, maybe_written: false, cause: None };
+            open.waiters.into_iter().for_each(|waiter| waiter.fail(&failed));
+        }
     }
 
     pub(super) fn is_idle(&self) -> bool {

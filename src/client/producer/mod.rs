@@ -16,7 +16,14 @@
 mod batch;
 mod task;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use kafka_protocol::messages::{ApiKey, InitProducerIdRequest, ProducerId};
 use parking_lot::Mutex;
@@ -138,6 +145,42 @@ impl Receipt {
 enum Command {
     Send { to: Partition, record: Record, reply: Reply, held: Permit },
     Flush(oneshot::Sender<()>),
+    Begin(Arc<Transaction>),
+}
+
+/// One transaction, shared between a transactional producer and the batching task.
+#[derive(Debug)]
+pub(crate) struct Transaction {
+    id: Arc<str>,
+    writer: Writer,
+    legacy_protocol: bool,
+    /// The first error of any record or call in the transaction.
+    failure: OnceLock<ClientError>,
+    aborting: AtomicBool,
+}
+
+impl Transaction {
+    pub(crate) fn new(id: Arc<str>, writer: Writer, legacy_protocol: bool) -> Self {
+        Self { id, writer, legacy_protocol, failure: OnceLock::new(), aborting: false.into() }
+    }
+
+    pub(crate) fn failure(&self) -> Option<&ClientError> {
+        self.failure.get()
+    }
+
+    /// Prevents the commit. Only the first error is kept.
+    pub(crate) fn fail(&self, error: ClientError) {
+        self.failure.get_or_init(|| error);
+    }
+
+    /// Makes the task discard unsent records when it next wakes.
+    pub(crate) fn start_abort(&self) {
+        self.aborting.store(true, Ordering::Release);
+    }
+
+    fn is_doomed(&self) -> bool {
+        self.failure().is_some() || self.aborting.load(Ordering::Acquire)
+    }
 }
 
 type Permit = OwnedSemaphorePermit;
@@ -185,6 +228,17 @@ impl Producer {
         partition: Option<i32>,
         record: Record,
     ) -> Result<Receipt, ClientError> {
+        let to = self.route(topic, partition, &record).await?;
+        self.enqueue(to, record).await
+    }
+
+    /// Checks the record's size and chooses its partition.
+    pub(crate) async fn route(
+        &self,
+        topic: &str,
+        partition: Option<i32>,
+        record: &Record,
+    ) -> Result<Partition, ClientError> {
         let size_bytes = record.size_bytes();
         let limit_bytes = self.config.request_bytes.min(self.config.buffer_bytes);
         if size_bytes > limit_bytes {
@@ -206,14 +260,26 @@ impl Producer {
                 sticky_partition(&view, turn)
             }
         };
-        let permits = u32::try_from(size_bytes).unwrap_or(u32::MAX);
+        Ok(Partition { topic: Arc::clone(&view.name), partition })
+    }
+
+    pub(crate) async fn enqueue(
+        &self,
+        to: Partition,
+        record: Record,
+    ) -> Result<Receipt, ClientError> {
+        let permits = u32::try_from(record.size_bytes()).unwrap_or(u32::MAX);
         let buffer = Arc::clone(&self.buffer);
         let held = buffer.acquire_many_owned(permits).await.map_err(|_| ClientError::Closed)?;
         let (reply, receipt) = oneshot::channel();
-        let to = Partition { topic: Arc::clone(&view.name), partition };
         let command = Command::Send { to, record, reply, held };
         self.commands.send(command).await.map_err(|_| ClientError::Closed)?;
         Ok(Receipt(receipt))
+    }
+
+    /// Makes the following records part of `transaction`. The caller must have flushed.
+    pub(crate) async fn begin(&self, transaction: Arc<Transaction>) -> Result<(), ClientError> {
+        self.commands.send(Command::Begin(transaction)).await.map_err(|_| ClientError::Closed)
     }
 
     /// Sends what waits, and returns when all of it is written or given up.

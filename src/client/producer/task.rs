@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    Command, Delivery, Outcome, ProducerConfig, SendError, Sticky,
+    Command, Delivery, Outcome, ProducerConfig, SendError, Sticky, Transaction,
     batch::{Batch, Open, Queue, Waiter},
     identify,
 };
@@ -55,6 +55,8 @@ pub(super) struct Task {
     /// The one request for metadata or a producer id that is under way.
     side: Option<BoxFuture<'static, Side>>,
     identity: Option<Writer>,
+    /// The current transaction. It supplies the identity, which the task then never changes.
+    transaction: Option<Arc<Transaction>>,
     /// Whether a producer id is to be had before anything else is sent.
     resetting: bool,
     flushes: Vec<oneshot::Sender<()>>,
@@ -87,6 +89,7 @@ impl Task {
             requests: FuturesUnordered::new(),
             side: None,
             identity: None,
+            transaction: None,
             flushes: Vec::new(),
             wait_until: None,
             failures: 0,
@@ -100,6 +103,7 @@ impl Task {
         while open || !self.partitions.values().all(Queue::is_idle) {
             self.close_due();
             self.expire();
+            self.discard_if_doomed();
             self.start_side();
             self.send_ready();
             if self.partitions.values().all(Queue::is_idle) {
@@ -135,6 +139,7 @@ impl Task {
     fn take_command(&mut self, command: Command) {
         match command {
             Command::Flush(done) => self.flushes.push(done),
+            Command::Begin(transaction) => self.begin(transaction),
             Command::Send { to, record, reply, held } => {
                 let size_bytes = record.size_bytes();
                 let queue = self.partitions.entry(to.clone()).or_default();
@@ -153,12 +158,33 @@ impl Task {
                     since: Instant::now(),
                 });
                 open.records.push(record);
-                open.waiters.push(Waiter { reply, _held: held });
+                open.waiters.push(Waiter {
+                    reply,
+                    _held: held,
+                    transaction: self.transaction.clone(),
+                });
                 open.size_bytes += size_bytes;
                 if open.size_bytes >= self.config.batch_bytes {
                     self.close(&to);
                 }
             }
+        }
+    }
+
+    /// Starts a transaction. The previous one has been flushed, so every queue is idle.
+    fn begin(&mut self, transaction: Arc<Transaction>) {
+        if self.identity != Some(transaction.writer) {
+            // Sequences restart at 0 in a new epoch.
+            self.partitions.clear();
+        }
+        (self.identity, self.resetting) = (Some(transaction.writer), false);
+        self.transaction = Some(transaction);
+    }
+
+    /// Drops the unsent records of a transaction that can no longer commit.
+    fn discard_if_doomed(&mut self) {
+        if self.transaction.as_ref().is_some_and(|transaction| transaction.is_doomed()) {
+            self.partitions.values_mut().for_each(Queue::discard);
         }
     }
 
@@ -185,9 +211,7 @@ impl Task {
             }),
             Err(error) => {
                 let failed = SendError { error, maybe_written: false, cause: None };
-                for waiter in waiters {
-                    drop(waiter.reply.send(Err(failed.clone())));
-                }
+                waiters.into_iter().for_each(|waiter| waiter.fail(&failed));
             }
         }
     }
@@ -240,7 +264,8 @@ impl Task {
             return;
         }
         let client = self.client.clone();
-        if self.resetting && self.requests.is_empty() && self.has_ready() {
+        let needs_identity = self.resetting && self.transaction.is_none();
+        if needs_identity && self.requests.is_empty() && self.has_ready() {
             self.side = Some(Box::pin(async move { Side::Identified(identify(&client).await) }));
             return;
         }
@@ -413,14 +438,20 @@ impl Task {
                     base_sequence,
                     ..identity
                 });
-                let topic = Arc::clone(&partition.topic);
-                Addressed::new(topic, *id, partition.partition, &batch.body, writer)
+                Addressed {
+                    topic: Arc::clone(&partition.topic),
+                    topic_id: *id,
+                    partition: partition.partition,
+                    header: batch.body.header(writer, self.transaction.is_some()),
+                    body: batch.body.bytes.clone(),
+                }
             })
             .collect();
         let batches = batches.into_iter().map(|(p, _, batch)| (p, batch)).collect();
         let (client, lane, acks) = (self.client.clone(), self.lane, self.config.acks);
+        let transaction = self.transaction.clone();
         Box::pin(async move {
-            let answer = ask(&client, node, lane, &addressed, acks).await;
+            let answer = ask(&client, node, lane, &addressed, acks, transaction.as_deref()).await;
             Answered { node, batches, answer }
         })
     }
@@ -498,7 +529,13 @@ impl Task {
                 _ => false,
             };
         self.resetting |= lost_identity;
-        if error.is_retriable() || out_of_order || lost_identity {
+        // A transaction cannot continue under another identity.
+        let retries = if lost_identity {
+            self.transaction.is_none()
+        } else {
+            error.is_retriable() || out_of_order
+        };
+        if retries {
             tracing::debug!(
                 %error, %partition, attempts = batch.attempts,
                 "retrying the produce request"
@@ -534,14 +571,22 @@ async fn ask(
     lane: Lane,
     batches: &[Addressed],
     acks: Acks,
+    transaction: Option<&Transaction>,
 ) -> Result<Option<ProduceResponse>, ClientError> {
     let connection = client.connection(Target::Node(node), lane).await?;
     let all_ids_known = batches.iter().all(|batch| batch.topic_id != TopicId::NONE);
-    let versions = produce::versions(all_ids_known);
+    let mut versions = produce::versions(all_ids_known);
+    // From version 12 on, the broker adds the partition to the transaction (KIP-890).
+    match transaction {
+        Some(transaction) if transaction.legacy_protocol => versions.max = 11,
+        Some(_) => versions.min = 12,
+        None => {}
+    }
     let version = cluster::choose(&connection, ApiKey::Produce, versions)?;
     let timeout = client.config().request_timeout;
     let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-    let frame = produce::encode(batches, acks, timeout_ms, version, client.client_id())?;
+    let id = transaction.map(|transaction| &*transaction.id);
+    let frame = produce::encode_for(id, batches, acks, timeout_ms, version, client.client_id())?;
     let mut pending = connection.send(frame).await?;
     // The broker counts the timeout from when it has read the request.
     let within = timeout + Duration::from_secs(1);

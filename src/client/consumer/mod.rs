@@ -6,6 +6,10 @@
 //! Invariant: an answer counts only if the position is still the one it was asked for, so a seek
 //! or a rebalance meanwhile is never undone.
 
+mod fetch;
+mod group;
+mod heartbeat;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -13,27 +17,20 @@ use std::{
 };
 
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use kafka_protocol::{
-    messages::{
-        ApiKey, BrokerId, FetchRequest, FetchResponse, TopicName,
-        fetch_request::{FetchPartition, FetchTopic},
-        fetch_response::PartitionData,
-    },
-    protocol::{Message, VersionRange},
-};
+use kafka_protocol::messages::{ApiKey, FetchResponse, fetch_response::PartitionData};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep_until, timeout_at},
 };
 
+use self::{fetch::fetch, group::Group};
+pub use self::{group::ConsumerEvent, heartbeat::Subscription};
 use super::{
-    cluster::{Client, Lane, Target},
-    codec::text,
+    cluster::{Client, Lane},
     error::ClientError,
     fetched::{self, Fetched},
-    membership::{GroupConfig, Membership},
     metadata::PartitionView,
-    offsets::{Committed, OffsetSpec, Partition},
+    offsets::{OffsetSpec, Partition},
     wire::Error as WireError,
 };
 use crate::base::TopicId;
@@ -49,7 +46,7 @@ pub struct ConsumerConfig {
     pub max_bytes: i32,
     /// The most of one partition in an answer, one batch aside.
     pub partition_max_bytes: i32,
-    /// Whether only committed transactions are read.
+    /// Whether to read only up to the last stable offset and skip aborted transactions.
     pub read_committed: bool,
     /// Whether to hand out, without records, that a broker says less is committed than was read.
     pub tells_setbacks: bool,
@@ -85,6 +82,8 @@ pub struct Consumer {
     lane: Lane,
     config: ConsumerConfig,
     positions: BTreeMap<Partition, i64>,
+    /// The position that each partition had when it was assigned.
+    initial: BTreeMap<Partition, i64>,
     /// Positions as last committed.
     committed: BTreeMap<Partition, i64>,
     /// Positions up to which records were handed out.
@@ -100,7 +99,7 @@ pub struct Consumer {
     lookup: Option<JoinHandle<Found>>,
     fetches: FuturesUnordered<BoxFuture<'static, Arrived>>,
     ready: VecDeque<Fetched>,
-    group: Option<Membership>,
+    group: Option<Group>,
     assignments: u64,
     commit_at: Option<Instant>,
     failures: u32,
@@ -122,6 +121,7 @@ impl Consumer {
             client,
             config,
             positions: BTreeMap::new(),
+            initial: BTreeMap::new(),
             committed: BTreeMap::new(),
             delivered: BTreeMap::new(),
             behind: BTreeMap::new(),
@@ -141,18 +141,11 @@ impl Consumer {
     /// Reads these partitions from these offsets on.
     pub fn assign(&mut self, positions: impl IntoIterator<Item = (Partition, i64)>) {
         self.positions = positions.into_iter().collect();
+        self.initial = self.positions.clone();
         self.behind = self.positions.keys().map(|partition| (partition.clone(), None)).collect();
         self.ready.clear();
         self.delivered.clear();
         self.committed.clear();
-    }
-
-    /// Reads what the group gives it of `topics`. The next poll joins.
-    pub fn subscribe(&mut self, topics: &[&str], group: GroupConfig) {
-        let topics = topics.iter().map(|topic| Arc::from(*topic)).collect();
-        self.assign([]);
-        self.commit_at = group.auto_commit.map(|interval| Instant::now() + interval);
-        self.group = Some(Membership::new(self.client.clone(), group, topics));
     }
 
     /// The partitions it reads, and where it will read next.
@@ -178,7 +171,9 @@ impl Consumer {
     #[doc(hidden)]
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
-        self.behind.is_empty() && self.ready.is_empty() && !self.wants_rejoin()
+        self.behind.is_empty()
+            && self.ready.is_empty()
+            && self.group.as_ref().is_none_or(Group::is_settled)
     }
 
     /// The error of a partition whose latest fetch failed and is being retried.
@@ -188,31 +183,54 @@ impl Consumer {
         self.behind.values().flatten().next()
     }
 
-    fn wants_rejoin(&self) -> bool {
-        self.group.as_ref().is_some_and(|group| group.signal().wants_rejoin())
-    }
-
-    /// The next batches, of one partition; none where none came within `wait`.
+    /// The next batches of one partition, or `None` if none arrived within `wait`. Like
+    /// [`Consumer::poll_event`], but skips assignment changes.
     ///
     /// # Errors
-    /// What trying again would not mend.
+    /// An error that is not retriable, or that lasted for the operation timeout.
     pub async fn poll(&mut self, wait: Duration) -> Result<Option<Fetched>, ClientError> {
         let deadline = Instant::now() + wait;
         loop {
-            self.keep_membership().await?;
+            match self.poll_until(deadline).await? {
+                Some(ConsumerEvent::Records(fetched)) => return Ok(Some(fetched)),
+                Some(_) => {}
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// The next records or assignment change, or `None` if there was none within `wait`. Joining a
+    /// classic group and automatic commits can take longer than `wait`. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Consumer::poll`].
+    pub async fn poll_event(
+        &mut self,
+        wait: Duration,
+    ) -> Result<Option<ConsumerEvent>, ClientError> {
+        self.poll_until(Instant::now() + wait).await
+    }
+
+    async fn poll_until(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<Option<ConsumerEvent>, ClientError> {
+        loop {
+            if let Some(change) = self.rebalance().await? {
+                return Ok(Some(change));
+            }
             self.commit_if_due().await?;
             self.start_fetches(deadline).await?;
             if let Some(fetched) = self.ready.pop_front() {
                 self.note_delivered(&fetched);
-                return Ok(Some(fetched));
+                return Ok(Some(ConsumerEvent::Records(fetched)));
             }
             if Instant::now() >= deadline {
                 return Ok(None);
             }
-            let signal = self.group.as_ref().map(Membership::signal);
-            let raised = async {
-                match signal {
-                    Some(signal) => signal.raised().await,
+            let group_changed = async {
+                match &mut self.group {
+                    Some(group) => group.changed().await,
                     None => std::future::pending().await,
                 }
             };
@@ -222,10 +240,34 @@ impl Consumer {
                 Some(arrived) = self.fetches.next(), if !self.fetches.is_empty() => {
                     self.take(arrived).await?;
                 }
-                () = raised => {}
+                () = group_changed => {}
                 () = sleep_until(wake) => {}
             }
         }
+    }
+
+    /// The offset after the last polled batch of each partition, which is the offset to commit.
+    #[must_use]
+    pub const fn delivered(&self) -> &BTreeMap<Partition, i64> {
+        &self.delivered
+    }
+
+    /// Continues reading `partition` at `offset`. Has no effect if the partition is not assigned.
+    pub fn seek(&mut self, partition: &Partition, offset: i64) {
+        if self.positions.contains_key(partition) {
+            self.forget(partition);
+            self.positions.insert(partition.clone(), offset);
+            self.behind.insert(partition.clone(), None);
+        }
+    }
+
+    /// Stops reading `partition` and drops its prefetched records.
+    fn forget(&mut self, partition: &Partition) {
+        self.positions.remove(partition);
+        self.behind.remove(partition);
+        self.delivered.remove(partition);
+        self.committed.remove(partition);
+        self.ready.retain(|fetched| fetched.partition != *partition);
     }
 
     fn note_delivered(&mut self, fetched: &Fetched) {
@@ -240,106 +282,6 @@ impl Consumer {
         if let Some(delivered) = self.delivered.get_mut(partition) {
             *delivered = offset;
         }
-    }
-
-    /// Commits how far the records handed out reach. Returns what is stored that was not before.
-    ///
-    /// # Errors
-    /// The coordinator's refusal, or the failure to reach it.
-    pub async fn commit(&mut self) -> Result<BTreeMap<Partition, i64>, ClientError> {
-        let Some(group) = self.group.as_ref().filter(|group| group.holds_assignment()) else {
-            return Ok(BTreeMap::new());
-        };
-        let news: BTreeMap<Partition, i64> = self
-            .delivered
-            .iter()
-            .filter(|(partition, offset)| self.committed.get(*partition) != Some(*offset))
-            .map(|(partition, offset)| (partition.clone(), *offset))
-            .collect();
-        let offsets = news.iter().map(|(p, offset)| (p.clone(), Committed::at(*offset))).collect();
-        let (name, committer) = (group.config().group.clone(), group.committer());
-        self.client.commit_as(&name, &committer, &offsets).await?;
-        self.committed.extend(news.clone());
-        Ok(news)
-    }
-
-    /// Commits if auto-commit is on, and leaves the group even if the commit is rejected.
-    ///
-    /// # Errors
-    /// As [`Consumer::commit`].
-    pub async fn close(mut self) -> Result<(), ClientError> {
-        let committed =
-            if self.commit_at.is_some() { self.commit().await.map(drop) } else { Ok(()) };
-        match &mut self.group {
-            Some(group) if !committed.as_ref().is_err_and(ClientError::is_unreachable) => {
-                committed.and(group.leave().await)
-            }
-            _ => committed,
-        }
-    }
-
-    async fn commit_if_due(&mut self) -> Result<(), ClientError> {
-        let interval = self.group.as_ref().and_then(|group| group.config().auto_commit);
-        if let (Some(at), Some(interval)) = (self.commit_at, interval)
-            && Instant::now() >= at
-        {
-            self.commit_at = Some(Instant::now() + interval);
-            match self.commit().await {
-                // A rebalance has begun: the partitions are committed by whoever gets them.
-                Err(error) if error.wire().is_some() => {
-                    tracing::debug!(%error, "offset commit failed");
-                }
-                other => drop(other?),
-            }
-        }
-        Ok(())
-    }
-
-    /// Joins the group where that is due, and takes on what it gives.
-    async fn keep_membership(&mut self) -> Result<(), ClientError> {
-        if !self.wants_rejoin() {
-            return Ok(());
-        }
-        if self.commit_at.is_some()
-            && let Err(error) = self.commit().await
-        {
-            tracing::debug!(%error, "offset commit before the rebalance failed");
-        }
-        // If the poll is cancelled during the join, a commit in the new generation must not include
-        // partitions that now belong to another member.
-        self.delivered.clear();
-        let Some(group) = &mut self.group else { return Ok(()) };
-        let assigned = group.join().await?;
-        let name = group.config().group.clone();
-        let committed = if assigned.is_empty() {
-            BTreeMap::new()
-        } else {
-            self.client.committed(&name, Some(&assigned)).await?
-        };
-        let mut positions = BTreeMap::new();
-        let mut unknown = Vec::new();
-        for partition in assigned {
-            match (committed.get(&partition), self.config.reset) {
-                (Some(committed), _) => drop(positions.insert(partition, committed.offset)),
-                (None, Some(spec)) => unknown.push((partition, spec)),
-                (None, None) => return Err(ClientError::OutOfRange { partition, offset: -1 }),
-            }
-        }
-        if !unknown.is_empty() {
-            for (partition, offset) in self.client.list_offsets(&unknown).await? {
-                positions.insert(partition, offset.unwrap_or(0));
-            }
-        }
-        self.assignments += 1;
-        tracing::debug!(group = %name, partitions = positions.len(), "joined");
-        self.assign(positions);
-        if self.commit_at.is_some() {
-            // Commit the reset positions too, as Kafka's consumer does. Otherwise the next member
-            // would reset again and skip the records that were produced in between.
-            let reset = |(p, _): &(Partition, _)| Some((p.clone(), *self.positions.get(p)?));
-            self.delivered = unknown.iter().filter_map(reset).collect();
-        }
-        Ok(())
     }
 
     /// Starts a fetch at each leader that has none in flight.
@@ -467,7 +409,9 @@ impl Consumer {
                 let Some(spec) = self.config.reset else {
                     return Err(ClientError::OutOfRange { partition, offset: from });
                 };
-                let found = self.client.list_offsets(&[(partition.clone(), spec)]).await?;
+                let specs = [(partition.clone(), spec)];
+                let found =
+                    self.client.list_offsets_with(&specs, self.config.read_committed).await?;
                 let offset = found.get(&partition).copied().flatten().unwrap_or(0);
                 self.positions.insert(partition, offset);
                 return Ok(true);
@@ -523,60 +467,4 @@ async fn look_up(client: Client, partitions: Vec<Partition>) -> Found {
         found.push((partition, view.map(|view| (id, view))));
     }
     found
-}
-
-async fn fetch(
-    client: &Client,
-    node: i32,
-    lane: Lane,
-    config: &ConsumerConfig,
-    asked: &[(Partition, TopicId, i32, i64)],
-) -> Result<FetchResponse, ClientError> {
-    let all_ids_known = asked.iter().all(|(_, id, ..)| *id != TopicId::NONE);
-    let ours = FetchRequest::VERSIONS;
-    let max = if all_ids_known { ours.max } else { ours.max.min(12) };
-    let build = |version| Ok(request(config, asked, version));
-    let within = config.max_wait + client.config().request_timeout;
-    let versions = VersionRange { max, ..ours };
-    client
-        .call_within::<FetchRequest, FetchRequest>(
-            Target::Node(node),
-            lane,
-            versions,
-            within,
-            build,
-        )
-        .await
-}
-
-fn request(
-    config: &ConsumerConfig,
-    asked: &[(Partition, TopicId, i32, i64)],
-    version: i16,
-) -> FetchRequest {
-    let mut topics: Vec<FetchTopic> = Vec::new();
-    for of_topic in asked.chunk_by(|a, b| a.0.topic == b.0.topic) {
-        let partitions = of_topic.iter().map(|(partition, _, leader_epoch, position)| {
-            FetchPartition::default()
-                .with_partition(partition.partition)
-                .with_current_leader_epoch(if version >= 9 { *leader_epoch } else { -1 })
-                .with_fetch_offset(*position)
-                .with_partition_max_bytes(config.partition_max_bytes)
-        });
-        let topic = FetchTopic::default().with_partitions(partitions.collect());
-        topics.push(if version >= 13 {
-            topic.with_topic_id(of_topic[0].1.0)
-        } else {
-            topic.with_topic(TopicName(text(&of_topic[0].0.topic)))
-        });
-    }
-    FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_max_wait_ms(i32::try_from(config.max_wait.as_millis()).unwrap_or(i32::MAX))
-        .with_min_bytes(config.min_bytes)
-        .with_max_bytes(config.max_bytes)
-        .with_isolation_level(i8::from(config.read_committed))
-        .with_session_id(0)
-        .with_session_epoch(-1)
-        .with_topics(topics)
 }
