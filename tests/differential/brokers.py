@@ -22,6 +22,10 @@ COMMON = {
     "node.id": str(NODE_ID),
     "offsets.topic.replication.factor": "1",
     "offsets.topic.num.partitions": "2",
+    "transaction.state.log.replication.factor": "1",
+    "transaction.state.log.min.isr": "1",
+    "transaction.state.log.num.partitions": "2",
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms": "100",
     "group.initial.rebalance.delay.ms": "0",
     "group.min.session.timeout.ms": "100",
     # Ottla's default. Kafka's is unlimited.

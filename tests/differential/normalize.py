@@ -25,7 +25,14 @@ IDS = {
     "hmac": "hmac",
 }
 TEXTS = {"error_message", "batch_index_error_message"}
-TIMESTAMPS = {"timestamp", "base_timestamp", "max_timestamp", "last_timestamp", "log_append_time_ms"}
+TIMESTAMPS = {
+    "timestamp",
+    "base_timestamp",
+    "max_timestamp",
+    "last_timestamp",
+    "log_append_time_ms",
+    "transaction_start_time_ms",
+}
 # Times in a delegation token, which are compared in whole hours from the start of the run.
 TOKEN_TIMES = {f"{kind}_timestamp{unit}" for kind in ("issue", "expiry", "max") for unit in ("", "_ms")}
 READINGS = {
@@ -55,6 +62,7 @@ KEYS = [
     ("topic_name",),
     ("topic_id",),
     ("group_id",),
+    ("transactional_id",),
     ("member_id",),
     ("partition_index",),
     ("partition",),
@@ -115,7 +123,7 @@ class Normalizer:
 
     def _array(self, api: str, name: str, values: list[Any], place: str) -> Any:
         values = [value for value in values if not self._is_foreign(value)]
-        if name == "mechanisms":
+        if name in ("mechanisms", "unknown_state_filters") or (api, name) == ("DescribeTransactions", "partitions"):
             values.sort()
         if name in ORDERED.get(api, ()) or not all(isinstance(value, dict) for value in values):
             return [self._value(api, "", value, f"{place}/{index}") for index, value in enumerate(values)]
@@ -135,7 +143,8 @@ class Normalizer:
         """Whether an element of a listing is a topic, group or user of another case."""
         if not isinstance(element, dict):
             return False
-        name = next(filter(None, map(element.get, ("name", "topic", "group_id", "user", "principal_name"))), "")
+        fields = ("name", "topic", "group_id", "transactional_id", "user", "principal_name")
+        name = next(filter(None, map(element.get, fields)), "")
         return name.startswith(NAMESPACE) and not name.startswith(self.prefix)
 
     def _entity(self, part: Message) -> str:

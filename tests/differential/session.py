@@ -293,4 +293,7 @@ def prepare(broker: Broker, apis: dict[str, Api]) -> None:
     # These two groups are in different partitions of the offsets topic.
     session.until("OffsetFetch", groups=[{"group_id": group, "topics": None} for group in "ab"])
     session.until("InitProducerId", transactional_id=None)
+    session.until("FindCoordinator", key_type=1, coordinator_keys=["id"])
+    for name in "ab":
+        session.until("InitProducerId", transactional_id=NAMESPACE + name, transaction_timeout_ms=TIMEOUT_MS)
     session.close()
