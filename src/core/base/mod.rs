@@ -15,6 +15,7 @@ mod log_limit;
 #[doc(hidden)]
 pub mod log_targets;
 mod panic;
+mod pattern;
 mod planted;
 mod race;
 #[doc(hidden)]
@@ -34,6 +35,8 @@ pub use ids::{
 pub use log_limit::LogLimit;
 #[doc(hidden)]
 pub use panic::abort_on_panic;
+#[doc(hidden)]
+pub use pattern::{Pattern, PatternError};
 pub use planted::Planted;
 #[doc(hidden)]
 pub use race::race;
