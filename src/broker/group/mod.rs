@@ -17,6 +17,7 @@
 //! KIP-345 (static membership), KIP-394 (member id required), KIP-429 (cooperative rebalancing),
 //! KIP-496 (OffsetDelete), KIP-814 (static leader skips the assignment).
 
+mod assignor;
 mod classic;
 mod committed;
 mod describe;
