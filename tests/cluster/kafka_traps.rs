@@ -8,8 +8,8 @@ use kafka_protocol::{
     messages::{
         ApiVersionsRequest, CreateTopicsRequest, DeleteGroupsRequest, DeleteRecordsRequest,
         DescribeGroupsRequest, FetchRequest, FindCoordinatorRequest, GroupId,
-        IncrementalAlterConfigsRequest, InitProducerIdRequest, ListOffsetsRequest, MetadataRequest,
-        OffsetCommitRequest, ProduceRequest, TopicName,
+        IncrementalAlterConfigsRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest,
+        ProduceRequest, TopicName,
         create_topics_request::CreatableTopic,
         delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
         fetch_request::{FetchPartition, FetchTopic},

@@ -37,4 +37,5 @@ mod storage;
 mod suspicion;
 mod throttle;
 mod topics;
+mod transaction_coordinator;
 mod unclean_election;
