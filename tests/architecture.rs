@@ -11,7 +11,7 @@ use std::{
 
 use ottla::{
     config::{BrokerConfig, Scope, TopicConfig, definition},
-    protocol::api::APIS,
+    protocol::api::{APIS, NEW_APIS},
 };
 
 /// Every module of `src/`, and what it may import besides itself. A module stands below those that
@@ -427,7 +427,10 @@ fn the_compatibility_page_lists_the_apis_that_are_served() {
         }
         (format!("{:?}", api.key), versions)
     });
-    assert_eq!(listed, served.collect());
+    let new = NEW_APIS.iter().map(|(key, min, max)| {
+        (format!("{key:?}"), if max > min { format!("{min}–{max}") } else { min.to_string() })
+    });
+    assert_eq!(listed, served.chain(new).collect());
 }
 
 /// The names of metrics in a text.

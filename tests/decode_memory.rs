@@ -12,9 +12,9 @@ mod writer;
 
 use bytes::Bytes;
 use ottla::protocol::{
-    api::{check_request, decode_request, decode_response},
-    messages::ApiKey,
-    shape::{MAX_TAGGED_FIELDS, check_response},
+    Key,
+    api::{Checked, check_request, decode_response_body, served},
+    shape::{MAX_TAGGED_FIELDS, walk_response},
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use writer::{
@@ -32,14 +32,14 @@ const FIXED: usize = 256;
 /// For an error, its backtrace included where that is wanted.
 const ERROR: usize = 16 << 10;
 
-type Message = (Direction, ApiKey, i16);
+type Message = (Direction, Key, i16);
 
 /// Only requests in versions that are served reach the codec of a node; responses in any that the
 /// codec knows reach that of the client.
 fn decoded() -> impl Iterator<Item = Message> {
     all_messages().filter(|&(direction, key, version)| {
-        let served = ottla::protocol::api::find(key as i16);
-        direction == Response || served.is_some_and(|api| (api.min..=api.max).contains(&version))
+        direction == Response
+            || served().any(|(api, min, max)| api == key && (min..=max).contains(&version))
     })
 }
 
@@ -48,15 +48,15 @@ fn estimate((direction, key, version): Message, bytes: &[u8]) -> usize {
     match direction {
         // By its header, which may have become that of another message.
         Request => check_request(Bytes::copy_from_slice(bytes)).map_or(0, |one| one.memory_bytes()),
-        Response => check_response(key, version, bytes).map_or(0, |walked| walked.memory_bytes),
+        Response => walk_response(key, version, bytes).map_or(0, |walked| walked.memory_bytes),
     }
 }
 
 /// Decodes as a node or a client does; returns whether that succeeded.
 fn decode((direction, key, version): Message, bytes: Bytes) -> bool {
     match direction {
-        Request => decode_request(bytes).is_ok(),
-        Response => decode_response(key, version, bytes).is_ok(),
+        Request => check_request(bytes).and_then(Checked::decode_body).is_ok(),
+        Response => decode_response_body(key, version, bytes).is_ok(),
     }
 }
 

@@ -32,8 +32,8 @@ use kafka_protocol::{
     protocol::{Decodable, StrBytes},
 };
 use ottla::protocol::{
-    ResponseError,
-    api::{APIS, decode_request, decode_response},
+    Key, ResponseError,
+    api::{self, decode_request, decode_response_body},
     batch::{BatchBuilder, BatchOptions, NewRecord},
 };
 use tokio::io::AsyncWriteExt;
@@ -167,9 +167,9 @@ async fn many_tiny_elements_take_no_more_than_their_number() {
     // What takes the square of it takes minutes.
     const COUNT: usize = 100_000;
     let served = serve().await;
-    for api in APIS {
-        for array in arrays(Direction::Request, api.key, api.max) {
-            let message = (Direction::Request, api.key, api.max);
+    for (key, _, max) in api::served() {
+        for array in arrays(Direction::Request, key, max) {
+            let message = (Direction::Request, key, max);
             let request = write_dense(message, array, COUNT, false);
             let mut stream = served.connect().await;
             stream.write_i32(i32::try_from(request.len()).unwrap()).await.unwrap();
@@ -242,19 +242,19 @@ fn a_long_name_is_not_held_once_for_each_of_many_partitions() {
 #[tokio::test]
 async fn whatever_has_the_shape_of_a_version_is_answered_in_that_version() {
     let served = serve().await;
-    for api in APIS {
-        for (version, seed) in (api.min..=api.max).flat_map(|v| (0..4).map(move |seed| (v, seed))) {
-            let request = write(Direction::Request, api.key, version, seed);
+    for (key, min, max) in api::served() {
+        for (version, seed) in (min..=max).flat_map(|v| (0..4).map(move |seed| (v, seed))) {
+            let request = write(Direction::Request, key, version, seed);
             let mut stream = served.connect().await;
             stream.write_i32(i32::try_from(request.len()).unwrap()).await.unwrap();
             stream.write_all(&request).await.unwrap();
             // Produce with acks=0 has no answer, and what it gets wrong ends its connection.
-            if api.key == ApiKey::Produce && request_acks(&request, version) == 0 {
+            if key == ApiKey::Produce && request_acks(&request, version) == 0 {
                 continue;
             }
             let response = receive(&mut stream).await;
-            let response = response.unwrap_or_else(|| panic!("{api:?} {version}: {request:02x?}"));
-            decode_response(api.key, version, response).unwrap();
+            let response = response.unwrap_or_else(|| panic!("{key:?} {version}: {request:02x?}"));
+            decode_response_body(key, version, response).unwrap();
         }
     }
     served.assert_serves().await;

@@ -6,7 +6,7 @@
 
 use kafka_protocol::{messages::*, protocol::Request};
 
-use super::{error::WireError, reject::Reject, request::RequestContext};
+use super::{error::WireError, reject::Reject, request::RequestContext, topic_ids::TopicNames};
 use crate::{
     metadata::ConfigResourceType,
     security::{Operation, Resource},
@@ -133,7 +133,6 @@ element_rules! {
     DescribeProducersRequest.topics => topics, |topic| Resource::topic(&topic.name);
     CreateTopicsRequest.topics => topics, |topic| Resource::topic(&topic.name);
     CreatePartitionsRequest.topics => results, |topic| Resource::topic(&topic.name);
-    OffsetCommitRequest.topics => topics, |topic| Resource::topic(&topic.name);
     OffsetDeleteRequest.topics => topics, |topic| Resource::topic(&topic.name);
     DescribeGroupsRequest.groups => groups, |group| Resource::group(group);
     DeleteGroupsRequest.groups_names => results, |group| Resource::group(group);
@@ -141,6 +140,33 @@ element_rules! {
     AlterConfigsRequest.resources => responses, |one| configured(one.resource_type, &one.resource_name);
     IncrementalAlterConfigsRequest.resources => responses, |one| configured(one.resource_type, &one.resource_name);
 }
+
+/// Implements [`Each`] for a request that identifies topics by id from some version on. The rule fills
+/// in their names, so the handler uses the names that were authorized.
+macro_rules! topic_id_rules {
+    ($($request:ty: $first_version:literal),*) => {$(
+        impl Rule<$request> for Each {
+            fn check(&self, context: &RequestContext, request: &mut $request) -> Access<$request> {
+                let mut names = TopicNames::new(context.image());
+                let mut denied = <$request as Request>::Response::default();
+                request.topics.retain_mut(|topic| {
+                    let mut checked = Ok(());
+                    if context.version >= $first_version {
+                        checked = names.name(topic.topic_id).map(|name| topic.name = name);
+                    }
+                    let authorize = |()| context.authorize(self.0, Resource::topic(&topic.name));
+                    let Err(error) = checked.and_then(authorize) else { return true };
+                    let alone = <$request>::default().with_topics(vec![std::mem::take(topic)]);
+                    denied.topics.extend(alone.reject(context.version, &error).topics);
+                    false
+                });
+                Access::<$request>::Partial(denied, |response, denied| response.topics.extend(denied.topics))
+            }
+        }
+    )*};
+}
+
+topic_id_rules!(OffsetCommitRequest: 10);
 
 /// The resource that protects a configuration.
 fn configured(resource_type: i8, name: &str) -> Resource<'_> {

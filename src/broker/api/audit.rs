@@ -6,12 +6,12 @@
 
 use std::{future, mem, sync::Arc};
 
-use kafka_protocol::{messages::ApiKey, protocol::Request};
+use kafka_protocol::protocol::Request;
 
 use super::request::RequestContext;
 use crate::{
     audit::{DETAIL_MAX_BYTES, Entry, Kind, Outcome, truncate},
-    protocol::ResponseError,
+    protocol::{CONTROLLER_ID_NOT_REGISTERED, Key, ResponseError},
     security::{Operation, Resource},
 };
 
@@ -65,7 +65,7 @@ impl<Q: Audited> PendingChange<Q> {
         let Some(started) = self.0.take() else { return };
         let changes = Changes {
             context: &started.context,
-            key: ApiKey::try_from(Q::KEY).unwrap_or(started.context.key),
+            key: Key::from_code(Q::KEY).unwrap_or(started.context.key),
             has_response: response.is_some(),
             resolved: started.resolved.as_deref(),
         };
@@ -83,7 +83,7 @@ impl<Q: Audited> Drop for PendingChange<Q> {
 pub(super) struct Changes<'a> {
     context: &'a RequestContext,
     /// Differs from the context's API if a topic is created automatically.
-    key: ApiKey,
+    key: Key,
     has_response: bool,
     /// The result of [`Audited::resolve`].
     pub(super) resolved: Option<&'a str>,
@@ -174,6 +174,9 @@ pub(super) fn quoted(text: &str) -> String {
 
 /// Kafka's name of an error code. The message is left out, because it can quote a config value.
 fn error_name(error: ResponseError) -> String {
+    if error == CONTROLLER_ID_NOT_REGISTERED {
+        return "CONTROLLER_ID_NOT_REGISTERED".to_owned();
+    }
     let mut name = String::new();
     for letter in format!("{error:?}").chars() {
         if letter.is_ascii_uppercase() && !name.is_empty() {

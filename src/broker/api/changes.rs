@@ -15,7 +15,7 @@ use crate::{
     base::{DirectoryId, TopicId},
     config::{self, Scope},
     metadata::ConfigResourceType,
-    protocol::{ResponseError, StrBytes, pins},
+    protocol::{ResponseError, StrBytes, generated, pins},
     security::{
         CLUSTER_NAME, Operation, ResourceType,
         acl::{PatternType, Permission, WireAcl},
@@ -38,7 +38,7 @@ macro_rules! not_changes {
 
 // Reads. Metadata and FindCoordinator can create a topic, which `discovery::create` records.
 not_changes!(
-    ApiVersionsRequest,
+    generated::ApiVersionsRequest,
     DescribeAclsRequest,
     DescribeClientQuotasRequest,
     DescribeClusterRequest,
@@ -359,6 +359,9 @@ changes! {
     }
     UnregisterBrokerRequest => |request, response, changes| {
         changes.add(&broker(request.broker_id.0), Some(response.error_code), []);
+    }
+    generated::UnregisterControllerRequest => |request, response, changes| {
+        changes.add(&broker(request.controller_id), Some(response.error_code), []);
     }
     AddRaftVoterRequest => |request, response, changes| {
         let directory = item("directory_id", DirectoryId(request.voter_directory_id));

@@ -11,8 +11,7 @@ use std::{
 };
 
 use kafka_protocol::messages::{
-    ApiVersionsRequest, ApiVersionsResponse, BrokerId, CreateTopicsRequest, MetadataRequest,
-    MetadataResponse, TopicName,
+    BrokerId, CreateTopicsRequest, MetadataRequest, MetadataResponse, TopicName,
     api_versions_response::{FinalizedFeatureKey, SupportedFeatureKey},
     create_topics_request::{CreatableTopic, CreatableTopicConfig},
     metadata_request::MetadataRequestTopic,
@@ -31,7 +30,10 @@ use crate::{
         is_internal,
         records::BrokerEndpoint,
     },
-    protocol::{ResponseError, StrBytes},
+    protocol::{
+        ResponseError, StrBytes,
+        generated::{ApiVersionsRequest, ApiVersionsResponse},
+    },
     security::{Operation, Resource},
 };
 
@@ -42,24 +44,33 @@ const CREATE_TIMEOUT_MS: i32 = 5_000;
 /// Stands for "none" where a node id is expected.
 pub(super) const NO_NODE: BrokerId = BrokerId(-1);
 
-/// ApiVersions 0–4.
+/// ApiVersions 0–5.
 pub(super) async fn api_versions(
     context: &RequestContext,
     request: ApiVersionsRequest,
 ) -> ApiVersionsResponse {
-    let version = context.version;
-    api_versions_of(&context.image(), &request, version)
+    api_versions_of(&context.image(), context.node.node_id, &request, context.version)
 }
 
 fn api_versions_of(
     image: &MetadataImage,
+    node: NodeId,
     request: &ApiVersionsRequest,
     version: i16,
 ) -> ApiVersionsResponse {
     let names = [&request.client_software_name, &request.client_software_version];
-    if version >= 3 && !names.iter().all(|name| is_software_name(name)) {
+    let has_only_one_id = request.cluster_id.is_some() != (request.node_id != NO_NODE.0);
+    if has_only_one_id || (version >= 3 && !names.iter().all(|name| is_software_name(name))) {
         let code = ResponseError::InvalidRequest.code();
         return ApiVersionsResponse::default().with_error_code(code);
+    }
+    // The client's metadata is stale if it expected another node at this address (KIP-1242).
+    if let Some(expected) = request.cluster_id.as_deref() {
+        let is_cluster = image.cluster_id().is_some_and(|id| id.to_string() == expected);
+        if !is_cluster || request.node_id != node.wire() {
+            let code = ResponseError::RebootstrapRequired.code();
+            return ApiVersionsResponse::default().with_error_code(code);
+        }
     }
     let response = ApiVersionsResponse::default().with_api_keys(table::advertised());
     if version < 3 {
@@ -652,17 +663,17 @@ pub(super) mod tests {
                 .with_client_software_version(StrBytes::from_static_str("1.0"))
         };
         let image = image();
-        for version in 0..=4 {
-            let response = api_versions_of(&image, &client("a-client"), version);
+        for version in 0..=5 {
+            let response = api_versions_of(&image, NodeId(1), &client("a-client"), version);
             assert_eq!(response.error_code, 0);
             assert_eq!(response.finalized_features.is_empty(), version < 3);
             let may_be_off = response.supported_features.iter().any(|f| f.min_version == 0);
             assert_eq!(may_be_off, version >= 4);
-            let response = ResponseKind::ApiVersions(response);
+            let response = ResponseKind::ApiVersions(response.into());
             api::encode_response(ApiKey::ApiVersions, version, 1, &response).unwrap();
         }
         for name in ["", "-a", "a-", "a b"] {
-            let response = api_versions_of(&image, &client(name), 3);
+            let response = api_versions_of(&image, NodeId(1), &client(name), 3);
             assert_eq!(response.error_code, ResponseError::InvalidRequest.code(), "{name}");
         }
     }

@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
     *,
 };
 
-use super::{groups, request::RequestContext};
+use super::{groups, request::RequestContext, topic_ids::FetchById};
 use crate::{
     base::PartitionIndex,
     group::Client,
@@ -157,10 +157,14 @@ pub(super) async fn offset_fetch(
         .map(|group| group.group_id.clone())
         .collect();
     request.groups = allowed;
+    let mut by_id = (version >= 10).then(|| FetchById::resolve(context.image(), &mut request));
     let mut response = groups::offset_fetch(&context.groups, request, version).await;
     for group in &mut response.groups {
         let named = named.contains(&group.group_id);
         hide_topics!(context, group.topics, named, OffsetFetchResponsePartitions);
+        if let Some(by_id) = &mut by_id {
+            by_id.complete(group);
+        }
     }
     response.groups.extend(denied.into_iter().map(|group| {
         OffsetFetchResponseGroup::default()

@@ -117,7 +117,7 @@ pub async fn leave_group(
     response
 }
 
-/// OffsetCommit 2–9.
+/// OffsetCommit 2–10. Every topic must have its name, also in version 10.
 pub async fn offset_commit(
     groups: &Groups,
     mut request: OffsetCommitRequest,
@@ -142,9 +142,12 @@ pub async fn offset_commit(
         if !topic.partitions.is_empty() {
             places.insert(places.len(), at);
         }
-        response
-            .topics
-            .push(OffsetCommitResponseTopic::default().with_name(name).with_partitions(answers));
+        response.topics.push(
+            OffsetCommitResponseTopic::default()
+                .with_name(name)
+                .with_topic_id(topic.topic_id)
+                .with_partitions(answers),
+        );
     }
     request.topics.retain(|topic| !topic.partitions.is_empty());
     if request.topics.is_empty() {
@@ -171,7 +174,7 @@ pub async fn offset_commit(
     response
 }
 
-/// OffsetFetch 1–9.
+/// OffsetFetch 1–10. Every topic must have its name, also in version 10.
 pub async fn offset_fetch(
     groups: &Groups,
     request: OffsetFetchRequest,
@@ -302,7 +305,7 @@ pub async fn list_groups(groups: &Groups, request: ListGroupsRequest) -> ListGro
     response
 }
 
-/// DeleteGroups 0–2.
+/// DeleteGroups 0–3.
 pub async fn delete_groups(groups: &Groups, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let mut results = vec![];
     // Groups of one shard go to it together, as one request of theirs can be a whole batch.

@@ -20,7 +20,7 @@ use crate::{
         RequestMemory, Started,
     },
     protocol::{
-        api,
+        api::{self, Body},
         messages::{ApiKey, RequestKind},
     },
     replication::Carrier,
@@ -99,18 +99,17 @@ impl Handler for Api {
             Ok(checked) => {
                 // The decoded form can be many times larger than the frame.
                 memory.grow(checked.memory_bytes()).await;
-                usage.timed(|| checked.decode())
+                usage.timed(|| checked.decode_body())
             }
             Err(error) => Err(error),
         };
-        let request = match decoded {
+        let (key, header, body) = match decoded {
             Ok(request) => request,
             Err(error) => {
                 debug!(peer = %caller.address, %error, "cannot decode a request");
                 return undecodable(&error).into();
             }
         };
-        let key = request.key();
         // The memory is released once the records are written, so that a Produce that waits for
         // replicas does not keep other requests from being read.
         let carrier = (key == ApiKey::Produce)
@@ -119,18 +118,18 @@ impl Handler for Api {
             shared: self.context.clone(),
             caller,
             // A copy, because a slice would keep the whole frame in memory.
-            client_id: request.header.client_id.as_deref().unwrap_or_default().into(),
+            client_id: header.client_id.as_deref().unwrap_or_default().into(),
             key,
-            version: request.version(),
-            correlation_id: request.correlation_id(),
+            version: header.request_api_version,
+            correlation_id: header.correlation_id,
             carrier: carrier.unwrap_or_default(),
             meter: None,
         };
-        match (route, request.body) {
-            (Route::Handshake, RequestKind::SaslHandshake(request)) => {
+        match (route, body) {
+            (Route::Handshake, Body::Codec(RequestKind::SaslHandshake(request))) => {
                 session.handshake(&context, &request).await.into()
             }
-            (Route::Authenticate, RequestKind::SaslAuthenticate(request)) => {
+            (Route::Authenticate, Body::Codec(RequestKind::SaslAuthenticate(request))) => {
                 session.authenticate(&context, &request).await.into()
             }
             (_, body) => meter::dispatch(context, body, session.throttle(), usage).await,

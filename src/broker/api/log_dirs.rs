@@ -82,7 +82,8 @@ async fn alter_one(
     })
 }
 
-/// DescribeLogDirs 1–4. With the tag of [`lags`], leaders say how far their followers are.
+/// DescribeLogDirs 1–5. With the tag of [`lags`], leaders report the lag of their followers.
+// Differs from Kafka: no directory is cordoned, because `cordoned.log.dirs` has no effect.
 pub(super) async fn describe_log_dirs(
     context: &RequestContext,
     request: DescribeLogDirsRequest,

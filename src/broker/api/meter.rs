@@ -21,7 +21,10 @@ use tokio::time::{Instant, sleep};
 use super::{Context, request::RequestContext, table};
 use crate::{
     net::Started,
-    protocol::fetch_response::{FetchResponse, RecordSource},
+    protocol::{
+        api::{Body, RequestBody},
+        fetch_response::{FetchResponse, RecordSource},
+    },
     quota::{Client, Enforcement, Limit},
     security::{Principal, quota::QuotaKind},
 };
@@ -145,7 +148,7 @@ pub(super) struct Meter {
 /// Starts a request under its client's quotas. `throttle` is `None` until the client has logged in.
 pub(super) async fn dispatch(
     mut context: RequestContext,
-    request: RequestKind,
+    request: RequestBody,
     throttle: Option<Arc<Throttle>>,
     usage: Usage,
 ) -> Started {
@@ -153,7 +156,7 @@ pub(super) async fn dispatch(
     let first_delay = meter.as_ref().map_or(Duration::ZERO, |meter| meter.begin(&usage));
     // A producer that times out sends its records again, which adds to its debt.
     let first_delay = match &request {
-        RequestKind::Produce(produce) => {
+        Body::Codec(RequestKind::Produce(produce)) => {
             first_delay.min(Duration::from_millis(produce.timeout_ms.try_into().unwrap_or(0)) / 2)
         }
         _ => first_delay,

@@ -49,6 +49,7 @@ mod table;
 mod throttler;
 mod timestamps;
 mod tokens;
+mod topic_ids;
 mod topics;
 mod transactions;
 mod users;

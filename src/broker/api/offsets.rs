@@ -19,13 +19,14 @@ use crate::{
     replication::{Isolation, Partition, Source},
 };
 
-/// The timestamps that stand for something else (KIP-79, KIP-734, KIP-405, KIP-1005).
+/// The timestamps that stand for something else (KIP-79, KIP-734, KIP-405, KIP-1005, KIP-1023).
 mod special {
     pub(super) const LATEST: i64 = -1;
     pub(super) const EARLIEST: i64 = -2;
     pub(super) const MAX_TIMESTAMP: i64 = -3;
     pub(super) const EARLIEST_LOCAL: i64 = -4;
     pub(super) const LATEST_TIERED: i64 = -5;
+    pub(super) const EARLIEST_PENDING_UPLOAD: i64 = -6;
 }
 
 /// What was found: an offset, its timestamp, and the epoch it was written in.
@@ -38,7 +39,7 @@ struct Found {
 
 const NOTHING: Found = Found { offset: -1, timestamp_ms: -1, leader_epoch: LeaderEpoch::NONE };
 
-/// ListOffsets 1–10.
+/// ListOffsets 1–11.
 pub(super) async fn list_offsets(
     context: &RequestContext,
     request: ListOffsetsRequest,
@@ -66,6 +67,8 @@ pub(super) async fn list_offsets(
         for asked in &topic.partitions {
             let found = if times[&asked.partition_index] > 1 {
                 Err(WireError::from(ResponseError::InvalidRequest))
+            } else if asked.timestamp == special::EARLIEST_PENDING_UPLOAD && version < 11 {
+                Err(ResponseError::UnsupportedVersion.into())
             } else {
                 list_offset(context, &reference, asked, isolation).await
             };
@@ -123,7 +126,7 @@ async fn list_offset(
             let start = log.log_start_offset();
             Found { leader_epoch: epoch_at(&partition, start), ..at(start) }
         }
-        special::LATEST_TIERED => NOTHING,
+        special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => NOTHING,
         special::MAX_TIMESTAMP => {
             let end = end()?;
             search(context, &partition, move |partition| timestamps::newest(partition, end)).await?

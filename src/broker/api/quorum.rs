@@ -1,4 +1,5 @@
-//! DescribeQuorum, AddRaftVoter, RemoveRaftVoter: the metadata quorum, as Kafka's tools know it.
+//! The APIs of the metadata quorum: DescribeQuorum, AddRaftVoter, RemoveRaftVoter and
+//! UnregisterController.
 //!
 //! Any node answers, and asks the quorum's leader. A voter here is a node that takes part already,
 //! as every node with the cluster's seeds does: to add one is to let it vote, and one that is
@@ -17,12 +18,15 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::request::RequestContext;
-use super::{Context, error::WireError};
+use super::{Context, error::WireError, reject::Reject};
 use crate::{
     base::{DirectoryId, NodeId},
     cluster::{Description, LeaderError, Replica, VotersChange, VotersError},
     metadata::{CLUSTER_LISTENER, MetadataImage},
-    protocol::{ResponseError, StrBytes},
+    protocol::{
+        CONTROLLER_ID_NOT_REGISTERED, ResponseError, StrBytes,
+        generated::{UnregisterControllerRequest, UnregisterControllerResponse},
+    },
 };
 
 /// The topic under whose name Kafka's tools ask for the quorum.
@@ -143,7 +147,8 @@ fn nodes(image: &MetadataImage, quorum: &Description) -> Vec<response::Node> {
     quorum.replicas.iter().map(node).collect()
 }
 
-/// AddRaftVoter 0.
+/// AddRaftVoter 0–1.
+// Differs from Kafka: it responds after the commit even if `ack_when_committed` is false.
 pub(super) async fn add_raft_voter(
     context: &RequestContext,
     request: AddRaftVoterRequest,
@@ -184,6 +189,43 @@ pub(super) async fn remove_raft_voter(
             .with_error_code(error.code.code())
             .with_error_message(error.message.map(Into::into)),
     }
+}
+
+/// UnregisterController 0. Kafka's tools send it after RemoveRaftVoter.
+// Differs from Kafka: a node has no controller registration apart from its vote. A voter is therefore
+// rejected, and for any other node the request only confirms that nothing is left to remove.
+pub(super) async fn unregister_controller(
+    context: &RequestContext,
+    request: UnregisterControllerRequest,
+) -> UnregisterControllerResponse {
+    let quorum = context.cluster.describe(Instant::now() + PATIENCE).await;
+    let checked = quorum
+        .map_err(|error| unanswered(&error))
+        .and_then(|quorum| check_former_voter(&context.image(), &quorum, request.controller_id));
+    match checked {
+        Ok(()) => UnregisterControllerResponse::default(),
+        Err(error) => request.reject(context.version, &error),
+    }
+}
+
+fn check_former_voter(
+    image: &MetadataImage,
+    quorum: &Description,
+    id: i32,
+) -> Result<(), WireError> {
+    let replicas = || quorum.replicas.iter().filter(|replica| replica.node_id().wire() == id);
+    if replicas().any(|replica| replica.is_voter) {
+        let role =
+            if NodeId(quorum.leader).wire() == id { "the active controller" } else { "a voter" };
+        let message = format!("Node {id} is {role}. Remove it from the quorum's voters first.");
+        return Err(WireError::new(ResponseError::InvalidRequest, message));
+    }
+    let is_broker = u32::try_from(id).is_ok_and(|id| image.broker(NodeId(id)).is_some());
+    if is_broker || replicas().next().is_some() {
+        return Ok(());
+    }
+    let message = format!("The cluster has no node {id}. Check the id with `ottla node list`.");
+    Err(WireError::new(CONTROLLER_ID_NOT_REGISTERED, message))
 }
 
 struct Change<'a> {

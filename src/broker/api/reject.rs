@@ -6,7 +6,7 @@
 use kafka_protocol::{messages::*, protocol::Request};
 
 use super::error::WireError;
-use crate::protocol::StrBytes;
+use crate::protocol::{StrBytes, generated};
 
 /// A request that can be rejected as a whole.
 pub(super) trait Reject: Request {
@@ -121,7 +121,7 @@ rejections! {
                     .with_error_code(code)
             });
             let result = OffsetCommitResponseTopic::default().with_name(topic.name.clone());
-            result.with_partitions(partitions)
+            result.with_topic_id(topic.topic_id).with_partitions(partitions)
         }))
     };
     OffsetDeleteRequest => |request, _, code, _, response| {
@@ -342,6 +342,7 @@ top_level_rejections!(
     ListPartitionReassignmentsRequest,
     UpdateFeaturesRequest,
     UnregisterBrokerRequest,
+    generated::UnregisterControllerRequest,
     DescribeQuorumRequest,
     AddRaftVoterRequest,
     RemoveRaftVoterRequest,

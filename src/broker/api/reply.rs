@@ -10,9 +10,9 @@ use super::{fetch::FileRecords, meter::Meter, request::RequestContext, table};
 use crate::{
     net::{CloseReason, Part, Reply, Response},
     protocol::{
-        api,
+        api::{self, Body},
         fetch_response::{self, FetchResponse},
-        frame,
+        frame, generated,
     },
     quota::throttle_time_ms,
 };
@@ -20,6 +20,8 @@ use crate::{
 /// The result of a request, before it is encoded.
 pub(super) enum Outcome {
     Response(ResponseKind),
+    /// The response of a handler that uses the generated types.
+    Generated(generated::ResponseKind),
     /// A Fetch response, whose records stay in their files.
     Fetch(FetchResponse<FileRecords>),
     /// No response: Produce with `acks=0`.
@@ -33,11 +35,13 @@ impl RequestContext {
             throttle(meter, &mut outcome);
         }
         let Self { key, version, correlation_id, .. } = *self;
+        let encode = |body| {
+            let frame = api::encode_response_body(key, version, correlation_id, &body);
+            frame.map(|frame| without_length(frame).into())
+        };
         let encoded = match outcome {
-            Outcome::Response(response) => {
-                api::encode_response(key, version, correlation_id, &response)
-                    .map(|frame| without_length(frame).into())
-            }
+            Outcome::Response(response) => encode(Body::Codec(response)),
+            Outcome::Generated(response) => encode(Body::Generated(response)),
             Outcome::Fetch(response) => {
                 fetch_response::encode(version, correlation_id, response).map(from_parts)
             }
@@ -58,6 +62,7 @@ impl RequestContext {
 fn throttle(meter: &Meter, outcome: &mut Outcome) {
     let field = match outcome {
         Outcome::Response(response) => table::throttle_time_field(response),
+        Outcome::Generated(response) => table::generated_throttle_time_field(response),
         Outcome::Fetch(response) => {
             meter.charge_fetch(response);
             Some(&mut response.throttle_time_ms)

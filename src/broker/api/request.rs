@@ -6,7 +6,7 @@ use super::{Context, error::WireError, grants::Grants, meter::Meter, reject::Rej
 use crate::{
     config::SecurityProtocol,
     controller::{ControllerRequest, Requester},
-    protocol::messages::ApiKey,
+    protocol::Key,
     replication::Carrier,
     security::{Operation, Principal, Resource, ResourceType},
 };
@@ -30,7 +30,7 @@ pub(super) struct RequestContext {
     pub(super) shared: Context,
     pub(super) caller: Arc<Caller>,
     pub(super) client_id: Arc<str>,
-    pub(super) key: ApiKey,
+    pub(super) key: Key,
     pub(super) version: i16,
     pub(super) correlation_id: i32,
     /// The buffer that the records of a Produce request are slices of.

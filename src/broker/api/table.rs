@@ -1,8 +1,10 @@
-//! The API table: the ordering, access rule, quota class and handler of every API. It produces both
-//! the dispatch and the list in ApiVersions.
+//! The API table: the ordering, access rule, quota class and handler of every API.
 //!
-//! The version range of each API is in [`APIS`], because the decoder and the client need it too.
-//! The build fails unless both lists have the same APIs.
+//! The version range of each API is in [`APIS`] or [`NEW_APIS`], because the decoder needs it too.
+//! The build fails unless the table has the same APIs as those lists.
+//!
+//! A handler uses the types of the `kafka-protocol` crate, also for versions that only the generated
+//! codec has. If it needs a field that those types lack, its row is in the `generated` block.
 //!
 //! | Ordering | The next request of the connection starts |
 //! |---|---|
@@ -29,13 +31,17 @@ use super::{
 };
 use crate::{
     net::{CloseReason, Reply, Started},
-    protocol::api::{APIS, Api},
+    protocol::{
+        Key,
+        api::{self, APIS, Body, NEW_APIS, RequestBody},
+        generated,
+    },
     security::Operation::*,
 };
 
 /// Applies the access rule, and calls the handler unless the rule denies the whole request.
 macro_rules! respond {
-    ($context:ident, $request:ident, $rule:expr, $handler:path) => {{
+    ($outcome:ident, $context:ident, $request:ident, $rule:expr, $handler:path) => {{
         let mut request = $request;
         let response = match $rule.check(&$context, &mut request) {
             Access::Denied(response) => response,
@@ -44,28 +50,28 @@ macro_rules! respond {
                 access.complete(change.finish($handler(&$context, request).await))
             }
         };
-        $context.reply(Outcome::Response(response.into()))
+        $context.reply(Outcome::$outcome(response.into()))
     }};
 }
 
 macro_rules! start {
     (in_order, $($call:tt)*) => { Started::Now(respond!($($call)*)) };
     (deferred, $($call:tt)*) => { Started::later(async move { respond!($($call)*) }) };
-    (staged, $context:ident, $request:ident, $rule:expr, $handler:path) => {{
+    (staged, $outcome:ident, $context:ident, $request:ident, $rule:expr, $handler:path) => {{
         let mut request = $request;
         match $rule.check(&$context, &mut request) {
-            Access::Denied(response) => $context.reply(Outcome::Response(response.into())).into(),
+            Access::Denied(response) => $context.reply(Outcome::$outcome(response.into())).into(),
             access => {
                 let change = PendingChange::start(&$context, &request).await;
                 let response = $handler(&$context, request).await;
                 Started::later(async move {
                     let response = access.complete(change.finish(response.await));
-                    $context.reply(Outcome::Response(response.into()))
+                    $context.reply(Outcome::$outcome(response.into()))
                 })
             }
         }
     }};
-    (records, $context:ident, $request:ident, $rule:expr, $handler:path) => {{
+    (records, Response, $context:ident, $request:ident, $rule:expr, $handler:path) => {{
         // An outcome need not be a response that denials could be merged into.
         let InHandler = $rule;
         let outcome = $handler(&$context, $request).await;
@@ -91,21 +97,33 @@ macro_rules! throttle_time_field {
 }
 
 macro_rules! api_table {
-    ($($key:ident: $ordering:ident, $rule:expr, $class:expr, $handler:path;)*) => {
-        const SERVED: &[Api] = &[$(versions(ApiKey::$key)),*];
+    (
+        generated {
+            $($new:ident: $new_ordering:ident, $new_rule:expr, $new_class:expr, $new_handler:path;)*
+        }
+        $($key:ident: $ordering:ident, $rule:expr, $class:expr, $handler:path;)*
+    ) => {
+        const KEYS: &[i16] = &[$(generated::ApiKey::$new as i16,)* $(ApiKey::$key as i16),*];
 
         /// Authorizes a decoded request and starts its handler.
-        pub(super) async fn dispatch(context: RequestContext, request: RequestKind) -> Started {
+        pub(super) async fn dispatch(context: RequestContext, body: RequestBody) -> Started {
+            let request = match body {
+                $(Body::Generated(generated::RequestKind::$new(request)) => {
+                    return start!($new_ordering, Generated, context, request, $new_rule, $new_handler);
+                })*
+                body => body.into_codec(),
+            };
             match request {
-                $(RequestKind::$key(request) => start!($ordering, context, request, $rule, $handler),)*
+                $(Some(RequestKind::$key(request)) => start!($ordering, Response, context, request, $rule, $handler),)*
                 _ => Reply::Close(CloseReason::UnsupportedRequest).into(),
             }
         }
 
         /// The quotas that an API is charged to.
-        pub(super) const fn quota_class(key: ApiKey) -> QuotaClass {
+        pub(super) const fn quota_class(key: Key) -> QuotaClass {
             match key {
-                $(ApiKey::$key => $class,)*
+                $(Key::Codec(ApiKey::$key) => $class,)*
+                $(_ if key.code() == generated::ApiKey::$new as i16 => $new_class,)*
                 _ => Exempt,
             }
         }
@@ -117,10 +135,24 @@ macro_rules! api_table {
                 _ => None,
             }
         }
+
+        /// The same for the rows of the `generated` block.
+        pub(super) const fn generated_throttle_time_field(
+            response: &mut generated::ResponseKind,
+        ) -> Option<&mut i32> {
+            match response {
+                $(generated::ResponseKind::$new(_response) => throttle_time_field!($new, _response),)*
+                _ => None,
+            }
+        }
     };
 }
 
 api_table! {
+    generated {
+        ApiVersions: in_order, Anyone, RequestTime, discovery::api_versions;
+        UnregisterController: in_order, Cluster(Alter), RequestTime, quorum::unregister_controller;
+    }
     Produce: records, InHandler, ProduceBytes, produce::start;
     Fetch: records, InHandler, FetchBytes, fetch::start;
     ListOffsets: in_order, Each(Describe), RequestTime, offsets::list_offsets;
@@ -135,7 +167,6 @@ api_table! {
     DescribeGroups: in_order, Each(Describe), RequestTime, group_handlers::describe_groups;
     ListGroups: in_order, InHandler, RequestTime, group_handlers::list_groups;
     SaslHandshake: in_order, Anyone, Exempt, session::unexpected_handshake;
-    ApiVersions: in_order, Anyone, RequestTime, discovery::api_versions;
     CreateTopics: in_order, ClusterOr(Create, Each(Create)), Mutations(6), admin::create_topics;
     DeleteTopics: in_order, InHandler, Mutations(5), admin::delete_topics;
     DeleteRecords: staged, Each(Delete), RequestTime, delete_records::start;
@@ -179,17 +210,28 @@ api_table! {
     RemoveRaftVoter: in_order, Cluster(Alter), RequestTime, quorum::remove_raft_voter;
 }
 
-const _: () = assert!(SERVED.len() == APIS.len(), "an API in APIS is missing from the table");
-
-const fn versions(key: ApiKey) -> Api {
+const _: () = {
+    assert!(KEYS.len() == APIS.len() + NEW_APIS.len(), "the table and APIS differ in length");
     let mut index = 0;
-    while APIS[index].key as i16 != key as i16 {
+    while index < KEYS.len() {
+        let key = match index.checked_sub(APIS.len()) {
+            None => APIS[index].key as i16,
+            Some(new) => NEW_APIS[new].0.code(),
+        };
+        assert!(has_row(key), "a served API is missing from the table");
         index += 1;
     }
-    APIS[index]
+};
+
+const fn has_row(key: i16) -> bool {
+    let mut index = 0;
+    while index < KEYS.len() && KEYS[index] != key {
+        index += 1;
+    }
+    index < KEYS.len()
 }
 
 /// The APIs and versions that ApiVersions lists.
 pub(super) fn advertised() -> Vec<ApiVersion> {
-    SERVED.iter().map(Api::advertise).collect()
+    api::advertised()
 }

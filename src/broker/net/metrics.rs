@@ -2,13 +2,12 @@
 //!
 //! Handles are made once, from the recorder that is current when the server is made.
 
-use kafka_protocol::messages::ApiKey;
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
 
-use crate::base::HashMap;
+use crate::{base::HashMap, protocol::Key};
 
 /// Where API keys end, with room for those to come.
 const API_KEYS: i16 = 128;
@@ -33,7 +32,7 @@ pub(super) struct Api {
 impl Metrics {
     pub(super) fn new() -> Self {
         describe();
-        let apis = (0..API_KEYS).filter_map(|key| Some((key, ApiKey::try_from(key).ok()?)));
+        let apis = (0..API_KEYS).filter_map(|key| Some((key, Key::from_code(key)?)));
         Self {
             connections: gauge!("ottla_connections"),
             accepted: counter!("ottla_connections_accepted_total"),

@@ -13,7 +13,7 @@ use kafka_protocol::{
 };
 
 use super::{
-    ResponseError, frame,
+    Key, ResponseError, frame, generated,
     shape::{self, ShapeError, Walked},
 };
 
@@ -34,16 +34,15 @@ const fn api(key: ApiKey, min: i16, max: i16) -> Api {
     Api { key, advertised_min: min, min, max }
 }
 
-/// What a node serves: the versions of Kafka 4.4 that the codec knows.
+/// The APIs and versions that a node serves, except for those that [`ApiKey`] has no variant for.
 pub const APIS: &[Api] = &[
     // Announced from 0: older librdkafka turns features off otherwise (KAFKA-18659).
     Api { key: ApiKey::Produce, advertised_min: 0, min: 3, max: 13 },
     api(ApiKey::Fetch, 4, 18),
-    api(ApiKey::ListOffsets, 1, 10),
+    api(ApiKey::ListOffsets, 1, 11),
     api(ApiKey::Metadata, 0, 13),
-    // The codec says that it knows version 10 of these two, with topic ids, but refuses it.
-    api(ApiKey::OffsetCommit, 2, 9),
-    api(ApiKey::OffsetFetch, 1, 9),
+    api(ApiKey::OffsetCommit, 2, 10),
+    api(ApiKey::OffsetFetch, 1, 10),
     api(ApiKey::FindCoordinator, 0, 6),
     api(ApiKey::JoinGroup, 0, 9),
     api(ApiKey::Heartbeat, 0, 4),
@@ -52,7 +51,7 @@ pub const APIS: &[Api] = &[
     api(ApiKey::DescribeGroups, 0, 6),
     api(ApiKey::ListGroups, 0, 5),
     api(ApiKey::SaslHandshake, 0, 1),
-    api(ApiKey::ApiVersions, 0, 4),
+    api(ApiKey::ApiVersions, 0, 5),
     api(ApiKey::CreateTopics, 2, 7),
     api(ApiKey::DeleteTopics, 1, 6),
     api(ApiKey::DeleteRecords, 0, 2),
@@ -68,14 +67,14 @@ pub const APIS: &[Api] = &[
     api(ApiKey::DescribeConfigs, 1, 4),
     api(ApiKey::AlterConfigs, 0, 2),
     api(ApiKey::AlterReplicaLogDirs, 1, 2),
-    api(ApiKey::DescribeLogDirs, 1, 4),
+    api(ApiKey::DescribeLogDirs, 1, 5),
     api(ApiKey::SaslAuthenticate, 0, 2),
     api(ApiKey::CreatePartitions, 0, 3),
     api(ApiKey::CreateDelegationToken, 1, 3),
     api(ApiKey::RenewDelegationToken, 1, 2),
     api(ApiKey::ExpireDelegationToken, 1, 2),
     api(ApiKey::DescribeDelegationToken, 1, 3),
-    api(ApiKey::DeleteGroups, 0, 2),
+    api(ApiKey::DeleteGroups, 0, 3),
     api(ApiKey::ElectLeaders, 0, 2),
     api(ApiKey::IncrementalAlterConfigs, 0, 1),
     api(ApiKey::AlterPartitionReassignments, 0, 1),
@@ -93,11 +92,22 @@ pub const APIS: &[Api] = &[
     api(ApiKey::DescribeTransactions, 0, 0),
     api(ApiKey::ListTransactions, 0, 1),
     api(ApiKey::DescribeTopicPartitions, 0, 0),
-    api(ApiKey::AddRaftVoter, 0, 0),
+    api(ApiKey::AddRaftVoter, 0, 1),
     api(ApiKey::RemoveRaftVoter, 0, 0),
 ];
 
-/// The API with this key, if the node serves it.
+/// The APIs that a node serves besides [`APIS`], each with its oldest and newest version.
+#[doc(hidden)]
+pub const NEW_APIS: &[(Key, i16, i16)] =
+    &[(Key::New(generated::ApiKey::UnregisterController), 0, 0)];
+
+/// Every API that a node serves, with its oldest and newest version.
+#[doc(hidden)]
+pub fn served() -> impl Iterator<Item = (Key, i16, i16)> {
+    APIS.iter().map(|api| (api.key.into(), api.min, api.max)).chain(NEW_APIS.iter().copied())
+}
+
+/// The entry of [`APIS`] with this key.
 #[must_use]
 pub fn find(key: i16) -> Option<&'static Api> {
     APIS.iter().find(|api| api.key as i16 == key)
@@ -106,7 +116,10 @@ pub fn find(key: i16) -> Option<&'static Api> {
 /// What ApiVersions announces.
 #[must_use]
 pub fn advertised() -> Vec<ApiVersion> {
-    APIS.iter().map(Api::advertise).collect()
+    let new = NEW_APIS.iter().map(|&(key, min, max)| {
+        ApiVersion::default().with_api_key(key.code()).with_min_version(min).with_max_version(max)
+    });
+    APIS.iter().map(Api::advertise).chain(new).collect()
 }
 
 impl Api {
@@ -126,7 +139,56 @@ impl Api {
 /// to report the right broker during a rolling upgrade.
 pub const FORWARDED: i32 = 10_000;
 
-/// A request that was decoded.
+/// A message with all its fields, in the type of the codec that decoded it.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq)]
+pub enum Body<C, G> {
+    /// The `kafka-protocol` crate has every served version of the API.
+    Codec(C),
+    /// The API has a generated codec, which decodes all its versions.
+    Generated(G),
+}
+
+#[doc(hidden)]
+pub type RequestBody = Body<RequestKind, generated::RequestKind>;
+#[doc(hidden)]
+pub type ResponseBody = Body<ResponseKind, generated::ResponseKind>;
+
+macro_rules! bodies {
+    ($($body:ident: $kind:ident),*) => {$(
+        impl $body {
+            /// Decodes a body that the shape guard has accepted.
+            pub(super) fn decode(key: Key, bytes: &mut Bytes, version: i16) -> anyhow::Result<Self> {
+                match (generated::ApiKey::from_code(key.code()), key) {
+                    (Some(key), _) | (None, Key::New(key)) => {
+                        generated::$kind::decode(key, bytes, version).map(Self::Generated)
+                    }
+                    (None, Key::Codec(key)) => $kind::decode(key, bytes, version).map(Self::Codec),
+                }
+            }
+
+            pub fn encode(&self, out: &mut BytesMut, version: i16) -> anyhow::Result<()> {
+                match self {
+                    Self::Codec(body) => generated::$kind::encode_codec(body, out, version),
+                    Self::Generated(body) => body.encode(out, version),
+                }
+            }
+
+            /// The crate's form, without the fields that it lacks. `None` if it lacks the API.
+            #[must_use]
+            pub fn into_codec(self) -> Option<$kind> {
+                match self {
+                    Self::Codec(body) => Some(body),
+                    Self::Generated(body) => body.into_codec(),
+                }
+            }
+        }
+    )*};
+}
+
+bodies!(RequestBody: RequestKind, ResponseBody: ResponseKind);
+
+/// A decoded request. Its body omits the fields that are newer than the `kafka-protocol` crate.
 #[derive(Debug, Clone)]
 pub struct Request {
     /// Key, version, correlation and client id.
@@ -194,14 +256,20 @@ pub enum EncodeError {
     /// The codec refused it.
     #[error("cannot encode a message of API {key:?} version {version}: {cause}")]
     Codec { key: ApiKey, version: i16, cause: CodecError },
+    /// The same for an API that [`ApiKey`] has no variant for.
+    #[error("cannot encode a message of API {key} version {version}: {cause}")]
+    NewApi { key: i16, version: i16, cause: CodecError },
     /// Too large for its length field.
     #[error("{bytes} bytes exceed the maximum size of a frame or field")]
     TooLarge { bytes: usize },
 }
 
 impl EncodeError {
-    pub(super) fn codec(key: ApiKey, version: i16) -> impl FnOnce(anyhow::Error) -> Self {
-        move |cause| Self::Codec { key, version, cause: CodecError(cause) }
+    pub(super) fn codec(key: impl Into<Key>, version: i16) -> impl FnOnce(anyhow::Error) -> Self {
+        move |cause| match key.into() {
+            Key::Codec(key) => Self::Codec { key, version, cause: CodecError(cause) },
+            new => Self::NewApi { key: new.code(), version, cause: CodecError(cause) },
+        }
     }
 }
 
@@ -237,7 +305,7 @@ impl DecodeError {
 /// A request that the guard let pass and that is not decoded yet.
 #[derive(Debug, Clone)]
 pub struct Checked {
-    key: ApiKey,
+    key: Key,
     version: i16,
     frame: Bytes,
     walked: Walked,
@@ -253,14 +321,18 @@ pub fn check_request(frame: Bytes) -> Result<Checked, DecodeError> {
         return Err(DecodeError::Short(head.len()));
     }
     let (key, version, correlation_id) = (head.get_i16(), head.get_i16(), head.get_i32());
-    let Some(api) = find(key) else { return Err(DecodeError::UnknownApi { key }) };
-    if version < api.min || version > api.max {
-        let key = api.key;
-        return Err(DecodeError::UnsupportedVersion { key, version, correlation_id });
+    let Some((api, min, max)) = served().find(|(api, ..)| api.code() == key) else {
+        return Err(DecodeError::UnknownApi { key });
+    };
+    if version < min || version > max {
+        return Err(match api {
+            Key::Codec(key) => DecodeError::UnsupportedVersion { key, version, correlation_id },
+            Key::New(_) => DecodeError::UnknownApi { key },
+        });
     }
-    let walked = shape::check_request(api.key, version, &frame)
+    let walked = shape::walk_request(api, version, &frame)
         .map_err(|source| DecodeError::Shape { key, version, source })?;
-    Ok(Checked { key: api.key, version, frame, walked })
+    Ok(Checked { key: api, version, frame, walked })
 }
 
 impl Checked {
@@ -270,20 +342,29 @@ impl Checked {
         self.walked.memory_bytes
     }
 
-    /// Decodes it.
+    /// Decodes the request.
+    ///
+    /// # Errors
+    /// [`DecodeError::Codec`], or [`DecodeError::UnknownApi`] if [`RequestKind`] lacks the API.
+    pub fn decode(self) -> Result<Request, DecodeError> {
+        let walked = self.walked;
+        let (key, header, body) = self.decode_body()?;
+        let body = body.into_codec().ok_or(DecodeError::UnknownApi { key: key.code() })?;
+        Ok(Request { header, body, walked })
+    }
+
+    /// Decodes a request of any served API, with all its fields.
     ///
     /// # Errors
     /// [`DecodeError::Codec`].
-    pub fn decode(self) -> Result<Request, DecodeError> {
-        let Self { key, version, mut frame, walked } = self;
-        let codec = |cause| {
-            let key = key as i16;
-            DecodeError::Codec { key, version, cause: CodecError(cause) }
-        };
+    #[doc(hidden)]
+    pub fn decode_body(self) -> Result<(Key, RequestHeader, RequestBody), DecodeError> {
+        let Self { key, version, mut frame, .. } = self;
+        let codec =
+            |cause| DecodeError::Codec { key: key.code(), version, cause: CodecError(cause) };
         let header = RequestHeader::decode(&mut frame, key.request_header_version(version))
             .map_err(codec)?;
-        let body = RequestKind::decode(key, &mut frame, version).map_err(codec)?;
-        Ok(Request { header, body, walked })
+        Ok((key, header, RequestBody::decode(key, &mut frame, version).map_err(codec)?))
     }
 }
 
@@ -305,10 +386,35 @@ pub fn encode_response(
     correlation_id: i32,
     body: &ResponseKind,
 ) -> Result<Bytes, EncodeError> {
+    response_frame(key.into(), version, correlation_id, |out| {
+        generated::ResponseKind::encode_codec(body, out, version)
+    })
+}
+
+/// The same for a response of any API.
+///
+/// # Errors
+/// See [`EncodeError`].
+#[doc(hidden)]
+pub fn encode_response_body(
+    key: Key,
+    version: i16,
+    correlation_id: i32,
+    body: &ResponseBody,
+) -> Result<Bytes, EncodeError> {
+    response_frame(key, version, correlation_id, |out| body.encode(out, version))
+}
+
+fn response_frame(
+    key: Key,
+    version: i16,
+    correlation_id: i32,
+    encode_body: impl FnOnce(&mut BytesMut) -> anyhow::Result<()>,
+) -> Result<Bytes, EncodeError> {
     let mut out = BytesMut::with_capacity(256);
     out.put_i32(0);
     put_response_header(&mut out, key, version, correlation_id);
-    body.encode(&mut out, version).map_err(EncodeError::codec(key, version))?;
+    encode_body(&mut out).map_err(EncodeError::codec(key, version))?;
     finish_frame(out)
 }
 
@@ -333,7 +439,8 @@ pub fn encode_request(
     header
         .encode(&mut out, key.request_header_version(version))
         .map_err(EncodeError::codec(key, version))?;
-    body.encode(&mut out, version).map_err(EncodeError::codec(key, version))?;
+    generated::RequestKind::encode_codec(body, &mut out, version)
+        .map_err(EncodeError::codec(key, version))?;
     finish_frame(out)
 }
 
@@ -344,26 +451,40 @@ pub fn encode_request(
 pub fn decode_response(
     api_key: ApiKey,
     version: i16,
-    mut frame: Bytes,
+    frame: Bytes,
 ) -> Result<Response, DecodeError> {
-    let key = api_key as i16;
-    shape::check_response(api_key, version, &frame).map_err(|source| DecodeError::Shape {
+    let (correlation_id, body) = decode_response_body(api_key.into(), version, frame)?;
+    let body = body.into_codec().ok_or(DecodeError::UnknownApi { key: api_key as i16 })?;
+    Ok(Response { correlation_id, body })
+}
+
+/// The same for a response of any API. Returns the correlation id, and the body with all its fields.
+///
+/// # Errors
+/// See [`DecodeError`].
+#[doc(hidden)]
+pub fn decode_response_body(
+    api: Key,
+    version: i16,
+    mut frame: Bytes,
+) -> Result<(i32, ResponseBody), DecodeError> {
+    let key = api.code();
+    shape::walk_response(api, version, &frame).map_err(|source| DecodeError::Shape {
         key,
         version,
         source,
     })?;
     let codec = |cause| DecodeError::Codec { key, version, cause: CodecError(cause) };
-    let header = ResponseHeader::decode(&mut frame, api_key.response_header_version(version))
-        .map_err(codec)?;
-    let body = ResponseKind::decode(api_key, &mut frame, version).map_err(codec)?;
-    Ok(Response { correlation_id: header.correlation_id, body })
+    let header =
+        ResponseHeader::decode(&mut frame, api.response_header_version(version)).map_err(codec)?;
+    Ok((header.correlation_id, ResponseBody::decode(api, &mut frame, version).map_err(codec)?))
 }
 
 /// The header of responses: version 0 for ApiVersions, whatever its body is (KIP-511), so that a
 /// client can read it before it knows what the node speaks.
-pub(super) fn put_response_header(out: &mut BytesMut, key: ApiKey, version: i16, id: i32) {
+pub(super) fn put_response_header(out: &mut BytesMut, key: impl Into<Key>, version: i16, id: i32) {
     out.put_i32(id);
-    if key.response_header_version(version) >= 1 {
+    if key.into().response_header_version(version) >= 1 {
         out.put_u8(0); // No tagged fields.
     }
 }
@@ -398,7 +519,7 @@ mod tests {
         assert_eq!(response.correlation_id, 42);
         let ResponseKind::ApiVersions(body) = response.body else { panic!("{response:?}") };
         assert_eq!(body.error_code, 35);
-        assert_eq!((body.api_keys[0].api_key, body.api_keys[0].max_version), (18, 4));
+        assert_eq!((body.api_keys[0].api_key, body.api_keys[0].max_version), (18, 5));
     }
 
     #[test]
@@ -435,7 +556,7 @@ mod tests {
     fn api_versions_responses_have_the_old_header_in_every_version() {
         let body =
             ResponseKind::ApiVersions(ApiVersionsResponse::default().with_api_keys(advertised()));
-        for version in 0..=4 {
+        for version in 0..=5 {
             let frame = encode_response(ApiKey::ApiVersions, version, 7, &body).unwrap();
             // The error code follows the correlation id at once.
             assert_eq!(frame[4..10], [0, 0, 0, 7, 0, 0]);
@@ -447,7 +568,7 @@ mod tests {
 
     #[test]
     fn a_request_survives_the_way_to_the_node() {
-        for version in 0..=4 {
+        for version in 0..=5 {
             let body = RequestKind::ApiVersions(ApiVersionsRequest::default());
             let client = Some(StrBytes::from_static_str("me"));
             let frame =

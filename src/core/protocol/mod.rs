@@ -1,15 +1,18 @@
 //! Kafka's wire protocol: framing, which APIs there are, guards for what arrives, record batches.
 //!
-//! The message codecs are the crate `kafka-protocol`. Nothing here does I/O or keeps state between
-//! messages, and nothing reserves memory by a number that was read off the wire before as many
-//! bytes have arrived: [`shape`] walks each message before the codec sees it, [`frame`] grows with
-//! what arrives, [`compression`] streams under a cap.
+//! The message codecs are the crate `kafka-protocol`, and `generated` for the versions that it lacks.
+//! Nothing here does I/O or keeps state between messages, and nothing reserves memory for a length
+//! from the wire before that many bytes have arrived: [`shape`] walks each message before the codec
+//! sees it, [`frame`] grows with the received bytes, and [`compression`] streams under a limit.
 
 pub mod api;
 pub mod batch;
 pub mod compression;
 pub mod fetch_response;
 pub mod frame;
+#[doc(hidden)]
+pub mod generated;
+mod key;
 pub mod lags;
 #[doc(hidden)]
 pub mod pins;
@@ -21,3 +24,5 @@ pub use kafka_protocol::{
     messages,
     protocol::StrBytes,
 };
+#[doc(hidden)]
+pub use key::{CONTROLLER_ID_NOT_REGISTERED, Key};

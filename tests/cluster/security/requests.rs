@@ -167,6 +167,7 @@ pub(super) fn sample(
             let data = message!(
                 offset_commit_request::OffsetCommitRequestTopic,
                 name = name(),
+                topic_id = id,
                 partitions = vec![Default::default()]
             );
             (message!(OffsetCommitRequest, group_id = group(), topics = vec![data]).into(), Group)

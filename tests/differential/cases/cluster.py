@@ -165,6 +165,7 @@ def additions(s: Session) -> None:
         listener = {"name": "CONTROLLER", "host": HOST, "port": reserved.getsockname()[1]}
         voter = own_voter(s) | {"listeners": [listener], "timeout_ms": TIMEOUT_MS}
         s.check("already a voter", **voter)
+        s.check("no wait for the commit", **voter, ack_when_committed=False)
         s.check("no cluster id", **voter | {"cluster_id": None})
         s.check("other cluster", **voter | {"cluster_id": "other"})
         s.check("same id, other directory", **voter | {"voter_directory_id": MISSING.id})
@@ -172,6 +173,13 @@ def additions(s: Session) -> None:
         s.check("no directory", **voter | {"voter_id": 7, "voter_directory_id": NO_UUID})
         s.check("no listeners", **voter | {"voter_id": 7, "listeners": []})
         s.check("unreachable node", **voter | {"voter_id": 7, "voter_directory_id": MISSING.id})
+
+
+@case("UnregisterController")
+def controllers(s: Session) -> None:
+    s.check("the active controller", controller_id=own_voter(s)["voter_id"])
+    s.check("unknown id", controller_id=7)
+    s.check("negative id", controller_id=-1)
 
 
 @case("RemoveRaftVoter")

@@ -22,6 +22,20 @@ def software_names(s: Session) -> None:
     s.check("no version", client_software_name="differential")
 
 
+@case("ApiVersions", since=5)
+def expected_ids(s: Session) -> None:
+    cluster = s.require("DescribeCluster")
+    own = {"cluster_id": cluster["cluster_id"], "node_id": cluster["brokers"][0]["broker_id"]}
+    s.record("own ids", {"error_code": s.call("ApiVersions", **SOFTWARE, **own)["error_code"]})
+    s.check("other cluster", **SOFTWARE, **own | {"cluster_id": "other"})
+    s.check("empty cluster id", **SOFTWARE, **own | {"cluster_id": ""})
+    s.check("other node", **SOFTWARE, **own | {"node_id": 7})
+    s.check("negative node id", **SOFTWARE, **own | {"node_id": -2})
+    s.check("only a cluster id", **SOFTWARE, cluster_id=own["cluster_id"])
+    s.check("only a node id", **SOFTWARE, node_id=own["node_id"])
+    s.check("other node and no software name", **own | {"node_id": 7})
+
+
 @case("ApiVersions", once=True)
 def future_version(s: Session) -> None:
     s.check("version 99", version=99, **SOFTWARE)

@@ -7,6 +7,7 @@ from builders import (
     RANGE,
     await_group,
     commit,
+    delete_topics,
     fetch_offsets,
     join,
     joined,
@@ -14,6 +15,7 @@ from builders import (
     stable,
     subscription,
 )
+from codec import NO_UUID
 from session import MISSING, Session, Topic, case
 
 
@@ -116,6 +118,22 @@ def committed(s: Session) -> None:
         s.check("no groups")
         s.check("two groups", groups=[{"group_id": name, "topics": None} for name in (group, s.name("unknown"))])
         s.check("repeated group", groups=[half["groups"][0] for half in halves])
+
+
+@case("OffsetCommit", since=10)
+def topic_ids(s: Session) -> None:
+    group, topic = s.name("g"), s.topic()
+    s.check("no id", **commit(group, Topic(topic.name, NO_UUID), 1))
+    s.check("fetch without an id", "OffsetFetch", **fetch_offsets(group, Topic(topic.name, NO_UUID)))
+    s.check("by id", **commit(group, topic, 2))
+    s.check("fetch by name", "OffsetFetch", version=9, **fetch_offsets(group, topic))
+    s.require("OffsetCommit", version=9, **commit(group, topic, 3))
+    s.check("committed by name", "OffsetFetch", **fetch_offsets(group, topic))
+    s.require("DeleteTopics", **delete_topics(topic.name))
+    again = s.topic()
+    s.check("id of the deleted topic", **commit(group, topic, 4))
+    s.check("fetch of the deleted topic", "OffsetFetch", **fetch_offsets(group, topic))
+    s.check("fetch of its successor", "OffsetFetch", **fetch_offsets(group, again))
 
 
 @case("OffsetDelete")

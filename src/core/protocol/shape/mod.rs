@@ -21,6 +21,8 @@ mod writer;
 use kafka_protocol::messages::ApiKey;
 use table::{Field, Kind, Message};
 
+use super::Key;
+
 /// The most elements that a message's arrays may have together.
 pub const MAX_ELEMENTS: usize = 1_000_000;
 /// The most tagged fields that a message may have.
@@ -71,7 +73,11 @@ pub enum ShapeError {
 /// # Errors
 /// See [`ShapeError`].
 pub fn check_request(key: ApiKey, version: i16, bytes: &[u8]) -> Result<Walked, ShapeError> {
-    let message = table::REQUESTS.find(key).ok_or(ShapeError::Unknown)?;
+    walk_request(key.into(), version, bytes)
+}
+
+pub(super) fn walk_request(key: Key, version: i16, bytes: &[u8]) -> Result<Walked, ShapeError> {
+    let message = table::REQUESTS.find(key.code()).ok_or(ShapeError::Unknown)?;
     let mut walk = Walk::new(message, version, bytes)?;
     walk.take("header", 8)?;
     // The client id is never in the compact form, so that the header can be read up to it before
@@ -89,7 +95,16 @@ pub fn check_request(key: ApiKey, version: i16, bytes: &[u8]) -> Result<Walked, 
 /// # Errors
 /// See [`ShapeError`].
 pub fn check_response(key: ApiKey, version: i16, bytes: &[u8]) -> Result<Walked, ShapeError> {
-    let message = table::RESPONSES.find(key).ok_or(ShapeError::Unknown)?;
+    walk_response(key.into(), version, bytes)
+}
+
+/// The same for a response of any API.
+///
+/// # Errors
+/// See [`ShapeError`].
+#[doc(hidden)]
+pub fn walk_response(key: Key, version: i16, bytes: &[u8]) -> Result<Walked, ShapeError> {
+    let message = table::RESPONSES.find(key.code()).ok_or(ShapeError::Unknown)?;
     let mut walk = Walk::new(message, version, bytes)?;
     walk.take("header", 4)?;
     if key.response_header_version(version) >= 1 {
@@ -103,7 +118,7 @@ pub fn check_response(key: ApiKey, version: i16, bytes: &[u8]) -> Result<Walked,
 #[doc(hidden)]
 #[must_use]
 pub fn throttle_time_ms(key: ApiKey, version: i16, bytes: &[u8]) -> Option<i32> {
-    let message = table::RESPONSES.find(key)?;
+    let message = table::RESPONSES.find(key as i16)?;
     let mut walk = Walk::new(message, version, bytes).ok()?;
     walk.take("header", 4).ok()?;
     if key.response_header_version(version) >= 1 {

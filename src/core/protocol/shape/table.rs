@@ -1,8 +1,8 @@
 //! The shapes of all messages that the codec knows, parsed once from two short texts.
 //!
-//! `requests.txt` and `responses.txt` state facts of Kafka's message definitions. A line that
-//! starts with a number opens a message: its API key, name, versions, and from which version on it
-//! is flexible (KIP-482). The fields follow in their order on the wire, each as
+//! `requests.txt` and `responses.txt` are written by `scripts/generate_protocol.py`. A line that
+//! starts with a number opens a message: its API key, name, versions and first flexible version
+//! (KIP-482). The fields follow in their order on the wire, each as
 //!
 //! ```text
 //! Name:[]type?2+@4-7#1     [] array · ? nullable (from a version on) · @ versions · # tag
@@ -14,7 +14,6 @@
 use std::{iter::Peekable, mem::size_of, str::FromStr, sync::LazyLock};
 
 use bytes::Bytes;
-use kafka_protocol::messages::ApiKey;
 
 /// The shapes of one direction's messages; found by API key.
 pub(super) struct Table(Vec<Option<Message>>);
@@ -97,8 +96,8 @@ const WRONG: &str = "the table of shapes is written as its module says";
 
 impl Table {
     /// The shape of `key`'s message.
-    pub(super) fn find(&self, key: ApiKey) -> Option<&Message> {
-        self.0.get(usize::try_from(key as i16).ok()?)?.as_ref()
+    pub(super) fn find(&self, key: i16) -> Option<&Message> {
+        self.0.get(usize::try_from(key).ok()?)?.as_ref()
     }
 
     fn parse(text: &'static str) -> Self {

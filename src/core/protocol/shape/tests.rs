@@ -1,6 +1,8 @@
+mod kafka_tool;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::{
-    messages::{ApiKey, RequestHeader, RequestKind, ResponseHeader, ResponseKind},
+    messages::{ApiKey, RequestHeader, ResponseHeader},
     protocol::Decodable,
 };
 use proptest::prelude::*;
@@ -13,23 +15,19 @@ use super::{
     },
     *,
 };
+use crate::protocol::api::{self, RequestBody, ResponseBody};
 
-fn check(
-    direction: Direction,
-    key: ApiKey,
-    version: i16,
-    bytes: &[u8],
-) -> Result<Walked, ShapeError> {
+fn check(direction: Direction, key: Key, version: i16, bytes: &[u8]) -> Result<Walked, ShapeError> {
     match direction {
-        Request => check_request(key, version, bytes),
-        Response => check_response(key, version, bytes),
+        Request => walk_request(key, version, bytes),
+        Response => walk_response(key, version, bytes),
     }
 }
 
 /// Decodes with the codec; returns the message encoded anew and how many bytes were left.
 fn codec(
     direction: Direction,
-    key: ApiKey,
+    key: Key,
     version: i16,
     bytes: &[u8],
 ) -> anyhow::Result<(BytesMut, usize)> {
@@ -38,12 +36,12 @@ fn codec(
     match direction {
         Request => {
             RequestHeader::decode(&mut bytes, key.request_header_version(version))?;
-            let body = RequestKind::decode(key, &mut bytes, version)?;
+            let body = RequestBody::decode(key, &mut bytes, version)?;
             body.encode(&mut out, version)?;
         }
         Response => {
             ResponseHeader::decode(&mut bytes, key.response_header_version(version))?;
-            let body = ResponseKind::decode(key, &mut bytes, version)?;
+            let body = ResponseBody::decode(key, &mut bytes, version)?;
             body.encode(&mut out, version)?;
         }
     }
@@ -52,20 +50,19 @@ fn codec(
 
 #[test]
 fn the_table_covers_what_a_node_serves_and_the_codec_announces() {
-    for api in crate::protocol::api::APIS {
-        for version in api.min..=api.max {
-            assert!(shape(Request, api.key).versions.contains(version), "{api:?}");
-            assert!(shape(Response, api.key).versions.contains(version), "{api:?}");
+    for (key, min, max) in api::served() {
+        for version in min..=max {
+            assert!(shape(Request, key).versions.contains(version), "{key:?} {version}");
+            assert!(shape(Response, key).versions.contains(version), "{key:?} {version}");
         }
     }
-    // The codec announces these but does not decode them.
-    let undecodable =
-        [(ApiKey::OffsetCommit, 10), (ApiKey::OffsetFetch, 10), (ApiKey::InitProducerId, 6)];
-    for key in ApiKey::iter() {
-        let versions = key.valid_versions();
+    for api in ApiKey::iter() {
+        let (key, versions) = (api.into(), api.valid_versions());
         for version in versions.min..=versions.max {
-            let covered = shape(Request, key).versions.contains(version);
-            assert_eq!(covered, !undecodable.contains(&(key, version)), "{key:?} {version}");
+            // The crate announces this version but does not decode it.
+            let is_decodable = (api, version) != (ApiKey::InitProducerId, 6);
+            let is_covered = shape(Request, key).versions.contains(version);
+            assert_eq!(is_covered, is_decodable, "{key:?} {version}");
             assert!(shape(Response, key).versions.contains(version), "{key:?} {version}");
         }
     }
@@ -102,8 +99,9 @@ fn no_element_of_an_array_is_empty_on_the_wire() {
 #[test]
 fn a_million_element_message_is_estimated_near_its_size() {
     use kafka_protocol::messages::{fetch_request, metadata_request, produce_request};
-    let element = |direction, key, name| {
-        let field = shape(direction, key).fields.iter().find(|field| field.name == name).unwrap();
+    let element = |direction, key: ApiKey, name| {
+        let field =
+            shape(direction, key.into()).fields.iter().find(|field| field.name == name).unwrap();
         let Kind::Array { element_memory_bytes, .. } = field.kind else { panic!("{name}") };
         element_memory_bytes
     };
@@ -152,7 +150,7 @@ fn more_than_a_million_elements_are_refused() {
 #[test]
 fn more_than_ten_thousand_tagged_fields_are_refused() {
     for (count, refused) in [(MAX_TAGGED_FIELDS, false), (MAX_TAGGED_FIELDS + 1, true)] {
-        let mut writer = Writer::of_header(Request, ApiKey::ListPartitionReassignments, 0);
+        let mut writer = Writer::of_header(Request, ApiKey::ListPartitionReassignments.into(), 0);
         writer.out.pop();
         writer.uvarint(count);
         for tag in 0..count {

@@ -6,10 +6,12 @@
 use std::ptr;
 
 use bytes::BufMut;
-use kafka_protocol::messages::ApiKey;
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 
-use super::table::{Field, Kind, Message, REQUESTS, RESPONSES, Table};
+use super::{
+    Key,
+    table::{Field, Kind, Message, REQUESTS, RESPONSES, Table},
+};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Direction {
@@ -20,17 +22,17 @@ pub(super) enum Direction {
 use Direction::{Request, Response};
 
 /// Every message that the codec knows, in every version.
-pub(super) fn all_messages() -> impl Iterator<Item = (Direction, ApiKey, i16)> {
-    ApiKey::iter().flat_map(|key| {
+pub(super) fn all_messages() -> impl Iterator<Item = (Direction, Key, i16)> {
+    (0..128).filter_map(Key::from_code).flat_map(|key| {
         [Request, Response].into_iter().flat_map(move |direction| {
             shape(direction, key).versions.iter().map(move |version| (direction, key, version))
         })
     })
 }
 
-pub(super) fn shape(direction: Direction, key: ApiKey) -> &'static Message {
+pub(super) fn shape(direction: Direction, key: Key) -> &'static Message {
     let table: &'static Table = if direction == Request { &REQUESTS } else { &RESPONSES };
-    table.find(key).unwrap()
+    table.find(key.code()).unwrap()
 }
 
 /// How long what is written becomes.
@@ -51,14 +53,14 @@ pub(super) struct Writer {
 }
 
 /// A random message.
-pub(super) fn write(direction: Direction, key: ApiKey, version: i16, seed: u64) -> Vec<u8> {
+pub(super) fn write(direction: Direction, key: Key, version: i16, seed: u64) -> Vec<u8> {
     Writer::new(direction, key, version, seed, Lengths::Random).message(direction, key)
 }
 
 /// A message whose `array` has `count` elements that take the least bytes, or a few more for an
 /// unknown tagged field in each.
 pub(super) fn write_dense(
-    (direction, key, version): (Direction, ApiKey, i16),
+    (direction, key, version): (Direction, Key, i16),
     array: &'static Kind,
     count: usize,
     tagged: bool,
@@ -68,7 +70,7 @@ pub(super) fn write_dense(
 }
 
 /// All arrays that a message has in this version, at any depth.
-pub(super) fn arrays(direction: Direction, key: ApiKey, version: i16) -> Vec<&'static Kind> {
+pub(super) fn arrays(direction: Direction, key: Key, version: i16) -> Vec<&'static Kind> {
     fn collect(kind: &'static Kind, version: i16, found: &mut Vec<&'static Kind>) {
         match kind {
             Kind::Array { element, .. } => {
@@ -114,7 +116,7 @@ pub(super) fn overwrite(bytes: &mut Vec<u8>, at: usize, with: &[u8]) {
 }
 
 impl Writer {
-    fn new(direction: Direction, key: ApiKey, version: i16, seed: u64, lengths: Lengths) -> Self {
+    fn new(direction: Direction, key: Key, version: i16, seed: u64, lengths: Lengths) -> Self {
         Self {
             rng: SmallRng::seed_from_u64(seed),
             out: Vec::new(),
@@ -125,22 +127,22 @@ impl Writer {
     }
 
     /// The header alone.
-    pub(super) fn of_header(direction: Direction, key: ApiKey, version: i16) -> Self {
+    pub(super) fn of_header(direction: Direction, key: Key, version: i16) -> Self {
         let mut writer = Self::new(direction, key, version, 0, Lengths::Random);
         writer.header(direction, key);
         writer
     }
 
-    fn message(mut self, direction: Direction, key: ApiKey) -> Vec<u8> {
+    fn message(mut self, direction: Direction, key: Key) -> Vec<u8> {
         self.header(direction, key);
         self.fields(&shape(direction, key).fields);
         self.out
     }
 
-    fn header(&mut self, direction: Direction, key: ApiKey) {
+    fn header(&mut self, direction: Direction, key: Key) {
         let tags = match direction {
             Request => {
-                self.out.put_i16(key as i16);
+                self.out.put_i16(key.code());
                 self.out.put_i16(self.version);
                 self.out.put_i32(7);
                 self.out.put_i16(2);
