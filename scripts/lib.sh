@@ -7,7 +7,11 @@
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 CACHE=${OTTLA_CACHE:-$HOME/.cache/ottla}
 KAFKA_VERSION=4.4.0
+SPRING_KAFKA_VERSION=4.2.0
 ROCKSDB_LIB=librocksdb.a
+# A JVM that is tuned for a short run.
+# shellcheck disable=SC2034 # used by the scripts that source this file
+QUICK_JAVA=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC)
 mkdir -p "$CACHE"
 
 # The scripts start their own clusters, so the user's connection settings must not apply.
@@ -215,37 +219,48 @@ need_oidc_provider() {
     npm install --silent --no-audit --no-fund --prefix "$prefix" "oidc-provider@$version"
 }
 
-# Kafka's jars; KAFKA_LIB is where they lie. OTTLA_KAFKA_LIB names ones that are there already.
+# maven_fetch DIRECTORY GROUP:ARTIFACT:VERSION…: copies jars and their dependencies into a directory,
+# unless it has the first one. Call it once per directory, so that Maven picks one version of each jar.
+maven_fetch() {
+  local dir=$1 coordinates group artifact version pom part
+  shift
+  IFS=: read -r group artifact version <<<"$1"
+  if [ -n "$(find "$dir" -name "$artifact-$version.jar" 2>/dev/null)" ]; then return; fi
+  have mvn || return 1
+  pom=$(mktemp -d)
+  # A directory for this run, because another run may be fetching the same jars.
+  part=$(mktemp -d "$dir.XXXXXX")
+  {
+    echo '<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>'
+    echo '<groupId>ottla</groupId><artifactId>interop</artifactId><version>1</version><dependencies>'
+    for coordinates in "$@"; do
+      IFS=: read -r group artifact version <<<"$coordinates"
+      echo "<dependency><groupId>$group</groupId><artifactId>$artifact</artifactId>"
+      echo "<version>$version</version></dependency>"
+    done
+    echo '</dependencies></project>'
+  } >"$pom/pom.xml"
+  mvn -q -f "$pom/pom.xml" dependency:copy-dependencies -DoutputDirectory="$part" ||
+    { rm -rf "$pom" "$part"; return 1; }
+  rm -rf "$pom" "$dir"
+  mv -T "$part" "$dir" || rm -rf "$part"
+}
+
+# Fetches Kafka's broker, clients, tools and Connect into KAFKA_LIB. OTTLA_KAFKA_LIB names existing jars.
 need_kafka_jars() {
   KAFKA_LIB=${OTTLA_KAFKA_LIB:-$CACHE/kafka-$KAFKA_VERSION}
   export KAFKA_LIB
-  have_java || return 1
-  if [ -n "$(find "$KAFKA_LIB" -name "kafka-clients-$KAFKA_VERSION.jar" 2>/dev/null)" ]; then
-    return
-  fi
-  have mvn || return 1
-  local pom part
-  pom=$(mktemp -d)
-  # Of this run alone, since another may be fetching the same.
-  part=$(mktemp -d "$KAFKA_LIB.XXXXXX")
-  cat >"$pom/pom.xml" <<POM
-<project xmlns="http://maven.apache.org/POM/4.0.0">
-  <modelVersion>4.0.0</modelVersion>
-  <groupId>ottla</groupId><artifactId>interop</artifactId><version>1</version>
-  <dependencies>
-    <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId>
-      <version>$KAFKA_VERSION</version></dependency>
-    <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-tools</artifactId>
-      <version>$KAFKA_VERSION</version></dependency>
-    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-nop</artifactId>
-      <version>1.7.36</version></dependency>
-  </dependencies>
-</project>
-POM
-  mvn -q -f "$pom/pom.xml" dependency:copy-dependencies -DoutputDirectory="$part" ||
-    { rm -rf "$pom" "$part"; return 1; }
-  rm -rf "$pom" "$KAFKA_LIB"
-  mv -T "$part" "$KAFKA_LIB" || rm -rf "$part"
+  have_java && maven_fetch "$KAFKA_LIB" \
+    org.apache.kafka:{kafka-clients,kafka_2.13,kafka-tools}:"$KAFKA_VERSION" org.slf4j:slf4j-nop:1.7.36
+}
+
+# Adds Kafka Streams and Spring Kafka, and sets JAVA_LIBS to a class path with all jars. Kafka's come
+# first, so that both frameworks use its client.
+need_java_frameworks() {
+  local streams=$CACHE/kafka-streams-$KAFKA_VERSION spring=$CACHE/spring-kafka-$SPRING_KAFKA_VERSION
+  need_kafka_jars && maven_fetch "$streams" "org.apache.kafka:kafka-streams:$KAFKA_VERSION" &&
+    maven_fetch "$spring" "org.springframework.kafka:spring-kafka:$SPRING_KAFKA_VERSION" || return 1
+  export JAVA_LIBS="$KAFKA_LIB/*:$streams/*:$spring/*"
 }
 
 # start_node BINARY DIRECTORY [NODES]: starts `ottla dev` on free ports and waits until it serves.
@@ -273,6 +288,13 @@ start_node() {
   done
   BOOTSTRAP=$(sed -n 's/^ready: bootstrap servers //p' "$dir.out" | head -n 1)
   export BOOTSTRAP
+}
+
+# node_pids NODES: the process ids of the nodes that start_node started, in the order of the node ids.
+node_pids() {
+  local node
+  if [ "$1" = 1 ]; then echo "$NODE_PID" && return; fi
+  for node in $(seq "$1"); do pgrep -P "$NODE_PID" -f "/node-$node\.toml"; done | paste -sd ' '
 }
 
 # Ends the node that start_node started.
