@@ -1,10 +1,11 @@
-"""Runs named checks one after the other, and tells all that failed instead of only the first."""
+"""Runs named checks and reports every failure, not only the first."""
 
 import os
 import sys
 import time
 import traceback
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 BOOTSTRAP = os.environ.get("BOOTSTRAP", "127.0.0.1:9092")
 REPLICAS = int(os.environ.get("REPLICATION_FACTOR", "1"))
@@ -67,14 +68,9 @@ def chosen(checks):
     return [one for one in checks if pattern in one.__name__]
 
 
-def run(driver, checks):
-    """Runs functions of no argument as checks, named by their first line of documentation."""
-    results = []
-    for check in chosen(checks):
-        error = None
-        try:
-            check()
-        except Exception as caught:  # A driver tells of every failure, whatever its kind.
-            error = caught
-        results.append(outcome(driver, check.__doc__, error))
+def run(driver, checks, concurrency=1):
+    """Runs functions without arguments as checks. A check's docstring is its name."""
+    with ThreadPoolExecutor(concurrency) as pool:
+        running = [(check, pool.submit(check)) for check in chosen(checks)]
+        results = [outcome(driver, check.__doc__, future.exception()) for check, future in running]
     report(driver, results)

@@ -8,6 +8,7 @@ from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, Records
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 from aiokafka.coordinator.assignors.sticky.sticky_assignor import StickyPartitionAssignor
+from aiokafka.errors import ProducerFenced
 from aiokafka.structs import OffsetAndMetadata
 
 from checks import (
@@ -36,8 +37,8 @@ class Session:
         return client
 
     async def create(self, partitions=1, **config):
-        """Makes a topic of its own."""
-        name = unique("aiokafka")
+        """Creates a topic. It has no retention, because `produce` uses old timestamps."""
+        name, config = unique("aiokafka"), {"retention.ms": "-1", **config}
         await self.admin.create_topics([NewTopic(name, partitions, REPLICAS, topic_configs=config)])
         return name
 
@@ -65,6 +66,17 @@ class Session:
         if topics:
             client.subscribe(topics, listener=listener)
         return await self.start(client)
+
+    async def transactional_producer(self, transactional_id: str) -> AIOKafkaProducer:
+        """An initialized producer."""
+        return await self.start(
+            AIOKafkaProducer(bootstrap_servers=BOOTSTRAP, transactional_id=transactional_id))
+
+    async def first_values(self, topic: str, count: int, isolation: str) -> list[bytes]:
+        """The first values that a consumer with this isolation level reads from partition 0."""
+        client = await self.consumer(isolation_level=isolation)
+        client.assign([TopicPartition(topic, 0)])
+        return [message.value for message in await self.read(client, count)]
 
     async def read(self, client, count):
         """Reads until so many messages came."""
@@ -242,12 +254,49 @@ async def groups(session):
     await session.admin.find_coordinator(group)
 
 
+async def transactions(session: Session) -> None:
+    """commits and aborts records and offsets in transactions"""
+    topic, group = await session.create(), unique("aiokafka-transactions")
+    partition = TopicPartition(topic, 0)
+    producer = await session.transactional_producer(unique("aiokafka"))
+    for value, offset in [(b"first", 1), (b"aborted", 2), (b"last", None)]:
+        await producer.begin_transaction()
+        await producer.send_and_wait(topic, value)
+        if offset:
+            await producer.send_offsets_to_transaction({partition: offset}, group)
+        await (producer.abort_transaction() if value == b"aborted" else producer.commit_transaction())
+    expect(await session.first_values(topic, 2, "read_committed"), [b"first", b"last"], "committed")
+    found = await session.first_values(topic, 3, "read_uncommitted")
+    expect(found, [b"first", b"aborted", b"last"], "uncommitted")
+    # The last transaction started only after the markers of the first two were written.
+    offsets = await session.admin.list_consumer_group_offsets(group)
+    expect(offsets[partition].offset, 1, "offset")
+
+
+async def fencing(session: Session) -> None:
+    """fences the previous producer of a transactional id"""
+    topic, transactional_id = await session.create(), unique("aiokafka")
+    zombie = await session.transactional_producer(transactional_id)
+    await zombie.begin_transaction()
+    await zombie.send_and_wait(topic, b"zombie")
+    successor = await session.transactional_producer(transactional_id)
+    async with successor.transaction():
+        await successor.send_and_wait(topic, b"successor")
+        try:
+            await zombie.commit_transaction()
+        except ProducerFenced:
+            pass
+        else:
+            expect(None, ProducerFenced, "error")
+    expect(await session.first_values(topic, 1, "read_committed"), [b"successor"], "committed")
+
+
 async def main():
     """Runs every check with clients of its own."""
     results = []
     for check in chosen([
         every_codec, idempotent, every_acks, range_rebalance, sticky_rebalance, static_membership,
-        offsets_with_metadata, seek_by_timestamp, admin, groups,
+        offsets_with_metadata, seek_by_timestamp, admin, groups, transactions, fencing,
     ]):
         error = None
         try:

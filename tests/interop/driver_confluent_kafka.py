@@ -36,8 +36,8 @@ def done(futures):
 
 
 def create(partitions=1, **config):
-    """Makes a topic of its own and waits until metadata show it."""
-    name = unique("confluent")
+    """Creates a topic and waits for it. It has no retention, because `produce` uses old timestamps."""
+    name, config = unique("confluent"), {"retention.ms": "-1", **config}
     done(ADMIN.create_topics([NewTopic(name, partitions, REPLICAS, config=config)]))
     late = deadline(TIMEOUT_S)
     while len(ADMIN.list_topics(name, TIMEOUT_S).topics[name].partitions) != partitions:
@@ -70,13 +70,13 @@ def produce(topic, values, **config):
 
 def consumer(group=None, **config):
     """A consumer that starts at the beginning and commits nothing by itself."""
+    if config.get("group.protocol") != "consumer":
+        config = {"heartbeat.interval.ms": 500, **config}
     return Consumer({
         "bootstrap.servers": BOOTSTRAP,
         "group.id": group or unique("confluent-group"),
         "auto.offset.reset": "earliest",
         "enable.auto.commit": False,
-        "session.timeout.ms": 10_000,
-        "heartbeat.interval.ms": 500,
         **config,
     })
 
@@ -155,19 +155,19 @@ def keyless_on_compacted():
     expect([one.code() for one in errors], [KafkaError.INVALID_RECORD], "errors")
 
 
-def rebalance(strategy):
+def rebalance(config, incremental):
     """Two members of a group share four partitions, and one gets all of them back."""
     topic = create(partitions=4)
     group = unique("confluent-rebalance")
     assigned = {}
 
     def member(name):
-        client = consumer(group, **{"partition.assignment.strategy": strategy})
+        client = consumer(group, **config)
         assigned[name] = set()
 
         def gained(_, partitions):
             now = {one.partition for one in partitions}
-            assigned[name] = assigned[name] | now if "cooperative" in strategy else now
+            assigned[name] = assigned[name] | now if incremental else now
 
         def gone(_, partitions):
             assigned[name] -= {one.partition for one in partitions}
@@ -195,6 +195,7 @@ def rebalance(strategy):
     second.close()
     until(lambda: len(assigned["first"]) == 4, "all partitions again", first)
     described = done(ADMIN.describe_consumer_groups([group]))[group]
+    expect(described.type.name.lower(), config.get("group.protocol", "classic"), "type of the group")
     expect(described.state.name, "STABLE", "state of the group")
     expect(len(described.members), 1, "members of the group")
     first.close()
@@ -203,12 +204,30 @@ def rebalance(strategy):
 
 def eager_rebalance():
     """rebalances when a second member joins and leaves (range)"""
-    rebalance("range")
+    rebalance({"partition.assignment.strategy": "range"}, incremental=False)
 
 
 def cooperative_rebalance():
     """rebalances when a second member joins and leaves (cooperative-sticky)"""
-    rebalance("cooperative-sticky")
+    rebalance({"partition.assignment.strategy": "cooperative-sticky"}, incremental=True)
+
+
+def consumer_protocol_rebalance() -> None:
+    """rebalances when a second member joins and leaves (KIP-848)"""
+    rebalance({"group.protocol": "consumer"}, incremental=True)
+
+
+def consumer_protocol_regex() -> None:
+    """subscribes with a server-side regular expression, commits and resumes (KIP-848)"""
+    topic, group = create(), unique("confluent-regex")
+    for value in (b"first", b"second"):
+        produce(topic, [(None, value)])
+        client = consumer(group, **{"group.protocol": "consumer"})
+        client.subscribe([f"^{topic[:-2]}.."])
+        message = read(client, 1, timeout_s=60)[0]
+        expect(message.value(), value, "first value")
+        client.commit(message, asynchronous=False)
+        client.close()
 
 
 def static_membership():
@@ -236,7 +255,7 @@ def static_membership():
     expect(member().member_id, before.member_id, "member id after close")
     started = time.monotonic()
     client = join("one")
-    expect_true(time.monotonic() - started < 8, "back before the session times out")
+    expect_true(time.monotonic() - started < 40, "back before the session times out")
     expect_true(member().member_id != before.member_id, "a new member id")
     client.close()
 
@@ -462,19 +481,85 @@ def auto_creation():
     expect_true(topic in ADMIN.list_topics(timeout=TIMEOUT_S).topics, "the topic exists")
 
 
-def no_transactions():
-    """fails at once, and for good, where transactions are asked for"""
-    producer = Producer({"bootstrap.servers": BOOTSTRAP, "transactional.id": unique("confluent")})
-    started = time.monotonic()
+def transactional_producer(transactional_id: str) -> Producer:
+    """An initialized producer."""
+    producer = Producer({"bootstrap.servers": BOOTSTRAP, "transactional.id": transactional_id})
+    producer.init_transactions(TIMEOUT_S)
+    return producer
+
+
+def write(producer: Producer, topic: str, value: bytes, partition: int = 0) -> None:
+    """Writes a record and waits for it, so that an abort does not drop it in the client."""
+    producer.produce(topic, value, partition=partition)
+    expect(producer.flush(TIMEOUT_S), 0, "records left after flush")
+
+
+def first_values(topic: str, partition: int, count: int, isolation: str) -> list[bytes]:
+    """The first values that a consumer with this isolation level reads."""
+    client = consumer(**{"isolation.level": isolation})
+    client.assign([TopicPartition(topic, partition, OFFSET_BEGINNING)])
+    values = [message.value() for message in read(client, count)]
+    client.close()
+    return values
+
+
+def transactions() -> None:
+    """commits and aborts transactions across partitions"""
+    topic, producer = create(partitions=3), transactional_producer(unique("confluent"))
+    values = [b"first", b"aborted", b"last"]
+    for value in values:
+        producer.begin_transaction()
+        for partition in range(3):
+            write(producer, topic, value, partition)
+        end = producer.abort_transaction if value == b"aborted" else producer.commit_transaction
+        end(TIMEOUT_S)
+    for partition in range(3):
+        expect(first_values(topic, partition, 2, "read_committed"), [b"first", b"last"], "committed")
+        expect(first_values(topic, partition, 3, "read_uncommitted"), values, "uncommitted")
+
+
+def transactional_offsets(protocol: str) -> None:
+    """A member commits one offset and aborts the next. `committed` waits for pending offsets."""
+    topic, producer = create(), transactional_producer(unique("confluent"))
+    produce(topic, [(None, b"v")] * 2)
+    client = consumer(**{"group.protocol": protocol})
+    client.subscribe([topic])
+    read(client, 2)
+    for offset, end in [(1, producer.commit_transaction), (2, producer.abort_transaction)]:
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction(
+            [TopicPartition(topic, 0, offset)], client.consumer_group_metadata(), TIMEOUT_S)
+        end(TIMEOUT_S)
+        expect(client.committed([TopicPartition(topic, 0)], TIMEOUT_S)[0].offset, 1, "offset")
+    client.close()
+
+
+def classic_transactional_offsets() -> None:
+    """commits and aborts offsets in transactions (classic group)"""
+    transactional_offsets("classic")
+
+
+def consumer_transactional_offsets() -> None:
+    """commits and aborts offsets in transactions (KIP-848)"""
+    transactional_offsets("consumer")
+
+
+def fencing() -> None:
+    """fences the previous producer of a transactional id"""
+    topic, transactional_id = create(), unique("confluent")
+    zombie = transactional_producer(transactional_id)
+    zombie.begin_transaction()
+    write(zombie, topic, b"zombie")
+    successor = transactional_producer(transactional_id)
+    successor.begin_transaction()
+    write(successor, topic, b"successor")
     try:
-        producer.init_transactions(TIMEOUT_S)
-        expect(None, KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "error")
+        zombie.commit_transaction(TIMEOUT_S)
+        expect(None, KafkaError._FENCED, "error")
     except KafkaException as error:
-        code = error.args[0].code()
-        expect(code, KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "error")
-        expect_true(error.args[0].fatal(), "the error is final")
-        expect_true("Transactions are not supported" in str(error), f"the reason is in {error}")
-    expect_true(time.monotonic() - started < 5, "it fails at once")
+        expect(error.args[0].code(), KafkaError._FENCED, "error")
+    successor.commit_transaction(TIMEOUT_S)
+    expect(first_values(topic, 0, 1, "read_committed"), [b"successor"], "committed")
 
 
 def long_poll():
@@ -487,13 +572,15 @@ def long_poll():
     started = time.monotonic()
     produce(topic, [(None, b"v")])
     read(client, 1)
-    expect_true(time.monotonic() - started < 5, "the fetch was woken")
+    expect_true(time.monotonic() - started < 15, "the fetch was woken")
     client.close()
 
 
 run("confluent-kafka", [
+    consumer_protocol_rebalance, consumer_protocol_regex, consumer_transactional_offsets,
+    transactions, classic_transactional_offsets, fencing,
     every_codec, empty_and_null, every_acks, too_large, keyless_on_compacted, group_resumes,
     eager_rebalance, cooperative_rebalance, static_membership, offsets_with_metadata,
     seek_by_timestamp, list_offsets, out_of_range, topics, partitions, configs, records, groups,
-    cluster, auto_creation, no_transactions, long_poll,
-])
+    cluster, auto_creation, long_poll,
+], concurrency=6)

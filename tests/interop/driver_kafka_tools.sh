@@ -1,25 +1,50 @@
 #!/usr/bin/env bash
-# Kafka's own command-line tools, from the jars in KAFKA_LIB, against the cluster at BOOTSTRAP. With
-# DATA_DIR, the directory of an `ottla dev`, also what DumpLogSegments makes of its files.
+# Kafka's command-line tools against the cluster at BOOTSTRAP. With DATA_DIR, the directory of an
+# `ottla dev`, DumpLogSegments also reads its files. Started by `run`, which sets CLASSPATH.
 set -euo pipefail
 
 bootstrap=${BOOTSTRAP:-127.0.0.1:9092}
 replicas=${REPLICATION_FACTOR:-1}
-lib=${KAFKA_LIB:?set KAFKA_LIB to a directory with the jars of kafka_2.13 and kafka-tools}
 client=kafka-tools
+# shellcheck source=scripts/lib.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../../scripts/lib.sh"
 # shellcheck source=tests/interop/checks.sh
 . "$(dirname "${BASH_SOURCE[0]}")/checks.sh"
 topic="tools-$$-$RANDOM"
 group="$topic-group"
 compacted="$topic-compacted"
 
+mkfifo "$work/request" "$work/status"
+"${QUICK_JAVA[@]}" ToolServer "$work" &
+server=$!
+trap 'kill "$server" 2>/dev/null || true; rm -rf "$work"' EXIT
+
+# tool CLASS ARGUMENT…: runs a tool in the shared JVM. When it returns, every broker has its changes.
 tool() {
-  local class=org.apache.kafka.tools.$1
-  shift
-  timeout 90 java -XX:TieredStopAtLevel=1 -Xshare:auto -cp "$lib/*" "$class" "$@"
+  local status
+  if ! { kill -0 "$server" && printf '%s\0' "$@" | timeout 60 tee "$work/request" >/dev/null &&
+    status=$(timeout 120 cat "$work/status"); }; then
+    echo "ToolServer did not run: $*" >&2
+    exit 1
+  fi
+  cat "$work/stderr" >&2
+  cat "$work/stdout"
+  return "$status"
 }
 
-# A JVM takes longer to start than a change takes to reach every node, so nothing here waits for one.
+# For the tools that print their totals when the JVM exits.
+tool_in_own_jvm() {
+  timeout 120 "${QUICK_JAVA[@]}" "org.apache.kafka.tools.$1" "${@:2}"
+}
+
+# shows TEXT COMMAND…: repeats a command until it prints the text, which is then in $work/has.
+shows() {
+  local deadline=$((SECONDS + 60))
+  until "${@:2}" | has "$1" >"$work/shows"; do
+    if [ "$SECONDS" -ge "$deadline" ]; then cat "$work/shows" && return 1; fi
+    sleep 0.1
+  done
+}
 
 topics() {
   tool TopicCommand --bootstrap-server "$bootstrap" "$@"
@@ -46,14 +71,14 @@ grow_topic() {
 }
 
 produce() {
-  tool VerifiableProducer --bootstrap-server "$bootstrap" --topic "$topic" --max-messages 5000 \
+  tool_in_own_jvm VerifiableProducer --bootstrap-server "$bootstrap" --topic "$topic" --max-messages 5000 \
     --acks -1 >"$work/produced"
   grep -c '"name":"producer_send_success"' "$work/produced" | has '^5000$'
   has '"acked":5000' <"$work/produced"
 }
 
 consume() {
-  tool VerifiableConsumer --bootstrap-server "$bootstrap" --topic "$topic" --group-id "$group" \
+  tool_in_own_jvm VerifiableConsumer --bootstrap-server "$bootstrap" --topic "$topic" --group-id "$group" \
     --max-messages 5000 --reset-policy earliest >"$work/consumed"
   has '"name":"offsets_committed"' <"$work/consumed"
   has '"name":"shutdown_complete"' <"$work/consumed"
@@ -98,9 +123,11 @@ topic_configs() {
 
 broker_configs() {
   local entity=(--entity-type brokers --entity-default)
-  configs "${entity[@]}" --alter --add-config log.cleaner.backoff.ms=20000
-  configs "${entity[@]}" --describe | has 'log.cleaner.backoff.ms=20000'
-  configs "${entity[@]}" --alter --delete-config log.cleaner.backoff.ms
+  configs "${entity[@]}" --alter --add-config log.cleaner.backoff.ms=1000
+  configs "${entity[@]}" --describe | has 'log.cleaner.backoff.ms=1000'
+  # `compact` relies on this and deletes it. The cleaner first finishes its current, longer pause.
+  configs "${entity[@]}" --alter --add-config log.cleaner.backoff.ms=100
+  if [ -z "${DATA_DIR:-}" ]; then configs "${entity[@]}" --alter --delete-config log.cleaner.backoff.ms; fi
 }
 
 versions() {
@@ -122,13 +149,13 @@ quorum_members() {
   read -r node directory < <(awk '$NF == "Follower" { print $1, $2; exit }' "$work/quorum")
   local remove=(remove-controller --controller-id "$node" --controller-directory-id "$directory")
   "${quorum[@]}" "${remove[@]}"
-  "${quorum[@]}" describe --replication | has "^$node.*Observer"
+  shows "^$node.*Observer" "${quorum[@]}" describe --replication
   if "${quorum[@]}" "${remove[@]}"; then return 1; fi
   printf '%s\n' process.roles=controller "node.id=$node" "log.dirs=$DATA_DIR/node-$node" \
     controller.listener.names=CONTROLLER listeners=CONTROLLER://127.0.0.1:9192 >"$work/controller"
   tool MetadataQuorumCommand --bootstrap-server "$bootstrap" --command-config "$work/controller" \
     add-controller | has "Added controller $node"
-  "${quorum[@]}" describe --replication | has "^$node.*Follower"
+  shows "^$node.*Follower" "${quorum[@]}" describe --replication
 }
 
 # The tool asks the level of metadata.version for Kafka's name of it, and changes one for real.
@@ -138,6 +165,8 @@ features() {
   "${feature[@]}" describe >"$work/features"
   has 'Feature: metadata.version.*FinalizedVersionLevel: 4.3-IV0' <"$work/features"
   has 'Feature: ottla.metadata.version' <"$work/features"
+  has 'Feature: transaction.version.*FinalizedVersionLevel: 2' <"$work/features"
+  has 'Feature: group.version.*FinalizedVersionLevel: 1' <"$work/features"
   "${feature[@]}" downgrade --feature "$elr=0" --dry-run
   "${feature[@]}" downgrade --feature "$elr=0"
   "${feature[@]}" describe | has "Feature: $elr.*FinalizedVersionLevel: 0"
@@ -217,12 +246,9 @@ throttled_move() {
   topics --describe --topic "$moved" | has "Replicas: $from"
   "${reassign[@]}" --reassignment-json-file "$plan" --execute --throttle 50000000 |
     has "Successfully started partition reassignment for $moved-0"
-  for _ in 1 2 3 4 5; do
-    "${reassign[@]}" --reassignment-json-file "$plan" --verify >"$work/verified"
-    if grep -q 'is completed' "$work/verified"; then break; fi
-  done
-  has "Reassignment of partition $moved-0 is completed" <"$work/verified"
-  has 'Clearing broker-level throttles' <"$work/verified"
+  shows "Reassignment of partition $moved-0 is completed" "${reassign[@]}" --reassignment-json-file "$plan" \
+    --verify --preserve-throttles
+  "${reassign[@]}" --reassignment-json-file "$plan" --verify | has 'Clearing broker-level throttles'
   topics --describe --topic "$moved" | has "Replicas: $to"
   configs --entity-type brokers --entity-name "$to" --describe >"$work/left"
   configs --entity-type topics --entity-name "$moved" --describe >>"$work/left"
@@ -255,8 +281,8 @@ print(json.dumps({"version": 1, "partitions": [one]}))
 PLAN
   "${reassign[@]}" --reassignment-json-file "$plan" --execute |
     has "Successfully started moving log directory"
-  "${reassign[@]}" --reassignment-json-file "$plan" --verify >"$work/verified"
-  has "Reassignment of replica $topic-0-$broker completed successfully" <"$work/verified"
+  shows "Reassignment of replica $topic-0-$broker completed successfully" \
+    "${reassign[@]}" --reassignment-json-file "$plan" --verify
   sed -i 's|"log_dirs": \["[^"]*"|"log_dirs": ["/nowhere"|' "$plan"
   if "${reassign[@]}" --reassignment-json-file "$plan" --execute >"$work/refused" 2>&1; then
     return 1
@@ -300,6 +326,11 @@ dump_segments() {
     fi
   done
   echo "$files files" | has '[1-9]'
+  for file in "$DATA_DIR"/node-1/__transaction_state-*/*.log; do
+    [ -s "$file" ] || continue
+    tool DumpLogSegments --transaction-log-decoder --files "$file" >"$work/dump" 2>&1
+    if grep -iE 'exception|could not|error' "$work/dump"; then return 1; fi
+  done
   local offsets=("$DATA_DIR"/node-*/__consumer_offsets-*/*.log)
   for file in "${offsets[@]}"; do
     [ -s "$file" ] || continue
@@ -308,10 +339,10 @@ dump_segments() {
   done
 }
 
-# A few keys over and over; each run begins a segment, as the one before is over a second old.
+# Repeats a few keys. Each run starts a segment, because a JVM takes longer to start than segment.ms.
 repeat_keys() {
   for _ in 1 2 3; do
-    tool VerifiableProducer --bootstrap-server "$bootstrap" --topic "$compacted" \
+    tool_in_own_jvm VerifiableProducer --bootstrap-server "$bootstrap" --topic "$compacted" \
       --max-messages 1000 --repeating-keys 10 --acks -1 | has '"acked":1000'
   done
 }
@@ -338,8 +369,7 @@ clean_replicas() {
 compact() {
   local brokers=(--entity-type brokers --entity-default) waited=0 status=0
   topics --create --topic "$compacted" --partitions 1 --replication-factor "$replicas" \
-    --config cleanup.policy=compact --config segment.ms=500 --config min.cleanable.dirty.ratio=0.01
-  configs "${brokers[@]}" --alter --add-config log.cleaner.backoff.ms=100
+    --config cleanup.policy=compact --config segment.ms=200 --config min.cleanable.dirty.ratio=0.01
   repeat_keys
   until [ "$(clean_replicas)" = "$replicas" ]; do
     waited=$((waited + 1))
@@ -420,4 +450,5 @@ if [ -n "${DATA_DIR:-}" ]; then
   check 'DumpLogSegments reads every file of a compacted topic' dump_compacted
 fi
 check 'TopicCommand deletes the topic' delete_topic
+timeout 10 tee "$work/request" </dev/null && wait "$server"
 conclude

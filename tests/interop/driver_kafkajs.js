@@ -66,14 +66,17 @@ async function admin() {
   return client
 }
 
-async function create(numPartitions = 1, config = {}) {
+// Without retention by default, because some checks write old timestamps.
+async function create(numPartitions = 1, config = { 'retention.ms': '-1' }) {
   const topic = unique('kafkajs')
   const configEntries = Object.entries(config).map(([name, value]) => ({ name, value }))
   const client = await admin()
   await client.createTopics({
-    waitForLeaders: true,
+    waitForLeaders: false,
     topics: [{ topic, numPartitions, replicationFactor: replicas, configEntries }],
   })
+  // waitForLeaders fails if the broker that it asks does not know the topic yet.
+  await until(() => client.fetchTopicOffsets(topic).then(() => true, () => false), `leaders of ${topic}`)
   return topic
 }
 
@@ -86,7 +89,8 @@ async function produce(topic, messages, { idempotent = false, ...options } = {})
 
 async function consume(topic, groupId, onMessage, options = {}) {
   const consumer = kafka.consumer({
-    groupId, sessionTimeout: 10_000, heartbeatInterval: 500, rebalanceTimeout: 15_000, ...options,
+    groupId, sessionTimeout: 10_000, heartbeatInterval: 500, rebalanceTimeout: 15_000,
+    maxWaitTimeInMs: 200, ...options,
   })
   await consumer.connect()
   open.push(() => consumer.disconnect())
@@ -97,7 +101,53 @@ async function consume(topic, groupId, onMessage, options = {}) {
   return { consumer, joined }
 }
 
+async function transactionalProducer(transactionalId) {
+  const producer = kafka.producer({ transactionalId, idempotent: true, maxInFlightRequests: 1 })
+  await producer.connect()
+  open.push(() => producer.disconnect())
+  return producer
+}
+
+async function firstValues(topic, count, options) {
+  const found = []
+  await consume(topic, unique('kafkajs'), one => found.push(one.message.value.toString()), options)
+  await until(() => found.length >= count, `${count} records`)
+  return found
+}
+
 const checks = {
+  'commits and aborts records and offsets in transactions': async () => {
+    const topic = await create()
+    const groupId = unique('kafkajs-transactions')
+    const producer = await transactionalProducer(unique('kafkajs'))
+    for (const [value, offset] of [['first', '1'], ['aborted', '2'], ['last']]) {
+      const transaction = await producer.transaction()
+      await transaction.send({ topic, messages: [{ value }] })
+      if (offset) {
+        const topics = [{ topic, partitions: [{ partition: 0, offset }] }]
+        await transaction.sendOffsets({ consumerGroupId: groupId, topics })
+      }
+      await (value === 'aborted' ? transaction.abort() : transaction.commit())
+    }
+    assert.deepEqual(await firstValues(topic, 2), ['first', 'last'])
+    assert.deepEqual(await firstValues(topic, 3, { readUncommitted: true }), ['first', 'aborted', 'last'])
+    // The last transaction started only after the markers of the first two were written.
+    const [{ partitions }] = await (await admin()).fetchOffsets({ groupId, topics: [topic] })
+    assert.equal(partitions[0].offset, '1')
+  },
+
+  'fences the previous producer of a transactional id': async () => {
+    const topic = await create()
+    const transactionalId = unique('kafkajs')
+    const zombie = await (await transactionalProducer(transactionalId)).transaction()
+    await zombie.send({ topic, messages: [{ value: 'zombie' }] })
+    const successor = await (await transactionalProducer(transactionalId)).transaction()
+    await successor.send({ topic, messages: [{ value: 'successor' }] })
+    await assert.rejects(zombie.commit(), { type: 'INVALID_PRODUCER_EPOCH' })
+    await successor.commit()
+    assert.deepEqual(await firstValues(topic, 1), ['successor'])
+  },
+
   'produces with every codec and reads the same back': async () => {
     const topic = await create()
     const wanted = []

@@ -11,13 +11,26 @@ import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.ExecutionException;
 import java.util.stream.IntStream;
+import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.ListConsumerGroupOffsetsOptions;
+import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.acl.AccessControlEntry;
+import org.apache.kafka.common.acl.AclBinding;
+import org.apache.kafka.common.acl.AclOperation;
+import org.apache.kafka.common.acl.AclPermissionType;
+import org.apache.kafka.common.errors.GroupAuthorizationException;
 import org.apache.kafka.common.errors.SaslAuthenticationException;
 import org.apache.kafka.common.errors.SslAuthenticationException;
 import org.apache.kafka.common.errors.TopicAuthorizationException;
+import org.apache.kafka.common.errors.TransactionalIdAuthorizationException;
+import org.apache.kafka.common.resource.PatternType;
+import org.apache.kafka.common.resource.ResourcePattern;
+import org.apache.kafka.common.resource.ResourceType;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
@@ -144,6 +157,65 @@ public class SecureDriver {
         }
     }
 
+    static void allow(Admin admin, AclOperation operation, ResourceType type, String name) throws Exception {
+        var acl = new AclBinding(new ResourcePattern(type, name, PatternType.LITERAL),
+                new AccessControlEntry("User:plain-user", "*", operation, AclPermissionType.ALLOW));
+        admin.createAcls(List.of(acl)).all().get();
+        Instant deadline = Instant.now().plusSeconds(90);
+        while (admin.describeAcls(acl.toFilter()).values().get().isEmpty()) {
+            expect(Instant.now().isBefore(deadline), true, "the node applied " + acl);
+            Thread.sleep(20);
+        }
+    }
+
+    /** Commits a record and an offset. The id, the group and the topic have the same name. */
+    static void commitTransaction(String name) throws Exception {
+        var config = password("PLAIN", env("PLAIN_PASSWORD"));
+        try (var producer = producer(with(config, "transactional.id", name)); var consumer = new KafkaConsumer<>(
+                with(config, "group.id", name), new StringDeserializer(), new StringDeserializer())) {
+            producer.initTransactions();
+            producer.beginTransaction();
+            producer.send(new ProducerRecord<>(name, "value")).get();
+            producer.sendOffsetsToTransaction(
+                    Map.of(new TopicPartition(name, 0), new OffsetAndMetadata(1)), consumer.groupMetadata());
+            producer.commitTransaction();
+        }
+    }
+
+    static void transactionFails(String name, Class<?> kind) {
+        try {
+            commitTransaction(name);
+        } catch (Exception error) {
+            for (Throwable cause = error; cause != null; cause = cause.getCause()) {
+                if (kind.isInstance(cause)) {
+                    return;
+                }
+            }
+            throw new AssertionError("expected " + kind.getSimpleName(), error);
+        }
+        throw new AssertionError("committed, expected " + kind.getSimpleName());
+    }
+
+    /** Grants one ACL at a time. The transaction fails until it has all four. */
+    static void leastPrivilegeTransaction() throws Exception {
+        String name = "ledger-" + UUID.randomUUID();
+        String login = "scram.ScramLoginModule required username=\"%s\" password=\"%s\";";
+        try (var admin = Admin.create(sasl("SCRAM-SHA-512", login.formatted(env("SUPERUSER"), env("SUPERUSER_PASSWORD"))))) {
+            admin.createTopics(List.of(new NewTopic(name, 1, (short) 1))).all().get();
+            transactionFails(name, TransactionalIdAuthorizationException.class);
+            allow(admin, AclOperation.WRITE, ResourceType.TRANSACTIONAL_ID, name);
+            transactionFails(name, TopicAuthorizationException.class);
+            allow(admin, AclOperation.WRITE, ResourceType.TOPIC, name);
+            transactionFails(name, GroupAuthorizationException.class);
+            allow(admin, AclOperation.READ, ResourceType.GROUP, name);
+            transactionFails(name, TopicAuthorizationException.class);
+            allow(admin, AclOperation.READ, ResourceType.TOPIC, name);
+            commitTransaction(name);
+            var offsets = admin.listConsumerGroupOffsets(name, new ListConsumerGroupOffsetsOptions().requireStable(true));
+            expect(offsets.partitionsToOffsetAndMetadata().get().get(new TopicPartition(name, 0)).offset(), 1L, "offset");
+        }
+    }
+
     static Map<String, Check> checks() {
         Map<String, Check> checks = new LinkedHashMap<>();
         checks.put("produces and consumes with a client certificate", () -> roundTrip(certificate()));
@@ -166,6 +238,7 @@ public class SecureDriver {
                 SslAuthenticationException.class, "SSL handshake failed"));
         checks.put("reports a topic without an ACL",
                 () -> rejected(certificate(), TopicAuthorizationException.class, "forbidden"));
+        checks.put("commits a transaction with exactly the ACLs that it needs", SecureDriver::leastPrivilegeTransaction);
         checks.put("re-authenticates", () -> reauthenticates(password("SCRAM-SHA-512", env("SCRAM_PASSWORD"))));
         return checks;
     }

@@ -1,22 +1,13 @@
-// Kafka's own Java clients against the cluster at BOOTSTRAP. Run from its source:
-//   java -cp 'LIB/*' Driver.java [NAME]
+// Kafka's Java producer, consumer and admin client against the cluster at BOOTSTRAP.
 
-import java.time.Duration;
 import java.util.ArrayList;
-import java.util.Collection;
-import java.util.HashMap;
-import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.UUID;
-import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicReference;
-import java.util.function.BooleanSupplier;
 import java.util.stream.IntStream;
-import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.AlterConfigOp.OpType;
 import org.apache.kafka.clients.admin.Config;
@@ -27,11 +18,8 @@ import org.apache.kafka.clients.admin.NewPartitions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.admin.RecordsToDelete;
-import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
-import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
-import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
 import org.apache.kafka.common.TopicPartition;
@@ -39,74 +27,18 @@ import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.GroupNotEmptyException;
 import org.apache.kafka.common.errors.InvalidConfigurationException;
 import org.apache.kafka.common.errors.InvalidPartitionsException;
+import org.apache.kafka.common.errors.InvalidRequestException;
 import org.apache.kafka.common.errors.InvalidTopicException;
 import org.apache.kafka.common.errors.TopicExistsException;
-import org.apache.kafka.common.errors.TransactionalIdAuthorizationException;
 import org.apache.kafka.common.errors.UnknownTopicOrPartitionException;
-import org.apache.kafka.common.serialization.StringDeserializer;
-import org.apache.kafka.common.serialization.StringSerializer;
 
-public class Driver {
-    static final String BOOTSTRAP = System.getenv().getOrDefault("BOOTSTRAP", "127.0.0.1:9092");
-    static final short REPLICAS = Short.parseShort(System.getenv().getOrDefault("REPLICATION_FACTOR", "1"));
-    static final Admin ADMIN = Admin.create(Map.of("bootstrap.servers", BOOTSTRAP));
+final class Driver extends Checks {
     static final long BASE_MS = 1_700_000_000_000L;
-
-    interface Check {
-        void run() throws Exception;
-    }
-
-    static String unique(String prefix) {
-        return prefix + "-" + UUID.randomUUID().toString().substring(0, 12);
-    }
-
-    static void expect(Object found, Object wanted, String what) {
-        if (!wanted.equals(found)) {
-            throw new AssertionError(what + ": expected " + wanted + ", found " + found);
-        }
-    }
-
-    static void until(BooleanSupplier condition, String what) throws InterruptedException {
-        long end = System.nanoTime() + Duration.ofSeconds(45).toNanos();
-        while (!condition.getAsBoolean()) {
-            if (System.nanoTime() > end) {
-                throw new AssertionError("not within 45 s: " + what);
-            }
-            Thread.sleep(10);
-        }
-    }
-
-    static void refused(Future<?> future, Class<?> kind) throws Exception {
-        try {
-            future.get();
-        } catch (ExecutionException error) {
-            expect(error.getCause().getClass(), kind, "error (" + error.getCause().getMessage() + ")");
-            return;
-        }
-        throw new AssertionError("was not refused with " + kind);
-    }
-
-    static String create(int partitions, Map<String, String> config) throws Exception {
-        String name = unique("java");
-        ADMIN.createTopics(List.of(new NewTopic(name, partitions, REPLICAS).configs(config))).all().get();
-        until(() -> {
-            try {
-                var topic = ADMIN.describeTopics(List.of(name)).allTopicNames().get().get(name);
-                return topic.partitions().stream().allMatch(one -> one.leader() != null);
-            } catch (Exception notYet) {
-                return false;
-            }
-        }, "leaders of " + name);
-        return name;
-    }
 
     static List<RecordMetadata> produce(String topic, List<String> values, Map<String, Object> config)
             throws Exception {
-        Map<String, Object> all = new HashMap<>(Map.of("bootstrap.servers", BOOTSTRAP, "acks", "all",
-                "linger.ms", 5, "delivery.timeout.ms", 30_000, "request.timeout.ms", 20_000));
-        all.putAll(config);
         List<Future<RecordMetadata>> sent = new ArrayList<>();
-        try (var producer = new KafkaProducer<>(all, new StringSerializer(), new StringSerializer())) {
+        try (var producer = producer(config)) {
             for (int n = 0; n < values.size(); n++) {
                 var record = new ProducerRecord<>(topic, 0, BASE_MS + n, "key-" + n, values.get(n));
                 record.headers().add("h", new byte[] {1});
@@ -120,30 +52,8 @@ public class Driver {
         return found;
     }
 
-    static List<String> numbers(int count) {
-        return IntStream.range(0, count).mapToObj(Integer::toString).toList();
-    }
-
-    static KafkaConsumer<String, String> consumer(String group, Map<String, Object> config) {
-        Map<String, Object> all = new HashMap<>(Map.of("bootstrap.servers", BOOTSTRAP,
-                "auto.offset.reset", "earliest", "enable.auto.commit", false, "group.id", group,
-                "session.timeout.ms", 10_000, "heartbeat.interval.ms", 500));
-        all.putAll(config);
-        return new KafkaConsumer<>(all, new StringDeserializer(), new StringDeserializer());
-    }
-
-    static List<ConsumerRecord<String, String>> read(KafkaConsumer<String, String> client, int count)
-            throws InterruptedException {
-        List<ConsumerRecord<String, String>> found = new ArrayList<>();
-        until(() -> {
-            client.poll(Duration.ofMillis(200)).forEach(found::add);
-            return found.size() >= count;
-        }, count + " records");
-        return found;
-    }
-
     static void everyCodec() throws Exception {
-        String topic = create(1, Map.of());
+        String topic = create(1);
         List<String> wanted = new ArrayList<>();
         for (String codec : List.of("none", "gzip", "snappy", "lz4", "zstd")) {
             var values = IntStream.range(0, 200).mapToObj(n -> (codec + n + " ").repeat(40)).toList();
@@ -160,7 +70,7 @@ public class Driver {
     }
 
     static void everyAcks() throws Exception {
-        String topic = create(1, Map.of());
+        String topic = create(1);
         for (String acks : List.of("0", "1", "all")) {
             produce(topic, numbers(10), Map.of("acks", acks, "enable.idempotence", acks.equals("all")));
         }
@@ -171,93 +81,37 @@ public class Driver {
     }
 
     static void idempotent() throws Exception {
-        String topic = create(1, Map.of());
+        String topic = create(1);
         var found = produce(topic, numbers(2000), Map.of("enable.idempotence", true, "batch.size", 200));
         for (int n = 0; n < found.size(); n++) {
             expect(found.get(n).offset(), (long) n, "offset");
         }
     }
 
-    static void noTransactions() {
-        Map<String, Object> config = Map.of("bootstrap.servers", BOOTSTRAP, "transactional.id", unique("java"));
-        long started = System.nanoTime();
-        try (var producer = new KafkaProducer<>(config, new StringSerializer(), new StringSerializer())) {
-            producer.initTransactions();
-            throw new AssertionError("transactions are not served");
-        } catch (TransactionalIdAuthorizationException refused) {
-            expect(System.nanoTime() - started < 10_000_000_000L, true, "it fails at once");
-        }
-    }
-
-    /** A member of a group on a thread of its own, since a consumer must keep polling. */
-    static final class Member implements AutoCloseable {
-        final Set<Integer> assigned = java.util.concurrent.ConcurrentHashMap.newKeySet();
-        private final Thread thread;
-        private volatile boolean stopping;
-        private volatile Throwable failure;
-
-        Member(String topic, String group, Map<String, Object> config) {
-            thread = new Thread(() -> {
-                try (var client = consumer(group, config)) {
-                    client.subscribe(List.of(topic), new ConsumerRebalanceListener() {
-                        @Override
-                        public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
-                            partitions.forEach(one -> assigned.add(one.partition()));
-                        }
-
-                        @Override
-                        public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
-                            partitions.forEach(one -> assigned.remove(one.partition()));
-                        }
-                    });
-                    while (!stopping) {
-                        client.poll(Duration.ofMillis(100));
-                    }
-                } catch (Throwable error) {
-                    failure = error;
-                }
-            });
-            thread.start();
-        }
-
-        @Override
-        public void close() throws Exception {
-            stopping = true;
-            thread.join();
-            if (failure != null) {
-                throw new AssertionError("a member failed", failure);
-            }
-        }
-    }
-
     static void rebalance(String assignor) throws Exception {
-        String topic = create(4, Map.of());
+        String topic = create(4);
         String group = unique("java-rebalance");
         Map<String, Object> config = Map.of("partition.assignment.strategy", assignor);
-        try (var first = new Member(topic, group, config)) {
-            until(() -> first.assigned.size() == 4, "all partitions for the first member");
-            try (var second = new Member(topic, group, config)) {
-                until(() -> {
-                    var both = new HashSet<>(first.assigned);
-                    both.addAll(second.assigned);
-                    return both.size() == 4 && first.assigned.size() == 2 && second.assigned.size() == 2;
-                }, "two partitions for each");
+        try (var first = new Member(group, config, topic)) {
+            Member.awaitShares(4, first);
+            try (var second = new Member(group, config, topic)) {
+                Member.awaitShares(2, first, second);
                 var described = ADMIN.describeConsumerGroups(List.of(group)).all().get().get(group);
                 expect(described.members().size(), 2, "members");
             }
-            until(() -> first.assigned.size() == 4, "all partitions again");
-            refused(ADMIN.deleteConsumerGroups(List.of(group)).all(), GroupNotEmptyException.class);
+            Member.awaitShares(4, first);
+            fails(GroupNotEmptyException.class, ADMIN.deleteConsumerGroups(List.of(group)).all()::get);
         }
         ADMIN.deleteConsumerGroups(List.of(group)).all().get();
     }
 
     static void staticMembership() throws Exception {
-        String topic = create(2, Map.of());
+        String topic = create(2);
         String group = unique("java-static");
         Map<String, Object> config = Map.of("group.instance.id", "one");
         for (int round = 0; round < 2; round++) {
-            try (var member = new Member(topic, group, config)) {
-                until(() -> member.assigned.size() == 2, "an assignment");
+            try (var member = new Member(group, config, topic)) {
+                Member.awaitShares(2, member);
             }
             var members = ADMIN.describeConsumerGroups(List.of(group)).all().get().get(group).members();
             expect(members.size(), 1, "members after close");
@@ -266,7 +120,7 @@ public class Driver {
     }
 
     static void offsetsWithMetadata() throws Exception {
-        String topic = create(2, Map.of());
+        String topic = create(2);
         String group = unique("java-offsets");
         produce(topic, numbers(5), Map.of());
         var zero = new TopicPartition(topic, 0);
@@ -292,7 +146,7 @@ public class Driver {
     }
 
     static void seekByTimestamp() throws Exception {
-        String topic = create(1, Map.of());
+        String topic = create(1);
         produce(topic, numbers(100), Map.of());
         var partition = new TopicPartition(topic, 0);
         try (var client = consumer(unique("java"), Map.of())) {
@@ -339,7 +193,7 @@ public class Driver {
     }
 
     static void configs() throws Exception {
-        String topic = create(1, Map.of("retention.ms", "123456"));
+        String topic = create(unique("java"), 1, Map.of("retention.ms", "123456"));
         var resource = new ConfigResource(ConfigResource.Type.TOPIC, topic);
         var created = settles(resource, "retention.ms", "123456");
         var entry = created.get("retention.ms");
@@ -354,9 +208,9 @@ public class Driver {
         settles(resource, "cleanup.policy", "compact");
         alter(resource, OpType.DELETE, "retention.ms", "").get();
         settles(resource, "retention.ms", "604800000");
-        refused(alter(resource, OpType.SET, "retention.ms", "x"), InvalidConfigurationException.class);
-        refused(alter(resource, OpType.SET, "no.such", "1"), InvalidConfigurationException.class);
-        refused(alter(resource, OpType.APPEND, "retention.ms", "1"), InvalidConfigurationException.class);
+        fails(InvalidConfigurationException.class, alter(resource, OpType.SET, "retention.ms", "x")::get);
+        fails(InvalidConfigurationException.class, alter(resource, OpType.SET, "no.such", "1")::get);
+        fails(InvalidConfigurationException.class, alter(resource, OpType.APPEND, "retention.ms", "1")::get);
         brokerConfigs();
     }
 
@@ -370,7 +224,7 @@ public class Driver {
                 return false;
             }
         }, "the dynamic default");
-        String topic = create(1, Map.of());
+        String topic = create(unique("java"), 1, Map.of());
         var resource = new ConfigResource(ConfigResource.Type.TOPIC, topic);
         until(() -> {
             try {
@@ -384,19 +238,19 @@ public class Driver {
         alter(all, OpType.DELETE, "log.retention.ms", "").get();
         String id = ADMIN.describeCluster().nodes().get().iterator().next().idString();
         var broker = new ConfigResource(ConfigResource.Type.BROKER, id);
-        refused(alter(broker, OpType.SET, "log.retention.hours", "1"),
-                org.apache.kafka.common.errors.InvalidRequestException.class);
+        fails(InvalidRequestException.class,
+                alter(broker, OpType.SET, "log.retention.hours", "1")::get);
         expect(describe(broker).get("node.id").isReadOnly(), true, "node.id is read-only");
     }
 
     static void topics() throws Exception {
-        String topic = create(3, Map.of());
-        refused(ADMIN.createTopics(List.of(new NewTopic(topic, 1, (short) 1))).all(),
-                TopicExistsException.class);
-        refused(ADMIN.createTopics(List.of(new NewTopic("no good!", 1, (short) 1))).all(),
-                InvalidTopicException.class);
-        refused(ADMIN.createPartitions(Map.of(topic, NewPartitions.increaseTo(2))).all(),
-                InvalidPartitionsException.class);
+        String topic = create(3);
+        fails(TopicExistsException.class,
+                ADMIN.createTopics(List.of(new NewTopic(topic, 1, (short) 1))).all()::get);
+        fails(InvalidTopicException.class,
+                ADMIN.createTopics(List.of(new NewTopic("no good!", 1, (short) 1))).all()::get);
+        fails(InvalidPartitionsException.class,
+                ADMIN.createPartitions(Map.of(topic, NewPartitions.increaseTo(2))).all()::get);
         ADMIN.createPartitions(Map.of(topic, NewPartitions.increaseTo(5))).all().get();
         until(() -> {
             try {
@@ -414,11 +268,11 @@ public class Driver {
                 return false;
             }
         }, "the topic gone");
-        refused(ADMIN.deleteTopics(List.of(topic)).all(), UnknownTopicOrPartitionException.class);
+        fails(UnknownTopicOrPartitionException.class, ADMIN.deleteTopics(List.of(topic)).all()::get);
     }
 
     static void deleteRecords() throws Exception {
-        String topic = create(1, Map.of());
+        String topic = create(1);
         produce(topic, numbers(10), Map.of());
         var partition = new TopicPartition(topic, 0);
         var deleted = ADMIN.deleteRecords(Map.of(partition, RecordsToDelete.beforeOffset(6)));
@@ -436,7 +290,7 @@ public class Driver {
         var quorum = ADMIN.describeMetadataQuorum().quorumInfo().get();
         expect(quorum.voters().isEmpty(), false, "voters");
         var ids = found.nodes().get().stream().map(one -> one.id()).toList();
-        String topic = create(1, Map.of());
+        String topic = create(1);
         produce(topic, numbers(10), Map.of());
         long bytes = ADMIN.describeLogDirs(ids).allDescriptions().get().values().stream()
                 .flatMap(dirs -> dirs.values().stream())
@@ -450,12 +304,15 @@ public class Driver {
         expect(active.get(0).lastSequence(), 9, "last sequence");
     }
 
-    public static void main(String[] args) {
+    public static void main(String[] arguments) throws Exception {
         Map<String, Check> checks = new LinkedHashMap<>();
+        // The checks that wait longest start first.
+        ConsumerProtocolChecks.addTo(checks);
+        TransactionChecks.addTo(checks);
+        ToolChecks.addTo(checks);
         checks.put("produces with every codec and reads the same back", Driver::everyCodec);
         checks.put("produces with acks 0, 1 and all", Driver::everyAcks);
         checks.put("produces idempotently", Driver::idempotent);
-        checks.put("fails at once where transactions are asked for", Driver::noTransactions);
         String assignors = "org.apache.kafka.clients.consumer.";
         for (String one : List.of("RangeAssignor", "CooperativeStickyAssignor")) {
             checks.put("rebalances when a second member joins and leaves (" + one + ")",
@@ -468,24 +325,6 @@ public class Driver {
         checks.put("creates, grows and deletes topics", Driver::topics);
         checks.put("deletes records", Driver::deleteRecords);
         checks.put("describes cluster, quorum, log directories and producers", Driver::cluster);
-        int passed = 0;
-        int failed = 0;
-        for (var check : checks.entrySet()) {
-            if (args.length > 0 && !check.getKey().contains(args[0])) {
-                continue;
-            }
-            try {
-                check.getValue().run();
-                System.out.println("ok   java: " + check.getKey());
-                passed++;
-            } catch (Throwable error) {
-                System.out.println("FAIL java: " + check.getKey() + ": " + error);
-                error.printStackTrace(System.out);
-                failed++;
-            }
-        }
-        ADMIN.close(Duration.ofSeconds(5));
-        System.out.println("java: " + passed + " passed, " + failed + " failed");
-        System.exit(failed == 0 ? 0 : 1);
+        run("java", checks, arguments);
     }
 }
