@@ -22,6 +22,7 @@ mod leader_epochs;
 mod members;
 mod nearer_replica;
 mod network;
+mod newest_versions;
 mod node;
 mod operator_commands;
 mod pins;

@@ -5,6 +5,7 @@ mod audit;
 mod client;
 mod every_api;
 mod http;
+mod newest_versions;
 mod oauth;
 mod quotas;
 mod requests;
