@@ -23,11 +23,9 @@ import org.apache.kafka.common.acl.AccessControlEntry;
 import org.apache.kafka.common.acl.AclBinding;
 import org.apache.kafka.common.acl.AclOperation;
 import org.apache.kafka.common.acl.AclPermissionType;
-import org.apache.kafka.common.errors.GroupAuthorizationException;
 import org.apache.kafka.common.errors.SaslAuthenticationException;
 import org.apache.kafka.common.errors.SslAuthenticationException;
 import org.apache.kafka.common.errors.TopicAuthorizationException;
-import org.apache.kafka.common.errors.TransactionalIdAuthorizationException;
 import org.apache.kafka.common.resource.PatternType;
 import org.apache.kafka.common.resource.ResourcePattern;
 import org.apache.kafka.common.resource.ResourceType;
@@ -182,18 +180,18 @@ public class SecureDriver {
         }
     }
 
-    static void transactionFails(String name, Class<?> kind) {
+    static void transactionFails(String name, String text) {
         try {
             commitTransaction(name);
         } catch (Exception error) {
             for (Throwable cause = error; cause != null; cause = cause.getCause()) {
-                if (kind.isInstance(cause)) {
+                if (cause.toString().contains(text)) {
                     return;
                 }
             }
-            throw new AssertionError("expected " + kind.getSimpleName(), error);
+            throw new AssertionError("expected " + text, error);
         }
-        throw new AssertionError("committed, expected " + kind.getSimpleName());
+        throw new AssertionError("committed, expected " + text);
     }
 
     /** Grants one ACL at a time. The transaction fails until it has all four. */
@@ -202,13 +200,13 @@ public class SecureDriver {
         String login = "scram.ScramLoginModule required username=\"%s\" password=\"%s\";";
         try (var admin = Admin.create(sasl("SCRAM-SHA-512", login.formatted(env("SUPERUSER"), env("SUPERUSER_PASSWORD"))))) {
             admin.createTopics(List.of(new NewTopic(name, 1, (short) 1))).all().get();
-            transactionFails(name, TransactionalIdAuthorizationException.class);
+            transactionFails(name, "TransactionalIdAuthorizationException");
             allow(admin, AclOperation.WRITE, ResourceType.TRANSACTIONAL_ID, name);
-            transactionFails(name, TopicAuthorizationException.class);
+            transactionFails(name, "TopicAuthorizationException");
             allow(admin, AclOperation.WRITE, ResourceType.TOPIC, name);
-            transactionFails(name, GroupAuthorizationException.class);
+            transactionFails(name, "GroupAuthorizationException");
             allow(admin, AclOperation.READ, ResourceType.GROUP, name);
-            transactionFails(name, TopicAuthorizationException.class);
+            transactionFails(name, "TxnOffsetCommitResponse: Topic authorization failed");
             allow(admin, AclOperation.READ, ResourceType.TOPIC, name);
             commitTransaction(name);
             var offsets = admin.listConsumerGroupOffsets(name, new ListConsumerGroupOffsetsOptions().requireStable(true));
