@@ -14,7 +14,7 @@ use kafka_protocol::messages::{
 
 use super::{Context, coordinators, error::WireError, request::RequestContext};
 use crate::{
-    base::PartitionIndex,
+    base::{PartitionIndex, Pattern},
     metadata::{self, OFFSETS_TOPIC},
     protocol::{ResponseError, StrBytes},
     security::{Operation as Right, Resource},
@@ -258,13 +258,17 @@ fn described(context: &RequestContext, entry: &Entry) -> Described {
         .with_topics(topics.collect())
 }
 
-/// ListTransactions 0–1, for the ids that this node coordinates and the caller may describe.
+/// ListTransactions 0–2, for the ids that this node coordinates and the caller may describe.
 pub(super) async fn list(
     context: &RequestContext,
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
     let fail =
         |error: ResponseError| ListTransactionsResponse::default().with_error_code(error.code());
+    let pattern = request.transactional_id_pattern.as_deref().filter(|text| !text.is_empty());
+    let Ok(pattern) = pattern.map(Pattern::new).transpose() else {
+        return fail(ResponseError::InvalidRegularExpression);
+    };
     let shards = match context.transactions() {
         Ok(channel) => channel.list().await,
         Err(_) => Ok(Vec::new()),
@@ -281,6 +285,7 @@ pub(super) async fn list(
             && (producers.is_empty() || producers.contains(&entry.producer.id.0))
             && (request.duration_filter < 0
                 || now_ms.saturating_sub(entry.started_ms) > request.duration_filter)
+            && pattern.as_ref().is_none_or(|pattern| pattern.matches(id))
             && context.may(Right::Describe, Resource::transactional_id(id))
     });
     let listed = listed.map(|(id, entry)| {
