@@ -65,9 +65,9 @@ def sizes(s: Session) -> None:
     s.check("unknown topic", topics=[{"topic": "missing", "partitions": [0]}])
     s.check("no topics", topics=[])
     everything = s.call(s.api, topics=None)
-    # The size of the offsets topic depends on the cases that ran before.
+    # The sizes of the internal topics depend on the cases that ran before.
     for directory in everything["results"]:
-        directory["topics"] = [one for one in directory["topics"] if one["name"] != "__consumer_offsets"]
+        directory["topics"] = [one for one in directory["topics"] if not one["name"].startswith("__")]
     s.record("all topics", everything)
 
 
