@@ -137,7 +137,7 @@ fn one_of_a_thousand_members_joins_or_leaves_and_only_its_partitions_move() {
         |i| if i % 2 == 0 { (0..10).collect() } else { (0..5).collect() },
         |i| vec![i % 10, (i / 10) % 10, (i / 100) % 10],
     ];
-    for topics in subscriptions {
+    for (case, topics) in subscriptions.into_iter().enumerate() {
         let mut group = Group::new(&[500; 10], (0..1000).map(|i| member(i, topics(i))));
         group.assign(Assignor::Uniform);
         group.assert_balanced();
@@ -145,10 +145,10 @@ fn one_of_a_thousand_members_joins_or_leaves_and_only_its_partitions_move() {
         group.members.push(member(1000, topics(123)));
         let revoked = group.assign(Assignor::Uniform);
         group.assert_balanced();
-        assert_eq!(revoked, group.loads()[1000]);
+        assert_eq!(revoked, group.loads()[1000], "case {case}");
 
         group.members.remove(456);
-        assert_eq!(group.assign(Assignor::Uniform), 0);
+        assert_eq!(group.assign(Assignor::Uniform), 0, "case {case}");
         group.assert_balanced();
     }
 }

@@ -140,18 +140,23 @@ fn keep_current(
 }
 
 fn assign_unowned(pools: &[Pool], members: &mut [Member]) {
+    let least_load = |pool: &Pool| pool.subscribers.iter().map(|of| members[*of].load).min();
+    let least_loads: Vec<_> = pools.iter().map(least_load).collect();
+    // With one more partition, such a member would have to revoke one of its own.
+    let is_full = |member: &Member| {
+        let mut held = member.shares.iter().filter(|(_, share)| share.target > 0);
+        held.any(|(pool, _)| least_loads[*pool] < Some(member.load))
+    };
+    let full: Vec<_> = members.iter().map(is_full).collect();
     let mut ordered: Vec<_> =
         pools.iter().enumerate().filter(|(_, pool)| !pool.unowned.is_empty()).collect();
     ordered.sort_by_key(|(_, pool)| pool.subscribers.len());
     for (index, pool) in ordered {
-        let mut by_load: BinaryHeap<_> = pool
-            .subscribers
-            .iter()
-            .map(|member| Reverse((members[*member].load, *member)))
-            .collect();
+        let rank = |member: &usize| Reverse((members[*member].load, full[*member], *member));
+        let mut by_load: BinaryHeap<_> = pool.subscribers.iter().map(rank).collect();
         for _ in &pool.unowned {
             let Some(mut least_loaded) = by_load.peek_mut() else { break };
-            let Reverse((load, member)) = &mut *least_loaded;
+            let Reverse((load, _, member)) = &mut *least_loaded;
             *load += 1;
             members[*member].load += 1;
             members[*member].share(index).target += 1;
@@ -201,15 +206,28 @@ impl<'a> Balancer<'a> {
 
     /// Lets each member give partitions away, the most loaded first. Returns whether any moved.
     fn pass(&mut self, movable: Movable) -> bool {
-        let loads = self.members.iter().map(|member| member.load);
-        let mut donors: BTreeSet<_> = loads.zip(0..).collect();
+        let members = self.members.iter().enumerate();
+        let mut donors: BTreeSet<_> = members.map(|(index, of)| (of.load, true, index)).collect();
+        // By pool, the highest load of a holder that had nothing to give.
+        let mut settled_loads = vec![0; self.receivers.len()];
         let mut moved = false;
-        while let Some((load, donor)) = donors.pop_last() {
-            let Some((receiver, pool)) = self.best_move(donor, movable) else { continue };
+        while let Some((load, is_first_turn, donor)) = donors.pop_last() {
+            let shares = &self.members[donor].shares;
+            let Some((receiver, pool)) = self.best_move(donor, movable) else {
+                for (pool, _) in shares.iter().filter(|(_, share)| share.target > 0) {
+                    settled_loads[*pool] = load.max(settled_loads[*pool]);
+                }
+                continue;
+            };
+            // A heavier member would have to refill this donor, so others of its load go first.
+            if is_first_turn && shares.keys().any(|pool| settled_loads[*pool] > load) {
+                donors.insert((load, false, donor));
+                continue;
+            }
             self.change_share(donor, pool, |count| count - 1);
             self.change_share(receiver.member, pool, |count| count + 1);
-            donors.remove(&(receiver.load, receiver.member));
-            donors.extend([(load - 1, donor), (receiver.load + 1, receiver.member)]);
+            donors.remove(&(receiver.load, true, receiver.member));
+            donors.extend([(load - 1, true, donor), (receiver.load + 1, true, receiver.member)]);
             moved = true;
         }
         moved
