@@ -73,6 +73,7 @@ not_changes!(
     SaslAuthenticateRequest,
     SaslHandshakeRequest,
     SyncGroupRequest,
+    TxnOffsetCommitRequest,
 );
 
 /// Implements [`Audited`] from a closure-like body. A request is a change unless it meets the

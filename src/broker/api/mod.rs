@@ -52,6 +52,7 @@ mod tokens;
 mod topic_ids;
 mod topics;
 mod transactions;
+mod txn_offsets;
 mod users;
 mod validate;
 

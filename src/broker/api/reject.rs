@@ -124,6 +124,18 @@ rejections! {
             result.with_topic_id(topic.topic_id).with_partitions(partitions)
         }))
     };
+    TxnOffsetCommitRequest => |request, _, code, _, response| {
+        use txn_offset_commit_response::*;
+        response.with_topics(each(&request.topics, |topic| {
+            let partitions = each(&topic.partitions, |partition| {
+                TxnOffsetCommitResponsePartition::default()
+                    .with_partition_index(partition.partition_index)
+                    .with_error_code(code)
+            });
+            let result = TxnOffsetCommitResponseTopic::default().with_name(topic.name.clone());
+            result.with_partitions(partitions)
+        }))
+    };
     OffsetDeleteRequest => |request, _, code, _, response| {
         use offset_delete_response::*;
         if code != crate::protocol::ResponseError::TopicAuthorizationFailed.code() {

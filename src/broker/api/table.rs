@@ -27,7 +27,7 @@ use super::{
     offsets, produce, producers, quorum, quotas,
     reply::Outcome,
     request::RequestContext,
-    session, tokens, transactions, users,
+    session, tokens, transactions, txn_offsets, users,
 };
 use crate::{
     net::{CloseReason, Reply, Started},
@@ -175,6 +175,7 @@ api_table! {
     AddPartitionsToTxn: in_order, InHandler, RequestTime, transactions::add_partitions;
     AddOffsetsToTxn: in_order, InHandler, RequestTime, transactions::add_offsets;
     EndTxn: in_order, InHandler, RequestTime, transactions::end_txn;
+    TxnOffsetCommit: in_order, InHandler, RequestTime, txn_offsets::txn_offset_commit;
     DescribeAcls: in_order, Cluster(Describe), RequestTime, acls::describe_acls;
     CreateAcls: in_order, Cluster(Alter), RequestTime, acls::create_acls;
     DeleteAcls: in_order, Cluster(Alter), RequestTime, acls::delete_acls;

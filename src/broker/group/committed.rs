@@ -1,4 +1,6 @@
-//! What all groups of a shard have committed, to look at beside the shard.
+//! A snapshot of a shard's committed offsets, for use outside the shard.
+
+use std::collections::BTreeSet;
 
 use super::state::State;
 
@@ -21,6 +23,15 @@ pub struct GroupOffset<'a> {
 }
 
 impl CommittedOffsets {
+    /// The topics that have a committed or a pending offset.
+    pub(super) fn topics(&self) -> BTreeSet<&str> {
+        let groups = self.0.groups_with_offsets();
+        groups
+            .flat_map(|id| self.0.partitions_with_offsets(id))
+            .map(|(topic, _)| &**topic)
+            .collect()
+    }
+
     /// All of them, ordered by group, topic and partition.
     pub fn iter(&self) -> impl Iterator<Item = GroupOffset<'_>> {
         self.0.offsets.iter().flat_map(|(group, topics)| {

@@ -99,12 +99,9 @@ impl GroupShard {
     /// Deletes an empty group with all its offsets.
     pub(super) fn remove_group(&mut self, id: &Str, now: Now, out: &mut Effects<Self>) {
         let (_, mut cx) = self.split(now, out);
-        let topics = cx.state.offsets.get(id).into_iter().flatten();
-        let mut changes: Vec<_> = topics
-            .flat_map(|(topic, partitions)| {
-                partitions.keys().map(|partition| tombstone(id, topic, *partition))
-            })
-            .collect();
+        let partitions = cx.state.partitions_with_offsets(id);
+        let mut changes: Vec<_> =
+            partitions.map(|(topic, partition)| tombstone(id, topic, partition)).collect();
         changes.push(Change::Group { group: id.clone(), metadata: None });
         cx.write_split(changes);
         self.drop_group(id, ResponseError::UnknownMemberId, now, out);

@@ -1,4 +1,4 @@
-//! Offsets that go by themselves: with time (KIP-211) and with their topics.
+//! Removes offsets when they expire (KIP-211) and when their topic is deleted.
 
 use kafka_protocol::messages::TopicName;
 
@@ -24,7 +24,7 @@ impl GroupShard {
             let is_empty =
                 self.groups.get(&id).is_some_and(|group| group.state == GroupState::Empty);
             let idle = is_empty && self.groups.get(&id).is_some_and(|g| g.pending_joins.is_empty());
-            if all && idle && !self.decided.has_pending(&id) {
+            if all && idle && !self.decided.pending.has_group(&id) {
                 self.remove_group(&id, now, out);
             } else {
                 let (_, mut cx) = self.split(now, out);
@@ -46,7 +46,7 @@ impl GroupShard {
             for (partition, offset) in partitions {
                 if !is_subscribed
                     && expiry.is_due(offset, now.wall_ms, retention_ms)
-                    && !self.decided.is_pending(id, topic, *partition)
+                    && !self.decided.pending.contains(id, topic, *partition)
                 {
                     expired.push(tombstone(id, topic, *partition));
                 } else {
@@ -67,14 +67,11 @@ impl GroupShard {
         let deleted: HashSet<Str> = topics.iter().map(|topic| own(topic)).collect();
         let mut changes = vec![];
         let mut touched = vec![];
-        for (group, topics) in &self.decided.offsets {
+        for group in self.decided.groups_with_offsets() {
             let before = changes.len();
-            for (topic, partitions) in topics {
-                if deleted.contains(topic) {
-                    let indexes = partitions.keys();
-                    changes.extend(indexes.map(|index| tombstone(group, topic, *index)));
-                }
-            }
+            let partitions = self.decided.partitions_with_offsets(group);
+            let stale = partitions.filter(|(topic, _)| deleted.contains(*topic));
+            changes.extend(stale.map(|(topic, index)| tombstone(group, topic, index)));
             if changes.len() > before {
                 touched.push(group.clone());
             }

@@ -1,6 +1,6 @@
 //! How the rest of the node asks the group coordinator.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use kafka_protocol::messages::TopicName;
 use tracing::warn;
@@ -104,14 +104,14 @@ impl Groups {
         self.runtime.call(partition, request, wait).await
     }
 
-    /// The topics of which groups of `partition` have committed offsets, once its shard is loaded.
-    /// None where it is led elsewhere.
+    /// The topics that have committed or pending offsets in `partition`. Waits for its shard to load.
+    /// Empty if another node leads it.
     pub async fn committed_topics(&self, partition: PartitionIndex) -> Vec<TopicName> {
         loop {
             match self.call_partition(partition, Request::Committed).await {
                 Ok(Response::Committed(offsets)) => {
-                    let topics: BTreeSet<&str> = offsets.iter().map(|one| one.topic).collect();
-                    return topics
+                    return offsets
+                        .topics()
                         .into_iter()
                         .map(|name| TopicName(name.to_owned().into()))
                         .collect();

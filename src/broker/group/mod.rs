@@ -28,6 +28,7 @@ mod join;
 mod leave;
 mod member;
 mod offsets;
+mod pending;
 mod records;
 mod shard;
 mod state;
@@ -53,6 +54,8 @@ use kafka_protocol::protocol::StrBytes;
 pub use committed::{CommittedOffsets, GroupOffset};
 pub use handle::Groups;
 pub use shard::GroupShard;
+#[doc(hidden)]
+pub use transactions::{Ticket, TransactionalCommit};
 
 /// The topic that the coordinator keeps its records in.
 pub use crate::metadata::OFFSETS_TOPIC;
@@ -123,6 +126,9 @@ pub enum Request {
         request: OffsetCommitRequest,
         version: i16,
     },
+    /// Returns `VerifyTransaction` or `CommitOffsets`; with a ticket, only the latter.
+    #[doc(hidden)]
+    CommitInTransaction(TransactionalCommit),
     FetchOffsets {
         group: OffsetFetchRequestGroup,
         require_stable: bool,
@@ -153,6 +159,9 @@ pub enum Response {
     Heartbeat(HeartbeatResponse),
     Leave(LeaveGroupResponse),
     CommitOffsets(OffsetCommitResponse),
+    /// The transaction is not open here. Confirm it with its coordinator, then repeat the commit.
+    #[doc(hidden)]
+    VerifyTransaction(Ticket),
     FetchOffsets(OffsetFetchResponseGroup),
     DeleteOffsets(OffsetDeleteResponse),
     Describe(DescribeGroupsResponse),

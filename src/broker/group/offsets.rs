@@ -1,4 +1,4 @@
-//! OffsetCommit, OffsetFetch and OffsetDelete.
+//! OffsetCommit (also within a transaction), OffsetFetch and OffsetDelete.
 
 use std::collections::BTreeSet;
 
@@ -22,11 +22,14 @@ use super::{
     classic::{Group, GroupState},
     join::MAX_NAME_BYTES,
     own,
-    shard::{Cx, GroupShard},
+    shard::{Checkpoint, Cx, GroupShard},
     state::{Change, CommittedOffset, State},
     wire,
 };
-use crate::coordinator::{Effects, Now, Token};
+use crate::{
+    base::{ProducerEpoch, ProducerId},
+    coordinator::{Effects, Now, Source, Token},
+};
 
 /// The first version that tells an unknown group apart from an old generation.
 const KNOWS_GROUP_ID_NOT_FOUND: i16 = 9;
@@ -37,12 +40,27 @@ pub(super) const RECORDS_PER_ATOM: usize = 512;
 /// are as long as names usually are.
 const MAX_COMMIT_NAMES_BYTES: usize = 32 << 20;
 
+/// Who commits offsets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Committer {
+    /// A consumer or an administrator, with this version of OffsetCommit.
+    Consumer { version: i16 },
+    /// A transactional producer. The handler maps errors to those of its request's version.
+    Producer(ProducerId, ProducerEpoch),
+}
+
+impl Committer {
+    pub(super) const fn is_transactional(self) -> bool {
+        matches!(self, Self::Producer(..))
+    }
+}
+
 impl GroupShard {
     pub(super) fn commit_offsets(
         &mut self,
         token: Token,
         request: &OffsetCommitRequest,
-        version: i16,
+        committer: Committer,
         now: Now,
         out: &mut Effects<Self>,
     ) {
@@ -50,8 +68,8 @@ impl GroupShard {
         let max_metadata = self.config.offset_metadata_max_bytes;
         let (groups, mut cx) = self.split(now, out);
         let valid = match groups.get_mut(&id) {
-            Some(group) => group.validate_commit(request, &mut cx),
-            None => validate_commit_without_group(request, version),
+            Some(group) => group.validate_commit(request, committer, &mut cx),
+            None => validate_commit_without_group(request, committer),
         };
         let valid = valid.and_then(|()| validate_names(request));
         let mut changes = vec![];
@@ -80,7 +98,10 @@ impl GroupShard {
         if !changes.is_empty() {
             groups.entry(id.clone()).or_insert_with(|| Group::new(id, now.wall_ms));
         }
-        cx.write_split(changes);
+        match committer {
+            Committer::Consumer { .. } => cx.write_split(changes),
+            Committer::Producer(id, epoch) => cx.write_pending((id, epoch), &changes),
+        }
         if cx.out.has_records() {
             cx.out.reply(token, Response::CommitOffsets(response));
         } else {
@@ -88,6 +109,9 @@ impl GroupShard {
         }
     }
 
+    /// Responds from the committed state. With `require_stable`, the response must also reflect
+    /// decided records: a producer's commit that passed validation before the partition changed
+    /// owner may still be in flight. The response then waits for those records, as in Kafka.
     pub(super) fn fetch_offsets(
         &self,
         token: Token,
@@ -95,29 +119,15 @@ impl GroupShard {
         require_stable: bool,
         out: &mut Effects<Self>,
     ) {
-        let mut response =
-            OffsetFetchResponseGroup::default().with_group_id(request.group_id.clone());
-        let fetch = Fetch { state: &self.committed, group: &request.group_id, require_stable };
-        match &request.topics {
-            Some(topics) => {
-                // Once each, so that no more comes back than is held.
-                let mut asked = BTreeSet::new();
-                for topic in topics {
-                    let partitions = topic.partition_indexes.iter();
-                    let partitions =
-                        partitions.filter(|index| asked.insert((&topic.name, **index)));
-                    response.topics.push(
-                        OffsetFetchResponseTopics::default()
-                            .with_name(topic.name.clone())
-                            .with_partitions(
-                                partitions.map(|index| fetch.one(&topic.name, *index)).collect(),
-                            ),
-                    );
-                }
+        let fetch =
+            |state| Fetch { state, group: &request.group_id, require_stable }.respond(request);
+        let committed = fetch(&self.committed);
+        match require_stable.then(|| fetch(&self.decided)) {
+            Some(decided) if decided != committed => {
+                out.reply(token, Response::FetchOffsets(decided))
             }
-            None => response.topics = fetch.all(),
+            _ => out.reply_now(token, Response::FetchOffsets(committed)),
         }
-        out.reply_now(token, Response::FetchOffsets(response));
     }
 
     pub(super) fn delete_offsets(
@@ -153,7 +163,7 @@ impl GroupShard {
             let partitions = topic.partitions.iter().map(|partition| {
                 let index = partition.partition_index;
                 let exists = cx.state.offset(&id, &topic.name, index).is_some()
-                    || cx.state.is_pending(&id, &topic.name, index);
+                    || cx.state.pending.contains(&id, &topic.name, index);
                 if exists && !subscribed {
                     changes.push(tombstone(&id, &own(&topic.name), index));
                 }
@@ -187,6 +197,17 @@ impl Cx<'_> {
         }
     }
 
+    fn write_pending(&mut self, producer: (ProducerId, ProducerEpoch), changes: &[Change]) {
+        for atom in changes.chunks(RECORDS_PER_ATOM) {
+            for change in atom {
+                self.state.apply_in_transaction(producer, change);
+            }
+            let records = atom.iter().map(Change::encode).collect();
+            let source = Source { transaction: Some(producer) };
+            self.out.write_from(source, records, Checkpoint(self.state.clone()));
+        }
+    }
+
     /// Decides `changes` that need not be in one batch.
     pub(super) fn write_split(&mut self, mut changes: Vec<Change>) {
         while !changes.is_empty() {
@@ -197,9 +218,11 @@ impl Cx<'_> {
 }
 
 impl Group {
+    /// Checks the member and generation of a plain or a transactional commit.
     fn validate_commit(
         &self,
         request: &OffsetCommitRequest,
+        committer: Committer,
         cx: &mut Cx<'_>,
     ) -> Result<(), ResponseError> {
         let generation = request.generation_id_or_member_epoch;
@@ -209,11 +232,20 @@ impl Group {
             return Ok(());
         }
         if generation < 0 && request.member_id.is_empty() && instance.is_none() {
-            return Err(ResponseError::UnknownMemberId);
+            // A producer need not name a member, and before TxnOffsetCommit 3 it cannot.
+            return if committer.is_transactional() {
+                Ok(())
+            } else {
+                Err(ResponseError::UnknownMemberId)
+            };
         }
         self.validate_member(&request.member_id, instance)?;
         if generation != self.generation {
             return Err(ResponseError::IllegalGeneration);
+        }
+        if committer.is_transactional() {
+            // A producer's commit does not show that the consumer is alive.
+            return Ok(());
         }
         if self.state == GroupState::CompletingRebalance {
             // It has the generation from its JoinGroup, and not its assignment.
@@ -226,16 +258,17 @@ impl Group {
 
 fn validate_commit_without_group(
     request: &OffsetCommitRequest,
-    version: i16,
+    committer: Committer,
 ) -> Result<(), ResponseError> {
     if request.group_id.len() > MAX_NAME_BYTES {
         Err(ResponseError::InvalidGroupId)
     } else if request.generation_id_or_member_epoch < 0 {
         Ok(())
-    } else if version >= KNOWS_GROUP_ID_NOT_FOUND {
-        Err(ResponseError::GroupIdNotFound)
-    } else {
+    } else if matches!(committer, Committer::Consumer { version } if version < KNOWS_GROUP_ID_NOT_FOUND)
+    {
         Err(ResponseError::IllegalGeneration)
+    } else {
+        Err(ResponseError::GroupIdNotFound)
     }
 }
 
@@ -291,13 +324,28 @@ struct Fetch<'a> {
 }
 
 impl Fetch<'_> {
+    fn respond(&self, request: &OffsetFetchRequestGroup) -> OffsetFetchResponseGroup {
+        let response = OffsetFetchResponseGroup::default().with_group_id(request.group_id.clone());
+        let Some(topics) = &request.topics else { return response.with_topics(self.all()) };
+        // Repeating a partition in the request must not multiply the response.
+        let mut seen = BTreeSet::new();
+        let topics = topics.iter().map(|topic| {
+            let indexes = topic.partition_indexes.iter();
+            let indexes = indexes.filter(|index| seen.insert((&topic.name, **index)));
+            OffsetFetchResponseTopics::default()
+                .with_name(topic.name.clone())
+                .with_partitions(indexes.map(|index| self.one(&topic.name, *index)).collect())
+        });
+        response.with_topics(topics.collect())
+    }
+
     fn one(&self, topic: &str, index: i32) -> OffsetFetchResponsePartitions {
         let response = OffsetFetchResponsePartitions::default()
             .with_partition_index(index)
             .with_committed_offset(-1)
             .with_committed_leader_epoch(-1)
             .with_metadata(Some(wire("")));
-        if self.require_stable && self.state.is_pending(self.group, topic, index) {
+        if self.require_stable && self.state.pending.contains(self.group, topic, index) {
             return response.with_error_code(ResponseError::UnstableOffsetCommit.code());
         }
         match self.state.offset(self.group, topic, index) {

@@ -10,9 +10,11 @@ use super::{
     classic::Group,
     committed::CommittedOffsets,
     join,
+    offsets::Committer,
     state::{Change, State},
     sync,
     timers::{Kind, Timer, Timers},
+    transactions::RecentMarkers,
 };
 use crate::{
     base::ProducerId,
@@ -33,6 +35,7 @@ pub struct GroupShard {
     pub(super) decided: State,
     /// What those make up that are committed.
     pub(super) committed: State,
+    pub(super) recent_markers: RecentMarkers,
     timers: Timers,
     /// When offsets are looked through for expired ones; `None` until the log is loaded.
     next_expiry: Option<Duration>,
@@ -103,6 +106,7 @@ impl GroupShard {
             groups: BTreeMap::new(),
             decided: State::default(),
             committed: State::default(),
+            recent_markers: RecentMarkers::default(),
             timers: Timers::default(),
             next_expiry: None,
         }
@@ -122,7 +126,7 @@ impl GroupShard {
     fn materialize(&self, id: &Str, now_ms: i64) -> Option<Group> {
         match self.decided.groups.get(id) {
             Some(metadata) => Some(Group::restore(id.clone(), metadata)),
-            None => self.decided.offsets.contains_key(id).then(|| Group::new(id.clone(), now_ms)),
+            None => self.decided.has_offsets(id).then(|| Group::new(id.clone(), now_ms)),
         }
     }
 
@@ -172,7 +176,7 @@ impl Shard for GroupShard {
     fn replay(&mut self, record: &Record, source: Source) -> Result<(), ReplayError> {
         if let Some(change) = Change::decode(record)? {
             match source.transaction {
-                Some((producer, _)) => self.decided.apply_in_transaction(producer, &change),
+                Some(producer) => self.decided.apply_in_transaction(producer, &change),
                 None => self.decided.apply(&change),
             }
         }
@@ -184,7 +188,7 @@ impl Shard for GroupShard {
     }
 
     fn loaded(&mut self, now: Now, out: &mut Effects<Self>) {
-        let ids = self.decided.groups.keys().chain(self.decided.offsets.keys());
+        let ids = self.decided.groups.keys().chain(self.decided.groups_with_offsets());
         let ids: Vec<_> = ids.cloned().collect();
         for id in ids {
             if let Some(group) = self.materialize(&id, now.wall_ms) {
@@ -197,8 +201,11 @@ impl Shard for GroupShard {
 
     /// Members must be heard whatever waits, or their sessions end.
     fn can_be_put_off(request: &Request) -> bool {
-        use Request::{CommitOffsets, Delete, DeleteOffsets};
-        matches!(request, CommitOffsets { .. } | Delete { .. } | DeleteOffsets(_))
+        use Request::{CommitInTransaction, CommitOffsets, Delete, DeleteOffsets};
+        matches!(
+            request,
+            CommitOffsets { .. } | CommitInTransaction(_) | Delete { .. } | DeleteOffsets(_)
+        )
     }
 
     fn handle(&mut self, token: Token, request: Request, now: Now, out: &mut Effects<Self>) {
@@ -210,7 +217,10 @@ impl Shard for GroupShard {
             Request::Heartbeat(request) => self.heartbeat(token, &request, now, out),
             Request::Leave(request) => self.leave(token, &request, now, out),
             Request::CommitOffsets { request, version } => {
-                self.commit_offsets(token, &request, version, now, out);
+                self.commit_offsets(token, &request, Committer::Consumer { version }, now, out);
+            }
+            Request::CommitInTransaction(commit) => {
+                self.commit_in_transaction(token, &commit, now, out)
             }
             Request::FetchOffsets { group, require_stable } => {
                 self.fetch_offsets(token, &group, require_stable, out);
@@ -220,7 +230,7 @@ impl Shard for GroupShard {
             Request::List(request) => self.list(token, &request, out),
             Request::Delete { groups } => self.delete_groups(token, groups, now, out),
             Request::TopicsDeleted(topics) => self.topics_deleted(token, &topics, now, out),
-            Request::EndTransaction(marker) => self.end_transaction(token, marker, out),
+            Request::EndTransaction(marker) => self.end_transaction(token, marker, now, out),
             Request::Committed => {
                 let committed = CommittedOffsets(self.committed.clone());
                 out.reply_now(token, Response::Committed(committed));
@@ -277,7 +287,7 @@ impl Shard for GroupShard {
         for id in gone {
             self.drop_group(&id, failure, now, out);
         }
-        let named = self.decided.groups.keys().chain(self.decided.offsets.keys());
+        let named = self.decided.groups.keys().chain(self.decided.groups_with_offsets());
         let back: Vec<_> = named.filter(|id| !refused.names(id)).cloned().collect();
         for id in back {
             let Some(group) = self.materialize(&id, now.wall_ms) else { continue };

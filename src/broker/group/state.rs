@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 
-use super::Str;
-use crate::base::ProducerId;
+use super::{Str, pending::PendingOffsets};
+use crate::base::{ProducerEpoch, ProducerId};
 
 /// A member as the log has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +58,6 @@ pub(super) enum Change {
 
 pub(super) type Partitions = OrdMap<i32, Arc<CommittedOffset>>;
 pub(super) type Topics = OrdMap<Str, Partitions>;
-type Pending = OrdMap<(Str, Str, i32), Arc<CommittedOffset>>;
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -66,8 +65,7 @@ pub(super) struct State {
     pub(super) groups: OrdMap<Str, Arc<GroupMetadata>>,
     /// By group, topic and partition. Holds no empty map.
     pub(super) offsets: OrdMap<Str, Topics>,
-    /// Offsets of transactions that have not ended, by producer. Holds no empty map.
-    pending: OrdMap<i64, Pending>,
+    pub(super) pending: PendingOffsets,
 }
 
 impl State {
@@ -81,35 +79,42 @@ impl State {
             }
             Change::Offset { group, topic, partition, offset: Some(offset) } => {
                 self.insert(group, topic, *partition, Arc::new(offset.clone()));
-                // A later commit outside of the transaction wins over what is pending in it.
-                self.forget_pending(group, topic, *partition);
+                self.pending.supersede(group, topic, *partition);
             }
             Change::Offset { group, topic, partition, offset: None } => {
                 self.remove(group, topic, *partition);
-                self.forget_pending(group, topic, *partition);
+                self.pending.remove(group, topic, *partition);
             }
         }
     }
 
-    /// As [`apply`](Self::apply), within a transaction: offsets count once it is committed.
-    pub(super) fn apply_in_transaction(&mut self, producer: ProducerId, change: &Change) {
+    /// Like [`apply`](Self::apply), but offsets stay pending until the transaction ends.
+    pub(super) fn apply_in_transaction(
+        &mut self,
+        producer: (ProducerId, ProducerEpoch),
+        change: &Change,
+    ) {
         match change {
             Change::Offset { group, topic, partition, offset: Some(offset) } => {
                 let key = (group.clone(), topic.clone(), *partition);
-                let pending = self.pending.entry(producer.0).or_default();
-                pending.insert(key, Arc::new(offset.clone()));
+                self.pending.add(producer, key, Arc::new(offset.clone()));
             }
             _ => self.apply(change),
         }
     }
 
-    pub(super) fn end_transaction(&mut self, producer: ProducerId, committed: bool) {
-        let Some(pending) = self.pending.remove(&producer.0) else { return };
-        if committed {
-            for ((group, topic, partition), offset) in pending {
-                self.insert(&group, &topic, partition, offset);
+    /// Applies a marker. Returns the groups that existed only through offsets that it aborted.
+    pub(super) fn end_transaction(&mut self, producer: ProducerId, committed: bool) -> Vec<Str> {
+        let mut groups = vec![];
+        for ((group, topic, partition), offset) in self.pending.end(producer, committed) {
+            match offset {
+                Some(offset) => self.insert(&group, &topic, partition, offset),
+                None => groups.push(group),
             }
         }
+        groups.dedup();
+        groups.retain(|group| !self.names(group));
+        groups
     }
 
     pub(super) fn offset(
@@ -121,22 +126,30 @@ impl State {
         Some(self.offsets.get(group)?.get(topic)?.get(&partition)?)
     }
 
-    /// Whether a transaction that has not ended holds an offset for the partition.
-    pub(super) fn is_pending(&self, group: &str, topic: &str, partition: i32) -> bool {
-        !self.pending.is_empty()
-            && self.pending.values().any(|pending| {
-                pending.contains_key(&(Str::from(group), Str::from(topic), partition))
-            })
+    /// Whether the group has a committed or a pending offset.
+    pub(super) fn has_offsets(&self, group: &str) -> bool {
+        self.offsets.contains_key(group) || self.pending.has_group(group)
     }
 
-    /// Whether a transaction that has not ended holds an offset for the group.
-    pub(super) fn has_pending(&self, group: &str) -> bool {
-        self.pending.values().any(|pending| pending.keys().any(|(of, _, _)| **of == *group))
+    /// The groups that have a committed or a pending offset, once each.
+    pub(super) fn groups_with_offsets(&self) -> impl Iterator<Item = &Str> {
+        let only_pending = self.pending.groups().filter(|id| !self.offsets.contains_key(*id));
+        self.offsets.keys().chain(only_pending)
+    }
+
+    /// The topics and partitions for which the group has a committed or a pending offset, once each.
+    pub(super) fn partitions_with_offsets(&self, group: &str) -> impl Iterator<Item = (&Str, i32)> {
+        let topics = self.offsets.get(group).into_iter().flatten();
+        let committed = topics.flat_map(|(topic, of)| of.keys().map(move |index| (topic, *index)));
+        let pending = self.pending.partitions(group);
+        committed.chain(
+            pending.filter(move |(topic, index)| self.offset(group, topic, *index).is_none()),
+        )
     }
 
     /// Whether any record is about the group.
     pub(super) fn names(&self, group: &str) -> bool {
-        self.groups.contains_key(group) || self.offsets.contains_key(group)
+        self.groups.contains_key(group) || self.has_offsets(group)
     }
 
     fn insert(&mut self, group: &Str, topic: &Str, partition: i32, offset: Arc<CommittedOffset>) {
@@ -153,27 +166,6 @@ impl State {
         }
         if topics.is_empty() {
             self.offsets.remove(group);
-        }
-    }
-
-    fn forget_pending(&mut self, group: &Str, topic: &Str, partition: i32) {
-        if self.pending.is_empty() {
-            return;
-        }
-        let key = (group.clone(), topic.clone(), partition);
-        let holders: Vec<i64> = self
-            .pending
-            .iter()
-            .filter(|(_, pending)| pending.contains_key(&key))
-            .map(|(producer, _)| *producer)
-            .collect();
-        for producer in holders {
-            if let Some(pending) = self.pending.get_mut(&producer) {
-                pending.remove(&key);
-                if pending.is_empty() {
-                    self.pending.remove(&producer);
-                }
-            }
         }
     }
 }

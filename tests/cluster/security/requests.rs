@@ -278,6 +278,15 @@ pub(super) fn sample(
         ApiKey::EndTxn => {
             (EndTxnRequest::default().into(), ResponseError::TransactionalIdAuthorizationFailed)
         }
+        ApiKey::TxnOffsetCommit => {
+            let data = message!(
+                txn_offset_commit_request::TxnOffsetCommitRequestTopic,
+                name = name(),
+                partitions = vec![Default::default()]
+            );
+            let request = message!(TxnOffsetCommitRequest, group_id = group(), topics = vec![data]);
+            (request.into(), ResponseError::TransactionalIdAuthorizationFailed)
+        }
         ApiKey::DescribeTransactions => (
             message!(DescribeTransactionsRequest, transactional_ids = vec![text("id").into()])
                 .into(),

@@ -6,6 +6,7 @@ mod rebalance;
 mod replay;
 mod runtime;
 mod statics;
+mod transactions;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
