@@ -85,6 +85,21 @@ impl LastOfProducers {
     }
 }
 
+/// The first offsets of aborted transactions, by producer and marker offset.
+pub(super) struct AbortedRanges(BTreeMap<(ProducerId, Offset), Offset>);
+
+impl AbortedRanges {
+    pub(super) fn new(aborted: &[AbortedTxn]) -> Self {
+        let entry = |txn: &AbortedTxn| ((txn.producer_id, txn.last_offset), txn.first_offset);
+        Self(aborted.iter().map(entry).collect())
+    }
+
+    fn contains(&self, producer: ProducerId, offset: Offset) -> bool {
+        let next = self.0.range((producer, offset)..).next();
+        next.is_some_and(|((id, _), first)| *id == producer && *first <= offset)
+    }
+}
+
 /// What becomes of a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -104,7 +119,9 @@ pub(super) struct Filter {
     pub(super) last: LastOfProducers,
     /// Producers that the log still knows.
     pub(super) active: BTreeSet<ProducerId>,
-    pub(super) aborted: Vec<AbortedTxn>,
+    pub(super) aborted: AbortedRanges,
+    /// Whether markers stay beyond their delete horizon.
+    pub(super) keeps_markers: bool,
     pub(super) now_ms: i64,
     pub(super) delete_retention_ms: i64,
     /// Producers with transactional data kept that no marker has followed yet.
@@ -150,7 +167,7 @@ impl Filter {
                 let kept: Vec<Record> = records(batch)?.collect::<Result<_, _>>()?;
                 rebuild(batch, &kept, Some(self.new_horizon_ms())).map(Outcome::Replaced)
             }
-            Some(horizon_ms) if horizon_ms > self.now_ms => Ok(Outcome::Kept),
+            Some(horizon_ms) if horizon_ms > self.now_ms || self.keeps_markers => Ok(Outcome::Kept),
             Some(_) if last => Ok(Outcome::Replaced(empty(batch, false))),
             Some(_) => Ok(Outcome::Dropped),
         }
@@ -198,11 +215,7 @@ impl Filter {
     }
 
     pub(super) fn is_aborted(&self, batch: &Batch) -> bool {
-        let of_batch = |txn: &AbortedTxn| {
-            txn.producer_id == batch.producer_id()
-                && (txn.first_offset..txn.last_offset).contains(&batch.base_offset())
-        };
-        batch.is_transactional() && self.aborted.iter().any(of_batch)
+        batch.is_transactional() && self.aborted.contains(batch.producer_id(), batch.base_offset())
     }
 
     fn new_horizon_ms(&self) -> i64 {

@@ -19,7 +19,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    clean::{Filter, LastOfProducers, NewestOffsets},
+    clean::{AbortedRanges, Filter, LastOfProducers, NewestOffsets},
     compact::{Compact, Plan, groups},
     config::LogConfig,
     dir::{Dir, File},
@@ -97,6 +97,7 @@ pub struct Compaction {
     turn: Turn,
     config: Arc<LogConfig>,
     how: Compact,
+    keeps_markers: bool,
     stage: Stage,
     done: Compacted,
     /// The log's, as far as this compaction has changed it.
@@ -153,7 +154,14 @@ impl Compaction {
     pub(super) fn new(turn: Turn, how: Compact) -> Self {
         let config = turn.0.config();
         let done = Compacted::default();
-        Self { turn, config, how, stage: Stage::Begin, done, generation: 0 }
+        Self { turn, config, how, keeps_markers: false, stage: Stage::Begin, done, generation: 0 }
+    }
+
+    /// Keeps all transaction markers. A replica that is out of sync may have a transaction's records,
+    /// and could never end it without the marker. Call this before the first step.
+    // Differs from Kafka, which removes a marker after `delete.retention.ms` regardless of the ISR.
+    pub(crate) const fn keep_markers(&mut self) {
+        self.keeps_markers = true;
     }
 
     /// The log.
@@ -224,7 +232,8 @@ impl Compaction {
             newest: NewestOffsets::new(self.how.max_map_bytes),
             last: LastOfProducers::default(),
             active: log.active_producers().iter().map(|producer| producer.producer_id).collect(),
-            aborted,
+            aborted: AbortedRanges::new(&aborted),
+            keeps_markers: self.keeps_markers,
             now_ms: self.how.now_ms,
             delete_retention_ms: self.config.delete_retention_ms,
             with_data: BTreeSet::new(),
@@ -329,6 +338,9 @@ impl Compaction {
     ) -> Result<Option<u64>, LogError> {
         let Group { output, aborted, .. } = group;
         let changed = output.changed() || old.len() > 1;
+        if let Some(marker) = output.last_removed_marker() {
+            self.log().remove_snapshots_up_to(marker)?;
+        }
         let aborted: Vec<AbortedTxn> =
             aborted.into_values().filter(|txn| output.keeps_marker(txn.last_offset)).collect();
         let (fresh, files) = output.finish(&aborted)?;

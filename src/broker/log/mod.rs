@@ -46,6 +46,7 @@ mod std_dir;
 mod swap;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod truncate;
 mod undo;
 

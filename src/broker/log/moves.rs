@@ -349,6 +349,8 @@ pub fn copy(source: &Log, future: &Log, max_bytes: u32, now_ms: i64) -> Result<C
     for (_, batch) in batches {
         future.append_stamped(&[batch], how)?;
     }
+    // The copy has no high watermark of its own, and takes over the source's producers in the end.
+    future.state.write().producers.high_watermark_moved(Offset(i64::MAX));
     follow_start(source, future)?;
     Ok(Copied { bytes, left_bytes })
 }

@@ -27,6 +27,7 @@ pub(super) struct Output {
     changed: bool,
     /// Where the markers are that were kept.
     markers: BTreeSet<Offset>,
+    last_removed_marker: Option<Offset>,
 }
 
 impl Output {
@@ -54,6 +55,7 @@ impl Output {
             written_bytes: 0,
             changed: false,
             markers: BTreeSet::new(),
+            last_removed_marker: None,
         }))
     }
 
@@ -75,17 +77,24 @@ impl Output {
         self.markers.contains(&at)
     }
 
+    pub(super) const fn last_removed_marker(&self) -> Option<Offset> {
+        self.last_removed_marker
+    }
+
     pub(super) fn take(&mut self, batch: &Batch, outcome: Outcome) -> Result<(), LogError> {
         self.changed |= outcome != Outcome::Kept;
         let bytes = match outcome {
-            Outcome::Kept => batch.bytes().clone(),
-            Outcome::Replaced(bytes) => bytes,
-            Outcome::Dropped => return Ok(()),
+            Outcome::Kept => Some(batch.bytes().clone()),
+            Outcome::Replaced(bytes) => Some(bytes),
+            Outcome::Dropped => None,
         };
-        let header = header_of(&bytes);
-        if header.is_control() {
-            self.markers.insert(header.base_offset);
+        let header = bytes.as_deref().map(header_of);
+        if header.is_some_and(|header| header.is_control()) {
+            self.markers.insert(batch.base_offset());
+        } else if batch.is_control() {
+            self.last_removed_marker = Some(batch.base_offset());
         }
+        let Some((bytes, header)) = bytes.zip(header) else { return Ok(()) };
         self.segment.publish(&header, Log::limits(&self.config));
         self.buffer.extend_from_slice(&bytes);
         if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }

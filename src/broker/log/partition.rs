@@ -27,7 +27,7 @@ use super::{
     error::{AppendError, Damage, LogError, Operation},
     header::{self, EndMarker},
     producers::{ActiveProducer, Origin, Producers, Staged},
-    segment::{AbortedTxn, IndexLimits, Kind, Segment, path},
+    segment::{IndexLimits, Kind, Segment, path},
     undo::Undo,
 };
 use crate::{
@@ -247,24 +247,6 @@ impl Log {
         self.state.read().producers.active()
     }
 
-    /// The first offset of a transaction that is open, or whose end is not below
-    /// `high_watermark`. The last stable offset is the lower of the two.
-    #[must_use]
-    pub fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
-        self.state.read().producers.first_unstable_offset(high_watermark)
-    }
-
-    /// Lets the log forget transactions that ended below the high watermark, and how to take back
-    /// appends there.
-    pub fn high_watermark_moved(&self, high_watermark: Offset) {
-        let remembers = |state: &State| state.producers.has_completed() || !state.undo.is_empty();
-        if remembers(&self.state.read()) {
-            let mut state = self.state.write();
-            state.producers.high_watermark_moved(high_watermark);
-            state.undo.forget_before(high_watermark);
-        }
-    }
-
     /// Forgets producers that have not written for `producer.id.expiration.ms`.
     pub fn expire_producers(&self, now_ms: i64) {
         let expiration_ms = self.config().producer_id_expiration_ms;
@@ -470,13 +452,15 @@ impl Log {
         headers: &[Header],
         staged: Staged,
     ) -> Result<(), LogError> {
+        // First, so that no reader finds a transaction ended but missing from the index.
+        for txn in &staged.aborted {
+            segment.add_aborted(&self.disk, *txn)?;
+        }
         let limits = Self::limits(config);
         let mut write_indexes = false;
         for header in headers {
             write_indexes |= segment.publish(header, limits);
         }
-        let completed = staged.completed.clone();
-        let mut aborted = Vec::new();
         {
             let state = &mut *self.state.write();
             let start = state.log_end_offset;
@@ -491,17 +475,6 @@ impl Log {
             }
             let end = state.log_end_offset;
             state.producers.commit(staged, |former| state.undo.push(start..end, former));
-            for txn in completed.iter().filter(|txn| txn.aborted) {
-                aborted.push(AbortedTxn {
-                    producer_id: txn.producer_id,
-                    first_offset: txn.first_offset,
-                    last_offset: txn.last_offset,
-                    last_stable_offset: state.producers.last_stable_offset_after(txn),
-                });
-            }
-        }
-        for txn in aborted {
-            segment.add_aborted(&self.disk, txn)?;
         }
         if write_indexes {
             segment.write_indexes(&self.disk)?;

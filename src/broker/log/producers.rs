@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::{
     error::{AppendError, Damage},
     header::EndMarker,
+    segment::AbortedTxn,
 };
 use crate::{
     base::{Offset, ProducerEpoch, ProducerId},
@@ -95,6 +96,17 @@ impl Entry {
     fn last_sequence(&self) -> i32 {
         self.batches.back().map_or(-1, |batch| batch.last_sequence)
     }
+
+    fn describe(&self, producer_id: ProducerId) -> ActiveProducer {
+        ActiveProducer {
+            producer_id,
+            epoch: self.epoch,
+            last_sequence: self.last_sequence(),
+            last_timestamp_ms: self.last_timestamp_ms,
+            coordinator_epoch: self.coordinator_epoch,
+            txn_first_offset: self.txn_first_offset,
+        }
+    }
 }
 
 /// A producer that has written to the log, as DescribeProducers shows it.
@@ -114,15 +126,6 @@ pub struct ActiveProducer {
     pub txn_first_offset: Option<Offset>,
 }
 
-/// A transaction that a marker ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CompletedTxn {
-    pub(crate) producer_id: ProducerId,
-    pub(crate) first_offset: Offset,
-    pub(crate) last_offset: Offset,
-    pub(crate) aborted: bool,
-}
-
 /// The producers of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Producers {
@@ -136,7 +139,10 @@ pub(crate) struct Producers {
 #[derive(Debug, Default)]
 pub(crate) struct Staged {
     entries: BTreeMap<ProducerId, Entry>,
-    pub(crate) completed: Vec<CompletedTxn>,
+    /// The first offset and the marker's offset of each transaction that ends.
+    completed: Vec<(Offset, Offset)>,
+    /// The new entries for the transaction index.
+    pub(crate) aborted: Vec<AbortedTxn>,
 }
 
 /// What was known of a producer before an append.
@@ -193,12 +199,17 @@ impl Producers {
             entry.last_timestamp_ms = header.max_timestamp_ms;
             entry.seen_ms = now_ms;
             if let Some(first_offset) = entry.txn_first_offset.take() {
-                staged.completed.push(CompletedTxn {
-                    producer_id,
-                    first_offset,
-                    last_offset: header.base_offset,
-                    aborted: !marker.committed,
-                });
+                let last_offset = header.base_offset;
+                staged.completed.push((first_offset, last_offset));
+                if !marker.committed {
+                    let open = self.first_open_offset(staged);
+                    staged.aborted.push(AbortedTxn {
+                        producer_id,
+                        first_offset,
+                        last_offset,
+                        last_stable_offset: open.unwrap_or(last_offset.plus(1)),
+                    });
+                }
             }
             return Ok(());
         }
@@ -219,9 +230,7 @@ impl Producers {
     /// Makes staged batches part of the state, now that they are written. What they replace goes to
     /// `replaced`.
     pub(crate) fn commit(&mut self, staged: Staged, mut replaced: impl FnMut(Former)) {
-        for txn in &staged.completed {
-            self.completed.insert(txn.first_offset, txn.last_offset);
-        }
+        self.completed.extend(staged.completed);
         for (producer_id, entry) in staged.entries {
             replaced(self.replace(producer_id, Some(entry)));
         }
@@ -253,19 +262,27 @@ impl Producers {
         ongoing.into_iter().chain(completed.map(|(first, _)| first)).min().copied()
     }
 
-    /// Forgets ended transactions whose marker lies below the high watermark.
-    pub(crate) fn high_watermark_moved(&mut self, high_watermark: Offset) {
+    /// Forgets the transactions whose marker is below the high watermark. Returns whether there were any.
+    pub(crate) fn high_watermark_moved(&mut self, high_watermark: Offset) -> bool {
+        let before = self.completed.len();
         self.completed.retain(|_, last| *last >= high_watermark);
+        self.completed.len() < before
     }
 
     pub(crate) fn has_completed(&self) -> bool {
         !self.completed.is_empty()
     }
 
-    /// Up to where everything was decided once `txn` had ended.
-    pub(crate) fn last_stable_offset_after(&self, txn: &CompletedTxn) -> Offset {
-        let others = self.ongoing.keys().find(|first| **first != txn.first_offset);
-        others.copied().unwrap_or(txn.last_offset.plus(1)).min(txn.last_offset.plus(1))
+    /// The start of the oldest transaction that is open after the batches staged so far.
+    fn first_open_offset(&self, staged: &Staged) -> Option<Offset> {
+        let untouched = self.ongoing.iter().find(|(_, id)| !staged.entries.contains_key(id));
+        let touched = staged.entries.values().filter_map(|entry| entry.txn_first_offset);
+        touched.chain(untouched.map(|(first, _)| *first)).min()
+    }
+
+    /// The earliest time at which a producer with an open transaction last wrote.
+    pub(crate) fn oldest_open_write_ms(&self) -> Option<i64> {
+        self.ongoing.values().filter_map(|id| Some(self.entries.get(id)?.seen_ms)).min()
     }
 
     /// Forgets producers that have been silent; never one with a transaction open.
@@ -283,15 +300,11 @@ impl Producers {
     }
 
     pub(crate) fn active(&self) -> Vec<ActiveProducer> {
-        let active = self.entries.iter().map(|(producer_id, entry)| ActiveProducer {
-            producer_id: *producer_id,
-            epoch: entry.epoch,
-            last_sequence: entry.last_sequence(),
-            last_timestamp_ms: entry.last_timestamp_ms,
-            coordinator_epoch: entry.coordinator_epoch,
-            txn_first_offset: entry.txn_first_offset,
-        });
-        active.collect()
+        self.entries.iter().map(|(id, entry)| entry.describe(*id)).collect()
+    }
+
+    pub(crate) fn find(&self, id: ProducerId) -> Option<ActiveProducer> {
+        self.entries.get(&id).map(|entry| entry.describe(id))
     }
 
     /// In Kafka's format. The one time in it, by which Kafka expires producers, is when the producer

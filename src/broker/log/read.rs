@@ -12,11 +12,12 @@ use super::{
     partition::{FileSlice, Log},
     scan::Found,
     segment::{AbortedTxn, Kind, Segment, TimestampOffset},
+    transactions::find_aborted,
 };
 use crate::{base::Offset, protocol::batch::Header};
 
-/// Truncations that one read outlives.
-const MAX_RETRIES: usize = 8;
+/// How often a read starts again because the log changed under it.
+pub(super) const MAX_RETRIES: usize = 8;
 
 /// Where the records of a timestamp lie: the batch that a caller must look into.
 #[derive(Debug, Clone)]
@@ -301,34 +302,17 @@ impl Log {
         Ok(newest)
     }
 
-    /// Aborted transactions with data in `from..upper_bound`, which a reader of committed data
-    /// must skip.
+    /// The aborted transactions with records in `from..upper_bound`, which a `read_committed`
+    /// consumer must skip.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn aborted_transactions(
         &self,
         from: Offset,
         upper_bound: Offset,
     ) -> Result<Vec<AbortedTxn>, LogError> {
-        self.with_retries(
-            |view| {
-                let mut aborted = Vec::new();
-                let at = view.segments.partition_point(|segment| segment.base <= from);
-                for segment in &view.segments[at.saturating_sub(1)..] {
-                    for txn in segment.aborted(&self.disk)? {
-                        if txn.last_offset >= from && txn.first_offset < upper_bound {
-                            aborted.push(txn);
-                        }
-                        if txn.last_stable_offset >= upper_bound {
-                            return Ok(aborted);
-                        }
-                    }
-                }
-                Ok(aborted)
-            },
-            None,
-        )
+        self.with_retries(|view| find_aborted(&self.disk, &view.segments, from..upper_bound), None)
     }
 
     fn with_retries<T>(

@@ -393,15 +393,9 @@ impl<'a> Opening<'a> {
         let (producers, now_ms) = (&self.producers, self.now_ms);
         let staging = producers.stage(&mut staged, header, marker, Origin::Replication, now_ms);
         debug_assert!(staging.is_ok());
-        let completed = staged.completed.clone();
+        let aborted = std::mem::take(&mut staged.aborted);
         self.producers.commit(staged, drop);
-        let aborted = completed.iter().filter(|txn| txn.aborted).map(|txn| AbortedTxn {
-            producer_id: txn.producer_id,
-            first_offset: txn.first_offset,
-            last_offset: txn.last_offset,
-            last_stable_offset: self.producers.last_stable_offset_after(txn),
-        });
-        aborted.collect()
+        aborted
     }
 
     /// Reads a whole segment, rebuilds its indexes and cuts it where it stops being whole.

@@ -4,7 +4,7 @@
 //! take the lock for moments and read files outside of it. Batches that are published (within
 //! `size_bytes`) never change, except that a truncation may cut them.
 
-use std::{io, io::IoSlice, sync::Arc};
+use std::{io, io::IoSlice, ops::Range, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -535,15 +535,28 @@ impl Segment {
         Ok(())
     }
 
-    /// The segment's aborted transactions, in the order they ended.
+    /// The segment's aborted transactions, in the order of their markers.
     pub(crate) fn aborted(&self, disk: &Disk) -> Result<Vec<AbortedTxn>, LogError> {
-        let count = self.state.lock().aborted_txns as usize;
-        if count == 0 {
+        self.read_aborted(disk, 0..self.aborted_count())
+    }
+
+    pub(crate) fn aborted_count(&self) -> usize {
+        self.state.lock().aborted_txns as usize
+    }
+
+    /// Reads these entries of the transaction index, or fewer if it was truncated meanwhile.
+    pub(crate) fn read_aborted(
+        &self,
+        disk: &Disk,
+        entries: Range<usize>,
+    ) -> Result<Vec<AbortedTxn>, LogError> {
+        if entries.is_empty() {
             return Ok(Vec::new());
         }
         let file = self.file(disk, Kind::TxnIndex)?;
-        let mut bytes = vec![0; count * ABORTED_TXN_BYTES];
-        let read = self.read(disk, Kind::TxnIndex, file.read_at(0, &mut bytes))?;
+        let mut bytes = vec![0; entries.len() * ABORTED_TXN_BYTES];
+        let position = (entries.start * ABORTED_TXN_BYTES) as u64;
+        let read = self.read(disk, Kind::TxnIndex, file.read_at(position, &mut bytes))?;
         let field = |entry: &[u8], i: usize| {
             let mut part = [0; 8];
             part.copy_from_slice(&entry[2 + 8 * i..10 + 8 * i]);

@@ -139,7 +139,7 @@ impl Log {
         Ok(snapshots.collect())
     }
 
-    fn remove_snapshots(&self, which: impl Fn(Offset) -> bool) -> Result<(), LogError> {
+    pub(super) fn remove_snapshots(&self, which: impl Fn(Offset) -> bool) -> Result<(), LogError> {
         for at in self.snapshots()?.into_iter().filter(|at| which(*at)) {
             let file = path(&self.name, at, ".snapshot");
             self.disk.run(Operation::Remove, &file, |dir| dir.remove_file(&file))?;

@@ -9,6 +9,7 @@ mod lifecycle;
 mod moves;
 mod rot;
 mod timestamps;
+mod transactions;
 mod undo;
 
 use std::sync::Arc;
