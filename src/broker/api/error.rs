@@ -56,7 +56,9 @@ impl From<&AppendError> for WireError {
             AppendError::Log(Log::OutOfOrderSequence { .. }) => {
                 ResponseError::OutOfOrderSequenceNumber
             }
-            AppendError::Log(Log::InvalidTxnState { .. }) => ResponseError::InvalidTxnState,
+            AppendError::TransactionEnded | AppendError::Log(Log::InvalidTxnState { .. }) => {
+                ResponseError::InvalidTxnState
+            }
             AppendError::Log(Log::TransactionCoordinatorFenced { .. }) => {
                 ResponseError::TransactionCoordinatorFenced
             }

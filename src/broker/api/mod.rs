@@ -38,6 +38,7 @@ mod meter;
 mod offsets;
 mod probes;
 mod produce;
+mod produce_transaction;
 mod producers;
 mod quorum;
 mod quotas;

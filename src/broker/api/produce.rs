@@ -1,7 +1,7 @@
 //! Produce.
 //!
-//! The appends happen at once, in the order of the requests; the acknowledgement comes when the
-//! partitions say so.
+//! A request's batches are appended before the connection's next request starts. The response is sent
+//! when the partitions have acknowledged them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,6 +19,7 @@ use super::{
     Context,
     discovery::port,
     error::WireError,
+    produce_transaction::Transaction,
     reply,
     request::RequestContext,
     topics::TopicRef,
@@ -33,7 +34,7 @@ use crate::{
     security::{Operation, Resource},
 };
 
-type Outcome = oneshot::Receiver<Result<Appended, AppendError>>;
+pub(super) type Outcome = oneshot::Receiver<Result<Appended, AppendError>>;
 
 /// One partition's part of a request, appended or refused.
 struct Started {
@@ -75,24 +76,41 @@ pub(super) async fn start(
     };
     let silent = request.acks == 0;
     let (mut started, mut validator) = (Vec::new(), Validator::new(context, version));
+    let (mut transaction, admitted) = match Transaction::of(context, &request) {
+        Ok(transaction) => (transaction, Ok(())),
+        Err(error) => (None, Err(error)),
+    };
     for topic in request.topic_data {
         let reference = context.topic_ref(version >= 13, topic.topic_id, &topic.name);
         let produce_config = validator.produce_config(&reference.name);
-        let acks =
-            context.authorize_topic(Operation::Write, &reference).and_then(|()| acks.clone());
+        let acks = admitted
+            .clone()
+            .and_then(|()| context.authorize_topic(Operation::Write, &reference))
+            .and_then(|()| acks.clone());
         for data in topic.partition_data {
-            let partition = PartitionIndex(data.index);
+            let (partition, slot) = (PartitionIndex(data.index), started.len());
             let append = async {
                 let acks = acks.clone()?;
                 let records = data.records.as_deref().unwrap_or_default();
                 let replica = writable(context, &reference, partition, records)?;
                 let config = replica.config();
                 let batch = validator.validate(data.records, &config, &produce_config).await?;
-                let (producer, batches) = (batch.producer_id(), vec![batch.bytes().clone()]);
+                let producer = batch.producer_id();
+                if let Some(transaction) = transaction.as_mut().filter(|_| batch.is_transactional())
+                {
+                    return Ok((producer, transaction.append(slot, replica, batch, acks)?));
+                }
+                let batches = vec![batch.bytes().clone()];
                 Ok((producer, replica.append(batches, carrier.clone(), acks, Origin::Client)))
             };
             let outcome = append.await;
             started.push(Started { topic: reference.clone(), partition, outcome });
+        }
+    }
+    if let Some(transaction) = transaction {
+        // Boxed, to keep the future of a non-transactional request small.
+        for (slot, outcome) in Box::pin(transaction.register()).await {
+            started[slot].outcome = outcome.map_err(ProduceError::from);
         }
     }
     let (context, listener) = (context.shared.clone(), Arc::clone(&context.caller.listener));

@@ -108,9 +108,10 @@ impl<'a> Validator<'a> {
             let message = format!("a produced batch must have base offset 0, not {base_offset}");
             return Err(WireError::new(ResponseError::InvalidRecord, message).into());
         }
-        if batch.is_transactional() {
-            // No coordinator would end the transaction, so read_committed consumers would block.
-            return Err(WireError::from(ResponseError::TransactionalIdAuthorizationFailed).into());
+        if batch.is_transactional() && !batch.header().has_producer() {
+            // Differs from Kafka, which appends it outside of any transaction.
+            let message = "a transactional batch needs a producer id: send InitProducerId first";
+            return Err(WireError::new(ResponseError::InvalidRecord, message).into());
         }
         let limit = usize::try_from(produce_config.max_decompressed_message_bytes).unwrap_or(0);
         // By default the limit for a whole batch is the lower one, and no second pass is needed.

@@ -86,9 +86,7 @@ impl ShardLog for InternalLog {
                     Err(coordinator::AppendError::NotEnoughReplicas)
                 }
                 Ok(Err(AppendError::Log(error))) => Err(shard_error(&error)),
-                Ok(Err(AppendError::NotLeader | AppendError::OutOfTurn)) | Err(_) => {
-                    Err(coordinator::AppendError::OutcomeUnknown)
-                }
+                Ok(Err(_)) | Err(_) => Err(coordinator::AppendError::OutcomeUnknown),
             }
         })
     }

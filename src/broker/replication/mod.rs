@@ -47,10 +47,10 @@ pub use internal_log::InternalLog;
 pub use manager::{OpenError, Partitions, PartitionsConfig};
 pub use metrics::Metrics;
 pub use moves::{Move, MoveError, Stepped};
-pub(crate) use partition::WaitGuard;
 pub use partition::{
     Acks, AppendError, Appended, Carrier, FetchError, Fetched, Isolation, Lag, Partition, Source,
 };
+pub(crate) use partition::{TxnGuard, TxnProtocol, WaitGuard};
 pub(crate) use rejections::Destination;
 pub use replacement::Lost;
 pub use streams::Opener;

@@ -14,6 +14,8 @@ config_struct! {
         /// The interval between scans for such ids.
         id_expiration_check_interval_ms: i32 =
             "transaction.remove.expired.transaction.cleanup.interval.ms",
+        /// Whether a leader verifies that an older client has added a partition to its transaction.
+        verify_partitions: bool = "transaction.partition.verification.enable",
         /// The size of each read while a shard loads.
         load_buffer_bytes: i32 = "transaction.state.log.load.buffer.size",
         /// The topic's `min.insync.replicas`.

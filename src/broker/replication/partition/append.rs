@@ -5,11 +5,11 @@ use std::{any::Any, collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use tokio::{sync::oneshot, task::yield_now};
 
-use super::{Acks, AppendError, Appended, Inner, Partition, role::Role};
+use super::{Acks, AppendError, Appended, Inner, Partition, role::Role, transactions::TxnCheck};
 use crate::{
     base::{LeaderEpoch, Offset, Planted},
     config::{TimestampType, TopicConfig},
-    log::{self, Origin, StampedHeader},
+    log::{self, Log, Origin, StampedHeader},
     replication::{
         Bug,
         leader::Leader,
@@ -38,6 +38,7 @@ pub(super) struct PendingAppend {
     origin: Origin,
     /// The only epoch in which it may be written, where that matters.
     epoch: Option<LeaderEpoch>,
+    transaction: Option<TxnCheck>,
     reply: Reply,
 }
 
@@ -72,6 +73,19 @@ impl Partition {
         acks: Acks,
         origin: Origin,
     ) -> oneshot::Receiver<Result<Appended, AppendError>> {
+        self.append_checked(epoch, None, batches, carrier, acks, origin)
+    }
+
+    /// As [`Self::append_in`], with a check that is atomic with the write.
+    pub(super) fn append_checked(
+        self: &Arc<Self>,
+        epoch: Option<LeaderEpoch>,
+        transaction: Option<TxnCheck>,
+        batches: Vec<Bytes>,
+        carrier: Carrier,
+        acks: Acks,
+        origin: Origin,
+    ) -> oneshot::Receiver<Result<Appended, AppendError>> {
         let (reply, outcome) = oneshot::channel();
         let mut inner = self.inner.lock();
         let refusal = match inner.role.leader() {
@@ -89,7 +103,8 @@ impl Partition {
             drop(reply.send(Err(error)));
             return outcome;
         }
-        inner.pending.push_back(PendingAppend { batches, carrier, acks, origin, epoch, reply });
+        let append = PendingAppend { batches, carrier, acks, origin, epoch, transaction, reply };
+        inner.pending.push_back(append);
         if inner.writing || inner.held {
             return outcome;
         }
@@ -174,11 +189,12 @@ impl Partition {
         pending.into_iter().map(write).collect()
     }
 
-    fn destination(&self) -> Destination<'_> {
+    pub(super) fn destination(&self) -> Destination<'_> {
         Destination { id: self.id, topic: &self.topic }
     }
 
-    fn note_rejected(&self, batches: &[Bytes]) {
+    /// Records that the producer will retry these batches, so that later ones do not overtake them.
+    pub(crate) fn note_rejected(&self, batches: &[Bytes]) {
         if let Some(first) = batches.first() {
             self.shared.rejections.rejected(self.destination(), first, self.shared.now_ms());
         }
@@ -198,16 +214,21 @@ impl Partition {
             log_append_time_ms: stamped.then_some(now_ms),
             now_ms,
         };
-        let written = self.log().append_stamped(&append.batches, how);
+        let log = self.log();
+        let write = || log.append_stamped(&append.batches, how).map_err(AppendError::from);
+        let written = match &append.transaction {
+            None => write(),
+            Some(check) => self.write_checked(&log, check, write),
+        };
         let (appended, headers) = written.map_err(|error| match error {
             // OUT_OF_ORDER_SEQUENCE_NUMBER means that records are lost. A producer then bumps its
             // epoch and can duplicate its unacknowledged batches in every partition.
-            log::AppendError::OutOfOrderSequence { .. }
+            AppendError::Log(log::AppendError::OutOfOrderSequence { .. })
                 if append.origin == Origin::ClientAfterRefusal =>
             {
                 AppendError::OutOfTurn
             }
-            error => error.into(),
+            error => error,
         })?;
         let outcome = Appended {
             base_offset: appended.first_offset,
@@ -264,8 +285,13 @@ impl Inner {
         self.writes.push(end, until, appended, append.reply);
     }
 
-    /// The high watermark rose from `former`, in a log that ends at `end`.
-    pub(super) fn handle_committed(&mut self, former: Offset, end: Offset) {
+    /// The high watermark rose from `former`.
+    pub(super) fn handle_committed(&mut self, former: Offset, log: &Log) {
+        if log.release_transactions(self.high_watermark) {
+            // The last stable offset may have passed many more bytes than the marker has.
+            self.fetches.handle_change();
+        }
+        let end = log.log_end_offset();
         self.writes.complete(self.flushed, self.high_watermark);
         // As if all records were of one size. A fetch that wakes early looks again and goes on waiting.
         let risen = i128::from(self.high_watermark.since(former));

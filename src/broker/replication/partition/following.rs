@@ -145,8 +145,7 @@ impl Partition {
         let high_watermark = following.core.high_watermark();
         if high_watermark > inner.high_watermark {
             let former = std::mem::replace(&mut inner.high_watermark, high_watermark);
-            self.log().high_watermark_moved(high_watermark);
-            inner.handle_committed(former, self.log().log_end_offset());
+            inner.handle_committed(former, &self.log());
         }
     }
 

@@ -125,11 +125,10 @@ impl Partition {
         }
         if rose {
             inner.high_watermark = leading.core.high_watermark();
-            self.log().high_watermark_moved(inner.high_watermark);
         }
         self.queue_pushes(&inner.config, leading);
         if rose {
-            inner.handle_committed(former, self.log().log_end_offset());
+            inner.handle_committed(former, &self.log());
         }
         self.complete_deletions(inner);
         if self.shared.is_out_of_touch() && inner.misses_replica() {

@@ -19,6 +19,8 @@ mod leading;
 mod role;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod transaction_tests;
 mod transactions;
 
 use std::{
@@ -34,10 +36,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub use self::append::Carrier;
+pub(crate) use self::transactions::{TxnGuard, TxnProtocol};
 use self::{
     append::PendingAppend,
     deletion::{StartCheckpoints, WaitingDeletions},
     role::Role,
+    transactions::TxnGuards,
 };
 pub(super) use self::{leading::Turn, role::Assignment};
 use super::{
@@ -106,6 +110,9 @@ pub enum AppendError {
     /// The log refused or failed.
     #[error(transparent)]
     Log(#[from] log::AppendError),
+    /// A marker ended the batch's transaction before the batch could be appended.
+    #[error("the batch's transaction has already ended in this partition: abort it and retry")]
+    TransactionEnded,
 }
 
 /// Why a fetch has no answer.
@@ -173,6 +180,7 @@ pub struct Partition {
     log: ArcSwap<Log>,
     shared: Arc<Shared>,
     inner: Mutex<Inner>,
+    txn_guards: TxnGuards,
 }
 
 #[derive(Debug)]
@@ -251,6 +259,9 @@ impl Partition {
         shared: Arc<Shared>,
     ) -> Arc<Self> {
         let flushed = log.recovery_point();
+        let high_watermark = high_watermark.max(log.log_start_offset()).min(log.log_end_offset());
+        // Recovery remembers every transaction that it replayed.
+        log.high_watermark_moved(high_watermark);
         let inner = Inner {
             role: Role::Idle,
             next_role: None,
@@ -264,14 +275,15 @@ impl Partition {
             flushing: false,
             flush_timer: false,
             flushed,
-            high_watermark: high_watermark.max(log.log_start_offset()).min(log.log_end_offset()),
+            high_watermark,
             uncommitted_bytes: 0,
             writes: WaitingWrites::default(),
             fetches: WaitingFetches::default(),
             deletions: WaitingDeletions::default(),
             deadline_ms: None,
         };
-        Arc::new(Self { id, topic, log: ArcSwap::new(log), shared, inner: Mutex::new(inner) })
+        let (log, inner) = (ArcSwap::new(log), Mutex::new(inner));
+        Arc::new(Self { id, topic, log, shared, inner, txn_guards: TxnGuards::default() })
     }
 
     /// The partition's identity.
@@ -338,7 +350,8 @@ impl Partition {
     /// The end of what this replica knows to be committed and decided, whether it leads or not.
     #[must_use]
     pub fn stable_end(&self) -> Offset {
-        self.last_stable_offset(self.known_high_watermark())
+        let inner = self.inner.lock();
+        self.last_stable_offset(&inner, inner.high_watermark)
     }
 
     /// Waits until it does what the metadata said last: an append or a cut may have to end first.
@@ -386,30 +399,14 @@ impl Partition {
     /// # Errors
     /// Where this node does not lead, or not for long enough to know.
     pub fn visible_end(&self, isolation: Isolation) -> Result<Offset, FetchError> {
-        let high_watermark = {
-            let inner = self.inner.lock();
-            let leader = inner.role.leader().ok_or(FetchError::NotLeader)?;
-            leader.settled_high_watermark().ok_or(FetchError::OffsetNotAvailable)?
-        };
+        let inner = self.inner.lock();
+        let leader = inner.role.leader().ok_or(FetchError::NotLeader)?;
+        let high_watermark =
+            leader.settled_high_watermark().ok_or(FetchError::OffsetNotAvailable)?;
         Ok(match isolation {
             Isolation::ReadUncommitted => high_watermark,
-            Isolation::ReadCommitted => self.last_stable_offset(high_watermark),
+            Isolation::ReadCommitted => self.last_stable_offset(&inner, high_watermark),
         })
-    }
-
-    /// The leader epoch in which this replica serves consumers, and the end of what it knows to be
-    /// committed.
-    fn readable(&self, source: Source) -> Result<(LeaderEpoch, Offset), FetchError> {
-        let inner = self.inner.lock();
-        match (&inner.role, source) {
-            (Role::Leading(leading), _) => {
-                Ok((leading.core.leader_epoch(), leading.core.high_watermark()))
-            }
-            (Role::Following(following), Source::AnyReplica) if following.core.is_following() => {
-                Ok((following.core.leader_epoch(), inner.high_watermark))
-            }
-            _ => Err(FetchError::NotLeader),
-        }
     }
 
     /// The follower in `rack` that a consumer there had better fetch from (KIP-392): one in sync that
@@ -429,7 +426,8 @@ impl Partition {
         near.find(serves).map(|follower| follower.node)
     }
 
-    fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
+    /// Needs the lock, because the log forgets ended transactions when the high watermark rises.
+    fn last_stable_offset(&self, _locked: &Inner, high_watermark: Offset) -> Offset {
         let unstable = self.log().first_unstable_offset(high_watermark);
         unstable.map_or(high_watermark, |first| first.min(high_watermark))
     }
@@ -443,7 +441,7 @@ impl Partition {
         believed: LeaderEpoch,
         source: Source,
     ) -> Result<LeaderEpoch, FetchError> {
-        let (current, _) = self.readable(source)?;
+        let (current, _) = self.inner.lock().readable(source)?;
         if believed == LeaderEpoch::NONE || believed == current {
             Ok(current)
         } else if believed < current {
@@ -466,21 +464,22 @@ impl Partition {
         isolation: Isolation,
         source: Source,
     ) -> Result<Fetched, FetchError> {
-        let (_, high_watermark) = self.readable(source)?;
-        let last_stable_offset = self.last_stable_offset(high_watermark);
+        let (high_watermark, last_stable_offset) = {
+            let inner = self.inner.lock();
+            let (_, high_watermark) = inner.readable(source)?;
+            (high_watermark, self.last_stable_offset(&inner, high_watermark))
+        };
         let upper = match isolation {
             Isolation::ReadUncommitted => high_watermark,
             Isolation::ReadCommitted => last_stable_offset,
         };
         let log_start_offset = self.log().log_start_offset();
-        let records =
-            self.with_log(|log| log.read_records(from, upper, max_bytes, at_least_one))?;
-        let aborted = match &records {
-            Some(_) if isolation == Isolation::ReadCommitted => {
-                self.with_log(|log| log.aborted_transactions(from, upper))?
+        let (records, aborted) = self.with_log(|log| match isolation {
+            Isolation::ReadUncommitted => {
+                Ok((log.read_records(from, upper, max_bytes, at_least_one)?, Vec::new()))
             }
-            _ => Vec::new(),
-        };
+            Isolation::ReadCommitted => log.read_committed(from, upper, max_bytes, at_least_one),
+        })?;
         // Without room even for one batch, there was at least that.
         let left_out = from < upper && !at_least_one;
         let is_cut = records.as_ref().map_or(left_out, |records| records.is_cut);
@@ -529,6 +528,21 @@ impl Partition {
 
     pub(super) fn blocking(&self) -> &Blocking {
         &self.shared.blocking
+    }
+}
+
+impl Inner {
+    /// The leader epoch in which this replica serves consumers, and its high watermark.
+    fn readable(&self, source: Source) -> Result<(LeaderEpoch, Offset), FetchError> {
+        match (&self.role, source) {
+            (Role::Leading(leading), _) => {
+                Ok((leading.core.leader_epoch(), leading.core.high_watermark()))
+            }
+            (Role::Following(following), Source::AnyReplica) if following.core.is_following() => {
+                Ok((following.core.leader_epoch(), self.high_watermark))
+            }
+            _ => Err(FetchError::NotLeader),
+        }
     }
 }
 

@@ -1,14 +1,162 @@
-//! The leader's part in transactions.
+//! The leader's part in transactions: guarded appends (KIP-890) and markers (KIP-1228).
+//!
+//! A transactional batch must not be appended after its transaction's marker, because no coordinator
+//! would end the transaction that it opens. So the leader takes a [`TxnGuard`] before it contacts the
+//! coordinator, and appends only if the guard is still valid. A marker that may end the transaction
+//! invalidates the guard, and so does a new leader epoch, in which markers may have been replicated.
+//!
+//! Invariant: checks and invalidations run in the partition's single writer, so they are atomic with
+//! the writes.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicBool, Ordering},
+};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{Acks, AppendError, Appended, Partition, append::Carrier};
-use crate::{log::Origin, protocol::batch::Marker};
+use crate::{
+    base::{LeaderEpoch, ProducerEpoch},
+    log::{self, ActiveProducer, Log, Origin},
+    protocol::batch::{Batch, Header, Marker},
+};
+
+/// How a producer adds partitions to its transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TxnProtocol {
+    /// With AddPartitionsToTxn. Consecutive transactions share an epoch.
+    Explicit,
+    /// With its first batch (transaction version 2). Each transaction has a new epoch.
+    Implicit,
+}
+
+/// A transactional batch that may be appended as long as its transaction has not ended.
+#[derive(Debug)]
+pub(crate) struct TxnGuard {
+    batch: Batch,
+    protocol: TxnProtocol,
+    leader_epoch: LeaderEpoch,
+    origin: Origin,
+    /// `None` if the transaction was already open in this partition.
+    ticket: Option<Arc<Ticket>>,
+}
+
+#[derive(Debug)]
+struct Ticket {
+    header: Header,
+    is_revoked: AtomicBool,
+}
+
+/// The tickets of a partition's guards. There is at most one for each batch of an in-flight request.
+#[derive(Debug, Default)]
+pub(super) struct TxnGuards(Mutex<Vec<Weak<Ticket>>>);
+
+/// What the writer checks before an append.
+#[derive(Debug)]
+pub(super) enum TxnCheck {
+    Batch(Box<TxnGuard>),
+    Marker(Marker),
+}
+
+impl TxnGuard {
+    /// Whether the batch would open the transaction here, which the coordinator has to confirm.
+    pub(crate) const fn needs_coordinator(&self) -> bool {
+        self.ticket.is_some()
+    }
+
+    pub(crate) const fn batch(&self) -> &Batch {
+        &self.batch
+    }
+
+    fn check(&self, log: &Log) -> Result<(), AppendError> {
+        let header = self.batch.header();
+        let producer = log.producer(header.producer_id);
+        if is_open(producer, header)? || log.is_duplicate(header) {
+            return Ok(());
+        }
+        if self.ticket.as_ref().is_none_or(|ticket| ticket.is_revoked.load(Ordering::Relaxed)) {
+            return Err(AppendError::TransactionEnded);
+        }
+        // The log accepts any sequence from a producer that it does not know.
+        let is_first = producer.is_none_or(|producer| producer.last_sequence < 0);
+        if self.protocol == TxnProtocol::Implicit && is_first && header.base_sequence != 0 {
+            let (producer_id, found) = (header.producer_id, header.base_sequence);
+            return Err(
+                log::AppendError::OutOfOrderSequence { producer_id, found, last: -1 }.into()
+            );
+        }
+        Ok(())
+    }
+}
+
+impl TxnGuards {
+    fn issue(&self, header: Header) -> Arc<Ticket> {
+        let ticket = Arc::new(Ticket { header, is_revoked: AtomicBool::new(false) });
+        let mut tickets = self.0.lock();
+        if tickets.len() == tickets.capacity() {
+            tickets.retain(|ticket| ticket.strong_count() > 0);
+        }
+        tickets.push(Arc::downgrade(&ticket));
+        ticket
+    }
+
+    fn revoke(&self, marker: &Marker) {
+        self.0.lock().retain(|ticket| {
+            let Some(ticket) = ticket.upgrade() else { return false };
+            let Header { producer_id, producer_epoch, .. } = ticket.header;
+            // A version 2 marker has the epoch of the next transaction, whose first batch is often
+            // waiting for it already.
+            let is_earlier = marker.producer_epoch < producer_epoch
+                || marker.producer_epoch == producer_epoch && bumps_epoch(marker);
+            if marker.producer_id == producer_id && !is_earlier {
+                ticket.is_revoked.store(true, Ordering::Relaxed);
+            }
+            true
+        });
+    }
+}
 
 impl Partition {
-    /// Appends a transaction marker. The outcome arrives when it is committed.
+    /// Starts the append of a validated transactional batch. If the guard
+    /// [needs the coordinator](TxnGuard::needs_coordinator), the caller contacts it after this call
+    /// and before [`Self::append_guarded`].
+    pub(crate) fn guard_transaction(
+        &self,
+        batch: Batch,
+        protocol: TxnProtocol,
+    ) -> Result<TxnGuard, AppendError> {
+        let Some(leader_epoch) = self.leader_epoch() else {
+            self.note_rejected(std::slice::from_ref(batch.bytes()));
+            return Err(AppendError::NotLeader);
+        };
+        let header = *batch.header();
+        let is_open = is_open(self.log().producer(header.producer_id), &header)?;
+        let ticket = (!is_open).then(|| self.txn_guards.issue(header));
+        // The record of an earlier rejection may expire while the coordinator is slow.
+        let (rejections, now_ms) = (&self.shared.rejections, self.shared.now_ms());
+        let may_overtake =
+            rejections.may_overtake(self.destination(), batch.bytes(), false, now_ms);
+        let origin = if may_overtake { Origin::ClientAfterRefusal } else { Origin::Client };
+        Ok(TxnGuard { batch, protocol, leader_epoch, origin, ticket })
+    }
+
+    /// Appends the guard's batch, like [`Self::append`].
+    pub(crate) fn append_guarded(
+        self: &Arc<Self>,
+        guard: TxnGuard,
+        carrier: Carrier,
+        acks: Acks,
+    ) -> oneshot::Receiver<Result<Appended, AppendError>> {
+        let (epoch, origin) = (Some(guard.leader_epoch), guard.origin);
+        let batches = vec![guard.batch.bytes().clone()];
+        let check = Some(TxnCheck::Batch(Box::new(guard)));
+        self.append_checked(epoch, check, batches, carrier, acks, origin)
+    }
+
+    /// Appends a transaction marker. The outcome arrives when it is committed. A retry is appended
+    /// again, so that it too is acknowledged only when the transaction's end is durable.
     #[doc(hidden)]
     pub fn append_marker(
         self: &Arc<Self>,
@@ -16,6 +164,64 @@ impl Partition {
     ) -> oneshot::Receiver<Result<Appended, AppendError>> {
         let batch = marker.batch(self.shared.clock.wall_ms());
         let carrier = Carrier { bytes: batch.len(), memory: None };
-        self.append(vec![batch], carrier, Acks::All, Origin::Coordinator)
+        let check = Some(TxnCheck::Marker(marker));
+        self.append_checked(None, check, vec![batch], carrier, Acks::All, Origin::Coordinator)
     }
+
+    /// Calls `write` if `check` passes. Only the writer calls this.
+    pub(super) fn write_checked<T>(
+        &self,
+        log: &Log,
+        check: &TxnCheck,
+        write: impl FnOnce() -> Result<T, AppendError>,
+    ) -> Result<T, AppendError> {
+        match check {
+            TxnCheck::Batch(guard) => guard.check(log).and_then(|()| write()),
+            TxnCheck::Marker(marker) => {
+                check_marker(log, marker)?;
+                write().inspect(|_| self.txn_guards.revoke(marker))
+            }
+        }
+    }
+
+    /// The records between the last stable offset and the high watermark.
+    pub(crate) fn last_stable_offset_lag(&self) -> i64 {
+        let inner = self.inner.lock();
+        inner.high_watermark.since(self.last_stable_offset(&inner, inner.high_watermark))
+    }
+
+    /// Whether an open transaction has had no write for more than `timeout_ms`.
+    pub(crate) fn has_late_transaction(&self, timeout_ms: i64) -> bool {
+        let is_late = |write_ms| self.shared.clock.wall_ms().saturating_sub(write_ms) > timeout_ms;
+        self.log().oldest_open_write_ms().is_some_and(is_late)
+    }
+}
+
+/// Whether the batch's producer has a transaction open at the batch's epoch. Fails if it is fenced.
+fn is_open(producer: Option<ActiveProducer>, header: &Header) -> Result<bool, AppendError> {
+    let Some(ActiveProducer { producer_id, epoch: current, txn_first_offset, .. }) = producer
+    else {
+        return Ok(false);
+    };
+    let found = header.producer_epoch;
+    if found < current {
+        return Err(log::AppendError::InvalidProducerEpoch { producer_id, found, current }.into());
+    }
+    Ok(found == current && txn_first_offset.is_some())
+}
+
+/// Whether the marker's epoch is known to be greater than that of the transaction that it ends.
+fn bumps_epoch(marker: &Marker) -> bool {
+    marker.transaction_version >= 2 && marker.producer_epoch != ProducerEpoch(i16::MAX)
+}
+
+/// Rejects a late duplicate of the previous transaction's marker, which would end the open one. The
+/// log rejects older producer epochs and coordinator epochs.
+fn check_marker(log: &Log, marker: &Marker) -> Result<(), log::AppendError> {
+    let Marker { producer_id, producer_epoch: found, .. } = *marker;
+    let open = log.producer(producer_id).filter(|producer| producer.txn_first_offset.is_some());
+    if bumps_epoch(marker) && open.is_some_and(|producer| producer.epoch == found) {
+        return Err(log::AppendError::InvalidProducerEpoch { producer_id, found, current: found });
+    }
+    Ok(())
 }
