@@ -233,6 +233,31 @@ changes! {
             }
         }
     }
+    WriteTxnMarkersRequest => |request, response, changes| {
+        let mut codes = BTreeMap::new();
+        for marker in &response.markers {
+            for result in &marker.topics {
+                for one in &result.partitions {
+                    let key = (marker.producer_id.0, &result.name, one.partition_index);
+                    codes.insert(key, one.error_code);
+                }
+            }
+        }
+        for marker in &request.markers {
+            for wanted in &marker.topics {
+                for index in &wanted.partition_indexes {
+                    let items = [
+                        item("partition", index),
+                        item("producer_id", marker.producer_id.0),
+                        item("producer_epoch", marker.producer_epoch),
+                        item("marker", if marker.transaction_result { "commit" } else { "abort" }),
+                    ];
+                    let code = codes.get(&(marker.producer_id.0, &wanted.name, *index)).copied();
+                    changes.add(&topic(&wanted.name), code, items);
+                }
+            }
+        }
+    }
     AlterConfigsRequest => |request, response, changes| unless (request.validate_only) {
         for (at, wanted) in request.resources.iter().enumerate() {
             let (resource, scope) = config_resource(wanted.resource_type, &wanted.resource_name);

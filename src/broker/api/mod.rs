@@ -34,6 +34,7 @@ mod handler;
 mod leadership;
 mod liveness;
 mod log_dirs;
+mod markers;
 mod meter;
 mod offsets;
 mod probes;

@@ -82,6 +82,21 @@ rejections! {
             TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions)
         }))
     };
+    WriteTxnMarkersRequest => |request, _, code, _, response| {
+        use write_txn_markers_response::*;
+        response.with_markers(each(&request.markers, |marker| {
+            let topics = each(&marker.topics, |topic| {
+                let partitions = each(&topic.partition_indexes, |index| {
+                    let result = WritableTxnMarkerPartitionResult::default();
+                    result.with_partition_index(*index).with_error_code(code)
+                });
+                let result = WritableTxnMarkerTopicResult::default();
+                result.with_name(topic.name.clone()).with_partitions(partitions)
+            });
+            let result = WritableTxnMarkerResult::default();
+            result.with_producer_id(marker.producer_id).with_topics(topics)
+        }))
+    };
     AlterReplicaLogDirsRequest => |request, _, code, _, response| {
         use alter_replica_log_dirs_response::*;
         let results = request.dirs.iter().flat_map(|dir| &dir.topics).map(|topic| {

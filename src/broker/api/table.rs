@@ -22,7 +22,7 @@ use super::{
     acls, admin, alter_configs,
     audit::PendingChange,
     cluster, configs, coordinators, delete_records, describe, discovery, fetch, group_handlers,
-    log_dirs,
+    log_dirs, markers,
     meter::QuotaClass::{self, *},
     offsets, produce, producers, quorum, quotas,
     reply::Outcome,
@@ -80,12 +80,15 @@ macro_rules! start {
     }};
 }
 
-/// The first three responses have no such field.
+/// The first four responses have no such field.
 macro_rules! throttle_time_field {
     (SaslHandshake, $response:ident) => {
         None
     };
     (SaslAuthenticate, $response:ident) => {
+        None
+    };
+    (WriteTxnMarkers, $response:ident) => {
         None
     };
     (DescribeQuorum, $response:ident) => {
@@ -176,6 +179,7 @@ api_table! {
     AddOffsetsToTxn: in_order, InHandler, RequestTime, transactions::add_offsets;
     EndTxn: in_order, InHandler, RequestTime, transactions::end_txn;
     TxnOffsetCommit: in_order, InHandler, RequestTime, txn_offsets::txn_offset_commit;
+    WriteTxnMarkers: in_order, ClusterOr(Alter, Cluster(ClusterAction)), RequestTime, markers::write_txn_markers;
     DescribeAcls: in_order, Cluster(Describe), RequestTime, acls::describe_acls;
     CreateAcls: in_order, Cluster(Alter), RequestTime, acls::create_acls;
     DeleteAcls: in_order, Cluster(Alter), RequestTime, acls::delete_acls;

@@ -301,6 +301,12 @@ pub(super) fn sample(
             );
             (message!(OffsetForLeaderEpochRequest, topics = vec![data]).into(), Topic)
         }
+        ApiKey::WriteTxnMarkers => {
+            use write_txn_markers_request::*;
+            let data = message!(WritableTxnMarkerTopic, name = name(), partition_indexes = vec![0]);
+            let marker = message!(WritableTxnMarker, topics = vec![data]);
+            (message!(WriteTxnMarkersRequest, markers = vec![marker]).into(), Cluster)
+        }
         ApiKey::DescribeProducers => {
             let data = message!(
                 describe_producers_request::TopicRequest,
