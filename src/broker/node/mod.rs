@@ -587,7 +587,8 @@ fn spawn_log_tasks(
     let (partitions, clock) = (|| Arc::clone(partitions), || Arc::clone(&seams.clock));
     tasks.spawn(maintenance::run(partitions(), config.clone(), clock(), stop.clone()));
     let metrics = metrics::with_local_recorder(&seams.registry, cleaner::Metrics::new);
-    tasks.spawn(cleaner::run(partitions(), config.clone(), clock(), metrics, stop.clone()));
+    let image = published.clone();
+    tasks.spawn(cleaner::run(partitions(), config.clone(), image, clock(), metrics, stop.clone()));
     tasks.spawn(moves::run(partitions(), config.clone(), stop.clone()));
     tasks.spawn(replacement::run(partitions(), config.clone(), published.clone(), stop.clone()));
 }

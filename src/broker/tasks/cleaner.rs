@@ -30,7 +30,7 @@ use tracing::{debug, error, info, warn};
 use super::pace::Pace;
 use crate::{
     base::{Blocking, Clock, Offset, TopicPartition},
-    cluster::view::DynamicConfig,
+    cluster::view::{DynamicConfig, Published},
     config::BrokerConfig,
     log::{Compact, CompactError, Compacted, Compaction, LogConfig, LogError},
     replication::{Partition, Partitions},
@@ -113,6 +113,7 @@ enum Outcome {
 struct Cleaner {
     partitions: Arc<Partitions>,
     config: DynamicConfig,
+    published: Published,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
     throttle: Arc<Mutex<Pace>>,
@@ -126,6 +127,7 @@ struct Cleaner {
 pub(crate) async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
+    published: Published,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
     mut stop: watch::Receiver<bool>,
@@ -133,6 +135,7 @@ pub(crate) async fn run(
     let mut cleaner = Cleaner {
         partitions,
         config,
+        published,
         clock,
         metrics,
         throttle: Arc::new(Mutex::new(Pace::new())),
@@ -206,7 +209,11 @@ impl Cleaner {
             stable_offset,
             max_map_bytes: memory / threads,
         };
-        let Some(compaction) = partition.log().begin_compaction(how) else { return false };
+        let Some(mut compaction) = partition.log().begin_compaction(how) else { return false };
+        let image = self.published.image();
+        if image.partition(partition.id()).is_none_or(|it| it.isr.len() < it.replicas.len()) {
+            compaction.keep_markers();
+        }
         self.busy.insert(partition.id());
         self.metrics.running.set(self.busy.len() as f64);
         let blocking = self.partitions.blocking().clone();
