@@ -58,6 +58,13 @@ groups:
         annotations:
           summary: "node {{ $labels.follower }} is {{ $value }} s behind a leader"
           action: "Check its disks, its load and ottla_cluster_lost_packets_total."
+      - alert: OttlaHangingTransaction
+        expr: ottla_partitions_with_late_transactions > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} leads {{ $value }} partitions with a hanging transaction"
+          action: "It blocks read_committed consumers and compaction. Find it with kafka-transactions.sh find-hanging, then end it with ottla txn abort."
       - alert: OttlaMovesWait
         expr: max(ottla_moves{state="waiting"}) > 0
         for: 10m

@@ -388,6 +388,7 @@ impl Node {
             registry: seams.registry.clone(),
             lag,
             planned_moves: planned,
+            config: Arc::clone(&config),
         }
         .register();
 

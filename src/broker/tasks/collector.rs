@@ -12,11 +12,15 @@ use super::lag::GroupLag;
 use crate::{
     base::NodeId,
     cluster::{Cluster, LagFigures, MovesSummary, NodeFigures, view::Published},
+    config::{NodeConfig, TransactionConfig},
     observability::{Registry, Render},
     quorum::Handle,
     replication::{Lag, Partition, Partitions},
     transport::Transport,
 };
+
+/// How long after `transaction.max.timeout.ms` an open transaction counts as late, as in Kafka.
+const LATE_TRANSACTION_PADDING_MS: i64 = 300_000;
 
 /// Reads the state of the node when its metrics are requested.
 pub(crate) struct Collector {
@@ -27,6 +31,7 @@ pub(crate) struct Collector {
     pub(crate) registry: Registry,
     pub(crate) lag: GroupLag,
     pub(crate) planned_moves: Arc<AtomicU64>,
+    pub(crate) config: Arc<NodeConfig>,
 }
 
 impl Collector {
@@ -119,6 +124,7 @@ impl Collector {
             below as f64,
         );
         self.followers(&replicas, render);
+        self.transactions(&replicas, render);
         for directory in self.partitions.directories() {
             let location = directory.location();
             let labels = [("directory", location.as_str())];
@@ -136,6 +142,27 @@ impl Collector {
             let handles = directory.open_handles() as f64;
             render.gauge("ottla_log_open_files", "Open log files.", &labels, handles);
         }
+    }
+
+    /// Open transactions that block `read_committed` consumers in the partitions led here.
+    fn transactions(&self, replicas: &[Arc<Partition>], render: &mut Render) {
+        let config = TransactionConfig::resolve(self.config.layers(&(), &()));
+        let timeout_ms = i64::from(config.max_timeout_ms) + LATE_TRANSACTION_PADDING_MS;
+        let led = || replicas.iter().filter(|replica| replica.leader_epoch().is_some());
+        render.gauge(
+            "ottla_partitions_with_late_transactions",
+            "Partitions led by this node with an open transaction that has had no write for \
+             transaction.max.timeout.ms plus five minutes.",
+            &[],
+            led().filter(|replica| replica.has_late_transaction(timeout_ms)).count() as f64,
+        );
+        render.gauge(
+            "ottla_last_stable_offset_lag_records",
+            "Largest distance from the last stable offset to the high watermark among the \
+             partitions led by this node.",
+            &[],
+            led().map(|replica| replica.last_stable_offset_lag()).max().unwrap_or(0) as f64,
+        );
     }
 
     /// How far the followers of what is led here are.
