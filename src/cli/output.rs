@@ -185,12 +185,12 @@ pub(super) fn label(value: &str) -> &str {
     }
 }
 
-/// Numbers as people write lists.
-pub(super) fn join(numbers: &[i32]) -> String {
-    numbers.iter().map(i32::to_string).collect::<Vec<_>>().join(",")
+/// The items, separated by commas.
+pub(super) fn join<T: ToString>(items: &[T]) -> String {
+    items.iter().map(T::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// A number, or a dash.
-pub(super) fn or_dash(number: Option<i64>) -> String {
-    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
+/// The value, or a dash.
+pub(super) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
