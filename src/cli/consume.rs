@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, fs::File, io, os::fd::AsFd as _, time::Duration};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use tokio::time::Instant;
 
 use super::{
@@ -55,9 +55,23 @@ pub(super) struct ConsumeArgs {
     /// headers; escapes: %%, \n, \t, \0 and \\
     #[arg(short, long, default_value = "%v\\n")]
     format: String,
-    /// Use read_committed isolation: skip records of open and aborted transactions
-    #[arg(long)]
+    /// Which records of transactions to print
+    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = Isolation::ReadUncommitted)]
+    isolation_level: Isolation,
+    /// Short for --isolation-level read_committed
+    #[arg(long, conflicts_with = "isolation_level")]
     read_committed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum Isolation {
+    /// Include the records of open and aborted transactions
+    #[value(alias = "read-uncommitted")]
+    ReadUncommitted,
+    /// Skip aborted transactions, and wait for open ones
+    #[value(alias = "read-committed")]
+    ReadCommitted,
 }
 
 #[derive(Debug, Args)]
@@ -131,8 +145,9 @@ async fn start(
     let Start { from_beginning, offset, from_timestamp } = args.start;
     let reset = if from_beginning { OffsetSpec::Earliest } else { OffsetSpec::Latest };
     let defaults = ConsumerConfig::default();
+    let read_committed = args.read_committed || args.isolation_level == Isolation::ReadCommitted;
     let config = ConsumerConfig {
-        read_committed: args.read_committed,
+        read_committed,
         reset: offset.is_none().then_some(reset),
         // Only an empty fetch response proves that a partition is idle.
         max_wait: defaults.max_wait.min(args.idle_timeout.unwrap_or(Duration::MAX)),
@@ -158,12 +173,20 @@ async fn start(
         None if from_beginning || offset.is_some() => list(OffsetSpec::Earliest).await?,
         None => BTreeMap::new(),
     };
-    let ends = list(OffsetSpec::Latest).await?;
+    let high_watermarks = list(OffsetSpec::Latest).await?;
+    let mut ends = high_watermarks.clone();
+    if read_committed {
+        let specs: Vec<_> = partitions.iter().map(|it| (it.clone(), OffsetSpec::Latest)).collect();
+        let stable = client.list_stable_offsets(&specs).await?;
+        ends.extend(stable.into_iter().filter_map(|(partition, end)| Some((partition, end?))));
+    }
     let mut positions = Vec::new();
     for partition in partitions.iter().cloned() {
         let end = ends.get(&partition).copied().unwrap_or(0);
         // A time after the newest record means the end.
         let start = found.get(&partition).copied().unwrap_or(end);
+        // An offset inside an open transaction is valid, although it cannot be read yet.
+        let end = high_watermarks.get(&partition).map_or(end, |watermark| end.max(*watermark));
         if let Some(offset) = offset.filter(|offset| !(start..=end).contains(offset)) {
             return Err(Failure::OffsetOutOfRange { partition, offset, start, end });
         }

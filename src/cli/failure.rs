@@ -4,7 +4,7 @@ use std::{error::Error as _, io, path::PathBuf};
 
 use super::{
     balance::BalanceError, dev::DevError, lines::LineError, operator::OperatorError,
-    profile_store::ProfileError, settings::SettingsFileError, storage_advice,
+    profile_store::ProfileError, settings::SettingsFileError, storage_advice, txn::AbortError,
 };
 use crate::{
     cert::CertError,
@@ -49,6 +49,15 @@ pub(super) enum Failure {
     /// `produce` did not write its whole input. The report includes the cause.
     #[error("{report}")]
     Produce { report: String, cause: Box<Self> },
+    /// A transactional `produce` failed, and none of its input is committed.
+    #[error("no record was committed: {}", with_causes(.cause))]
+    NotCommitted { cause: Box<Self> },
+    /// A transactional `produce` did not learn the outcome of its commit.
+    #[error("the transaction may or may not have committed: {}", with_causes(.cause))]
+    CommitUnknown { id: String, cause: Box<Self> },
+    /// `txn abort` found no transaction that is safe to abort.
+    #[error(transparent)]
+    Abort(#[from] AbortError),
     /// The producer retried a record until the timeout, last because of this error.
     #[error("delivery timed out: {0}")]
     DeliveryTimeout(ClientError),
@@ -163,7 +172,10 @@ impl Failure {
 
     pub(super) fn exit_code(&self) -> u8 {
         match self {
-            Self::Produce { cause, .. } | Self::Commit { cause, .. } => cause.exit_code(),
+            Self::Produce { cause, .. }
+            | Self::Commit { cause, .. }
+            | Self::NotCommitted { cause }
+            | Self::CommitUnknown { cause, .. } => cause.exit_code(),
             Self::Line(LineError::Read(_) | LineError::TooLong { .. }) => 1,
             Self::Line(_) => 2,
             Self::Incomplete { .. } | Self::DeliveryTimeout(_) => 3,
@@ -250,6 +262,18 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
             "run 'ottla feature list' to see the levels and the nodes that need an upgrade"
         }
         (Some(E::GroupIdNotFound), _) => "run 'ottla group list' to see the existing groups",
+        (_, ClientError::FeatureDisabled { .. }) => {
+            "once every node runs this release, enable it with 'ottla feature upgrade'"
+        }
+        (Some(E::TransactionalIdNotFound), _) => "run 'ottla txn list' to see the existing ids",
+        (Some(E::InvalidTransactionTimeout), _) => {
+            "use a --transaction-timeout between 1ms and the brokers' transaction.max.timeout.ms"
+        }
+        (Some(E::ProducerFenced | E::InvalidProducerEpoch | E::InvalidTxnState), _) => {
+            "the transaction timed out, or another producer has used its transactional id since; \
+             'ottla txn describe ID' shows the current state"
+        }
+        (Some(E::InvalidRegularExpression), _) => "write the expression in RE2 syntax",
         (Some(E::DelegationTokenAuthDisabled), _) => {
             "set the same delegation.token.secret.key on every node"
         }
@@ -271,8 +295,9 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
              replica of each partition listed"
         }
         (Some(E::CoordinatorNotAvailable | E::NotCoordinator), _) => {
-            "the group's coordinator is offline; run 'ottla topic describe __consumer_offsets \
-             --unavailable-partitions' and start a node that has a replica of each partition listed"
+            "the coordinator is offline; run 'ottla topic describe __consumer_offsets \
+             --unavailable-partitions' (__transaction_state for a transaction) and start a node \
+             that has a replica of each partition listed"
         }
         (Some(E::NotEnoughReplicas | E::NotEnoughReplicasAfterAppend), _) => {
             "run 'ottla topic describe --under-min-isr-partitions' and start the nodes whose \
@@ -339,6 +364,19 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
                 None => resume.to_owned(),
             });
         }
+        Failure::NotCommitted { cause } => {
+            let retry = "produce the whole input again";
+            return Some(
+                next_step(cause).map_or(retry.to_owned(), |it| format!("{it}; then {retry}")),
+            );
+        }
+        Failure::CommitUnknown { id, .. } => {
+            return Some(format!(
+                "before you produce the input again, check with 'ottla txn describe {id}' or \
+                 'ottla consume --isolation-level read_committed' whether it committed"
+            ));
+        }
+        Failure::Abort(error) => return Some(error.next_step()),
         Failure::Commit { .. } => {
             "the group may receive the last records again; 'ottla group describe' shows its offsets"
         }

@@ -16,13 +16,17 @@ use super::{
 };
 use crate::{
     base::{Clock as _, SystemClock},
-    client::{Client, ClientError, Committed, GroupDescription, OffsetSpec, Partition, WireError},
+    client::{Client, ClientError, Committed, GroupMember, OffsetSpec, Partition, WireError},
 };
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Group {
-    /// List consumer groups
-    List,
+    /// List groups of both types, classic and consumer
+    List {
+        /// Also show each group's total lag
+        #[arg(long)]
+        lag: bool,
+    },
     /// Show the members, committed offsets and lag of consumer groups
     Describe {
         /// Group IDs
@@ -86,7 +90,7 @@ struct To {
 
 pub(super) async fn run(command: Group, client: &Client, out: &mut Out) -> Result<(), Failure> {
     match command {
-        Group::List => list(client, out).await,
+        Group::List { lag } => list(lag, client, out).await,
         Group::Describe { groups } => describe(&groups, client, out).await,
         Group::ResetOffsets(args) => reset(args, client, out).await,
         Group::Delete { groups } => {
@@ -96,7 +100,7 @@ pub(super) async fn run(command: Group, client: &Client, out: &mut Out) -> Resul
     }
 }
 
-async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
+async fn list(with_lag: bool, client: &Client, out: &mut Out) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Row {
         group: String,
@@ -104,24 +108,36 @@ async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
         protocol_type: String,
         kind: String,
         coordinator: i32,
+        /// Present with `--lag`, and null if no lag is known.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        total_lag: Option<Option<i64>>,
     }
     let listed = client.list_available_groups().await?;
-    let rows: Vec<_> = listed
-        .groups
-        .into_iter()
-        .map(|group| Row {
+    let (mut rows, mut leaderless) = (Vec::new(), BTreeSet::new());
+    for group in listed.groups {
+        let mut lag = None;
+        if with_lag {
+            lag = Some(total_lag(&progress_of(&group.group, &[], client, &mut leaderless).await?));
+        }
+        rows.push(Row {
             group: group.group,
             state: group.state,
             protocol_type: group.protocol_type,
             kind: group.kind,
             coordinator: group.coordinator,
-        })
-        .collect();
-    out.rows(&rows, &["group", "state", "type", "coordinator"], |row| {
+            total_lag: lag,
+        });
+    }
+    let mut columns = vec!["group", "state", "type", "coordinator"];
+    columns.extend(with_lag.then_some("total lag"));
+    out.rows(&rows, &columns, |row| {
         let coordinator = row.coordinator.to_string();
-        vec![row.group.clone(), row.state.clone(), row.kind.clone(), coordinator]
+        let mut cells = vec![row.group.clone(), row.state.clone(), row.kind.clone(), coordinator];
+        cells.extend(row.total_lag.map(or_dash));
+        cells
     })?;
-    require_leaders(&listed.leaderless, "any groups stored in")
+    require_leaders(&listed.leaderless, "any groups stored in")?;
+    require_leaders(&Vec::from_iter(leaderless), MISSING)
 }
 
 /// Fails if a partition is leaderless. `missing` names what the output lacks for such partitions.
@@ -150,27 +166,43 @@ struct Progress {
     host: Option<String>,
 }
 
+/// What the output lacks for a leaderless partition.
+const MISSING: &str = "the end offset and lag of";
+
+/// The sum of the known lags, or `None` if none is known.
+fn total_lag(partitions: &[Progress]) -> Option<i64> {
+    partitions.iter().filter_map(|partition| partition.lag).reduce(i64::saturating_add)
+}
+
 async fn describe(groups: &[String], client: &Client, out: &mut Out) -> Result<(), Failure> {
-    const MISSING: &str = "the end offset and lag of";
     #[derive(Serialize)]
     struct Described {
         group: String,
         state: String,
+        kind: &'static str,
         assignor: String,
         coordinator: i32,
         members: usize,
+        /// `None` for a classic group, like the assignment epoch.
+        group_epoch: Option<i32>,
+        assignment_epoch: Option<i32>,
+        total_lag: Option<i64>,
         partitions: Vec<Progress>,
     }
     let (mut all, mut leaderless) = (Vec::new(), BTreeSet::new());
     for group in groups {
-        let described = client.describe_group(group).await?;
-        let partitions = progress_of(&described, client, &mut leaderless).await?;
+        let (described, consumer) = client.describe_group_with_details(group).await?;
+        let partitions = progress_of(group, &described.members, client, &mut leaderless).await?;
         all.push(Described {
             group: described.group,
             state: described.state,
             assignor: described.assignor,
             coordinator: described.coordinator,
             members: described.members.len(),
+            kind: if consumer.is_some() { "consumer" } else { "classic" },
+            group_epoch: consumer.as_ref().map(|consumer| consumer.group_epoch),
+            assignment_epoch: consumer.map(|consumer| consumer.assignment_epoch),
+            total_lag: total_lag(&partitions),
             partitions,
         });
     }
@@ -181,8 +213,14 @@ async fn describe(groups: &[String], client: &Client, out: &mut Out) -> Result<(
     for group in &all {
         let assignor = if group.assignor.is_empty() { "-" } else { &group.assignor };
         out.note(&format!(
-            "Group {}  state {}  members {}  assignor {assignor}  coordinator {}",
-            group.group, group.state, group.members, group.coordinator
+            "Group {}  state {}  members {}  assignor {assignor}  coordinator {}  type {}  \
+             total lag {}",
+            group.group,
+            group.state,
+            group.members,
+            group.coordinator,
+            group.kind,
+            or_dash(group.total_lag)
         ))?;
         let columns = ["topic", "partition", "committed", "end", "lag", "member", "host"];
         out.rows(&group.partitions, &columns, |row| {
@@ -213,13 +251,14 @@ async fn describe(groups: &[String], client: &Client, out: &mut Out) -> Result<(
 /// One row per partition that the group has committed or is assigned. Adds those without a leader
 /// to `leaderless`.
 async fn progress_of(
-    described: &GroupDescription,
+    group: &str,
+    members: &[GroupMember],
     client: &Client,
     leaderless: &mut BTreeSet<Partition>,
 ) -> Result<Vec<Progress>, ClientError> {
-    let committed = client.committed(&described.group, None).await?;
+    let committed = client.committed(group, None).await?;
     let mut owners = BTreeMap::new();
-    for member in &described.members {
+    for member in members {
         for partition in member.assignment.iter().flatten() {
             owners.insert(partition.clone(), member);
         }
@@ -276,7 +315,7 @@ async fn reset(args: Reset, client: &Client, out: &mut Out) -> Result<(), Failur
     let partitions = if args.topic.is_empty() {
         committed.keys().cloned().collect()
     } else {
-        named_partitions(&args.topic, client).await?
+        partitions::named(&args.topic, client).await?
     };
     if partitions.is_empty() {
         return Err(Failure::usage(format!(
@@ -312,30 +351,6 @@ async fn reset(args: Reset, client: &Client, out: &mut Out) -> Result<(), Failur
         out.note("Dry run: no offsets changed. Pass --execute to commit them.")?;
     }
     Ok(())
-}
-
-async fn named_partitions(names: &[String], client: &Client) -> Result<Vec<Partition>, Failure> {
-    let mut partitions = Vec::new();
-    for name in names {
-        let (topic, numbers) = match name.split_once(':') {
-            None => (name.as_str(), None),
-            Some((topic, numbers)) => {
-                let numbers = numbers.split(',').map(str::parse::<i32>).collect::<Result<_, _>>();
-                let numbers: Vec<_> = numbers.map_err(|_| {
-                    Failure::usage(format!(
-                        "invalid --topic '{name}': expected TOPIC or TOPIC:0,1,2"
-                    ))
-                })?;
-                (topic, Some(numbers))
-            }
-        };
-        let view = client.topic(topic).await?;
-        partitions.extend(partitions::select(&view, &numbers.unwrap_or_default())?);
-    }
-    // A broker rejects a ListOffsets request that names a partition twice.
-    partitions.sort_unstable();
-    partitions.dedup();
-    Ok(partitions)
 }
 
 /// The offsets that `to` means, kept within what the partitions hold.

@@ -33,6 +33,7 @@ mod printer;
 mod private_file;
 mod produce;
 mod produce_report;
+mod produce_transaction;
 mod profile;
 mod profile_store;
 mod quota;
@@ -51,6 +52,7 @@ mod throttle;
 mod times;
 mod token;
 mod topic;
+mod txn;
 mod user;
 
 use std::{
@@ -164,6 +166,9 @@ enum Command {
     /// List, describe and delete consumer groups, and reset their offsets
     #[command(subcommand)]
     Group(group::Group),
+    /// List, describe and abort transactions
+    #[command(subcommand)]
+    Txn(txn::Txn),
     /// Create, list and delete SCRAM users, and set their passwords
     #[command(subcommand)]
     User(user::UserCommand),
@@ -290,6 +295,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Command::Topic(command) => topic::run(command, &shared.client()?, &mut out).await,
             Command::Config(command) => config::run(command, &shared, &mut out).await,
             Command::Group(command) => group::run(command, &shared.client()?, &mut out).await,
+            Command::Txn(command) => txn::run(command, &shared.client()?, &mut out).await,
             Command::User(command) => user::run(command, &shared.client()?, &mut out).await,
             Command::Token(command) => token::run(command, &shared.client()?, &mut out).await,
             Command::Acl(command) => acl::run(command, &shared.client()?, &mut out).await,

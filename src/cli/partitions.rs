@@ -16,6 +16,31 @@ pub(super) fn select(topic: &TopicView, numbers: &[i32]) -> Result<Vec<Partition
     Ok(all.filter(|number| numbers.is_empty() || numbers.contains(number)).map(partition).collect())
 }
 
+/// The partitions that arguments of the form `TOPIC` or `TOPIC:0,1,2` name, sorted.
+pub(super) async fn named(names: &[String], client: &Client) -> Result<Vec<Partition>, Failure> {
+    let mut partitions = Vec::new();
+    for name in names {
+        let (topic, numbers) = match name.split_once(':') {
+            None => (name.as_str(), None),
+            Some((topic, numbers)) => {
+                let numbers = numbers.split(',').map(str::parse::<i32>).collect::<Result<_, _>>();
+                let numbers: Vec<_> = numbers.map_err(|_| {
+                    Failure::usage(format!(
+                        "invalid --topic '{name}': expected TOPIC or TOPIC:0,1,2"
+                    ))
+                })?;
+                (topic, Some(numbers))
+            }
+        };
+        let view = client.topic(topic).await?;
+        partitions.extend(select(&view, &numbers.unwrap_or_default())?);
+    }
+    // A broker rejects a ListOffsets request that names a partition twice.
+    partitions.sort_unstable();
+    partitions.dedup();
+    Ok(partitions)
+}
+
 /// The offset that `spec` means in each partition. A partition in which no record matches is omitted.
 pub(super) async fn offsets(
     client: &Client,

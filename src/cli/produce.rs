@@ -6,7 +6,7 @@
 use std::{collections::VecDeque, fs::File, io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use clap::{Args, ValueEnum};
+use clap::{Args, ValueEnum, builder::NonEmptyStringValueParser};
 use futures::FutureExt as _;
 
 use super::{
@@ -15,6 +15,7 @@ use super::{
     output::{Out, progress, warn},
     partitions,
     produce_report::Report,
+    produce_transaction,
     signals::StopSignals,
     times,
     topic::key_value,
@@ -23,7 +24,7 @@ use crate::{
     base::{Clock as _, SystemClock},
     client::{
         Acks, Client, ClientError, Compression, Header, Producer, ProducerConfig, Receipt, Record,
-        retrying,
+        TransactionConfig, retrying,
     },
 };
 
@@ -73,6 +74,18 @@ pub(super) struct ProduceArgs {
         value_parser = clap::value_parser!(u32).range(1..=1 << 30)
     )]
     max_record_bytes: u32,
+    /// Write the whole input in one transaction, and fence other producers with this ID
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    transactional_id: Option<String>,
+    /// Time after which the coordinator aborts the transaction; at most transaction.max.timeout.ms
+    #[arg(
+        long,
+        default_value = "60s",
+        value_name = "DURATION",
+        value_parser = times::duration,
+        requires = "transactional_id"
+    )]
+    transaction_timeout: Duration,
 }
 
 /// The bytes between a key and its value. Never empty.
@@ -196,6 +209,9 @@ impl InFlight {
 }
 
 pub(super) async fn run(args: ProduceArgs, client: &Client, out: &mut Out) -> Result<(), Failure> {
+    if args.transactional_id.is_some() && args.acks != AcksArg::All {
+        return Err(Failure::usage("--transactional-id requires --acks all"));
+    }
     let limit_bytes = args.max_record_bytes as usize;
     let defaults = ProducerConfig::default();
     let config = ProducerConfig {
@@ -220,6 +236,12 @@ pub(super) async fn run(args: ProduceArgs, client: &Client, out: &mut Out) -> Re
         }
     };
     let mut input = Input::new(&args, lines);
+    if let Some(id) = &args.transactional_id {
+        let mut transaction = TransactionConfig::new(id);
+        (transaction.timeout, transaction.producer) = (args.transaction_timeout, config);
+        let to = (args.topic.as_str(), args.partition);
+        return produce_transaction::run(transaction, to, &mut input, client, out).await;
+    }
     let producer = Producer::new(client.clone(), config);
     let mut signals = StopSignals::install()?;
     let (mut in_flight, mut report) = (InFlight::default(), Report::default());
@@ -260,11 +282,11 @@ pub(super) async fn run(args: ProduceArgs, client: &Client, out: &mut Out) -> Re
     if let Err(cause) = read {
         report.stopped_reading(cause);
     }
-    input.warnings.iter().flatten().for_each(|warning| warn(warning));
+    input.print_warnings();
     report.finish(&args.topic, args.acks.into(), out)
 }
 
-fn send_failure(error: ClientError) -> Failure {
+pub(super) fn send_failure(error: ClientError) -> Failure {
     match error {
         ClientError::RecordTooLarge { limit_bytes, .. } => {
             LineError::TooLong { limit_bytes }.into()
@@ -283,7 +305,7 @@ const SUSPICIOUS: [(Check, &str); 3] = [
 ];
 
 /// Turns lines into records.
-struct Input<'a> {
+pub(super) struct Input<'a> {
     args: &'a ProduceArgs,
     lines: Lines,
     headers: Vec<Header>,
@@ -305,7 +327,7 @@ impl<'a> Input<'a> {
     }
 
     /// The next record and the size of its line, or `None` at the end of the input. Cancel-safe.
-    async fn next(&mut self) -> Result<Option<(Record, usize)>, LineError> {
+    pub(super) async fn next(&mut self) -> Result<Option<(Record, usize)>, LineError> {
         let args = self.args;
         loop {
             let line = self.lines.next().await;
@@ -333,6 +355,10 @@ impl<'a> Input<'a> {
             let (headers, timestamp_ms) = (self.headers.clone(), SystemClock.wall_ms());
             return Ok(Some((Record { key, value, headers, timestamp_ms }, line.len())));
         }
+    }
+
+    pub(super) fn print_warnings(&self) {
+        self.warnings.iter().flatten().for_each(|warning| warn(warning));
     }
 
     fn inspect(&mut self, line: &[u8]) {
