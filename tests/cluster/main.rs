@@ -7,6 +7,7 @@
 
 mod balancer;
 mod cli;
+mod client;
 #[path = "../common/mod.rs"]
 mod common;
 mod decommission;

@@ -4,7 +4,8 @@ use kafka_protocol::messages::{
     DeleteRecordsRequest, TopicName,
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
 };
-use serde_json::Value;
+use ottla::client::{Consumer, ConsumerConfig, GroupConfig, Subscription};
+use serde_json::{Value, json};
 use tokio::time::{Duration, sleep, timeout};
 
 use super::{Shell, committed, node_with_topic};
@@ -54,4 +55,28 @@ async fn a_group_can_be_deleted_after_its_only_topic() {
     timeout(LONG, offsets_are_gone).await.unwrap();
     shell.run("ottla group delete g").await.ok();
     assert_eq!(shell.run("ottla group list -o json").await.ok(), "[]\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_group_types_are_shown_with_their_total_lag() {
+    let node = node_with_topic().await;
+    node.create_topic("u").await;
+    let shell = Shell::new(&node);
+    let script = "seq 10 | ottla produce t; seq 5 | ottla produce u
+        for group in new old; do ottla group reset-offsets $group -t t -t u --to-offset 2 --execute; done";
+    shell.run(script).await.ok();
+    let mut member = Consumer::new(node.client(), ConsumerConfig::default());
+    let group = GroupConfig { auto_commit: None, ..GroupConfig::new("new") };
+    member.subscribe_consumer_protocol(Subscription::Topics(vec!["t".into()]), group, None);
+    member.poll(LONG).await.unwrap().unwrap();
+
+    for command in ["list --lag", "describe new old"] {
+        let printed = shell.run(&format!("ottla group {command} -o json")).await.ok();
+        let groups: Vec<Value> = serde_json::from_str(&printed).unwrap();
+        let shown: Vec<_> = groups.iter().map(|it| json!([it["kind"], it["total_lag"]])).collect();
+        assert_eq!(shown, [json!(["consumer", 11]), json!(["classic", 11])], "{command}");
+    }
+    let table = shell.run("ottla group describe new").await.ok();
+    let id = member.group_metadata().unwrap().member;
+    assert!(table.contains("type consumer  total lag 11") && table.contains(&id), "{table}");
 }

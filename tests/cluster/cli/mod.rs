@@ -5,6 +5,7 @@ mod groups;
 mod offline;
 mod output;
 mod produce;
+mod transactions;
 
 use std::{
     env,
