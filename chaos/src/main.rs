@@ -69,6 +69,12 @@ enum Command {
         /// The `history.jsonl` file of a run
         file: PathBuf,
     },
+    /// Print a recorded history as EDN, for Jepsen's Kafka checker
+    #[command(after_help = "Example:\n  chaos edn my-run/history.jsonl > history.edn")]
+    Edn {
+        /// The `history.jsonl` file of a run
+        file: PathBuf,
+    },
     /// Regenerate a run's HTML report from its `report.json` and `history.jsonl`
     #[command(after_help = "Example:\n  chaos page my-run")]
     Page {
@@ -247,6 +253,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
         Command::Scenarios => suite::list(),
         Command::Bugs(args) => bugs::run(args)?,
         Command::Check { file } => suite::check(&file)?,
+        Command::Edn { file } => suite::edn(&file)?,
         Command::Page { dir } => suite::page(&dir)?,
         Command::Sim(args) => simulate::run(&args)?,
         Command::Kill(args) => kill(&args)?,

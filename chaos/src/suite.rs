@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -139,6 +139,14 @@ fn judge(ops: &[Op]) -> anyhow::Result<Vec<Anomaly>> {
     Ok(anomalies)
 }
 
+/// Prints a recorded history as EDN.
+pub(crate) fn edn(file: &Path) -> anyhow::Result<bool> {
+    let ops = history::read_ops(file)?;
+    history::write_edn(io::BufWriter::new(io::stdout().lock()), &ops)
+        .context("cannot write to standard output")?;
+    Ok(true)
+}
+
 /// Writes a run's page anew.
 pub(crate) fn page(dir: &Path) -> anyhow::Result<bool> {
     let json = dir.join("report.json");
@@ -152,7 +160,7 @@ pub(crate) fn page(dir: &Path) -> anyhow::Result<bool> {
 
 /// Does a scenario to a cluster.
 pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
-    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+    let log = tracing_subscriber::fmt().with_writer(io::stderr);
     // Whoever asked a disk may be killed before it is answered.
     let quiet = "fuser=off".parse().context("a directive of our own")?;
     let directives = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();

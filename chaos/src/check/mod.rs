@@ -11,6 +11,7 @@ mod polls;
 mod progress;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transactions;
 mod watermarks;
 mod writes;
 
@@ -90,6 +91,28 @@ pub enum Kind {
     Unavailable,
     /// A node ended, or reported a fault of its own.
     NodeFailed,
+    /// A `read_committed` consumer received a record before its commit was requested.
+    UncommittedRead,
+    /// Transactions read each other's records (G1c).
+    ReadCycle,
+    /// All records of a committed transaction are missing.
+    LostTransaction,
+    /// Only some records of a transaction are visible.
+    TornTransaction,
+    /// A producer committed after a newer one took over its transactional id.
+    ZombieCommit,
+    /// Group offsets committed without their transaction's records, or the reverse.
+    TornOffsets,
+    /// An input record has more than one output record.
+    ProcessedTwice,
+    /// Two members of a group owned one partition at the same time.
+    TwoOwners,
+    /// The last stable offset does not reach the high watermark.
+    HangingTransaction,
+    /// A group does not reach an assignment with one owner for each partition.
+    Unconverged,
+    /// The run did too little for its checks to mean anything.
+    NoWork,
 }
 
 impl fmt::Display for Kind {
@@ -139,6 +162,11 @@ impl Kind {
                 | Self::MetadataBack
                 | Self::HighWatermarkBack
                 | Self::CommitBack
+                | Self::UncommittedRead
+                | Self::ReadCycle
+                | Self::ZombieCommit
+                | Self::TwoOwners
+                | Self::HangingTransaction
         )
     }
 }
@@ -154,6 +182,7 @@ pub fn check(ops: &[Op]) -> Vec<Anomaly> {
     anomalies.extend(admin::check(ops));
     anomalies.extend(groups::check(ops));
     anomalies.extend(watermarks::check(ops));
+    anomalies.extend(transactions::check(ops));
     anomalies.extend(failures(ops));
     if ops.iter().any(|op| matches!(op.what, What::BrokenOff { .. })) {
         anomalies.retain(|anomaly| anomaly.kind.needs_no_end());

@@ -4,7 +4,9 @@
 //! Every record carries a number that is used once in a run, so a record that is read says which
 //! operation wrote it. [`crate::check`] holds a history to the rules.
 
+mod edn;
 mod file;
+mod transactions;
 mod value;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -13,7 +15,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 pub use self::{
+    edn::write_edn,
     file::{HistoryFileError, read_ops, write_ops},
+    transactions::{
+        CommittedRead, Ownership, Transaction, TransactionOutcome, TransactionSummary,
+        TransactionalSend,
+    },
     value::{ReadError, epochs, key, number, numbers, value},
 };
 
@@ -158,6 +165,21 @@ pub enum What {
         /// Why.
         reason: String,
     },
+    /// A transactional producer ran a transaction.
+    Transaction(Transaction),
+    /// A `read_committed` consumer received records.
+    ReadCommitted(CommittedRead),
+    /// The epoch or the partitions of a KIP-848 member changed.
+    Owned(Ownership),
+    /// A partition's offsets, after every transaction had time to end.
+    StableOffset {
+        /// The partition.
+        partition: Partition,
+        /// Its last stable offset.
+        last_stable: i64,
+        /// Its high watermark.
+        high_watermark: i64,
+    },
 }
 
 /// What came of a record that was sent.
@@ -296,7 +318,19 @@ impl Summary {
                     summary.read += records.len();
                 }
                 What::Poll { records, .. } => summary.consumed += records.len(),
-                What::Commit { .. }
+                What::Transaction(transaction) => {
+                    summary.sent += transaction.sends.len();
+                    if transaction.outcome == TransactionOutcome::Committed {
+                        summary.acknowledged += transaction.sends.len();
+                    }
+                }
+                What::ReadCommitted(read) if read.reading == Reading::AtTheEnd => {
+                    summary.read += read.records.len();
+                }
+                What::ReadCommitted(read) => summary.consumed += read.records.len(),
+                What::Owned(_)
+                | What::StableOffset { .. }
+                | What::Commit { .. }
                 | What::Committed { .. }
                 | What::Assigned { .. }
                 | What::Admin { .. }

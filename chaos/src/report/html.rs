@@ -9,7 +9,7 @@ use std::{
 use super::{Report, timeline};
 use crate::{
     check::Anomaly,
-    history::{Op, Outcome, What},
+    history::{Op, Outcome, TransactionSummary, What},
 };
 
 /// As many anomalies are shown; the file for machines has all.
@@ -63,6 +63,10 @@ fn write_page(page: &mut String, report: &Report, ops: &[Op]) -> fmt::Result {
     )?;
     verdict(page, report)?;
     figures(page, report)?;
+    let transactions = TransactionSummary::of(ops);
+    if transactions != TransactionSummary::default() {
+        write!(page, "<p class=about>{transactions}</p>")?;
+    }
     anomalies(page, report, ops)?;
     write!(page, "<h2>Timeline</h2>")?;
     timeline::write(page, report, ops)?;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::{
     check::Anomaly,
-    history::{History, Op, Outcome, Partition, Summary, What},
+    history::{History, Op, Outcome, Partition, Summary, TransactionOutcome, What},
     scenario::Scenario,
 };
 
@@ -156,15 +156,19 @@ pub(crate) fn leaders_told(ops: &[Op]) -> Vec<Leaders> {
 pub fn slices(ops: &[Op]) -> Vec<Slice> {
     let mut took: Vec<Vec<u64>> = Vec::new();
     for op in ops {
-        let What::Send { outcome: Outcome::Acknowledged(_), due_us, .. } = op.what else {
-            continue;
+        let (due_us, records) = match &op.what {
+            What::Send { outcome: Outcome::Acknowledged(_), due_us, .. } => (*due_us, 1),
+            What::Transaction(it) if it.outcome == TransactionOutcome::Committed => {
+                (op.began_us, it.sends.len())
+            }
+            _ => continue,
         };
         let Some(ended_us) = op.ended_us else { continue };
         let slice = usize::try_from(ended_us / 1_000 / SLICE_MS).unwrap_or(usize::MAX);
         if took.len() <= slice {
             took.resize(slice + 1, Vec::new());
         }
-        took[slice].push(ended_us.saturating_sub(due_us));
+        took[slice].extend(std::iter::repeat_n(ended_us.saturating_sub(due_us), records));
     }
     took.into_iter().map(slice).collect()
 }
