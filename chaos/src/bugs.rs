@@ -1,7 +1,8 @@
-//! Mistakes that runs must find, planted one after the other in real nodes.
+//! Checks that the suite detects planted bugs, one at a time.
 //!
-//! A node makes one where its program is built with the feature `planted-bugs` and its environment
-//! names it. Each run is a process of its own, which hands that environment down.
+//! A node has a bug if it is built with the `planted-bugs` feature and `OTTLA_PLANTED_BUG` names the
+//! bug. Replication bugs run in real nodes, and transaction and group bugs in the simulation. Each
+//! run is a separate process, whose nodes inherit the variable.
 
 use std::{
     fs,
@@ -10,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use chaos::{check::Kind, report::Report};
+use chaos::{check::Kind, load::Workload, report::Report};
 use clap::Args;
 
 use crate::{children, unless_ended};
@@ -20,6 +21,9 @@ pub(crate) struct BugsArgs {
     /// Plant only the bug with this name
     #[arg(long)]
     bug: Option<String>,
+    /// Workload whose bugs to plant; `transactions` runs in the simulation
+    #[arg(long, value_enum, default_value_t = Workload::Records)]
+    workload: Workload,
     /// Maximum number of runs per bug
     #[arg(long, default_value_t = 10)]
     runs: u64,
@@ -39,7 +43,23 @@ const PLANTED: [(&str, &str, u32); 5] = [
     ("serve-past-high-watermark", "leader-cut-off", 1_000),
 ];
 
-/// What a node says that makes a mistake.
+/// The bugs that the transactional workload must find, each with the anomalies that reveal it.
+const TRANSACTIONAL: [(&str, &[Kind]); 4] = [
+    ("stable-offset-off-by-one", &[Kind::AbortedRead, Kind::UncommittedRead, Kind::ReadCycle]),
+    (
+        "drop-marker-after-failover",
+        &[
+            Kind::HangingTransaction,
+            Kind::TornTransaction,
+            Kind::LostTransaction,
+            Kind::AbortedRead,
+        ],
+    ),
+    ("commit-offsets-on-abort", &[Kind::TornOffsets]),
+    ("assign-before-revocation", &[Kind::TwoOwners]),
+];
+
+/// What a node logs when it enables a bug.
 const CONFESSION: &str = "an injected bug is enabled";
 
 /// Plants each until a run finds it, and prints a table of them. False where one is not found.
@@ -51,25 +71,34 @@ pub(crate) fn run(args: BugsArgs) -> anyhow::Result<bool> {
 
 fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
     let wanted = |name: &str| args.bug.as_deref().is_none_or(|bug| bug == name);
-    if !PLANTED.iter().any(|(name, ..)| wanted(name)) {
-        let known: Vec<_> = PLANTED.iter().map(|(name, ..)| *name).collect();
-        bail!("unknown bug; use one of {}", known.join(", "));
+    let known = match args.workload {
+        Workload::Transactions => TRANSACTIONAL.map(|(name, _)| name).to_vec(),
+        _ => PLANTED.map(|(name, ..)| name).to_vec(),
+    };
+    if !known.iter().any(|name| wanted(name)) {
+        bail!("unknown bug; use one of {}, or another --workload", known.join(", "));
     }
     println!("{:<26} {:>4}  found as", "bug", "runs");
     let mut all_found = true;
-    for (bug, scenario, rate) in PLANTED.iter().filter(|(name, ..)| wanted(name)) {
+    for (index, bug) in known.into_iter().enumerate().filter(|(_, name)| wanted(name)) {
         let mut found = None;
         for run in 1..=args.runs {
-            let kinds = one(bug, scenario, *rate, args.seed + run - 1, scratch)?;
+            let seed = args.seed + run - 1;
+            let (kinds, place) = if args.workload == Workload::Transactions {
+                (simulated(bug, TRANSACTIONAL[index].1, seed, scratch)?, format!("seed {seed}"))
+            } else {
+                let (_, scenario, rate) = PLANTED[index];
+                (one(bug, scenario, rate, seed, scratch)?, scenario.to_owned())
+            };
             if !kinds.is_empty() {
-                found = Some((run, kinds));
+                found = Some((run, kinds, place));
                 break;
             }
         }
         match found {
-            Some((runs, kinds)) => {
+            Some((runs, kinds, place)) => {
                 let kinds: Vec<_> = kinds.iter().map(ToString::to_string).collect();
-                println!("{bug:<26} {runs:>4}  {} in {scenario}", kinds.join(", "));
+                println!("{bug:<26} {runs:>4}  {} in {place}", kinds.join(", "));
             }
             None => {
                 println!("{bug:<26} {:>4}  not found", args.runs);
@@ -80,7 +109,37 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
     Ok(all_found)
 }
 
-/// The kinds of anomalies that one run finds.
+/// The kinds of anomalies among `expected` that one simulated seed finds.
+fn simulated(bug: &str, expected: &[Kind], seed: u64, scratch: &Path) -> anyhow::Result<Vec<Kind>> {
+    let directory = tempfile::tempdir_in(scratch)?;
+    let mut command = Command::new("setpriv");
+    command
+        .args(["--pdeathsig", "TERM"])
+        .arg(std::env::current_exe()?)
+        .args(["sim", "--here", "--trace", "--workload", "transactions"])
+        .args(["--seed", &seed.to_string(), "--dir"])
+        .arg(directory.path())
+        .env("OTTLA_PLANTED_BUG", bug)
+        .env("TMPDIR", scratch)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let child = children::output(children::start(&mut command)?)?;
+    let errors = String::from_utf8_lossy(&child.stderr);
+    let report = directory.path().join(format!("random-3-simulated-seed-{seed}"));
+    let mut kinds =
+        found(&report).with_context(|| format!("{bug} with seed {seed}: {}", errors.trim()))?;
+    if !String::from_utf8_lossy(&child.stdout).contains(CONFESSION) {
+        bail!(
+            "the simulated nodes did not enable the planted bug {bug}: build the suite with `cargo \
+             build -p ottla -p chaos --features ottla/planted-bugs`"
+        );
+    }
+    kinds.retain(|kind| expected.contains(kind));
+    Ok(kinds)
+}
+
+/// The kinds of anomalies that one live run finds.
 fn one(
     bug: &str,
     scenario: &str,

@@ -60,7 +60,7 @@ enum Command {
     /// List the built-in scenarios
     #[command(after_help = "Example:\n  chaos scenarios")]
     Scenarios,
-    /// Plant known bugs in real nodes, one at a time, and count the runs needed to detect each
+    /// Plant known bugs, one at a time, and count the runs needed to detect each
     #[command(after_help = "Example:\n  chaos bugs --bug skip-truncation --runs 3")]
     Bugs(bugs::BugsArgs),
     /// Check a recorded history against the guarantees

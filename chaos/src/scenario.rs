@@ -101,8 +101,9 @@ pub struct Mix {
 }
 
 /// The scenarios that come along, as their files say.
-const NAMED: [&str; 23] = [
+const NAMED: [&str; 24] = [
     include_str!("../scenarios/bad-network.toml"),
+    include_str!("../scenarios/blackout.toml"),
     include_str!("../scenarios/certificates.toml"),
     include_str!("../scenarios/change-version.toml"),
     include_str!("../scenarios/clocks.toml"),
@@ -159,6 +160,33 @@ impl Scenario {
             steps.push(Step { at: round(at), lasts: round(lasts), fault: *fault, target });
         }
         let description = format!("Random faults, about {} per minute", mix.per_minute);
+        Self { name: "random".to_owned(), description, seconds: mix.seconds, steps }
+    }
+
+    /// Random faults for a short run. Unlike [`Self::random`], it fills the whole run with brief
+    /// faults, and every fifth hits a majority or all nodes.
+    #[must_use]
+    pub fn dense(mix: &Mix) -> Self {
+        let mut rng = StdRng::seed_from_u64(mix.seed);
+        let interval = 60.0 / mix.per_minute.max(0.1);
+        let count = (mix.seconds / interval) as u32;
+        let steps = (0..count).filter_map(|slot| {
+            let fault = *mix.faults.choose(&mut rng)?;
+            let at = round(interval * (f64::from(slot) + 0.8 * rng.random::<f64>()));
+            // The margin keeps the rounded step within the run.
+            let lasts =
+                round(rng.random_range(0.2..3.5_f64).min(mix.seconds - at - 0.002).max(0.0));
+            let target = match rng.random_range(0..10) {
+                0..=1 => Target::Leader,
+                2..=3 => Target::Controller,
+                4..=7 => Target::One,
+                8 => Target::Majority,
+                _ => Target::All,
+            };
+            Some(Step { at, lasts, fault, target })
+        });
+        let steps = steps.collect();
+        let description = format!("Brief random faults, {} per minute", mix.per_minute);
         Self { name: "random".to_owned(), description, seconds: mix.seconds, steps }
     }
 
@@ -236,6 +264,14 @@ mod tests {
         assert_ne!(scenario, Scenario::random(&mix(2)));
         assert!((5..80).contains(&scenario.steps.len()), "{}", scenario.steps.len());
         assert_eq!(scenario.problem(), None);
+    }
+
+    #[test]
+    fn a_dense_scenario_has_its_full_number_of_faults_and_each_fits() {
+        for seed in 0..200 {
+            let scenario = Scenario::dense(&Mix { seconds: 10.0, per_minute: 30.0, ..mix(seed) });
+            assert_eq!((scenario.steps.len(), scenario.problem()), (5, None));
+        }
     }
 
     #[test]

@@ -1,29 +1,33 @@
 //! The command that breaks simulated nodes.
 
 use std::{
-    collections::VecDeque,
+    collections::BTreeMap,
     env,
     ffi::OsStr,
     fs,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
+    sync::mpsc,
+    thread,
 };
 
 use anyhow::{Context as _, bail, ensure};
 use chaos::{
-    history,
+    history::{self, TransactionSummary},
+    load::Workload,
     report::Report,
-    scenario::{Mix, Scenario},
+    scenario::Scenario,
     sim::{
         self, SimConfig,
         cluster::{self, ClusterConfig, Outcome},
     },
 };
 use clap::Args;
+use parking_lot::Mutex;
 
 use crate::{
     COULD_NOT_RUN, Place, REPORTS, children, show,
-    suite::{chosen_faults, fault, named_scenario},
+    suite::{fault, named_scenario, random_scenario, show_transactions, validate},
     unless_ended,
 };
 
@@ -32,6 +36,9 @@ pub(crate) struct SimArgs {
     /// Name of a built-in scenario (see `chaos scenarios`), or a scenario file [default: random
     /// faults]
     scenario: Option<String>,
+    /// Clients that run during the faults
+    #[arg(long, value_enum, default_value_t = Workload::Records)]
+    workload: Workload,
     /// Number of seeds to run, each in its own process
     #[arg(long, default_value_t = 1)]
     seeds: u64,
@@ -50,13 +57,13 @@ pub(crate) struct SimArgs {
     /// Flush each write to disk before acknowledging it
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     flush: bool,
-    /// Duration of the random faults, in simulated seconds
-    #[arg(long, default_value_t = 20.0)]
+    /// Duration of the random faults, in simulated seconds; 10 for the transactional workload
+    #[arg(long, default_value_t = 20.0, default_value_if("workload", "transactions", "10"))]
     seconds: f64,
-    /// Average number of random faults per minute
-    #[arg(long, default_value_t = 20.0)]
+    /// Average number of random faults per minute; 30 for the transactional workload
+    #[arg(long, default_value_t = 20.0, default_value_if("workload", "transactions", "30"))]
     per_minute: f64,
-    /// Types of random fault, comma-separated, or `all` [default: process, network and disk faults]
+    /// Types of random fault, comma-separated, or `all` [default: depends on the workload]
     #[arg(long, value_delimiter = ',', value_parser = fault)]
     fault: Vec<String>,
     /// Number of crashes, with --nodes 1
@@ -88,6 +95,9 @@ pub(crate) fn run(args: &SimArgs) -> anyhow::Result<bool> {
     if args.seeds == 0 {
         bail!("--seeds must be at least 1");
     }
+    if args.nodes == 1 && args.workload == Workload::Transactions {
+        bail!("the transactional workload needs a simulated cluster; pass --nodes 3");
+    }
     let place = Place::new(None)?;
     let (args, at) = (args.clone(), place.path);
     unless_ended(move || match (args.here, args.nodes) {
@@ -114,7 +124,7 @@ fn alone(args: &SimArgs) -> anyhow::Result<bool> {
 
 /// One seed of a cluster, with certificates in the directory `pki`.
 fn once(args: &SimArgs, pki: &Path) -> anyhow::Result<bool> {
-    let outcome = cluster::run(&config(args, args.seed)?, pki)?;
+    let outcome = cluster::run_workload(&config(args, args.seed)?, args.workload, pki)?;
     tell(args, &outcome)?;
     Ok(outcome.report.holds())
 }
@@ -122,16 +132,9 @@ fn once(args: &SimArgs, pki: &Path) -> anyhow::Result<bool> {
 fn config(args: &SimArgs, seed: u64) -> anyhow::Result<ClusterConfig> {
     let scenario = match &args.scenario {
         Some(name) => named_scenario(name)?,
-        None => Scenario::random(&Mix {
-            seconds: args.seconds,
-            per_minute: args.per_minute,
-            faults: chosen_faults(&args.fault),
-            seed,
-        }),
+        None => random_scenario(args.workload, &args.fault, args.seconds, args.per_minute, seed),
     };
-    if let Some(problem) = scenario.problem() {
-        bail!(problem);
-    }
+    validate(&scenario, args.workload)?;
     Ok(ClusterConfig {
         seed,
         nodes: args.nodes,
@@ -205,6 +208,7 @@ fn tell(args: &SimArgs, outcome: &Outcome) -> anyhow::Result<()> {
     }
     let Report { seed, summary, seconds, longest_gap_ms, .. } = report;
     println!("seed {seed}: {summary:?}, longest gap {longest_gap_ms} ms, {trace:?} in {seconds} s");
+    show_transactions(ops);
     for left_out in &report.left_out {
         println!("  skipped: {left_out}");
     }
@@ -231,11 +235,12 @@ fn all(args: &SimArgs, scratch: &Path) -> anyhow::Result<bool> {
     let kept = args.dir.clone().unwrap_or_else(|| REPORTS.into());
     let mut failed = Vec::new();
     let mut first_broken = None;
-    let mut running: VecDeque<(u64, Child)> = VecDeque::new();
-    let mut wait = |(seed, child): (u64, Child)| -> anyhow::Result<()> {
-        let output = children::output(child).context("cannot wait for a simulation process")?;
+    let mut total = TransactionSummary::default();
+    let mut report = |seed: u64, output: Output| -> anyhow::Result<()> {
         if matches!(output.status.code(), Some(0 | 1)) || could_not_run(output.status) {
-            print!("{}", String::from_utf8_lossy(&output.stdout));
+            let printed = String::from_utf8_lossy(&output.stdout);
+            print!("{printed}");
+            total += printed.lines().find_map(|line| line.parse().ok()).unwrap_or_default();
         } else if args.nodes > 1 {
             let args = SimArgs { dir: Some(kept.clone()), ..args.clone() };
             tell(&args, &cluster::broken_off(&config(&args, seed)?, last_words(&output)))?;
@@ -251,23 +256,53 @@ fn all(args: &SimArgs, scratch: &Path) -> anyhow::Result<bool> {
         }
         Ok(())
     };
-    for seed in args.seed..args.seed.saturating_add(args.seeds) {
-        if running.len() >= args.jobs.max(1)
-            && let Some(first) = running.pop_front()
-        {
-            wait(first)?;
-        }
-        running.push_back((seed, start(args, seed, Stdio::piped, scratch)?));
-    }
-    running.into_iter().try_for_each(&mut wait)?;
+    in_parallel(args, scratch, &mut report)?;
     if let Some(seed) = first_broken {
         let beside = place_of(&kept, &config(args, seed)?.scenario, args.nodes, seed);
         let file = args.shrink.clone().unwrap_or_else(|| beside.join("fewest.toml"));
         shorten(&SimArgs { seed, ..args.clone() }, &file, scratch)?;
     }
     let (seeds, held) = (args.seeds, args.seeds - failed.len() as u64);
+    if args.workload == Workload::Transactions {
+        println!("all seeds: {total}");
+    }
     println!("{held} of {seeds} seeds passed");
     Ok(failed.is_empty())
+}
+
+/// Runs the seeds with `--jobs` processes at all times, and reports them in the order of the seeds.
+fn in_parallel(
+    args: &SimArgs,
+    scratch: &Path,
+    mut report: impl FnMut(u64, Output) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let seeds = Mutex::new(args.seed..args.seed.saturating_add(args.seeds));
+    let next_seed = || seeds.lock().next();
+    let run = |seed| {
+        let child = start(args, seed, Stdio::piped, scratch)?;
+        children::output(child).context("cannot wait for a simulation process")
+    };
+    thread::scope(|scope| {
+        let (finished, outputs) = mpsc::sync_channel(0);
+        for _ in 0..args.seeds.min(args.jobs.max(1) as u64) {
+            let finished = finished.clone();
+            scope.spawn(move || {
+                while let Some(seed) = next_seed()
+                    && finished.send((seed, run(seed))).is_ok()
+                {}
+            });
+        }
+        drop(finished);
+        let (mut early, mut due) = (BTreeMap::new(), args.seed);
+        for (seed, output) in outputs {
+            early.insert(seed, output?);
+            while let Some(output) = early.remove(&due) {
+                report(due, output)?;
+                due += 1;
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Whether a run of one seed said so. One that a panic ended did not.
@@ -326,6 +361,9 @@ fn options(args: &SimArgs, seed: u64) -> Vec<String> {
     ];
     for (name, value) in values.into_iter().filter(|(_, value)| !value.is_empty()) {
         options.extend([format!("--{name}"), value]);
+    }
+    if args.workload == Workload::Transactions {
+        options.extend(["--workload", "transactions"].map(str::to_owned));
     }
     options
 }

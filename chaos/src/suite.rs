@@ -9,9 +9,9 @@ use std::{
 use anyhow::{Context as _, bail};
 use chaos::{
     check::{self, Anomaly},
-    history::{self, Op, What},
+    history::{self, Op, TransactionSummary, What},
     kill,
-    load::Clients,
+    load::{Clients, Workload},
     network::NetworkKind,
     report::Report,
     run::{self, RunConfig},
@@ -30,13 +30,16 @@ pub(crate) struct RunArgs {
     /// Inject random faults, chosen by the seed, instead of a scenario
     #[arg(long, conflicts_with = "scenario")]
     random: bool,
+    /// Clients that run during the faults
+    #[arg(long, value_enum, default_value_t = Workload::Records)]
+    workload: Workload,
     /// Duration of the random faults, in seconds
     #[arg(long, default_value_t = 60.0, requires = "random")]
     seconds: f64,
     /// Average number of random faults per minute
     #[arg(long, default_value_t = 20.0, requires = "random")]
     per_minute: f64,
-    /// Types of random fault, comma-separated, or `all` [default: process, network and disk faults]
+    /// Types of random fault, comma-separated, or `all` [default: depends on the workload]
     #[arg(long, value_delimiter = ',', value_parser = fault, requires = "random")]
     fault: Vec<String>,
     /// Random seed for the fault targets and the workload
@@ -113,11 +116,20 @@ pub(crate) fn list() -> bool {
 pub(crate) fn check(file: &Path) -> anyhow::Result<bool> {
     let ops = history::read_ops(file)?;
     println!("{:?}", history::Summary::of(&ops));
+    show_transactions(&ops);
     let anomalies = judge(&ops)?;
     for anomaly in &anomalies {
         println!("  {anomaly}");
     }
     Ok(anomalies.is_empty())
+}
+
+/// Prints the transaction counts, if the history has any.
+pub(crate) fn show_transactions(ops: &[Op]) {
+    let summary = TransactionSummary::of(ops);
+    if summary != TransactionSummary::default() {
+        println!("  {summary}");
+    }
 }
 
 /// What contradicts the rules; an error where nothing does, but the run broke off.
@@ -167,8 +179,9 @@ pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
     let filter = EnvFilter::new(ottla::base::log_targets::to_targets(&directives));
     log.with_env_filter(filter.add_directive(quiet)).init();
     let scenario = scenario(&args)?;
-    if let Some(problem) = scenario.problem() {
-        bail!(problem);
+    validate(&scenario, args.workload)?;
+    if args.workload == Workload::Transactions && args.client == Client::Librdkafka {
+        bail!("the transactional workload uses Ottla's client; remove --client");
     }
     let place = Place::new(args.dir.as_deref())?;
     // Nodes that enter a mount namespace are not where this program is.
@@ -201,7 +214,7 @@ pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
         Output::Text => println!("{line}"),
         Output::Json => {}
     };
-    let outcome = match until_ended(run::run(&config, progress))? {
+    let outcome = match until_ended(run::run_workload(&config, args.workload, progress))? {
         Ok(outcome) => outcome,
         Err(error) => {
             place.keep();
@@ -220,7 +233,7 @@ pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
     fs::write(kept.join("report.html"), report.to_html(&outcome.ops))?;
     fs::write(kept.join("report.json"), serde_json::to_vec_pretty(report)?)?;
     match args.output {
-        Output::Text => show(report),
+        Output::Text => show(report, &outcome.ops),
         Output::Json => println!("{}", serde_json::to_string_pretty(report)?),
     }
     if !report.holds() {
@@ -234,13 +247,60 @@ fn scenario(args: &RunArgs) -> anyhow::Result<Scenario> {
     if let Some(name) = &args.scenario {
         return named_scenario(name);
     }
-    let faults = chosen_faults(&args.fault);
-    let (seconds, per_minute, seed) = (args.seconds, args.per_minute, args.seed);
-    Ok(Scenario::random(&Mix { seconds, per_minute, faults, seed }))
+    Ok(random_scenario(args.workload, &args.fault, args.seconds, args.per_minute, args.seed))
+}
+
+/// The default faults of the transactional workload: kills, pauses, partitions and power cuts.
+const TRANSACTION_FAULTS: [Fault; 10] = [
+    Fault::Kill,
+    Fault::Kill,
+    Fault::Stop,
+    Fault::Pause,
+    Fault::Cut,
+    Fault::CutIn,
+    Fault::CutOut,
+    Fault::CutFromNodes,
+    Fault::PowerCut { torn: false },
+    Fault::PowerCut { torn: true },
+];
+
+/// Random faults of the types in `names`, or of the workload's default types.
+pub(crate) fn random_scenario(
+    workload: Workload,
+    names: &[String],
+    seconds: f64,
+    per_minute: f64,
+    seed: u64,
+) -> Scenario {
+    let mut mix = Mix { seconds, per_minute, faults: chosen_faults(names), seed };
+    if workload != Workload::Transactions {
+        return Scenario::random(&mix);
+    }
+    if names.is_empty() {
+        mix.faults = TRANSACTION_FAULTS.to_vec();
+    } else if names.iter().any(|name| name == ALL) {
+        mix.faults.retain(|fault| *fault != Fault::ChangeVersion);
+    }
+    Scenario::dense(&mix)
+}
+
+/// Rejects a scenario that is invalid or that the workload cannot run.
+pub(crate) fn validate(scenario: &Scenario, workload: Workload) -> anyhow::Result<()> {
+    if let Some(problem) = scenario.problem() {
+        bail!(problem);
+    }
+    if workload == Workload::Transactions && scenario.has(Fault::ChangeVersion) {
+        bail!(
+            "scenario {} starts on an older version, which has no transactions; remove its \
+             change-version faults or use --workload records",
+            scenario.name
+        );
+    }
+    Ok(())
 }
 
 /// The faults of these names; those that are drawn by lot where there are none.
-pub(crate) fn chosen_faults(names: &[String]) -> Vec<Fault> {
+fn chosen_faults(names: &[String]) -> Vec<Fault> {
     if names.is_empty() {
         return Fault::ALL.to_vec();
     }
@@ -270,6 +330,9 @@ fn repeat(args: &RunArgs, scenario: &Scenario) -> String {
             command.push_str(&format!(" --random --seconds {seconds} --per-minute {per_minute}"));
         }
     }
+    if args.workload == Workload::Transactions {
+        command.push_str(" --workload transactions");
+    }
     if !args.fault.is_empty() {
         command.push_str(&format!(" --fault {}", args.fault.join(",")));
     }
@@ -293,8 +356,9 @@ fn repeat(args: &RunArgs, scenario: &Scenario) -> String {
         )
 }
 
-fn show(report: &Report) {
+fn show(report: &Report, ops: &[Op]) {
     println!("{:?}", report.summary);
+    show_transactions(ops);
     let after = |ms: Option<u64>| ms.map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms"));
     println!(
         "longest write gap in any partition: {} ms; recovery after the last fault: all partitions \

@@ -62,10 +62,9 @@ pub struct TransactionalSend {
 pub enum TransactionOutcome {
     /// The commit was acknowledged.
     Committed,
-    /// It cannot commit: no commit was requested, or the producer was a zombie.
+    /// It cannot commit: no commit was requested, or the commit was definitely rejected.
     Aborted,
-    /// The commit failed or is in flight. An error proves nothing, because it may be the response
-    /// to a retry.
+    /// The commit was requested, and the producer did not learn its result.
     Unknown,
 }
 
@@ -171,11 +170,11 @@ pub struct TransactionSummary {
     pub committed: usize,
     /// Transactions that were aborted, abandoned or fenced.
     pub aborted: usize,
-    /// Transactions whose commit failed.
+    /// Transactions whose commit has an unknown result.
     pub unknown: usize,
     /// Committed transactions that included group offsets.
     pub with_offsets: usize,
-    /// Commits that zombie producers attempted.
+    /// Aborted transactions whose producer was a zombie.
     pub zombies: usize,
     /// Distinct member epochs at which a member's partitions changed.
     pub rebalances: usize,
@@ -199,8 +198,7 @@ impl TransactionSummary {
                         TransactionOutcome::Aborted => summary.aborted += 1,
                         TransactionOutcome::Unknown => summary.unknown += 1,
                     }
-                    summary.zombies +=
-                        usize::from(transaction.zombie && transaction.commit_us.is_some());
+                    summary.zombies += usize::from(transaction.zombie);
                 }
                 What::Owned(Ownership { epoch, partitions, .. }) => {
                     let before = owned.insert(op.process, partitions.as_slice());

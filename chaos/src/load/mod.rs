@@ -11,6 +11,7 @@ mod clients;
 mod librdkafka;
 mod own;
 mod pace;
+pub(crate) mod transactions;
 
 use std::{
     collections::BTreeMap,
@@ -50,6 +51,17 @@ const MISSED: Duration = Duration::from_secs(10);
 const GROUP: &str = "chaos";
 /// How many records may be on their way.
 const UNDER_WAY: usize = 20_000;
+
+/// Which clients run during the faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum Workload {
+    /// Idempotent producers, consumers, a classic group and topic changes
+    #[default]
+    Records,
+    /// Transactional producers, read-committed consumers and a read-process-write KIP-848 group
+    Transactions,
+}
 
 /// What is written.
 #[derive(Debug, Clone)]

@@ -19,6 +19,7 @@ use super::{RunError, TOPIC, monitor::Monitor};
 use crate::{
     drive::{Backend, Disks, Leads, Links, NO_ROOM, VoterChange},
     live,
+    load::transactions::OUTPUT_TOPIC,
     nodes::{LOOK, Nodes, NodesError, PATIENCE},
     scenario::{Fault, Files},
 };
@@ -98,11 +99,11 @@ impl Backend for Processes {
     }
 
     async fn is_in_sync(&self) -> bool {
-        let topics = [TOPIC, "__consumer_offsets"];
+        let topics = [TOPIC, OUTPUT_TOPIC, "__consumer_offsets", "__transaction_state"];
         if self.client.refresh(&[TOPIC], false).await.is_err() {
             return false;
         }
-        // It may not have been made yet.
+        // The other topics may not exist.
         let _ = self.client.refresh(&topics, false).await;
         let view = self.client.view();
         let wanted = usize::try_from(self.factor).unwrap_or(0);

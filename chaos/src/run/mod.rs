@@ -33,7 +33,10 @@ use crate::{
     drive::{Done, Driver, REPLACED_AFTER_MS},
     history::{Op, Summary, What},
     live::{self, LiveScenario, TOPIC},
-    load::{Asked, Clients, Load, Shared},
+    load::{
+        Asked, Clients, Load, Shared, Workload,
+        transactions::{self, OPERATION_TIMEOUT, Transactions},
+    },
     network::{Network, NetworkError, NetworkKind},
     nodes::{LOOK, Nodes, NodesError, PATIENCE},
     replicas::ReplicasError,
@@ -122,6 +125,8 @@ struct Run<'a> {
     stop_reading: watch::Sender<bool>,
     writers: Vec<JoinHandle<()>>,
     readers: Vec<JoinHandle<()>>,
+    /// The clients of the transactional workload, which replace the writers and readers.
+    transactions: Option<Transactions>,
     /// Each node, for whoever asks it alone.
     asked: Vec<Asked>,
     done: Done,
@@ -145,8 +150,17 @@ struct Figures {
 ///
 /// # Errors
 /// If the cluster cannot be set up. Later failures of the cluster are anomalies in the report.
-pub async fn run(
+pub async fn run(config: &RunConfig, progress: impl FnMut(String)) -> Result<Outcome, RunError> {
+    run_workload(config, Workload::Records, progress).await
+}
+
+/// Like [`run`], with the given workload. The transactional one ignores `rate` and `clients`.
+///
+/// # Errors
+/// As for [`run`].
+pub async fn run_workload(
     config: &RunConfig,
+    workload: Workload,
     mut progress: impl FnMut(String),
 ) -> Result<Outcome, RunError> {
     let mut rng = StdRng::seed_from_u64(config.seed);
@@ -164,7 +178,13 @@ pub async fn run(
     if !config.flush {
         nodes.set("log.flush.interval.messages", &i64::MAX.to_string());
     }
-    let start = |nodes| Run::start(config, nodes, rng, done, no_disks);
+    if workload == Workload::Transactions {
+        nodes.set("offsets.topic.num.partitions", "3");
+        for (name, value) in transactions::settings(config.replication_factor) {
+            nodes.set(&name, &value);
+        }
+    }
+    let start = |nodes| Run::start(config, workload, nodes, rng, done, no_disks);
     live::run(nodes, config.nodes, start, progress).await
 }
 
@@ -192,6 +212,7 @@ fn fault_of_cluster(error: RunError) -> Result<Anomaly, RunError> {
 impl<'a> Run<'a> {
     async fn start(
         config: &'a RunConfig,
+        workload: Workload,
         nodes: Nodes,
         mut rng: StdRng,
         done: Done,
@@ -225,13 +246,22 @@ impl<'a> Run<'a> {
             stop_reading: watch::Sender::new(false),
             writers: Vec::new(),
             readers: Vec::new(),
+            transactions: None,
             asked: Vec::new(),
             done,
             anomalies: Vec::new(),
             figures: Figures::default(),
             failed_directories: BTreeSet::new(),
         };
-        run.work()?;
+        match workload {
+            Workload::Records => run.work()?,
+            Workload::Transactions => {
+                live::create_topic(&run.load.of_outputs(), &run.cluster.client).await?;
+                let (nodes, rng) = (&run.cluster.nodes, &mut run.rng);
+                let connect = || connect(nodes, config, REQUEST_TIMEOUT, OPERATION_TIMEOUT, rng);
+                run.transactions = Some(Transactions::start(&run.load, &run.history, connect)?);
+            }
+        }
         run.written_since(Instant::now(), PATIENCE).await?;
         Ok(run)
     }
@@ -289,20 +319,29 @@ impl LiveScenario for Run<'_> {
             Err(error) => return Err(error.into()),
         }
         sleep_until(until).await;
-        while undecided(&self.history.lock(), over).is_some() && over.elapsed() < WRITTEN_AGAIN {
-            sleep(LOOK * 10).await;
+        // Only the record workload changes topics.
+        if self.transactions.is_none() {
+            while undecided(&self.history.lock(), over).is_some() && over.elapsed() < WRITTEN_AGAIN
+            {
+                sleep(LOOK * 10).await;
+            }
+            self.anomalies.extend(undecided(&self.history.lock(), over));
         }
-        self.anomalies.extend(undecided(&self.history.lock(), over));
         self.figures.written_until = Some(Instant::now());
         Ok(())
     }
 
     async fn check_running(&mut self, progress: &mut impl FnMut(String)) -> Result<(), RunError> {
-        self.end_work().await?;
-        progress("reading all records".to_owned());
-        self.load.committed(LAST_READER, &self.cluster.client, &self.history).await?;
-        self.load.read(LAST_READER, &self.cluster.client, &self.history).await?;
-        self.load.read_topics(LAST_READER, &self.asked, &self.history).await;
+        if let Some(transactions) = self.transactions.take() {
+            progress("waiting for the group, then reading all records".to_owned());
+            transactions.finish(&self.cluster.client, &mut self.anomalies).await?;
+        } else {
+            self.end_work().await?;
+            progress("reading all records".to_owned());
+            self.load.committed(LAST_READER, &self.cluster.client, &self.history).await?;
+            self.load.read(LAST_READER, &self.cluster.client, &self.history).await?;
+            self.load.read_topics(LAST_READER, &self.asked, &self.history).await;
+        }
         self.arrived().await?;
         self.failed_directories = self.cluster.restart_failed(TOPIC, progress).await?;
         self.cluster.monitor.stop();

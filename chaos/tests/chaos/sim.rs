@@ -3,7 +3,10 @@
 
 use std::process::{Command, Output};
 
-use chaos::sim::{self, SimConfig};
+use chaos::{
+    history::TransactionSummary,
+    sim::{self, SimConfig},
+};
 
 /// Each run in a process of its own: when a node crashes, tokio drops its tasks in an order that
 /// depends on how many tasks the process has had.
@@ -70,6 +73,19 @@ fn the_survivors_of_a_quorum_recovery_keep_every_record() {
     assert_eq!(trace.matches("rejoining as a learner").count(), 1);
 }
 
+/// A run passes only if it committed, aborted and rebalanced, and no check failed.
+#[test]
+fn committed_transactions_survive_power_cuts_of_all_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
+    command.args(["sim", "blackout", "--workload", "transactions", "--dir"]).arg(dir.path());
+    let ran = command.output().unwrap();
+    let printed = String::from_utf8_lossy(&ran.stdout);
+    assert!(ran.status.success() && !printed.contains("skipped: "), "{printed}");
+    let total = printed.lines().find_map(|line| line.strip_prefix("all seeds: ")).unwrap();
+    assert!(total.parse::<TransactionSummary>().unwrap().committed >= 20, "{printed}");
+}
+
 /// Its process may have a second of the processor's time; the system ends it then, as a panic does.
 #[test]
 fn a_simulation_that_ends_by_itself_is_reported() {
@@ -90,6 +106,11 @@ mod long {
     #[test]
     fn equal_seeds_give_equal_runs() {
         equal(&["--nodes", "1"]);
+    }
+
+    #[test]
+    fn equal_seeds_give_equal_transactional_runs() {
+        equal(&["--workload", "transactions"]);
     }
 
     #[test]

@@ -25,7 +25,10 @@ use crate::{
     check::{Anomaly, Kind, WRITTEN_AGAIN, check, undecided, unread, unwritten},
     drive::{Done, Driver},
     history::{History, Op, What},
-    load::{Clients, Load, Role, Shared, Worker},
+    load::{
+        Clients, Load, Role, Shared, Worker, Workload,
+        transactions::{OPERATION_TIMEOUT, Transactions},
+    },
     scenario::Scenario,
     sim::{EPOCH_MS, SimConnect},
 };
@@ -106,9 +109,9 @@ impl Course {
     }
 
     /// Runs to the end, or until it hangs; what is known by then is in `result`.
-    pub(super) async fn run(mut self, result: &Mutex<Result>) {
+    pub(super) async fn run(mut self, workload: Workload, result: &Mutex<Result>) {
         *self.history.lock() = History::default();
-        let ended = timeout(LONGEST, self.go()).await.unwrap_or_else(|_| {
+        let ended = timeout(LONGEST, self.go(workload)).await.unwrap_or_else(|_| {
             let says = format!("the run did not finish within {LONGEST:?}");
             Err(Anomaly::of_cluster(Kind::Unavailable, says))
         });
@@ -134,37 +137,39 @@ impl Course {
         *result.lock() = std::mem::take(&mut self.result);
     }
 
-    async fn go(&mut self) -> std::result::Result<(), Anomaly> {
+    async fn go(&mut self, workload: Workload) -> std::result::Result<(), Anomaly> {
         let nodes: Vec<u32> = self.machines.world.seats.iter().map(|seat| seat.node).collect();
         let client = self.client(&nodes, COMES_UP)?;
         let operator = self.client(&nodes, COMES_UP)?;
         self.machines.operates_through(operator);
-        let failed = |what: &str, error: &dyn std::fmt::Display| {
-            Anomaly::of_cluster(Kind::Unavailable, format!("{what}: {error}"))
-        };
-        let made = Instant::now();
-        while let Err(error) = self.load.create_topic(&client).await {
-            if made.elapsed() > COMES_UP {
-                return Err(failed("cannot create the topic", &error));
-            }
-            sleep(LOOK).await;
+        create_topic(&self.load, &client).await?;
+        match workload {
+            Workload::Records => self.run_records(&nodes, client).await?,
+            Workload::Transactions => self.run_transactions(&nodes, client).await?,
         }
-        let (stop_writing, writing) = watch::channel(false);
-        let (stop_reading, reading) = watch::channel(false);
-        let (mut writers, mut readers) = (Vec::new(), Vec::new());
-        for worker in Clients::Own.workers() {
-            let client = self.client(&nodes, COMES_UP * 3)?;
-            let writes = matches!(worker.role, Role::Writer | Role::Impatient);
-            let of = if writes { &writing } else { &reading };
-            let task = self.work(worker, client, of.clone());
-            if writes { writers.push(task) } else { readers.push(task) }
+        if let Some(says) = self.comes_about(EQUAL, Self::unequal).await {
+            self.result.anomalies.push(Anomaly::of_cluster(Kind::Diverged, says));
         }
-        let asked = nodes.iter().map(|node| Ok((*node, self.client(&[*node], REQUEST_TIMEOUT)?)));
-        let asked = asked.collect::<std::result::Result<Vec<_>, Anomaly>>()?;
-        let (changing, watching) =
-            self.load.operate(asked.clone(), client.clone(), &self.history, &writing, &reading);
-        writers.extend(changing);
-        readers.extend(watching);
+        Ok(())
+    }
+
+    async fn run_transactions(
+        &mut self,
+        nodes: &[u32],
+        client: Client,
+    ) -> std::result::Result<(), Anomaly> {
+        create_topic(&self.load.of_outputs(), &client).await?;
+        let (load, history) = (self.load.clone(), Arc::clone(&self.history));
+        let clients =
+            Transactions::start(&load, &history, || self.client(nodes, OPERATION_TIMEOUT))?;
+        self.inject_faults().await?;
+        self.written_until = Some(Instant::now());
+        let finished = clients.finish(&client, &mut self.result.anomalies).await;
+        finished.map_err(|error| failed("the final read", &error))
+    }
+
+    /// Runs the scenario and waits for the cluster to recover. Returns when the last fault ended.
+    async fn inject_faults(&mut self) -> std::result::Result<Instant, Anomaly> {
         if self.written_since(Instant::now(), COMES_UP).await.is_none() {
             return Err(failed("before any fault", &"some partitions accept no writes"));
         }
@@ -182,6 +187,31 @@ impl Course {
         self.result.anomalies.extend(unwritten(&self.history.lock(), PARTITIONS, over));
         self.result.in_sync = self.gets_in_sync().await.then(|| over.elapsed());
         sleep_until(until).await;
+        Ok(over)
+    }
+
+    async fn run_records(
+        &mut self,
+        nodes: &[u32],
+        client: Client,
+    ) -> std::result::Result<(), Anomaly> {
+        let (stop_writing, writing) = watch::channel(false);
+        let (stop_reading, reading) = watch::channel(false);
+        let (mut writers, mut readers) = (Vec::new(), Vec::new());
+        for worker in Clients::Own.workers() {
+            let client = self.client(nodes, COMES_UP * 3)?;
+            let writes = matches!(worker.role, Role::Writer | Role::Impatient);
+            let of = if writes { &writing } else { &reading };
+            let task = self.work(worker, client, of.clone());
+            if writes { writers.push(task) } else { readers.push(task) }
+        }
+        let asked = nodes.iter().map(|node| Ok((*node, self.client(&[*node], REQUEST_TIMEOUT)?)));
+        let asked = asked.collect::<std::result::Result<Vec<_>, Anomaly>>()?;
+        let (changing, watching) =
+            self.load.operate(asked.clone(), client.clone(), &self.history, &writing, &reading);
+        writers.extend(changing);
+        readers.extend(watching);
+        let over = self.inject_faults().await?;
         while undecided(&self.history.lock(), over).is_some() && over.elapsed() < WRITTEN_AGAIN {
             sleep(LOOK * 10).await;
         }
@@ -212,9 +242,6 @@ impl Course {
         };
         read.await.map_err(|error| failed("the final read", &error))?;
         self.load.read_topics(of_reader, &asked, &self.history).await;
-        if let Some(says) = self.comes_about(EQUAL, Self::unequal).await {
-            self.result.anomalies.push(Anomaly::of_cluster(Kind::Diverged, says));
-        }
         Ok(())
     }
 
@@ -311,6 +338,22 @@ impl Course {
             ))
         })
     }
+}
+
+fn failed(what: &str, error: &dyn std::fmt::Display) -> Anomaly {
+    Anomaly::of_cluster(Kind::Unavailable, format!("{what}: {error}"))
+}
+
+/// Creates the load's topic, retrying until enough brokers have registered.
+async fn create_topic(load: &Load, client: &Client) -> std::result::Result<(), Anomaly> {
+    let started = Instant::now();
+    while let Err(error) = load.create_topic(client).await {
+        if started.elapsed() > COMES_UP {
+            return Err(failed("cannot create the topic", &error));
+        }
+        sleep(LOOK).await;
+    }
+    Ok(())
 }
 
 /// All segments of a replica, one after the other.

@@ -35,6 +35,7 @@ use crate::{
     check::{Anomaly, Kind},
     drive::REPLACED_AFTER_MS,
     history::{Op, Summary},
+    load::{Workload, transactions},
     report::{Report, leaders_told, slices},
     scenario::{Fault, Scenario},
 };
@@ -95,7 +96,12 @@ struct World {
 }
 
 impl World {
-    fn new(config: &ClusterConfig, pki: &Path, rng: &mut StdRng) -> anyhow::Result<Arc<Self>> {
+    fn new(
+        config: &ClusterConfig,
+        workload: Workload,
+        pki: &Path,
+        rng: &mut StdRng,
+    ) -> anyhow::Result<Arc<Self>> {
         let cluster_id = Uuid { high: rng.random(), low: rng.random() };
         cert::new_ca(pki, Some(cluster_id.into()), MADE_MS, None)?;
         let (links, commands) = (Links::new(rng.random()), Commands::default());
@@ -109,8 +115,11 @@ impl World {
             // It is the balancer that empties nodes here.
             ("ottla.balancer.check.interval.seconds", "5".to_owned()),
         ];
-        let settings: BTreeMap<_, _> =
+        let mut settings: BTreeMap<_, _> =
             settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        if workload == Workload::Transactions {
+            settings.extend(transactions::settings(config.replication_factor));
+        }
         let mut seats = Vec::new();
         for node in 1..=config.nodes {
             let shared = (links.clone(), Arc::clone(&commands));
@@ -161,13 +170,30 @@ impl World {
 /// # Errors
 /// Where certificates cannot be made, or the nodes' configuration is refused: faults of this suite.
 pub fn run(config: &ClusterConfig, pki: &Path) -> anyhow::Result<Outcome> {
-    let trace = Trace::without(pki, config.keep_trace);
-    trace.clone().capture_nodes(|| run_captured(config, pki, trace))
+    run_workload(config, Workload::Records, pki)
 }
 
-fn run_captured(config: &ClusterConfig, pki: &Path, trace: Trace) -> anyhow::Result<Outcome> {
+/// Like [`run`], with the given workload.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_workload(
+    config: &ClusterConfig,
+    workload: Workload,
+    pki: &Path,
+) -> anyhow::Result<Outcome> {
+    let trace = Trace::without(pki, config.keep_trace);
+    trace.clone().capture_nodes(|| run_captured(config, workload, pki, trace))
+}
+
+fn run_captured(
+    config: &ClusterConfig,
+    workload: Workload,
+    pki: &Path,
+    trace: Trace,
+) -> anyhow::Result<Outcome> {
     let mut rng = StdRng::seed_from_u64(config.seed);
-    let world = World::new(config, pki, &mut rng)?;
+    let world = World::new(config, workload, pki, &mut rng)?;
     let mut sim = turmoil::Builder::new()
         .rng_seed(rng.random())
         .epoch(std::time::SystemTime::UNIX_EPOCH + Duration::from_millis(EPOCH_MS))
@@ -190,7 +216,7 @@ fn run_captured(config: &ClusterConfig, pki: &Path, trace: Trace) -> anyhow::Res
     let result: Arc<Mutex<CourseResult>> = Arc::default();
     let kept = Arc::clone(&result);
     sim.client(course::HOST, async move {
-        course.run(&kept).await;
+        course.run(workload, &kept).await;
         Ok(())
     });
     let broken = loop {

@@ -7,7 +7,7 @@ use std::{fs, path::Path};
 
 use chaos::{
     kill,
-    load::Clients,
+    load::{Clients, Workload},
     network::NetworkKind,
     report::Report,
     run::{self, RunConfig},
@@ -20,11 +20,12 @@ pub(super) fn step(at: f64, fault: Fault, target: Target) -> Step {
 
 /// Runs the steps. If `holds` rejects the report, keeps the node logs and fails.
 pub(super) fn run(steps: Vec<Step>, flush: bool, holds: impl Fn(&Report) -> bool) -> Report {
-    run_in(None, steps, flush, holds)
+    run_in(None, Workload::Records, steps, flush, holds)
 }
 
 fn run_in(
     network: Option<NetworkKind>,
+    workload: Workload,
     steps: Vec<Step>,
     flush: bool,
     holds: impl Fn(&Report) -> bool,
@@ -49,7 +50,7 @@ fn run_in(
         repeat: String::new(),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    match runtime.block_on(run::run(&config, |line| println!("{line}"))) {
+    match runtime.block_on(run::run_workload(&config, workload, |line| println!("{line}"))) {
         Ok(outcome) if holds(&outcome.report) => outcome.report,
         broken => {
             let says = broken.map(|outcome| outcome.report.anomalies);
@@ -97,7 +98,7 @@ fn every_promise_holds_behind_a_proxy_that_cuts_loses_and_delays() {
         Step { lasts: 5.0, ..step(4.0, Fault::CutFromNodes, Target::Leader) },
         step(12.0, Fault::Cut, Target::Controller),
     ];
-    let report = run_in(Some(NetworkKind::Proxy), steps, true, Report::holds);
+    let report = run_in(Some(NetworkKind::Proxy), Workload::Records, steps, true, Report::holds);
     assert!(report.summary.acknowledged > 0 && report.summary.read > 0);
     assert_eq!(report.events.len(), 4, "{:?}", report.events);
     assert!(report.packets_passed > 0 && report.packets_lost > 0);
@@ -106,6 +107,19 @@ fn every_promise_holds_behind_a_proxy_that_cuts_loses_and_delays() {
     let mut since = report.leaders.iter().filter(|it| it.at_ms > cut.from_ms);
     assert!(since.any(|it| !it.partitions.contains(&cut_off)), "{:?}", report.leaders);
     assert_eq!(report.left_out.len(), 2, "{:?}", report.left_out);
+}
+
+#[test]
+fn transactions_stay_atomic_through_kills_a_pause_and_a_partition() {
+    let steps = vec![
+        step(0.5, Fault::Kill, Target::Leader),
+        step(5.0, Fault::CutFromNodes, Target::Controller),
+        step(9.0, Fault::Pause, Target::One),
+        step(13.0, Fault::Kill, Target::All),
+    ];
+    let report = run_in(None, Workload::Transactions, steps, true, Report::holds);
+    assert!(report.summary.acknowledged > 0 && report.summary.read > 0);
+    assert_eq!(report.events.len(), 4, "{:?}", report.events);
 }
 
 #[test]
