@@ -15,7 +15,7 @@ use super::{
     shard::{Checkpoint, GroupShard},
 };
 use crate::{
-    base::{ProducerEpoch, ProducerId},
+    base::{CoordinationBug, ProducerEpoch, ProducerId},
     coordinator::{Effects, Now, Token},
     protocol::batch::Marker,
 };
@@ -141,7 +141,8 @@ impl GroupShard {
                 cx.keep_group(&group);
             }
         }
-        cx.state.end_transaction(marker.producer_id, marker.committed);
+        let commits = marker.committed || CoordinationBug::CommitOffsetsOnAbort.is_planted();
+        cx.state.end_transaction(marker.producer_id, commits);
         cx.out.write_marker(marker, Checkpoint(cx.state.clone()));
         cx.out.reply(token, Response::TransactionEnded);
     }

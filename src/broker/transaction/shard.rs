@@ -18,7 +18,7 @@ use super::{
     transitions::{self, Blocked, Step, Transition},
 };
 use crate::{
-    base::{LeaderEpoch, ProducerId},
+    base::{CoordinationBug, LeaderEpoch, ProducerId},
     coordinator::{Effects, Failure, Now, Outbox, Record, ReplayError, Shard, Source, Token},
     protocol::{ResponseError, batch::Marker},
 };
@@ -240,7 +240,14 @@ impl Shard for TransactionShard {
     fn replay_end_transaction(&mut self, _: ProducerId, _: bool) {}
 
     fn loaded(&mut self, now: Now, _: &mut Effects<Self>) {
-        for id in self.entries.clone().keys() {
+        for (id, entry) in &self.entries.clone() {
+            if CoordinationBug::DropMarkerAfterFailover.is_planted() && entry.state.is_prepared() {
+                let mut entry = Entry::clone(entry);
+                if let Some(indexes) = entry.partitions.values_mut().next_back() {
+                    indexes.pop_first();
+                }
+                self.entries.insert(id.clone(), Arc::new(entry));
+            }
             self.start_timer(id, Duration::ZERO, now);
         }
         self.timers

@@ -37,6 +37,8 @@ pub use log_limit::LogLimit;
 pub use panic::abort_on_panic;
 #[doc(hidden)]
 pub use pattern::{Pattern, PatternError};
+#[doc(hidden)]
+pub use planted::CoordinationBug;
 pub use planted::Planted;
 #[doc(hidden)]
 pub use race::race;

@@ -72,3 +72,32 @@ impl<B: Copy + PartialEq> Planted<B> {
         false
     }
 }
+
+/// A bug in transactions or consumer groups that the chaos suite must find.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CoordinationBug {
+    /// The last stable offset includes the first record of an open transaction.
+    StableOffsetOffByOne,
+    /// A new transaction coordinator omits one partition when it resumes the markers.
+    DropMarkerAfterFailover,
+    /// The group coordinator applies a transaction's offsets although it aborted.
+    CommitOffsetsOnAbort,
+    /// A KIP-848 member receives a partition that another member still owns.
+    AssignBeforeRevocation,
+}
+
+impl CoordinationBug {
+    /// Whether `OTTLA_PLANTED_BUG` names this bug. Always false without the `planted-bugs` feature.
+    #[inline]
+    #[must_use]
+    pub fn is_planted(self) -> bool {
+        let names = [
+            (Self::StableOffsetOffByOne, "stable-offset-off-by-one"),
+            (Self::DropMarkerAfterFailover, "drop-marker-after-failover"),
+            (Self::CommitOffsetsOnAbort, "commit-offsets-on-abort"),
+            (Self::AssignBeforeRevocation, "assign-before-revocation"),
+        ];
+        Planted::of_process(&names).is(self)
+    }
+}
