@@ -40,4 +40,5 @@ mod suspicion;
 mod throttle;
 mod topics;
 mod transaction_coordinator;
+mod transactional_offsets;
 mod unclean_election;
