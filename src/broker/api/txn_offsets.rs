@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     txn_offset_commit_response::{TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic},
 };
 
-use super::{reject::Reject, request::RequestContext};
+use super::{produce_transaction::verifies_partitions, reject::Reject, request::RequestContext};
 use crate::{
     base::{PartitionIndex, ProducerEpoch, ProducerId},
     group::{OFFSETS_TOPIC, Request, Response, TransactionalCommit},
@@ -125,7 +125,11 @@ async fn commit(
             partitions: &[(OFFSETS_TOPIC, shard.0)],
             verify_only: context.version < ADDS_PARTITION,
         };
-        transactions.register(registration).await.into_iter().try_for_each(|result| result)?;
+        // The coordinator must reject a negative id or epoch even if verification is off.
+        let is_valid = producer_id.0 >= 0 && producer_epoch.0 >= 0;
+        if !registration.verify_only || !is_valid || verifies_partitions(context) {
+            transactions.register(registration).await.into_iter().try_for_each(|result| result)?;
+        }
         response = call(Some(ticket)).await?;
     }
     match response {
