@@ -1,6 +1,9 @@
 //! The API versions of Kafka 4.2 to 4.4, which use the generated codecs.
 
-use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, GroupId, TopicName};
+use kafka_protocol::messages::{
+    BrokerId, EndTxnRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest, TopicName,
+    TransactionalId,
+};
 use ottla::{
     cluster::VotersChange,
     protocol::{
@@ -9,6 +12,9 @@ use ottla::{
             list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
             offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
             offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics},
+            txn_offset_commit_request::{
+                TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+            },
             *,
         },
     },
@@ -16,7 +22,7 @@ use ottla::{
 use tokio::{net::TcpStream, time::timeout};
 use uuid::Uuid;
 
-use crate::common::{LONG, TestCluster, TestNode, call, record, serve};
+use crate::common::{LONG, TestCluster, TestNode, call, record, serve, serve_with};
 
 const UNKNOWN_ID: Uuid = Uuid::from_u128(7);
 
@@ -31,19 +37,26 @@ pub(crate) async fn topic_id(node: &TestNode, name: &str) -> Uuid {
     node.node.context().image().topic_by_name(name).unwrap().id.0
 }
 
+/// Repeats `attempt` until it returns a value.
+async fn retry<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    let attempts = async {
+        loop {
+            if let Some(found) = attempt().await {
+                return found;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    timeout(LONG, attempts).await.expect("the request never succeeded")
+}
+
 /// Waits until the node coordinates the group `billing`.
 pub(crate) async fn await_coordinator(node: &TestNode) {
     let stream = &mut node.connect().await;
     let find = FindCoordinatorRequest::default().with_key(group().0);
     let all = OffsetFetchRequest::default().with_group_id(group());
-    let loaded = async {
-        while call(stream, &find, 3).await.error_code != 0
-            || call(stream, &all, 7).await.error_code != 0
-        {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-    };
-    timeout(LONG, loaded).await.unwrap();
+    retry(async || (call(stream, &find, 3).await.error_code == 0).then_some(())).await;
+    retry(async || (call(stream, &all, 7).await.error_code == 0).then_some(())).await;
 }
 
 /// Commits offset 5 for partition 0 of each topic. Returns each topic's id and error code.
@@ -101,6 +114,47 @@ async fn offsets_are_committed_and_fetched_by_topic_id() {
         assert_eq!((result.error_code, &result.error_message), (code, &None));
     }
     assert_eq!(fetch_by_id(stream, None).await, []);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_transaction_commits_offsets_by_topic_id() {
+    let node = serve_with(&[("transaction.state.log.num.partitions", "1")]).await;
+    let id = topic_id(&node, "orders").await;
+    await_coordinator(&node).await;
+    let stream = &mut node.connect().await;
+    let name = TransactionalId("payments".into());
+    let find = FindCoordinatorRequest::default().with_key_type(1).with_key(name.0.clone());
+    retry(async || (call(stream, &find, 3).await.error_code == 0).then_some(())).await;
+    let init = InitProducerIdRequest::default()
+        .with_transactional_id(Some(name.clone()))
+        .with_transaction_timeout_ms(900_000);
+    let producer =
+        retry(async || Some(call(stream, &init, 5).await).filter(|one| one.error_code == 0)).await;
+
+    let topics = [id, UNKNOWN_ID].map(|id| {
+        let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(20);
+        TxnOffsetCommitRequestTopic::default().with_topic_id(id).with_partitions(vec![partition])
+    });
+    let commit = TxnOffsetCommitRequest::default()
+        .with_transactional_id(name.clone())
+        .with_group_id(group())
+        .with_producer_id(producer.producer_id)
+        .with_producer_epoch(producer.producer_epoch)
+        .with_topics(topics.into());
+    let topics = call(stream, &commit, 6).await.topics;
+    let results: Vec<_> =
+        topics.iter().map(|one| (one.topic_id, one.partitions[0].error_code)).collect();
+    assert_eq!(results, [(id, 0), (UNKNOWN_ID, ResponseError::UnknownTopicId.code())]);
+    assert_eq!(fetch_by_id(stream, Some(&[id])).await, [(id, -1, 0)]);
+
+    let end = EndTxnRequest::default()
+        .with_transactional_id(name)
+        .with_producer_id(producer.producer_id)
+        .with_producer_epoch(producer.producer_epoch)
+        .with_committed(true);
+    assert_eq!(call(stream, &end, 5).await.error_code, 0);
+    retry(async || (fetch_by_id(stream, Some(&[id])).await == [(id, 20, 0)]).then_some(())).await;
     node.stop().await;
 }
 

@@ -141,32 +141,30 @@ element_rules! {
     IncrementalAlterConfigsRequest.resources => responses, |one| configured(one.resource_type, &one.resource_name);
 }
 
-/// Implements [`Each`] for a request that identifies topics by id from some version on. The rule fills
-/// in their names, so the handler uses the names that were authorized.
-macro_rules! topic_id_rules {
-    ($($request:ty: $first_version:literal),*) => {$(
-        impl Rule<$request> for Each {
-            fn check(&self, context: &RequestContext, request: &mut $request) -> Access<$request> {
-                let mut names = TopicNames::new(context.image());
-                let mut denied = <$request as Request>::Response::default();
-                request.topics.retain_mut(|topic| {
-                    let mut checked = Ok(());
-                    if context.version >= $first_version {
-                        checked = names.name(topic.topic_id).map(|name| topic.name = name);
-                    }
-                    let authorize = |()| context.authorize(self.0, Resource::topic(&topic.name));
-                    let Err(error) = checked.and_then(authorize) else { return true };
-                    let alone = <$request>::default().with_topics(vec![std::mem::take(topic)]);
-                    denied.topics.extend(alone.reject(context.version, &error).topics);
-                    false
-                });
-                Access::<$request>::Partial(denied, |response, denied| response.topics.extend(denied.topics))
-            }
-        }
-    )*};
+/// From version 10, topics have only ids. The rule fills in their names, so the handler uses the names
+/// that were authorized.
+impl Rule<OffsetCommitRequest> for Each {
+    fn check(
+        &self,
+        context: &RequestContext,
+        request: &mut OffsetCommitRequest,
+    ) -> Access<OffsetCommitRequest> {
+        let mut names = TopicNames::new(context.image());
+        let mut denied = OffsetCommitResponse::default();
+        request.topics.retain_mut(|topic| {
+            let checked = names
+                .fill_in(context.version >= 10, topic.topic_id, &mut topic.name)
+                .and_then(|()| context.authorize(self.0, Resource::topic(&topic.name)));
+            let Err(error) = checked else { return true };
+            let alone = OffsetCommitRequest::default().with_topics(vec![std::mem::take(topic)]);
+            denied.topics.extend(alone.reject(context.version, &error).topics);
+            false
+        });
+        Access::<OffsetCommitRequest>::Partial(denied, |response, denied| {
+            response.topics.extend(denied.topics)
+        })
+    }
 }
-
-topic_id_rules!(OffsetCommitRequest: 10);
 
 /// The resource that protects a configuration.
 fn configured(resource_type: i8, name: &str) -> Resource<'_> {

@@ -73,7 +73,7 @@ not_changes!(
     SaslAuthenticateRequest,
     SaslHandshakeRequest,
     SyncGroupRequest,
-    TxnOffsetCommitRequest,
+    generated::TxnOffsetCommitRequest,
 );
 
 /// Implements [`Audited`] from a closure-like body. A request is a change unless it meets the

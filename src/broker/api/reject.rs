@@ -139,8 +139,8 @@ rejections! {
             result.with_topic_id(topic.topic_id).with_partitions(partitions)
         }))
     };
-    TxnOffsetCommitRequest => |request, _, code, _, response| {
-        use txn_offset_commit_response::*;
+    generated::TxnOffsetCommitRequest => |request, _, code, _, response| {
+        use generated::txn_offset_commit_response::{TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic};
         response.with_topics(each(&request.topics, |topic| {
             let partitions = each(&topic.partitions, |partition| {
                 TxnOffsetCommitResponsePartition::default()
@@ -148,7 +148,7 @@ rejections! {
                     .with_error_code(code)
             });
             let result = TxnOffsetCommitResponseTopic::default().with_name(topic.name.clone());
-            result.with_partitions(partitions)
+            result.with_topic_id(topic.topic_id).with_partitions(partitions)
         }))
     };
     OffsetDeleteRequest => |request, _, code, _, response| {

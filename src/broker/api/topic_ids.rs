@@ -30,12 +30,22 @@ impl TopicNames {
         Self { image, resolved: BTreeMap::new() }
     }
 
+    /// Sets `name` to the name of the topic `id` if the request identifies topics `by_id`.
+    ///
     /// # Errors
     /// `UNKNOWN_TOPIC_ID`.
-    pub(super) fn name(&mut self, id: Uuid) -> Result<TopicName, WireError> {
-        let topic = self.image.topic(TopicId(id)).ok_or(ResponseError::UnknownTopicId)?;
-        let copy = || StrBytes::from_string(topic.name.to_string()).into();
-        Ok(self.resolved.entry(id).or_insert_with(copy).clone())
+    pub(super) fn fill_in(
+        &mut self,
+        by_id: bool,
+        id: Uuid,
+        name: &mut TopicName,
+    ) -> Result<(), WireError> {
+        if by_id {
+            let topic = self.image.topic(TopicId(id)).ok_or(ResponseError::UnknownTopicId)?;
+            let copy = || StrBytes::from_string(topic.name.to_string()).into();
+            name.clone_from(self.resolved.entry(id).or_insert_with(copy));
+        }
+        Ok(())
     }
 }
 
@@ -54,7 +64,7 @@ impl FetchById {
         for group in &mut request.groups {
             let Some(topics) = &mut group.topics else { continue };
             topics.retain_mut(|topic| {
-                let resolved = names.name(topic.topic_id).map(|name| topic.name = name);
+                let resolved = names.fill_in(true, topic.topic_id, &mut topic.name);
                 let Err(error) = resolved else { return true };
                 unknown.entry(group.group_id.clone()).or_default().push(rejected(topic, &error));
                 false

@@ -4,23 +4,35 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{
-    OffsetCommitRequest, OffsetCommitResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    OffsetCommitRequest, OffsetCommitResponse,
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
-    txn_offset_commit_request::TxnOffsetCommitRequestPartition,
-    txn_offset_commit_response::{TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic},
 };
 
-use super::{produce_transaction::verifies_partitions, reject::Reject, request::RequestContext};
+use super::{
+    produce_transaction::verifies_partitions, reject::Reject, request::RequestContext,
+    topic_ids::TopicNames,
+};
 use crate::{
     base::{PartitionIndex, ProducerEpoch, ProducerId},
     group::{OFFSETS_TOPIC, Request, Response, TransactionalCommit},
-    protocol::ResponseError,
+    protocol::{
+        ResponseError,
+        generated::{
+            TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+            txn_offset_commit_request::TxnOffsetCommitRequestPartition,
+            txn_offset_commit_response::{
+                TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+            },
+        },
+    },
     security::{Operation, Resource},
     txn_channel::Registration,
 };
 
 /// The first version that adds the offsets partition to the transaction, without AddOffsetsToTxn.
 const ADDS_PARTITION: i16 = 5;
+/// The first version that identifies topics by id (KIP-1319).
+const HAS_TOPIC_IDS: i16 = 6;
 
 /// Needs WRITE on the transactional id, READ on the group and READ on each topic.
 pub(super) async fn txn_offset_commit(
@@ -57,9 +69,13 @@ fn check_partitions(
 ) -> (Vec<OffsetCommitRequestTopic>, TxnOffsetCommitResponse) {
     let image = context.image();
     let (mut topics, mut response) = (vec![], TxnOffsetCommitResponse::default());
+    let mut names = TopicNames::new(Arc::clone(&image));
     for topic in &request.topics {
-        let allowed = context.authorize(Operation::Read, Resource::topic(&topic.name));
-        let known = image.topic_by_name(&topic.name);
+        let mut name = topic.name.clone();
+        let allowed = names
+            .fill_in(context.version >= HAS_TOPIC_IDS, topic.topic_id, &mut name)
+            .and_then(|()| context.authorize(Operation::Read, Resource::topic(&name)));
+        let known = image.topic_by_name(&name);
         let (mut offsets, mut results) = (vec![], vec![]);
         for partition in &topic.partitions {
             let index = partition.partition_index;
@@ -75,10 +91,11 @@ fn check_partitions(
             results.push(result.with_error_code(code));
         }
         if !offsets.is_empty() {
-            let named = OffsetCommitRequestTopic::default().with_name(topic.name.clone());
+            let named = OffsetCommitRequestTopic::default().with_name(name.clone());
             topics.push(named.with_partitions(offsets));
         }
-        let named = TxnOffsetCommitResponseTopic::default().with_name(topic.name.clone());
+        let named =
+            TxnOffsetCommitResponseTopic::default().with_name(name).with_topic_id(topic.topic_id);
         response.topics.push(named.with_partitions(results));
     }
     (topics, response)
