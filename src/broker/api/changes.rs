@@ -233,7 +233,7 @@ changes! {
             }
         }
     }
-    WriteTxnMarkersRequest => |request, response, changes| {
+    generated::WriteTxnMarkersRequest => |request, response, changes| {
         let mut codes = BTreeMap::new();
         for marker in &response.markers {
             for result in &marker.topics {

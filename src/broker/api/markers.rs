@@ -6,8 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use kafka_protocol::messages::{
-    TopicName, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
-    write_txn_markers_request::WritableTxnMarker,
+    TopicName,
     write_txn_markers_response::{
         WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
     },
@@ -17,7 +16,14 @@ use tokio::time::Instant;
 use super::{reject::Reject, request::RequestContext};
 use crate::{
     base::{ProducerEpoch, ProducerId},
-    protocol::{ResponseError, batch::Marker},
+    protocol::{
+        ResponseError,
+        batch::Marker,
+        generated::{
+            WriteTxnMarkersRequest, WriteTxnMarkersResponse,
+            write_txn_markers_request::WritableTxnMarker,
+        },
+    },
     txn_channel::TxnChannel,
 };
 
@@ -68,7 +74,7 @@ fn marker_of(entry: &WritableTxnMarker) -> Marker {
         producer_epoch: ProducerEpoch(entry.producer_epoch),
         committed: entry.transaction_result,
         coordinator_epoch: entry.coordinator_epoch,
-        transaction_version: 0,
+        transaction_version: entry.transaction_version,
     }
 }
 

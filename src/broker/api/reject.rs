@@ -82,7 +82,7 @@ rejections! {
             TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions)
         }))
     };
-    WriteTxnMarkersRequest => |request, _, code, _, response| {
+    generated::WriteTxnMarkersRequest => |request, _, code, _, response| {
         use write_txn_markers_response::*;
         response.with_markers(each(&request.markers, |marker| {
             let topics = each(&marker.topics, |topic| {

@@ -155,6 +155,7 @@ api_table! {
     generated {
         ApiVersions: in_order, Anyone, RequestTime, discovery::api_versions;
         TxnOffsetCommit: in_order, InHandler, RequestTime, txn_offsets::txn_offset_commit;
+        WriteTxnMarkers: in_order, ClusterOr(Alter, Cluster(ClusterAction)), RequestTime, markers::write_txn_markers;
         UnregisterController: in_order, Cluster(Alter), RequestTime, quorum::unregister_controller;
     }
     Produce: records, InHandler, ProduceBytes, produce::start;
@@ -179,7 +180,6 @@ api_table! {
     AddPartitionsToTxn: in_order, InHandler, RequestTime, transactions::add_partitions;
     AddOffsetsToTxn: in_order, InHandler, RequestTime, transactions::add_offsets;
     EndTxn: in_order, InHandler, RequestTime, transactions::end_txn;
-    WriteTxnMarkers: in_order, ClusterOr(Alter, Cluster(ClusterAction)), RequestTime, markers::write_txn_markers;
     DescribeAcls: in_order, Cluster(Describe), RequestTime, acls::describe_acls;
     CreateAcls: in_order, Cluster(Alter), RequestTime, acls::create_acls;
     DeleteAcls: in_order, Cluster(Alter), RequestTime, acls::delete_acls;

@@ -62,7 +62,7 @@ pub const APIS: &[Api] = &[
     api(ApiKey::AddOffsetsToTxn, 0, 4),
     api(ApiKey::EndTxn, 0, 5),
     api(ApiKey::TxnOffsetCommit, 0, 6),
-    api(ApiKey::WriteTxnMarkers, 1, 1),
+    api(ApiKey::WriteTxnMarkers, 1, 2),
     api(ApiKey::DescribeAcls, 1, 3),
     api(ApiKey::CreateAcls, 1, 3),
     api(ApiKey::DeleteAcls, 1, 3),
