@@ -15,7 +15,7 @@ use super::{
     segment::{AbortedTxn, Kind, Segment},
 };
 use crate::{
-    base::{Offset, ProducerId},
+    base::{CoordinationBug, Offset, ProducerId},
     protocol::batch::Header,
 };
 
@@ -29,6 +29,7 @@ impl Log {
     pub fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
         let state = self.state.read();
         let first = state.producers.first_unstable_offset(high_watermark)?;
+        let first = first.plus(CoordinationBug::StableOffsetOffByOne.is_planted().into());
         Some(first.max(state.log_start_offset))
     }
 
