@@ -119,7 +119,7 @@ mod tests {
         report(&node, &first, &first, None);
         let changes = batch(&[
             (Broker, "", "listener.name.missing.max.connections", "5"),
-            (ClientMetrics, "all", "interval.ms", "1000"),
+            (ClientMetrics, "all", "match", "host=a"),
         ]);
         let (second, delta) = first.apply(2, &changes);
         report(&node, &first, &second, Some(&delta));
@@ -130,7 +130,7 @@ mod tests {
             ("WARN", "resource=\"broker 1\" key=\"ssl.key.password\""),
             ("WARN", "resource=\"group a and 1 more\" key=\"share.session.timeout.ms\""),
             ("WARN", "no client listener with that name"),
-            ("WARN", "resource=\"client metrics all\" key=\"interval.ms\""),
+            ("ERROR", "resource=\"client metrics all\" key=\"match\""),
         ];
         assert_eq!(text.lines().count(), expected.len(), "{text}");
         for (line, (level, fields)) in text.lines().zip(expected) {

@@ -12,6 +12,7 @@ use super::layers::{BrokerLayers, Layer, TopicLayers};
 use super::rules::{Violation, check_change};
 use super::topic::TopicConfig;
 use super::value::{InvalidReason, Value};
+use super::{group_rules, telemetry};
 
 /// What is done with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,16 +153,35 @@ pub enum AlterError {
     /// Tiered storage is asked for, and there is none.
     #[error("remote.storage.enable requires tiered storage, which this cluster does not support")]
     NoRemoteStorage,
+    /// A value of a group or a subscription breaks a rule beyond its key's type and range.
+    #[error("invalid value {value} for {name}: {cause}")]
+    #[non_exhaustive]
+    Rule {
+        /// The key.
+        name: String,
+        /// The value.
+        value: String,
+        /// The rule.
+        cause: String,
+    },
 }
 
 impl AlterError {
-    /// The error code that goes to the client. As in Kafka, what is wrong with a broker's key is an
-    /// invalid request, and what is wrong with any other is an invalid configuration.
+    pub(super) fn rule(name: &str, value: &str, cause: String) -> Self {
+        Self::Rule { name: name.to_owned(), value: value.to_owned(), cause }
+    }
+
+    /// The error code for the client. As in Kafka, it depends on the type of the resource.
     pub const fn response_error(&self, target: Target) -> ResponseError {
         match (self, target) {
             (Self::NoValue { .. } | Self::Duplicate { .. }, _) => ResponseError::InvalidRequest,
             (Self::NotAList { .. }, _) => ResponseError::InvalidConfig,
-            (_, Target::Broker | Target::ClusterDefault) => ResponseError::InvalidRequest,
+            (_, Target::Broker | Target::ClusterDefault)
+            | (
+                Self::UnknownKey { .. }
+                | Self::InvalidValue { reason: InvalidReason::OutOfRange { .. }, .. },
+                Target::ClientMetrics,
+            ) => ResponseError::InvalidRequest,
             _ => ResponseError::InvalidConfig,
         }
     }
@@ -333,7 +353,8 @@ fn check_together(
         Target::Broker => BrokerLayers { broker: current, ..brokers },
         // A per-broker value would hide an invalid default.
         Target::ClusterDefault => BrokerLayers { broker: &(), cluster_default: current, ..brokers },
-        Target::Group | Target::ClientMetrics => return Ok(()),
+        Target::Group => return group_rules::check(current, brokers, changes),
+        Target::ClientMetrics => return telemetry::check(changes),
     };
     // The other violations have no `AlterError`; the broker calls `check_change` for them.
     check_change(target, before, changes).into_iter().try_for_each(|violation| match violation {

@@ -6,7 +6,7 @@ use super::definition::Scope;
 use super::keys::{definition, listener_of};
 use super::layers::{BrokerLayers, Source};
 use super::listener::ListenerSet;
-use super::{authorizer, rules, security, tls};
+use super::{authorizer, rules, security, telemetry, tls};
 
 /// The end of the class name of Kafka's rack-aware replica selector (KIP-392).
 pub const RACK_AWARE_SELECTOR: &str = "RackAwareReplicaSelector";
@@ -48,6 +48,11 @@ pub fn audit_setting(scope: Scope, name: &str, text: &str) -> Option<Ignored> {
         && let Err(violation) = security::check_setting(name, text)
     {
         return Some(Ignored::Invalid(violation.to_string()));
+    }
+    if scope == Scope::ClientMetrics
+        && let Err(cause) = telemetry::check_value(name, text)
+    {
+        return Some(Ignored::Invalid(cause));
     }
     if !key.has_effect() {
         return Some(Ignored::Unused(

@@ -154,6 +154,9 @@ impl Definition {
             || super::authorizer::KEYS.contains(&self.name)
             || super::security::KEYS_IN_EFFECT.contains(&self.name)
             || super::tls::KEYS.contains(&self.name)
+            || super::TelemetryConfig::KEYS.contains(&self.name)
+            || super::telemetry::SUBSCRIPTION_KEYS.contains(&self.name)
+            || super::group_rules::KEYS.contains(&self.name)
             || of_topics(self.name)
     }
 

@@ -25,6 +25,7 @@ mod broker;
 mod definition;
 mod describe;
 mod fields;
+mod group_rules;
 mod host_name;
 mod http;
 mod keys;
@@ -35,6 +36,7 @@ mod node;
 pub mod properties;
 mod rules;
 mod security;
+mod telemetry;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -70,6 +72,8 @@ pub use node::{
 };
 #[doc(hidden)]
 pub use rules::{Violation, check_change, check_startup};
+#[doc(hidden)]
+pub use telemetry::{ClientField, Subscription, TelemetryConfig};
 #[doc(hidden)]
 pub use tls::is_tls_key;
 #[doc(hidden)]

@@ -56,7 +56,8 @@ definitions! {
     "interval.ms": Int = Some("300000"), Between(100, 3_600_000), Medium, ClusterWide,
         "Interval between a client's metrics pushes";
     "match": List = Some(""), Any, Medium, ClusterWide,
-        "Clients that the subscription matches, as KEY=PATTERN,…";
+        "Clients that the subscription matches, as FIELD=PATTERN,…",
+        differs "patterns use RE2 syntax instead of Java's";
     "metrics": List = Some(""), Any, Medium, ClusterWide,
         "Name prefixes of the subscribed metrics; * for all";
 }

@@ -1,0 +1,168 @@
+//! Client metrics subscriptions and the broker's telemetry settings (KIP-714).
+
+use std::collections::BTreeMap;
+
+use super::alter::{AlterError, Change};
+use super::definition::Scope;
+use super::fields::config_struct;
+use super::keys::definition;
+use super::layers::{BrokerLayers, Layer};
+use super::value::Value;
+use crate::base::Pattern;
+
+const INTERVAL: &str = "interval.ms";
+const MATCH: &str = "match";
+const METRICS: &str = "metrics";
+pub(super) const SUBSCRIPTION_KEYS: [&str; 3] = [INTERVAL, MATCH, METRICS];
+
+config_struct! {
+    /// The broker's settings for client telemetry.
+    #[non_exhaustive]
+    TelemetryConfig from BrokerLayers<'_> {
+        /// The size limit of one push, before and after decompression.
+        max_bytes: i32 = "telemetry.max.bytes",
+    }
+}
+
+/// A property of a client that a subscription can match.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientField {
+    /// The client instance id, in base 64.
+    InstanceId,
+    /// `client.id`.
+    Id,
+    /// The software name from ApiVersions.
+    SoftwareName,
+    /// The software version from ApiVersions.
+    SoftwareVersion,
+    /// The IP address of the connection.
+    SourceAddress,
+    /// The port of the connection.
+    SourcePort,
+}
+
+const FIELDS: [(&str, ClientField); 6] = [
+    ("client_instance_id", ClientField::InstanceId),
+    ("client_id", ClientField::Id),
+    ("client_software_name", ClientField::SoftwareName),
+    ("client_software_version", ClientField::SoftwareVersion),
+    ("client_source_address", ClientField::SourceAddress),
+    ("client_source_port", ClientField::SourcePort),
+];
+
+/// The parsed configs of one client metrics resource.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Subscription {
+    /// Prefixes of metric names, or `*`.
+    pub metrics: Vec<String>,
+    /// The push interval.
+    pub interval_ms: i32,
+    /// A client must match all of them.
+    pub selectors: Vec<(ClientField, Pattern)>,
+}
+
+impl Subscription {
+    /// The push interval of a subscription that sets none, and its upper limit for any client.
+    pub const DEFAULT_INTERVAL_MS: i32 = 300_000;
+
+    /// Parses stored configs. Returns `None` if `match` is invalid, which older releases allowed.
+    #[must_use]
+    pub fn parse(configs: &dyn Layer) -> Option<Self> {
+        let value = |name| definition(Scope::ClientMetrics, name)?.parse(configs.value(name)?).ok();
+        let interval_ms = match value(INTERVAL) {
+            Some(Value::Int(interval_ms)) => interval_ms,
+            _ => Self::DEFAULT_INTERVAL_MS,
+        };
+        let metrics = elements(configs.value(METRICS).unwrap_or_default());
+        Some(Self {
+            metrics: metrics.filter(|prefix| !prefix.is_empty()).map(str::to_owned).collect(),
+            interval_ms,
+            selectors: selectors(configs.value(MATCH).unwrap_or_default()).ok()?,
+        })
+    }
+}
+
+pub(super) fn check(changes: &[Change]) -> Result<(), AlterError> {
+    changes.iter().try_for_each(|Change { name, value }| {
+        let text = value.as_deref().unwrap_or_default();
+        check_value(name, text).map_err(|cause| AlterError::rule(name, text, cause))
+    })
+}
+
+/// Returns why a value of a subscription's key is invalid.
+pub(super) fn check_value(name: &str, text: &str) -> Result<(), String> {
+    match name {
+        MATCH => selectors(text).map(drop),
+        METRICS if elements(text).any(str::is_empty) => {
+            Err("must not contain an empty prefix; use * for all metrics".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn elements(list: &str) -> impl Iterator<Item = &str> {
+    let list = Some(list.trim()).filter(|list| !list.is_empty());
+    list.into_iter().flat_map(|list| list.split(',')).map(str::trim)
+}
+
+/// Parses `FIELD=PATTERN,…`. As in Kafka, the last pattern of a field applies.
+fn selectors(list: &str) -> Result<Vec<(ClientField, Pattern)>, String> {
+    let mut patterns = BTreeMap::new();
+    for element in elements(list) {
+        let pair = element.trim_end_matches('=').split_once('=');
+        let Some((name, pattern)) = pair.filter(|(_, pattern)| !pattern.contains('=')) else {
+            return Err(format!("'{element}' is not FIELD=PATTERN"));
+        };
+        let Some((_, field)) = FIELDS.iter().find(|(known, _)| *known == name.trim()) else {
+            let known = FIELDS.map(|(known, _)| known).join(", ");
+            return Err(format!("unknown field '{name}'; use one of {known}"));
+        };
+        patterns.insert(*field, pattern.trim());
+    }
+    // Differs from Kafka: patterns have RE2's syntax instead of Java's, so they match in linear time.
+    let compile = |(field, pattern): (ClientField, &str)| match Pattern::new(pattern) {
+        Ok(compiled) => Ok((field, compiled)),
+        Err(error) => Err(format!("invalid pattern '{pattern}': {error}")),
+    };
+    patterns.into_iter().map(compile).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::ResponseError::{InvalidConfig, InvalidRequest};
+
+    use super::*;
+    use crate::config::{Ignored, Target, audit_setting, replace};
+
+    #[test]
+    fn invalid_subscriptions_get_the_error_codes_of_kafka() {
+        for (name, value, code) in [
+            (INTERVAL, "99", InvalidRequest),
+            (INTERVAL, "3600001", InvalidRequest),
+            ("other", "1", InvalidRequest),
+            (INTERVAL, "x", InvalidConfig),
+            (METRICS, "a,,b", InvalidConfig),
+            (MATCH, "client_id", InvalidConfig),
+            (MATCH, "client_id=", InvalidConfig),
+            (MATCH, "client_id=a=b", InvalidConfig),
+            (MATCH, "host=a", InvalidConfig),
+            (MATCH, "client_id=(", InvalidConfig),
+        ] {
+            let target = Target::ClientMetrics;
+            let changes = replace(target, &(), BrokerLayers::DEFAULTS, &[(name, Some(value))]);
+            assert_eq!(changes.unwrap_err().response_error(target), code, "{name}={value}");
+        }
+    }
+
+    #[test]
+    fn a_stored_subscription_with_an_invalid_selector_is_ignored_and_reported() {
+        let stored = |text: &str| BTreeMap::from([(MATCH.to_owned(), text.to_owned())]);
+        let valid = Subscription::parse(&stored("client_id=x, client_id = a.*")).unwrap();
+        assert_eq!((valid.interval_ms, valid.selectors.len()), (300_000, 1));
+        assert!(valid.selectors[0].1.matches("app"));
+        assert!(Subscription::parse(&stored("host=a")).is_none());
+        let report = audit_setting(Scope::ClientMetrics, MATCH, "host=a");
+        assert!(matches!(report, Some(Ignored::Invalid(_))), "{report:?}");
+    }
+}
