@@ -13,7 +13,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Config {
-    /// Show the configs of a topic, broker or group
+    /// Show the configs of a topic, broker, group or client metrics subscription
     Get {
         #[command(flatten)]
         of: Of,
@@ -73,6 +73,12 @@ pub(super) struct Of {
     /// Use this consumer group's configs
     #[arg(long)]
     group: Option<String>,
+    /// Use this client metrics subscription's configs
+    #[arg(long, value_name = "NAME")]
+    client_metrics: Option<String>,
+    /// Use this broker's log levels, which last until it restarts
+    #[arg(long, value_name = "ID")]
+    broker_loggers: Option<i32>,
 }
 
 #[derive(Debug, Args)]
@@ -103,6 +109,8 @@ impl Of {
             Self { topic: Some(topic), .. } => Resource::Topic(topic),
             Self { broker: Some(node), .. } => Resource::Broker(node),
             Self { group: Some(group), .. } => Resource::Group(group),
+            Self { client_metrics: Some(name), .. } => Resource::ClientMetrics(name),
+            Self { broker_loggers: Some(node), .. } => Resource::BrokerLoggers(node),
             _ => Resource::BrokerDefaults,
         }
     }
@@ -128,11 +136,15 @@ pub(super) async fn run(command: Config, shared: &Shared, out: &mut Out) -> Resu
             let resource = of.resource();
             shared.client()?.alter_configs(&resource, &changes, dry_run).await?;
             let scope = match resource {
-                Resource::Topic(_) => Scope::Topic,
-                Resource::Broker(_) | Resource::BrokerDefaults => Scope::Broker,
-                Resource::Group(_) => Scope::Group,
+                Resource::Topic(_) => Some(Scope::Topic),
+                Resource::Broker(_) | Resource::BrokerDefaults => Some(Scope::Broker),
+                Resource::Group(_) => Some(Scope::Group),
+                Resource::ClientMetrics(_) => Some(Scope::ClientMetrics),
+                Resource::BrokerLoggers(_) => None,
             };
-            warn_of_unused(scope, &settings);
+            if let Some(scope) = scope {
+                warn_of_unused(scope, &settings);
+            }
             out.note(if dry_run { "valid; nothing changed (dry run)" } else { "configs set" })
         }
         Config::Unset { of, keys } => {

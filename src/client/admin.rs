@@ -62,6 +62,10 @@ pub enum Resource {
     BrokerDefaults,
     /// A consumer group.
     Group(String),
+    /// A client metrics subscription.
+    ClientMetrics(String),
+    /// The log levels of one broker.
+    BrokerLoggers(i32),
 }
 
 impl Resource {
@@ -69,6 +73,8 @@ impl Resource {
         match self {
             Self::Topic(_) => 2,
             Self::Broker(_) | Self::BrokerDefaults => 4,
+            Self::BrokerLoggers(_) => 8,
+            Self::ClientMetrics(_) => 16,
             Self::Group(_) => 32,
         }
     }
@@ -77,8 +83,8 @@ impl Resource {
     #[must_use]
     pub fn name(&self) -> String {
         match self {
-            Self::Topic(name) | Self::Group(name) => name.clone(),
-            Self::Broker(node) => node.to_string(),
+            Self::Topic(name) | Self::Group(name) | Self::ClientMetrics(name) => name.clone(),
+            Self::Broker(node) | Self::BrokerLoggers(node) => node.to_string(),
             Self::BrokerDefaults => String::new(),
         }
     }
@@ -93,7 +99,7 @@ impl Resource {
 
     const fn target(&self) -> Target {
         match self {
-            Self::Broker(node) => Target::Node(*node),
+            Self::Broker(node) | Self::BrokerLoggers(node) => Target::Node(*node),
             _ => Target::Any,
         }
     }
@@ -133,6 +139,10 @@ pub enum ConfigSource {
     Group,
     /// Something else.
     Unknown,
+    /// Set on a client metrics subscription.
+    ClientMetrics,
+    /// The level of a broker's logger.
+    BrokerLogger,
 }
 
 impl ConfigSource {
@@ -143,6 +153,8 @@ impl ConfigSource {
             3 => Self::BrokerDefault,
             4 => Self::File,
             5 => Self::Default,
+            6 => Self::BrokerLogger,
+            7 => Self::ClientMetrics,
             8 => Self::Group,
             _ => Self::Unknown,
         }
@@ -158,6 +170,8 @@ impl ConfigSource {
             Self::File => "file",
             Self::Default => "default",
             Self::Group => "group",
+            Self::ClientMetrics => "client-metrics",
+            Self::BrokerLogger => "broker-logger",
             Self::Unknown => "unknown",
         }
     }
