@@ -123,6 +123,7 @@ expected_contents() {
     expect . consume plain --partition 1 --from-beginning --until-end
     expect . consume plain --partition 2 --from-beginning --until-end
     expect 'map({key, value})' config get --brokers
+    expect 'map({key, value})' config get --group subscribed consumer.session.timeout.ms
     for node in $(seq "$nodes"); do
         expect 'map({key, value})' config get --broker "$node" max.connections
     done
@@ -140,6 +141,7 @@ topics=(plain compacted idempotent "${codecs[@]}")
 
 start
 ottla config set --brokers log.retention.ms=-1 log.cleaner.backoff.ms=500 ottla.balancer.enable=false
+ottla config set --group subscribed consumer.session.timeout.ms=50000
 ottla topic create plain --partitions 3 --config retention.ms=-1 --config max.message.bytes=500000
 ottla topic create compacted --config cleanup.policy=compact --config segment.ms=1 \
     --config min.cleanable.dirty.ratio=0 --config delete.retention.ms=9000000000000
