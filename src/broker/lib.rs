@@ -22,6 +22,7 @@ pub mod quorum;
 mod quota;
 pub mod replication;
 mod tasks;
+mod telemetry;
 mod transaction;
 pub mod transport;
 mod txn_channel;

@@ -10,6 +10,7 @@ mod cli;
 mod client;
 #[path = "../common/mod.rs"]
 mod common;
+mod config_resources;
 mod decommission;
 mod delete_records;
 mod directories;

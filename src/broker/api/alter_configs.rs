@@ -2,6 +2,7 @@
 //!
 //! The controller decides each resource separately. As in Kafka, the broker first checks the changes
 //! that apply to itself, because only it knows its config file and can try its ports and key stores.
+//! Log levels never reach the controller.
 //!
 //! References: KIP-226 (dynamic broker configuration), KIP-339 (incremental changes).
 
@@ -15,7 +16,7 @@ use kafka_protocol::messages::{
 };
 use tokio::time::timeout;
 
-use super::{Context, error::WireError, request::RequestContext};
+use super::{Context, error::WireError, loggers, request::RequestContext};
 use crate::{
     auth::Authenticator,
     base::NodeId,
@@ -55,6 +56,14 @@ enum Checked {
         tls_keys: Vec<String>,
     },
     Rejected(WireError),
+    /// This broker has handled it.
+    Done,
+}
+
+impl Checked {
+    const fn is_forwarded(&self) -> bool {
+        matches!(self, Self::Forward | Self::Listeners { .. })
+    }
 }
 
 /// AlterConfigs 0–2.
@@ -92,7 +101,7 @@ pub(super) async fn incremental_alter_configs(
 ) -> IncrementalAlterConfigsResponse {
     let named: Vec<Named> =
         request.resources.iter().map(|r| (r.resource_type, r.resource_name.clone())).collect();
-    let checked = check_all(context, &named, |at| {
+    let mut checked = check_all(context, &named, |at| {
         let alterations = request.resources[at].configs.iter().map(|c| {
             let operation = Operation::from_wire(c.config_operation)?;
             Some(Alteration { name: c.name.as_str(), operation, value: c.value.as_deref() })
@@ -100,6 +109,14 @@ pub(super) async fn incremental_alter_configs(
         alterations.collect::<Option<_>>().map(Wanted::Incremental)
     })
     .await;
+    let logger = ConfigResourceType::BrokerLogger.wire();
+    let counts = count_names(&named, logger);
+    for (resource, checked) in request.resources.iter().zip(&mut checked) {
+        if resource.resource_type == logger && counts[resource.resource_name.as_str()] == 1 {
+            let result = loggers::alter(context, resource, request.validate_only);
+            *checked = result.map_or_else(Checked::Rejected, |()| Checked::Done);
+        }
+    }
     request.resources = accepted(mem::take(&mut request.resources), &checked);
     let is_applied = !request.validate_only;
     let results = |response: IncrementalAlterConfigsResponse| {
@@ -124,10 +141,7 @@ async fn check_all<'a>(
     wanted: impl Fn(usize) -> Option<Wanted<'a>>,
 ) -> Vec<Checked> {
     let broker = ConfigResourceType::Broker.wire();
-    let mut counts = BTreeMap::<&str, usize>::new();
-    for (_, name) in named.iter().filter(|(kind, _)| *kind == broker) {
-        *counts.entry(name.as_str()).or_default() += 1;
-    }
+    let counts = count_names(named, broker);
     let mut all = Vec::with_capacity(named.len());
     for (at, (kind, name)) in named.iter().enumerate() {
         let is_checked = *kind == broker && counts[name.as_str()] == 1;
@@ -145,6 +159,15 @@ async fn check_all<'a>(
         });
     }
     all
+}
+
+/// How often each resource of one type is named.
+fn count_names(named: &[Named], resource_type: i8) -> BTreeMap<&str, usize> {
+    let mut counts = BTreeMap::new();
+    for (_, name) in named.iter().filter(|(kind, _)| *kind == resource_type) {
+        *counts.entry(name.as_str()).or_default() += 1;
+    }
+    counts
 }
 
 /// Checks a change to the broker resource `name` against this node's file. Returns the change if it
@@ -220,7 +243,7 @@ fn check(
 
 fn accepted<R>(resources: Vec<R>, checked: &[Checked]) -> Vec<R> {
     let pairs = resources.into_iter().zip(checked);
-    pairs.filter(|(_, one)| !matches!(one, Checked::Rejected(_))).map(|(one, _)| one).collect()
+    pairs.filter(|(_, one)| one.is_forwarded()).map(|(one, _)| one).collect()
 }
 
 /// Sends the accepted resources to the controller, and returns an outcome for each of `checked`.
@@ -231,7 +254,7 @@ async fn decide<Q: ControllerRequest>(
     checked: Vec<Checked>,
     is_applied: bool,
 ) -> Vec<Outcome> {
-    let mut decided = if checked.iter().all(|one| matches!(one, Checked::Rejected(_))) {
+    let mut decided = if checked.iter().all(|one| !one.is_forwarded()) {
         Vec::new()
     } else {
         // These requests have no timeout of their own.
@@ -250,6 +273,7 @@ async fn decide<Q: ControllerRequest>(
         };
         let mut result = match one {
             Checked::Rejected(error) => outcome(error),
+            Checked::Done => (0, None),
             _ => {
                 decided.next().unwrap_or_else(|| outcome(ResponseError::UnknownServerError.into()))
             }

@@ -15,6 +15,7 @@ use crate::{
     base::{DirectoryId, TopicId},
     config::{self, Scope},
     metadata::ConfigResourceType,
+    observability::logger_level,
     protocol::{ResponseError, StrBytes, generated, pins},
     security::{
         CLUSTER_NAME, Operation, ResourceType,
@@ -52,6 +53,7 @@ not_changes!(
     DescribeTransactionsRequest,
     DescribeUserScramCredentialsRequest,
     FindCoordinatorRequest,
+    ListConfigResourcesRequest,
     ListGroupsRequest,
     ListOffsetsRequest,
     ListPartitionReassignmentsRequest,
@@ -66,10 +68,12 @@ not_changes!(
     AddOffsetsToTxnRequest,
     AddPartitionsToTxnRequest,
     EndTxnRequest,
+    GetTelemetrySubscriptionsRequest,
     HeartbeatRequest,
     InitProducerIdRequest,
     JoinGroupRequest,
     OffsetCommitRequest,
+    PushTelemetryRequest,
     SaslAuthenticateRequest,
     SaslHandshakeRequest,
     SyncGroupRequest,
@@ -145,12 +149,13 @@ fn replicas(ids: &[BrokerId]) -> String {
 }
 
 /// `KEY=VALUE`. The value of an unknown key is hidden too, because the key may be a misspelled
-/// password key.
+/// password key. Loggers have no scope.
 fn setting(scope: Option<Scope>, name: &str, value: Option<&StrBytes>) -> String {
     let key = scope.and_then(|scope| config::definition(scope, name));
     let value = match value {
         None => "<null>".to_owned(),
         Some(value) if key.is_some_and(|key| !key.is_sensitive()) => quoted(value),
+        Some(level) if scope.is_none() && logger_level(level).is_some() => quoted(level),
         Some(_) => "<hidden>".to_owned(),
     };
     item(&quoted(name), value)

@@ -1,20 +1,25 @@
-//! DescribeConfigs.
+//! DescribeConfigs and ListConfigResources.
 //!
 //! Settings come from the image and the node's file, and [`crate::config`] describes them.
 //!
-//! References: KIP-133, KIP-226 (sources, synonyms), KIP-569 (types and documentation).
+//! References: KIP-133, KIP-226 (sources, synonyms), KIP-569 (types and documentation), KIP-1142
+//! (listing).
 
 use std::collections::BTreeSet;
 
 use kafka_protocol::messages::{
-    DescribeConfigsRequest, DescribeConfigsResponse,
+    DescribeConfigsRequest, DescribeConfigsResponse, ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
     describe_configs_request::DescribeConfigsResource,
     describe_configs_response::{
         DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
     },
+    list_config_resources_response::ConfigResource as Listed,
 };
 
-use super::{discovery::unknown_topic, each_once, error::WireError, request::RequestContext};
+use super::{
+    discovery::unknown_topic, each_once, error::WireError, loggers, request::RequestContext,
+};
 use crate::{
     config::{self, Entry, NodeConfig, TopicLayers},
     metadata::{ConfigResource, ConfigResourceType, MetadataImage},
@@ -40,19 +45,55 @@ pub(super) async fn describe_configs(
         let is_any_name =
             matches!(kind, Some(ConfigResourceType::Group | ConfigResourceType::ClientMetrics));
         any_name += usize::from(is_any_name);
-        let entries = match is_any_name && any_name > ANY_NAME_MAX {
-            true => Err(WireError::new(
-                ResponseError::InvalidRequest,
-                "Too many resources in one request; describe fewer at a time",
-            )),
-            false => entries(&image, &context.node, &resource),
+        let configs = if is_any_name && any_name > ANY_NAME_MAX {
+            let message = "Too many resources in one request; describe fewer at a time";
+            Err(WireError::new(ResponseError::InvalidRequest, message))
+        } else if kind == Some(ConfigResourceType::BrokerLogger) {
+            loggers::describe(context, &resource.resource_name)
+        } else {
+            entries(&image, &context.node, &resource).map(|entries| shown.entries(entries))
         };
-        shown.result(resource, entries)
+        result(resource, configs)
     });
     DescribeConfigsResponse::default().with_results(results.collect())
 }
 
-/// All that is known of the configuration of one resource.
+/// ListConfigResources 0–1. Version 0 lists only client metrics subscriptions.
+pub(super) async fn list_resources(
+    context: &RequestContext,
+    request: ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    use ConfigResourceType::{Broker, BrokerLogger, ClientMetrics, Group, Topic};
+    let response = ListConfigResourcesResponse::default();
+    let kinds: Option<BTreeSet<_>> = match request.resource_types.as_slice() {
+        [] if context.version == 0 => Some([ClientMetrics].into()),
+        [] => Some([Topic, Broker, BrokerLogger, ClientMetrics, Group].into()),
+        types => types.iter().copied().map(ConfigResourceType::from_wire).collect(),
+    };
+    let Some(kinds) = kinds else {
+        return response.with_error_code(ResponseError::UnsupportedVersion.code());
+    };
+    let (image, mut listed) = (context.image(), Vec::new());
+    for kind in kinds {
+        let entry = |name: String| {
+            Listed::default().with_resource_type(kind.wire()).with_resource_name(name.into())
+        };
+        match kind {
+            Topic => listed.extend(image.topics().map(|topic| entry(topic.name.to_string()))),
+            Broker | BrokerLogger => {
+                let brokers = image.brokers();
+                let reachable = brokers.filter(|one| one.endpoint(context.listener()).is_some());
+                listed.extend(reachable.map(|broker| entry(broker.id.to_string())));
+            }
+            ClientMetrics | Group => {
+                listed.extend(image.configs_of(kind).map(|(name, _)| entry(name.to_string())));
+            }
+        }
+    }
+    response.with_config_resources(listed)
+}
+
+/// Every key of a resource whose configs are stored in the metadata.
 fn entries(
     image: &MetadataImage,
     node: &NodeConfig,
@@ -86,10 +127,6 @@ fn entries(
             }
             config::describe_broker(layers)
         }
-        Some(ConfigResourceType::BrokerLogger) => {
-            // Differs from Kafka: there are no named loggers, but one filter for the whole node.
-            return invalid("Log levels are served over HTTP, at /loglevel".to_owned());
-        }
         Some(kind @ (ConfigResourceType::Group | ConfigResourceType::ClientMetrics)) => {
             if name.is_empty() {
                 return invalid("The name of the resource must not be empty".to_owned());
@@ -99,10 +136,35 @@ fn entries(
                 _ => config::describe_client_metrics(&own(kind)),
             }
         }
-        None => {
+        Some(ConfigResourceType::BrokerLogger) | None => {
             return invalid(format!("Unsupported resource type {}", resource.resource_type));
         }
     })
+}
+
+/// The result for one resource, with only the requested keys.
+fn result(
+    resource: DescribeConfigsResource,
+    configs: Result<Vec<DescribeConfigsResourceResult>, WireError>,
+) -> DescribeConfigsResult {
+    let result = DescribeConfigsResult::default()
+        .with_error_message(None)
+        .with_resource_type(resource.resource_type)
+        .with_resource_name(resource.resource_name);
+    match configs {
+        Ok(mut configs) => {
+            if let Some(keys) = resource.configuration_keys.filter(|keys| !keys.is_empty()) {
+                let keys: BTreeSet<_> =
+                    keys.iter().map(|key| config::canonical_name(key)).collect();
+                configs.retain(|one| keys.contains(one.name.as_str()));
+                configs.shrink_to_fit();
+            }
+            result.with_configs(configs)
+        }
+        Err(error) => result
+            .with_error_code(error.code.code())
+            .with_error_message(error.message.map(Into::into)),
+    }
 }
 
 /// What a request wants to see of each key.
@@ -113,29 +175,8 @@ struct Shown {
 }
 
 impl Shown {
-    fn result(
-        self,
-        resource: DescribeConfigsResource,
-        entries: Result<Vec<Entry>, WireError>,
-    ) -> DescribeConfigsResult {
-        let result = DescribeConfigsResult::default()
-            .with_error_message(None)
-            .with_resource_type(resource.resource_type)
-            .with_resource_name(resource.resource_name);
-        let keys = resource.configuration_keys.filter(|keys| !keys.is_empty());
-        let keys: Option<BTreeSet<&str>> =
-            keys.as_ref().map(|keys| keys.iter().map(|key| config::canonical_name(key)).collect());
-        let is_wanted =
-            |entry: &Entry| keys.as_ref().is_none_or(|keys| keys.contains(entry.name.as_str()));
-        match entries {
-            Ok(entries) => {
-                let wanted = entries.into_iter().filter(is_wanted);
-                result.with_configs(wanted.map(|entry| self.entry(entry)).collect())
-            }
-            Err(error) => result
-                .with_error_code(error.code.code())
-                .with_error_message(error.message.map(Into::into)),
-        }
+    fn entries(self, entries: Vec<Entry>) -> Vec<DescribeConfigsResourceResult> {
+        entries.into_iter().map(|entry| self.entry(entry)).collect()
     }
 
     fn entry(self, entry: Entry) -> DescribeConfigsResourceResult {
@@ -215,7 +256,8 @@ mod tests {
             .with_resource_name(name.to_owned().into())
             .with_configuration_keys(keys);
         let entries = entries(&image(), &node(), &resource);
-        Shown { synonyms: true, documentation: true }.result(resource, entries)
+        let shown = Shown { synonyms: true, documentation: true };
+        result(resource, entries.map(|entries| shown.entries(entries)))
     }
 
     #[test]
@@ -254,7 +296,7 @@ mod tests {
         let code = |kind, name| describe(kind, name, None).error_code;
         assert_eq!(code(2, "none"), ResponseError::UnknownTopicOrPartition.code());
         assert_eq!(code(2, "a b"), ResponseError::InvalidTopicException.code());
-        for (kind, name) in [(4, "2"), (4, "x"), (8, "1"), (16, ""), (32, ""), (3, "1")] {
+        for (kind, name) in [(4, "2"), (4, "x"), (16, ""), (32, ""), (3, "1")] {
             let result = describe(kind, name, None);
             assert_eq!(result.error_code, ResponseError::InvalidRequest.code(), "{kind} {name}");
             assert!(result.error_message.is_some());

@@ -25,15 +25,17 @@ use crate::{
         Cluster, Controllers, LeaderError,
         view::{DynamicConfig, Published, RecentlyFenced},
     },
-    config::{BrokerConfig, NodeConfig},
+    config::{BrokerConfig, NodeConfig, TelemetryConfig},
     controller::{ControllerRequest, Request, Requester},
     group::Groups,
     metadata::{MetadataImage, features},
     net::ListenerControl,
+    observability::LogLevel,
     protocol::ResponseError,
     quorum,
     replication::Partitions,
     security::acl::Authorizer,
+    telemetry::Telemetry,
     txn_channel::TxnChannel,
 };
 
@@ -73,6 +75,9 @@ pub struct Shared {
     pub(crate) listeners: OnceLock<ListenerControl>,
     /// Unset if the context does not belong to a `Node`.
     pub(crate) txn_channel: OnceLock<TxnChannel>,
+    /// Unset if the application that embeds the node owns the log.
+    pub(crate) log_level: OnceLock<LogLevel>,
+    pub(crate) telemetry: Arc<Telemetry>,
     /// `None` if every operation is allowed.
     pub(super) authorizer: Option<Authorizer>,
     pub(crate) authenticator: Authenticator,
@@ -129,7 +134,11 @@ impl Context {
         };
         let fetch_sessions = FetchSessions::new(limits, parts.seed);
         let producer_ids = ProducerIds::default();
+        let telemetry = TelemetryConfig::resolve(parts.node.layers(&(), &()));
         Self(Arc::new(Shared {
+            log_level: OnceLock::new(),
+            // Another seed, so that instance ids are independent of fetch session ids.
+            telemetry: Arc::new(Telemetry::new(&telemetry, !parts.seed)),
             throttler: Throttler::new(&parts.node),
             authorizer: parts.node.authorizer(),
             authenticator,

@@ -49,7 +49,13 @@ pub(super) async fn api_versions(
     context: &RequestContext,
     request: ApiVersionsRequest,
 ) -> ApiVersionsResponse {
-    api_versions_of(&context.image(), context.node.node_id, &request, context.version)
+    let response =
+        api_versions_of(&context.image(), context.node.node_id, &request, context.version);
+    if context.version >= 3 && response.error_code == 0 {
+        let software = &context.caller.software;
+        software.set(&request.client_software_name, &request.client_software_version);
+    }
+    response
 }
 
 fn api_versions_of(

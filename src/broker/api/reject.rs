@@ -221,6 +221,7 @@ rejections! {
                 .with_error_message(message())
         }))
     };
+    ListConfigResourcesRequest => |_, _, code, _, response| response.with_error_code(code);
     AlterConfigsRequest => |request, _, code, message, response| {
         response.with_responses(each(&request.resources, |resource| {
             alter_configs_response::AlterConfigsResourceResponse::default()

@@ -9,6 +9,7 @@ use crate::{
     protocol::Key,
     replication::Carrier,
     security::{Operation, Principal, Resource, ResourceType},
+    telemetry::ClientSoftware,
 };
 
 /// The client at the other end of a connection.
@@ -22,6 +23,7 @@ pub(super) struct Caller {
     /// Whether the client logged in with a delegation token.
     pub(super) is_token: bool,
     pub(super) grants: Grants,
+    pub(super) software: Arc<ClientSoftware>,
 }
 
 /// The first argument of every handler. It dereferences to the node's [`Context`].

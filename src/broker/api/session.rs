@@ -102,6 +102,7 @@ impl Session {
             protocol,
             is_token: false,
             grants: Grants::default(),
+            software: Arc::default(),
         };
         Self(Mutex::new(State {
             caller: Arc::new(caller),
@@ -272,6 +273,7 @@ impl Session {
             is_token: login.token_requester.is_some(),
             listener: Arc::clone(&state.caller.listener),
             grants: Grants::default(),
+            software: Arc::clone(&state.caller.software),
             ..*state.caller
         });
         let expires_at = lifetime.map(|lifetime| Instant::now() + lifetime);

@@ -27,7 +27,7 @@ use super::{
     offsets, produce, producers, quorum, quotas,
     reply::Outcome,
     request::RequestContext,
-    session, tokens, transactions, txn_offsets, users,
+    session, telemetry, tokens, transactions, txn_offsets, users,
 };
 use crate::{
     net::{CloseReason, Reply, Started},
@@ -210,6 +210,9 @@ api_table! {
     UnregisterBroker: in_order, Cluster(Alter), RequestTime, cluster::unregister_broker;
     DescribeTransactions: in_order, InHandler, RequestTime, transactions::describe;
     ListTransactions: in_order, InHandler, RequestTime, transactions::list;
+    GetTelemetrySubscriptions: in_order, Anyone, RequestTime, telemetry::get_subscriptions;
+    PushTelemetry: in_order, Anyone, RequestTime, telemetry::push;
+    ListConfigResources: in_order, Cluster(DescribeConfigs), RequestTime, configs::list_resources;
     DescribeTopicPartitions: in_order, InHandler, RequestTime, describe::describe_topic_partitions;
     AddRaftVoter: in_order, Cluster(Alter), RequestTime, quorum::add_raft_voter;
     RemoveRaftVoter: in_order, Cluster(Alter), RequestTime, quorum::remove_raft_voter;

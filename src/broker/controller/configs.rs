@@ -102,6 +102,8 @@ pub(super) fn of_new_topic(
 
 pub(super) const MIN_ISR: &str = "min.insync.replicas";
 
+const SUBSCRIPTIONS_MAX: usize = 256;
+
 enum Wanted<'a> {
     Alterations(&'a [Alteration<'a>]),
     Whole(&'a [(&'a str, Option<&'a str>)]),
@@ -124,6 +126,9 @@ fn alter_one(
         });
         let changes = changes.map_err(|error| refuse(&error, target))?;
         check_rules(&view, &resource, target, &changes)?;
+        if target == Target::ClientMetrics && current.is_none() && !changes.is_empty() {
+            check_subscription_count(view.image)?;
+        }
         if let Some(change) = changes.iter().find(|change| change.name == MIN_ISR) {
             check_one_min_isr(&view, target, change)?;
         }
@@ -137,6 +142,17 @@ fn alter_one(
         records.extend(changes);
     }
     draft.add(records)
+}
+
+/// Differs from Kafka, which has no limit: every node compiles every subscription's patterns.
+fn check_subscription_count(image: &MetadataImage) -> Result<(), Refusal> {
+    if image.configs_of(ConfigResourceType::ClientMetrics).count() < SUBSCRIPTIONS_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "The cluster has {SUBSCRIPTIONS_MAX} client metrics subscriptions: delete one first."
+    );
+    Err(Refusal::new(ResponseError::PolicyViolation, message))
 }
 
 /// Checks changes to broker settings against each broker that they affect, with the controller's
@@ -287,13 +303,13 @@ fn resolve(view: &View<'_>, kind: i8, name: &str) -> Result<(ConfigResource, Tar
         }
         Some(kind @ (ConfigResourceType::Group | ConfigResourceType::ClientMetrics)) => {
             if name.is_empty() || name.contains('\0') {
-                return invalid("Default resources are not allowed here.".to_owned());
+                return invalid("A group or subscription needs a name without NUL.".to_owned());
             }
             let is_group = kind == ConfigResourceType::Group;
             Ok((resource(kind), if is_group { Target::Group } else { Target::ClientMetrics }))
         }
         Some(ConfigResourceType::BrokerLogger) => {
-            invalid("Log levels are changed over HTTP, at /loglevel".to_owned())
+            invalid("Log levels can only be changed with IncrementalAlterConfigs.".to_owned())
         }
         None => invalid(format!("Unexpected resource type {kind}.")),
     }

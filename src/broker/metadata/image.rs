@@ -485,6 +485,16 @@ impl MetadataImage {
         self.configs.iter()
     }
 
+    /// The names and configs of the resources of one type, sorted by name.
+    pub(crate) fn configs_of(
+        &self,
+        kind: ConfigResourceType,
+    ) -> impl Iterator<Item = (&Arc<str>, &Overrides)> {
+        let from_first = self.configs.range(ConfigResource { kind, name: "".into() }..);
+        let of_kind = from_first.take_while(move |(resource, _)| resource.kind == kind);
+        of_kind.map(|(resource, configs)| (&resource.name, configs))
+    }
+
     /// What is set on `resource`, as the `config` module takes it.
     #[must_use]
     pub fn config_map(&self, resource: &ConfigResource) -> BTreeMap<String, String> {

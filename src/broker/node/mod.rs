@@ -467,6 +467,10 @@ impl Node {
             Context::with_state(parts, dynamic.clone(), recently_fenced, authenticator, audit)
         });
         context.txn_channel.get_or_init(|| transactions);
+        context.telemetry.register(&seams.registry);
+        if let Some(log_level) = &seams.operator.log_level {
+            context.log_level.get_or_init(|| log_level.clone());
+        }
         if let Some(tokens) = &context.tokens {
             tasks.spawn(token_expiry::run(
                 tokens.expiry_check_interval,

@@ -45,6 +45,8 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 pub struct Operator {
     cluster: Arc<OnceLock<Cluster>>,
     pub(super) security: SecurityState,
+    /// `None` if the application that embeds the node owns the log.
+    pub(super) log_level: Option<crate::observability::LogLevel>,
 }
 
 /// A change of the voters that an operator asks for.

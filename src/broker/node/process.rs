@@ -175,7 +175,8 @@ async fn serve(
     let listeners = bind(&config)?;
     let (registry, readiness) = (Registry::new(), Readiness::new(READINESS));
     registry.on_render(Box::new(process_metrics));
-    let operator = Operator::default();
+    let mut operator = Operator::default();
+    operator.log_level = Some(log_level.clone());
     let endpoint = Endpoint::start(&config, &registry, &readiness, &operator, log_level)?;
     let mut seams = seams(&config, registry, readiness.clone(), operator, beginning)?;
     if let Some(tls) = &config.cluster_tls {

@@ -3,7 +3,10 @@
 //! Levels are given as directives, separated by commas: a level (`info`) for everything, and a
 //! module with its level (`ottla::quorum=debug`) for that module.
 
-use std::io::{self, IsTerminal as _};
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal as _},
+};
 
 use tracing_subscriber::{
     EnvFilter, Layer, Registry,
@@ -14,6 +17,7 @@ use tracing_subscriber::{
     util::{SubscriberInitExt as _, TryInitError},
 };
 
+use super::loggers::Directives;
 use crate::{base::log_targets, config::LogFormat};
 
 /// Changes the level of the process's log while it runs. Clones change the same.
@@ -92,6 +96,28 @@ impl LogLevel {
     /// Where they are malformed; those in force stay.
     pub fn set(&self, directives: &str) -> Result<(), SetLevelError> {
         Ok(self.filter.reload(parse(directives)?)?)
+    }
+
+    /// Every logger with the name of its effective level.
+    pub(crate) fn loggers(&self) -> BTreeMap<String, &'static str> {
+        let filter = self.filter.with_current(ToString::to_string).unwrap_or_default();
+        Directives::parse(&filter).loggers()
+    }
+
+    /// Sets or removes the levels of loggers, atomically with respect to other changes.
+    pub(crate) fn set_loggers(
+        &self,
+        changes: &[(&str, Option<LevelFilter>)],
+    ) -> Result<(), SetLevelError> {
+        let mut result = Ok(());
+        self.filter.modify(|filter| {
+            let mut directives = Directives::parse(&filter.to_string());
+            for (logger, level) in changes {
+                directives.set(logger, *level);
+            }
+            result = parse(&directives.into_text()).map(|changed| *filter = changed);
+        })?;
+        Ok(result?)
     }
 
     #[cfg(test)]

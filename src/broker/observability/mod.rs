@@ -13,6 +13,7 @@
 //! References: the Prometheus text format, version 0.0.4.
 
 pub mod http;
+mod loggers;
 pub mod logging;
 mod process;
 mod readiness;
@@ -21,6 +22,7 @@ mod render;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use loggers::{LOGGER_LEVELS, ROOT_LOGGER, logger_level};
 pub use logging::{InvalidLevel, LogLevel};
 pub use process::process_metrics;
 pub use readiness::{Condition, Readiness};

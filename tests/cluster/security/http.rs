@@ -419,3 +419,40 @@ async fn a_node_does_not_start_without_the_tls_that_its_file_requests() {
         assert!(!directory.path().join("data-1").exists());
     }
 }
+
+#[tokio::test]
+async fn broker_loggers_and_the_log_level_route_change_the_same_filter() {
+    let directory = TempDir::new().unwrap();
+    let settings = [("ottla.audit.destination", "log")];
+    let mut server = Server::start(directory.path(), 1, &settings).await;
+    server.bootstrap(None).await;
+    let config = async |arguments: &str| {
+        let mut command = ottla(server.directory);
+        command.env("OTTLA_BOOTSTRAP", &server.kafka).arg("config").args(arguments.split(' '));
+        let output = timeout(LONG, command.output()).await.unwrap().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let directives = async || server.call(None, "GET /loglevel", "").await.1;
+
+    for (change, expected) in [
+        ("set --broker-loggers 1 ottla.net=DEBUG --dry-run", "nothing changed"),
+        ("set --broker-loggers 1 ottla.net=DEBUG missing=INFO", "missing does not exist"),
+        ("set --broker-loggers 1 ottla.net=debug", "not a log level"),
+        ("set --broker-loggers 1 ottla.net=DEBUG --append", "can only be set"),
+        ("unset --broker-loggers 1 root", "cannot be removed"),
+    ] {
+        let output = config(change).await;
+        assert!(output.contains(expected), "{change}: {output}");
+    }
+    assert_eq!(directives().await, "info\n");
+
+    config("set --broker-loggers 1 ottla.quorum=WARN").await;
+    assert_eq!(directives().await, "ottla::quorum=warn,info\n");
+    server.logged("set ottla.quorum=WARN").await;
+    config("unset --broker-loggers 1 ottla.quorum").await;
+    assert_eq!(directives().await, "info\n");
+
+    assert_eq!(server.call(None, "PUT /loglevel", "info,ottla::log=error").await.0, 200);
+    let described = config("get --broker-loggers 1 ottla.log").await;
+    assert!(described.contains("ERROR"), "{described}");
+}

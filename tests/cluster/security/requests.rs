@@ -408,6 +408,15 @@ pub(super) fn sample(
         ApiKey::ListPartitionReassignments => {
             (ListPartitionReassignmentsRequest::default().into(), Cluster)
         }
+        ApiKey::ListConfigResources => (ListConfigResourcesRequest::default().into(), Cluster),
+        ApiKey::GetTelemetrySubscriptions => {
+            let request =
+                message!(GetTelemetrySubscriptionsRequest, client_instance_id = Uuid::from_u128(7));
+            return (request.into(), None);
+        }
+        ApiKey::PushTelemetry => {
+            (PushTelemetryRequest::default().into(), ResponseError::InvalidRequest)
+        }
         ApiKey::DescribeClientQuotas => (DescribeClientQuotasRequest::default().into(), Cluster),
         ApiKey::AlterClientQuotas => {
             use alter_client_quotas_request::*;

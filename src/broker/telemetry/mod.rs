@@ -1,0 +1,307 @@
+//! Client telemetry: tells clients which metrics to push, and exports them on `/metrics`.
+//!
+//! State: the compiled subscriptions, and a cache of client instances with their latest samples.
+//!
+//! Invariants:
+//! - A client that no subscription requests metrics from leaves no state on the node.
+//! - The cache holds at most `INSTANCES_MAX` instances and `SERIES_MAX` series.
+//! - An instance belongs to one principal, so knowing its id gives no access to it.
+//!
+//! Must not: trust a name, label or length from a client, or hold its lock while it decodes or
+//! renders.
+//!
+//! References: KIP-714.
+
+mod instance;
+mod otlp;
+mod samples;
+mod subscriptions;
+
+use std::{
+    collections::BTreeMap,
+    io::Read as _,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use kafka_protocol::messages::{GetTelemetrySubscriptionsResponse, PushTelemetryRequest};
+use parking_lot::Mutex;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use tokio::{sync::Semaphore, time::Instant};
+use tracing::debug;
+use uuid::Uuid;
+
+use self::{
+    instance::{Instance, InstanceKey},
+    samples::Samples,
+    subscriptions::{Requested, Subscriptions},
+};
+use crate::{
+    base::{random_uuid, run_blocking_inline},
+    config::TelemetryConfig,
+    metadata::MetadataImage,
+    observability::{Registry, Render},
+    protocol::{
+        ResponseError,
+        compression::{Compression, Reader},
+    },
+};
+
+/// The size of Kafka's instance cache.
+const INSTANCES_MAX: usize = 16_384;
+/// The series that one node exports for all its clients.
+const SERIES_MAX: usize = 50_000;
+/// The shortest time between two scans for expired instances that requests trigger.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// In order of preference.
+const CODECS: [Compression; 4] =
+    [Compression::Zstd, Compression::Lz4, Compression::Gzip, Compression::Snappy];
+/// How much of a client's software name and version is kept.
+const SOFTWARE_MAX_CHARS: usize = 128;
+
+/// The software name and version that a connection sent in ApiVersions (KIP-511). It is dropped
+/// when the connection closes.
+#[derive(Debug, Default)]
+pub(crate) struct ClientSoftware(OnceLock<[Box<str>; 2]>);
+
+impl ClientSoftware {
+    /// Keeps the first name and version of the connection.
+    pub(crate) fn set(&self, name: &str, version: &str) {
+        let copy = |text: &str| text.chars().take(SOFTWARE_MAX_CHARS).collect::<Box<str>>();
+        self.0.get_or_init(|| [copy(name), copy(version)]);
+    }
+
+    fn name_and_version(&self) -> [&str; 2] {
+        self.0.get().map_or(["unknown"; 2], |[name, version]| [&**name, &**version])
+    }
+}
+
+/// The sender of a request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Client<'a> {
+    pub(crate) principal: &'a str,
+    pub(crate) id: &'a str,
+    pub(crate) address: SocketAddr,
+    pub(crate) software: &'a Arc<ClientSoftware>,
+}
+
+/// The client telemetry of one node.
+#[derive(Debug)]
+pub(crate) struct Telemetry {
+    max_bytes: i32,
+    /// One payload is decoded at a time, which bounds the memory and CPU that pushes take.
+    decoding: Semaphore,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    rng: StdRng,
+    subscriptions: Subscriptions,
+    instances: BTreeMap<InstanceKey, Instance>,
+    /// The number of samples in all instances.
+    series: usize,
+    swept_at: Option<Instant>,
+    accepted_pushes: u64,
+    rejected_pushes: u64,
+    dropped_samples: u64,
+}
+
+impl Telemetry {
+    pub(crate) fn new(config: &TelemetryConfig, seed: u64) -> Self {
+        let state = State {
+            rng: StdRng::seed_from_u64(seed),
+            subscriptions: Subscriptions::default(),
+            instances: BTreeMap::new(),
+            series: 0,
+            swept_at: None,
+            accepted_pushes: 0,
+            rejected_pushes: 0,
+            dropped_samples: 0,
+        };
+        Self { max_bytes: config.max_bytes, decoding: Semaphore::new(1), state: Mutex::new(state) }
+    }
+
+    /// Adds the clients' metrics to `registry` for as long as `self` lives.
+    pub(crate) fn register(self: &Arc<Self>, registry: &Registry) {
+        let telemetry = Arc::downgrade(self);
+        registry.on_render(Box::new(move |render| {
+            if let Some(telemetry) = telemetry.upgrade() {
+                telemetry.render(render);
+            }
+        }));
+    }
+
+    /// Handles GetTelemetrySubscriptions. A client without an instance id receives one.
+    pub(crate) fn subscribe(
+        &self,
+        image: &MetadataImage,
+        client: Client<'_>,
+        instance_id: Uuid,
+    ) -> Result<GetTelemetrySubscriptionsResponse, ResponseError> {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let id = if instance_id.is_nil() { random_uuid(state.rng.random()) } else { instance_id };
+        let key = InstanceKey::new(client, id);
+        let requested = state.update(image, client, key, now, |instance| instance.get(now))?;
+        let metrics = requested.metrics.iter().map(|prefix| prefix.clone().into());
+        Ok(GetTelemetrySubscriptionsResponse::default()
+            .with_client_instance_id(id)
+            .with_subscription_id(requested.subscription_id(id))
+            .with_accepted_compression_types(CODECS.map(|one| one.id().cast_signed()).into())
+            .with_push_interval_ms(requested.interval_ms)
+            .with_telemetry_max_bytes(self.max_bytes)
+            .with_delta_temporality(true)
+            .with_requested_metrics(metrics.collect()))
+    }
+
+    /// Handles PushTelemetry.
+    pub(crate) async fn push(
+        &self,
+        image: &MetadataImage,
+        client: Client<'_>,
+        request: PushTelemetryRequest,
+    ) -> Result<(), ResponseError> {
+        let result = self.accept(image, client, request).await;
+        let mut state = self.state.lock();
+        match result {
+            Ok(()) => state.accepted_pushes += 1,
+            Err(_) => state.rejected_pushes += 1,
+        }
+        result
+    }
+
+    async fn accept(
+        &self,
+        image: &MetadataImage,
+        client: Client<'_>,
+        request: PushTelemetryRequest,
+    ) -> Result<(), ResponseError> {
+        // Kafka reserves the ids 0 and 1.
+        if request.client_instance_id.as_u128() <= 1 {
+            return Err(ResponseError::InvalidRequest);
+        }
+        let (key, now) = (InstanceKey::new(client, request.client_instance_id), Instant::now());
+        let max_bytes = usize::try_from(self.max_bytes).unwrap_or(0);
+        let admit = |instance: &mut Instance| instance.push(&request, max_bytes, now);
+        let (requested, codec) =
+            self.state.lock().update(image, client, key.clone(), now, admit)?;
+        if requested.metrics.is_empty() || request.metrics.is_empty() {
+            return Ok(());
+        }
+        let _permit = self.decoding.acquire().await;
+        let decoded = run_blocking_inline(|| decode(request, codec, max_bytes, &requested));
+        let samples = decoded.map_err(|error| {
+            debug!(peer = %client.address, %error, "cannot decode a client's metrics");
+            ResponseError::InvalidRecord
+        })?;
+        self.state.lock().store(&key, samples);
+        Ok(())
+    }
+
+    fn render(&self, render: &mut Render) {
+        let mut state = self.state.lock();
+        state.sweep(Instant::now());
+        let help = "Client instances that a client metrics subscription applies to.";
+        render.gauge("ottla_telemetry_instances", help, &[], state.instances.len() as f64);
+        let help = "Series that this node exports for its clients.";
+        render.gauge("ottla_telemetry_series", help, &[], state.series as f64);
+        for (result, count) in
+            [("accepted", state.accepted_pushes), ("rejected", state.rejected_pushes)]
+        {
+            let (help, labels) = ("PushTelemetry requests.", [("result", result)]);
+            render.counter("ottla_telemetry_pushes_total", help, &labels, count as f64);
+        }
+        let help = "Pushed samples that were not exported because of a limit or their type.";
+        let dropped = state.dropped_samples as f64;
+        render.counter("ottla_telemetry_dropped_samples_total", help, &[], dropped);
+        let exports: Vec<_> = state.instances.values().filter_map(Instance::export).collect();
+        drop(state);
+        for (identity, samples) in exports {
+            samples.render(&identity, render);
+        }
+    }
+}
+
+impl State {
+    /// Calls `handle` with the client's instance, under the current subscriptions.
+    fn update<T>(
+        &mut self,
+        image: &MetadataImage,
+        client: Client<'_>,
+        key: InstanceKey,
+        now: Instant,
+        handle: impl FnOnce(&mut Instance) -> T,
+    ) -> T {
+        self.subscriptions.refresh(image);
+        if self.swept_at.is_none_or(|at| now >= at + SWEEP_INTERVAL) {
+            self.sweep(now);
+        }
+        let mut instance = match self.remove(&key) {
+            Some(known) if known.is_current(&self.subscriptions) => known,
+            outdated => Instance::new(&self.subscriptions, client, &key, outdated, now),
+        };
+        let result = handle(&mut instance);
+        // Differs from Kafka: a client with nothing to push is not cached, and so not throttled.
+        if instance.is_subscribed() {
+            if self.instances.len() >= INSTANCES_MAX {
+                self.evict();
+            }
+            self.series += instance.series();
+            self.instances.insert(key, instance);
+        }
+        result
+    }
+
+    /// Replaces the samples of an instance, within the node's limit.
+    fn store(&mut self, key: &InstanceKey, mut samples: Samples) {
+        let Some(instance) = self.instances.get_mut(key) else { return };
+        let others = self.series - instance.series();
+        samples.truncate(SERIES_MAX.saturating_sub(others));
+        self.dropped_samples += samples.dropped();
+        self.series = others + samples.len();
+        instance.store(samples);
+    }
+
+    fn remove(&mut self, key: &InstanceKey) -> Option<Instance> {
+        let instance = self.instances.remove(key)?;
+        self.series -= instance.series();
+        Some(instance)
+    }
+
+    /// Removes the instance that expires first, preferring one that has pushed nothing.
+    fn evict(&mut self) {
+        let all = self.instances.iter();
+        let first = all.min_by_key(|(_, one)| (one.series() > 0, one.expires_at()));
+        if let Some(key) = first.map(|(key, _)| key.clone()) {
+            self.remove(&key);
+        }
+    }
+
+    fn sweep(&mut self, now: Instant) {
+        self.swept_at = Some(now);
+        self.instances.retain(|_, instance| !instance.check_expiry(now));
+        self.series = self.instances.values().map(Instance::series).sum();
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum PayloadError {
+    #[error(transparent)]
+    Codec(#[from] crate::protocol::compression::CompressionError),
+    #[error("decompression failed: {0}")]
+    Decompress(#[from] std::io::Error),
+    #[error(transparent)]
+    Otlp(#[from] otlp::Malformed),
+}
+
+fn decode(
+    request: PushTelemetryRequest,
+    codec: Compression,
+    max_bytes: usize,
+    requested: &Requested,
+) -> Result<Samples, PayloadError> {
+    let mut payload = Vec::new();
+    Reader::new(codec, request.metrics, max_bytes)?.read_to_end(&mut payload)?;
+    Ok(Samples::decode(&payload, |name| requested.includes(name))?)
+}
