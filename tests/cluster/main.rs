@@ -11,6 +11,7 @@ mod client;
 #[path = "../common/mod.rs"]
 mod common;
 mod config_resources;
+mod consumer_groups;
 mod decommission;
 mod delete_records;
 mod directories;

@@ -91,6 +91,7 @@ macro_rules! group_rules {
 }
 
 group_rules!(
+    ConsumerGroupHeartbeatRequest,
     JoinGroupRequest,
     SyncGroupRequest,
     HeartbeatRequest,
@@ -135,6 +136,7 @@ element_rules! {
     CreatePartitionsRequest.topics => results, |topic| Resource::topic(&topic.name);
     OffsetDeleteRequest.topics => topics, |topic| Resource::topic(&topic.name);
     DescribeGroupsRequest.groups => groups, |group| Resource::group(group);
+    ConsumerGroupDescribeRequest.group_ids => groups, |group| Resource::group(group);
     DeleteGroupsRequest.groups_names => results, |group| Resource::group(group);
     DescribeConfigsRequest.resources => results, |one| configured(one.resource_type, &one.resource_name);
     AlterConfigsRequest.resources => responses, |one| configured(one.resource_type, &one.resource_name);

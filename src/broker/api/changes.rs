@@ -40,6 +40,7 @@ macro_rules! not_changes {
 // Reads. Metadata and FindCoordinator can create a topic, which `discovery::create` records.
 not_changes!(
     generated::ApiVersionsRequest,
+    ConsumerGroupDescribeRequest,
     DescribeAclsRequest,
     DescribeClientQuotasRequest,
     DescribeClusterRequest,
@@ -68,6 +69,7 @@ not_changes!(
     AddOffsetsToTxnRequest,
     AddPartitionsToTxnRequest,
     EndTxnRequest,
+    ConsumerGroupHeartbeatRequest,
     GetTelemetrySubscriptionsRequest,
     HeartbeatRequest,
     InitProducerIdRequest,

@@ -18,6 +18,7 @@ mod audit;
 mod changes;
 mod cluster;
 mod configs;
+mod consumer_groups;
 mod context;
 mod coordinators;
 mod delete_records;

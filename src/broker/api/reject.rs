@@ -173,6 +173,17 @@ rejections! {
                 .with_error_code(code)
         }))
     };
+    ConsumerGroupHeartbeatRequest => |_, _, code, message, response| {
+        response.with_error_code(code).with_error_message(message())
+    };
+    ConsumerGroupDescribeRequest => |request, _, code, message, response| {
+        response.with_groups(each(&request.group_ids, |group| {
+            consumer_group_describe_response::DescribedGroup::default()
+                .with_group_id(group.clone())
+                .with_error_code(code)
+                .with_error_message(message())
+        }))
+    };
     DeleteGroupsRequest => |request, _, code, _, response| {
         response.with_results(each(&request.groups_names, |group| {
             delete_groups_response::DeletableGroupResult::default()

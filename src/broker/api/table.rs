@@ -21,8 +21,8 @@ use super::{
     access::{Access, Anyone, Cluster, ClusterOr, Each, Group, InHandler, Rule},
     acls, admin, alter_configs,
     audit::PendingChange,
-    cluster, configs, coordinators, delete_records, describe, discovery, fetch, group_handlers,
-    log_dirs, markers,
+    cluster, configs, consumer_groups, coordinators, delete_records, describe, discovery, fetch,
+    group_handlers, log_dirs, markers,
     meter::QuotaClass::{self, *},
     offsets, produce, producers, quorum, quotas,
     reply::Outcome,
@@ -210,6 +210,8 @@ api_table! {
     UnregisterBroker: in_order, Cluster(Alter), RequestTime, cluster::unregister_broker;
     DescribeTransactions: in_order, InHandler, RequestTime, transactions::describe;
     ListTransactions: in_order, InHandler, RequestTime, transactions::list;
+    ConsumerGroupHeartbeat: in_order, Group(Read), RequestTime, consumer_groups::heartbeat;
+    ConsumerGroupDescribe: in_order, Each(Describe), RequestTime, consumer_groups::describe;
     GetTelemetrySubscriptions: in_order, Anyone, RequestTime, telemetry::get_subscriptions;
     PushTelemetry: in_order, Anyone, RequestTime, telemetry::push;
     ListConfigResources: in_order, Cluster(DescribeConfigs), RequestTime, configs::list_resources;

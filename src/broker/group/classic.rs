@@ -524,7 +524,7 @@ impl Group {
         false
     }
 
-    fn compute_subscribed_topics(&self) -> Option<BTreeSet<Str>> {
+    pub(super) fn compute_subscribed_topics(&self) -> Option<BTreeSet<Str>> {
         if !self.is_consumer_group() {
             return None;
         }

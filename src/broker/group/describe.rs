@@ -40,7 +40,10 @@ impl GroupShard {
     ) {
         let described = groups.iter().map(|id| match self.groups.get(id.as_str()) {
             Some(group) => group.describe(),
-            None => describe_missing(id, version),
+            None if self.decided.consumers.contains(id) => {
+                describe_missing(id, version, "is not a classic group")
+            }
+            None => describe_missing(id, version, "not found"),
         });
         let response = DescribeGroupsResponse::default().with_groups(described.collect());
         out.reply_now(token, Response::Describe(response));
@@ -50,14 +53,14 @@ impl GroupShard {
         let lower = |text: &str| text.trim().to_lowercase();
         let states: BTreeSet<_> = request.states_filter.iter().map(|s| lower(s)).collect();
         let types: BTreeSet<_> = request.types_filter.iter().map(|s| lower(s)).collect();
-        let wanted = |group: &&Group| {
-            states.is_empty() || states.contains(&group.state.name().to_lowercase())
+        let is_wanted = |filter: &BTreeSet<String>, name: &str| {
+            filter.is_empty() || filter.contains(&name.to_lowercase())
         };
-        let groups = if types.is_empty() || types.contains(CLASSIC) {
-            self.groups.values().filter(wanted).map(Group::list).collect()
-        } else {
-            vec![]
-        };
+        let consumers = self.decided.consumers.iter().map(|(id, group)| group.list(id));
+        let mut groups: Vec<_> = self.groups.values().map(Group::list).chain(consumers).collect();
+        groups.retain(|group| {
+            is_wanted(&states, &group.group_state) && is_wanted(&types, &group.group_type)
+        });
         let response = ListGroupsResponse::default().with_groups(groups);
         out.reply_now(token, Response::List(response));
     }
@@ -85,12 +88,10 @@ impl GroupShard {
         now: Now,
         out: &mut Effects<Self>,
     ) -> Result<(), ResponseError> {
-        match self.groups.get(id) {
-            None => return Err(ResponseError::GroupIdNotFound),
-            Some(group) if group.state != GroupState::Empty => {
-                return Err(ResponseError::NonEmptyGroup);
-            }
-            Some(_) => {}
+        let classic = self.groups.get(id).map(|group| group.state == GroupState::Empty);
+        let is_empty = classic.or_else(|| Some(self.decided.consumers.get(id)?.is_empty()));
+        if !is_empty.ok_or(ResponseError::GroupIdNotFound)? {
+            return Err(ResponseError::NonEmptyGroup);
         }
         self.remove_group(id, now, out);
         Ok(())
@@ -102,8 +103,11 @@ impl GroupShard {
         let partitions = cx.state.partitions_with_offsets(id);
         let mut changes: Vec<_> =
             partitions.map(|(topic, partition)| tombstone(id, topic, partition)).collect();
-        changes.push(Change::Group { group: id.clone(), metadata: None });
+        if !cx.state.consumers.contains(id) {
+            changes.push(Change::Group { group: id.clone(), metadata: None });
+        }
         cx.write_split(changes);
+        self.delete_consumer_group(id, out);
         self.drop_group(id, ResponseError::UnknownMemberId, now, out);
     }
 }
@@ -144,7 +148,7 @@ impl Group {
     }
 }
 
-fn describe_missing(id: &GroupId, version: i16) -> DescribedGroup {
+fn describe_missing(id: &GroupId, version: i16, problem: &str) -> DescribedGroup {
     let described = DescribedGroup::default()
         .with_group_id(id.clone())
         .with_group_state(wire("Dead"))
@@ -152,7 +156,7 @@ fn describe_missing(id: &GroupId, version: i16) -> DescribedGroup {
     if version >= KNOWS_GROUP_ID_NOT_FOUND {
         described
             .with_error_code(ResponseError::GroupIdNotFound.code())
-            .with_error_message(Some(wire(&format!("Group {} not found.", id.as_str()))))
+            .with_error_message(Some(wire(&format!("Group {} {problem}.", id.as_str()))))
     } else {
         described
     }

@@ -18,12 +18,13 @@ use crate::{
 impl GroupShard {
     /// Deletes the offsets whose time is up, and empty groups that have none left.
     pub(super) fn expire_offsets(&mut self, now: Now, out: &mut Effects<Self>) {
-        let ids: Vec<_> = self.groups.keys().cloned().collect();
-        for id in ids {
+        let is_idle =
+            |group: &Group| group.state == GroupState::Empty && group.pending_joins.is_empty();
+        let classic = self.groups.iter().map(|(id, group)| (id.clone(), is_idle(group)));
+        let consumers = self.decided.consumers.iter();
+        let consumers = consumers.map(|(id, group)| (id.clone(), group.is_empty()));
+        for (id, idle) in classic.chain(consumers).collect::<Vec<_>>() {
             let (expired, all) = self.expired(&id, now);
-            let is_empty =
-                self.groups.get(&id).is_some_and(|group| group.state == GroupState::Empty);
-            let idle = is_empty && self.groups.get(&id).is_some_and(|g| g.pending_joins.is_empty());
             if all && idle && !self.decided.pending.has_group(&id) {
                 self.remove_group(&id, now, out);
             } else {
@@ -36,13 +37,15 @@ impl GroupShard {
     /// Tombstones for the group's expired offsets, and whether no other is left.
     fn expired(&self, id: &Str, now: Now) -> (Vec<Change>, bool) {
         let Some(topics) = self.decided.offsets.get(id) else { return (vec![], true) };
-        let Some(group) = self.groups.get(id) else { return (vec![], false) };
-        let Some(expiry) = group.expiry() else { return (vec![], false) };
+        let (classic, consumers) = (self.groups.get(id), self.decided.consumers.get(id));
+        let expiry = classic.map_or(Some(Expiry::SinceCommit), Group::expiry);
+        let Some(expiry) = expiry else { return (vec![], false) };
         let retention_ms =
             i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
         let (mut expired, mut all) = (vec![], true);
         for (topic, partitions) in topics {
-            let is_subscribed = group.is_subscribed_to(topic);
+            let is_subscribed = classic.is_some_and(|group| group.is_subscribed_to(topic))
+                || consumers.is_some_and(|group| group.is_subscribed_to(topic));
             for (partition, offset) in partitions {
                 if !is_subscribed
                     && expiry.is_due(offset, now.wall_ms, retention_ms)

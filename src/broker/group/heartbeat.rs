@@ -27,11 +27,11 @@ impl GroupShard {
         } else if let Some(group) = groups.get_mut(request.group_id.as_str()) {
             group.heartbeat(request, &mut cx)
         } else {
-            Err(ResponseError::UnknownMemberId)
+            self.heartbeat_consumer_group(request, now)
         };
         let code = result.err().map_or(0, |error| error.code());
         let response = HeartbeatResponse::default().with_error_code(code);
-        cx.out.reply_now(token, Response::Heartbeat(response));
+        out.reply_now(token, Response::Heartbeat(response));
     }
 }
 

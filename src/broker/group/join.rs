@@ -20,7 +20,7 @@ use super::{
 use crate::coordinator::{Effects, Failure, Now, Token};
 
 /// The first version that makes a new dynamic member come back with the id it was given.
-const REQUIRES_KNOWN_MEMBER_ID: i16 = 4;
+pub(super) const REQUIRES_KNOWN_MEMBER_ID: i16 = 4;
 /// The first version that can tell a returning static leader not to assign.
 const CAN_SKIP_ASSIGNMENT: i16 = 9;
 /// Ids and names are written with lengths of 16 bits, with a UUID appended to some.
@@ -29,16 +29,16 @@ pub(super) const MAX_NAME_BYTES: usize = 32_000;
 const MAX_METADATA_BYTES: usize = 8 << 20;
 
 /// A JoinGroup, copied out of its request.
-struct Join {
-    token: Token,
-    version: i16,
-    member: Str,
-    instance: Option<Str>,
-    client: Client,
-    protocol_type: Str,
-    protocols: Vec<Protocol>,
-    rebalance_timeout_ms: i32,
-    session_timeout_ms: i32,
+pub(super) struct Join {
+    pub(super) token: Token,
+    pub(super) version: i16,
+    pub(super) member: Str,
+    pub(super) instance: Option<Str>,
+    pub(super) client: Client,
+    pub(super) protocol_type: Str,
+    pub(super) protocols: Vec<Protocol>,
+    pub(super) rebalance_timeout_ms: i32,
+    pub(super) session_timeout_ms: i32,
 }
 
 /// A static member that took another's place in a stable group, until that is committed.
@@ -129,6 +129,16 @@ impl GroupShard {
         }
         let join = Join::new(token, version, request, client);
         let id = own(&request.group_id);
+        match self.decided.consumers.get(&id).map(|group| group.is_empty()) {
+            Some(false) => {
+                let result = self.join_consumer_group(&id, join, now, out);
+                let failed = |error| error_response(&request.member_id, error);
+                return out.reply(token, Response::Join(result.unwrap_or_else(failed)));
+            }
+            // An empty group takes the protocol of its next member.
+            Some(true) if join.member.is_empty() => self.delete_consumer_group(&id, out),
+            _ => {}
+        }
         let (groups, mut cx) = self.split(now, out);
         if !groups.contains_key(&id) {
             if !join.member.is_empty() {

@@ -24,11 +24,15 @@ impl GroupShard {
         now: Now,
         out: &mut Effects<Self>,
     ) {
-        let (groups, mut cx) = self.split(now, out);
         let mut response = LeaveGroupResponse::default();
         if request.group_id.is_empty() {
             response.error_code = ResponseError::InvalidGroupId.code();
+        } else if let Some(members) =
+            self.leave_consumer_group(&request.group_id, &request.members, now, out)
+        {
+            response.members = members;
         } else {
+            let (groups, mut cx) = self.split(now, out);
             let group = groups.get_mut(request.group_id.as_str());
             response.members = match group {
                 Some(group) => group.leave(&request.members, &mut cx),
@@ -39,7 +43,7 @@ impl GroupShard {
                     .collect(),
             };
         }
-        cx.out.reply(token, Response::Leave(response));
+        out.reply(token, Response::Leave(response));
     }
 }
 
@@ -75,7 +79,7 @@ impl Group {
     }
 }
 
-fn answer(member: &MemberIdentity, result: Result<(), ResponseError>) -> MemberResponse {
+pub(super) fn answer(member: &MemberIdentity, result: Result<(), ResponseError>) -> MemberResponse {
     MemberResponse::default()
         .with_member_id(member.member_id.clone())
         .with_group_instance_id(member.group_instance_id.clone())

@@ -1,4 +1,4 @@
-//! The group coordinator: Kafka's classic group protocol and committed offsets.
+//! The group coordinator: classic groups, consumer groups (`consumer`) and committed offsets.
 //!
 //! [`GroupShard`] is the state machine of one partition of `__consumer_offsets`: it takes requests
 //! and the time and returns records, answers and deadlines. It opens nothing, waits for nothing
@@ -20,6 +20,7 @@
 mod assignor;
 mod classic;
 mod committed;
+mod consumer;
 mod describe;
 mod expiry;
 mod handle;
@@ -43,15 +44,19 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use kafka_protocol::messages::{
-    DeleteGroupsResponse, DescribeGroupsResponse, GroupId, HeartbeatRequest, HeartbeatResponse,
-    JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest,
-    ListGroupsResponse, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest,
-    OffsetDeleteResponse, SyncGroupRequest, SyncGroupResponse, TopicName,
+    ConsumerGroupHeartbeatResponse, DeleteGroupsResponse, DescribeGroupsResponse, GroupId,
+    HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
+    LeaveGroupResponse, ListGroupsRequest, ListGroupsResponse, OffsetCommitRequest,
+    OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, SyncGroupRequest,
+    SyncGroupResponse, TopicName, consumer_group_describe_response::DescribedGroup,
     offset_fetch_request::OffsetFetchRequestGroup, offset_fetch_response::OffsetFetchResponseGroup,
 };
 use kafka_protocol::protocol::StrBytes;
 
 pub use committed::{CommittedOffsets, GroupOffset};
+#[doc(hidden)]
+pub use consumer::ConsumerHeartbeat;
+pub(crate) use consumer::{Settings as ConsumerSettings, TopicFilter};
 pub use handle::Groups;
 pub use shard::GroupShard;
 #[doc(hidden)]
@@ -102,7 +107,7 @@ impl Default for Config {
     }
 }
 
-/// Who sends a JoinGroup.
+/// The sender of a JoinGroup or a ConsumerGroupHeartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Client {
     /// The `client.id` of its request header.
@@ -122,6 +127,10 @@ pub enum Request {
     Sync(SyncGroupRequest),
     Heartbeat(HeartbeatRequest),
     Leave(LeaveGroupRequest),
+    #[doc(hidden)]
+    ConsumerHeartbeat(ConsumerHeartbeat),
+    #[doc(hidden)]
+    ConsumerDescribe(GroupId),
     CommitOffsets {
         request: OffsetCommitRequest,
         version: i16,
@@ -167,6 +176,10 @@ pub enum Response {
     Describe(DescribeGroupsResponse),
     List(ListGroupsResponse),
     Delete(DeleteGroupsResponse),
+    #[doc(hidden)]
+    ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
+    #[doc(hidden)]
+    ConsumerDescribe(DescribedGroup),
     TopicsDeleted,
     Committed(CommittedOffsets),
     #[doc(hidden)]

@@ -66,12 +66,13 @@ impl GroupShard {
     ) {
         let id = own(&request.group_id);
         let max_metadata = self.config.offset_metadata_max_bytes;
+        let of_consumer_group = self.validate_consumer_commit(request, committer);
         let (groups, mut cx) = self.split(now, out);
         let valid = match groups.get_mut(&id) {
             Some(group) => group.validate_commit(request, committer, &mut cx),
             None => validate_commit_without_group(request, committer),
         };
-        let valid = valid.and_then(|()| validate_names(request));
+        let valid = of_consumer_group.unwrap_or(valid).and_then(|()| validate_names(request));
         let mut changes = vec![];
         let mut response = OffsetCommitResponse::default();
         for topic in &request.topics {
@@ -95,7 +96,7 @@ impl GroupShard {
                     .with_partitions(partitions),
             );
         }
-        if !changes.is_empty() {
+        if !changes.is_empty() && of_consumer_group.is_none() {
             groups.entry(id.clone()).or_insert_with(|| Group::new(id, now.wall_ms));
         }
         match committer {
@@ -141,13 +142,15 @@ impl GroupShard {
         let (groups, mut cx) = self.split(now, out);
         let valid = if id.is_empty() {
             Err(ResponseError::InvalidGroupId)
+        } else if cx.state.consumers.contains(&id) {
+            Ok(None)
         } else {
             groups.get(&id).ok_or(ResponseError::GroupIdNotFound).and_then(|group| {
                 let is_open = group.state == GroupState::Empty || group.is_consumer_group();
-                if is_open { Ok(group) } else { Err(ResponseError::NonEmptyGroup) }
+                if is_open { Ok(Some(group)) } else { Err(ResponseError::NonEmptyGroup) }
             })
         };
-        let group = match valid {
+        let classic = match valid {
             Ok(group) => group,
             Err(error) => {
                 let response = OffsetDeleteResponse::default().with_error_code(error.code());
@@ -158,7 +161,9 @@ impl GroupShard {
         let mut changes = vec![];
         let mut response = OffsetDeleteResponse::default();
         for topic in &request.topics {
-            let subscribed = group.is_subscribed_to(&topic.name);
+            let consumers = cx.state.consumers.get(&id);
+            let subscribed = classic.is_some_and(|group| group.is_subscribed_to(&topic.name))
+                || consumers.is_some_and(|group| group.is_subscribed_to(&topic.name));
             let code = if subscribed { ResponseError::GroupSubscribedToTopic.code() } else { 0 };
             let partitions = topic.partitions.iter().map(|partition| {
                 let index = partition.partition_index;
@@ -192,7 +197,7 @@ impl Cx<'_> {
     /// Call it before deleting offsets. The group then outlives its last offset, as in Kafka, until
     /// DeleteGroups or the next expiry pass removes it.
     pub(super) fn keep_group(&mut self, id: &Str) {
-        if !self.state.groups.contains_key(id) {
+        if !self.state.groups.contains_key(id) && !self.state.consumers.contains(id) {
             self.write(vec![Group::new(id.clone(), self.now.wall_ms).record(|_| Bytes::new())]);
         }
     }

@@ -155,7 +155,7 @@ fn decode_member(value: &mut Reader, version: i16) -> Result<MemberMetadata, Rep
 
 /// Strings come from requests, whose own format bounds them to what an `i16` counts; a longer one,
 /// from a compact encoding, is cut at a character's end.
-fn put_string(buffer: &mut BytesMut, text: &str) {
+pub(super) fn put_string(buffer: &mut BytesMut, text: &str) {
     let text = &text[..text.floor_char_boundary(i16::MAX as usize)];
     buffer.put_i16(i16::try_from(text.len()).expect("cut to what fits"));
     buffer.put_slice(text.as_bytes());
@@ -174,9 +174,9 @@ fn put_bytes(buffer: &mut BytesMut, bytes: &Bytes) {
 }
 
 /// Reads what may end too early.
-struct Reader {
-    bytes: Bytes,
-    flexible: bool,
+pub(super) struct Reader {
+    pub(super) bytes: Bytes,
+    pub(super) flexible: bool,
 }
 
 impl Reader {
@@ -191,19 +191,19 @@ impl Reader {
         Ok((this, version))
     }
 
-    fn i16(&mut self) -> Result<i16, ReplayError> {
+    pub(super) fn i16(&mut self) -> Result<i16, ReplayError> {
         self.bytes.try_get_i16().map_err(|_| ReplayError::Malformed)
     }
 
-    fn i32(&mut self) -> Result<i32, ReplayError> {
+    pub(super) fn i32(&mut self) -> Result<i32, ReplayError> {
         self.bytes.try_get_i32().map_err(|_| ReplayError::Malformed)
     }
 
-    fn i64(&mut self) -> Result<i64, ReplayError> {
+    pub(super) fn i64(&mut self) -> Result<i64, ReplayError> {
         self.bytes.try_get_i64().map_err(|_| ReplayError::Malformed)
     }
 
-    fn varint(&mut self) -> Result<u32, ReplayError> {
+    pub(super) fn varint(&mut self) -> Result<u32, ReplayError> {
         let mut number = 0;
         for shift in (0..35).step_by(7) {
             let byte = self.bytes.try_get_u8().map_err(|_| ReplayError::Malformed)?;
@@ -220,19 +220,19 @@ impl Reader {
         Ok(i64::from(self.varint()?) - 1)
     }
 
-    fn count(&mut self) -> Result<i64, ReplayError> {
+    pub(super) fn count(&mut self) -> Result<i64, ReplayError> {
         let count = if self.flexible { self.compact()? } else { i64::from(self.i32()?) };
         if count < 0 { Err(ReplayError::Malformed) } else { Ok(count) }
     }
 
-    fn take(&mut self, length: i64) -> Result<Bytes, ReplayError> {
+    pub(super) fn take(&mut self, length: i64) -> Result<Bytes, ReplayError> {
         match usize::try_from(length) {
             Ok(length) if length <= self.bytes.len() => Ok(self.bytes.split_to(length)),
             _ => Err(ReplayError::Malformed),
         }
     }
 
-    fn nullable(&mut self) -> Result<Option<Str>, ReplayError> {
+    pub(super) fn nullable(&mut self) -> Result<Option<Str>, ReplayError> {
         let length = if self.flexible { self.compact()? } else { i64::from(self.i16()?) };
         if length == -1 {
             return Ok(None);
@@ -241,12 +241,12 @@ impl Reader {
         str::from_utf8(&bytes).map(|text| Some(Str::from(text))).map_err(|_| ReplayError::Malformed)
     }
 
-    fn string(&mut self) -> Result<Str, ReplayError> {
+    pub(super) fn string(&mut self) -> Result<Str, ReplayError> {
         self.nullable()?.ok_or(ReplayError::Malformed)
     }
 
     /// Copied: a slice would keep the whole batch in memory.
-    fn bytes(&mut self) -> Result<Bytes, ReplayError> {
+    pub(super) fn bytes(&mut self) -> Result<Bytes, ReplayError> {
         let length = self.count()?;
         self.take(length).map(|bytes| Bytes::copy_from_slice(&bytes))
     }

@@ -9,6 +9,7 @@ use super::{
     Config, Request, Response, Str,
     classic::Group,
     committed::CommittedOffsets,
+    consumer::{Environment, Settings},
     join,
     offsets::Committer,
     state::{Change, State},
@@ -17,8 +18,9 @@ use super::{
     transactions::RecentMarkers,
 };
 use crate::{
-    base::ProducerId,
+    base::{ProducerId, TopicId},
     coordinator::{Effects, Failure, Now, Record, ReplayError, Shard, Source, Token},
+    metadata::MetadataImage,
 };
 
 /// How much of a client's id begins the ids of its members.
@@ -29,14 +31,15 @@ const MAX_PREFIX_BYTES: usize = 250;
 pub struct GroupShard {
     pub(super) config: Arc<Config>,
     rng: StdRng,
-    /// Groups as they are: what `decided` says of them, and what no record says.
+    pub(super) environment: Environment,
+    /// Classic groups: their decided records, and the rebalance state that no record holds.
     pub(super) groups: BTreeMap<Str, Group>,
     /// What all records make up that have been decided.
     pub(super) decided: State,
     /// What those make up that are committed.
     pub(super) committed: State,
     pub(super) recent_markers: RecentMarkers,
-    timers: Timers,
+    pub(super) timers: Timers,
     /// When offsets are looked through for expired ones; `None` until the log is loaded.
     next_expiry: Option<Duration>,
 }
@@ -50,6 +53,8 @@ pub struct Continuation(pub(super) Step);
 pub(super) enum Step {
     Assigned(sync::Assignment),
     Replaced(join::Replacement),
+    /// This consumer group became a classic group.
+    Downgraded(Str),
 }
 
 /// A [`State`] at a moment.
@@ -103,6 +108,7 @@ impl GroupShard {
         Self {
             config,
             rng,
+            environment: Environment::default(),
             groups: BTreeMap::new(),
             decided: State::default(),
             committed: State::default(),
@@ -110,6 +116,19 @@ impl GroupShard {
             timers: Timers::default(),
             next_expiry: None,
         }
+    }
+
+    /// Replaces the default settings of consumer groups.
+    pub(crate) fn with_consumer_settings(mut self, settings: Arc<Settings>) -> Self {
+        self.environment.set_settings(settings);
+        self
+    }
+
+    /// A random UUID in Kafka's text form, for a member of a consumer group.
+    pub(super) fn random_member_id(&mut self) -> Str {
+        let mut bytes = [0; 16];
+        self.rng.fill_bytes(&mut bytes);
+        TopicId(uuid::Builder::from_random_bytes(bytes).into_uuid()).to_string().into()
     }
 
     /// The groups, and apart from them what their methods need.
@@ -122,8 +141,11 @@ impl GroupShard {
         (groups, Cx { config, timers, state, rng, now, out })
     }
 
-    /// Makes the group of `id` from what `decided` says of it, if it says anything.
+    /// Builds the classic group `id` from the decided records, if they define one.
     fn materialize(&self, id: &Str, now_ms: i64) -> Option<Group> {
+        if self.decided.consumers.contains(id) {
+            return None;
+        }
         match self.decided.groups.get(id) {
             Some(metadata) => Some(Group::restore(id.clone(), metadata)),
             None => self.decided.has_offsets(id).then(|| Group::new(id.clone(), now_ms)),
@@ -145,24 +167,37 @@ impl GroupShard {
         }
     }
 
-    fn start_sessions(&mut self, now: Now, out: &mut Effects<Self>) {
+    /// Adds a classic group that was loaded or converted, and starts its sessions.
+    pub(super) fn install_group(&mut self, mut group: Group, now: Now, out: &mut Effects<Self>) {
         let (groups, mut cx) = self.split(now, out);
-        for group in groups.values_mut() {
-            group.start_sessions(&mut cx);
-            // The limit may have been lowered.
-            if group.members.len() > usize::try_from(cx.config.max_size).unwrap_or(0) {
-                group.prepare_rebalance(&mut cx);
-            }
+        group.start_sessions(&mut cx);
+        // The limit may have been lowered, and a downgrade leaves no leader if it needs a rebalance.
+        let is_too_large = group.members.len() > usize::try_from(cx.config.max_size).unwrap_or(0);
+        if is_too_large || (group.leader.is_none() && !group.members.is_empty()) {
+            group.prepare_rebalance(&mut cx);
+        }
+        groups.insert(group.id.clone(), group);
+    }
+
+    /// If the group's upgrade was rolled back too, the classic group is the downgrade's result, and
+    /// must be rebuilt from its record.
+    fn downgrade_failed(&mut self, id: &Str, failure: Failure, now: Now, out: &mut Effects<Self>) {
+        if let Some(group) = self.materialize(id, now.wall_ms) {
+            self.drop_group(id, failure, now, out);
+            self.install_group(group, now, out);
         }
     }
 
     fn timer_expired(&mut self, timer: &Timer, now: Now, out: &mut Effects<Self>) {
         let (groups, mut cx) = self.split(now, out);
-        let Some(group) = groups.get_mut(&timer.group) else { return };
-        match &timer.kind {
-            Kind::Join => group.join_phase_expired(&mut cx),
-            Kind::Sync => group.sync_phase_expired(&mut cx),
-            Kind::Heartbeat(member) => group.session_expired(member, &mut cx),
+        match (&timer.kind, groups.get_mut(&timer.group)) {
+            (Kind::Consumer(timeout, member), _) => {
+                self.member_timed_out(&timer.group, member, *timeout, now, out);
+            }
+            (_, None) => {}
+            (Kind::Join, Some(group)) => group.join_phase_expired(&mut cx),
+            (Kind::Sync, Some(group)) => group.sync_phase_expired(&mut cx),
+            (Kind::Heartbeat(member), Some(group)) => group.session_expired(member, &mut cx),
         }
     }
 }
@@ -179,8 +214,9 @@ impl Shard for GroupShard {
                 Some(producer) => self.decided.apply_in_transaction(producer, &change),
                 None => self.decided.apply(&change),
             }
+            return Ok(());
         }
-        Ok(())
+        self.decided.consumers.replay(record)
     }
 
     fn replay_end_transaction(&mut self, producer: ProducerId, committed: bool) {
@@ -192,11 +228,14 @@ impl Shard for GroupShard {
         let ids: Vec<_> = ids.cloned().collect();
         for id in ids {
             if let Some(group) = self.materialize(&id, now.wall_ms) {
-                self.groups.insert(id, group);
+                self.install_group(group, now, out);
             }
         }
-        self.start_sessions(now, out);
         self.next_expiry = Some(now.monotonic + self.config.offsets_retention_check_interval);
+    }
+
+    fn metadata_changed(&mut self, image: &Arc<MetadataImage>, now: Now, _: &mut Effects<Self>) {
+        self.set_image(image, now);
     }
 
     /// Members must be heard whatever waits, or their sessions end.
@@ -220,11 +259,18 @@ impl Shard for GroupShard {
                 self.commit_offsets(token, &request, Committer::Consumer { version }, now, out);
             }
             Request::CommitInTransaction(commit) => {
-                self.commit_in_transaction(token, &commit, now, out)
+                self.commit_in_transaction(token, &commit, now, out);
             }
             Request::FetchOffsets { group, require_stable } => {
-                self.fetch_offsets(token, &group, require_stable, out);
+                match self.validate_consumer_fetch(&group) {
+                    Ok(()) => self.fetch_offsets(token, &group, require_stable, out),
+                    Err(error) => out.fail(token, error),
+                }
             }
+            Request::ConsumerHeartbeat(request) => {
+                self.consumer_heartbeat(token, &request, now, out);
+            }
+            Request::ConsumerDescribe(group) => self.describe_consumer_group(token, group, out),
             Request::DeleteOffsets(request) => self.delete_offsets(token, &request, now, out),
             Request::Describe { groups, version } => self.describe(token, &groups, version, out),
             Request::List(request) => self.list(token, &request, out),
@@ -262,6 +308,11 @@ impl Shard for GroupShard {
         match continuation.0 {
             Step::Assigned(assignment) => self.assigned(assignment, result, now, out),
             Step::Replaced(replacement) => self.replaced(replacement, result, now, out),
+            Step::Downgraded(id) => {
+                if let Err(failure) = result {
+                    self.downgrade_failed(&id, failure, now, out);
+                }
+            }
         }
     }
 
@@ -281,20 +332,19 @@ impl Shard for GroupShard {
         out: &mut Effects<Self>,
     ) {
         let refused = std::mem::replace(&mut self.decided, checkpoint.0.clone());
-        // Groups that the refused records made go, those that they deleted come back.
-        let gone: Vec<_> =
-            self.groups.keys().filter(|id| !self.decided.names(id)).cloned().collect();
+        // Undoes the creation, deletion and conversion of classic groups.
+        let is_gone = |id: &&Str| !self.decided.names(id) || self.decided.consumers.contains(id);
+        let gone: Vec<_> = self.groups.keys().filter(is_gone).cloned().collect();
         for id in gone {
             self.drop_group(&id, failure, now, out);
         }
         let named = self.decided.groups.keys().chain(self.decided.groups_with_offsets());
-        let back: Vec<_> = named.filter(|id| !refused.names(id)).cloned().collect();
+        let back: Vec<_> = named.filter(|id| !self.groups.contains_key(*id)).cloned().collect();
         for id in back {
             let Some(group) = self.materialize(&id, now.wall_ms) else { continue };
-            self.groups.insert(id.clone(), group);
-            let (groups, mut cx) = self.split(now, out);
-            groups[&id].start_sessions(&mut cx);
+            self.install_group(group, now, out);
         }
+        self.restore_consumer_groups(&refused.consumers, now);
     }
 
     fn unload(&mut self, out: &mut Effects<Self>) {

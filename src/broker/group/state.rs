@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 
-use super::{Str, pending::PendingOffsets};
+use super::{Str, consumer::ConsumerGroups, pending::PendingOffsets};
 use crate::base::{ProducerEpoch, ProducerId};
 
 /// A member as the log has it.
@@ -62,7 +62,9 @@ pub(super) type Topics = OrdMap<Str, Partitions>;
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct State {
+    /// Classic groups.
     pub(super) groups: OrdMap<Str, Arc<GroupMetadata>>,
+    pub(super) consumers: ConsumerGroups,
     /// By group, topic and partition. Holds no empty map.
     pub(super) offsets: OrdMap<Str, Topics>,
     pub(super) pending: PendingOffsets,
@@ -149,7 +151,7 @@ impl State {
 
     /// Whether any record is about the group.
     pub(super) fn names(&self, group: &str) -> bool {
-        self.groups.contains_key(group) || self.has_offsets(group)
+        self.groups.contains_key(group) || self.consumers.contains(group) || self.has_offsets(group)
     }
 
     fn insert(&mut self, group: &Str, topic: &Str, partition: i32, offset: Arc<CommittedOffset>) {

@@ -38,6 +38,10 @@ impl GroupShard {
         now: Now,
         out: &mut Effects<Self>,
     ) {
+        if self.decided.consumers.contains(&request.group_id) {
+            let response = self.sync_consumer_group(request, now).unwrap_or_else(error_response);
+            return out.reply(token, Response::Sync(response));
+        }
         let (groups, mut cx) = self.split(now, out);
         let group = groups.get_mut(request.group_id.as_str());
         if request.group_id.is_empty() {

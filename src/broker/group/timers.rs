@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use super::Str;
+use super::{Str, consumer::Timeout};
 
 /// What is due.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,6 +16,8 @@ pub(super) enum Kind {
     Sync,
     /// A member (pending or not) has not been heard of.
     Heartbeat(Str),
+    /// A member of a consumer group is removed.
+    Consumer(Timeout, Str),
 }
 
 /// A timer: there is at most one of each kind in a group.
@@ -47,6 +49,10 @@ impl Timers {
         } else {
             self.order.insert((deadline, timer));
         }
+    }
+
+    pub(super) fn is_set(&self, timer: &Timer) -> bool {
+        self.deadlines.contains_key(timer)
     }
 
     pub(super) fn cancel(&mut self, timer: &Timer) {

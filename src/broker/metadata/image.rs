@@ -375,6 +375,12 @@ pub struct MetadataImage {
 }
 
 impl MetadataImage {
+    /// Whether the images share their index of topics, so that none was created or deleted between
+    /// them. It can be false for images with equal topics.
+    pub(crate) fn has_same_topics(&self, other: &Self) -> bool {
+        self.topic_ids.ptr_eq(&other.topic_ids)
+    }
+
     /// The index of the last entry folded in; 0 before the first.
     #[must_use]
     pub const fn applied_index(&self) -> u64 {

@@ -45,7 +45,7 @@ use crate::{
         Cluster,
         view::{DynamicConfig, Published, RecentlyFenced},
     },
-    config::{BrokerConfig, NodeConfig, check_startup},
+    config::{BrokerConfig, ConsumerGroupConfig, NodeConfig, check_startup},
     controller::{self, Controller, driver},
     coordinator::{self, Runtime},
     group::{self, GroupShard, Groups},
@@ -666,6 +666,8 @@ fn activation(
 fn groups(config: &NodeConfig, seams: &Seams, rng: &mut StdRng) -> Groups {
     let broker = BrokerConfig::resolve(config.layers(&(), &()));
     let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
+    let consumers = ConsumerGroupConfig::resolve(config.layers(&(), &()));
+    let consumers = Arc::new(group::ConsumerSettings::new(config.node_id, consumers));
     let config = Arc::new(group::Config {
         initial_rebalance_delay_ms: broker.group_initial_rebalance_delay_ms,
         min_session_timeout_ms: broker.group_min_session_timeout_ms,
@@ -687,6 +689,7 @@ fn groups(config: &NodeConfig, seams: &Seams, rng: &mut StdRng) -> Groups {
         // members that it gave out before.
         let seed = next_seed.fetch_add(1, Ordering::Relaxed);
         GroupShard::new(Arc::clone(&shard_config), StdRng::seed_from_u64(seed))
+            .with_consumer_settings(Arc::clone(&consumers))
     });
     Groups::new(runtime, config)
 }

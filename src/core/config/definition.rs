@@ -147,6 +147,7 @@ impl Definition {
             TopicConfig::KEYS.contains(&name) || synonyms.any(|(synonym, _)| *synonym == name)
         };
         BrokerConfig::KEYS.contains(&self.name)
+            || super::ConsumerGroupConfig::KEYS.contains(&self.name)
             || super::AuditConfig::KEYS.contains(&self.name)
             || super::TransactionConfig::KEYS.contains(&self.name)
             || NodeConfig::KEYS.contains(&self.name)

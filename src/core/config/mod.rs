@@ -22,6 +22,7 @@ mod audit_log;
 mod authentication;
 mod authorizer;
 mod broker;
+mod consumer_group;
 mod definition;
 mod describe;
 mod fields;
@@ -55,6 +56,8 @@ pub use audit_log::{AuditConfig, AuditDestination};
 #[doc(hidden)]
 pub use authentication::{Superuser, SuperuserError, read_password};
 pub use broker::BrokerConfig;
+#[doc(hidden)]
+pub use consumer_group::ConsumerGroupConfig;
 pub use definition::{Definition, Importance, Scope, UpdateMode, ValueType};
 pub use describe::{
     Entry, Synonym, describe_broker, describe_client_metrics, describe_cluster_default,

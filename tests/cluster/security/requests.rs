@@ -204,6 +204,12 @@ pub(super) fn sample(
         ApiKey::DescribeGroups => {
             (message!(DescribeGroupsRequest, groups = vec![group()]).into(), Group)
         }
+        ApiKey::ConsumerGroupHeartbeat => {
+            (message!(ConsumerGroupHeartbeatRequest, group_id = group()).into(), Group)
+        }
+        ApiKey::ConsumerGroupDescribe => {
+            (message!(ConsumerGroupDescribeRequest, group_ids = vec![group()]).into(), Group)
+        }
         ApiKey::DeleteGroups => {
             (message!(DeleteGroupsRequest, groups_names = vec![group()]).into(), Group)
         }

@@ -1,5 +1,6 @@
 //! The protocol as clients see it, in virtual time, over a log that may refuse and crash.
 
+mod consumer;
 mod errors;
 mod offsets;
 mod rebalance;
@@ -39,6 +40,8 @@ pub(super) fn s(text: &str) -> StrBytes {
 /// One shard over a log in memory, in virtual time.
 pub(super) struct Sim {
     config: Arc<Config>,
+    settings: Arc<super::ConsumerSettings>,
+    image: Arc<crate::metadata::MetadataImage>,
     pub(super) log: Vec<Record>,
     pipeline: Option<Pipeline<GroupShard>>,
     now_ms: u64,
@@ -57,6 +60,8 @@ impl Sim {
     pub(super) fn with(config: Config) -> Self {
         let mut this = Self {
             config: Arc::new(config),
+            settings: Arc::default(),
+            image: Arc::default(),
             log: vec![],
             pipeline: None,
             now_ms: 0,
@@ -72,11 +77,14 @@ impl Sim {
     /// Loads a new shard from the log. What was not in the log is lost.
     pub(super) fn restart(&mut self) {
         self.seed += 1;
-        let mut shard = GroupShard::new(Arc::clone(&self.config), StdRng::seed_from_u64(self.seed));
+        let mut shard = GroupShard::new(Arc::clone(&self.config), StdRng::seed_from_u64(self.seed))
+            .with_consumer_settings(Arc::clone(&self.settings));
         for record in &self.log {
             shard.replay(record, Source { transaction: None }).unwrap();
         }
-        self.pipeline = Some(Pipeline::new(shard, 1 << 20, self.now()));
+        let mut pipeline = Pipeline::new(shard, 1 << 20, self.now());
+        pipeline.metadata_changed(&self.image, self.now());
+        self.pipeline = Some(pipeline);
         self.settle();
     }
 

@@ -1,0 +1,37 @@
+//! Consumer groups: the coordinator assigns the partitions, and each member converges on its own.
+//!
+//! A change of the members, subscriptions or topics raises the *group epoch*. The next heartbeat
+//! computes a *target assignment* for that epoch. Each member then reconciles through its own
+//! heartbeats, and takes the target's epoch as its *member epoch* once it has revoked what it lost.
+//!
+//! State: a group is the fold of its records (`state`). Only timers and [`Environment`] are not.
+//! Invariants:
+//! - A partition is given to a member only if no other member holds it or is revoking it.
+//! - A member learns of an epoch or an assignment only after its record is committed.
+//! - One request writes one batch, or nothing if it is rejected.
+//! - A group id names a classic group or a consumer group, never both.
+//! - Every member has a session timer.
+//!
+//! References: KIP-848, KIP-1082 (client-generated ids), KIP-1099 (member type), KIP-1251
+//! (assignment epochs).
+
+mod classic_members;
+mod describe;
+mod embedded;
+mod environment;
+mod heartbeat;
+mod migration;
+mod offsets;
+mod reconcile;
+mod records;
+mod request;
+mod state;
+mod timeouts;
+mod update;
+
+pub(super) use environment::Environment;
+pub(crate) use environment::Settings;
+pub use request::ConsumerHeartbeat;
+pub(crate) use request::TopicFilter;
+pub(super) use state::ConsumerGroups;
+pub(super) use timeouts::Timeout;
