@@ -11,7 +11,10 @@ use super::{
     embedded::Partitions,
     state::{ConsumerGroup, Current, Held, Member, Progress, flatten},
 };
-use crate::{base::TopicId, metadata::MetadataImage};
+use crate::{
+    base::{CoordinationBug, TopicId},
+    metadata::MetadataImage,
+};
 
 /// The inputs of one step.
 pub(super) struct Reconciliation<'a> {
@@ -62,7 +65,8 @@ impl Reconciliation<'_> {
             }
             // A partition that the member itself has just revoked is free.
             let owners = self.group.owned.get(&partition).copied().unwrap_or(0);
-            if owners > usize::from(current.revoking.contains_key(&partition)) {
+            let is_held = owners > usize::from(current.revoking.contains_key(&partition));
+            if is_held && !CoordinationBug::AssignBeforeRevocation.is_planted() {
                 progress = Progress::Unreleased;
             } else {
                 assigned.insert(partition, epoch);
