@@ -16,6 +16,8 @@ mod instance;
 mod otlp;
 mod samples;
 mod subscriptions;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeMap,
