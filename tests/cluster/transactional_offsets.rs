@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use crate::common::{LONG, TestCluster, TestNode, call, serve_with};
 
 const SETTINGS: &[(&str, &str)] =
-    &[("transaction.state.log.num.partitions", "1"), ("offsets.topic.num.partitions", "1")];
+    &[("transaction.state.log.num.partitions", "1"), ("offsets.topic.replication.factor", "3")];
 const ID: StrBytes = StrBytes::from_static_str("payments");
 const GROUP: StrBytes = StrBytes::from_static_str("billing");
 const TOPIC: StrBytes = StrBytes::from_static_str("orders");
