@@ -43,4 +43,5 @@ mod throttle;
 mod topics;
 mod transaction_coordinator;
 mod transactional_offsets;
+mod transactional_records;
 mod unclean_election;
