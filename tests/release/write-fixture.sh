@@ -50,6 +50,7 @@ bootstrap=127.0.0.1:$port
 
 # Release e26cc3e has no pins, users or quotas.
 has_pins() { "$binary" topic pins --help >/dev/null 2>&1; }
+has_subscriptions() { "$binary" config get --client-metrics name --help >/dev/null 2>&1; }
 has_users() { "$binary" user --help >/dev/null 2>&1; }
 
 ottla() { "$binary" --bootstrap-server "$bootstrap" "$@"; }
@@ -129,6 +130,7 @@ expected_contents() {
     done
     expect 'map({group, partitions: [.partitions[] | {topic, partition, committed, end_offset}]})' \
         group describe subscribed assigned
+    if has_subscriptions; then expect 'map({key, value})' config get --client-metrics stored; fi
     if has_pins; then expect . topic pins; fi
     if has_users; then
         expect . user list
@@ -142,6 +144,7 @@ topics=(plain compacted idempotent "${codecs[@]}")
 start
 ottla config set --brokers log.retention.ms=-1 log.cleaner.backoff.ms=500 ottla.balancer.enable=false
 ottla config set --group subscribed consumer.session.timeout.ms=50000
+if has_subscriptions; then ottla config set --client-metrics stored metrics=a match=client_id=b; fi
 ottla topic create plain --partitions 3 --config retention.ms=-1 --config max.message.bytes=500000
 ottla topic create compacted --config cleanup.policy=compact --config segment.ms=1 \
     --config min.cleanable.dirty.ratio=0 --config delete.retention.ms=9000000000000
