@@ -2,7 +2,14 @@
 
 from typing import Any
 
-from builders import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, describe_configs
+from builders import (
+    BROKER,
+    BROKER_LOGGER,
+    CLIENT_METRICS,
+    GROUP,
+    TOPIC,
+    describe_configs,
+)
 from codec import NO_UUID, Message
 from session import Session, case, error_codes
 
