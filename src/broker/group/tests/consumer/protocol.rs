@@ -7,6 +7,10 @@ use kafka_protocol::messages::{
 };
 
 use super::*;
+use crate::{
+    base::{ProducerEpoch, ProducerId},
+    group::TransactionalCommit,
+};
 
 /// Member `a` has epoch 2 and must revoke two partitions for `b`, which has epoch 3. Returns what
 /// `a` keeps.
@@ -246,4 +250,56 @@ fn records_have_kafkas_layout() {
         b"\x02\0\0\0\0\x01\0\x05\x02\0\0\0\x02\x01\0",
     ];
     assert_eq!(sim.log[4].value.as_deref(), Some(&current.concat()[..]));
+}
+
+#[test]
+fn a_transaction_commits_for_a_member_or_for_none() {
+    let mut sim = Sim::consumers(|_| ());
+    sim.step(joining("a", "t"));
+    let mut commit = |member, epoch| {
+        let Request::CommitOffsets { request, .. } =
+            Sim::commit_request(GROUP, member, epoch, "t", 1)
+        else {
+            panic!()
+        };
+        let mut commit = TransactionalCommit {
+            request: Arc::new(request),
+            producer_id: ProducerId(7),
+            producer_epoch: ProducerEpoch(0),
+            ticket: None,
+        };
+        loop {
+            match sim.ask(Request::CommitInTransaction(commit.clone())) {
+                Response::VerifyTransaction(ticket) => commit.ticket = Some(ticket),
+                Response::CommitOffsets(response) => {
+                    break ResponseError::try_from_code(
+                        response.topics[0].partitions[0].error_code,
+                    );
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+    };
+    assert_eq!(commit("a", 1), Some(StaleMemberEpoch));
+    assert_eq!(commit("zombie", 2), Some(UnknownMemberId));
+    assert_eq!(commit("a", 2), None);
+    assert_eq!(commit("", -1), None);
+    assert_eq!(sim.listed(), ["consumer Stable"]);
+}
+
+#[test]
+fn one_more_member_of_a_large_group_changes_two_targets() {
+    let mut sim = Sim::consumers(|config| config.assignment_interval_ms = 1_000);
+    sim.grow('t', 1_997);
+    for member in 0..1_000 {
+        sim.step(joining(&format!("m{member}"), "t"));
+    }
+    sim.advance(1_000);
+    sim.step(beat("m0", 2));
+    sim.advance(1_000);
+    let before = sim.log.len();
+    sim.step(joining("new", "t"));
+    // Its metadata, the group epoch, its own and one other target, their epoch, and its assignment.
+    let keys: Vec<_> = sim.log[before..].iter().map(|record| record.key[1]).collect();
+    assert_eq!(keys, [5, 3, 7, 7, 6, 8]);
 }
