@@ -30,45 +30,21 @@ def end(s: Session, producer: Message, committed: bool) -> Message:
     version = 5 if s.version >= ADDS_PARTITION else 4
     response = s.require("EndTxn", version=version, **producer, committed=committed)
     await_state(s, producer, "CompleteCommit" if committed else "CompleteAbort")
-    return (
-        {**producer, "producer_epoch": response["producer_epoch"]}
-        if version == 5
-        else producer
-    )
+    return {**producer, "producer_epoch": response["producer_epoch"]} if version == 5 else producer
 
 
 def check_offsets(s: Session, step: str, group: str, topic: Topic) -> None:
-    s.check(
-        f"{step}, stable",
-        "OffsetFetch",
-        **fetch_offsets(group, topic, (0, 1)),
-        require_stable=True,
-    )
-    s.check(
-        f"{step}, all stable",
-        "OffsetFetch",
-        **fetch_offsets(group),
-        require_stable=True,
-    )
+    s.check(f"{step}, stable", "OffsetFetch", **fetch_offsets(group, topic, (0, 1)), require_stable=True)
+    s.check(f"{step}, all stable", "OffsetFetch", **fetch_offsets(group), require_stable=True)
     s.check(f"{step}, unstable", "OffsetFetch", **fetch_offsets(group, topic, (0, 1)))
 
 
 @case("TxnOffsetCommit")
 def outcomes(s: Session) -> None:
     group, topic, producer = s.name("g"), s.topic(partitions=2), init(s)
-    for step, offset, committed in (
-        ("first", 1, False),
-        ("second", 2, True),
-        ("third", 3, False),
-    ):
+    for step, offset, committed in (("first", 1, False), ("second", 2, True), ("third", 3, False)):
         begin(s, producer, group)
-        s.check(
-            step,
-            **producer,
-            **commit(
-                group, topic, offset, committed_metadata=step, committed_leader_epoch=4
-            ),
-        )
+        s.check(step, **producer, **commit(group, topic, offset, committed_metadata=step, committed_leader_epoch=4))
         check_offsets(s, f"{step} pending", group, topic)
         producer = end(s, producer, committed)
         check_offsets(s, f"{step} ended", group, topic)
@@ -116,11 +92,7 @@ def membership(s: Session) -> None:
     group, topic, producer = s.name("g"), s.topic(), init(s)
 
     def check(step: str, member: str, generation: int, **fields: Any) -> None:
-        identity = {
-            "member_id": member,
-            "generation_id_or_member_epoch": generation,
-            **fields,
-        }
+        identity = {"member_id": member, "generation_id_or_member_epoch": generation, **fields}
         s.check(step, **producer, **commit(group, topic, 1), **identity)
 
     begin(s, producer, group)
@@ -141,12 +113,7 @@ def membership(s: Session) -> None:
 
 @case("TxnOffsetCommit", once=True)
 def later_record_wins(s: Session) -> None:
-    group, topic, first, second = (
-        s.name("g"),
-        s.topic(partitions=2),
-        init(s, "a"),
-        init(s, "b"),
-    )
+    group, topic, first, second = (s.name("g"), s.topic(partitions=2), init(s, "a"), init(s, "b"))
     for partition in (0, 1):
         s.require("TxnOffsetCommit", **first, **commit(group, topic, 1, partition))
     s.require("TxnOffsetCommit", **second, **commit(group, topic, 2))
@@ -160,11 +127,7 @@ def later_record_wins(s: Session) -> None:
 @case("TxnOffsetCommit", once=True)
 def deletions(s: Session) -> None:
     for step in ("offset", "group", "topic"):
-        group, topic, producer = (
-            s.name(step),
-            s.topic(step, partitions=2),
-            init(s, step),
-        )
+        group, topic, producer = (s.name(step), s.topic(step, partitions=2), init(s, step))
         s.require("TxnOffsetCommit", **producer, **commit(group, topic, 1))
         if step == "offset":
             topics = [{"name": topic.name, "partitions": [{"partition_index": 0}]}]
@@ -173,36 +136,18 @@ def deletions(s: Session) -> None:
             s.check(step, "DeleteGroups", groups_names=[group])
         else:
             s.require("DeleteTopics", **delete_topics(topic.name))
-        s.until(
-            "OffsetFetch", version=9, **fetch_offsets(group, topic), require_stable=True
-        )
+        s.until("OffsetFetch", version=9, **fetch_offsets(group, topic), require_stable=True)
         end(s, producer, True)
-        s.check(
-            f"{step} deleted",
-            "OffsetFetch",
-            **fetch_offsets(group),
-            require_stable=True,
-        )
+        s.check(f"{step} deleted", "OffsetFetch", **fetch_offsets(group), require_stable=True)
         s.check(f"{step} deleted, group", "DescribeGroups", groups=[group])
 
 
 @case("TxnOffsetCommit", profile=AUTHORIZER, once=True)
 def rights(s: Session) -> None:
-    group, allowed, other, producer = (
-        s.name("g"),
-        s.topic("allowed"),
-        s.topic("other"),
-        init(s),
-    )
+    group, allowed, other, producer = (s.name("g"), s.topic("allowed"), s.topic("other"), init(s))
     request = commit(group, allowed, 1)
-    request["topics"] += (
-        commit(group, other, 1)["topics"] + commit(group, MISSING, 1)["topics"]
-    )
-    acls = [
-        acl(ON_TRANSACTIONAL_ID, "*", "WRITE"),
-        acl(ON_GROUP, group),
-        acl(ON_TOPIC, allowed.name),
-    ]
+    request["topics"] += commit(group, other, 1)["topics"] + commit(group, MISSING, 1)["topics"]
+    acls = [acl(ON_TRANSACTIONAL_ID, "*", "WRITE"), acl(ON_GROUP, group), acl(ON_TOPIC, allowed.name)]
     for count in range(len(acls) + 1):
         reset(s, *acls[:count])
         s.check(f"{count} rights", via=s.connect(source=GUEST), **producer, **request)
