@@ -15,10 +15,10 @@ use super::{
 };
 
 /// How many transactions a producer runs before it is lost.
-const TRANSACTIONS: RangeInclusive<u32> = 4..=24;
+const TRANSACTIONS: RangeInclusive<u32> = 2..=12;
 const RECORDS: RangeInclusive<u32> = 1..=5;
 /// The longest time between two transactions.
-const PAUSE: Duration = Duration::from_millis(80);
+const PAUSE: Duration = Duration::from_millis(160);
 /// How long a poll within a transaction waits, and how many polls a transaction makes at most.
 const POLL: Duration = Duration::from_millis(3);
 const POLLS: usize = 6;
