@@ -55,8 +55,10 @@ fn consume(log: &Log, mut position: Offset, stable: Offset, max_bytes: u32) -> V
     let mut rows = Vec::new();
     while position < stable {
         let (slice, mut aborted) = log.read_committed(position, stable, max_bytes, true).unwrap();
+        // Compaction may have removed all that is left below the stable offset.
+        let Some(slice) = slice else { break };
         let mut skipped = BTreeSet::new();
-        for batch in batches(&slice.expect("the consumer makes progress")) {
+        for batch in batches(&slice) {
             let started = aborted.extract_if(.., |txn| txn.first_offset <= batch.last_offset());
             skipped.extend(started.map(|txn| txn.producer_id));
             for record in batch.records(Default::default()).unwrap() {
