@@ -95,7 +95,8 @@ async fn abort(producer: &mut TransactionalProducer, signals: &mut StopSignals) 
         aborted = producer.abort() => match aborted {
             Ok(()) => return,
             Err(TransactionError::Fenced(_)) => {
-                return warn("another producer took over this transactional id, or the transaction timed out");
+                return warn("another producer took over this transactional id, or \
+                             the transaction timed out");
             }
             Err(error) => error.to_string(),
         },

@@ -1,11 +1,10 @@
 //! A small Kafka client, for the command line, the benchmarks and the chaos suite.
 //!
 //! [`Client`] holds connections and metadata and administers; [`Producer`] and
-//! [`TransactionalProducer`] write, and [`Consumer`] reads.
-//! Bytes go over whatever [`Connect`] opens: the network in production, the simulation's
-//! own streams in tests. Retries have a budget and a deadline, and wait with a jitter that a seed
-//! decides. Responses pass the shape guard before the codec sees them. [`ClientSecurity`] adds TLS
-//! and SASL.
+//! [`TransactionalProducer`] write, and [`Consumer`] reads. Bytes go over whatever [`Connect`]
+//! opens: the network in production, the simulation's own streams in tests. Retries have a budget
+//! and a deadline, and wait with a jitter that a seed decides. Responses pass the shape guard
+//! before the codec sees them. [`ClientSecurity`] adds TLS and SASL.
 //!
 //! It must not import `config`, or read a clock besides tokio's except to check when a certificate or
 //! an OAuth token expires.

@@ -1,8 +1,8 @@
 //! The consumer as a group member: assignment changes and offset commits, for both protocols.
 //!
 //! A partition passes through these steps: the group assigns it; a background task looks up its
-//! start offset; the application receives `Assigned` and owns it; the application receives `Revoked`;
-//! the next poll commits it and releases it. `Lost` replaces the last two steps.
+//! start offset; the application receives `Assigned` and owns it; the application receives
+//! `Revoked`; the next poll commits it and releases it. `Lost` replaces the last two steps.
 //!
 //! Invariant: the group learns of a release only in a poll after the one that returned `Revoked`.
 
