@@ -68,6 +68,8 @@ final class SpringDriver extends Checks {
     }
 
     public static void main(String[] arguments) throws Exception {
+        // Spring would print the planned failures.
+        System.setProperty("org.apache.commons.logging.Log", "org.apache.commons.logging.impl.NoOpLog");
         run("spring", Map.of(
                 "commits and rolls back with KafkaTemplate", SpringDriver::template,
                 "processes each record once despite a rollback (classic group)", () -> listener("classic"),
