@@ -39,8 +39,11 @@ fn topic_count(response: &ConsumerGroupHeartbeatResponse) -> Option<usize> {
 
 #[tokio::test]
 async fn a_member_follows_new_topics_and_survives_a_failover() {
-    let settings =
-        [("offsets.topic.num.partitions", "1"), ("group.consumer.heartbeat.interval.ms", "6000")];
+    let settings = [
+        ("offsets.topic.num.partitions", "1"),
+        ("offsets.topic.replication.factor", "3"),
+        ("group.consumer.heartbeat.interval.ms", "6000"),
+    ];
     let mut nodes = TestCluster::new(3).three(&settings).await;
     nodes[0].create_topic("orders-eu").await;
     for node in &nodes {
