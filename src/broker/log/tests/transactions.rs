@@ -162,6 +162,7 @@ struct World {
     log: Arc<Log>,
     written: Vec<Written>,
     high_watermark: Offset,
+    truncated_to: Offset,
     compacts: bool,
     /// Snapshots and new replicas lack some first offsets, which can only raise the stable offset.
     is_exact: bool,
@@ -180,6 +181,7 @@ impl World {
             log,
             written,
             high_watermark: Offset::ZERO,
+            truncated_to: Offset::ZERO,
             compacts,
             is_exact: true,
         }
@@ -237,8 +239,11 @@ impl World {
                 self.high_watermark = self.boundary(back);
             }
             Step::Truncate(back) => {
-                self.is_exact &= self.boundary(back) > log.log_start_offset();
-                log.truncate_to(self.boundary(back)).unwrap();
+                let to = self.boundary(back);
+                // The undo log starts at the last truncation; before that, a snapshot is used.
+                self.is_exact &= to > log.log_start_offset() && to >= self.truncated_to;
+                log.truncate_to(to).unwrap();
+                self.truncated_to = to;
             }
             Step::DeleteRecords(back) => {
                 log.delete_records(committed.plus(-back), committed).unwrap();
