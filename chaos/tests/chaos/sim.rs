@@ -110,7 +110,7 @@ mod long {
 
     #[test]
     fn equal_seeds_give_equal_transactional_runs() {
-        equal(&["--workload", "transactions"]);
+        equal(&["--workload", "transactions", "--fault", "kill,power-cut"]);
     }
 
     #[test]
