@@ -3,11 +3,12 @@
 //!
 //! References: KIP-699 (several keys at once).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use kafka_protocol::messages::{
     FindCoordinatorRequest, FindCoordinatorResponse, find_coordinator_response::Coordinator,
 };
+use tokio::time::timeout;
 
 use super::request::RequestContext;
 use super::{
@@ -27,6 +28,9 @@ use crate::{
 const KEY_TYPE_GROUP: i8 = 0;
 const KEY_TYPE_TRANSACTION: i8 = 1;
 
+/// How long a node checks whether transactions have just been enabled.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// FindCoordinator 0–6.
 pub(super) async fn find_coordinator(
     context: &RequestContext,
@@ -43,6 +47,14 @@ pub(super) async fn find_coordinator(
         _ => context.authorize(Operation::ClusterAction, Resource::CLUSTER),
     };
     let access: Vec<_> = keys.iter().map(authorize).collect();
+    if request.key_type == KEY_TYPE_TRANSACTION && context.transactions().is_err() {
+        // The error is fatal for clients, so it must not come from stale metadata.
+        let catch_up = async {
+            context.follows(context.quorum.read_index().await.ok()?).await;
+            Some(())
+        };
+        let _ = timeout(CATCH_UP_TIMEOUT, catch_up).await;
+    }
     let topic = match request.key_type {
         KEY_TYPE_GROUP => Ok(OFFSETS_TOPIC),
         KEY_TYPE_TRANSACTION => context.transactions().map(|_| TRANSACTION_TOPIC),
