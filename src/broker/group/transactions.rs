@@ -72,7 +72,8 @@ impl RecentMarkers {
                 Err(if marker.producer_epoch > commit.producer_epoch {
                     ResponseError::InvalidProducerEpoch
                 } else {
-                    ResponseError::InvalidTxnState
+                    // The marker may be a late duplicate. The retry asks the coordinator again.
+                    ResponseError::CoordinatorLoadInProgress
                 })
             })
     }

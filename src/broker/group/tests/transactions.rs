@@ -208,7 +208,7 @@ fn a_ticket_is_void_after_the_transactions_marker_or_a_reload() {
     let version_1 = |epoch| Marker { transaction_version: 1, ..marker(1, epoch, false) };
     let cases = [
         (vec![marker(1, 6, false)], Some(InvalidProducerEpoch)),
-        (vec![version_1(5)], Some(InvalidTxnState)),
+        (vec![version_1(5)], Some(CoordinatorLoadInProgress)),
         (vec![marker(2, 6, true); 4097], Some(CoordinatorLoadInProgress)),
         // The producer's previous transaction, and another producer's.
         (vec![marker(1, 5, true), marker(2, 6, true)], None),
