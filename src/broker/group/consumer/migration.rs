@@ -63,16 +63,15 @@ impl GroupShard {
             return Err("the group size exceeds the consumer group maximum size");
         }
         let epoch = classic.generation.max(INITIAL_EPOCH);
+        let mut is_stable = classic.state == GroupState::Stable;
         for (id, member) in &classic.members {
-            let (member, assigned) = upgraded_member(classic, member, epoch, image)?;
+            let (member, current) = upgraded_member(classic, member, epoch, image)?;
+            is_stable &= current.revoking.is_empty();
             update.push(Change::Member(id.clone(), Some(member)));
-            update.push(Change::Target(id.clone(), Some(by_topic(&assigned))));
-            let (progress, revoking) = (Progress::Stable, Held::new());
-            let current = Current { epoch, previous_epoch: epoch, progress, assigned, revoking };
+            update.push(Change::Target(id.clone(), Some(by_topic(&current.assigned))));
             update.push(Change::Current(id.clone(), Some(current)));
         }
         // A rebalance leaves an incomplete assignment. A hash that does not match has it recomputed.
-        let is_stable = classic.state == GroupState::Stable;
         let metadata_hash = if is_stable { update.group.metadata_hash(image) } else { 0 };
         update.push(Change::GroupEpoch(Some(GroupEpoch { epoch, metadata_hash })));
         update.push(Change::TargetEpoch(Some(TargetEpoch { epoch, timestamp_ms: 0 })));
@@ -128,7 +127,7 @@ fn upgraded_member(
     member: &member::Member,
     epoch: i32,
     image: &MetadataImage,
-) -> Result<(Member, Held), &'static str> {
+) -> Result<(Member, Current), &'static str> {
     let malformed = |_| "the embedded consumer protocol is malformed";
     let selected = member.protocols.iter().find(|one| Some(&one.name) == group.protocol.as_ref());
     let metadata = selected.or(member.protocols.first()).map(|one| one.metadata.clone());
@@ -140,7 +139,13 @@ fn upgraded_member(
     }
     // An interrupted rebalance clears the assignments, but a cooperative member keeps consuming.
     let is_cleared = member.assignment.is_empty() && group.state != GroupState::Stable;
-    let partitions = if is_cleared { subscription.owned } else { assignment.partitions };
+    let kept = if is_cleared { &subscription.owned } else { &assignment.partitions };
+    let held = |partition: &(_, i32)| (*partition, epoch);
+    let assigned: Held = kept.iter().map(held).collect();
+    // A cooperative member rejoins when it has revoked the partitions that it lost.
+    let revoking: Held = subscription.owned.difference(kept).map(held).collect();
+    let progress = if revoking.is_empty() { Progress::Stable } else { Progress::Unrevoked };
+    let current = Current { epoch, previous_epoch: epoch, progress, assigned, revoking };
     let upgraded = Member {
         instance: member.instance.clone(),
         rack: subscription.rack,
@@ -155,7 +160,7 @@ fn upgraded_member(
             protocols: member.protocols.clone(),
         }),
     };
-    Ok((upgraded, partitions.into_iter().map(|partition| (partition, epoch)).collect()))
+    Ok((upgraded, current))
 }
 
 /// A stable classic group with the classic members of `group` and their current partitions.

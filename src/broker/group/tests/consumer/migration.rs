@@ -126,3 +126,23 @@ fn only_a_group_of_consumers_is_upgraded() {
         assert_eq!(sim.heartbeat(&old, 1), 0);
     }
 }
+
+#[test]
+fn an_upgrade_waits_for_a_cooperative_member_that_is_still_revoking() {
+    let mut sim = Sim::consumers(|_| ());
+    let owning = |indexes: &[i32]| {
+        let assignment = classic_assignment(indexes);
+        let owned = &assignment[2..assignment.len() - 4];
+        let subscription = [&b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff"[..], owned].concat();
+        Join { protocols: vec![("cooperative-sticky", subscription.into())], ..Join::dynamic() }
+    };
+    let token = sim.enter(owning(&[0, 1, 2, 3])).1;
+    sim.advance(3_000);
+    let old = sim.joined(token).member_id.to_string();
+    sim.ask(classic_sync(&old, 1, &[(&old, vec![0, 1])]));
+
+    assert_eq!(sim.step(joining("new", "t")), (2, Some(Owned::new())));
+    assert_eq!(sim.heartbeat(&old, 1), code(RebalanceInProgress));
+    assert_eq!(rejoin(&mut sim, owning(&[0, 1]).member(&old)).2, of('t', 0..2));
+    assert_eq!(sim.step(beat("new", 2)), (2, Some(of('t', 2..4))));
+}
