@@ -225,6 +225,10 @@ fn take_over_instance(
     // A classic static member never announces that it leaves.
     let is_classic = group.members.get(old).is_some_and(|member| member.classic.is_some());
     if !is_classic && group.current(old).epoch != STATIC_LEAVE_EPOCH {
+        // Differs from Kafka, which rejects a member that repeats its own join or was fenced.
+        if old == id {
+            return Ok(None);
+        }
         let message = format!(
             "Static member {id} with instance id {instance} cannot join the group because the \
              instance id is owned by {old} member."
@@ -262,6 +266,10 @@ fn updated_member(
 ) -> Member {
     let mut member = group.members.get(id).map_or_else(Member::default, |old| Member::clone(old));
     member.classic = None;
+    if request.member_epoch == 0 {
+        // Differs from Kafka, where a restarted static member inherits what its join omits.
+        (member.topics, member.regex, member.assignor) = Default::default();
+    }
     member.instance = own_opt(request.instance_id.as_ref()).or(member.instance);
     member.rack = own_opt(request.rack_id.as_ref()).or(member.rack);
     member.assignor = own_opt(request.server_assignor.as_ref()).or(member.assignor);

@@ -14,6 +14,8 @@ use crate::group::{Client, join::MAX_NAME_BYTES, wire};
 pub(super) const LEAVE_EPOCH: i32 = -1;
 /// The most topic names in one subscription.
 pub(super) const MAX_SUBSCRIBED_TOPICS: usize = 100_000;
+/// The most partitions that a member can report to own.
+const MAX_OWNED_PARTITIONS: usize = 1_000_000;
 
 /// Tests whether the sender may describe a topic.
 pub(crate) type TopicFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
@@ -89,6 +91,7 @@ fn defect(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Option<&'sta
         .chain(&request.instance_id)
         .chain(&request.rack_id)
         .chain(topics.into_iter().flatten().map(|topic| &topic.0));
+    let owned = request.topic_partitions.iter().flatten().map(|topic| topic.partitions.len());
     let rules = [
         (needs_member_id && is_blank(&request.member_id), "MemberId can't be empty."),
         (is_blank(&request.group_id), "GroupId can't be empty."),
@@ -117,6 +120,10 @@ fn defect(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Option<&'sta
         (
             topics.is_some_and(|topics| topics.len() > MAX_SUBSCRIBED_TOPICS),
             "A member can subscribe to at most 100000 topics.",
+        ),
+        (
+            owned.sum::<usize>() > MAX_OWNED_PARTITIONS,
+            "A member can own at most 1000000 partitions.",
         ),
     ];
     rules.into_iter().find_map(|(is_broken, message)| is_broken.then_some(message))

@@ -303,3 +303,23 @@ fn one_more_member_of_a_large_group_changes_two_targets() {
     let keys: Vec<_> = sim.log[before..].iter().map(|record| record.key[1]).collect();
     assert_eq!(keys, [5, 3, 7, 7, 6, 8]);
 }
+
+#[test]
+fn a_static_member_can_repeat_its_join_and_does_not_inherit_a_subscription() {
+    let mut sim = Sim::consumers(|_| ());
+    sim.grow('u', 1);
+    let fixed = |request: Beat| request.with_instance_id(Some(s("i")));
+    let join = fixed(joining("a", "")).with_subscribed_topic_regex(Some(s("t")));
+    assert_eq!(sim.step(join.clone()).1, Some(of('t', 0..4)));
+    assert_eq!(sim.step(join).1, Some(of('t', 0..4)));
+    sim.step(fixed(beat("a", -2)));
+    assert_eq!(sim.step(fixed(joining("b", "u"))).1, Some(of('u', [0])));
+}
+
+#[test]
+fn a_heartbeat_with_too_many_owned_partitions_is_invalid() {
+    let topic = TopicPartitions::default().with_partitions(vec![0; 600_000]);
+    let request = beat("a", 1).with_topic_partitions(Some(vec![topic; 2]));
+    let client = Client { id: String::new(), host: String::new() };
+    assert_eq!(ConsumerHeartbeat::new(request, 1, client, None).unwrap_err().code, InvalidRequest);
+}
