@@ -163,7 +163,7 @@ impl Rule<OffsetCommitRequest> for Each {
             false
         });
         Access::<OffsetCommitRequest>::Partial(denied, |response, denied| {
-            response.topics.extend(denied.topics)
+            response.topics.extend(denied.topics);
         })
     }
 }

@@ -125,7 +125,7 @@ impl GroupShard {
         let committed = fetch(&self.committed);
         match require_stable.then(|| fetch(&self.decided)) {
             Some(decided) if decided != committed => {
-                out.reply(token, Response::FetchOffsets(decided))
+                out.reply(token, Response::FetchOffsets(decided));
             }
             _ => out.reply_now(token, Response::FetchOffsets(committed)),
         }

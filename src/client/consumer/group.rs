@@ -145,7 +145,9 @@ impl Group {
             Protocol::Consumer { session: None, .. } => return,
         });
         match &mut self.starting {
-            Some(starting) => drop(select(signalled, std::pin::pin!(starting.finish())).await),
+            Some(starting) => {
+                select(signalled, std::pin::pin!(starting.finish())).await;
+            }
             None => signalled.await,
         }
     }
@@ -413,7 +415,7 @@ impl Group {
         result.map(Some).inspect_err(|_| match &self.protocol {
             Protocol::Classic(membership) => membership.signal().raise(false),
             Protocol::Consumer { session, .. } => {
-                session.iter().for_each(|it| it.release(&claimed))
+                session.iter().for_each(|it| it.release(&claimed));
             }
         })
     }

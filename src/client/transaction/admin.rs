@@ -280,7 +280,7 @@ impl Client {
         for listed in self.list_transactions(&filter).await? {
             match self.describe_transaction(&listed.transactional_id).await {
                 Ok(known) => {
-                    open.retain(|it| it.producer_id != listed.producer_id || !known.covers(it))
+                    open.retain(|it| it.producer_id != listed.producer_id || !known.covers(it));
                 }
                 Err(error) if error.wire() == Some(WireError::TransactionalIdNotFound) => {}
                 Err(error) => return Err(error),
