@@ -33,14 +33,37 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("cluster", &["base", "config", "metadata", "quorum", "controller", "transport"]),
     ("log", &["base", "protocol", "config"]),
     ("coordinator", &["base", "protocol", "metadata"]),
-    ("group", &["base", "protocol", "metadata", "coordinator"]),
+    ("group", &["base", "protocol", "config", "metadata", "coordinator"]),
+    ("transaction", &["base", "protocol", "coordinator"]),
     ("replication", &["base", "protocol", "config", "transport", "metadata", "log", "coordinator"]),
+    (
+        "txn_channel",
+        &[
+            "base",
+            "protocol",
+            "config",
+            "metadata",
+            "quorum",
+            "cluster",
+            "log",
+            "coordinator",
+            "group",
+            "transaction",
+            "replication",
+        ],
+    ),
     ("net", &["base", "protocol", "security", "tls", "config"]),
     ("audit", &["base", "security", "config", "metadata"]),
     ("auth", &["base", "security", "tls", "kerberos", "config", "metadata"]),
+    ("observability", &["base", "security", "http", "config", "net"]),
+    ("telemetry", &["base", "protocol", "config", "metadata", "observability"]),
     (
         "api",
         &[
+            "transaction",
+            "txn_channel",
+            "observability",
+            "telemetry",
             "base",
             "protocol",
             "security",
@@ -60,10 +83,10 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("client", &["base", "protocol", "security", "tls", "kerberos"]),
-    ("observability", &["base", "security", "http", "config", "net"]),
     (
         "tasks",
         &[
+            "txn_channel",
             "base",
             "protocol",
             "security",
@@ -86,6 +109,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "txn_channel",
             "tasks",
             "http",
             "base",
@@ -400,7 +424,7 @@ fn the_architecture_says_which_module_may_import_which() {
     for (module, imports) in IMPORTS {
         let row = rows.iter().find(|row| row[0] == format!("`{module}`"));
         let said = &row.unwrap_or_else(|| panic!("{module} has no row"))[2];
-        let words = said.split(|c: char| !c.is_alphanumeric());
+        let words = said.split(|c: char| !c.is_alphanumeric() && c != '_');
         let named: BTreeSet<&str> = words.filter(|word| modules.contains(word)).collect();
         // What stands above everything.
         if said != "all" {
