@@ -2,12 +2,16 @@
 # Writes a data directory with a released binary, and the contents that later builds must return.
 #
 # Usage: write-fixture.sh BINARY NODES OUTPUT
-# Creates OUTPUT.tar.gz and OUTPUT.jsonl. Needs cc, jq, kcat, ss and GNU tar.
+# Creates OUTPUT.tar.gz and OUTPUT.jsonl. Needs cc, jq, kcat, ss, GNU tar and Python.
 set -euo pipefail
 
 binary=$(realpath "${1:?path of the released binary}")
 nodes=${2:?number of nodes}
 output=$(realpath -m "${3:?output path without an extension}")
+
+# shellcheck source=scripts/lib.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../../scripts/lib.sh"
+need_python_clients
 
 work=$(mktemp -d)
 pid=
@@ -48,9 +52,10 @@ while :; do
 done
 bootstrap=127.0.0.1:$port
 
-# Release e26cc3e has no pins, users or quotas.
+# Release e26cc3e has no pins, users, quotas, transactions or KIP-848 groups.
 has_pins() { "$binary" topic pins --help >/dev/null 2>&1; }
 has_subscriptions() { "$binary" config get --client-metrics name --help >/dev/null 2>&1; }
+has_transactions() { "$binary" txn --help >/dev/null 2>&1; }
 has_users() { "$binary" user --help >/dev/null 2>&1; }
 
 ottla() { "$binary" --bootstrap-server "$bootstrap" "$@"; }
@@ -96,6 +101,31 @@ write_round() {
     records idempotent "$@" | produce idempotent -X batch.num.messages=2
 }
 
+# Commits and aborts a transaction, each with a record and an offset of a KIP-848 group.
+write_transactions() {
+    ottla topic create transactional --config retention.ms=-1
+    "$PYTHON" - "$bootstrap" <<'EOF'
+import sys
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+servers = {"bootstrap.servers": sys.argv[1]}
+settings = {"group.protocol": "consumer", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+consumer = Consumer({**servers, **settings, "group.id": "copier"})
+consumer.subscribe(["gzip"])
+producer = Producer({**servers, "transactional.id": "copier"})
+producer.init_transactions(60)
+for end in (producer.commit_transaction, producer.abort_transaction):
+    record = consumer.poll(60)
+    producer.begin_transaction()
+    producer.produce("transactional", record.value())
+    offsets = [TopicPartition("gzip", 0, record.offset() + 1)]
+    producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 60)
+    producer.flush()
+    end(60)
+consumer.close()
+EOF
+}
+
 is_compacted() {
     for node in $(seq "$nodes"); do
         ottla log dump "data/node-$node/compacted-0" -o json 2>/dev/null |
@@ -131,6 +161,13 @@ expected_contents() {
     expect 'map({group, partitions: [.partitions[] | {topic, partition, committed, end_offset}]})' \
         group describe subscribed assigned
     if has_subscriptions; then expect 'map({key, value})' config get --client-metrics stored; fi
+    if has_transactions; then
+        expect . consume transactional --from-beginning --until-end --read-committed
+        expect . consume transactional --from-beginning --until-end
+        expect . txn list
+        expect 'map({group, kind})' group list
+        expect 'map({partitions: [.partitions[] | {topic, committed}]})' group describe copier
+    fi
     if has_pins; then expect . topic pins; fi
     if has_users; then
         expect . user list
@@ -169,6 +206,7 @@ echo last:record | produce compacted
 eventually is_compacted
 ottla config unset --topic compacted segment.ms
 ottla consume plain --group subscribed --from-beginning --max-records 18 >/dev/null
+if has_transactions; then write_transactions; fi
 
 # The restart flushes RocksDB's write-ahead log to SST files. Later changes stay in the new log.
 stop
