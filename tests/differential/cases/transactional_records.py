@@ -3,8 +3,25 @@
 from typing import Any
 
 from batches import T0, TRANSACTIONAL, Record, batch
-from builders import EARLIEST, LATEST, MAX_TIMESTAMP, delete_records, fetched, fill, list_offsets, produce
-from cases.acls import AUTHORIZER, GUEST, ON_CLUSTER, ON_TOPIC, ON_TRANSACTIONAL_ID, acl, reset
+from builders import (
+    EARLIEST,
+    LATEST,
+    MAX_TIMESTAMP,
+    delete_records,
+    fetched,
+    fill,
+    list_offsets,
+    produce,
+)
+from cases.acls import (
+    AUTHORIZER,
+    GUEST,
+    ON_CLUSTER,
+    ON_TOPIC,
+    ON_TRANSACTIONAL_ID,
+    acl,
+    reset,
+)
 from cases.transactions import await_state, begin, describe, init, strangers
 from codec import Message
 from session import MISSING, Session, Topic, case

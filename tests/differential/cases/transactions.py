@@ -3,7 +3,16 @@
 from typing import Any
 
 from builders import TOPIC, describe_configs
-from cases.acls import AUTHORIZER, GUEST, ON_CLUSTER, ON_GROUP, ON_TOPIC, ON_TRANSACTIONAL_ID, acl, reset
+from cases.acls import (
+    AUTHORIZER,
+    GUEST,
+    ON_CLUSTER,
+    ON_GROUP,
+    ON_TOPIC,
+    ON_TRANSACTIONAL_ID,
+    acl,
+    reset,
+)
 from codec import Message
 from session import TIMEOUT_MS, Session, Topic, case
 
