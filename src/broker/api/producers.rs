@@ -66,12 +66,12 @@ pub(super) async fn init_producer_id(
     }
     let current = Producer::new(request.producer_id.0, request.producer_epoch);
     let producer = match (&request.transactional_id, current.id.0, current.epoch.0) {
-        (_, -1, epoch) if epoch != -1 => Err(ResponseError::InvalidRequest),
-        (_, id, -1) if id != -1 => Err(ResponseError::InvalidRequest),
         (None, ..) => {
             let id = context.producer_ids.next(context).await;
             id.map(|id| Producer::new(id.0, 0)).map_err(|error| error.code)
         }
+        // Differs from Kafka, which also rejects this from a producer without a transactional id.
+        (Some(_), id, epoch) if (id == -1) != (epoch == -1) => Err(ResponseError::InvalidRequest),
         (Some(transactional_id), id, _) => {
             let operation = transaction::Operation::Init {
                 timeout_ms: request.transaction_timeout_ms,

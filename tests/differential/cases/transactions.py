@@ -81,6 +81,7 @@ def transactional_ids(s: Session) -> None:
 @case("InitProducerId", since=3)
 def epoch_bump(s: Session) -> None:
     producer = {**init(s), "transaction_timeout_ms": TIMEOUT_MS}
+    s.check("id without an epoch", **{**producer, "producer_epoch": -1})
     s.check("bump", **producer)
     s.check("retry", **producer)
     s.check("next bump", **{**producer, "producer_epoch": 1})
