@@ -46,7 +46,9 @@ class Suite:
         for api, ours in ottla.versions.items():
             theirs = kafka.versions.get(api, range(0))
             common[api] = range(max(ours.start, theirs.start), min(ours.stop, theirs.stop))
-        self.served |= common
+        for api, shared in common.items():
+            # Kafka serves the telemetry APIs only in the profile that has a plug-in.
+            self.served[api] = self.served.get(api) or shared
         for case in cases:
             versions = [version for version in common.get(case.api, ()) if version >= case.since]
             if not versions:
