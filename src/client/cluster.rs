@@ -385,7 +385,31 @@ impl Client {
 
     async fn connection_to(&self, place: Place) -> Result<Arc<Connection>, ClientError> {
         let slot = Arc::clone(self.0.slots.lock().entry(place.clone()).or_default());
-        // One caller connects, the others wait for it.
+        if let Ok(slot) = slot.try_lock()
+            && let Some(connection) = slot.as_ref().filter(|connection| !connection.is_closed())
+        {
+            return Ok(Arc::clone(connection));
+        }
+        // A consumer keeps futures that it polls only in `poll`. If one of them held the slot, it
+        // would block every other user of the client, so a task does.
+        let (mut reply, connected) = tokio::sync::oneshot::channel();
+        let client = self.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = reply.closed() => {}
+                connection = client.connect_once(&slot, &place) => drop(reply.send(connection)),
+            }
+        });
+        connected.await.unwrap_or(Err(ClientError::Closed))
+    }
+
+    /// Connects, unless the caller that held `slot` before has done so.
+    async fn connect_once(
+        &self,
+        slot: &Slot,
+        place: &Place,
+    ) -> Result<Arc<Connection>, ClientError> {
         let mut slot = slot.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_closed()) {
             return Ok(Arc::clone(connection));

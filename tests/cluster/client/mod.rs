@@ -80,3 +80,15 @@ async fn read(client: &Client, partition: i32, read_committed: bool) -> Vec<Stri
     timeout(LONG, read_all).await.expect("the position did not reach the high watermark");
     values
 }
+
+#[tokio::test]
+async fn a_request_that_is_not_polled_does_not_block_others_on_its_connection() {
+    let node = crate::common::serve().await;
+    let client = node.client();
+    let mut parked = Box::pin(client.refresh(&[], false));
+    assert!(futures::poll!(&mut parked).is_pending());
+    let other = timeout(LONG, client.refresh(&[], false));
+    other.await.expect("the parked request blocked the connection").unwrap();
+    parked.await.unwrap();
+    node.stop().await;
+}
