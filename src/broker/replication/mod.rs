@@ -28,6 +28,7 @@ mod manager;
 mod metrics;
 mod moves;
 mod partition;
+mod reconcile;
 mod rejections;
 mod replacement;
 mod strays;
@@ -37,6 +38,7 @@ mod tail;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod topic_configs;
 mod waiting;
 pub mod wire;
 
