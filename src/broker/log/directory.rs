@@ -274,6 +274,11 @@ impl LogDirectory {
         self.logs.read().get(&*log_name(topic, partition)).cloned()
     }
 
+    /// Whether `log` is or was stored in this directory.
+    pub(crate) fn stores(&self, log: &Log) -> bool {
+        Arc::ptr_eq(&self.disk, &log.disk)
+    }
+
     /// All logs that are open, by name.
     #[must_use]
     pub fn logs(&self) -> Vec<Arc<Log>> {

@@ -18,6 +18,7 @@ use super::{
     alter::IsrQuestions,
     deadlines::Deadlines,
     flushes::Flushes,
+    io::DirectoryIo,
     moves::Moves,
     partition::Shared,
     streams::{self, Upstreams},
@@ -89,11 +90,14 @@ impl Partitions {
     pub fn new(config: PartitionsConfig) -> Self {
         let lag_ms = config.broker().replica_lag_time_max_ms;
         let throttles = Throttles::new(&config.metrics);
+        let directories = config.directories.iter().cloned().enumerate();
+        let io = directories.map(|(index, one)| DirectoryIo::new(index, one, &config.blocking));
         let shared = Shared {
             node: config.node.node_id,
             origin: Instant::now(),
             clock: Arc::clone(&config.clock),
             blocking: config.blocking.clone(),
+            io: io.collect(),
             metrics: config.metrics.clone(),
             replica_lag_time_max_ms: u64::try_from(lag_ms).unwrap_or(0),
             tails: TailMemory::default(),

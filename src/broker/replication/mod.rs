@@ -22,6 +22,7 @@ mod directories;
 mod flushes;
 pub mod follower;
 mod internal_log;
+pub(crate) mod io;
 pub mod isr_request;
 pub mod leader;
 mod manager;

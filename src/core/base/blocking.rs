@@ -1,12 +1,12 @@
-//! Where blocking I/O runs: flushes, recovery, compaction, the quorum store.
+//! Thread pools for blocking I/O: appends, flushes, recovery, compaction, the quorum store.
 //!
-//! The production pool is a fixed number of threads behind a bounded queue. The simulated ones run
+//! A production pool is a bounded number of threads behind a bounded queue. The simulated pools run
 //! each job on the simulation's single thread: inline, or with a delay before and after it, so that
-//! a crash can come between what was written and what was synced.
+//! a crash can come between a write and its sync.
 
 use std::{
     collections::VecDeque,
-    fmt,
+    fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     thread,
@@ -36,6 +36,9 @@ pub fn run_blocking_inline<T>(long: impl FnOnce() -> T) -> T {
 /// How nice a thread is that gives way.
 const ASIDE: i32 = 5;
 
+/// The jobs that may wait in a pool created by [`Blocking::sibling`].
+const SIBLING_QUEUE: usize = 1_024;
+
 type Job = Box<dyn FnOnce() + Send>;
 
 /// The pool has stopped, or the job's result can no longer be had.
@@ -57,25 +60,68 @@ enum Kind {
 /// Ends the threads when it is dropped, once they have done what waits.
 struct Pool(Arc<Queue>);
 
-/// A job wakes one thread and no more, since every flush is one.
+/// A job wakes at most one thread.
 struct Queue {
+    name: String,
+    threads_max: usize,
     jobs: Mutex<Jobs>,
-    came: Condvar,
-    room: Arc<Semaphore>,
+    arrived: Condvar,
+    capacity: Arc<Semaphore>,
 }
 
 #[derive(Default)]
 struct Jobs {
-    waiting: VecDeque<(Job, OwnedSemaphorePermit)>,
-    is_over: bool,
+    waiting: VecDeque<(Job, Option<OwnedSemaphorePermit>)>,
+    threads: usize,
+    is_stopped: bool,
 }
 
 impl Queue {
-    async fn push(&self, job: Job) {
-        let place = Arc::clone(&self.room).acquire_owned().await;
-        let place = place.expect("the semaphore is never closed");
-        self.jobs.lock().waiting.push_back((job, place));
-        self.came.notify_one();
+    /// A pool with `started` threads, which grows to `threads_max` on demand.
+    fn start(name: &str, started: usize, threads_max: usize, capacity: usize) -> io::Result<Pool> {
+        let pool = Pool(Arc::new(Self {
+            name: name.to_owned(),
+            threads_max,
+            jobs: Mutex::default(),
+            arrived: Condvar::new(),
+            capacity: Arc::new(Semaphore::new(capacity)),
+        }));
+        (0..started).try_for_each(|_| pool.0.add_thread())?;
+        Ok(pool)
+    }
+
+    fn add_thread(self: &Arc<Self>) -> io::Result<()> {
+        let number = {
+            let mut jobs = self.jobs.lock();
+            if jobs.threads == self.threads_max {
+                return Ok(());
+            }
+            jobs.threads += 1;
+            jobs.threads - 1
+        };
+        let queue = Arc::clone(self);
+        let started =
+            thread::Builder::new().name(format!("{}-{number}", self.name)).spawn(move || {
+                while let Some(job) = queue.pop() {
+                    // The caller sees a panic as a closed channel.
+                    let _ = catch_unwind(AssertUnwindSafe(job));
+                }
+            });
+        started.map(drop).inspect_err(|_| self.jobs.lock().threads -= 1)
+    }
+
+    async fn push(self: &Arc<Self>, job: Job) {
+        let permit = Arc::clone(&self.capacity).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
+        self.jobs.lock().waiting.push_back((job, Some(permit)));
+        self.wake();
+    }
+
+    fn wake(self: &Arc<Self>) {
+        if !self.arrived.notify_one() {
+            // If no more threads can be started, the existing ones run the job later.
+            let _ = self.add_thread();
+        }
     }
 
     fn pop(&self) -> Option<Job> {
@@ -84,18 +130,18 @@ impl Queue {
             if let Some((job, _)) = jobs.waiting.pop_front() {
                 return Some(job);
             }
-            if jobs.is_over {
+            if jobs.is_stopped {
                 return None;
             }
-            self.came.wait(&mut jobs);
+            self.arrived.wait(&mut jobs);
         }
     }
 }
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        self.0.jobs.lock().is_over = true;
-        self.0.came.notify_all();
+        self.0.jobs.lock().is_stopped = true;
+        self.0.arrived.notify_all();
     }
 }
 
@@ -128,23 +174,60 @@ impl Blocking {
     ///
     /// # Errors
     /// Where the system starts no more threads.
-    pub fn threads(name: &str, threads: usize, queue: usize) -> std::io::Result<Self> {
-        let queue = Arc::new(Queue {
-            jobs: Mutex::default(),
-            came: Condvar::new(),
-            room: Arc::new(Semaphore::new(queue)),
-        });
-        let pool = Pool(Arc::clone(&queue));
-        for n in 0..threads {
-            let queue = Arc::clone(&queue);
-            thread::Builder::new().name(format!("{name}-{n}")).spawn(move || {
-                while let Some(job) = queue.pop() {
-                    // Whoever asked hears of a panic by the end of its channel.
-                    let _ = catch_unwind(AssertUnwindSafe(job));
-                }
-            })?;
+    pub fn threads(name: &str, threads: usize, queue: usize) -> io::Result<Self> {
+        Ok(Self(Kind::Threads(Arc::new(Queue::start(name, threads, threads, queue)?))))
+    }
+
+    /// A separate pool of the same kind, which starts up to `threads` threads on demand. In a
+    /// simulation, or if no thread can be started, it is this pool.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sibling(&self, name: &str, threads: usize) -> Self {
+        let Kind::Threads(_) = self.0 else { return self.clone() };
+        let pool = Queue::start(name, 1, threads.max(1), SIBLING_QUEUE);
+        pool.map_or_else(|_| self.clone(), |pool| Self(Kind::Threads(Arc::new(pool))))
+    }
+
+    /// The number of cores that jobs can run on. It is 1 in a simulation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn parallelism(&self) -> usize {
+        let Kind::Threads(_) = self.0 else { return 1 };
+        thread::available_parallelism().map_or(1, usize::from)
+    }
+
+    /// Queues `job` without waiting for capacity, so the caller must bound the number of its jobs.
+    /// The job never runs within this call, and it may use the caller's async runtime.
+    #[doc(hidden)]
+    pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
+        self.spawn_next(job);
+        if let Kind::Threads(pool) = &self.0 {
+            pool.0.wake();
         }
-        Ok(Self(Kind::Threads(Arc::new(pool))))
+    }
+
+    /// Like [`Self::spawn`], but wakes no thread. Only for the last statement of a job of this pool,
+    /// whose thread then takes the new job.
+    #[doc(hidden)]
+    pub fn spawn_next(&self, job: impl FnOnce() + Send + 'static) {
+        match &self.0 {
+            Kind::Inline => drop(tokio::spawn(async move { job() })),
+            Kind::Simulated(disk) => {
+                let delay = disk.delay() + *disk.further.0.lock();
+                tokio::spawn(async move {
+                    time::sleep(delay).await;
+                    job();
+                });
+            }
+            Kind::Threads(pool) => {
+                let runtime = Handle::current();
+                let job = move || {
+                    let _entered = runtime.enter();
+                    job();
+                };
+                pool.0.jobs.lock().waiting.push_back((Box::new(job), None));
+            }
+        }
     }
 
     /// Runs each job at once on the thread that asks for it.
@@ -246,6 +329,27 @@ impl fmt::Debug for Blocking {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_sibling_grows_on_demand_and_is_independent_of_its_parent() {
+        let parent = Blocking::threads("parent", 1, 1).unwrap();
+        let sibling = parent.sibling("sibling", 3);
+        let barrier = Arc::new(std::sync::Barrier::new(4));
+        let pools = [&parent, &sibling, &sibling, &sibling];
+        let mut results = Vec::new();
+        for pool in pools {
+            let (barrier, (started, has_started)) = (Arc::clone(&barrier), oneshot::channel());
+            let (done, result) = oneshot::channel();
+            pool.spawn(move || {
+                started.send(()).unwrap();
+                barrier.wait();
+                done.send(Handle::try_current().is_ok()).unwrap();
+            });
+            has_started.await.unwrap();
+            results.push(result);
+        }
+        assert_eq!(futures::future::join_all(results).await, [const { Ok(true) }; 4]);
+    }
 
     #[tokio::test]
     async fn a_pool_answers_every_job() {

@@ -52,6 +52,7 @@ use super::{
     alter::IsrQuestions,
     deadlines::Deadlines,
     flushes::Flushes,
+    io::DirectoryIo,
     leader::{FollowerStatus, Leader, Registration},
     rejections::Rejections,
     streams::{Downstream, Upstreams},
@@ -171,6 +172,8 @@ pub(super) struct Shared {
     pub(super) origin: Instant,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) blocking: Blocking,
+    /// One entry for each log directory.
+    pub(super) io: Vec<Arc<DirectoryIo>>,
     pub(super) metrics: Metrics,
     pub(super) replica_lag_time_max_ms: u64,
     pub(super) tails: TailMemory,
@@ -250,6 +253,13 @@ impl Partition {
     #[must_use]
     pub fn log(&self) -> Arc<Log> {
         self.log.load_full()
+    }
+
+    /// The thread pools of the directory that currently stores the log.
+    pub(crate) fn io(&self) -> &Arc<DirectoryIo> {
+        let log = self.log.load();
+        let io = self.shared.io.iter().find(|io| io.directory.stores(&log));
+        io.expect("the log is in a directory of this node")
     }
 
     /// Whether its log directory has failed.
