@@ -252,6 +252,7 @@ impl NodeConfig {
         "ottla.cluster.tls.key",
         "ottla.http.listener",
         "ottla.log.format",
+        "ottla.log.journal.bytes",
         "ottla.log.level",
         "ottla.quorum.election.timeout.ms",
         "ottla.quorum.voters.target",
@@ -269,6 +270,14 @@ impl NodeConfig {
     #[must_use]
     pub fn election_timeout(&self) -> Duration {
         Reader { file: &self.settings, lines: &BTreeMap::new() }.millis(ELECTION_TIMEOUT)
+    }
+
+    /// `ottla.log.journal.bytes`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn journal_bytes(&self) -> u64 {
+        let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
+        u64::try_from(reader.number("ottla.log.journal.bytes")).unwrap_or(0)
     }
 
     /// Reads and checks a file.

@@ -81,6 +81,9 @@ definitions! {
          for never";
     "ottla.log.format": String = Some("text"), OneOf(&["text", "json"]), Medium, ReadOnly,
         "Output format of the node's application log";
+    "ottla.log.journal.bytes": Long = Some("268435456"), at_least(0), Low, ReadOnly,
+        "Size of each log directory's journal, which makes the appends of many partitions durable \
+         with one flush; 0 flushes each partition's segment instead";
     "ottla.log.level": String = Some("info"), Any, Medium, ReadOnly,
         "Level of the node's application log, or directives such as info,ottla::quorum=debug";
     "ottla.quorum.election.timeout.ms": Int = Some("500"), Between(300, 4_000), Medium, ReadOnly,
