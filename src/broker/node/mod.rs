@@ -10,22 +10,17 @@
 mod dev;
 mod directories;
 mod endpoint;
+mod error;
 mod foreign;
 mod membership;
 mod operator;
+mod parts;
 mod process;
 mod readiness;
 mod recover;
 mod superuser;
 
-use std::{
-    io, mem,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{io, mem, sync::Arc, time::Duration};
 
 use rand::{
     Rng, RngExt, SeedableRng,
@@ -38,44 +33,41 @@ use crate::{
     api::{Api, Context, ContextParts},
     audit::Audit,
     auth::Authenticator,
-    base::{
-        Blocking, BlockingStopped, Clock, ClusterId, DirectoryId, NodeId, host_port, random_uuid,
-    },
+    base::{Blocking, Clock, DirectoryId, host_port, random_uuid},
     cluster::{
         Cluster,
         view::{DynamicConfig, Published, RecentlyFenced},
     },
-    config::{BrokerConfig, ConsumerGroupConfig, NodeConfig, check_startup},
-    controller::{self, Controller, driver},
-    coordinator::{self, Runtime},
-    group::{self, GroupShard, Groups},
-    log::{Dir, LogDirectory, LogError, OpenError},
+    config::{NodeConfig, check_startup},
+    controller::{self, driver},
+    log::{Dir, LogDirectory, LogError},
     metadata::{ConfigResource, MetadataImage, Release},
     net::{Listener, ListenerControl, Server},
     observability::{Readiness, Registry},
-    quorum::{self, FatalHook, Quorum, Store},
-    replication::{self, Partitions, PartitionsConfig},
+    quorum::{FatalHook, Quorum, Store},
+    replication::{self, PartitionsConfig},
     tasks::{
         assignments,
         audit::{AuditWriter, follow_listeners},
         audit_topic::AuditTopic,
-        cleaner, collector, failure, lag,
+        collector, failure, lag,
         lifecycle::{self, REGISTRATION},
         limits,
         listeners::Listeners,
-        maintenance, metadata_publisher, moves, replacement, replicate, sizes,
+        metadata_publisher, replicate, sizes,
         tls::{Source, TlsListeners},
         token_expiry,
     },
-    transport,
     txn_channel::{Leaders, TxnChannel},
 };
 
+use parts::{activation, groups, open_partitions, spawn_log_tasks};
 use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING};
 
 pub use dev::{DevNode, dev};
 #[doc(hidden)]
 pub use dev::{dev_with_log_level, dev_with_settings};
+pub use error::StartError;
 pub use failure::NodeFailure;
 #[doc(hidden)]
 pub use foreign::check_directory;
@@ -123,95 +115,6 @@ pub struct Seams {
 
 /// The conditions of [`Seams::readiness`].
 pub const READINESS: &[&str] = &[QUORUM, DIRECTORIES, RECOVERY, REGISTRATION, SERVING];
-
-/// Why a node does not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// A log directory cannot be used.
-    #[error(transparent)]
-    Directory(#[from] OpenError),
-    /// No log directory works, or not the one with the metadata.
-    #[error("{0}: {remedy}", remedy = .0.remedy())]
-    Log(#[from] LogError),
-    /// A log directory belongs to another node.
-    #[error(
-        "log directory {location} belongs to node {found}, but this is node {node}: set node.id to \
-         {found}, or log.dirs to another directory"
-    )]
-    ForeignNode {
-        /// The directory.
-        location: String,
-        /// Whose it is.
-        found: NodeId,
-        /// Who asks.
-        node: NodeId,
-    },
-    /// A log directory belongs to another cluster.
-    #[error("log directory {location} belongs to cluster {found}, but this is cluster {cluster}")]
-    ForeignCluster {
-        /// The directory.
-        location: String,
-        /// Whose it is.
-        found: ClusterId,
-        /// Who asks.
-        cluster: ClusterId,
-    },
-    /// The quorum does not start.
-    #[error("cannot start the metadata quorum")]
-    Quorum(#[from] quorum::StartError),
-    /// The way to other nodes cannot be opened.
-    #[error("cannot start the inter-node transport")]
-    Transport(#[from] transport::StartError),
-    /// Certificate and data are of two clusters.
-    #[error(
-        "log directory {location} belongs to cluster {found}, but the certificate in \
-         ottla.cluster.tls.cert belongs to cluster {certified}: use a certificate of the \
-         directory's cluster, or another directory"
-    )]
-    ForeignCertificate {
-        /// The directory.
-        location: String,
-        /// Whose it is.
-        found: ClusterId,
-        /// The cluster of the certificate.
-        certified: ClusterId,
-    },
-    /// The directory was used, but the metadata in it is gone.
-    #[error(
-        "log directory {location} belongs to cluster {cluster}, but its metadata store is missing: \
-         mount its disk, point metadata.log.dir at it, or restore it. If the cluster has other \
-         nodes, list them in ottla.seeds, and this node rejoins with its partition logs"
-    )]
-    LostStore {
-        /// The directory.
-        location: String,
-        /// The cluster.
-        cluster: ClusterId,
-    },
-    /// The partitions could not be opened.
-    #[error(transparent)]
-    Partitions(#[from] replication::OpenError),
-    /// The controller refused this node.
-    #[error(transparent)]
-    Registration(#[from] lifecycle::RegistrationError),
-    /// A listener's port is in use, or the configuration is not safe to serve clients with.
-    #[error("cannot open listener {name}")]
-    Listener {
-        /// Its name.
-        name: String,
-        /// The system's answer.
-        source: io::Error,
-    },
-    /// The log directories failed meanwhile.
-    #[error(transparent)]
-    Failed(#[from] NodeFailure),
-    /// A pool has stopped.
-    #[error(transparent)]
-    Pool(#[from] BlockingStopped),
-    /// A TLS or SASL setting is invalid.
-    #[error(transparent)]
-    Security(Box<dyn std::error::Error + Send + Sync>),
-}
 
 /// How long a stopping node waits for requests under way.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -579,47 +482,10 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// Spawns the tasks that maintain the local logs: retention and checkpoints, compaction, moves
-/// between log directories, and the replacement of replicas from a failed one.
-fn spawn_log_tasks(
-    partitions: &Arc<Partitions>,
-    config: &DynamicConfig,
-    published: &Published,
-    seams: &Seams,
-    stop: &watch::Receiver<bool>,
-    tasks: &mut JoinSet<()>,
-) {
-    let (partitions, clock) = (|| Arc::clone(partitions), || Arc::clone(&seams.clock));
-    tasks.spawn(maintenance::run(partitions(), config.clone(), clock(), stop.clone()));
-    let metrics = metrics::with_local_recorder(&seams.registry, cleaner::Metrics::new);
-    let image = published.clone();
-    tasks.spawn(cleaner::run(partitions(), config.clone(), image, clock(), metrics, stop.clone()));
-    tasks.spawn(moves::run(partitions(), config.clone(), stop.clone()));
-    tasks.spawn(replacement::run(partitions(), config.clone(), published.clone(), stop.clone()));
-}
-
 fn rng_uuid(rng: &mut impl Rng) -> uuid::Uuid {
     let mut bytes = [0; 16];
     rng.fill_bytes(&mut bytes);
     random_uuid(bytes)
-}
-
-/// Opens the logs that are there, and takes up what the image gives to this node.
-async fn open_partitions(
-    config: PartitionsConfig,
-    readiness: &Readiness,
-    image: &MetadataImage,
-) -> Result<Arc<Partitions>, replication::OpenError> {
-    let partitions = Arc::new(Partitions::new(config));
-    let progress = |opened, of| {
-        readiness.set(RECOVERY, Err(format!("{opened} of {of} logs are open")));
-        if opened == of || opened % 1_024 == 0 {
-            info!(opened, of, "opening logs");
-        }
-    };
-    partitions.open(image, progress).await?;
-    readiness.set(RECOVERY, Ok(()));
-    Ok(partitions)
 }
 
 /// The minimum is the cluster's, so that all agree about it: a node's file does no more than propose
@@ -650,48 +516,6 @@ fn check_config(config: &NodeConfig) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::new(io::ErrorKind::InvalidInput, reasons.join("\n")))
-}
-
-/// Makes the controller's core whenever this node becomes the active controller.
-fn activation(
-    config: controller::Config,
-    registry: &Registry,
-) -> impl FnMut(&MetadataImage, u64) -> Controller + Send + use<> {
-    let holds = metrics::with_local_recorder(registry, Controller::holds_counter);
-    move |image, now_ms| {
-        Controller::activate(config.clone(), image, now_ms).counting_holds(holds.clone())
-    }
-}
-
-fn groups(config: &NodeConfig, seams: &Seams, rng: &mut StdRng) -> Groups {
-    let broker = BrokerConfig::resolve(config.layers(&(), &()));
-    let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
-    let consumers = ConsumerGroupConfig::resolve(config.layers(&(), &()));
-    let consumers = Arc::new(group::ConsumerSettings::new(config.node_id, consumers));
-    let config = Arc::new(group::Config {
-        initial_rebalance_delay_ms: broker.group_initial_rebalance_delay_ms,
-        min_session_timeout_ms: broker.group_min_session_timeout_ms,
-        max_session_timeout_ms: broker.group_max_session_timeout_ms,
-        max_size: broker.group_max_size,
-        offset_metadata_max_bytes: usize::try_from(broker.offset_metadata_max_bytes).unwrap_or(0),
-        offsets_retention: millis(i64::from(broker.offsets_retention_minutes) * 60_000),
-        offsets_retention_check_interval: millis(broker.offsets_retention_check_interval_ms),
-        commit_timeout: millis(i64::from(broker.offsets_commit_timeout_ms)),
-        ..group::Config::default()
-    });
-    let settings = coordinator::Settings {
-        load_bytes: usize::try_from(broker.offsets_load_buffer_size_bytes).unwrap_or(5 << 20),
-        ..coordinator::Settings::default()
-    };
-    let (next_seed, shard_config) = (AtomicU64::new(rng.random()), Arc::clone(&config));
-    let runtime = Runtime::new(settings, Arc::clone(&seams.clock), move |_| {
-        // Another one each time: a shard that comes back to this node must not give out the ids of
-        // members that it gave out before.
-        let seed = next_seed.fetch_add(1, Ordering::Relaxed);
-        GroupShard::new(Arc::clone(&shard_config), StdRng::seed_from_u64(seed))
-            .with_consumer_settings(Arc::clone(&consumers))
-    });
-    Groups::new(runtime, config)
 }
 
 /// An id for a directory that was never used.

@@ -1,0 +1,101 @@
+//! Errors of a node's startup.
+
+use std::io;
+
+use super::NodeFailure;
+use crate::{
+    base::{BlockingStopped, ClusterId, NodeId},
+    log::{LogError, OpenError},
+    quorum, replication,
+    tasks::lifecycle,
+    transport,
+};
+
+/// Why a node does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// A log directory cannot be used.
+    #[error(transparent)]
+    Directory(#[from] OpenError),
+    /// No log directory works, or not the one with the metadata.
+    #[error("{0}: {remedy}", remedy = .0.remedy())]
+    Log(#[from] LogError),
+    /// A log directory belongs to another node.
+    #[error(
+        "log directory {location} belongs to node {found}, but this is node {node}: set node.id to \
+         {found}, or log.dirs to another directory"
+    )]
+    ForeignNode {
+        /// The directory.
+        location: String,
+        /// Whose it is.
+        found: NodeId,
+        /// Who asks.
+        node: NodeId,
+    },
+    /// A log directory belongs to another cluster.
+    #[error("log directory {location} belongs to cluster {found}, but this is cluster {cluster}")]
+    ForeignCluster {
+        /// The directory.
+        location: String,
+        /// Whose it is.
+        found: ClusterId,
+        /// Who asks.
+        cluster: ClusterId,
+    },
+    /// The quorum does not start.
+    #[error("cannot start the metadata quorum")]
+    Quorum(#[from] quorum::StartError),
+    /// The way to other nodes cannot be opened.
+    #[error("cannot start the inter-node transport")]
+    Transport(#[from] transport::StartError),
+    /// Certificate and data are of two clusters.
+    #[error(
+        "log directory {location} belongs to cluster {found}, but the certificate in \
+         ottla.cluster.tls.cert belongs to cluster {certified}: use a certificate of the \
+         directory's cluster, or another directory"
+    )]
+    ForeignCertificate {
+        /// The directory.
+        location: String,
+        /// Whose it is.
+        found: ClusterId,
+        /// The cluster of the certificate.
+        certified: ClusterId,
+    },
+    /// The directory was used, but the metadata in it is gone.
+    #[error(
+        "log directory {location} belongs to cluster {cluster}, but its metadata store is missing: \
+         mount its disk, point metadata.log.dir at it, or restore it. If the cluster has other \
+         nodes, list them in ottla.seeds, and this node rejoins with its partition logs"
+    )]
+    LostStore {
+        /// The directory.
+        location: String,
+        /// The cluster.
+        cluster: ClusterId,
+    },
+    /// The partitions could not be opened.
+    #[error(transparent)]
+    Partitions(#[from] replication::OpenError),
+    /// The controller refused this node.
+    #[error(transparent)]
+    Registration(#[from] lifecycle::RegistrationError),
+    /// A listener's port is in use, or the configuration is not safe to serve clients with.
+    #[error("cannot open listener {name}")]
+    Listener {
+        /// Its name.
+        name: String,
+        /// The system's answer.
+        source: io::Error,
+    },
+    /// The log directories failed meanwhile.
+    #[error(transparent)]
+    Failed(#[from] NodeFailure),
+    /// A pool has stopped.
+    #[error(transparent)]
+    Pool(#[from] BlockingStopped),
+    /// A TLS or SASL setting is invalid.
+    #[error(transparent)]
+    Security(Box<dyn std::error::Error + Send + Sync>),
+}
