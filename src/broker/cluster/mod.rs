@@ -84,7 +84,7 @@ pub use self::{
     voters::{VotersChange, VotersError},
 };
 use crate::{
-    base::{ClusterId, NodeId},
+    base::{ClusterId, NodeId, Runtimes},
     config::Address,
     controller::{Controller, driver},
     quorum::{Handle, Member, Peers},
@@ -114,6 +114,7 @@ pub struct Cluster(Arc<Shared>);
 
 struct Shared {
     config: ClusterConfig,
+    runtimes: Runtimes,
     began: Instant,
     formation: Formation,
     rng: Mutex<SmallRng>,
@@ -156,9 +157,15 @@ impl Cluster {
     /// A node on its own, until it is [`Cluster::connect`]ed.
     #[must_use]
     pub fn new(config: ClusterConfig) -> Self {
+        Self::new_on(config, Runtimes::default())
+    }
+
+    /// Like [`Cluster::new`], for a node that may have a separate control runtime.
+    pub(crate) fn new_on(config: ClusterConfig, runtimes: Runtimes) -> Self {
         let rng = SmallRng::seed_from_u64(config.seed);
         Self(Arc::new(Shared {
             config,
+            runtimes,
             began: Instant::now(),
             formation: Formation::default(),
             rng: Mutex::new(rng),

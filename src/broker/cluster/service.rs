@@ -12,7 +12,7 @@ use super::{
     wire::{Answer, Ask, Done, Found},
 };
 use crate::{
-    base::NodeId,
+    base::{NodeId, Workload},
     quorum::raftpb::{Message, MessageType},
     transport::{NotServed, PeerInfo, Service, Stream, StreamClass},
 };
@@ -102,13 +102,20 @@ impl Cluster {
             },
             Ask::Found(found) => self.become_voter(&found, deadline).await,
             Ask::Join(join) => self.take_in(from, &join, deadline).await,
-            Ask::Figures(_) => match self.figures_here() {
-                Some(figures) => Answer::Figures(figures),
-                None => Answer::refused("it is starting"),
-            },
+            // Requests arrive on the control runtime, which must not take a partition's lock.
+            Ask::Figures(_) => {
+                let cluster = self.clone();
+                let figures = async move { cluster.figures_here() };
+                let figures = self.0.runtimes.run(Workload::Data, figures).await;
+                figures.map_or_else(|| Answer::refused("it is starting"), Answer::Figures)
+            }
             // The sender then returns NOT_LEADER_OR_FOLLOWER to its producer, which retries here.
             Ask::Produce(_) => Answer::refused("forwarded Produce requests are not supported"),
-            Ask::Audit(events) => self.append_audit_here(events).await,
+            Ask::Audit(events) => {
+                let cluster = self.clone();
+                let append = async move { cluster.append_audit_here(events).await };
+                self.0.runtimes.run(Workload::Data, append).await
+            }
             Ask::Controller(_) | Ask::Voters(_) | Ask::Describe(_) => {
                 self.serve_as_leader(ask, deadline).await
             }

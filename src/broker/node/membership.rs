@@ -14,7 +14,7 @@ use super::{
     readiness::QUORUM,
 };
 use crate::{
-    base::ClusterId,
+    base::{ClusterId, Runtimes, Workload},
     cert::{self, Credentials},
     cluster::{Cluster, ClusterConfig, loopback_warnings},
     config::{Address, NodeConfig},
@@ -55,20 +55,22 @@ pub(super) async fn begin(
     config: &NodeConfig,
     directories: &Directories,
     seams: &mut Seams,
+    runtimes: &Runtimes,
     rng: &mut StdRng,
 ) -> Result<(Cluster, Quorum), StartError> {
     let member = Member { node_id: config.node_id, directory_id: directories.home().id };
     let cluster_seams = seams.cluster.take();
     let certified = cluster_seams.as_ref().map(|seams| seams.credentials.cluster_id());
     let cluster_id = claimed(directories.all(), certified)?.or(certified);
-    let cluster = Cluster::new(ClusterConfig {
+    let cluster_config = ClusterConfig {
         member,
         cluster_id,
         seeds: config.seeds.clone(),
         voters_target: config.voters_target,
         suspicion_timeout: config.cluster_suspicion_timeout,
         seed: rng.random(),
-    });
+    };
+    let cluster = Cluster::new_on(cluster_config, runtimes.clone());
     let used = used_directory(directories.all(), certified.is_some());
     if let Some((location, _)) = &used {
         cluster.set_used_directory(location.clone());
@@ -77,7 +79,7 @@ pub(super) async fn begin(
         warn!("{warning}");
     }
     if let Some(cluster_seams) = cluster_seams {
-        connect(&cluster, config, member, cluster_seams, seams, rng.random())?;
+        connect(&cluster, config, member, cluster_seams, seams, runtimes, rng.random())?;
     }
     seams.operator.serve(cluster.clone());
 
@@ -91,7 +93,9 @@ pub(super) async fn begin(
     };
     let start = |origin| {
         let (quorum_config, environment) = (quorum_config.clone(), environment.clone());
-        Quorum::start_with(quorum_config, config.election_timeout(), origin, environment)
+        let timeout = config.election_timeout();
+        runtimes
+            .run(Workload::Control, Quorum::start_with(quorum_config, timeout, origin, environment))
     };
     let started = start(None).await;
     let was_member = started.is_ok();
@@ -192,6 +196,7 @@ fn connect(
     member: Member,
     cluster_seams: ClusterSeams,
     seams: &Seams,
+    runtimes: &Runtimes,
     seed: u64,
 ) -> Result<(), StartError> {
     let ClusterSeams { credentials, socket, resolver, watch } = cluster_seams;
@@ -208,7 +213,8 @@ fn connect(
         transport::Seams { socket, clock: Arc::clone(&seams.clock), resolver, seed };
     let service = Arc::new(cluster.plane());
     let transport = metrics::with_local_recorder(&seams.registry, || {
-        Transport::start(transport_config, &credentials, transport_seams, service)
+        let runtimes = runtimes.clone();
+        Transport::start_on(transport_config, &credentials, transport_seams, service, runtimes)
     })?;
     let shown = transport.clone();
     seams
@@ -258,12 +264,13 @@ pub(super) fn opener(cluster: &Cluster) -> Opener {
     })
 }
 
-/// Starts what keeps this node's place.
+/// Spawns the tasks that maintain the node's quorum membership and detect silent brokers.
 pub(super) fn keep(
     cluster: &Cluster,
     quorum: &Handle,
     readiness: &Readiness,
     stop: &watch::Receiver<bool>,
+    runtimes: &Runtimes,
     tasks: &mut JoinSet<()>,
 ) {
     let (refused, refusal) = watch::channel(None);
@@ -273,10 +280,11 @@ pub(super) fn keep(
         refusal,
         readiness.clone(),
     ));
-    tasks.spawn(cluster.clone().keep_book());
-    tasks.spawn(cluster.clone().stay_known(move |why| drop(refused.send_replace(why))));
-    tasks.spawn(cluster.clone().keep_voters(stop.clone()));
-    tasks.spawn(cluster.clone().suspect_silent());
+    runtimes.spawn(Workload::Control, tasks, cluster.clone().keep_book());
+    let stay_known = cluster.clone().stay_known(move |why| drop(refused.send_replace(why)));
+    runtimes.spawn(Workload::Control, tasks, stay_known);
+    runtimes.spawn(Workload::Control, tasks, cluster.clone().keep_voters(stop.clone()));
+    runtimes.spawn(Workload::Control, tasks, cluster.clone().suspect_silent());
 }
 
 /// Waits until this node knows all that the cluster had agreed on when it came.

@@ -33,7 +33,7 @@ use crate::{
     api::{Api, Context, ContextParts},
     audit::Audit,
     auth::Authenticator,
-    base::{Blocking, Clock, DirectoryId, host_port, random_uuid},
+    base::{Blocking, Clock, DirectoryId, Runtimes, Workload, host_port, random_uuid},
     cluster::{
         Cluster,
         view::{DynamicConfig, Published, RecentlyFenced},
@@ -153,8 +153,24 @@ impl Node {
         seams: Seams,
         listeners: Vec<(String, L)>,
     ) -> Result<Self, StartError> {
+        Self::start_on(config, seams, listeners, &Runtimes::default()).await
+    }
+
+    /// Like [`Node::start`], with Raft, the controller and heartbeats on the control runtime. Must be
+    /// called on the data runtime.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    #[doc(hidden)]
+    pub async fn start_on<L: Listener>(
+        config: Arc<NodeConfig>,
+        seams: Seams,
+        listeners: Vec<(String, L)>,
+        runtimes: &Runtimes,
+    ) -> Result<Self, StartError> {
         let (mut tasks, mut deciding) = (JoinSet::new(), JoinSet::new());
-        let started = Self::begin(config, seams, listeners, &mut tasks, &mut deciding).await;
+        let started =
+            Self::begin(config, seams, listeners, runtimes, &mut tasks, &mut deciding).await;
         if started.is_err() {
             // They hold the log directories, which another start may need at once.
             tasks.shutdown().await;
@@ -168,6 +184,7 @@ impl Node {
         config: Arc<NodeConfig>,
         mut seams: Seams,
         listeners: Vec<(String, L)>,
+        runtimes: &Runtimes,
         tasks: &mut JoinSet<()>,
         deciding: &mut JoinSet<()>,
     ) -> Result<Self, StartError> {
@@ -194,7 +211,7 @@ impl Node {
         let directories = directories::open(&config, &seams, &mut rng).await?;
         readiness::follow_directories(directories.logs(), &seams.readiness);
         let (cluster, quorum) =
-            membership::begin(&config, &directories, &mut seams, &mut rng).await?;
+            membership::begin(&config, &directories, &mut seams, runtimes, &mut rng).await?;
         let handle = quorum.handle();
 
         let planned = Arc::default();
@@ -214,8 +231,8 @@ impl Node {
         );
         cluster.serve_controller(controller);
         let (stopping, stop) = watch::channel(false);
-        deciding.spawn(driver.run());
-        membership::keep(&cluster, &handle, &seams.readiness, &stop, tasks);
+        runtimes.spawn(Workload::Control, deciding, driver.run());
+        membership::keep(&cluster, &handle, &seams.readiness, &stop, runtimes, tasks);
         membership::caught_up(&handle).await;
         seams.operator.security.caught_up(handle.clone());
 
@@ -322,6 +339,7 @@ impl Node {
             partitions: Arc::clone(&partitions),
             quorum: handle.clone(),
             controllers: cluster.controllers(),
+            runtimes: runtimes.clone(),
         };
         let failures = failure::FailureMonitor {
             config: dynamic.clone(),
@@ -347,7 +365,8 @@ impl Node {
             stop.clone(),
         ));
         tasks.spawn(lifecycle.clone().update_endpoints(registration.clone()));
-        tasks.spawn(lifecycle.clone().heartbeat(registration, epoch, stop));
+        let heartbeat = lifecycle.clone().heartbeat(registration, epoch, stop);
+        runtimes.spawn(Workload::Control, tasks, heartbeat);
 
         if let Some(superuser) = superuser {
             superuser.create(published.clone(), cluster.controllers(), tasks).await;

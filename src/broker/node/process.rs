@@ -9,7 +9,10 @@ use std::{
 
 use futures::FutureExt as _;
 use rand::{TryRng, rngs::SysRng};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::{
+    runtime::Builder,
+    signal::unix::{Signal, SignalKind, signal},
+};
 use tracing::{error, info, warn};
 
 use super::{
@@ -17,7 +20,7 @@ use super::{
     endpoint::Endpoint, readiness::RECOVERY,
 };
 use crate::{
-    base::{Blocking, SystemClock, host_port},
+    base::{Blocking, Runtimes, SystemClock, host_port},
     cert::{self, CertError},
     config::{ClusterTls, Listener, LoadError, NodeConfig},
     log::{Dir, StdDir},
@@ -33,6 +36,9 @@ use crate::{
 const LOG_THREADS: usize = 8;
 /// The quorum's calls take turns of up to three.
 const QUORUM_THREADS: usize = 3;
+/// Workers of the control runtime. A large decision can occupy one in the controller and one in the
+/// applier; the third keeps Raft and heartbeats running.
+const CONTROL_THREADS: usize = 3;
 /// How often new certificates are looked for.
 const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
 /// Jobs that may wait for a thread.
@@ -149,13 +155,20 @@ pub(super) fn run(
     }
     raise_file_limit();
     super::foreign::check(&config)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|source| ProcessError::System { what: "start the async runtime", source })?;
-    let served = runtime.block_on(serve(Arc::new(config), beginning, log_level, ready));
+    let build = |builder: &mut Builder| {
+        let built = builder.enable_all().build();
+        built.map_err(|source| ProcessError::System { what: "start the async runtime", source })
+    };
+    let data = build(Builder::new_multi_thread().thread_name("ottla-data"))?;
+    let control = build(
+        Builder::new_multi_thread().thread_name("ottla-control").worker_threads(CONTROL_THREADS),
+    )?;
+    let runtimes = Runtimes::separate(control.handle().clone(), data.handle().clone());
+    let served = data.block_on(serve(Arc::new(config), beginning, log_level, &runtimes, ready));
+    // First, because its connections use a socket of the data runtime.
+    control.shutdown_timeout(LEFT_MAX);
     // Neither a disk nor a name server that hangs may keep the process.
-    runtime.shutdown_timeout(LEFT_MAX);
+    data.shutdown_timeout(LEFT_MAX);
     served
 }
 
@@ -163,6 +176,7 @@ async fn serve(
     config: Arc<NodeConfig>,
     beginning: Beginning,
     log_level: LogLevel,
+    runtimes: &Runtimes,
     ready: impl FnOnce(&str),
 ) -> Result<(), ProcessError> {
     let system = |what| move |source| ProcessError::System { what, source };
@@ -182,7 +196,7 @@ async fn serve(
     if let Some(tls) = &config.cluster_tls {
         seams.cluster = Some(cluster_seams(&config, tls, &seams, hangup)?);
     }
-    let start = Node::start(Arc::clone(&config), seams, listeners);
+    let start = Node::start_on(Arc::clone(&config), seams, listeners, runtimes);
     let signal = async {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -1,12 +1,16 @@
 //! When partitions want to be looked after: one timer for all of them.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep_until};
 
-use super::Partitions;
-use crate::base::TopicPartition;
+use super::{Partition, Partitions};
+use crate::base::{Runtimes, TopicPartition, Workload};
 
 /// The deadlines by time, one for each partition that has one.
 #[derive(Debug, Default)]
@@ -44,6 +48,18 @@ impl Deadlines {
 }
 
 impl Partitions {
+    /// Like `set_out_of_touch(true)`, for the control runtime: the partitions' locks are taken on the
+    /// data runtime.
+    pub(crate) fn lose_touch(self: &Arc<Self>, runtimes: &Runtimes) {
+        let Some(data) = runtimes.handle(Workload::Data) else {
+            return self.set_out_of_touch(true);
+        };
+        if !self.shared.out_of_touch.swap(true, Ordering::Relaxed) {
+            let partitions = Arc::clone(self);
+            data.spawn(async move { partitions.all().iter().for_each(Partition::handle_deadline) });
+        }
+    }
+
     /// Looks after partitions in time, until it is dropped.
     pub async fn keep_deadlines(&self) {
         let deadlines = &self.shared.deadlines;

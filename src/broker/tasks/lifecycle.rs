@@ -1,4 +1,7 @@
 //! This node as a broker of the cluster: registration and heartbeats.
+//!
+//! Heartbeats run on the control runtime. They must not take a partition's lock or wait for a log
+//! directory.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -14,7 +17,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use crate::{
-    base::{BrokerEpoch, DirectoryId},
+    base::{BrokerEpoch, DirectoryId, Runtimes},
     cluster::{
         Controllers, LeaderError,
         view::{DynamicConfig, Published},
@@ -119,6 +122,7 @@ pub(crate) struct Lifecycle {
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) quorum: Handle,
     pub(crate) controllers: Controllers,
+    pub(crate) runtimes: Runtimes,
 }
 
 impl Lifecycle {
@@ -283,7 +287,7 @@ impl Lifecycle {
                  it recovers"
             );
             // This node may not follow any more what is decided.
-            self.partitions.set_out_of_touch(true);
+            self.partitions.lose_touch(&self.runtimes);
         }
         let applied = i64::try_from(self.published.image().applied_index()).unwrap_or(i64::MAX);
         let request = BrokerHeartbeatRequest::default()
@@ -354,16 +358,18 @@ impl Lifecycle {
         let answer = match time::timeout(self.silence_limit(), &mut answer).await {
             Ok(answer) => answer,
             Err(_) => {
-                self.partitions.set_out_of_touch(true);
+                self.partitions.lose_touch(&self.runtimes);
                 answer.await
             }
         };
         if matches!(answer, Err(RegistrationError::Unanswered(_))) {
-            self.partitions.set_out_of_touch(true);
+            self.partitions.lose_touch(&self.runtimes);
         } else if self.partitions.is_out_of_touch() {
             // It may tell clients of topics again when it knows what it had not heard of.
             let caught_up = time::timeout(SILENCE, self.catch_up_with_leader()).await;
-            self.partitions.set_out_of_touch(!matches!(caught_up, Ok(true)));
+            if matches!(caught_up, Ok(true)) {
+                self.partitions.set_out_of_touch(false);
+            }
         }
         answer
     }

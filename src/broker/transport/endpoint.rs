@@ -29,7 +29,7 @@ use super::{
     traffic::Traffics,
 };
 use crate::{
-    base::{Clock, ClusterId, LogLimit, NodeId, dns::DnsCache},
+    base::{Clock, ClusterId, LogLimit, NodeId, Runtimes, Workload, dns::DnsCache},
     cert::{Credentials, Identity},
     config::Address,
 };
@@ -57,6 +57,7 @@ pub(super) struct Shared {
     pub(super) service: Arc<dyn Service>,
     pub(super) metrics: Metrics,
     pub(super) meter: Meter,
+    pub(super) runtimes: Runtimes,
     pub(super) traffic: Traffics,
     pub(super) rng: Mutex<SmallRng>,
     pub(super) request_memory: Arc<Semaphore>,
@@ -99,6 +100,18 @@ impl Transport {
         seams: Seams,
         service: Arc<dyn Service>,
     ) -> Result<Self, StartError> {
+        Self::start_on(config, credentials, seams, service, Runtimes::default())
+    }
+
+    /// Like [`Transport::start`], with control connections on the control runtime. Must be called on
+    /// the data runtime.
+    pub(crate) fn start_on(
+        config: TransportConfig,
+        credentials: &Credentials,
+        seams: Seams,
+        service: Arc<dyn Service>,
+        runtimes: Runtimes,
+    ) -> Result<Self, StartError> {
         let liveness = Liveness { keep_alive: config.keep_alive, idle: config.idle_timeout };
         let tls = Tls::new(credentials, &seams.clock, liveness)?;
         let is_ipv6 = seams.socket.local_addr()?.is_ipv6();
@@ -110,11 +123,15 @@ impl Transport {
         // The address only matters for connections that override it anyway.
         let server = tls.server(SocketAddr::from(([0, 0, 0, 0], 0)));
         let meter = Meter::default();
+        let standby = match runtimes.handle(Workload::Control) {
+            Some(_) => seams.socket.for_standby()?,
+            None => None,
+        };
         let endpoint = Endpoint::new_with_abstract_socket(
             tls::endpoint(credentials, rng.random()),
             Some(server),
-            seams.socket.into_quinn(),
-            Arc::new(Metered(meter.clone())),
+            standby.clone().map_or_else(|| seams.socket.into_quinn(), |socket| socket as _),
+            Metered::new(meter.clone(), runtimes.clone(), standby),
         )?;
         let shared = Arc::new(Shared {
             request_memory: Arc::new(Semaphore::new(config.request_memory_bytes)),
@@ -125,6 +142,7 @@ impl Transport {
             service,
             metrics: Metrics::new(),
             meter,
+            runtimes,
             traffic: Traffics::default(),
             incarnation: rng.random(),
             rng: Mutex::new(rng),
@@ -136,7 +154,8 @@ impl Transport {
             peers: Mutex::default(),
             tasks: Mutex::default(),
         });
-        shared.tasks.lock().spawn(inbound::accept(Arc::clone(&shared)));
+        let accept = inbound::accept(Arc::clone(&shared));
+        shared.runtimes.spawn(Workload::Control, &mut shared.tasks.lock(), accept);
         Ok(Self { shared })
     }
 
@@ -435,7 +454,9 @@ impl Shared {
         drop(peers);
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(Arc::clone(&link).run(Arc::clone(self)));
+        // The connection's driver runs where the link dials.
+        let workload = if lane == Lane::Control { Workload::Control } else { Workload::Data };
+        self.runtimes.spawn(workload, &mut tasks, Arc::clone(&link).run(Arc::clone(self)));
         link
     }
 

@@ -18,9 +18,10 @@ use super::{
     handshake,
     hello::Lane,
     request,
+    runtime::Migration,
     stream::{Class, Stream, StreamReceiver, StreamSender},
 };
-use crate::base::HashMap;
+use crate::base::{HashMap, Workload};
 
 /// Handshakes under way at a time.
 const HANDSHAKES_MAX: usize = 128;
@@ -101,7 +102,8 @@ pub(super) async fn accept(shared: Arc<Shared>) {
 async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
     let remote = incoming.remote_address();
     let config = Arc::new(shared.tls.load().server(remote));
-    let connecting = async { incoming.accept_with(config)?.await };
+    let migration = Migration::default();
+    let connecting = async { migration.attach(|| incoming.accept_with(config))?.await };
     let connection = match timeout(HANDSHAKE_TIMEOUT, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return failed(&shared, remote, &RefuseError::Ended(error)),
@@ -127,7 +129,14 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
     info!(%node, lane, %remote, software = peer.software, "a peer has connected");
     let _counted = shared.traffic.count(node, peer.lane, &connection);
     shared.enter(&peer, &connection);
-    streams(&shared, &peer, &connection).await;
+    if peer.lane == Lane::Control {
+        streams(&shared, &peer, &connection).await;
+    } else {
+        migration.start();
+        let bulk = (Arc::clone(&shared), Arc::clone(&peer), connection.clone());
+        let serve = async move { streams(&bulk.0, &bulk.1, &bulk.2).await };
+        shared.runtimes.run(Workload::Data, serve).await;
+    }
     shared.leave(&peer, &connection);
     debug!(%node, lane, %remote, reason = ?connection.close_reason(), "a peer's connection closed");
 }

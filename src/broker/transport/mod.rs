@@ -48,6 +48,7 @@ mod request;
 mod resolve;
 mod runtime;
 mod socket;
+mod standby;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -1,23 +1,34 @@
 //! Where quinn's tasks run: tokio, with a meter of the processor time that they take.
 //!
-//! They encrypt, decrypt, send and receive. What is done with what they carry is done elsewhere.
+//! A connection's driver runs on the runtime that dialed or accepted the connection, until a
+//! [`Migration`] moves it to the data runtime. `standby` covers the endpoint driver.
+//!
+//! The tasks encrypt, decrypt, send and receive. What is done with what they carry is done elsewhere.
 //! Reading a thread's clock takes a third of a microsecond, so only every eighth turn of a task is
 //! measured, and counted eight times. The figure goes nowhere but to whoever shows it.
 
 use std::{
     fmt,
-    future::Future,
+    future::{Future, poll_fn},
     io,
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll},
 };
 
+use parking_lot::Mutex;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use rustix::time::{ClockId, clock_gettime};
+use tokio::{
+    runtime::{self, Handle},
+    time::{Instant, Sleep, sleep_until},
+};
+
+use super::standby::StandbySocket;
+use crate::base::{Runtimes, Workload};
 
 /// One of so many turns is measured.
 const MEASURED: u32 = 8;
@@ -34,9 +45,85 @@ impl Meter {
 
 /// Tokio, whose tasks are measured.
 #[derive(Debug)]
-pub(super) struct Metered(pub(super) Meter);
+pub(super) struct Metered {
+    meter: Meter,
+    runtimes: Runtimes,
+    /// Taken by the first task that quinn spawns, which is the endpoint driver.
+    standby: Mutex<Option<Arc<StandbySocket>>>,
+}
 
-type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+impl Metered {
+    /// The runtime for one endpoint. If its socket is a `standby`, the driver gets a standby task.
+    pub(super) fn new(
+        meter: Meter,
+        runtimes: Runtimes,
+        standby: Option<Arc<StandbySocket>>,
+    ) -> Arc<Self> {
+        Arc::new(Self { meter, runtimes, standby: Mutex::new(standby) })
+    }
+}
+
+tokio::task_local! {
+    /// Applies to the connection driver that quinn is about to spawn.
+    static MIGRATION: Migration;
+}
+
+/// Moves an accepted connection's driver to the data runtime. A connection's lane is unknown until
+/// its first frame arrives, so every handshake starts on the control runtime.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Migration(Arc<AtomicBool>);
+
+impl Migration {
+    /// Attaches to the driver that `accept` spawns.
+    pub(super) fn attach<T>(&self, accept: impl FnOnce() -> T) -> T {
+        MIGRATION.sync_scope(self.clone(), accept)
+    }
+
+    /// The driver moves when it is next woken.
+    pub(super) fn start(&self) {
+        self.0.store(true, Relaxed);
+    }
+
+    async fn drive(self, mut driver: MeteredTask, data: Handle) {
+        let has_finished = poll_fn(|cx| {
+            if self.0.load(Relaxed) {
+                return Poll::Ready(false);
+            }
+            Pin::new(&mut driver).poll(cx).map(|()| true)
+        });
+        if !has_finished.await {
+            data.spawn(driver);
+        }
+    }
+}
+
+/// A timer that follows its task to another runtime. A plain [`Sleep`] would keep waking the first.
+#[derive(Debug)]
+pub(super) struct Timer {
+    sleep: Pin<Box<Sleep>>,
+    runtime: runtime::Id,
+}
+
+impl Timer {
+    pub(super) fn new(at: Instant) -> Self {
+        Self { sleep: Box::pin(sleep_until(at)), runtime: Handle::current().id() }
+    }
+}
+
+impl AsyncTimer for Timer {
+    fn reset(mut self: Pin<&mut Self>, at: std::time::Instant) {
+        Sleep::reset(self.sleep.as_mut(), at.into());
+    }
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        if self.runtime != Handle::current().id() {
+            *self = Self::new(self.sleep.deadline());
+        }
+        Future::poll(self.sleep.as_mut(), cx)
+    }
+}
+
+pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct MeteredTask {
     task: Task,
@@ -69,11 +156,21 @@ fn thread_ns() -> u64 {
 
 impl Runtime for Metered {
     fn new_timer(&self, at: std::time::Instant) -> Pin<Box<dyn AsyncTimer>> {
-        TokioRuntime.new_timer(at)
+        Box::pin(Timer::new(at.into()))
     }
 
     fn spawn(&self, task: Task) {
-        tokio::spawn(MeteredTask { task, turn: 0, meter: self.0.clone() });
+        let task = MeteredTask { task, turn: 0, meter: self.meter.clone() };
+        let standby = self.standby.lock().take();
+        if let Some((socket, control)) = standby.zip(self.runtimes.handle(Workload::Control)) {
+            socket.spawn_driver(Box::pin(task), control);
+        } else if let Some(data) = self.runtimes.handle(Workload::Data)
+            && let Ok(migration) = MIGRATION.try_with(Migration::clone)
+        {
+            tokio::spawn(migration.drive(task, data.clone()));
+        } else {
+            tokio::spawn(task);
+        }
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -1,6 +1,6 @@
 //! Where datagrams go: the system's UDP, or a simulation.
 //!
-//! The only file that knows quinn's traits for sockets.
+//! Only this file and `standby` know quinn's traits for sockets.
 
 use std::{
     fmt, io,
@@ -19,6 +19,8 @@ use quinn::{
 use socket2::{Domain, Protocol, Type};
 use tracing::warn;
 
+use super::standby::StandbySocket;
+
 /// The size requested for each socket buffer, so that a burst of a whole congestion window is not
 /// dropped. The kernel grants at most `net.core.rmem_max` and `net.core.wmem_max`.
 pub(super) const BUFFER_BYTES: usize = 4 << 20;
@@ -28,6 +30,8 @@ pub(super) const BUFFER_BYTES: usize = 4 << 20;
 pub struct Socket {
     inner: Arc<dyn AsyncUdpSocket>,
     buffers: Option<Buffers>,
+    /// A second descriptor of a system socket, which no runtime polls.
+    direct: Option<Arc<UdpSocket>>,
 }
 
 /// The buffer sizes that the kernel granted.
@@ -128,13 +132,14 @@ impl Socket {
         }
         let buffers = Some(Buffers::request(&socket, buffer_bytes)?);
         socket.bind(&address.into())?;
-        Ok(Self { inner: TokioRuntime.wrap_udp_socket(UdpSocket::from(socket))?, buffers })
+        let direct = Some(Arc::new(socket.try_clone()?.into()));
+        Ok(Self { inner: TokioRuntime.wrap_udp_socket(UdpSocket::from(socket))?, buffers, direct })
     }
 
     /// A socket of a simulation.
     #[must_use]
     pub fn simulated(datagrams: impl Datagrams) -> Self {
-        Self { inner: Arc::new(Simulated(datagrams)), buffers: None }
+        Self { inner: Arc::new(Simulated(datagrams)), buffers: None, direct: None }
     }
 
     /// `None` for a simulated socket.
@@ -148,6 +153,12 @@ impl Socket {
     /// Where the system does not say.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.inner.local_addr()
+    }
+
+    /// This socket with support for a standby task; `None` for a simulated socket.
+    pub(super) fn for_standby(&self) -> io::Result<Option<Arc<StandbySocket>>> {
+        let wrap = |direct| StandbySocket::new(Arc::clone(&self.inner), direct);
+        self.direct.clone().map(wrap).transpose()
     }
 
     pub(super) fn into_quinn(self) -> Arc<dyn AsyncUdpSocket> {

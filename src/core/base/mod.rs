@@ -18,6 +18,7 @@ mod panic;
 mod pattern;
 mod planted;
 mod race;
+mod runtimes;
 #[doc(hidden)]
 pub mod text;
 
@@ -42,6 +43,8 @@ pub use planted::CoordinationBug;
 pub use planted::Planted;
 #[doc(hidden)]
 pub use race::race;
+#[doc(hidden)]
+pub use runtimes::{Runtimes, Workload};
 
 /// A hash map whose order is the same in every run: its hasher has no random seed.
 ///
