@@ -43,6 +43,7 @@ mod hello;
 mod inbound;
 mod link;
 mod metrics;
+mod mtu;
 mod queue;
 mod request;
 mod resolve;
@@ -54,6 +55,7 @@ mod stream;
 mod tests;
 mod tls;
 mod traffic;
+mod udp;
 
 use std::{borrow::Cow, fmt, net::SocketAddr, sync::Arc, time::Duration};
 

@@ -99,13 +99,13 @@ impl Migration {
 
 /// A timer that follows its task to another runtime. A plain [`Sleep`] would keep waking the first.
 #[derive(Debug)]
-pub(super) struct Timer {
+struct Timer {
     sleep: Pin<Box<Sleep>>,
     runtime: runtime::Id,
 }
 
 impl Timer {
-    pub(super) fn new(at: Instant) -> Self {
+    fn new(at: Instant) -> Self {
         Self { sleep: Box::pin(sleep_until(at)), runtime: Handle::current().id() }
     }
 }

@@ -1,6 +1,6 @@
 //! Where datagrams go: the system's UDP, or a simulation.
 //!
-//! Only this file and `standby` know quinn's traits for sockets.
+//! Only this file, `udp` and `standby` implement quinn's traits for sockets.
 
 use std::{
     fmt, io,
@@ -13,13 +13,13 @@ use std::{
 
 use metrics::{describe_gauge, gauge};
 use quinn::{
-    AsyncUdpSocket, Runtime as _, TokioRuntime, UdpPoller,
+    AsyncUdpSocket, UdpPoller,
     udp::{RecvMeta, Transmit},
 };
 use socket2::{Domain, Protocol, Type};
 use tracing::warn;
 
-use super::standby::StandbySocket;
+use super::{standby::StandbySocket, udp::SystemSocket};
 
 /// The size requested for each socket buffer, so that a burst of a whole congestion window is not
 /// dropped. The kernel grants at most `net.core.rmem_max` and `net.core.wmem_max`.
@@ -133,13 +133,17 @@ impl Socket {
         let buffers = Some(Buffers::request(&socket, buffer_bytes)?);
         socket.bind(&address.into())?;
         let direct = Some(Arc::new(socket.try_clone()?.into()));
-        Ok(Self { inner: TokioRuntime.wrap_udp_socket(UdpSocket::from(socket))?, buffers, direct })
+        Ok(Self { inner: Arc::new(SystemSocket::new(UdpSocket::from(socket))?), buffers, direct })
     }
 
     /// A socket of a simulation.
     #[must_use]
     pub fn simulated(datagrams: impl Datagrams) -> Self {
         Self { inner: Arc::new(Simulated(datagrams)), buffers: None, direct: None }
+    }
+
+    pub(super) const fn is_system(&self) -> bool {
+        self.buffers.is_some()
     }
 
     /// `None` for a simulated socket.

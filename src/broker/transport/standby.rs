@@ -5,8 +5,7 @@
 //! runtime. A standby task on the control runtime checks every [`CHECK_INTERVAL`] that the socket
 //! was drained, and otherwise polls the driver itself.
 //!
-//! The socket's readiness events come from the data runtime too, so neither the standby nor a sender
-//! may rely on them.
+//! The socket's readiness events come from the data runtime too, so the standby cannot rely on them.
 
 use std::{
     io::{self, IoSliceMut},
@@ -22,19 +21,17 @@ use std::{
 
 use parking_lot::Mutex;
 use quinn::{
-    AsyncTimer, AsyncUdpSocket, UdpPoller,
+    AsyncUdpSocket, UdpPoller,
     udp::{RecvMeta, Transmit, UdpSocketState},
 };
 use tokio::{runtime::Handle, task, time};
 
-use super::runtime::{Task, Timer};
+use super::runtime::Task;
 
 /// A datagram waits for the data runtime for at most twice this long.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval after the standby has received a datagram. It doubles up to [`CHECK_INTERVAL`].
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
-/// How long a sender waits for the socket to be reported writable before it tries anyway.
-const WRITABLE_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// A system socket that also works while the runtime that it is registered with is stalled.
 #[derive(Debug)]
@@ -136,18 +133,11 @@ async fn stand_by(socket: Weak<StandbySocket>, driver: Weak<Mutex<Driver>>) {
 
 impl AsyncUdpSocket for StandbySocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        let registered = Arc::clone(&self.registered).create_io_poller();
-        Box::pin(Writable { registered, timeout: None })
+        Arc::clone(&self.registered).create_io_poller()
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        match self.registered.try_send(transmit) {
-            // The readiness may be stale.
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                self.state.send((&*self.direct).into(), transmit)
-            }
-            sent => sent,
-        }
+        self.registered.try_send(transmit)
     }
 
     fn poll_recv(
@@ -186,26 +176,5 @@ impl AsyncUdpSocket for StandbySocket {
 
     fn may_fragment(&self) -> bool {
         self.registered.may_fragment()
-    }
-}
-
-/// Waits until the socket is writable, for at most [`WRITABLE_TIMEOUT`].
-#[derive(Debug)]
-struct Writable {
-    registered: Pin<Box<dyn UdpPoller>>,
-    timeout: Option<Timer>,
-}
-
-impl UdpPoller for Writable {
-    fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut polled = self.registered.as_mut().poll_writable(cx);
-        if polled.is_pending() {
-            let start = || Timer::new(time::Instant::now() + WRITABLE_TIMEOUT);
-            polled = Pin::new(self.timeout.get_or_insert_with(start)).poll(cx).map(Ok);
-        }
-        if polled.is_ready() {
-            self.timeout = None;
-        }
-        polled
     }
 }
