@@ -209,12 +209,17 @@ fn connect(
         features,
         ..TransportConfig::new(config, member.directory_id)
     };
+    let mut options =
+        transport::Options::for_node(config, &socket).map_err(transport::StartError::from)?;
+    if seams.release != Release::THIS {
+        options = transport::Options { accepts_extra_connections: false, ..Default::default() };
+    }
+    options.runtimes = runtimes.clone();
     let transport_seams =
         transport::Seams { socket, clock: Arc::clone(&seams.clock), resolver, seed };
     let service = Arc::new(cluster.plane());
     let transport = metrics::with_local_recorder(&seams.registry, || {
-        let runtimes = runtimes.clone();
-        Transport::start_on(transport_config, &credentials, transport_seams, service, runtimes)
+        Transport::start_with(transport_config, &credentials, transport_seams, service, options)
     })?;
     let shown = transport.clone();
     seams

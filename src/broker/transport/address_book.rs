@@ -25,8 +25,8 @@ pub(super) struct AddressBook {
     learned: BTreeMap<NodeId, Address>,
     /// The seed or other address at which a probe found a node.
     discovered: BTreeMap<NodeId, Address>,
-    /// The remote address of the latest connection with a node, in either direction. A node sends
-    /// from the socket that it listens on.
+    /// The remote address of the latest connection with a node, in either direction. Extra bulk
+    /// connections do not count: all others come from the socket that the node listens on.
     observed: BTreeMap<NodeId, SocketAddr>,
     /// The node that last presented its certificate at an address, and when.
     occupants: BTreeMap<SocketAddr, (NodeId, Instant)>,

@@ -121,12 +121,7 @@ impl Search<'_> {
         name: &Address,
     ) -> Result<Authenticated, ConnectError> {
         self.tried.lock().insert(remote);
-        let connected = handshake::connect(self.shared, remote, Some(name), self.lane).await?;
-        if connected.node != self.node {
-            let error = RefuseError::WrongNode { expected: self.node, found: connected.node };
-            return Err(connected.reject(error));
-        }
-        Ok(connected)
+        handshake::connect(self.shared, remote, Some(name), self.lane).await?.require(self.node)
     }
 
     async fn fallback_name(&self, name: &Address) -> Found {

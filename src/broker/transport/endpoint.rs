@@ -1,9 +1,10 @@
 //! The transport itself: what its users hold.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use quinn::{Connection, Endpoint};
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
@@ -18,12 +19,15 @@ use super::{
     address_book::AddressBook,
     dial::{self, Candidate},
     error::{CallError, CloseCode, ConnectError, OpenError, RefuseError, StartError, TlsError},
+    handshake::Session,
     hello::{Hello, Lane, VERSIONS},
     inbound,
     link::{self, Link},
     metrics::Metrics,
+    mtu::MtuLimits,
     request, resolve,
     runtime::{Meter, Metered},
+    spread::{self, Options, Spread},
     stream::{Class, Stream, StreamReceiver, StreamSender},
     tls::{self, Liveness, Tls},
     traffic::Traffics,
@@ -51,7 +55,10 @@ impl std::fmt::Debug for Transport {
 
 pub(super) struct Shared {
     pub(super) config: TransportConfig,
+    /// The listener.
     pub(super) endpoint: Endpoint,
+    pub(super) spread: Spread,
+    mtu: MtuLimits,
     pub(super) tls: ArcSwap<Tls>,
     pub(super) dns: DnsCache,
     pub(super) service: Arc<dyn Service>,
@@ -76,9 +83,17 @@ pub(super) struct Shared {
 #[derive(Default)]
 struct Peers {
     book: AddressBook,
-    links: BTreeMap<(NodeId, Lane), Arc<Link>>,
-    inbound: BTreeMap<(NodeId, Lane), Inbound>,
+    links: BTreeMap<ConnectionKey, Arc<Link>>,
+    inbound: BTreeMap<ConnectionKey, Inbound>,
     stopped: bool,
+}
+
+/// The peer, the lane, and the connection's index in the lane.
+type ConnectionKey = (NodeId, Lane, u8);
+
+/// The keys of all connections with `node` in one direction.
+const fn keys_of(node: NodeId) -> RangeInclusive<ConnectionKey> {
+    (node, Lane::Control, 0)..=(node, Lane::Probe, 0)
 }
 
 /// A connection that a peer dialed.
@@ -100,20 +115,29 @@ impl Transport {
         seams: Seams,
         service: Arc<dyn Service>,
     ) -> Result<Self, StartError> {
-        Self::start_on(config, credentials, seams, service, Runtimes::default())
+        Self::start_with(config, credentials, seams, service, Options::default())
     }
 
-    /// Like [`Transport::start`], with control connections on the control runtime. Must be called on
-    /// the data runtime.
-    pub(crate) fn start_on(
+    /// Like [`Transport::start`], with `options`. Must be called on the data runtime.
+    ///
+    /// # Errors
+    /// If a socket or the credentials cannot be used.
+    #[doc(hidden)]
+    pub fn start_with(
         config: TransportConfig,
         credentials: &Credentials,
         seams: Seams,
         service: Arc<dyn Service>,
-        runtimes: Runtimes,
+        mut options: Options,
     ) -> Result<Self, StartError> {
+        let runtimes = options.runtimes.clone();
+        let mtu = match options.datagram_max_bytes {
+            Some(bytes) => MtuLimits::fixed(bytes),
+            None if seams.socket.is_system() => MtuLimits::SYSTEM,
+            None => MtuLimits::SIMULATED,
+        };
         let liveness = Liveness { keep_alive: config.keep_alive, idle: config.idle_timeout };
-        let tls = Tls::new(credentials, &seams.clock, liveness)?;
+        let tls = Tls::new(credentials, &seams.clock, liveness, mtu)?;
         let is_ipv6 = seams.socket.local_addr()?.is_ipv6();
         let buffers = seams.socket.buffers();
         if let Some(buffers) = buffers {
@@ -128,12 +152,23 @@ impl Transport {
             None => None,
         };
         let endpoint = Endpoint::new_with_abstract_socket(
-            tls::endpoint(credentials, rng.random()),
+            tls::endpoint(credentials, 0, rng.random()),
             Some(server),
             standby.clone().map_or_else(|| seams.socket.into_quinn(), |socket| socket as _),
             Metered::new(meter.clone(), runtimes.clone(), standby),
         )?;
+        let mut extra_endpoints = Vec::new();
+        for (socket, index) in options.sockets.drain(..).zip(1..) {
+            extra_endpoints.push(Endpoint::new_with_abstract_socket(
+                tls::endpoint(credentials, index, rng.random()),
+                None,
+                socket.into_quinn(),
+                Metered::new(meter.clone(), runtimes.clone(), None),
+            )?);
+        }
         let shared = Arc::new(Shared {
+            spread: Spread::new(&options, extra_endpoints),
+            mtu,
             request_memory: Arc::new(Semaphore::new(config.request_memory_bytes)),
             config,
             endpoint,
@@ -185,20 +220,19 @@ impl Transport {
                 peers.book.pinned.keys().filter(|node| !book.contains_key(node)).copied().collect();
             for node in gone {
                 peers.book.forget(node);
-                retired.extend(
-                    [Lane::Control, Lane::Bulk].map(|lane| peers.links.remove(&(node, lane))),
-                );
+                retired.extend(peers.links.extract_if(keys_of(node), |_, _| true));
             }
             // A new address is tried at once.
             for (node, addresses) in &book {
                 if peers.book.pinned.get(node) != Some(addresses) {
-                    let links = peers.links.range((*node, Lane::Control)..=(*node, Lane::Bulk));
-                    links.for_each(|(_, link)| link.hint());
+                    peers.links.range(keys_of(*node)).for_each(|(_, link)| link.hint());
                 }
             }
             peers.book.pinned = book;
         }
-        retired.into_iter().flatten().for_each(|link| link.retire());
+        for (_, link) in retired {
+            link.retire();
+        }
         for node in nodes {
             // Bulk too: writes wait for who has to connect to a new leader first.
             for lane in [Lane::Control, Lane::Bulk] {
@@ -289,8 +323,13 @@ impl Transport {
         request::call(&session, request, max_bytes, deadline).await
     }
 
+    /// How many connections this node spreads its replica streams to one peer over.
+    pub(crate) fn bulk_connections(&self) -> u8 {
+        self.shared.spread.connections
+    }
+
     /// Opens a stream of the bulk lane. The peer learns of it with the first bytes that are
-    /// written.
+    /// written. A replica or catch-up stream uses the connection with the fewest of its class.
     ///
     /// # Errors
     /// Where `to` cannot be reached, or has no room for another stream before `deadline`.
@@ -301,14 +340,14 @@ impl Transport {
         deadline: Instant,
     ) -> Result<Stream, OpenError> {
         let opening = async {
-            let session = self.shared.link(to, Lane::Bulk).session().await?;
+            let (session, lease) = spread::session(&self.shared, to, class).await?;
             let (send, recv) = session.connection.open_bi().await.map_err(lost)?;
             let class = Class::Stream(class);
             let mut sender = StreamSender::new(send);
             sender.set_priority(class.priority());
             sender.write(&mut [Bytes::copy_from_slice(&[class.byte()])]).await?;
             let peer = Arc::clone(&session.peer);
-            Ok(Stream { peer, sender, receiver: StreamReceiver::new(recv) })
+            Ok(Stream { peer, sender, receiver: StreamReceiver::leased(recv, lease) })
         };
         timeout_at(deadline, opening).await.map_err(|_| OpenError::TimedOut(to))?
     }
@@ -317,7 +356,7 @@ impl Transport {
     #[must_use]
     pub fn inbound_peers(&self) -> Vec<Arc<PeerInfo>> {
         let peers = self.shared.peers.lock();
-        let control = peers.inbound.iter().filter(|((_, lane), _)| *lane == Lane::Control);
+        let control = peers.inbound.iter().filter(|((_, lane, _), _)| *lane == Lane::Control);
         control.map(|(_, inbound)| Arc::clone(&inbound.peer)).collect()
     }
 
@@ -325,7 +364,7 @@ impl Transport {
     /// decided by [`Service::admit`].
     pub fn disconnect(&self, node: NodeId, reason: &str) {
         let peers = self.shared.peers.lock();
-        for (_, inbound) in peers.inbound.range((node, Lane::Control)..=(node, Lane::Probe)) {
+        for (_, inbound) in peers.inbound.range(keys_of(node)) {
             inbound.connection.close(CloseCode::Refused.code(), reason.as_bytes());
         }
     }
@@ -339,7 +378,7 @@ impl Transport {
         debug_assert_eq!(credentials.identity(), shared.identity, "the watch refuses others");
         let liveness =
             Liveness { keep_alive: shared.config.keep_alive, idle: shared.config.idle_timeout };
-        shared.tls.store(Arc::new(Tls::new(credentials, &shared.clock, liveness)?));
+        shared.tls.store(Arc::new(Tls::new(credentials, &shared.clock, liveness, shared.mtu)?));
         Ok(())
     }
 
@@ -350,9 +389,12 @@ impl Transport {
             peers.stopped = true;
             std::mem::take(&mut peers.links)
         };
-        self.shared.endpoint.close(CloseCode::Stopped.code(), b"the node is stopping");
+        let endpoints = || self.shared.spread.endpoints.iter().chain([&self.shared.endpoint]);
+        for endpoint in endpoints() {
+            endpoint.close(CloseCode::Stopped.code(), b"the node is stopping");
+        }
         links.values().for_each(|link| link.retire());
-        let _ = timeout(FAREWELL, self.shared.endpoint.wait_idle()).await;
+        let _ = timeout(FAREWELL, join_all(endpoints().map(Endpoint::wait_idle))).await;
         let mut tasks = std::mem::take(&mut *self.shared.tasks.lock());
         tasks.shutdown().await;
     }
@@ -390,6 +432,8 @@ impl Shared {
             advertised: Some(self.config.advertised.clone()),
             incarnation: Some(self.incarnation),
             receive_buffer_bytes: self.receive_buffer_bytes,
+            bulk_connections_max: self.spread.accepted_max,
+            index: 0,
         }
     }
 
@@ -398,7 +442,7 @@ impl Shared {
         let peers = self.peers.lock();
         let announced = [Lane::Control, Lane::Bulk]
             .iter()
-            .filter_map(|lane| peers.inbound.get(&(node, *lane))?.peer.advertised.clone());
+            .filter_map(|lane| peers.inbound.get(&(node, *lane, 0))?.peer.advertised.clone());
         let book = &peers.book;
         let advertised = book.advertised(node, announced.collect());
         let mut candidates: Vec<_> = advertised.into_iter().map(Candidate::Advertised).collect();
@@ -424,13 +468,22 @@ impl Shared {
         self.peers.lock().stopped
     }
 
+    /// The first link of each peer and lane.
     pub(super) fn links(&self) -> Vec<Arc<Link>> {
-        self.peers.lock().links.values().cloned().collect()
+        self.peers.lock().links.values().filter(|link| link.index == 0).cloned().collect()
+    }
+
+    /// Bulk connection 0 to `node`, if it is up.
+    pub(super) fn first_bulk_session(&self, node: NodeId) -> Option<Arc<Session>> {
+        match self.peers.lock().links.get(&(node, Lane::Bulk, 0))?.state() {
+            link::State::Up(session) => Some(session),
+            _ => None,
+        }
     }
 
     /// The way for Raft messages to a node that is known.
     fn find_link(self: &Arc<Self>, node: NodeId) -> Option<Arc<Link>> {
-        let known = self.peers.lock().links.get(&(node, Lane::Control)).cloned();
+        let known = self.peers.lock().links.get(&(node, Lane::Control, 0)).cloned();
         known.or_else(|| {
             let is_named = |candidate: &Candidate| {
                 matches!(candidate, Candidate::Advertised(_) | Candidate::Discovered(_))
@@ -440,17 +493,21 @@ impl Shared {
         })
     }
 
-    /// The link to `node`, made where there is none.
-    fn link(self: &Arc<Self>, node: NodeId, lane: Lane) -> Arc<Link> {
+    /// The first link of `lane` to `node`, which is created if necessary.
+    pub(super) fn link(self: &Arc<Self>, node: NodeId, lane: Lane) -> Arc<Link> {
+        self.indexed_link(node, lane, 0)
+    }
+
+    pub(super) fn indexed_link(self: &Arc<Self>, node: NodeId, lane: Lane, index: u8) -> Arc<Link> {
         let mut peers = self.peers.lock();
-        if let Some(link) = peers.links.get(&(node, lane)) {
+        if let Some(link) = peers.links.get(&(node, lane, index)) {
             return Arc::clone(link);
         }
-        let link = Arc::new(Link::new(node, lane));
+        let link = Arc::new(Link::new(node, lane, index));
         if peers.stopped {
             link.retire();
         }
-        peers.links.insert((node, lane), Arc::clone(&link));
+        peers.links.insert((node, lane, index), Arc::clone(&link));
         drop(peers);
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
@@ -463,31 +520,43 @@ impl Shared {
     /// Refuses a second data directory under a node id while the first is connected.
     pub(super) fn check_duplicate(&self, peer: &PeerInfo) -> Result<(), RefuseError> {
         let peers = self.peers.lock();
-        let Some(inbound) = peers.inbound.get(&(peer.node_id, peer.lane)) else { return Ok(()) };
-        let connected = inbound.peer.directory_id;
-        if connected == peer.directory_id || inbound.connection.close_reason().is_some() {
-            return Ok(());
-        }
+        let lane = (peer.node_id, peer.lane, 0)..=(peer.node_id, peer.lane, u8::MAX);
+        let other = peers.inbound.range(lane).map(|(_, inbound)| inbound).find(|inbound| {
+            inbound.peer.directory_id != peer.directory_id
+                && inbound.connection.close_reason().is_none()
+        });
+        let Some(connected) = other.map(|inbound| inbound.peer.directory_id) else { return Ok(()) };
         Err(RefuseError::Duplicate { node: peer.node_id, connected, found: peer.directory_id })
     }
 
-    /// Takes note of a peer's connection. An older one of the same kind ends: the peer has lost it.
-    pub(super) fn enter(&self, peer: &Arc<PeerInfo>, connection: &Connection) {
-        let key = (peer.node_id, peer.lane);
-        let inbound = Inbound { peer: Arc::clone(peer), connection: connection.clone() };
+    /// Registers a peer's connection, and closes those that the peer has lost.
+    pub(super) fn enter(&self, peer: &Arc<PeerInfo>, index: u8, connection: &Connection) {
+        let key = (peer.node_id, peer.lane, index);
         let mut peers = self.peers.lock();
-        let older = peers.inbound.insert(key, inbound);
-        peers.book.record_connection(peer.node_id, peer.remote);
-        let links = peers.links.range((peer.node_id, Lane::Control)..=(peer.node_id, Lane::Bulk));
-        links.for_each(|(_, link)| link.meet(peer));
+        // A restarted peer has other ephemeral ports, so no stateless reset closes its old extra
+        // connections.
+        let is_lost = |other: &ConnectionKey, inbound: &mut Inbound| {
+            let (_, _, other_index) = *other;
+            let is_same_directory = inbound.peer.directory_id == peer.directory_id;
+            let has_restarted = is_same_directory && inbound.peer.incarnation != peer.incarnation;
+            *other == key || (other_index > 0 && has_restarted)
+        };
+        let lost: Vec<_> = peers.inbound.extract_if(keys_of(peer.node_id), is_lost).collect();
+        let inbound = Inbound { peer: Arc::clone(peer), connection: connection.clone() };
+        peers.inbound.insert(key, inbound);
+        // An extra connection may come from a port that accepts no connections.
+        if index == 0 {
+            peers.book.record_connection(peer.node_id, peer.remote);
+        }
+        peers.links.range(keys_of(peer.node_id)).for_each(|(_, link)| link.meet(peer));
         drop(peers);
-        if let Some(older) = older {
+        for (_, older) in lost {
             older.connection.close(CloseCode::Replaced.code(), b"replaced by a newer connection");
         }
     }
 
-    pub(super) fn leave(&self, peer: &PeerInfo, connection: &Connection) {
-        let key = (peer.node_id, peer.lane);
+    pub(super) fn leave(&self, peer: &PeerInfo, index: u8, connection: &Connection) {
+        let key = (peer.node_id, peer.lane, index);
         let mut peers = self.peers.lock();
         let is_current =
             |inbound: &Inbound| inbound.connection.stable_id() == connection.stable_id();

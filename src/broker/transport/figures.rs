@@ -7,7 +7,7 @@ use super::{
     error::ConnectError,
     hello::Lane,
     link::{Link, State},
-    traffic::Traffic,
+    traffic::{Open, Traffic},
 };
 use crate::base::NodeId;
 
@@ -118,6 +118,21 @@ const OF_TRAFFIC: &[Column<Traffic>] = &[
     ),
 ];
 
+const OF_OPEN: &[Column<Open>] = &[
+    (
+        "ottla_cluster_connections",
+        "Open connections with a peer, in both directions.",
+        false,
+        |open| f64::from(open.connections),
+    ),
+    (
+        "ottla_cluster_mtu_bytes",
+        "Largest UDP payload in use to a peer; 0 if disconnected.",
+        false,
+        |open| f64::from(open.mtu_bytes),
+    ),
+];
+
 impl Transport {
     /// This node's connections to peers, by node and lane.
     #[must_use]
@@ -144,6 +159,7 @@ impl Transport {
         let links = self.links().into_iter().map(|link| ((link.node_id, link.lane), link));
         let mut figures = figures_of(OF_LINKS, &links.collect());
         figures.extend(figures_of(OF_TRAFFIC, &self.traffic()));
+        figures.extend(figures_of(OF_OPEN, &self.shared().traffic.open()));
         figures
     }
 }

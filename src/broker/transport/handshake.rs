@@ -2,7 +2,7 @@
 
 use std::{any::Any, net::SocketAddr, sync::Arc};
 
-use quinn::{Connection, ConnectionError};
+use quinn::{Connection, ConnectionError, Endpoint};
 use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
@@ -22,6 +22,8 @@ use crate::{
 pub(super) struct Session {
     pub(super) connection: Connection,
     pub(super) peer: Arc<PeerInfo>,
+    /// How many bulk connections the peer accepts from this node.
+    pub(super) bulk_connections_max: u8,
 }
 
 /// A dialed connection whose other end has presented a node certificate of this cluster. No first
@@ -42,12 +44,23 @@ pub(super) async fn connect(
     name: Option<&Address>,
     lane: Lane,
 ) -> Result<Authenticated, ConnectError> {
+    connect_from(shared, &shared.endpoint, remote, name, lane).await
+}
+
+/// Like [`connect`], from any endpoint of this node.
+pub(super) async fn connect_from(
+    shared: &Shared,
+    endpoint: &Endpoint,
+    remote: SocketAddr,
+    name: Option<&Address>,
+    lane: Lane,
+) -> Result<Authenticated, ConnectError> {
     let address = match name.map(Address::to_string) {
         Some(name) if name != remote.to_string() => format!("{name} ({remote})"),
         _ => remote.to_string(),
     };
     let config = shared.tls.load().client(remote, lane);
-    let connecting = match shared.endpoint.connect_with(config, remote, super::tls::SERVER_NAME) {
+    let connecting = match endpoint.connect_with(config, remote, super::tls::SERVER_NAME) {
         Ok(connecting) => connecting,
         Err(source) => return Err(ConnectError::Endpoint { address, source }),
     };
@@ -69,16 +82,32 @@ impl Authenticated {
         shared: &Shared,
         expects: Option<NodeId>,
     ) -> Result<Session, ConnectError> {
-        let exchange = exchange_hellos(shared, &self.connection, self.node, self.lane, expects);
+        let hello = Hello { lane: self.lane, expects, ..shared.hello() };
+        self.introduce_as(shared, &hello).await
+    }
+
+    /// Like [`Self::introduce`], with `ours` as this node's first frame.
+    pub(super) async fn introduce_as(
+        self,
+        shared: &Shared,
+        ours: &Hello,
+    ) -> Result<Session, ConnectError> {
+        let exchange = exchange_hellos(shared, &self.connection, self.node, ours);
         let exchanged = timeout(shared.config.connect_timeout, exchange).await;
-        match exchanged.unwrap_or(Err(RefuseError::TooSlow)) {
-            Ok(peer) => Ok(Session { connection: self.connection, peer: Arc::new(peer) }),
-            Err(error) => Err(self.reject(error)),
+        exchanged.unwrap_or(Err(RefuseError::TooSlow)).map_err(|error| self.reject(error))
+    }
+
+    /// Rejects the connection unless its certificate names `expected`.
+    pub(super) fn require(self, expected: NodeId) -> Result<Self, ConnectError> {
+        let found = self.node;
+        if found == expected {
+            return Ok(self);
         }
+        Err(self.reject(RefuseError::WrongNode { expected, found }))
     }
 
     /// Closes the connection with a reason that the peer logs.
-    pub(super) fn reject(self, error: RefuseError) -> ConnectError {
+    fn reject(self, error: RefuseError) -> ConnectError {
         reject(&self.connection, self.address, error)
     }
 
@@ -116,25 +145,25 @@ async fn exchange_hellos(
     shared: &Shared,
     connection: &Connection,
     certified: NodeId,
-    lane: Lane,
-    expects: Option<NodeId>,
-) -> Result<PeerInfo, RefuseError> {
+    ours: &Hello,
+) -> Result<Session, RefuseError> {
     let (mut send, mut recv) = connection.open_bi().await.map_err(RefuseError::Ended)?;
-    let ours = Hello { lane, expects, ..shared.hello() };
     let ended = |_| RefuseError::Ended(reason(connection));
     send.write_all(&ours.encode()).await.map_err(ended)?;
     let theirs = read_hello(connection, &mut recv).await?;
     if theirs.node_id == shared.node_id() && theirs.directory_id == shared.config.directory_id {
         return Err(RefuseError::Oneself(theirs.node_id));
     }
-    check(shared, connection, certified, theirs, lane)
+    let bulk_connections_max = theirs.bulk_connections_max;
+    let peer = Arc::new(check(shared, connection, certified, theirs, ours.lane)?);
+    Ok(Session { connection: connection.clone(), peer, bulk_connections_max })
 }
 
-/// The accepting side: learns who dialed, and answers unless it is refused.
+/// The accepting side of the exchange. Returns the peer and the connection's index in its lane.
 pub(super) async fn welcome(
     shared: &Shared,
     connection: &Connection,
-) -> Result<Arc<PeerInfo>, RefuseError> {
+) -> Result<(Arc<PeerInfo>, u8), RefuseError> {
     let certified = certified(shared, connection)?;
     let (mut send, mut recv) = connection.accept_bi().await.map_err(RefuseError::Ended)?;
     let theirs = read_hello(connection, &mut recv).await?;
@@ -142,7 +171,7 @@ pub(super) async fn welcome(
     if let Some(expected) = theirs.expects.filter(|expected| *expected != found) {
         return Err(RefuseError::WrongNode { expected, found });
     }
-    let lane = theirs.lane;
+    let (lane, index) = (theirs.lane, theirs.index);
     // A node that finds itself among its seeds is told so, and closes the connection.
     let is_oneself = theirs.node_id == found && theirs.directory_id == shared.config.directory_id;
     let peer = check(shared, connection, certified, theirs, lane)?;
@@ -153,7 +182,7 @@ pub(super) async fn welcome(
     let ours = Hello { lane, ..shared.hello() };
     let ended = |_| RefuseError::Ended(reason(connection));
     send.write_all(&ours.encode()).await.map_err(ended)?;
-    Ok(Arc::new(peer))
+    Ok((Arc::new(peer), index))
 }
 
 /// Whose certificate the other side has shown; its cluster is this one.

@@ -20,6 +20,9 @@ pub(super) const HEAD_BYTES: usize = 8;
 /// More than any version says of itself.
 const MESSAGE_MAX_BYTES: usize = 4096;
 
+/// The most bulk connections that one node may open to another.
+pub(super) const BULK_CONNECTIONS_MAX: u8 = 8;
+
 /// The versions of the cluster protocol that this node speaks. Raise the maximum with every change
 /// that an older node would misread, and the minimum once no supported release needs it any more.
 pub const VERSIONS: std::ops::RangeInclusive<u32> = 1..=1;
@@ -91,6 +94,10 @@ struct Wire {
     incarnation: Option<u64>,
     #[prost(uint64, optional, tag = "13")]
     receive_buffer_bytes: Option<u64>,
+    #[prost(uint32, tag = "14")]
+    bulk_connections_max: u32,
+    #[prost(uint32, tag = "15")]
+    index: u32,
 }
 
 /// What a node says of itself.
@@ -110,6 +117,10 @@ pub(super) struct Hello {
     pub(super) incarnation: Option<u64>,
     /// The size of its UDP receive buffer. Older releases and simulated sockets omit it.
     pub(super) receive_buffer_bytes: Option<u64>,
+    /// How many bulk connections it accepts from one peer. Older releases omit it and accept one.
+    pub(super) bulk_connections_max: u8,
+    /// Which of the dialing node's bulk connections this is. Always 0 on other lanes.
+    pub(super) index: u8,
 }
 
 /// Why a first frame is not valid.
@@ -136,6 +147,9 @@ pub enum HelloError {
     /// A connection for something unknown.
     #[error("it has unknown connection purpose {0}")]
     Lane(u32),
+    /// The lane has no connection with this index.
+    #[error("its connection index {0} is out of range")]
+    Index(u32),
 }
 
 impl Hello {
@@ -154,6 +168,8 @@ impl Hello {
             advertised_port: self.advertised.as_ref().map_or(0, |at| u32::from(at.port)),
             incarnation: self.incarnation,
             receive_buffer_bytes: self.receive_buffer_bytes,
+            bulk_connections_max: self.bulk_connections_max.into(),
+            index: self.index.into(),
         };
         let length = message.encoded_len();
         let mut frame = BytesMut::with_capacity(HEAD_BYTES + length);
@@ -186,6 +202,9 @@ impl Hello {
         }
         let port = u16::try_from(wire.advertised_port).ok().filter(|port| *port > 0);
         let host = Some(wire.advertised_host).filter(|host| !host.is_empty() && host.len() <= 253);
+        let lane = Lane::of_wire(wire.lane).ok_or(HelloError::Lane(wire.lane))?;
+        let connections = if lane == Lane::Bulk { BULK_CONNECTIONS_MAX } else { 1 };
+        let index = u8::try_from(wire.index).ok().filter(|index| *index < connections);
         Ok(Self {
             version_min: wire.version_min,
             version_max: wire.version_max,
@@ -193,12 +212,14 @@ impl Hello {
             node_id: NodeId(wire.node_id),
             directory_id: DirectoryId(id("directory id", &wire.directory_id)?),
             features: wire.features,
-            lane: Lane::of_wire(wire.lane).ok_or(HelloError::Lane(wire.lane))?,
+            lane,
             expects: wire.expects.map(NodeId),
             software: wire.software,
             advertised: host.zip(port).map(|(host, port)| Address { host, port }),
             incarnation: wire.incarnation,
             receive_buffer_bytes: wire.receive_buffer_bytes,
+            bulk_connections_max: u8::try_from(wire.bulk_connections_max).unwrap_or(u8::MAX).max(1),
+            index: index.ok_or(HelloError::Index(wire.index))?,
         })
     }
 

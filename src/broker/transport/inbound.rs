@@ -110,8 +110,8 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
         Err(_) => return failed(&shared, remote, &RefuseError::TooSlow),
     };
     let welcomed = timeout(HANDSHAKE_TIMEOUT, handshake::welcome(&shared, &connection)).await;
-    let peer = match welcomed.unwrap_or(Err(RefuseError::TooSlow)) {
-        Ok(peer) => peer,
+    let (peer, index) = match welcomed.unwrap_or(Err(RefuseError::TooSlow)) {
+        Ok(welcomed) => welcomed,
         Err(error) => {
             handshake::refuse(&connection, &error);
             return failed(&shared, remote, &error);
@@ -126,9 +126,9 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
         return;
     }
     let (node, lane, remote) = (peer.node_id, peer.lane.name(), peer.remote);
-    info!(%node, lane, %remote, software = peer.software, "a peer has connected");
+    info!(%node, lane, index, %remote, software = peer.software, "a peer has connected");
     let _counted = shared.traffic.count(node, peer.lane, &connection);
-    shared.enter(&peer, &connection);
+    shared.enter(&peer, index, &connection);
     if peer.lane == Lane::Control {
         streams(&shared, &peer, &connection).await;
     } else {
@@ -137,7 +137,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
         let serve = async move { streams(&bulk.0, &bulk.1, &bulk.2).await };
         shared.runtimes.run(Workload::Data, serve).await;
     }
-    shared.leave(&peer, &connection);
+    shared.leave(&peer, index, &connection);
     debug!(%node, lane, %remote, reason = ?connection.close_reason(), "a peer's connection closed");
 }
 

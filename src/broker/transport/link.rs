@@ -25,6 +25,7 @@ use super::{
     handshake::Session,
     hello::Lane,
     queue::Queue,
+    spread,
     stream::{Class, StreamSender},
 };
 use crate::base::NodeId;
@@ -54,6 +55,8 @@ pub(super) enum State {
 pub(super) struct Link {
     pub(super) node: NodeId,
     pub(super) lane: Lane,
+    /// Above 0 for an extra bulk connection (`spread`).
+    pub(super) index: u8,
     state: watch::Sender<State>,
     /// Kept up without being asked for.
     pinned: AtomicBool,
@@ -62,6 +65,7 @@ pub(super) struct Link {
     wake: Notify,
     /// Attempts that failed and connections that were lost.
     failures: AtomicU64,
+    has_failed_dial: AtomicBool,
     urgent: Queue,
     log: Queue,
     pub(super) connects: AtomicU64,
@@ -70,10 +74,12 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(node: NodeId, lane: Lane) -> Self {
+    pub(super) fn new(node: NodeId, lane: Lane, index: u8) -> Self {
         Self {
             node,
             lane,
+            index,
+            has_failed_dial: AtomicBool::new(false),
             state: watch::channel(State::Idle).0,
             pinned: AtomicBool::new(false),
             wanted: AtomicBool::new(false),
@@ -90,6 +96,11 @@ impl Link {
 
     pub(super) fn state(&self) -> State {
         self.state.borrow().clone()
+    }
+
+    /// Whether the latest attempt to connect failed.
+    pub(super) fn has_failed_dial(&self) -> bool {
+        self.has_failed_dial.load(Relaxed)
     }
 
     /// Keeps it up from now on.
@@ -192,10 +203,11 @@ impl Link {
             self.state.send_replace(State::Connecting);
             let dialed = tokio::select! {
                 biased;
-                dialed = dial::node(&shared, self.node, self.lane) => dialed,
+                dialed = self.dial(&shared) => dialed,
                 // Its packets went nowhere, and the next would take their time.
                 () = self.until_outdated() => continue,
             };
+            self.has_failed_dial.store(dialed.is_err(), Relaxed);
             let (error, wait) = match dialed {
                 Ok(session) => {
                     let since = Instant::now();
@@ -228,6 +240,13 @@ impl Link {
         }
     }
 
+    async fn dial(&self, shared: &Shared) -> Result<Session, ConnectError> {
+        match self.index {
+            0 => dial::node(shared, self.node, self.lane).await,
+            index => spread::dial(shared, self.node, index).await,
+        }
+    }
+
     /// Waits until there is a reason to begin an attempt anew that is not fresh any more.
     async fn until_outdated(&self) {
         time::sleep(FRESH).await;
@@ -243,7 +262,7 @@ impl Link {
     async fn hold(&self, shared: &Shared, session: Session) -> ConnectError {
         let (node, lane) = (self.node, self.lane.name());
         let remote = session.peer.remote;
-        info!(%node, lane, %remote, software = session.peer.software, "connected");
+        info!(%node, lane, index = self.index, %remote, software = session.peer.software, "connected");
         self.connects.fetch_add(1, Relaxed);
         let session = Arc::new(session);
         let _counted = shared.traffic.count(node, self.lane, &session.connection);

@@ -1,4 +1,4 @@
-//! The cluster plane: one QUIC endpoint per node, for everything that nodes tell each other.
+//! The cluster plane: one QUIC listener per node, for all traffic between nodes.
 //!
 //! It knows bytes: what a message, a request or a stream means is the [`Service`]'s.
 //!
@@ -7,7 +7,8 @@
 //! for control (Raft messages, requests) and one for bulk (replicas, snapshots), so that neither waits
 //! for the other's windows. Both are kept up to every peer of the address book, at whichever
 //! of its addresses responds first (`dial`). The first frame on each connection identifies the node and
-//! its protocol versions (`hello`), and is checked against the certificate.
+//! its protocol versions (`hello`), and is checked against the certificate. Replica streams may use
+//! extra bulk connections (`spread`).
 //!
 //! # State it owns
 //! The socket, the connections, the queues of Raft messages, the address book and the DNS cache.
@@ -20,7 +21,7 @@
 //!   its streams at once. Within a connection, messages go before requests, replicas before
 //!   snapshots.
 //! - Memory is bounded per peer: messages by their queue, streams by windows, requests by a budget
-//!   that all peers share. What a length claims is never reserved before it arrives.
+//!   that all peers share. A frame's length reserves at most 2 MiB before its bytes arrive.
 //! - Every wait for a peer has a deadline: the caller's, the idle timeout, or a constant here.
 //!
 //! # What it must not do
@@ -38,6 +39,7 @@ mod dial;
 mod endpoint;
 mod error;
 mod figures;
+mod frames;
 mod handshake;
 mod hello;
 mod inbound;
@@ -49,6 +51,7 @@ mod request;
 mod resolve;
 mod runtime;
 mod socket;
+mod spread;
 mod standby;
 mod stream;
 #[cfg(test)]
@@ -63,6 +66,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+pub(crate) use self::frames::FrameBatch;
+#[doc(hidden)]
+pub use self::spread::Options;
 pub use self::{
     endpoint::Transport,
     error::{

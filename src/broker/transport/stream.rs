@@ -1,13 +1,15 @@
-//! Streams: bytes, or frames of a `u32` length (big-endian) and as many bytes.
+//! Streams, which carry bytes or frames (`frames`).
 
 use std::sync::Arc;
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{
     MessageClass, PeerInfo, StreamClass,
     error::{StreamCode, StreamError},
+    frames::{self, FrameBatch, FrameDecoder},
     hello::Lane,
+    spread::Lease,
 };
 
 /// The first byte of every stream but a connection's first.
@@ -98,10 +100,18 @@ impl StreamSender {
     /// # Errors
     /// Where the frame is too large for its length, or the peer or the connection ended it.
     pub async fn write_frame(&mut self, parts: &mut [Bytes]) -> Result<(), StreamError> {
-        let bytes: usize = parts.iter().map(Bytes::len).sum();
-        let length = u32::try_from(bytes).map_err(|_| StreamError::TooLarge(u32::MAX as usize))?;
-        self.stream.write_all(&length.to_be_bytes()).await?;
-        self.write(parts).await
+        let prefix = frames::length_prefix(parts.iter().map(Bytes::len).sum())?;
+        // One write, so that the prefix does not travel in a packet of its own.
+        let mut chunks = vec![Bytes::copy_from_slice(&prefix)];
+        chunks.extend(parts.iter_mut().map(std::mem::take));
+        self.write(&mut chunks).await
+    }
+
+    /// Writes and clears `batch`, with one call to quinn unless flow control intervenes.
+    pub(crate) async fn write_batch(&mut self, batch: &mut FrameBatch) -> Result<(), StreamError> {
+        self.write(batch.chunks()).await?;
+        batch.clear();
+        Ok(())
     }
 
     /// Says that all is written. What was written is delivered all the same.
@@ -147,17 +157,24 @@ impl Drop for StreamSender {
 #[derive(Debug)]
 pub struct StreamReceiver {
     stream: quinn::RecvStream,
-    /// What was read, but not handed out.
-    buffer: BytesMut,
+    /// `chunks[next..]` were read from quinn and are not consumed yet.
+    chunks: Vec<Bytes>,
+    next: usize,
+    decoder: FrameDecoder,
+    _lease: Option<Lease>,
 }
 
-const LENGTH_BYTES: usize = 4;
-/// The most that one read takes.
-const READ_MAX_BYTES: usize = 256 << 10;
+/// The most chunks that one read takes under the connection's lock.
+const READ_CHUNKS: usize = 32;
 
 impl StreamReceiver {
     pub(super) fn new(stream: quinn::RecvStream) -> Self {
-        Self { stream, buffer: BytesMut::new() }
+        Self::leased(stream, None)
+    }
+
+    pub(super) fn leased(stream: quinn::RecvStream, lease: Option<Lease>) -> Self {
+        let decoder = FrameDecoder::default();
+        Self { stream, chunks: Vec::new(), next: 0, decoder, _lease: lease }
     }
 
     /// Some bytes, at most `max_bytes`; `None` at the end.
@@ -165,43 +182,41 @@ impl StreamReceiver {
     /// # Errors
     /// Where the peer or the connection ended it.
     pub async fn read(&mut self, max_bytes: usize) -> Result<Option<Bytes>, StreamError> {
-        if !self.buffer.is_empty() {
-            let bytes = self.buffer.len().min(max_bytes);
-            return Ok(Some(self.buffer.split_to(bytes).freeze()));
+        if let Some(chunk) = self.buffered() {
+            return Ok(Some(chunk.split_to(chunk.len().min(max_bytes))));
         }
         Ok(self.stream.read_chunk(max_bytes, true).await?.map(|chunk| chunk.bytes))
     }
 
-    /// The next frame, of at most `max_bytes`; `None` at the end. The buffer grows with what
-    /// arrives, not with what the length claims.
+    /// The next frame, of at most `max_bytes`; `None` at the end. A small frame may share a receive
+    /// buffer of up to 64 KiB with others.
     ///
     /// # Errors
-    /// Where the frame is too large or cut off, or the peer or the connection ended it.
+    /// If the frame is too large or truncated, or the stream or its connection was closed.
     pub async fn read_frame(&mut self, max_bytes: usize) -> Result<Option<Bytes>, StreamError> {
-        while self.buffer.len() < LENGTH_BYTES {
-            if !self.fill().await? {
-                return self.buffer.is_empty().then_some(None).ok_or(StreamError::Truncated);
+        loop {
+            while self.buffered().is_some() {
+                if let Some(frame) = self.decoder.decode(&mut self.chunks[self.next], max_bytes)? {
+                    return Ok(Some(frame));
+                }
             }
+            self.next = 0;
+            self.chunks.resize(READ_CHUNKS, Bytes::new());
+            let Some(read) = self.stream.read_chunks(&mut self.chunks).await? else {
+                let is_truncated = self.decoder.is_within_frame();
+                return if is_truncated { Err(StreamError::Truncated) } else { Ok(None) };
+            };
+            self.chunks.truncate(read);
         }
-        let bytes = usize::try_from(self.buffer.get_u32()).unwrap_or(usize::MAX);
-        if bytes > max_bytes {
-            return Err(StreamError::TooLarge(max_bytes));
-        }
-        while self.buffer.len() < bytes {
-            if !self.fill().await? {
-                return Err(StreamError::Truncated);
-            }
-        }
-        Ok(Some(self.buffer.split_to(bytes).freeze()))
     }
 
-    /// Reads more into the buffer; false at the end.
-    async fn fill(&mut self) -> Result<bool, StreamError> {
-        let chunk = self.stream.read_chunk(READ_MAX_BYTES, true).await?;
-        if let Some(chunk) = &chunk {
-            self.buffer.extend_from_slice(&chunk.bytes);
+    /// The first chunk with unconsumed bytes. Releases the buffers of those before it.
+    fn buffered(&mut self) -> Option<&mut Bytes> {
+        while let Some(chunk) = self.chunks.get_mut(self.next).filter(|chunk| chunk.is_empty()) {
+            *chunk = Bytes::new();
+            self.next += 1;
         }
-        Ok(chunk.is_some())
+        self.chunks.get_mut(self.next)
     }
 
     pub(super) fn stop(&mut self, code: StreamCode) {

@@ -13,8 +13,7 @@ use std::{
 };
 
 use quinn::{
-    EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TimeSource, TransportConfig,
-    VarInt,
+    EndpointConfig, IdleTimeout, ServerConfig, TimeSource, TransportConfig, VarInt,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
 use quinn_proto::HashedConnectionIdGenerator;
@@ -32,27 +31,23 @@ use rustls::{
     time_provider::TimeProvider,
 };
 
-use super::{congestion, error::TlsError, hello::Lane};
+use super::{
+    congestion,
+    error::TlsError,
+    hello::Lane,
+    mtu::{self, MtuLimits},
+};
 use crate::{base::Clock, cert::Credentials};
 
 const ALPN: &[u8] = b"ottla/1";
 /// Sent as the server's name, which nobody looks at.
 pub(super) const SERVER_NAME: &str = "ottla";
 
-/// The largest datagram over loopback. With segmentation offload ten go at once, which must stay
-/// below 65,507 bytes: above that, every such burst is lost.
-const LOOPBACK_MTU: u16 = 6500;
-/// The largest over a network of 1500 bytes. Found out for each path, since tunnels and overlays
-/// take less, and a path that takes less loses every larger datagram.
-const NETWORK_MTU: u16 = 1452;
-/// What every path takes (RFC 9000, 14).
-const SAFE_MTU: u16 = 1200;
-
 const MIB: u32 = 1 << 20;
 /// What one stream may send ahead of its reader.
 const STREAM_WINDOW_BYTES: u32 = MIB;
 /// The same for a stream of the bulk lane, on the side that dialed: it is the one that receives.
-const BULK_STREAM_WINDOW_BYTES: u32 = 4 * MIB;
+const BULK_STREAM_WINDOW_BYTES: u32 = 8 * MIB;
 /// What a bulk connection may have sent ahead of its readers.
 const BULK_WINDOW_BYTES: u32 = 32 * MIB;
 /// Streams of a peer at a time: requests, or replicas and snapshots.
@@ -83,6 +78,7 @@ pub(super) struct Tls {
     client: Arc<QuicClientConfig>,
     clock: Arc<dyn Clock>,
     liveness: Liveness,
+    mtu: MtuLimits,
 }
 
 impl Tls {
@@ -90,6 +86,7 @@ impl Tls {
         credentials: &Credentials,
         clock: &Arc<dyn Clock>,
         liveness: Liveness,
+        mtu: MtuLimits,
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(ring::default_provider());
         let time: Arc<dyn TimeProvider> = Arc::new(WallTime(Arc::clone(clock)));
@@ -124,14 +121,17 @@ impl Tls {
             client: Arc::new(client.try_into()?),
             clock: Arc::clone(clock),
             liveness,
+            mtu,
         })
     }
 
     /// For a connection from `remote`.
     pub(super) fn server(&self, remote: SocketAddr) -> ServerConfig {
         let mut config = ServerConfig::with_crypto(Arc::clone(&self.server) as _);
+        let mut transport = transport(Lane::Control, self.liveness);
+        self.mtu.apply(&mut transport, remote, None);
         config
-            .transport_config(Arc::new(transport(remote, Lane::Control, self.liveness)))
+            .transport_config(Arc::new(transport))
             .migration(false)
             .max_incoming(INCOMING_MAX)
             .incoming_buffer_size(INCOMING_BUFFER_BYTES)
@@ -143,44 +143,43 @@ impl Tls {
     /// For a connection to `remote`.
     pub(super) fn client(&self, remote: SocketAddr, lane: Lane) -> quinn::ClientConfig {
         let mut config = quinn::ClientConfig::new(Arc::clone(&self.client) as _);
-        config.transport_config(Arc::new(transport(remote, lane, self.liveness)));
+        let mut transport = transport(lane, self.liveness);
+        self.mtu.apply(&mut transport, remote, Some(lane));
+        config.transport_config(Arc::new(transport));
         config
     }
 }
 
 /// For the whole endpoint. Its keys come from the private key, so that a node that was killed and
 /// started again can tell its peers at once that their connections are gone.
-pub(super) fn endpoint(credentials: &Credentials, seed: [u8; 32]) -> EndpointConfig {
-    let reset = ::ring::hmac::Key::new(
-        ::ring::hmac::HMAC_SHA256,
-        &credentials.derive("ottla stateless reset"),
-    );
-    let ids = credentials.derive("ottla connection ids");
+///
+/// `index` is 0 for the listener. Every endpoint has its own keys, or one could be made to reset the
+/// connections of another (RFC 9000, 21.11).
+pub(super) fn endpoint(credentials: &Credentials, index: usize, seed: [u8; 32]) -> EndpointConfig {
+    let derive = |purpose: &str| match index {
+        0 => credentials.derive(purpose),
+        _ => credentials.derive(&format!("{purpose} {index}")),
+    };
+    let reset = ::ring::hmac::Key::new(::ring::hmac::HMAC_SHA256, &derive("ottla stateless reset"));
+    let ids = derive("ottla connection ids");
     let ids = ids.iter().take(8).fold(0u64, |all, byte| all << 8 | u64::from(*byte));
     let mut config = EndpointConfig::new(Arc::new(reset));
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
     config.rng_seed(Some(seed));
-    config.max_udp_payload_size(LOOPBACK_MTU).expect("within what QUIC allows");
+    config.max_udp_payload_size(mtu::JUMBO).expect("within what QUIC allows");
     // Several peers may write to what this node was before, and each has to be told. Only ids that
     // this node gave are answered, with less than what came.
     config.min_reset_interval(Duration::ZERO);
     config
 }
 
-fn transport(remote: SocketAddr, lane: Lane, liveness: Liveness) -> TransportConfig {
-    let is_loopback = remote.ip().to_canonical().is_loopback();
-    let (mtu, mtu_max) =
-        if is_loopback { (LOOPBACK_MTU, LOOPBACK_MTU) } else { (SAFE_MTU, NETWORK_MTU) };
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(mtu_max);
+fn transport(lane: Lane, liveness: Liveness) -> TransportConfig {
     let (stream_window, window) = match lane {
         Lane::Control | Lane::Probe => (STREAM_WINDOW_BYTES, CONTROL_WINDOW_BYTES),
         Lane::Bulk => (BULK_STREAM_WINDOW_BYTES, BULK_WINDOW_BYTES),
     };
     let mut config = TransportConfig::default();
     config
-        .initial_mtu(mtu)
-        .mtu_discovery_config(Some(discovery))
         .stream_receive_window(VarInt::from_u32(stream_window))
         .receive_window(VarInt::from_u32(window))
         .send_window(u64::from(window))

@@ -32,6 +32,14 @@ impl Traffic {
     }
 }
 
+/// The open connections with one peer on one lane.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Open {
+    pub(super) connections: u32,
+    /// The largest datagram size that one of them has discovered.
+    pub(super) mtu_bytes: u16,
+}
+
 /// Sums up connections, also those that have ended.
 #[derive(Default)]
 pub(super) struct Traffics(Mutex<Connections>);
@@ -61,6 +69,19 @@ impl Traffics {
             sums.entry(*way).or_default().add(connection);
         }
         sums
+    }
+
+    /// Has an entry for every peer and lane that ever had a connection.
+    pub(super) fn open(&self) -> BTreeMap<Way, Open> {
+        let connections = self.0.lock();
+        let mut ways: BTreeMap<_, _> =
+            connections.ended.keys().map(|way| (*way, Open::default())).collect();
+        for (way, connection) in &connections.live {
+            let open = ways.entry(*way).or_default();
+            open.connections += 1;
+            open.mtu_bytes = open.mtu_bytes.max(connection.stats().path.current_mtu);
+        }
+        ways
     }
 }
 

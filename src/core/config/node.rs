@@ -247,6 +247,7 @@ impl NodeConfig {
         "ottla.cluster.failure.detector.timeout.ms",
         "ottla.cluster.keep.alive.ms",
         "ottla.cluster.listener",
+        "ottla.cluster.replica.connections",
         "ottla.cluster.tls.ca",
         "ottla.cluster.tls.cert",
         "ottla.cluster.tls.key",
@@ -278,6 +279,14 @@ impl NodeConfig {
     pub fn journal_bytes(&self) -> u64 {
         let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
         u64::try_from(reader.number("ottla.log.journal.bytes")).unwrap_or(0)
+    }
+
+    /// `ottla.cluster.replica.connections`; 0 to derive it from the number of cores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replica_connections(&self) -> u8 {
+        let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
+        u8::try_from(reader.number("ottla.cluster.replica.connections")).unwrap_or(0)
     }
 
     /// Reads and checks a file.

@@ -24,12 +24,15 @@ impl Raw {
         let liveness =
             Liveness { keep_alive: Duration::from_millis(500), idle: Duration::from_secs(30) };
         let endpoint = Endpoint::new_with_abstract_socket(
-            tls::endpoint(credentials, [7; 32]),
+            tls::endpoint(credentials, 0, [7; 32]),
             None,
             SimUdp::bind(OUR_PORT).await.into_quinn(),
             Arc::new(TokioRuntime),
         );
-        Self { endpoint: endpoint.unwrap(), tls: Tls::new(credentials, &clock, liveness).unwrap() }
+        Self {
+            endpoint: endpoint.unwrap(),
+            tls: Tls::new(credentials, &clock, liveness, mtu::MtuLimits::SIMULATED).unwrap(),
+        }
     }
 
     async fn connect(&self) -> Connection {
@@ -73,6 +76,8 @@ fn hello(credentials: &Credentials) -> Hello {
         advertised: None,
         incarnation: None,
         receive_buffer_bytes: None,
+        bulk_connections_max: 1,
+        index: 0,
     }
 }
 
@@ -304,6 +309,8 @@ proptest! {
             advertised: Some(address(1)),
             incarnation: Some(7),
             receive_buffer_bytes: Some(212_992),
+            bulk_connections_max: 8,
+            index: 3,
         };
         let frame = hello.encode();
         prop_assert_eq!(Hello::decode(&frame[hello::HEAD_BYTES..]), Ok(hello));

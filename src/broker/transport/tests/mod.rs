@@ -5,6 +5,7 @@ mod faults;
 mod hostile;
 mod identity;
 mod sockets;
+mod spread;
 mod traffic;
 
 use std::{

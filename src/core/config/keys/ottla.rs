@@ -63,6 +63,9 @@ definitions! {
         at_least(0), Medium, ReadOnly,
         "Time without contact after which the quorum leader has a broker fenced; 0 waits for \
          broker.session.timeout.ms";
+    "ottla.cluster.replica.connections": Int = Some("0"), Between(0, 8), Low, ReadOnly,
+        "Number of QUIC connections over which this node replicates from each other node; 0 uses \
+         one per four cores, up to 8";
     "ottla.cluster.tls.ca": String = None, Any, High, ReadOnly,
         "PEM file with the CA certificates that sign the cluster's node certificates";
     "ottla.cluster.tls.cert": String = None, Any, High, ReadOnly,

@@ -1,0 +1,199 @@
+//! Spreads replica streams over several bulk connections to a peer.
+//!
+//! quinn processes a connection under one lock and reads a socket in one task, and networks route by
+//! UDP 4-tuple. One connection therefore uses one core, one NIC queue and one network path.
+//!
+//! Bulk connection 0 always exists and carries every other stream class. The extra connections are
+//! dialed on first use, at the address of connection 0, and only if the peer's hello announces them.
+//! Each is dialed from a socket of its own, because the dialing follower is the side that receives
+//! the records. If that socket gets no response, the listener's socket is used instead.
+
+use std::{collections::BTreeMap, io, num::NonZeroUsize, sync::Arc, thread, time::Duration};
+
+use parking_lot::Mutex;
+use quinn::Endpoint;
+use tracing::warn;
+
+use super::{
+    Socket, StreamClass,
+    endpoint::Shared,
+    error::ConnectError,
+    handshake::{self, Session},
+    hello::{BULK_CONNECTIONS_MAX, Hello, Lane},
+};
+use crate::{
+    base::{LogLimit, NodeId, Runtimes, race},
+    config::NodeConfig,
+};
+
+/// The default is one connection for this many cores.
+const CORES_PER_CONNECTION: usize = 4;
+/// How long a connection's own socket may get no response before the listener's is tried too.
+const FALLBACK_DELAY: Duration = Duration::from_millis(250);
+
+/// Settings of a transport beyond its [`TransportConfig`](super::TransportConfig).
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Options {
+    /// Bulk connections to each peer, from 1 to 8.
+    pub bulk_connections: u8,
+    /// The sockets of bulk connections 1 and up. Those without one use the listener's.
+    pub sockets: Vec<Socket>,
+    /// Whether peers may open several bulk connections. False simulates an older release.
+    pub accepts_extra_connections: bool,
+    /// Replaces the largest datagram size on every path, within 1,200 to 8,952 bytes.
+    pub datagram_max_bytes: Option<u16>,
+    /// Control connections run on the control runtime.
+    pub(crate) runtimes: Runtimes,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            bulk_connections: 1,
+            sockets: Vec::new(),
+            accepts_extra_connections: true,
+            datagram_max_bytes: None,
+            runtimes: Runtimes::default(),
+        }
+    }
+}
+
+impl Options {
+    /// Applies `ottla.cluster.replica.connections`, and binds the extra sockets beside `listener`.
+    /// With a simulated listener, nothing depends on the machine.
+    pub(crate) fn for_node(config: &NodeConfig, listener: &Socket) -> io::Result<Self> {
+        let bulk_connections = match config.replica_connections() {
+            0 if listener.is_system() => {
+                default_connections(thread::available_parallelism().map_or(1, NonZeroUsize::get))
+            }
+            configured => configured.max(1),
+        };
+        let mut sockets = Vec::new();
+        if listener.is_system() {
+            let mut address = listener.local_addr()?;
+            address.set_port(0);
+            for _ in 1..bulk_connections {
+                sockets.push(Socket::bind(address)?);
+            }
+        }
+        Ok(Self { bulk_connections, sockets, ..Self::default() })
+    }
+}
+
+fn default_connections(cores: usize) -> u8 {
+    let connections = u8::try_from(cores.div_ceil(CORES_PER_CONNECTION)).unwrap_or(u8::MAX);
+    connections.clamp(1, BULK_CONNECTIONS_MAX)
+}
+
+/// Counts a stream toward the load of a connection until it is dropped.
+pub(super) type Lease = Arc<()>;
+
+/// The extra endpoints of a node, and the load of its bulk connections.
+pub(super) struct Spread {
+    pub(super) connections: u8,
+    /// How many bulk connections a peer may open to this node.
+    pub(super) accepted_max: u8,
+    /// Connection `n` is dialed from entry `n - 1`.
+    pub(super) endpoints: Vec<Endpoint>,
+    /// One entry per connection, whose reference count is its load.
+    leases: Mutex<BTreeMap<(NodeId, StreamClass), Vec<Lease>>>,
+    fallbacks: LogLimit,
+}
+
+impl Spread {
+    pub(super) fn new(options: &Options, endpoints: Vec<Endpoint>) -> Self {
+        Self {
+            connections: options.bulk_connections.clamp(1, BULK_CONNECTIONS_MAX),
+            accepted_max: if options.accepts_extra_connections { BULK_CONNECTIONS_MAX } else { 1 },
+            endpoints,
+            leases: Mutex::default(),
+            fallbacks: LogLimit::default(),
+        }
+    }
+
+    /// Picks the connection with the fewest streams of `class`, among those that the peer accepts.
+    fn lease(&self, first: &Session, class: StreamClass) -> (u8, Lease) {
+        let mut leases = self.leases.lock();
+        let leases = leases
+            .entry((first.peer.node_id, class))
+            .or_insert_with(|| (0..self.connections).map(|_| Lease::default()).collect());
+        let usable = 0..self.connections.min(first.bulk_connections_max);
+        let index = usable.min_by_key(|index| Arc::strong_count(&leases[usize::from(*index)]));
+        let index = index.unwrap_or(0);
+        (index, Arc::clone(&leases[usize::from(index)]))
+    }
+}
+
+/// The connection for a new stream of `class` to `node`.
+pub(super) async fn session(
+    shared: &Arc<Shared>,
+    node: NodeId,
+    class: StreamClass,
+) -> Result<(Arc<Session>, Option<Lease>), ConnectError> {
+    let first = shared.link(node, Lane::Bulk).session().await?;
+    if !matches!(class, StreamClass::Replica | StreamClass::CatchUp) {
+        return Ok((first, None));
+    }
+    let (index, lease) = shared.spread.lease(&first, class);
+    if index == 0 {
+        return Ok((first, Some(lease)));
+    }
+    let link = shared.indexed_link(node, Lane::Bulk, index);
+    match link.session().await {
+        Ok(session) => Ok((session, Some(lease))),
+        // Replication must not depend on a connection that only adds capacity.
+        Err(_) if link.has_failed_dial() => Ok((first, Some(lease))),
+        // It was just lost, and the caller's retry dials it again.
+        Err(error) => Err(error),
+    }
+}
+
+/// Dials bulk connection `index`, which is at least 1.
+pub(super) async fn dial(
+    shared: &Shared,
+    node: NodeId,
+    index: u8,
+) -> Result<Session, ConnectError> {
+    let first = shared.first_bulk_session(node).filter(|first| index < first.bulk_connections_max);
+    let remote = first.ok_or(ConnectError::NoAddress(node))?.peer.remote;
+    let own = shared.spread.endpoints.get(usize::from(index) - 1);
+    let mut attempts = Vec::new();
+    for (endpoint, is_listener) in [(own, false), (Some(&shared.endpoint), true)] {
+        let Some(endpoint) = endpoint else { continue };
+        attempts.push(async move {
+            let connected = handshake::connect_from(shared, endpoint, remote, None, Lane::Bulk);
+            Ok::<_, ConnectError>((connected.await?.require(node)?, is_listener))
+        });
+    }
+    let (connected, is_listener) = race(attempts, FALLBACK_DELAY)
+        .await
+        .map_err(|mut errors| errors.pop().unwrap_or(ConnectError::NoAddress(node)))?;
+    let mut hello = Hello { lane: Lane::Bulk, index, expects: Some(node), ..shared.hello() };
+    if is_listener {
+        // All of the peer's connections may share this socket's buffer.
+        let connections = u64::from(shared.spread.connections);
+        hello.receive_buffer_bytes = hello.receive_buffer_bytes.map(|bytes| bytes / connections);
+        if own.is_some()
+            && let Some(more) = shared.spread.fallbacks.permits()
+        {
+            warn!(
+                %node, %remote, more,
+                "a peer did not respond to an ephemeral UDP port, so a replica connection shares \
+                 the cluster port; for full throughput, allow that traffic in the firewall"
+            );
+        }
+    }
+    connected.introduce_as(shared, &hello).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_grows_with_the_cores() {
+        assert_eq!([1, 2, 4, 8, 32, 4096].map(default_connections), [1, 1, 1, 2, 8, 8]);
+    }
+}
