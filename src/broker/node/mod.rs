@@ -267,6 +267,9 @@ impl Node {
         if let Some(error) = partitions.failure() {
             return Err(LogError::clone(&error).into());
         }
+        if let Some(transport) = cluster.transport() {
+            partitions.set_streams_per_leader(transport.bulk_connections());
+        }
 
         let dynamic = DynamicConfig::new(Arc::clone(&config), &image);
         let published = Published::new(image);

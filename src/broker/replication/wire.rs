@@ -256,14 +256,24 @@ impl Request {
 /// whatever buffers they lie in.
 #[must_use]
 pub fn push_header(session: Session, from: Offset, progress: Progress) -> Bytes {
-    let mut frame = BytesMut::with_capacity(PUSH_HEADER_BYTES);
+    Bytes::copy_from_slice(&push_head(session, from, progress))
+}
+
+/// Like [`push_header`], without an allocation.
+pub(super) fn push_head(
+    session: Session,
+    from: Offset,
+    progress: Progress,
+) -> [u8; PUSH_HEADER_BYTES] {
+    let mut head = [0; PUSH_HEADER_BYTES];
+    let mut frame = &mut head[..];
     frame.put_u8(PUSH);
     frame.put_u64(session.0);
     frame.put_i64(from.0);
     frame.put_i64(progress.high_watermark.0);
     frame.put_i64(progress.last_stable_offset.0);
     frame.put_i64(progress.log_start_offset.0);
-    frame.freeze()
+    head
 }
 
 impl Reply {

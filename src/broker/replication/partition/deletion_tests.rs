@@ -72,11 +72,12 @@ async fn a_throttled_follower_receives_the_log_start_offset() {
     let config =
         TopicConfig { follower_replication_throttled_replicas: throttled, ..Default::default() };
     let (partition, stream) = leader(config).await;
-    assert!(matches!(partition.next_frame(&stream, SESSION).await, Turn::Throttled(_)));
+    let next_turn = || partition.next_turn(&stream, SESSION, |_| true);
+    assert!(matches!(next_turn(), Turn::Throttled(_)));
     partition.delete_records(Some(Offset(2))).unwrap();
-    let Turn::Frame(frame) = partition.next_frame(&stream, SESSION).await else {
+    let Turn::Push { progress, records, .. } = next_turn() else {
         panic!("the log start offset was not sent");
     };
-    assert_eq!((frame.log_start_offset, frame.parts.len()), (Offset(2), 1));
-    assert!(matches!(partition.next_frame(&stream, SESSION).await, Turn::Throttled(_)));
+    assert_eq!((progress.log_start_offset, records.len()), (Offset(2), 0));
+    assert!(matches!(next_turn(), Turn::Throttled(_)));
 }

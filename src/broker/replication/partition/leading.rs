@@ -11,12 +11,12 @@ use crate::{
     log::{LogError, StampedHeader},
     protocol::batch::Header,
     replication::{
+        io::DirectoryIo,
         leader::{AlterError, AlterPartition, Leader, Push},
-        streams::{Downstream, Due, Permit},
+        streams::{Downstream, Due, Permit, Priority},
         subscription::{Answer, Progress, Refusal, Session, Subscribe},
         tail::Tail,
         throttle::{Budget, Gates},
-        wire::{self, Reply},
     },
     transport::StreamClass,
 };
@@ -56,24 +56,64 @@ enum Queued {
     /// It waits there until it may be sent.
     Parked(Gates),
     Now,
+    /// Its next batches are being read from the log.
+    Reading,
 }
 
-/// What a follower is sent when it is its turn.
-pub(in crate::replication) enum Turn {
-    /// There is nothing for it.
+/// The outcome of a follower's turn on its stream.
+pub(in crate::replication) enum Turn<'a> {
     Nothing,
-    /// This.
-    Frame(Frame),
-    /// There is something, and it has to wait.
+    /// A push to send. `records` are batches in parts, and may be empty.
+    Push {
+        from: Offset,
+        progress: Progress,
+        records: Vec<Bytes>,
+    },
+    /// The subscription has ended.
+    Close(Refusal),
+    /// The next batches have to wait for a throttle.
     Throttled(Gates),
+    /// The next batches are not in memory. The follower has no turn until they are read.
+    Read(LogRead<'a>),
+    /// The next batches are not in memory, and the stream cannot start a read in this directory.
+    DiskBusy(Arc<DirectoryIo>, Priority),
 }
 
-/// A frame for a follower, in parts, and whether its subscription ends with it.
-pub(in crate::replication) struct Frame {
-    pub(in crate::replication) parts: Vec<Bytes>,
-    pub(in crate::replication) is_last: bool,
-    /// The log start offset that it carries, or zero.
-    pub(in crate::replication) log_start_offset: Offset,
+/// A push whose batches must be read from the log.
+pub(in crate::replication) struct LogRead<'a> {
+    partition: Arc<Partition>,
+    io: Arc<DirectoryIo>,
+    stream: &'a Downstream,
+    pushing: Pushing,
+    end: Offset,
+    permit: Permit<'a>,
+}
+
+/// A [`LogRead`] with its batches and the number of bytes that follow them in the log.
+pub(in crate::replication) struct FinishedRead<'a>(LogRead<'a>, Result<(Bytes, u64), Refusal>);
+
+impl<'a> LogRead<'a> {
+    pub(in crate::replication) const fn io(&self) -> &Arc<DirectoryIo> {
+        &self.io
+    }
+
+    /// Reads on the directory's read threads.
+    pub(in crate::replication) async fn run(self) -> FinishedRead<'a> {
+        let partition = Arc::clone(&self.partition);
+        let (from, end, max_bytes) = (self.pushing.from, self.end, self.permit.max_bytes());
+        let read = self.io.read.run(move || partition.read_batches(from, end, max_bytes)).await;
+        FinishedRead(self, read.unwrap_or(Err(Refusal::NotLeader)))
+    }
+}
+
+impl FinishedRead<'_> {
+    /// Completes the push. The stream must send it before the subscription's next turn.
+    pub(in crate::replication) fn into_turn(self) -> (Arc<Partition>, Session, Turn<'static>) {
+        let Self(LogRead { partition, stream, pushing, permit, .. }, read) = self;
+        let session = pushing.session;
+        let turn = partition.push_read(stream, pushing, read, permit);
+        (partition, session, turn)
+    }
 }
 
 impl Leading {
@@ -146,7 +186,7 @@ impl Partition {
         for (node, subscriber) in subscribers {
             let owes_log_start = core.owes_log_start(*node);
             match subscriber.queued {
-                Queued::Now => continue,
+                Queued::Now | Queued::Reading => continue,
                 Queued::Parked(_) if owes_log_start => {}
                 // Unless it waits for what it need not wait for any more.
                 Queued::Parked(gates) if gates == self.gates(config, core, balanced, *node) => {
@@ -162,11 +202,10 @@ impl Partition {
             if due > subscriber.queued {
                 subscriber.queued = due;
                 let due = match due {
-                    Queued::Now if core.waits_for(*node) => Due::Now,
-                    Queued::Now => Due::Behind,
+                    Queued::Now => Due::Now(priority(core, *node)),
                     _ => Due::Later,
                 };
-                subscriber.stream.queue(subscriber.session, self, due);
+                subscriber.stream.queue(subscriber.session, due);
             }
         }
     }
@@ -312,38 +351,30 @@ impl Partition {
         self.lead_on(&mut inner);
     }
 
-    /// What to send to a follower next, if anything.
-    pub(in crate::replication) async fn next_frame(
+    /// Decides what to send to a follower next, without disk I/O. `can_read` reports whether the
+    /// stream may start a read in a directory.
+    pub(in crate::replication) fn next_turn<'a>(
         self: &Arc<Self>,
-        stream: &Downstream,
+        stream: &'a Downstream,
         session: Session,
-    ) -> Turn {
-        match self.begin_push(stream, session) {
-            Begun::Done(turn) => turn,
-            Begun::Read { pushing, end, permit } => {
-                self.push_read(stream, pushing, end, permit).await
-            }
-        }
-    }
-
-    /// Pushes what needs no disk.
-    fn begin_push<'a>(self: &Arc<Self>, stream: &'a Downstream, session: Session) -> Begun<'a> {
+        can_read: impl FnOnce(&Arc<DirectoryIo>) -> bool,
+    ) -> Turn<'a> {
         let node = stream.node();
         let mut inner = self.inner.lock();
         let Inner { role, config, .. } = &mut *inner;
-        let Role::Leading(leading) = role else { return Begun::NOTHING };
+        let Role::Leading(leading) = role else { return Turn::Nothing };
         let leading = &mut **leading;
         let gates = self.gates(config, &leading.core, &leading.balanced, node);
-        let Some(subscriber) = leading.subscribers.get_mut(&node) else { return Begun::NOTHING };
-        if subscriber.session != session {
-            return Begun::NOTHING;
+        let Some(subscriber) = leading.subscribers.get_mut(&node) else { return Turn::Nothing };
+        if subscriber.session != session || subscriber.queued == Queued::Reading {
+            return Turn::Nothing;
         }
         subscriber.queued = Queued::No;
         let (from, progress) = match leading.core.next_push(node, &*self.log()) {
-            None => return Begun::NOTHING,
+            None => return Turn::Nothing,
             Some(Push::Batches { from, progress, .. }) => (from, progress),
             Some(Push::Close { refusal, .. }) => {
-                return Begun::Done(self.close(leading, node, session, refusal));
+                return self.close(leading, node, session, refusal);
             }
         };
         let pushing = Pushing { session, from, progress };
@@ -355,10 +386,10 @@ impl Partition {
             if leading.core.owes_log_start(node)
                 && let Some(permit) = stream.permit(Gates::OPEN, 0)
             {
-                return Begun::Done(self.push(&mut inner, node, pushing, Vec::new(), from, permit));
+                return self.push(&mut inner, node, pushing, Vec::new(), from, permit);
             }
             subscriber.queued = Queued::Parked(gates);
-            return Begun::Done(Turn::Throttled(gates));
+            return Turn::Throttled(gates);
         };
         let held = if from >= end {
             Some((Vec::new(), from))
@@ -366,31 +397,44 @@ impl Partition {
             leading.tail.read(from, permit.max_bytes() as usize)
         };
         match held {
-            None => Begun::Read { pushing, end, permit },
+            None => {
+                let io = Arc::clone(self.io());
+                if !can_read(&io) {
+                    subscriber.queued = Queued::Now;
+                    return Turn::DiskBusy(io, priority(&leading.core, node));
+                }
+                subscriber.queued = Queued::Reading;
+                Turn::Read(LogRead {
+                    partition: Arc::clone(self),
+                    io,
+                    stream,
+                    pushing,
+                    end,
+                    permit,
+                })
+            }
             // What needs no disk any more has caught up.
             Some(_) if stream.class() == StreamClass::CatchUp => {
-                Begun::Done(self.close(leading, node, session, Refusal::CaughtUp))
+                self.close(leading, node, session, Refusal::CaughtUp)
             }
-            Some((parts, next)) => {
-                Begun::Done(self.push(&mut inner, node, pushing, parts, next, permit))
-            }
+            Some((parts, next)) => self.push(&mut inner, node, pushing, parts, next, permit),
         }
     }
 
-    /// Pushes what is read from the log.
-    async fn push_read(
+    /// Pushes what was read from the log.
+    fn push_read(
         self: &Arc<Self>,
         stream: &Downstream,
         pushing: Pushing,
-        end: Offset,
+        read: Result<(Bytes, u64), Refusal>,
         permit: Permit<'_>,
-    ) -> Turn {
+    ) -> Turn<'static> {
         let (node, session) = (stream.node(), pushing.session);
-        let read = self.read(pushing.from, end, permit.max_bytes()).await;
         let mut inner = self.inner.lock();
         let Role::Leading(leading) = &mut inner.role else { return Turn::Nothing };
-        if !leading.serves(node, session) {
-            return Turn::Nothing;
+        match leading.subscribers.get_mut(&node) {
+            Some(subscriber) if subscriber.session == session => subscriber.queued = Queued::No,
+            _ => return Turn::Nothing,
         }
         let (records, left_bytes) = match read {
             Ok(read) => read,
@@ -417,7 +461,7 @@ impl Partition {
         records: Vec<Bytes>,
         next: Offset,
         mut permit: Permit<'_>,
-    ) -> Turn {
+    ) -> Turn<'static> {
         let Role::Leading(leading) = &mut inner.role else { return Turn::Nothing };
         let Pushing { session, from, progress } = pushing;
         leading.core.handle_pushed(node, session, next, progress);
@@ -428,9 +472,7 @@ impl Partition {
         drop(permit);
         leading.release();
         self.queue_pushes(&inner.config, leading);
-        let header = wire::push_header(session, from, progress);
-        let parts = std::iter::once(header).chain(records).collect();
-        Turn::Frame(Frame { parts, is_last: false, log_start_offset: progress.log_start_offset })
+        Turn::Push { from, progress, records }
     }
 
     fn close(
@@ -439,35 +481,35 @@ impl Partition {
         node: NodeId,
         session: Session,
         refusal: Refusal,
-    ) -> Turn {
+    ) -> Turn<'static> {
         self.drop_subscriber(leading, node, session);
-        let parts = Reply::Close(session, refusal).encode().to_vec();
-        Turn::Frame(Frame { parts, is_last: true, log_start_offset: Offset::ZERO })
+        Turn::Close(refusal)
     }
 
-    /// Batches from the log, at most `max_bytes` or one, and how many bytes are behind them.
-    async fn read(
-        self: &Arc<Self>,
+    /// Reads batches from the log, at most `max_bytes` or one. Also returns how many bytes follow
+    /// them. Blocks.
+    fn read_batches(
+        &self,
         from: Offset,
         end: Offset,
         max_bytes: u32,
     ) -> Result<(Bytes, u64), Refusal> {
-        let partition = Arc::clone(self);
-        let read = move || {
-            let found = partition.with_log(|log| {
-                let slice = log.read(from, end, max_bytes, true)?;
-                Ok(slice.map(|slice| (log.bytes_behind(&slice), slice)))
-            });
-            let Some((left_bytes, slice)) = found.map_err(|e| refusal(&e))? else {
-                return Ok((Bytes::new(), 0));
-            };
-            let mut records = vec![0; slice.len_bytes as usize];
-            // The log says what it is.
-            slice.read_at(0, &mut records).map_err(|_| Refusal::Storage)?;
-            Ok((Bytes::from(records), left_bytes))
+        let found = self.with_log(|log| {
+            let slice = log.read(from, end, max_bytes, true)?;
+            Ok(slice.map(|slice| (log.bytes_behind(&slice), slice)))
+        });
+        let Some((left_bytes, slice)) = found.map_err(|e| refusal(&e))? else {
+            return Ok((Bytes::new(), 0));
         };
-        self.shared.blocking.run(read).await.unwrap_or(Err(Refusal::NotLeader))
+        let mut records = vec![0; slice.len_bytes as usize];
+        // The log reports the cause.
+        slice.read_at(0, &mut records).map_err(|_| Refusal::Storage)?;
+        Ok((Bytes::from(records), left_bytes))
     }
+}
+
+fn priority(core: &Leader, follower: NodeId) -> Priority {
+    if core.waits_for(follower) { Priority::InSync } else { Priority::Lagging }
 }
 
 const fn refusal(error: &LogError) -> Refusal {
@@ -475,18 +517,6 @@ const fn refusal(error: &LogError) -> Refusal {
         LogError::OffsetOutOfRange { .. } => Refusal::OffsetOutOfRange,
         _ => Refusal::Storage,
     }
-}
-
-/// A push that has begun.
-enum Begun<'a> {
-    /// There was nothing to read.
-    Done(Turn),
-    /// What lies before `end` is to be read from the log.
-    Read { pushing: Pushing, end: Offset, permit: Permit<'a> },
-}
-
-impl Begun<'_> {
-    const NOTHING: Self = Self::Done(Turn::Nothing);
 }
 
 /// What a push goes with.

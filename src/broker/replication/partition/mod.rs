@@ -46,7 +46,10 @@ use self::{
     role::Role,
     transactions::TxnGuards,
 };
-pub(super) use self::{leading::Turn, role::Assignment};
+pub(super) use self::{
+    leading::{FinishedRead, LogRead, Turn},
+    role::Assignment,
+};
 use super::{
     Metrics,
     alter::IsrQuestions,

@@ -1,5 +1,5 @@
-//! A stream that a follower has opened, at its leader: reads subscriptions and acknowledgements, and
-//! writes what the partitions have for them.
+//! The leader's end of a follower's stream: reads subscriptions and acknowledgements, and tracks which
+//! subscriptions have something to send. `writer` sends it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,17 +11,20 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, task::JoinSet, time::Instant};
 use tracing::debug;
 
-use super::StreamEnd;
+use super::{
+    StreamEnd,
+    queue::{Priority, SendQueue},
+    writer::Writer,
+};
 use crate::{
-    base::{BrokerEpoch, HashMap, NodeId, Offset},
+    base::{BrokerEpoch, HashMap, NodeId},
     replication::{
         Budget, Partition, Partitions,
-        partition::Turn,
         subscription::{Answer, Refusal, Session},
-        throttle::{Gates, Side, Stopped, Throttles, until},
+        throttle::{Gates, Side, Stopped, Throttles},
         wire::{LOG_START_REPORTS, LogStarts, Reply, Request},
     },
-    transport::{Stream, StreamClass, StreamReceiver, StreamSender},
+    transport::{Stream, StreamClass, StreamReceiver},
 };
 
 /// The largest frame of a follower: acknowledgements of 4,096 subscriptions.
@@ -30,8 +33,6 @@ const REQUEST_MAX_BYTES: usize = 128 << 10;
 const REPLIES_MAX: usize = 64 << 10;
 /// How long the news that more is committed waits for batches that take it along.
 const LATER: Duration = Duration::from_millis(5);
-/// As many replicas that writes wait for go before one that has yet to catch up.
-const AHEAD_MAX: u32 = 16;
 
 /// See the module.
 #[derive(Debug)]
@@ -39,8 +40,8 @@ pub(in crate::replication) struct Downstream {
     node: NodeId,
     class: StreamClass,
     outbox: Mutex<Outbox>,
-    wake: Notify,
-    throttles: Arc<Throttles>,
+    pub(super) wake: Notify,
+    pub(super) throttles: Arc<Throttles>,
 }
 
 /// What is to be sent. Partitions are named, not what they have: that is asked when it is their turn.
@@ -48,12 +49,7 @@ pub(in crate::replication) struct Downstream {
 struct Outbox {
     sessions: HashMap<Session, Arc<Partition>>,
     replies: VecDeque<Reply>,
-    /// Of replicas that writes wait for.
-    now: VecDeque<Session>,
-    /// Of those that have yet to catch up.
-    behind: VecDeque<Session>,
-    /// How many of the former went first since one of the latter had its turn.
-    ahead: u32,
+    ready: SendQueue,
     later: VecDeque<Session>,
     later_at: Option<Instant>,
     /// What is throttled, by what it waits for.
@@ -64,7 +60,7 @@ struct Outbox {
 /// What the follower lets be sent to its throttled replicas.
 #[derive(Debug, Default)]
 struct Credit {
-    /// Less than zero where a batch was larger than what was left.
+    /// Excludes what permits have reserved. Negative if a batch was larger than the remainder.
     bytes: i64,
     asked: bool,
 }
@@ -81,17 +77,16 @@ pub(in crate::replication) struct Permit<'a> {
 /// When a subscription gets what there is for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::replication) enum Due {
-    /// Writes wait for it.
-    Now,
-    /// It has yet to catch up, and lets others go first.
-    Behind,
-    /// It is no more than what is committed.
+    /// As soon as it is its turn.
+    Now(Priority),
+    /// Only the high watermark has changed, which may wait for batches to carry it.
     Later,
 }
 
-enum Next {
+/// What the writer does next.
+pub(super) enum Next {
     Reply(Reply),
-    Push(Session, Arc<Partition>),
+    Push(Session),
     Wait(Option<Instant>),
 }
 
@@ -109,7 +104,8 @@ pub(in crate::replication) async fn serve(
     // Two tasks, since neither side may wait for the other.
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(&down).read(receiver, partitions));
-    tasks.spawn(Arc::clone(&down).write(sender, reports_log_starts));
+    let writing = Arc::clone(&down);
+    tasks.spawn(async move { Writer::new(&writing, reports_log_starts).run(sender).await });
     if let Some(Ok(Err(end))) = tasks.join_next().await {
         debug!(%node, ?class, %end, "a follower's replication stream closed");
     }
@@ -151,22 +147,31 @@ impl Downstream {
     }
 
     /// There is something for a subscription.
-    pub(in crate::replication) fn queue(&self, session: Session, _: &Arc<Partition>, due: Due) {
+    pub(in crate::replication) fn queue(&self, session: Session, due: Due) {
         let mut outbox = self.outbox.lock();
-        match due {
-            Due::Now => outbox.now.push_back(session),
-            Due::Behind => outbox.behind.push_back(session),
+        // The writer sleeps only when the queues are empty, so only a first entry wakes it.
+        let is_first = match due {
+            Due::Now(priority) => {
+                let is_first = outbox.ready.is_empty();
+                outbox.ready.push(session, priority);
+                is_first
+            }
             Due::Later => {
                 outbox.later.push_back(session);
-                if outbox.later_at.is_some() {
-                    // Whoever writes knows already when to look.
-                    return;
-                }
-                outbox.later_at = Some(Instant::now() + LATER);
+                let is_first = outbox.later_at.is_none();
+                outbox.later_at.get_or_insert_with(|| Instant::now() + LATER);
+                is_first
             }
-        }
+        };
         drop(outbox);
-        self.wake.notify_one();
+        if is_first {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Holds a subscription back until `gates` open.
+    pub(super) fn park(&self, session: Session, gates: Gates) {
+        self.outbox.lock().parked.entry(gates).or_default().push_back(session);
     }
 
     /// A subscription is over, and the follower knows.
@@ -202,6 +207,10 @@ impl Downstream {
             if !self.throttles.admit(Side::Leader, budget, max_bytes.into()) {
                 return None;
             }
+        }
+        if let Some(budget) = gates.follower {
+            // Reserved, because several reads may be in flight.
+            self.outbox.lock().add_credit(budget, -i64::from(max_bytes));
         }
         Some(Permit { stream: self, gates, max_bytes, sent_bytes: 0 })
     }
@@ -245,9 +254,7 @@ impl Downstream {
                 }
                 Request::Credit(budget, bytes) => {
                     let mut outbox = self.outbox.lock();
-                    let credit = outbox.credits.entry(budget).or_default();
-                    credit.bytes = credit.bytes.saturating_add(i64::from(bytes));
-                    credit.asked = false;
+                    outbox.add_credit(budget, bytes.into()).asked = false;
                     drop(outbox);
                     self.wake.notify_one();
                 }
@@ -259,51 +266,11 @@ impl Downstream {
         Ok(())
     }
 
-    fn partition(&self, session: Session) -> Option<Arc<Partition>> {
+    pub(super) fn partition(&self, session: Session) -> Option<Arc<Partition>> {
         self.outbox.lock().sessions.get(&session).cloned()
     }
 
-    async fn write(
-        self: Arc<Self>,
-        mut sender: StreamSender,
-        reports_log_starts: bool,
-    ) -> Result<(), StreamEnd> {
-        let mut rates = self.throttles.changes();
-        loop {
-            match self.next() {
-                Next::Reply(reply) => sender.write_frame(&mut reply.encode()).await?,
-                Next::Push(session, partition) => {
-                    match partition.next_frame(&self, session).await {
-                        Turn::Nothing => {}
-                        Turn::Frame(mut frame) => {
-                            if frame.is_last {
-                                self.forget(session);
-                            }
-                            sender.write_frame(&mut frame.parts).await?;
-                            // A follower of an earlier release never reports the offset. It counts
-                            // once the offset is sent.
-                            let start = frame.log_start_offset;
-                            if !reports_log_starts && start > Offset::ZERO {
-                                partition.log_start_reported(self.node, session, start);
-                            }
-                        }
-                        Turn::Throttled(gates) => {
-                            let mut outbox = self.outbox.lock();
-                            outbox.parked.entry(gates).or_default().push_back(session);
-                        }
-                    }
-                }
-                // Either way there is something to look at.
-                Next::Wait(at) => tokio::select! {
-                    () = self.wake.notified() => {}
-                    _ = rates.changed() => {}
-                    () = until(at) => {}
-                },
-            }
-        }
-    }
-
-    fn next(&self) -> Next {
+    pub(super) fn next(&self) -> Next {
         let mut outbox = self.outbox.lock();
         if let Some(reply) = outbox.replies.pop_front() {
             return Next::Reply(reply);
@@ -314,14 +281,12 @@ impl Downstream {
             Parked::Until(at) => at,
         };
         if outbox.later_at.is_some_and(|at| at <= Instant::now()) {
-            let Outbox { now, later, later_at, .. } = &mut *outbox;
-            now.append(later);
+            let Outbox { ready, later, later_at, .. } = &mut *outbox;
+            later.drain(..).for_each(|session| ready.push(session, Priority::InSync));
             *later_at = None;
         }
-        while let Some(session) = outbox.pop() {
-            if let Some(partition) = outbox.sessions.get(&session) {
-                return Next::Push(session, Arc::clone(partition));
-            }
+        if let Some(session) = outbox.ready.pop() {
+            return Next::Push(session);
         }
         Next::Wait(outbox.later_at.into_iter().chain(parked_until).min())
     }
@@ -364,23 +329,17 @@ impl Outbox {
         self.credits.get(&budget).map_or(0, |credit| credit.bytes)
     }
 
-    /// Writes do not wait for those that catch up, which do not wait for ever either.
-    fn pop(&mut self) -> Option<Session> {
-        if (self.now.is_empty() || self.ahead >= AHEAD_MAX)
-            && let Some(session) = self.behind.pop_front()
-        {
-            self.ahead = 0;
-            return Some(session);
-        }
-        self.ahead = AHEAD_MAX.min(self.ahead + 1);
-        self.now.pop_front()
+    fn add_credit(&mut self, budget: Budget, bytes: i64) -> &mut Credit {
+        let credit = self.credits.entry(budget).or_default();
+        credit.bytes = credit.bytes.saturating_add(bytes);
+        credit
     }
 
     fn unpark(&mut self, gates: Gates) -> Option<Next> {
         let parked = self.parked.get_mut(&gates)?;
         while let Some(session) = parked.pop_front() {
-            if let Some(partition) = self.sessions.get(&session) {
-                return Some(Next::Push(session, Arc::clone(partition)));
+            if self.sessions.contains_key(&session) {
+                return Some(Next::Push(session));
             }
         }
         self.parked.remove(&gates);
@@ -406,30 +365,8 @@ impl Drop for Permit<'_> {
             self.stream.throttles.sent(budget, self.max_bytes.into(), self.sent_bytes);
         }
         if let Some(budget) = self.gates.follower {
-            let mut outbox = self.stream.outbox.lock();
-            let credit = outbox.credits.entry(budget).or_default();
             let sent = i64::try_from(self.sent_bytes).unwrap_or(i64::MAX);
-            credit.bytes = credit.bytes.saturating_sub(sent);
+            self.stream.outbox.lock().add_credit(budget, i64::from(self.max_bytes) - sent);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replicas_that_catch_up_neither_delay_the_others_nor_wait_for_ever() {
-        let mut outbox = Outbox::default();
-        outbox.behind.extend([Session(1), Session(2)]);
-        let mut order = Vec::new();
-        for session in 3..43 {
-            outbox.now.push_back(Session(session));
-            order.extend(outbox.pop());
-        }
-        let at = |session| order.iter().position(|it| *it == Session(session));
-        assert_eq!([at(3), at(1), at(2)], [Some(0), Some(16), Some(33)]);
-        outbox.now.clear();
-        assert_eq!(outbox.pop(), None);
     }
 }

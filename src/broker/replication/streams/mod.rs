@@ -1,26 +1,28 @@
 //! Streams between replicas: those that this node opens to the leaders of what it follows
 //! ([`Upstream`]), and those that its followers open ([`Downstream`]).
 //!
-//! A partition belongs to one of [`SHARDS`] streams of either class to its leader's node, so that what
-//! is appended to it stays in order, and a slow one delays few others. What catches up from disk has
-//! streams of its own.
+//! A follower opens one stream per class and bulk connection to each leader. A partition belongs to one
+//! of them, so its batches stay in order. Replicas that catch up from disk use the second class.
 //!
-//! Memory is bounded per peer: by the windows of the transport, one frame that is read and one that is
-//! written per stream, and an entry per subscription for what is to be sent.
+//! Memory is bounded per stream: by the transport's window, one frame being read, one write being
+//! collected, a few log reads per directory, and an entry per subscription.
 
 mod down;
+mod queue;
+mod reads;
+#[cfg(test)]
+mod tests;
 mod up;
+mod writer;
 
 pub use self::up::Opener;
 pub(super) use self::{
     down::{Downstream, Due, Permit, serve},
+    queue::Priority,
     up::{Upstream, Upstreams},
 };
 use super::wire::WireError;
 use crate::transport::StreamError;
-
-/// Streams per class and leader. A few, since each has its flow control and its tasks.
-const SHARDS: u32 = 4;
 
 /// Why a stream has ended.
 #[derive(Debug, thiserror::Error)]

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU8, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -18,16 +18,16 @@ use tokio::{
 };
 use tracing::debug;
 
-use super::{SHARDS, StreamEnd};
+use super::StreamEnd;
 use crate::{
     base::{BrokerEpoch, HashMap, NodeId, Offset, TopicPartition},
     replication::{
-        Budget, Partition,
+        Budget, Partition, Partitions,
         subscription::{Answer, Session, Subscribe},
         throttle::{Side, Throttles, until},
         wire::{Acknowledged, LOG_START_REPORTS, LogStarts, Reply, Request},
     },
-    transport::{OpenError, Stream, StreamClass, StreamReceiver, StreamSender},
+    transport::{FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender},
 };
 
 /// The largest push: a batch of the largest length that there is, with the push's header. A topic may
@@ -53,6 +53,8 @@ pub(in crate::replication) struct Upstreams {
     opener: Opener,
     throttles: Arc<Throttles>,
     sessions: AtomicU64,
+    /// Streams per leader and class.
+    shards: AtomicU8,
     streams: Mutex<BTreeMap<(NodeId, StreamClass, u32), Arc<Upstream>>>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -84,12 +86,20 @@ struct State {
     asked: BTreeSet<Budget>,
 }
 
+impl Partitions {
+    /// Sets the number of streams per leader and class, for subscriptions from now on.
+    pub(crate) fn set_streams_per_leader(&self, streams: u8) {
+        self.shared.upstreams.shards.store(streams.max(1), Ordering::Relaxed);
+    }
+}
+
 impl Upstreams {
     pub(in crate::replication) fn new(opener: Opener, throttles: Arc<Throttles>) -> Self {
         Self {
             opener,
             throttles,
             sessions: AtomicU64::new(0),
+            shards: AtomicU8::new(1),
             streams: Mutex::default(),
             tasks: Mutex::default(),
         }
@@ -109,7 +119,8 @@ impl Upstreams {
         id: TopicPartition,
     ) -> Arc<Upstream> {
         let low = id.topic.0.as_u128() as u32;
-        let shard = low.wrapping_add(id.partition.0.unsigned_abs()) % SHARDS;
+        let shard = low.wrapping_add(id.partition.0.unsigned_abs())
+            % u32::from(self.shards.load(Ordering::Relaxed));
         let mut streams = self.streams.lock();
         let stream = streams.entry((node, class, shard)).or_insert_with(|| {
             let (state, wake) = (Mutex::default(), Notify::new());
@@ -162,9 +173,13 @@ impl Upstream {
     pub(in crate::replication) fn acknowledge(&self, session: Session, end: Offset) {
         let mut state = self.state.lock();
         if state.sessions.contains_key(&session) {
+            // The writer takes all acknowledgements together, so only the first one wakes it.
+            let is_first = state.acknowledged.is_empty();
             state.acknowledged.insert(session, end);
             drop(state);
-            self.wake.notify_one();
+            if is_first {
+                self.wake.notify_one();
+            }
         }
     }
 
@@ -283,13 +298,13 @@ impl Upstream {
         broker_epoch: BrokerEpoch,
         reads_log_starts: bool,
     ) -> Result<(), StreamEnd> {
-        let open = Request::Open { broker_epoch };
-        sender.write_frame(&mut [open.encode()]).await?;
+        let mut batch = FrameBatch::default();
+        batch.push(&[], &[Request::Open { broker_epoch }.encode()])?;
         let mut rates = self.throttles.changes();
         loop {
             let (credits, credit_at) = self.grant();
             for credit in credits {
-                sender.write_frame(&mut [credit.encode()]).await?;
+                batch.push(&[], &[credit.encode()])?;
             }
             let (subscribe, unsubscribe, acknowledged, log_starts) = {
                 let mut state = self.state.lock();
@@ -301,34 +316,33 @@ impl Upstream {
                     std::mem::take(log_starts),
                 )
             };
-            let is_idle = subscribe.is_empty() && unsubscribe.is_empty() && acknowledged.is_empty();
             // Before the acknowledgements, which must not overtake a lowered log start offset.
             let mut starts = log_starts.into_iter().peekable();
             while reads_log_starts && starts.peek().is_some() {
                 let frame = LogStarts(Acknowledged::collect(&mut starts));
-                sender.write_frame(&mut [frame.encode()]).await?;
+                batch.push(&[], &[frame.encode()])?;
             }
             let mut ends = acknowledged.into_iter().peekable();
             while ends.peek().is_some() {
                 let frame = Request::Acknowledge(Acknowledged::collect(&mut ends));
-                sender.write_frame(&mut [frame.encode()]).await?;
+                batch.push(&[], &[frame.encode()])?;
             }
             for session in unsubscribe {
-                sender.write_frame(&mut [Request::Unsubscribe(session).encode()]).await?;
+                batch.push(&[], &[Request::Unsubscribe(session).encode()])?;
             }
             for (id, subscribe) in subscribe {
                 if subscribe.broker_epoch != broker_epoch {
                     return Err(StreamEnd::Registered);
                 }
                 let frame = Request::Subscribe(id, subscribe);
-                sender.write_frame(&mut [frame.encode()]).await?;
+                batch.push(&[], &[frame.encode()])?;
             }
-            if is_idle {
-                tokio::select! {
-                    () = self.wake.notified() => {}
-                    _ = rates.changed() => {}
-                    () = until(credit_at) => {}
-                }
+            sender.write_batch(&mut batch).await?;
+            tokio::select! {
+                biased;
+                () = self.wake.notified() => {}
+                _ = rates.changed() => {}
+                () = until(credit_at) => {}
             }
         }
     }

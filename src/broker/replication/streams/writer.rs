@@ -1,0 +1,135 @@
+//! The leader's writing side of a stream: collects the frames of many partitions into one write.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use tokio::{task::yield_now, time::Instant};
+
+use super::{
+    StreamEnd,
+    down::{Downstream, Next},
+    reads::Reads,
+};
+use crate::{
+    base::Offset,
+    replication::{
+        Partition,
+        partition::{FinishedRead, Turn},
+        subscription::Session,
+        throttle::until,
+        wire::{self, Reply},
+    },
+    transport::{FrameBatch, StreamError, StreamSender},
+};
+
+/// A write takes no further frame once it has this size.
+const WRITE_BYTES: usize = 256 << 10;
+/// The most subscriptions that are visited for one write, which bounds the delay of its first frame.
+const WRITE_TURNS: usize = 1024;
+
+pub(super) struct Writer<'a> {
+    stream: &'a Downstream,
+    pub(super) batch: FrameBatch,
+    reads: Reads<'a>,
+    /// The log start offsets in `batch`, if the follower is of a release that does not report them.
+    /// They count as reported once they are sent.
+    log_starts: Option<Vec<(Arc<Partition>, Session, Offset)>>,
+}
+
+/// Why [`Writer::fill`] stopped.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Filled {
+    /// More may be ready to send.
+    Full,
+    /// Nothing more is ready before this time, unless the stream is woken or a read finishes.
+    Idle(Option<Instant>),
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(stream: &'a Downstream, follower_reports_log_starts: bool) -> Self {
+        let log_starts = (!follower_reports_log_starts).then(Vec::new);
+        Self { stream, batch: FrameBatch::default(), reads: Reads::default(), log_starts }
+    }
+
+    /// Writes until the stream fails.
+    pub(super) async fn run(mut self, mut sender: StreamSender) -> Result<(), StreamEnd> {
+        let stream = self.stream;
+        let mut rates = stream.throttles.changes();
+        loop {
+            let filled = self.fill()?;
+            sender.write_batch(&mut self.batch).await?;
+            for (partition, session, start) in self.log_starts.iter_mut().flat_map(std::mem::take) {
+                partition.log_start_reported(stream.node(), session, start);
+            }
+            match filled {
+                // Lets the connection send what was written.
+                Filled::Full => yield_now().await,
+                Filled::Idle(at) => tokio::select! {
+                    biased;
+                    read = self.reads.finished() => self.add_read(read)?,
+                    () = stream.wake.notified() => {}
+                    _ = rates.changed() => {}
+                    () = until(at) => {}
+                },
+            }
+        }
+    }
+
+    /// Adds every frame that is ready to `batch`, up to the limits of one write.
+    pub(super) fn fill(&mut self) -> Result<Filled, StreamError> {
+        // Finished reads go first, because the subscriptions at the tail may never run out.
+        while let Some(read) = self.reads.finished().now_or_never() {
+            self.add_read(read)?;
+        }
+        for _ in 0..WRITE_TURNS {
+            let before_bytes = self.batch.len_bytes();
+            match self.reads.resume().map_or_else(|| self.stream.next(), Next::Push) {
+                Next::Reply(reply) => self.batch.push(&[], &reply.encode())?,
+                Next::Push(session) => {
+                    let Some(partition) = self.stream.partition(session) else { continue };
+                    let can_read = |io: &_| self.reads.has_capacity(io);
+                    let turn = partition.next_turn(self.stream, session, can_read);
+                    self.add(partition, session, turn)?;
+                }
+                Next::Wait(at) => return Ok(Filled::Idle(at)),
+            }
+            // Even after large reads one more frame is added, so that they cannot starve the tail.
+            if self.batch.len_bytes() > before_bytes && self.batch.len_bytes() >= WRITE_BYTES {
+                break;
+            }
+        }
+        Ok(Filled::Full)
+    }
+
+    fn add_read(&mut self, read: FinishedRead<'a>) -> Result<(), StreamError> {
+        let (partition, session, turn) = read.into_turn();
+        self.add(partition, session, turn)
+    }
+
+    fn add(
+        &mut self,
+        partition: Arc<Partition>,
+        session: Session,
+        turn: Turn<'a>,
+    ) -> Result<(), StreamError> {
+        match turn {
+            Turn::Nothing => {}
+            Turn::Push { from, progress, records } => {
+                self.batch.push(&wire::push_head(session, from, progress), &records)?;
+                if let Some(log_starts) = &mut self.log_starts
+                    && progress.log_start_offset > Offset::ZERO
+                {
+                    log_starts.push((partition, session, progress.log_start_offset));
+                }
+            }
+            Turn::Close(refusal) => {
+                self.stream.forget(session);
+                self.batch.push(&[], &Reply::Close(session, refusal).encode())?;
+            }
+            Turn::Throttled(gates) => self.stream.park(session, gates),
+            Turn::Read(read) => self.reads.start(read),
+            Turn::DiskBusy(io, priority) => self.reads.defer(&io, session, priority),
+        }
+        Ok(())
+    }
+}
