@@ -21,6 +21,8 @@ pub(crate) struct Load {
     pub(crate) bytes: usize,
     pub(crate) frame_bytes: usize,
     pub(crate) streams: usize,
+    /// The UDP payload size of QUIC.
+    pub(crate) datagram_bytes: u16,
 }
 
 /// One copy: how long it took, and how long either side's thread ran.

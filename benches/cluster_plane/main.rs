@@ -4,6 +4,10 @@
 //! GiB of either side.
 //!
 //!   cargo bench --bench cluster_plane -- [--mib N] [--frame-kib N] [--streams N] [--rounds N]
+//!                                        [--mtu BYTES]
+//!
+//! `--mtu` is the UDP payload size of QUIC: 1452 on Ethernet, 8952 with jumbo frames, and by default
+//! the 6500 that nodes use over loopback. It does not affect TCP.
 //!
 //! Each side is one thread, whose CPU time the system counts. The transports take turns, and the
 //! medians of the rounds are printed, as a machine's speed changes under the measurement.
@@ -29,7 +33,8 @@ const TRANSPORTS: [(&str, Copy); 3] =
     [("QUIC", quic::copy), ("TCP", tcp::plain), ("TCP with TLS 1.3", tcp::tls)];
 
 fn main() -> Result<()> {
-    let mut load = Load { bytes: 1 << 30, frame_bytes: 256 << 10, streams: 4 };
+    let mut load =
+        Load { bytes: 1 << 30, frame_bytes: 256 << 10, streams: 4, datagram_bytes: 6500 };
     let mut rounds = 5;
     let mut arguments = env::args().skip(1);
     while let Some(name) = arguments.next() {
@@ -44,6 +49,10 @@ fn main() -> Result<()> {
             "--frame-kib" => load.frame_bytes = value << 10,
             "--streams" => load.streams = value,
             "--rounds" => rounds = value,
+            "--mtu" => match u16::try_from(value) {
+                Ok(bytes @ 1200..=8952) => load.datagram_bytes = bytes,
+                _ => bail!("--mtu must be between 1200 and 8952"),
+            },
             _ => bail!("no such option: {name}"),
         }
     }
@@ -57,10 +66,12 @@ fn main() -> Result<()> {
         }
     }
     println!(
-        "{} MiB in frames of {} KiB on {} streams over loopback, median of {rounds} rounds",
+        "{} MiB in frames of {} KiB on {} streams over loopback, QUIC datagrams of {} bytes, \
+         median of {rounds} rounds",
         load.bytes >> 20,
         load.frame_bytes >> 10,
         load.streams,
+        load.datagram_bytes,
     );
     println!("{:18}{:>8}{:>30}", "", "", "CPU seconds per GiB");
     println!("{:18}{:>8}{:>10}{:>10}{:>10}", "", "MiB/s", "sender", "receiver", "both");

@@ -10,7 +10,7 @@ use ottla::{
     cert::{Credentials, Files, NewNode, new_ca, new_node},
     config::{Address, NodeConfig},
     transport::{
-        NotServed, PeerInfo, Seams, Service, Socket, Stream, StreamClass, SystemResolver,
+        NotServed, Options, PeerInfo, Seams, Service, Socket, Stream, StreamClass, SystemResolver,
         Transport, TransportConfig,
     },
 };
@@ -53,7 +53,7 @@ async fn push(
     found: std::sync::mpsc::Sender<u16>,
 ) -> Result<Side> {
     let (opened, mut streams) = mpsc::unbounded_channel();
-    let transport = start(credentials, Leader(opened))?;
+    let transport = start(load, credentials, Leader(opened))?;
     found.send(transport.local_addr()?.port())?;
     let mut all = Vec::new();
     while all.len() < load.streams {
@@ -92,7 +92,7 @@ async fn push_one(load: Load, stream: Stream, payload: Bytes) -> Result<()> {
 }
 
 async fn follow(load: Load, credentials: &Credentials, port: u16) -> Result<Side> {
-    let transport = start(credentials, Follower)?;
+    let transport = start(load, credentials, Follower)?;
     let leader = Address { host: HOST.to_owned(), port };
     transport.set_peers(BTreeMap::from([(LEADER, vec![leader])]));
     let until = Instant::now() + SETUP_MAX;
@@ -142,7 +142,7 @@ fn credentials(pki: &TempDir, node_id: NodeId) -> Result<Credentials> {
     Ok(files.load(node_id, now_ms)?)
 }
 
-fn start(credentials: &Credentials, service: impl Service) -> Result<Transport> {
+fn start(load: Load, credentials: &Credentials, service: impl Service) -> Result<Transport> {
     let node_id = credentials.node_id();
     let settings = BTreeMap::from([("node.id".to_owned(), node_id.to_string())]);
     let config = NodeConfig::from_settings(settings)?;
@@ -154,7 +154,9 @@ fn start(credentials: &Credentials, service: impl Service) -> Result<Transport> 
         seed: u64::from(node_id.0),
     };
     let config = TransportConfig::new(&config, directory);
-    Ok(Transport::start(config, credentials, seams, Arc::new(service))?)
+    let mut options = Options::default();
+    options.datagram_max_bytes = Some(load.datagram_bytes);
+    Ok(Transport::start_with(config, credentials, seams, Arc::new(service), options)?)
 }
 
 /// Takes the streams that the follower opens.
