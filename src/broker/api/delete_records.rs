@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use kafka_protocol::messages::{
     DeleteRecordsRequest, DeleteRecordsResponse,
     delete_records_request::DeleteRecordsPartition,
@@ -17,11 +18,13 @@ use super::{Context, error::WireError, request::RequestContext, topics::TopicRef
 use crate::{
     base::{Offset, PartitionIndex},
     protocol::ResponseError,
-    replication::Partition,
+    replication::{Partition, io::DirectoryIo},
 };
 
 /// A partition with an offset, or the error to return for it.
 type Outcome<T> = Result<(Arc<Partition>, T), WireError>;
+/// The result of a successful [`check`].
+type Deletion = (Arc<Partition>, Option<Offset>);
 
 /// Deletes the records on this node. The returned future completes with the response.
 pub(super) async fn start(
@@ -41,9 +44,7 @@ pub(super) async fn start(
         let reference = context.topic_ref(false, Uuid::nil(), &topic.name);
         deletions.extend(topic.partitions.iter().map(|asked| check(context, &reference, asked)));
     }
-    // The pool returns nothing if the node is stopping.
-    let deleted = context.partitions.blocking().run(|| delete(deletions)).await;
-    let mut deleted = deleted.unwrap_or_default().into_iter();
+    let mut deleted = delete_by_directory(deletions).await.into_iter();
     async move {
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
@@ -82,10 +83,39 @@ fn check(
     }
 }
 
+/// Runs one [`delete`] job per log directory, and returns the outcomes in the order of `deletions`.
+async fn delete_by_directory(deletions: Vec<Outcome<Option<Offset>>>) -> Vec<Outcome<Offset>> {
+    let mut outcomes = Vec::with_capacity(deletions.len());
+    let mut jobs: Vec<(Arc<DirectoryIo>, Vec<_>)> = Vec::new();
+    for (position, deletion) in deletions.into_iter().enumerate() {
+        let error = match deletion {
+            Ok(deletion) => {
+                let io = Arc::clone(deletion.0.io());
+                match jobs.iter_mut().find(|(other, _)| Arc::ptr_eq(other, &io)) {
+                    Some((_, job)) => job.push((position, deletion)),
+                    None => jobs.push((io, vec![(position, deletion)])),
+                }
+                // This remains the outcome if the job does not run because the node is stopping.
+                ResponseError::NotLeaderOrFollower.into()
+            }
+            Err(error) => error,
+        };
+        outcomes.push(Err(error));
+    }
+    let jobs = jobs.into_iter().map(|(io, job)| async move {
+        let (positions, deletions): (Vec<usize>, Vec<Deletion>) = job.into_iter().unzip();
+        let deleted = io.background.run(|| delete(deletions)).await;
+        positions.into_iter().zip(deleted.unwrap_or_default())
+    });
+    for (position, outcome) in join_all(jobs).await.into_iter().flatten() {
+        outcomes[position] = outcome;
+    }
+    outcomes
+}
+
 /// Deletes the records durably and returns the new log start offsets. Blocks.
-fn delete(deletions: Vec<Outcome<Option<Offset>>>) -> Vec<Outcome<Offset>> {
-    let delete = |deletion: Outcome<Option<Offset>>| {
-        let (partition, to) = deletion?;
+fn delete(deletions: Vec<Deletion>) -> Vec<Outcome<Offset>> {
+    let delete = |(partition, to): Deletion| -> Outcome<Offset> {
         let start = partition.delete_records(to).map_err(|error| WireError::from(&error))?;
         Ok((partition, start))
     };

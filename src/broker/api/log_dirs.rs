@@ -20,7 +20,7 @@ use super::Context;
 use super::request::RequestContext;
 use crate::{
     base::{NodeId, PartitionIndex, TopicPartition},
-    log::{Log, LogDirectory},
+    log::{Log, LogDirectory, Space},
     protocol::{
         ResponseError, StrBytes,
         lags::{self, FollowerLag},
@@ -97,10 +97,12 @@ pub(super) async fn describe_log_dirs(
     });
     let partitions = Arc::clone(&context.partitions);
     let with_lags = request.unknown_tagged_fields.contains_key(&lags::TAG);
+    let spaces = partitions.spaces().await;
+    // This does no I/O, but takes long with many partitions.
     let describe = move || {
         let held = held(&partitions, with_lags);
-        let directories = partitions.directories().iter();
-        let described = directories.map(|one| describe(one, asked.as_ref(), &held, version));
+        let described =
+            spaces.iter().map(|(one, space)| describe(one, *space, asked.as_ref(), &held, version));
         described.collect::<Vec<_>>()
     };
     match context.partitions.blocking().run(describe).await {
@@ -152,6 +154,7 @@ fn held(partitions: &Partitions, with_lags: bool) -> BTreeMap<String, Vec<Held>>
 
 fn describe(
     directory: &Arc<LogDirectory>,
+    space: Option<Space>,
     asked: Option<&BTreeSet<(TopicName, i32)>>,
     held: &BTreeMap<String, Vec<Held>>,
     version: i16,
@@ -184,8 +187,8 @@ fn describe(
         DescribeLogDirsTopic::default().with_name(name).with_partitions(partitions)
     });
     let result = result.with_topics(topics.collect());
-    match directory.space() {
-        Ok(space) if version >= 4 => {
+    match space {
+        Some(space) if version >= 4 => {
             let bytes = |count| i64::try_from(count).unwrap_or(i64::MAX);
             result
                 .with_total_bytes(bytes(space.total_bytes))

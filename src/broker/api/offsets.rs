@@ -129,12 +129,12 @@ async fn list_offset(
         special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => NOTHING,
         special::MAX_TIMESTAMP => {
             let end = end()?;
-            search(context, &partition, move |partition| timestamps::newest(partition, end)).await?
+            search(&partition, move |partition| timestamps::newest(partition, end)).await?
         }
         timestamp_ms if timestamp_ms >= 0 => {
             let end = end()?;
             let first = move |it: &Partition| timestamps::first_at_or_after(it, timestamp_ms, end);
-            search(context, &partition, first).await?
+            search(&partition, first).await?
         }
         _ => return Err(ResponseError::UnsupportedVersion.into()),
     })
@@ -147,14 +147,13 @@ fn epoch_at(partition: &Partition, offset: Offset) -> LeaderEpoch {
     last.map_or(LeaderEpoch::NONE, |start| start.epoch)
 }
 
-/// Runs a timestamp lookup on the blocking pool.
+/// Runs a timestamp lookup on the read threads of the partition's directory.
 async fn search(
-    context: &Context,
     partition: &Arc<Partition>,
     lookup: impl FnOnce(&Partition) -> Result<Option<TimestampOffset>, WireError> + Send + 'static,
 ) -> Result<Found, WireError> {
-    let partition = Arc::clone(partition);
-    let found = context.partitions.blocking().run(move || lookup(&partition)).await;
+    let searched = Arc::clone(partition);
+    let found = partition.io().read.run(move || lookup(&searched)).await;
     let found = found.map_err(|_| WireError::from(ResponseError::NotLeaderOrFollower))??;
     Ok(found.map_or(NOTHING, |TimestampOffset { timestamp_ms, offset, leader_epoch }| Found {
         offset: offset.0,

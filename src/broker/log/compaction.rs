@@ -383,6 +383,8 @@ impl Compaction {
             state.segments.splice(at..at + old.len(), [Arc::clone(&fresh)]);
             state.generation += 1;
             self.generation += 1;
+            // Retiring waits for a reader that is opening a file, and async tasks take `state`.
+            drop(state);
             for (old, _) in old {
                 old.retire(&log.disk);
             }

@@ -71,7 +71,8 @@ pub struct LogDirectory {
     /// Copies that are to take the place of a log in another directory, by that log's name.
     pub(super) futures: RwLock<BTreeMap<Arc<str>, Arc<Log>>>,
     /// Logs that have moved to another directory: what is left of them here is not used.
-    pub(super) moved: Mutex<Offsets>,
+    /// Async tasks read it, so it is never write-locked during I/O.
+    pub(super) moved: RwLock<Offsets>,
     pub(super) found: Found,
     deletions: Mutex<u64>,
     /// Whether no log is begun or deleted any more, as the directory closes.
@@ -150,7 +151,7 @@ impl LogDirectory {
             meta: RwLock::new(meta),
             logs: RwLock::default(),
             futures: RwLock::default(),
-            moved: Mutex::new(moved),
+            moved: RwLock::new(moved),
             found,
             deletions: Mutex::new(last_number),
             closed: RwLock::default(),
@@ -166,7 +167,7 @@ impl LogDirectory {
             meta: RwLock::default(),
             logs: RwLock::default(),
             futures: RwLock::default(),
-            moved: Mutex::default(),
+            moved: RwLock::default(),
             found: Found::default(),
             deletions: Mutex::default(),
             closed: RwLock::default(),
@@ -230,7 +231,7 @@ impl LogDirectory {
     /// The logs that were found, each to be loaded with [`Self::load`].
     #[must_use]
     pub fn found(&self) -> Vec<String> {
-        let moved = self.moved.lock();
+        let moved = self.moved.read();
         self.found.names.iter().filter(|name| !moved.contains_key(*name)).cloned().collect()
     }
 

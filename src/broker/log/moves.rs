@@ -241,13 +241,13 @@ impl LogDirectory {
     /// The logs that have moved away, and are still there.
     #[must_use]
     pub fn moved(&self) -> Vec<String> {
-        self.moved.lock().keys().cloned().collect()
+        self.moved.read().keys().cloned().collect()
     }
 
     /// Whether this log has moved away, and is still there.
     #[must_use]
     pub fn has_moved(&self, topic: &str, partition: PartitionIndex) -> bool {
-        self.moved.lock().contains_key(&format!("{topic}-{partition}"))
+        self.moved.read().contains_key(&format!("{topic}-{partition}"))
     }
 
     /// Notes that a log is used here after all, as its copy never took its place. Before the logs
@@ -256,14 +256,27 @@ impl LogDirectory {
     /// # Errors
     /// Where the disk fails.
     pub fn keep_moved(&self, name: &str) -> Result<(), LogError> {
-        let mut moved = self.moved.lock();
-        if moved.remove(name).is_some() { write_moved(&self.disk, &moved) } else { Ok(()) }
+        self.change_moved(|moved| moved.remove(name).is_some())
     }
 
     pub(crate) fn note_moved(&self, name: &str, end: Offset) -> Result<(), LogError> {
-        let mut moved = self.moved.lock();
-        moved.insert(name.to_owned(), end);
-        write_moved(&self.disk, &moved)
+        self.change_moved(|moved| {
+            moved.insert(name.to_owned(), end);
+            true
+        })
+    }
+
+    /// Applies `change`, which returns whether to write the result. Readers see the old entries
+    /// during the write, and the new ones afterwards even if it failed.
+    fn change_moved(&self, change: impl FnOnce(&mut Offsets) -> bool) -> Result<(), LogError> {
+        let current = self.moved.upgradable_read();
+        let mut moved = current.clone();
+        if !change(&mut moved) {
+            return Ok(());
+        }
+        let written = write_moved(&self.disk, &moved);
+        *parking_lot::RwLockUpgradableReadGuard::upgrade(current) = moved;
+        written
     }
 
     /// Lets go of what is left of a log that has moved away; [`Self::sweep`] removes its files.
@@ -271,7 +284,7 @@ impl LogDirectory {
     /// # Errors
     /// Where the disk fails.
     pub fn delete_moved(&self, name: &str) -> Result<(), LogError> {
-        if !self.moved.lock().contains_key(name) {
+        if !self.moved.read().contains_key(name) {
             return Ok(());
         }
         self.delete_unopened(name, name)?;
@@ -419,7 +432,7 @@ pub fn swap(
 ) -> Result<Arc<Log>, SwapError> {
     let _halted = source.halt();
     source.check_open()?;
-    if to.moved.lock().contains_key(&*source.key) {
+    if to.moved.read().contains_key(&*source.key) {
         return Err(SwapError::Occupied { location: to.location() });
     }
     while copy(source, future, 1 << 20, now_ms)?.left_bytes > 0 {}

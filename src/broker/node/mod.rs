@@ -91,7 +91,7 @@ pub struct Seams {
     pub metadata: Option<Arc<dyn Dir>>,
     /// The durable state of the metadata quorum.
     pub store: Arc<dyn Store>,
-    /// Where log files are handled.
+    /// Runs blocking work that belongs to no log directory. Each directory gets pools of the same kind.
     pub log_io: Blocking,
     /// Where the quorum's store is handled; a pool of its own, so that flushes do not delay it.
     pub quorum_io: Blocking,
@@ -135,7 +135,6 @@ pub struct Node {
     deciding: JoinSet<()>,
     listening: JoinSet<()>,
     stopping: watch::Sender<bool>,
-    log_io: Blocking,
     /// Locked as long as the node lives.
     _home: Arc<LogDirectory>,
     endpoints: watch::Receiver<Vec<lifecycle::Endpoint>>,
@@ -422,7 +421,7 @@ impl Node {
         let mut listening = JoinSet::new();
         listening.spawn(listeners.run(Arc::clone(&server), commands));
         seams.readiness.set(SERVING, Ok(()));
-        let Seams { log_io, readiness, .. } = seams;
+        let Seams { readiness, .. } = seams;
         Ok(Self {
             context,
             audit_writer,
@@ -436,7 +435,6 @@ impl Node {
             deciding: mem::take(deciding),
             listening,
             stopping,
-            log_io,
             _home: Arc::clone(&directories.home().log),
             endpoints,
             readiness,
@@ -486,8 +484,7 @@ impl Node {
         // Logs may take a while to close.
         self.quorum.hand_over().await;
         self.tasks.shutdown().await;
-        let partitions = Arc::clone(&self.context.partitions);
-        self.log_io.run(move || partitions.close()).await?;
+        self.context.partitions.shut_down().await?;
         self.quorum.stop().await?;
         // Not before: whoever leads the quorum has to decide, and this node may do so again.
         self.deciding.shutdown().await;

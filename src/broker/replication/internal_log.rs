@@ -36,25 +36,24 @@ impl InternalLog {
     async fn read_once(&self, from: Offset, max_bytes: usize) -> Result<Option<Bytes>, ReadError> {
         self.check()?;
         let max_bytes = u32::try_from(max_bytes).unwrap_or(u32::MAX);
-        let fetched =
-            self.partition.fetch(from, max_bytes, true, Isolation::ReadUncommitted, Source::Leader);
-        let fetched = fetched.map_err(|error| match error {
-            FetchError::Log(_) => ReadError::Storage,
-            _ => ReadError::NotLeader,
-        })?;
-        let Some(slice) = fetched.records else {
-            let end = self.partition.log().log_end_offset();
-            // Compaction may have removed all that was left to read.
-            return Ok((fetched.high_watermark >= end).then(Bytes::new));
-        };
+        let partition = Arc::clone(&self.partition);
         let read = move || {
+            let fetched =
+                partition.fetch(from, max_bytes, true, Isolation::ReadUncommitted, Source::Leader);
+            let fetched = fetched.map_err(|error| match error {
+                FetchError::Log(_) => ReadError::Storage,
+                _ => ReadError::NotLeader,
+            })?;
+            let Some(slice) = fetched.records else {
+                let end = partition.log().log_end_offset();
+                // Compaction may have removed all that was left to read.
+                return Ok((fetched.high_watermark >= end).then(Bytes::new));
+            };
             let mut bytes = vec![0; slice.len_bytes as usize];
-            slice.read_at(0, &mut bytes).map(|()| Bytes::from(bytes))
+            slice.read_at(0, &mut bytes).map_err(|_| ReadError::Storage)?;
+            Ok(Some(Bytes::from(bytes)))
         };
-        match self.partition.blocking().run(read).await {
-            Ok(Ok(bytes)) => Ok(Some(bytes)),
-            _ => Err(ReadError::Storage),
-        }
+        self.partition.io().read.run(read).await.unwrap_or(Err(ReadError::Storage))
     }
 }
 

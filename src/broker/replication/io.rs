@@ -1,14 +1,21 @@
 //! The I/O threads of one log directory. A slow disk delays only the jobs of its own directory.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use super::Partitions;
-use crate::{base::Blocking, log::LogDirectory};
+use futures::future::join_all;
+
+use super::{Partitions, StallDetector, partition::StartCheckpoints};
+use crate::{
+    base::Blocking,
+    log::{LogDirectory, Space},
+};
 
 /// Syncs of several files overlap in the file system, so more threads than cores pay off.
 const FLUSH_THREADS: usize = 8;
 const READ_THREADS: usize = 8;
 const BACKGROUND_THREADS: usize = 4;
+/// How long a request or task waits for the free space of a directory.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A log directory with its thread pools.
 #[derive(Debug)]
@@ -20,6 +27,8 @@ pub(crate) struct DirectoryIo {
     pub(crate) read: Blocking,
     /// Compaction, retention, checkpoints, and loading, creating, moving and deleting logs.
     pub(crate) background: Blocking,
+    pub(super) start_checkpoints: StartCheckpoints,
+    space_queries: StallDetector,
 }
 
 impl DirectoryIo {
@@ -31,11 +40,27 @@ impl DirectoryIo {
             flush: pool("flush", FLUSH_THREADS),
             read: pool("read", READ_THREADS),
             background: pool("bg", BACKGROUND_THREADS),
+            start_checkpoints: StartCheckpoints::default(),
+            space_queries: StallDetector::new(SPACE_TIMEOUT),
         })
     }
 }
 
 impl Partitions {
+    /// Each log directory with the space on its volume, or `None` if it has failed or does not respond
+    /// within [`SPACE_TIMEOUT`].
+    pub(crate) async fn spaces(&self) -> Vec<(Arc<LogDirectory>, Option<Space>)> {
+        let query = |io: &Arc<DirectoryIo>| {
+            let (io, directory) = (Arc::clone(io), Arc::clone(&io.directory));
+            async move {
+                let space =
+                    io.space_queries.try_run(&io.read, move || directory.space().ok()).await;
+                (Arc::clone(&io.directory), space.flatten())
+            }
+        };
+        join_all(self.shared.io.iter().map(query)).await
+    }
+
     /// The thread pools of one of this node's log directories.
     pub(crate) fn io_of(&self, directory: &LogDirectory) -> &Arc<DirectoryIo> {
         let io = self.shared.io.iter().find(|io| std::ptr::eq(&raw const *io.directory, directory));

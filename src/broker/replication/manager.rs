@@ -104,7 +104,6 @@ impl Partitions {
             deadlines: Deadlines::default(),
             flushes: Flushes::default(),
             rejections: Default::default(),
-            start_checkpoints: Default::default(),
             misfits: LogLimit::default(),
             questions: IsrQuestions::default(),
             upstreams: Upstreams::new(Arc::clone(&config.opener), Arc::clone(&throttles)),
@@ -217,6 +216,11 @@ impl Partitions {
 
     /// Writes the checkpoints of all directories. Blocks.
     pub fn checkpoint(&self) {
+        self.working_directories().for_each(|directory| self.checkpoint_directory(directory));
+    }
+
+    /// Writes the checkpoints of one directory. Blocks.
+    pub(crate) fn checkpoint_directory(&self, directory: &LogDirectory) {
         let high_watermarks = || {
             let partitions = self.all();
             let known = partitions.iter().map(|partition| {
@@ -224,34 +228,44 @@ impl Partitions {
             });
             known.collect::<BTreeMap<String, Offset>>()
         };
-        for directory in self.working_directories() {
-            // Where the policy never flushes: what is closed can be compacted, and need not be recovered.
-            // A failure takes the directory offline, and says so.
-            let unflushed = directory.logs().into_iter().filter(|log| log.has_unflushed_segments());
-            unflushed.for_each(|log| drop(log.flush()));
-            let elected = directory.logs().into_iter().filter(|log| log.has_new_epochs());
-            elected.for_each(|log| drop(log.checkpoint_epochs()));
-            let written = directory
-                .checkpoint()
-                .and_then(|()| directory.checkpoint_high_watermarks(high_watermarks));
-            if let Err(error) = written {
-                warn!(directory = directory.location(), %error, "cannot write checkpoints");
-            }
+        // Under a policy that never flushes, this lets closed segments be compacted and bounds recovery.
+        // A failure takes the directory offline and is logged there.
+        let unflushed = directory.logs().into_iter().filter(|log| log.has_unflushed_segments());
+        unflushed.for_each(|log| drop(log.flush()));
+        let elected = directory.logs().into_iter().filter(|log| log.has_new_epochs());
+        elected.for_each(|log| drop(log.checkpoint_epochs()));
+        let written = directory
+            .checkpoint()
+            .and_then(|()| directory.checkpoint_high_watermarks(high_watermarks));
+        if let Err(error) = written {
+            warn!(directory = directory.location(), %error, "cannot write checkpoints");
         }
     }
 
-    /// Closes all logs in order, so that the next start has nothing to recover. Blocks.
+    /// Closes all logs cleanly, so that the next start has nothing to recover. Blocks.
     pub fn close(&self) {
         self.rest_all();
-        // A directory's marker of a clean end comes last.
-        self.checkpoint();
-        for directory in self.working_directories() {
-            if let Err(error) = directory.close() {
-                error!(
-                    directory = directory.location(), %error,
-                    "cannot close a log directory cleanly"
-                );
-            }
+        self.working_directories().for_each(|directory| self.close_directory(directory));
+    }
+
+    /// Like [`Self::close`], concurrently on each directory's threads.
+    pub(crate) async fn shut_down(self: &Arc<Self>) -> Result<(), BlockingStopped> {
+        self.rest_all();
+        let close = |directory: &Arc<LogDirectory>| {
+            let (partitions, closed) = (Arc::clone(self), Arc::clone(directory));
+            self.io_of(directory).background.run(move || partitions.close_directory(&closed))
+        };
+        let closing: Vec<_> = self.working_directories().map(close).collect();
+        futures::future::join_all(closing).await.into_iter().collect()
+    }
+
+    fn close_directory(&self, directory: &LogDirectory) {
+        // The clean shutdown marker comes last.
+        self.checkpoint_directory(directory);
+        if directory.failure().is_none()
+            && let Err(error) = directory.close()
+        {
+            error!(directory = directory.location(), %error, "cannot close a log directory cleanly");
         }
     }
 }

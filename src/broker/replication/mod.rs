@@ -32,6 +32,7 @@ mod partition;
 mod reconcile;
 mod rejections;
 mod replacement;
+mod stall;
 mod strays;
 mod streams;
 pub mod subscription;
@@ -56,6 +57,7 @@ pub use partition::{
 pub(crate) use partition::{TxnGuard, TxnProtocol, WaitGuard};
 pub(crate) use rejections::Destination;
 pub use replacement::Lost;
+pub(crate) use stall::StallDetector;
 pub use streams::Opener;
 pub use throttle::Budget;
 pub(crate) use waiting::FetchWait;

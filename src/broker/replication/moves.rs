@@ -196,7 +196,7 @@ impl Partitions {
         let (of, to_begin) = (partition.log(), Arc::clone(to));
         let (config, now_ms) = (of.config(), self.config.clock.wall_ms());
         let begin = move || to_begin.begin_future(&of, config, now_ms);
-        let future = self.config.blocking.run(begin).await??;
+        let future = self.io_of(to).background.run(begin).await??;
         info!(
             topic, partition = %index, to = to.location(),
             "moving a replica to another log directory"
@@ -231,7 +231,8 @@ impl Partitions {
             why,
             "aborted a log directory move"
         );
-        if let Err(error) = self.config.blocking.run(move || to.drop_future(&future)).await? {
+        let pool = &self.io_of(&one.to).background;
+        if let Err(error) = pool.run(move || to.drop_future(&future)).await? {
             warn!(%error, "cannot remove the future replica of an aborted move");
         }
         Ok(())
@@ -280,7 +281,7 @@ impl Partitions {
             }
             Ok::<_, CopyError>(copied)
         };
-        match self.config.blocking.run(copy).await? {
+        match self.io_of(&one.to).background.run(copy).await? {
             Ok(copied) if copied.left_bytes > 0 => {
                 self.shared.metrics.moved_bytes.increment(copied.bytes);
                 Ok(Stepped::Copied(copied.bytes))
@@ -357,7 +358,8 @@ impl Partitions {
             return Ok(());
         }
         let (to, future) = (Arc::clone(&one.to), Arc::clone(&one.future));
-        if let Err(error) = self.config.blocking.run(move || to.drop_future(&future)).await? {
+        let pool = &self.io_of(&one.to).background;
+        if let Err(error) = pool.run(move || to.drop_future(&future)).await? {
             warn!(%error, "cannot remove the future replica of an aborted move");
         }
         Ok(())
@@ -391,7 +393,7 @@ impl Partitions {
                 let wanted = partition.filter(|_| !is_there);
                 let source = wanted.as_ref().map(|partition| partition.log());
                 let load = move || load(&open, &name, config, now_ms, source.as_deref());
-                match (self.config.blocking.run(load).await?, wanted) {
+                match (self.io_of(to).background.run(load).await?, wanted) {
                     (Ok(Some(future)), Some(partition)) => {
                         self.take_up_move(partition, future, Arc::clone(to));
                     }
@@ -458,19 +460,21 @@ impl Partitions {
         self.remove_moved(gone).await
     }
 
-    async fn remove_moved(
+    /// Deletes the files that moves have left of these logs, one job per directory.
+    pub(super) async fn remove_moved(
         &self,
         gone: Vec<(Arc<LogDirectory>, String)>,
     ) -> Result<(), BlockingStopped> {
-        if gone.is_empty() {
-            return Ok(());
-        }
-        let remove = move || {
-            for (directory, name) in gone {
-                remove_left(&directory, &name);
+        for directory in self.directories() {
+            let here = gone.iter().filter(|(one, _)| Arc::ptr_eq(one, directory));
+            let names: Vec<String> = here.map(|(_, name)| name.clone()).collect();
+            if !names.is_empty() {
+                let (pool, directory) = (&self.io_of(directory).background, Arc::clone(directory));
+                pool.run(move || names.iter().for_each(|name| remove_left(&directory, name)))
+                    .await?;
             }
-        };
-        self.config.blocking.run(remove).await
+        }
+        Ok(())
     }
 }
 

@@ -282,26 +282,20 @@ impl Partitions {
         for partition in &gone {
             partition.rest();
         }
-        let directories = self.config.directories.clone();
-        let delete = move || {
-            for directory in &directories {
-                let mut held = Vec::new();
-                let mut errors = Vec::new();
-                for partition in &gone {
-                    let (topic, index) = (partition.topic(), partition.id().partition);
-                    errors.extend(directory.delete_moved(&format!("{topic}-{index}")).err());
-                    let log = directory.log(topic, index);
-                    if log.is_some_and(|log| Arc::ptr_eq(&log, &partition.log())) {
-                        held.push((&**topic, index));
-                    }
-                }
-                errors.extend(directory.delete_all(&held).err());
-                for error in errors {
-                    warn!(directory = directory.location(), %error, "logs could not be deleted");
-                }
+        // A directory that has none of their files is not waited for.
+        let mut deletions = Vec::new();
+        for directory in self.directories() {
+            let has_files = |partition: &&Arc<Partition>| {
+                directory.stores(&partition.log())
+                    || directory.has_moved(partition.topic(), partition.id().partition)
+            };
+            let gone: Vec<_> = gone.iter().filter(has_files).cloned().collect();
+            if !gone.is_empty() {
+                let (pool, directory) = (&self.io_of(directory).background, Arc::clone(directory));
+                deletions.push(pool.run(move || delete_logs(&directory, &gone)));
             }
-        };
-        Ok(self.config.blocking.run(delete).await?)
+        }
+        Ok(futures::future::join_all(deletions).await.into_iter().collect::<Result<(), _>>()?)
     }
 
     fn apply_configs(
@@ -349,6 +343,24 @@ fn registration(
         min_insync_replicas: registered
             .min_isr(usize::try_from(config.min_insync_replicas).unwrap_or(1)),
         active: registered.replicas.iter().filter_map(active).collect(),
+    }
+}
+
+/// Deletes what `directory` has of the logs of `gone`. Blocks.
+fn delete_logs(directory: &LogDirectory, gone: &[Arc<Partition>]) {
+    let mut held = Vec::new();
+    let mut errors = Vec::new();
+    for partition in gone {
+        let (topic, index) = (partition.topic(), partition.id().partition);
+        errors.extend(directory.delete_moved(&format!("{topic}-{index}")).err());
+        let log = directory.log(topic, index);
+        if log.is_some_and(|log| Arc::ptr_eq(&log, &partition.log())) {
+            held.push((&**topic, index));
+        }
+    }
+    errors.extend(directory.delete_all(&held).err());
+    for error in errors {
+        warn!(directory = directory.location(), %error, "logs could not be deleted");
     }
 }
 

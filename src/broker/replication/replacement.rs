@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Partitions, moves::remove_left};
 use crate::{
-    base::{DirectoryId, TopicPartition},
+    base::{BlockingStopped, DirectoryId, TopicPartition},
     log::{LogDirectory, Space},
     metadata::MetadataImage,
 };
@@ -120,14 +120,38 @@ impl Partitions {
         lost.map(describe).collect()
     }
 
-    /// Has the controller told that these replicas begin anew in another directory; returns how many
-    /// found room. Blocks.
+    /// Assigns these replicas to other directories, which is then reported to the controller. Returns
+    /// how many fit. Blocks.
     pub fn place_anew(&self, image: &MetadataImage, lost: Vec<Lost>) -> usize {
-        let room = |directory: &Arc<LogDirectory>| {
-            let (volume, meta) = (directory.space().ok()?, directory.meta()?);
+        let spaces = self.working_directories().map(|one| (Arc::clone(one), one.space().ok()));
+        let planned = self.plan_replacements(lost, spaces.collect());
+        for (directory, name) in self.stale_copies(image, &planned) {
+            remove_left(&directory, &name);
+        }
+        self.report_replacements(planned)
+    }
+
+    /// Like [`Self::place_anew`], on the directories' threads. A stalled directory gets no replicas.
+    pub(crate) async fn replace_lost(
+        &self,
+        image: &MetadataImage,
+        lost: Vec<Lost>,
+    ) -> Result<usize, BlockingStopped> {
+        let planned = self.plan_replacements(lost, self.spaces().await);
+        self.remove_moved(self.stale_copies(image, &planned)).await?;
+        Ok(self.report_replacements(planned))
+    }
+
+    fn plan_replacements(
+        &self,
+        lost: Vec<Lost>,
+        spaces: Vec<(Arc<LogDirectory>, Option<Space>)>,
+    ) -> Vec<(TopicPartition, DirectoryId)> {
+        let room = |(directory, volume): (Arc<LogDirectory>, Option<Space>)| {
+            let (volume, meta) = (volume?, directory.meta()?);
             Some(Room { directory: meta.directory_id, bytes: volume.room_bytes(), volume })
         };
-        let mut rooms: Vec<Room> = self.working_directories().filter_map(room).collect();
+        let mut rooms: Vec<Room> = spaces.into_iter().filter_map(room).collect();
         let mut placed = self.placed.lock();
         placed.retain(|id, _| lost.iter().all(|one| one.id != *id));
         placed.retain(|id, (_, bytes)| {
@@ -141,14 +165,24 @@ impl Partitions {
         let sizes: BTreeMap<_, _> = lost.iter().map(|one| (one.id, one.bytes)).collect();
         let planned = plan(lost, rooms);
         placed.extend(planned.iter().map(|(id, to)| (*id, (*to, sizes[id]))));
-        drop(placed);
-        for (id, to) in &planned {
-            // Else it would be taken for one that has moved from there to the directory that failed.
-            if let Some((topic, to)) = image.topic(id.topic).zip(self.working_directory(Some(*to)))
-            {
-                remove_left(to, &format!("{}-{}", topic.name, id.partition));
-            }
-        }
+        planned
+    }
+
+    /// The names under which the target directories may have files left by an earlier move. Unless
+    /// they are deleted, the replica appears to have moved to the failed directory.
+    fn stale_copies(
+        &self,
+        image: &MetadataImage,
+        planned: &[(TopicPartition, DirectoryId)],
+    ) -> Vec<(Arc<LogDirectory>, String)> {
+        let copy = |(id, to): &(TopicPartition, DirectoryId)| {
+            let name = format!("{}-{}", image.topic(id.topic)?.name, id.partition);
+            Some((Arc::clone(self.working_directory(Some(*to))?), name))
+        };
+        planned.iter().filter_map(copy).collect()
+    }
+
+    fn report_replacements(&self, planned: Vec<(TopicPartition, DirectoryId)>) -> usize {
         let count = planned.len();
         self.shared.metrics.replaced_replicas.increment(count as u64);
         self.misplaced.send_if_modified(|misplaced| {

@@ -66,7 +66,7 @@ impl Partitions {
                 kept.map(|reason| (Arc::clone(&log), reason)),
             ));
         }
-        let directory = Arc::clone(directory);
+        let (pool, directory) = (&self.io_of(directory).background, Arc::clone(directory));
         let put_away = move || {
             // A failure takes the directory offline and is logged there.
             drop(directory.finish_claims());
@@ -91,7 +91,7 @@ impl Partitions {
                 }
             }
         };
-        self.config.blocking.run(put_away).await
+        pool.run(put_away).await
     }
 
     /// Of several logs of one replica the one counts that lies where the image says: another was
@@ -134,8 +134,9 @@ impl Partitions {
                 aside.push(stray);
             }
         }
-        let set_aside = move || {
-            for (directory, log) in aside {
+        for (directory, log) in aside {
+            let pool = &self.io_of(&directory).background;
+            let set_aside = move || {
                 let location = directory.location();
                 warn!(
                     log = log.name(),
@@ -150,9 +151,10 @@ impl Partitions {
                         "cannot set aside a stray log"
                     );
                 }
-            }
-        };
-        self.config.blocking.run(set_aside).await
+            };
+            pool.run(set_aside).await?;
+        }
+        Ok(())
     }
 }
 

@@ -85,7 +85,6 @@ pub(super) fn replica(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> 
         deadlines: Deadlines::default(),
         flushes: Flushes::default(),
         rejections: Default::default(),
-        start_checkpoints: Default::default(),
         misfits: LogLimit::default(),
         questions: IsrQuestions::default(),
         upstreams: Upstreams::new(nowhere(), Throttles::new(&Metrics::new())),

@@ -2,19 +2,19 @@
 //!
 //! One task looks for the logs that gain most, has up to `log.cleaner.threads` of them compacted at
 //! a time, and sleeps for `log.cleaner.backoff.ms` where none is worth it. Compactions go in steps
-//! on the pool for blocking I/O; between two steps they heed the stop of the node, the topic's
+//! on their directory's background threads; between two steps they check the node's stop, the topic's
 //! settings and `log.cleaner.io.max.bytes.per.second`. All settings are read anew each time, so
 //! that they may change at run time.
+//!
+//! A directory in which a step or a scan takes longer than [`STALL_LIMIT`] is skipped until that job
+//! completes. Its compactions do not count against `log.cleaner.threads` meanwhile.
 //!
 //! State: the logs that are being compacted, and those that cannot be. Invariant: a log that could
 //! not be compacted is not tried again until something about it has changed.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
@@ -32,14 +32,16 @@ use crate::{
     base::{Blocking, Clock, Offset, TopicPartition},
     cluster::view::{DynamicConfig, Published},
     config::BrokerConfig,
-    log::{Compact, CompactError, Compacted, Compaction, LogConfig, LogError},
-    replication::{Partition, Partitions},
+    log::{Compact, CompactError, Compacted, Compaction, Dirtiness, LogConfig, LogError},
+    replication::{Partition, Partitions, StallDetector},
 };
 
 /// How soon changed settings are taken up.
 const TICK: Duration = Duration::from_secs(1);
 /// When to look again whether there is room for a compaction.
 const ROOM: Duration = Duration::from_secs(300);
+/// How long a scan or a compaction step may take before its directory counts as stalled.
+const STALL_LIMIT: Duration = Duration::from_secs(10);
 
 /// What compaction counts.
 pub(crate) struct Metrics {
@@ -119,7 +121,10 @@ struct Cleaner {
     throttle: Arc<Mutex<Pace>>,
     stop: watch::Receiver<bool>,
     running: JoinSet<(Arc<Partition>, Outcome, Duration)>,
-    busy: BTreeSet<TopicPartition>,
+    /// One for each log directory, in the order of `log.dirs`.
+    stalls: Vec<StallDetector>,
+    /// The logs that are being compacted, with the detector of their directory.
+    busy: BTreeMap<TopicPartition, StallDetector>,
     uncleanable: BTreeMap<TopicPartition, Uncleanable>,
 }
 
@@ -132,6 +137,7 @@ pub(crate) async fn run(
     metrics: Metrics,
     mut stop: watch::Receiver<bool>,
 ) {
+    let stalls = partitions.directories().iter().map(|_| StallDetector::new(STALL_LIMIT)).collect();
     let mut cleaner = Cleaner {
         partitions,
         config,
@@ -141,7 +147,8 @@ pub(crate) async fn run(
         throttle: Arc::new(Mutex::new(Pace::new())),
         stop: stop.clone(),
         running: JoinSet::new(),
-        busy: BTreeSet::new(),
+        stalls,
+        busy: BTreeMap::new(),
         uncleanable: BTreeMap::new(),
     };
     let mut looked: Option<Instant> = None;
@@ -151,9 +158,10 @@ pub(crate) async fn run(
         let backoff =
             Duration::from_millis(u64::try_from(config.log_cleaner_backoff_ms).unwrap_or(0));
         let is_due = looked.is_none_or(|looked| looked.elapsed() >= backoff);
-        if config.log_cleaner_enable && cleaner.running.len() < threads && is_due {
+        let active = cleaner.busy.values().filter(|stall| !stall.is_stalled()).count();
+        if config.log_cleaner_enable && active < threads && is_due {
             let began = match cleaner.most_urgent().await {
-                Some(partition) => cleaner.begin(partition, &config),
+                Some((partition, stall)) => cleaner.begin(partition, stall, &config),
                 None => false,
             };
             looked = (!began).then(Instant::now);
@@ -176,8 +184,9 @@ pub(crate) async fn run(
 }
 
 impl Cleaner {
-    /// The partition whose log gains most from a compaction, if any is worth it.
-    async fn most_urgent(&mut self) -> Option<Arc<Partition>> {
+    /// The partition whose log gains most from a compaction, if any is worth it, and the detector of
+    /// its directory.
+    async fn most_urgent(&mut self) -> Option<(Arc<Partition>, StallDetector)> {
         let now = Instant::now();
         let partitions = self.partitions.all();
         let compacted: BTreeMap<_, _> = partitions
@@ -190,17 +199,42 @@ impl Cleaner {
         });
         self.metrics.uncleanable.set(self.uncleanable.len() as f64);
         let left_alone =
-            |id: &TopicPartition| self.busy.contains(id) || self.uncleanable.contains_key(id);
+            |id: &TopicPartition| self.busy.contains_key(id) || self.uncleanable.contains_key(id);
         let candidates: Vec<_> =
             compacted.into_iter().filter(|(id, _)| !left_alone(id)).map(|(_, log)| log).collect();
         let now_ms = self.clock.wall_ms();
-        let look = move || look(candidates, now_ms);
-        let (partition, ratio) = self.partitions.blocking().run(look).await.ok()?;
+        let mut scans = Vec::new();
+        for (directory, stall) in self.partitions.directories().iter().zip(&self.stalls) {
+            let here = candidates.iter().filter(|partition| directory.stores(&partition.log()));
+            let here: Vec<_> = here.cloned().collect();
+            if !here.is_empty() {
+                let pool = &self.partitions.io_of(directory).background;
+                scans.push(async move {
+                    (stall.try_run(pool, move || scan(here, now_ms)).await, stall)
+                });
+            }
+        }
+        let (mut ratio, mut most) = (0.0_f64, None);
+        for (scanned, stall) in join_all(scans).await {
+            for (dirtiness, partition) in scanned.into_iter().flatten() {
+                ratio = ratio.max(dirtiness.ratio);
+                let is_more =
+                    most.as_ref().is_none_or(|(most, _)| dirtiness.cmp_urgency(most).is_gt());
+                if is_more && dirtiness.is_due(&partition.log().config()) {
+                    most = Some((dirtiness, (partition, stall.clone())));
+                }
+            }
+        }
         self.metrics.dirty_ratio.set(ratio);
-        partition
+        most.map(|(_, chosen)| chosen)
     }
 
-    fn begin(&mut self, partition: Arc<Partition>, config: &BrokerConfig) -> bool {
+    fn begin(
+        &mut self,
+        partition: Arc<Partition>,
+        stall: StallDetector,
+        config: &BrokerConfig,
+    ) -> bool {
         let stable_offset = partition.stable_end();
         let threads = usize::try_from(config.log_cleaner_threads).unwrap_or(1).max(1);
         let memory = usize::try_from(config.log_cleaner_dedupe_buffer_size_bytes).unwrap_or(0);
@@ -214,14 +248,14 @@ impl Cleaner {
         if image.partition(partition.id()).is_none_or(|it| it.isr.len() < it.replicas.len()) {
             compaction.keep_markers();
         }
-        self.busy.insert(partition.id());
+        self.busy.insert(partition.id(), stall.clone());
         self.metrics.running.set(self.busy.len() as f64);
-        let blocking = self.partitions.blocking().clone();
+        let blocking = partition.io().background.clone();
         let (config, stop) = (self.config.clone(), self.stop.clone());
         let throttle = Arc::clone(&self.throttle);
         self.running.spawn(async move {
             let started = Instant::now();
-            let outcome = compact(compaction, blocking, config, throttle, stop).await;
+            let outcome = compact(compaction, blocking, stall, config, throttle, stop).await;
             (partition, outcome, started.elapsed())
         });
         true
@@ -279,28 +313,20 @@ impl Cleaner {
     }
 }
 
-/// The partition that gains most, and the highest share of dirty bytes. Blocks.
-fn look(candidates: Vec<Arc<Partition>>, now_ms: i64) -> (Option<Arc<Partition>>, f64) {
+/// The candidates that have something to compact, with their dirtiness. Blocks.
+fn scan(candidates: Vec<Arc<Partition>>, now_ms: i64) -> Vec<(Dirtiness, Arc<Partition>)> {
     let dirty = candidates.into_iter().filter_map(|partition| {
-        let stable_offset = partition.stable_end();
-        let dirtiness = partition.log().dirtiness(now_ms, stable_offset)?;
+        let dirtiness = partition.log().dirtiness(now_ms, partition.stable_end())?;
         Some((dirtiness, partition))
     });
-    let (mut ratio, mut most) = (0.0_f64, None);
-    for (dirtiness, partition) in dirty {
-        ratio = ratio.max(dirtiness.ratio);
-        let is_more = most.as_ref().is_none_or(|(most, _)| dirtiness.cmp_urgency(most).is_gt());
-        if is_more && dirtiness.is_due(&partition.log().config()) {
-            most = Some((dirtiness, partition));
-        }
-    }
-    (most.map(|(_, partition)| partition), ratio)
+    dirty.collect()
 }
 
 /// Compacts a log, as fast as it may.
 async fn compact(
     mut compaction: Compaction,
     blocking: Blocking,
+    stall: StallDetector,
     config: DynamicConfig,
     throttle: Arc<Mutex<Pace>>,
     mut stop: watch::Receiver<bool>,
@@ -315,10 +341,10 @@ async fn compact(
             }
         }
         if *stop.borrow() || !compaction.log().config().compact {
-            let _ = blocking.run(move || compaction.abandon()).await;
+            let _ = stall.run(&blocking, move || compaction.abandon()).await;
             return Outcome::GivenUp;
         }
-        let stepped = blocking.run(move || {
+        let stepped = stall.run(&blocking, move || {
             let step = compaction.step();
             (compaction, step)
         });

@@ -55,9 +55,8 @@ pub(crate) async fn run(
         if lost.is_empty() {
             continue;
         }
-        let (manager, replicas) = (Arc::clone(&partitions), lost.len());
-        let place = move || manager.place_anew(&image, lost);
-        let Ok(placed) = partitions.blocking().run(place).await else { return };
+        let replicas = lost.len();
+        let Ok(placed) = partitions.replace_lost(&image, lost).await else { return };
         if placed > 0 {
             info!(
                 replicas = placed,

@@ -16,7 +16,7 @@ use crate::{
         view::{DynamicConfig, Published},
     },
     controller::{DirectoryRoom, ReplicaSizesRequest, Request, TopicSizes},
-    log::LogDirectory,
+    log::{LogDirectory, Space},
     replication::Partitions,
 };
 
@@ -61,9 +61,7 @@ async fn report(
     let Some(broker_epoch) = published.image().broker(node).map(|broker| broker.epoch.0) else {
         return;
     };
-    let manager = Arc::clone(partitions);
-    let rooms = partitions.blocking().run(move || rooms(&manager));
-    let Ok(directories) = rooms.await else { return };
+    let directories: Vec<_> = partitions.spaces().await.into_iter().filter_map(room).collect();
     let led = partitions.all().into_iter().filter(|one| one.leader_epoch().is_some());
     let led: Vec<_> = led.map(|one| (one.id(), one.log().size_bytes())).collect();
     // A node that leads nothing has room all the same.
@@ -91,15 +89,11 @@ async fn report(
     }
 }
 
-/// What the log directories can still store. Blocks.
-fn rooms(partitions: &Partitions) -> Vec<DirectoryRoom> {
-    let room = |directory: &Arc<LogDirectory>| {
-        let (space, meta) = (directory.space().ok()?, directory.meta()?);
-        Some(DirectoryRoom {
-            directory_id: meta.directory_id.into(),
-            logs: directory.logs().len() as u64,
-            bytes: space.room_bytes(),
-        })
-    };
-    partitions.working_directories().filter_map(room).collect()
+/// The free space of a log directory, unless it has failed or is stalled.
+fn room((directory, space): (Arc<LogDirectory>, Option<Space>)) -> Option<DirectoryRoom> {
+    Some(DirectoryRoom {
+        directory_id: directory.meta()?.directory_id.into(),
+        logs: directory.logs().len() as u64,
+        bytes: space?.room_bytes(),
+    })
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time};
 
-use super::{FetchError, Inner, Partition, Shared, role::Role};
+use super::{FetchError, Inner, Partition, role::Role};
 use crate::{
     base::{NodeId, Offset},
     log::{self, LogError},
-    replication::{follower::LogStartCheckpoint, subscription::Session},
+    replication::{follower::LogStartCheckpoint, io::DirectoryIo, subscription::Session},
 };
 
 /// The pause before a follower retries a checkpoint that failed without failing its directory.
@@ -27,8 +27,8 @@ impl WaitingDeletions {
     }
 }
 
-/// The followers on this node whose log start offset is to be checkpointed. A checkpoint file covers
-/// a whole log directory, so those that arrive during a write share the next one.
+/// The followers in one log directory whose log start offset is to be checkpointed. A checkpoint file covers
+/// the whole directory, so those that arrive during a write share the next one.
 #[derive(Debug, Default)]
 pub(in crate::replication) struct StartCheckpoints(Mutex<Queue>);
 
@@ -116,10 +116,11 @@ impl Partition {
 
     /// Writes the checkpoint that the follower's core requested, in the background.
     pub(super) fn checkpoint_for_follower(self: &Arc<Self>, checkpoint: LogStartCheckpoint) {
-        let mut queue = self.shared.start_checkpoints.0.lock();
+        let io = self.io();
+        let mut queue = io.start_checkpoints.0.lock();
         queue.waiting.push((Arc::clone(self), checkpoint));
         if !std::mem::replace(&mut queue.is_writing, true) {
-            tokio::spawn(write_checkpoints(Arc::clone(&self.shared)));
+            tokio::spawn(write_checkpoints(Arc::clone(io)));
         }
     }
 
@@ -132,9 +133,9 @@ impl Partition {
     }
 }
 
-/// Runs until no follower waits for a checkpoint.
-async fn write_checkpoints(shared: Arc<Shared>) {
-    let queue = &shared.start_checkpoints.0;
+/// Runs until no follower in the directory waits for a checkpoint.
+async fn write_checkpoints(io: Arc<DirectoryIo>) {
+    let queue = &io.start_checkpoints.0;
     loop {
         let waiting = {
             let mut queue = queue.lock();
@@ -147,7 +148,7 @@ async fn write_checkpoints(shared: Arc<Shared>) {
         let partitions: Vec<_> = waiting.iter().map(|(one, _)| Arc::clone(one)).collect();
         let write = move || Partition::checkpoint_log_starts(&partitions);
         // The pool stops only with the node.
-        let results = shared.blocking.run(write).await.unwrap_or_default();
+        let results = io.background.run(write).await.unwrap_or_default();
         let mut failed = Vec::new();
         for ((partition, checkpoint), result) in waiting.into_iter().zip(results) {
             match result {

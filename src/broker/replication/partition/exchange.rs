@@ -30,8 +30,8 @@ impl Partition {
         }
     }
 
-    /// Runs `job`, on the pool, while nobody appends to the log or cuts it. Goes on to its end also
-    /// where the caller does not.
+    /// Runs `job` while appends and truncations wait, and therefore on the flush threads. It completes
+    /// even if the caller is cancelled.
     pub(in crate::replication) async fn exchange<T: Send + 'static>(
         self: &Arc<Self>,
         job: impl FnOnce(&Self) -> T + Send + 'static,
@@ -40,7 +40,7 @@ impl Partition {
         let exchange = tokio::spawn(async move {
             partition.hold().await;
             let held = Arc::clone(&partition);
-            let outcome = partition.shared.blocking.run(move || job(&held)).await;
+            let outcome = partition.io().flush.run(move || job(&held)).await;
             partition.release();
             outcome
         });

@@ -37,14 +37,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub use self::append::Carrier;
+pub(super) use self::deletion::StartCheckpoints;
 pub(crate) use self::fetch::WaitGuard;
 pub use self::fetch::{FetchError, Fetched, Isolation, Source};
 pub(crate) use self::transactions::{TxnGuard, TxnProtocol};
 use self::{
-    append::PendingAppend,
-    deletion::{StartCheckpoints, WaitingDeletions},
-    role::Role,
-    transactions::TxnGuards,
+    append::PendingAppend, deletion::WaitingDeletions, role::Role, transactions::TxnGuards,
 };
 pub(super) use self::{
     leading::{FinishedRead, LogRead, Turn},
@@ -183,7 +181,6 @@ pub(super) struct Shared {
     pub(super) deadlines: Deadlines,
     pub(super) flushes: Flushes,
     pub(super) rejections: Rejections,
-    pub(super) start_checkpoints: StartCheckpoints,
     /// What leaders send that does not fit.
     pub(super) misfits: LogLimit,
     pub(super) questions: IsrQuestions,
@@ -364,9 +361,5 @@ impl Partition {
             let former_ms = inner.deadline_ms.replace(at_ms);
             self.shared.deadlines.set(self.id, former_ms, at_ms);
         }
-    }
-
-    pub(super) fn blocking(&self) -> &Blocking {
-        &self.shared.blocking
     }
 }

@@ -1,0 +1,103 @@
+//! Detects that a log directory has stopped completing jobs, so that a task which serves all
+//! directories can skip it.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use crate::base::{Blocking, BlockingStopped};
+
+/// Tracks the jobs that run through it. Clones share them.
+#[derive(Debug, Clone)]
+pub(crate) struct StallDetector {
+    limit: Duration,
+    jobs: Arc<Mutex<Jobs>>,
+}
+
+#[derive(Debug, Default)]
+struct Jobs {
+    /// The submission time and id of each unfinished job.
+    unfinished: BTreeSet<(Instant, u64)>,
+    next_id: u64,
+}
+
+/// Removes a job from [`Jobs`] when dropped.
+struct Unfinished(Arc<Mutex<Jobs>>, (Instant, u64));
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        self.0.lock().unfinished.remove(&self.1);
+    }
+}
+
+impl StallDetector {
+    /// The directory counts as stalled while a job has been unfinished for `limit`.
+    pub(crate) fn new(limit: Duration) -> Self {
+        Self { limit, jobs: Arc::default() }
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.jobs.lock().unfinished.first().is_some_and(|(since, _)| since.elapsed() >= self.limit)
+    }
+
+    /// Runs `job` on `pool` and waits for it without a limit.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        pool: &Blocking,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BlockingStopped> {
+        let unfinished = {
+            let mut jobs = self.jobs.lock();
+            let key = (Instant::now(), jobs.next_id);
+            jobs.next_id += 1;
+            jobs.unfinished.insert(key);
+            Unfinished(Arc::clone(&self.jobs), key)
+        };
+        let tracked = move || {
+            let _unfinished = unfinished;
+            job()
+        };
+        pool.run(tracked).await
+    }
+
+    /// Like [`Self::run`], but returns `None` once the limit has passed. If the directory is stalled
+    /// already, it returns `None` immediately and queues nothing.
+    pub(crate) async fn try_run<T: Send + 'static>(
+        &self,
+        pool: &Blocking,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        if self.is_stalled() {
+            return None;
+        }
+        timeout(self.limit, self.run(pool, job)).await.ok()?.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::base::FurtherDelay;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_directory_is_waited_for_once_and_used_again_when_it_recovers() {
+        let (limit, delay) = (Duration::from_secs(5), FurtherDelay::default());
+        let pool = Blocking::slowed(1, Duration::ZERO, delay.clone());
+        let detector = StallDetector::new(limit);
+        assert_eq!(detector.try_run(&pool, || 1).await, Some(1));
+
+        delay.set(limit * 3);
+        let started = Instant::now();
+        assert_eq!(detector.try_run(&pool, || 2).await, None);
+        assert!(detector.is_stalled());
+        delay.set(Duration::ZERO);
+        assert_eq!(detector.try_run(&pool, || 3).await, None);
+        assert!(started.elapsed() < limit * 2);
+
+        sleep(limit * 3).await;
+        assert_eq!(detector.try_run(&pool, || 4).await, Some(4));
+    }
+}
