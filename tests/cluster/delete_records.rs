@@ -77,7 +77,7 @@ async fn the_response_waits_until_every_live_replica_has_stored_the_offset() {
         assert_eq!(checkpointed(machine).as_deref(), Some("t 0 4"));
     }
 
-    let held = nodes[2].0.hold_logs().await;
+    let held = nodes[2].0.hold_logs();
     assert_eq!(delete_before(&nodes[0].0, "t", 6, 200).await, (TIMED_OUT, 4));
     drop(held);
     assert_eq!(delete_before(&nodes[0].0, "t", 6, 60_000).await, (0, 6));

@@ -37,6 +37,7 @@ mod replication;
 mod returning_disk;
 mod security;
 mod settings;
+mod stalls;
 mod storage;
 mod suspicion;
 mod throttle;

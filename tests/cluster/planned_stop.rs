@@ -373,7 +373,7 @@ async fn metadata_changes_while_the_former_controller_closes_its_logs() {
     let mut nodes = world.three(&[]).await;
     let former = nodes[0].describe().await.leader;
     let stops = nodes.remove(usize::try_from(former).unwrap() - 1);
-    let held = stops.hold_logs().await;
+    let held = stops.hold_logs();
     let stopping = tokio::spawn(stops.stop());
     let leader = || nodes[0].cluster().summary().leader.filter(|leader| *leader != former);
     eventually("another leads", leader).await;

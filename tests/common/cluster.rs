@@ -9,7 +9,7 @@ use std::{
 };
 
 use ottla::{
-    base::{Blocking, Clock as _, NodeId, SystemClock},
+    base::{Blocking, Clock as _, NodeId, Runtimes, SystemClock},
     cert::{self, Credentials, Files, NewNode},
     config::NodeConfig,
     metadata::Release,
@@ -18,12 +18,11 @@ use ottla::{
     observability::{Readiness, Registry},
 };
 use tempfile::TempDir;
+use tokio::runtime::Handle;
 
 use super::{
-    Machine, TestNode, eventually,
-    node::{LOG_THREADS, StartingNode},
-    port::Port,
-    resolver::TestResolver,
+    Machine, TestNode, eventually, node::StartingNode, port::Port, resolver::TestResolver,
+    runtimes::NodeRuntimes,
 };
 
 /// Enables the failure detector with its production timeout. Test clusters run without it by
@@ -39,6 +38,8 @@ pub(crate) struct TestCluster {
     pki: TempDir,
     /// By node id. A node keeps its port across restarts.
     ports: BTreeMap<u32, Port>,
+    /// By node id. Empty if the nodes run on the test's runtime.
+    runtimes: BTreeMap<u32, NodeRuntimes>,
     /// Gives each start a different random seed.
     starts: AtomicU64,
     release: Release,
@@ -50,7 +51,19 @@ impl TestCluster {
         let pki = TempDir::new().unwrap();
         cert::new_ca(pki.path(), None, SystemClock.wall_ms(), None).unwrap();
         let ports = (1..=nodes).map(|id| (id, Port::bind())).collect();
-        Self { pki, ports, starts: AtomicU64::new(1), release: Release::THIS }
+        let runtimes = BTreeMap::new();
+        Self { pki, ports, runtimes, starts: AtomicU64::new(1), release: Release::THIS }
+    }
+
+    /// Gives each node its own control and data runtimes, and a system socket in place of its port.
+    /// Such a node cannot be restarted.
+    pub(crate) fn with_separate_runtimes(self) -> Self {
+        let runtimes = self.ports.keys().map(|id| (*id, NodeRuntimes::new())).collect();
+        Self { runtimes, ..self }
+    }
+
+    pub(crate) fn data_runtime(&self, node: u32) -> &Handle {
+        &self.runtimes[&node].data
     }
 
     /// Makes the nodes that start from now on run as `release`.
@@ -146,9 +159,14 @@ impl TestCluster {
         seeds: &[u32],
         settings: &[(&str, &str)],
     ) -> StartingNode {
-        let seeds: Vec<_> = seeds.iter().map(|seed| self.ports[seed].to_string()).collect();
+        let address = |id: &u32, port: &Port| match self.runtimes.get(id) {
+            Some(own) => own.socket.local_addr().unwrap().to_string(),
+            None => port.to_string(),
+        };
+        let seeds: Vec<_> = seeds.iter().map(|seed| address(seed, &self.ports[seed])).collect();
         let seeds = seeds.join(",");
-        let listener = port.as_ref().map_or_else(|| "127.0.0.1:0".to_owned(), Port::to_string);
+        let listener =
+            port.as_ref().map_or_else(|| "127.0.0.1:0".to_owned(), |port| address(&id, port));
         let defaults = [
             ("ottla.cluster.listener", &*listener),
             ("ottla.seeds", &*seeds),
@@ -159,6 +177,7 @@ impl TestCluster {
             id,
             machine,
             transport: port.map(|port| (port, self.credentials(id))),
+            runtimes: self.runtimes.get(&id),
             beginning: Beginning::Waits,
             release: self.release,
             seed: self.starts.fetch_add(1, Ordering::Relaxed),
@@ -201,6 +220,7 @@ struct Launch<'a> {
     id: u32,
     machine: &'a Machine,
     transport: Option<(Port, Credentials)>,
+    runtimes: Option<&'a NodeRuntimes>,
     beginning: Beginning,
     release: Release,
     seed: u64,
@@ -212,6 +232,7 @@ impl<'a> Launch<'a> {
             id: 1,
             machine,
             transport: None,
+            runtimes: None,
             beginning: Beginning::Alone,
             release: Release::THIS,
             seed: machine.next_seed(),
@@ -220,7 +241,7 @@ impl<'a> Launch<'a> {
 
     /// Starts the node in a background task. Later `settings` override earlier ones.
     fn start(self, settings: &[(&str, &str)]) -> StartingNode {
-        let Self { id, machine, transport, beginning, release, seed } = self;
+        let Self { id, machine, transport, runtimes, beginning, release, seed } = self;
         let (directories, metadata) = (machine.log_directories(), machine.metadata_directory());
         let locations: Vec<_> = directories.iter().map(|dir| dir.location()).collect();
         let (id, locations) = (id.to_string(), locations.join(","));
@@ -237,13 +258,12 @@ impl<'a> Launch<'a> {
         let port = transport.as_ref().map(|(port, _)| port.clone());
         let (readiness, operator) = (Readiness::new(READINESS), Operator::default());
         let registry = Registry::new();
-        let log_io = Blocking::threads("log", LOG_THREADS, 64).unwrap();
         let seams = Seams {
             clock: Arc::new(SystemClock),
             directories,
             metadata,
             store: Arc::clone(&machine.store) as _,
-            log_io: log_io.clone(),
+            log_io: Blocking::threads("log", 2, 64).unwrap(),
             quorum_io: Blocking::threads("quorum", 3, 64).unwrap(),
             seed,
             registry: registry.clone(),
@@ -251,7 +271,7 @@ impl<'a> Launch<'a> {
             operator: operator.clone(),
             cluster: transport.map(|(port, credentials)| ClusterSeams {
                 credentials,
-                socket: port.lease(),
+                socket: runtimes.map_or_else(|| port.lease(), |own| own.socket.clone()),
                 resolver: Arc::new(TestResolver),
                 watch: None,
             }),
@@ -268,24 +288,16 @@ impl<'a> Launch<'a> {
             listeners.iter().map(|(name, one)| (name.clone(), one.local_addr().unwrap()));
         let addresses: Vec<_> = addresses.collect();
         let address = addresses[0].1;
-        let node = tokio::spawn(async move {
+        let data = runtimes.map_or_else(Handle::current, |own| own.data.clone());
+        let runtimes = runtimes.map_or_else(Runtimes::default, |own| own.handles.clone());
+        let node = data.spawn(async move {
             // Tasks of the previous incarnation can hold a directory lock briefly after its stop.
             for directory in seams.directories.iter().chain(&seams.metadata) {
                 eventually("the directory is unlocked", || directory.lock().ok().map(drop)).await;
             }
-            Node::start(config, seams, listeners).await
+            Node::start_on(config, seams, listeners, &runtimes).await
         });
         let machine = machine.clone();
-        StartingNode {
-            operator,
-            readiness,
-            address,
-            addresses,
-            registry,
-            log_io,
-            port,
-            machine,
-            node,
-        }
+        StartingNode { operator, readiness, address, addresses, registry, port, machine, node }
     }
 }

@@ -11,11 +11,15 @@ use ottla::{
 };
 use tempfile::TempDir;
 
+use super::gate::{Gate, Gated};
+
 /// Log directories and a metadata store. The default has one simulated log directory.
 #[derive(Clone, Default)]
 pub(crate) struct Machine {
     first: SimDir,
     second: Option<SimDir>,
+    /// Writes to the first and the second log directory pass through these.
+    pub(super) gates: [Gate; 2],
     /// A directory for the metadata only.
     metadata: Option<SimDir>,
     /// If set, the only log directory, in place of the simulated ones.
@@ -82,6 +86,11 @@ impl Machine {
         self.simulated().find(|dir| dir.location() == location).expect("no such log directory")
     }
 
+    /// Blocks the writes to the second log directory while it is closed.
+    pub(crate) const fn second_gate(&self) -> &Gate {
+        &self.gates[1]
+    }
+
     pub(crate) fn store(&self) -> &MemStore {
         &self.store
     }
@@ -93,10 +102,12 @@ impl Machine {
     }
 
     pub(super) fn log_directories(&self) -> Vec<Arc<dyn Dir>> {
-        match &self.real {
+        let directories: Vec<Arc<dyn Dir>> = match &self.real {
             Some(real) => vec![Arc::new(StdDir::create(real.path()).unwrap())],
             None => self.simulated().map(|dir| Arc::new(dir.clone()) as _).collect(),
-        }
+        };
+        let gated = directories.into_iter().zip(&self.gates);
+        gated.map(|(dir, gate)| Arc::new(Gated(gate.clone(), dir)) as _).collect()
     }
 
     pub(super) fn metadata_directory(&self) -> Option<Arc<dyn Dir>> {

@@ -3,16 +3,20 @@
 #![allow(dead_code, unused_imports, reason = "each test binary uses only part of the harness")]
 
 mod cluster;
+mod gate;
 mod machine;
 mod node;
 mod port;
 mod resolver;
+mod runtimes;
 pub(crate) mod secure;
 mod wait;
 mod wire;
 
 pub(crate) use cluster::{FAILURE_DETECTOR, TestCluster, serve, serve_with};
+pub(crate) use gate::Gate;
 pub(crate) use machine::Machine;
 pub(crate) use node::{TestNode, record, voters};
+pub(crate) use runtimes::WORKERS;
 pub(crate) use wait::{LONG, eventually};
 pub(crate) use wire::{call, frame, receive};

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, process::Output, sync::Arc, time::Duration};
 
 use kafka_protocol::messages::ApiVersionsRequest;
 use ottla::{
-    base::{Blocking, NodeId},
+    base::NodeId,
     client::{
         Client, ClientConfig, ClientError, ConfigChange, ConsumedRecord, Consumer, ConsumerConfig,
         Delivery, NewTopic, OffsetSpec, Partition, Producer, ProducerConfig, Record, Resource,
@@ -21,9 +21,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{LONG, Machine, call, eventually, port::Port};
-
-pub(super) const LOG_THREADS: usize = 2;
+use super::{
+    LONG, Machine, call, eventually,
+    gate::{Closed, Gate},
+    port::Port,
+};
 
 /// A node that was started and may still be waiting for a cluster.
 pub(crate) struct StartingNode {
@@ -33,7 +35,6 @@ pub(crate) struct StartingNode {
     pub(crate) address: SocketAddr,
     pub(super) addresses: Vec<(String, SocketAddr)>,
     pub(super) registry: Registry,
-    pub(super) log_io: Blocking,
     pub(super) port: Option<Port>,
     pub(super) machine: Machine,
     pub(super) node: JoinHandle<Result<Node, StartError>>,
@@ -66,8 +67,7 @@ impl StartingNode {
     }
 
     pub(super) async fn try_serves(self) -> Result<TestNode, StartError> {
-        let Self { operator, readiness, address, addresses, registry, log_io, port, machine, node } =
-            self;
+        let Self { operator, readiness, address, addresses, registry, port, machine, node } = self;
         let node = timeout(LONG, node).await.expect("the node did not start").unwrap()?;
         Ok(TestNode {
             shared_client: new_client(&node),
@@ -76,10 +76,9 @@ impl StartingNode {
             addresses,
             registry,
             readiness,
-            log_io,
             operator,
             port,
-            _machine: machine,
+            machine,
         })
     }
 }
@@ -94,11 +93,10 @@ pub(crate) struct TestNode {
     pub(crate) shared_client: Client,
     pub(crate) registry: Registry,
     pub(crate) readiness: Readiness,
-    log_io: Blocking,
     operator: Operator,
     port: Option<Port>,
-    /// Keeps a temporary log directory from being deleted.
-    _machine: Machine,
+    /// Also keeps a temporary log directory from being deleted.
+    machine: Machine,
 }
 
 impl TestNode {
@@ -236,29 +234,16 @@ impl TestNode {
         records
     }
 
-    /// Blocks all log I/O of the node until the returned sender is dropped.
-    pub(crate) async fn hold_logs(&self) -> std::sync::mpsc::Sender<()> {
-        let (held, until) = std::sync::mpsc::channel::<()>();
-        let until = Arc::new(std::sync::Mutex::new(until));
-        let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
-        for _ in 0..LOG_THREADS {
-            let (log_io, started, until) =
-                (self.log_io.clone(), started.clone(), Arc::clone(&until));
-            let hold = move || {
-                started.send(()).unwrap();
-                until.lock().unwrap().recv()
-            };
-            tokio::spawn(async move { log_io.run(hold).await });
-            starts.recv().await.unwrap();
-        }
-        held
+    /// Blocks all writes to the node's log directories until the result is dropped.
+    pub(crate) fn hold_logs(&self) -> [Closed; 2] {
+        self.machine.gates.each_ref().map(Gate::close)
     }
 
     /// Performs a controlled shutdown and waits until the node has released its cluster port.
     pub(crate) async fn stop(self) {
-        let Self { node, operator, registry, log_io, port, .. } = self;
+        let Self { node, operator, registry, port, .. } = self;
         // These handles keep parts of the node alive.
-        drop((operator, registry, log_io));
+        drop((operator, registry));
         timeout(LONG, node.stop()).await.expect("the node did not stop").unwrap();
         if let Some(port) = port {
             eventually("the node drops its socket", || (!port.is_leased()).then_some(())).await;

@@ -102,7 +102,7 @@ async fn a_line_without_a_response_is_reported_as_unknown() {
     let mut child = shell.spawn("exec ottla produce t --timeout 2s");
     child.stdin.as_mut().unwrap().write_all(b"a\n").await.unwrap();
     shell.run("ottla consume t --from-beginning -n 1").await.ok();
-    let _held = node.hold_logs().await;
+    let _held = node.hold_logs();
     child.stdin.as_mut().unwrap().write_all(b"b\n").await.unwrap();
     let report = "1 records (1 bytes) written to t\n  unknown, may have been written: 1 (line 2)";
     Exited::wait(child).await.reports(3, report);

@@ -1,0 +1,193 @@
+//! A blocked disk or blocked data workers stall nothing else.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use ottla::{
+    base::{LeaderEpoch, NodeId, PartitionIndex, TopicPartition},
+    client::{
+        Acks, Client, Consumer, ConsumerConfig, NewTopic, OffsetSpec, Partition, Producer,
+        ProducerConfig, Record, Resource,
+    },
+    log::Dir as _,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::common::{
+    FAILURE_DETECTOR, Gate, LONG, Machine, TestCluster, TestNode, WORKERS, eventually, record,
+};
+
+const TOPIC: &str = "stalls";
+/// Longer than every timeout in [`SETTINGS`].
+const STALL: Duration = Duration::from_millis(3_500);
+const SETTINGS: [(&str, &str); 4] = [
+    ("broker.heartbeat.interval.ms", "200"),
+    ("broker.session.timeout.ms", "3000"),
+    (FAILURE_DETECTOR.0, "2500"),
+    ("ottla.quorum.election.timeout.ms", "1000"),
+];
+
+async fn create_topic(nodes: &[TestNode], partitions: i32) {
+    let topic = NewTopic {
+        name: TOPIC.to_owned(),
+        partitions: Some(partitions),
+        replication_factor: Some(3),
+        configs: vec![("min.insync.replicas".to_owned(), "3".to_owned())],
+    };
+    nodes[0].client().create_topic(&topic, false).await.unwrap();
+    for node in nodes {
+        node.hears_of(TOPIC).await;
+    }
+}
+
+/// Writes one record to all three replicas, and returns its offset.
+async fn write(client: Client, partition: i32) -> i64 {
+    let config = ProducerConfig { acks: Acks::All, delivery_timeout: LONG, ..Default::default() };
+    let producer = Producer::new(client, config);
+    let record = Record { value: Some(vec![7; 10_000].into()), ..Record::default() };
+    let receipt = producer.send(TOPIC, Some(partition), record).await.unwrap();
+    producer.flush().await;
+    receipt.delivered().await.unwrap().offset
+}
+
+/// Writes a record, reads it back, and looks up an offset by timestamp.
+async fn write_and_read(client: &Client, index: i32) {
+    let offset = write(client.clone(), index).await;
+    let partition = Partition::new(TOPIC, index);
+    let mut consumer = Consumer::new(client.clone(), ConsumerConfig::default());
+    consumer.assign([(partition.clone(), offset)]);
+    let fetched = consumer.poll(LONG).await.unwrap().expect("the record is missing");
+    assert_eq!(fetched.records().unwrap()[0].offset, offset);
+    let lookup = [(partition.clone(), OffsetSpec::Timestamp(0))];
+    assert_eq!(client.list_offsets(&lookup).await.unwrap()[&partition], Some(0));
+}
+
+/// The leader, leader epoch and ISR size of each partition in the committed metadata. Every node
+/// leads some partitions, so fencing one changes the result permanently.
+async fn leaderships(node: &TestNode) -> Vec<(Option<NodeId>, LeaderEpoch, usize)> {
+    let quorum = &node.node.context().quorum;
+    timeout(LONG, quorum.read_index()).await.expect("the quorum is stalled").unwrap();
+    let image = quorum.image();
+    assert!(image.brokers().all(|broker| !broker.fenced), "a broker is fenced");
+    let topic = image.topic_by_name(TOPIC).unwrap();
+    let partitions = (0..).map_while(|index| topic.partition(PartitionIndex(index)));
+    partitions.map(|one| (one.leader, one.leader_epoch, one.isr.len())).collect()
+}
+
+fn is_in_second_directory(node: &TestNode, topic: &str, partition: i32) -> bool {
+    node.node.context().partitions.directories()[1].log(topic, PartitionIndex(partition)).is_some()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_disk_stalls_no_other_disk_and_gets_no_node_fenced() {
+    // Node 1 leads about 12 partitions on each disk, more than any of its pools has threads.
+    const PARTITIONS: i32 = 72;
+    let cluster = TestCluster::new(3).with_separate_runtimes();
+    let machines = [Machine::with_two_directories(), Machine::default(), Machine::default()];
+    let gate = machines[0].second_gate();
+    let nodes = cluster.all(&machines, &SETTINGS).await;
+    create_topic(&nodes, PARTITIONS).await;
+    let client = nodes[0].client();
+    join_all((0..PARTITIONS).map(|index| write(client.clone(), index))).await;
+    let before = leaderships(&nodes[0]).await;
+    let leader = |index: i32| before[usize::try_from(index).unwrap()].0.unwrap();
+    let (blocked, healthy): (Vec<_>, Vec<_>) =
+        (0..PARTITIONS).partition(|index| is_in_second_directory(&nodes[0], TOPIC, *index));
+    let (led, followed): (Vec<i32>, Vec<i32>) =
+        blocked.iter().partition(|index| leader(**index) == NodeId(1));
+    assert!(led.len() > WORKERS && followed.len() > WORKERS, "{led:?} {followed:?}");
+    // Node 1 is the leader of the first of these, and a follower of the others.
+    let healthy = [1, 2, 3].map(|id| *healthy.iter().find(|at| leader(**at).0 == id).unwrap());
+
+    let closed = gate.close();
+    // One connection each, because the responses of a connection keep their order.
+    let stuck = blocked.iter().map(|index| tokio::spawn(write(nodes[0].client(), *index)));
+    let stuck: Vec<_> = stuck.collect();
+    eventually("a write is blocked", || (gate.blocked() > 0).then_some(())).await;
+    let topic = nodes[0].node.context().image().topic_by_name(TOPIC).unwrap().id;
+    for index in followed {
+        let node = &nodes[usize::try_from(leader(index).0).unwrap() - 1];
+        let id = TopicPartition { topic, partition: PartitionIndex(index) };
+        let replica = node.node.context().partitions.lookup(id).unwrap();
+        let has_appended = || (replica.log().log_end_offset().0 == 2).then_some(());
+        eventually("a leader has a record for the blocked follower", has_appended).await;
+    }
+    let end = Instant::now() + STALL;
+    loop {
+        let is_last = Instant::now() >= end;
+        join_all(healthy.map(|index| write_and_read(&client, index))).await;
+        assert!(nodes[0].metric("ottla_under_replicated_partitions").is_some());
+        if is_last {
+            break;
+        }
+        sleep(STALL / 20).await;
+    }
+    assert_eq!(leaderships(&nodes[0]).await, before);
+    assert!(stuck.iter().all(|write| !write.is_finished()), "a blocked write was acknowledged");
+
+    drop(closed);
+    for write in stuck {
+        assert_eq!(write.await.unwrap(), 1);
+    }
+    assert_eq!(leaderships(&nodes[0]).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocked_data_workers_cause_no_election_and_get_no_node_fenced() {
+    let cluster = TestCluster::new(3).with_separate_runtimes();
+    let nodes = cluster.three(&SETTINGS).await;
+    create_topic(&nodes, 3).await;
+    let client = nodes[0].client();
+    join_all([0, 1, 2].map(|index| write(client.clone(), index))).await;
+    let terms = || nodes.iter().map(|node| node.node.context().quorum.status().raft.term);
+    let (before, term) = (leaderships(&nodes[0]).await, terms().max().unwrap());
+
+    let gate = Gate::default();
+    let closed = gate.close();
+    for (blocked, id) in (1..).zip([1, 2, 3].into_iter().flat_map(|id| [id; WORKERS])) {
+        let worker = gate.clone();
+        cluster.data_runtime(id).spawn(async move { worker.pass() });
+        eventually("a worker is blocked", || (gate.blocked() == blocked).then_some(())).await;
+    }
+    sleep(STALL).await;
+    for node in &nodes {
+        assert_eq!(leaderships(node).await, before);
+    }
+    assert_eq!(terms().collect::<Vec<_>>(), [term; 3]);
+
+    drop(closed);
+    join_all([0, 1, 2].map(|index| write_and_read(&client, index))).await;
+    assert_eq!(leaderships(&nodes[0]).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retention_continues_while_another_disk_is_blocked() {
+    let machine = Machine::with_two_directories();
+    let gate = machine.second_gate();
+    let settings = [("log.retention.check.interval.ms", "1000")];
+    let node = TestCluster::standalone(&machine, &settings).await;
+    for topic in ["healthy", "blocked"] {
+        node.create_topic_with(topic, &[("retention.ms", "-1")]).await;
+    }
+    assert!(is_in_second_directory(&node, "blocked", 0));
+    assert!(!is_in_second_directory(&node, "healthy", 0));
+    let produce = async |topic| {
+        node.produce(topic, [record("key", Some(vec![1]), 1)]).await.remove(0).unwrap();
+    };
+    let has_expired = |disk: &ottla::log::SimDir, log| {
+        disk.list(log).unwrap().iter().all(|file| file.name != "00000000000000000000.log")
+    };
+
+    produce("blocked").await;
+    let closed = gate.close();
+    for topic in ["blocked", "healthy"] {
+        node.set(Resource::Topic(topic.to_owned()), "retention.ms", "1").await;
+    }
+    eventually("maintenance is blocked", || (gate.blocked() > 0).then_some(())).await;
+    produce("healthy").await;
+    eventually("a segment expires", || has_expired(machine.first(), "healthy-0").then_some(()))
+        .await;
+    drop(closed);
+    eventually("a segment expires", || has_expired(machine.second(), "blocked-0").then_some(()))
+        .await;
+}
