@@ -385,9 +385,10 @@ impl Compaction {
             self.generation += 1;
             // Retiring waits for a reader that is opening a file, and async tasks take `state`.
             drop(state);
-            for (old, _) in old {
-                old.retire(&log.disk);
-            }
+        }
+        // Outside the locks, because it waits for any reader that is opening a file.
+        for (old, _) in old {
+            old.retire(&log.disk);
         }
         let bases: Vec<Offset> = old.iter().map(|(old, _)| old.base).collect();
         swap::replace(&log.disk, &log.name, base, &bases)?;

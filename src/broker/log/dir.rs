@@ -94,6 +94,13 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
     fn sync_data(&self) -> io::Result<()>;
     /// Whether a read of `length` bytes from `position` on would probably not wait for a disk.
     fn is_cached(&self, position: u64, length: usize) -> bool;
+    /// Fills `buffer` if that does not wait for a disk, and returns whether it did. After `false`,
+    /// [`Self::read_at`] reads the bytes or reports the error.
+    fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+        let length = buffer.len();
+        self.is_cached(position, length)
+            && self.read_at(position, buffer).is_ok_and(|read| read == length)
+    }
     /// When the file was last written, in milliseconds since the Unix epoch, if that is known.
     fn modified_ms(&self) -> Option<i64> {
         None

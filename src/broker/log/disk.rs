@@ -23,6 +23,7 @@ use super::{
     dir::{Dir, File, Open, read_all, replace},
     error::{Damage, LogError, Operation, StorageError},
     handles::{HandleId, Handles, Pin},
+    positions::PositionBudget,
     retrying_dir::RetryingDir,
 };
 use crate::base::Offset;
@@ -33,6 +34,7 @@ type OnOffline = Box<dyn Fn(&LogError) + Send + Sync>;
 pub(crate) struct Disk {
     dir: RetryingDir,
     handles: Arc<Handles>,
+    pub(super) positions: PositionBudget,
     next_id: AtomicU64,
     failure: OnceLock<Arc<LogError>>,
     on_offline: Mutex<Vec<OnOffline>>,
@@ -63,6 +65,7 @@ impl Disk {
         Self {
             dir: RetryingDir { dir, handles: Arc::clone(&handles) },
             handles,
+            positions: PositionBudget::default(),
             next_id: AtomicU64::new(0),
             failure: OnceLock::new(),
             on_offline: Mutex::default(),
@@ -180,6 +183,11 @@ impl Disk {
         let file = self.run(Operation::Open, &path, |dir| dir.open(&path, open))?;
         self.handles.insert(id, Arc::clone(&file));
         Ok(file)
+    }
+
+    /// The handle of a file, if it is open. Does not block.
+    pub(super) fn open_handle(&self, id: HandleId) -> Option<Arc<dyn File>> {
+        self.handles.cached(id).filter(|_| self.failure().is_none())
     }
 
     /// Closes the handles of a segment.

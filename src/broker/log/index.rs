@@ -11,7 +11,7 @@ use super::{dir::File, error::Damage};
 /// Entries that wait in memory before they are written.
 const MAX_PENDING: usize = 128;
 /// Entries read at once while searching.
-const BLOCK_ENTRIES: u32 = 340;
+const BLOCK_ENTRIES: u32 = 512;
 
 /// An entry of an index.
 pub(crate) trait IndexEntry: Copy {
@@ -115,10 +115,6 @@ impl<E: IndexEntry> SparseIndex<E> {
         self.last
     }
 
-    pub(crate) fn has_pending(&self) -> bool {
-        !self.pending.is_empty()
-    }
-
     /// Adds an entry; true where enough wait that they should be written.
     pub(crate) fn push(&mut self, entry: E) -> bool {
         self.pending.push(entry);
@@ -126,20 +122,23 @@ impl<E: IndexEntry> SparseIndex<E> {
         self.pending.len() >= MAX_PENDING
     }
 
-    /// Writes the entries that wait.
-    pub(crate) fn write(&mut self, file: &dyn File) -> std::io::Result<()> {
+    /// The entries that are not in the file yet, to be written without holding the segment's lock.
+    pub(crate) fn unwritten(&self) -> Option<Unwritten> {
         if self.pending.is_empty() {
-            return Ok(());
+            return None;
         }
         let mut bytes = Vec::with_capacity(self.pending.len() * E::BYTES);
         for entry in &self.pending {
             entry.encode(&mut bytes);
         }
         let position = u64::from(self.written) * E::BYTES as u64;
-        file.write_at(position, &mut [IoSlice::new(&bytes)])?;
-        self.written += self.pending.len() as u32;
-        self.pending = Vec::new();
-        Ok(())
+        Some(Unwritten { position, bytes, entries_after: self.len() })
+    }
+
+    pub(crate) fn handle_written(&mut self, written: &Unwritten) {
+        let count = written.entries_after.saturating_sub(self.written);
+        self.pending = self.pending.split_off(count as usize);
+        self.written += count;
     }
 
     /// Keeps the first entries that satisfy `keep`, in memory and in the file.
@@ -151,7 +150,8 @@ impl<E: IndexEntry> SparseIndex<E> {
         let kept = self.pending.iter().take_while(|entry| keep(entry)).count();
         self.pending.truncate(kept);
         if kept == 0 && self.written > 0 {
-            self.written = partition_point(file, self.written, &keep)?;
+            let last = last_in_file(file, self.written, None, &keep)?;
+            self.written = last.map_or(0, |(number, _)| number + 1);
             file.set_len(u64::from(self.written) * E::BYTES as u64)?;
         }
         self.last = match self.pending.last() {
@@ -162,49 +162,72 @@ impl<E: IndexEntry> SparseIndex<E> {
         Ok(())
     }
 
-    /// The last entry that satisfies `below`, which holds for a first part of all entries, and the
-    /// number of entries up to it. `file` is only asked for where the answer is not in memory.
-    pub(crate) fn last_where<Er>(
-        &self,
-        below: impl Fn(&E) -> bool,
-        file: impl FnOnce() -> Result<std::sync::Arc<dyn File>, Er>,
-    ) -> Result<Option<E>, Er>
-    where
-        Er: From<std::io::Error>,
-    {
-        let pending = self.pending.partition_point(&below);
-        if pending > 0 {
-            return Ok(Some(self.pending[pending - 1]));
+    /// Searches memory for the last entry that satisfies `below`, which must hold for a prefix of
+    /// the entries.
+    pub(crate) fn search(&self, below: impl Fn(&E) -> bool) -> Search<E> {
+        if let Some(last) = self.last.filter(&below) {
+            return Search::Done(Some((self.len() - 1, last)));
         }
-        if self.written == 0 {
-            return Ok(None);
+        match self.pending.partition_point(below).checked_sub(1) {
+            Some(at) => Search::Done(Some((self.written + at as u32, self.pending[at]))),
+            None if self.written == 0 => Search::Done(None),
+            None => Search::InFile { entries: self.written },
         }
-        let file = file()?;
-        let count = partition_point(&*file, self.written, &below)?;
-        if count == 0 {
-            return Ok(None);
-        }
-        Ok(read_entries(&*file, count - 1, 1)?.pop())
     }
 }
 
-/// How many of the first `count` entries satisfy `below`.
-fn partition_point<E: IndexEntry>(
+/// Encoded entries and their place in the index file.
+#[derive(Debug)]
+pub(crate) struct Unwritten {
+    position: u64,
+    bytes: Vec<u8>,
+    /// How many entries the file has once they are written.
+    entries_after: u32,
+}
+
+impl Unwritten {
+    pub(crate) fn write(&self, file: &dyn File) -> std::io::Result<()> {
+        file.write_at(self.position, &mut [IoSlice::new(&self.bytes)])
+    }
+}
+
+/// The result of a search in memory.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Search<E> {
+    /// The entry and its number, if any matches.
+    Done(Option<(u32, E)>),
+    /// [`last_in_file`] must search this many entries.
+    InFile { entries: u32 },
+}
+
+/// The last of the file's first `count` entries that satisfies `below`, and its number. If that is
+/// within a block after entry number `hint`, the search takes one read.
+pub(crate) fn last_in_file<E: IndexEntry>(
     file: &dyn File,
     count: u32,
-    below: &impl Fn(&E) -> bool,
-) -> std::io::Result<u32> {
-    let (mut low, mut high) = (0, count);
-    while high - low > BLOCK_ENTRIES {
-        let middle = low + (high - low) / 2;
-        // A file that was cut meanwhile ends the search early; what is found then is still true.
-        match read_entries::<E>(file, middle, 1)?.pop() {
-            Some(entry) if below(&entry) => low = middle + 1,
-            _ => high = middle,
+    hint: Option<u32>,
+    below: impl Fn(&E) -> bool,
+) -> std::io::Result<Option<(u32, E)>> {
+    let (mut low, mut high, mut last) = (0, count, None);
+    let mut hint = hint.filter(|hint| *hint < count);
+    while low < high {
+        let (first, wanted) = match hint.take() {
+            Some(hint) => (hint, BLOCK_ENTRIES.min(high - hint)),
+            None if high - low <= BLOCK_ENTRIES => (low, high - low),
+            None => (low.midpoint(high), 1),
+        };
+        // A concurrent truncation shortens the block. The entries before it are still valid.
+        let block = read_entries::<E>(file, first, wanted)?;
+        let matching = block.partition_point(&below) as u32;
+        if matching > 0 {
+            low = first + matching;
+            last = Some((low - 1, block[matching as usize - 1]));
+        }
+        if matching < wanted {
+            high = first + matching;
         }
     }
-    let block = read_entries::<E>(file, low, high - low)?;
-    Ok(low + block.partition_point(below) as u32)
+    Ok(last)
 }
 
 fn read_entries<E: IndexEntry>(file: &dyn File, first: u32, count: u32) -> std::io::Result<Vec<E>> {

@@ -2,19 +2,24 @@
 //!
 //! Reads take the state for a moment and go to the files outside of it, so a truncation may cut
 //! what they look at. They notice by the generation and start over; anything else that does not
-//! parse is damage.
+//! parse is damage. [`Log::read_cached`] uses no file, so async tasks may call it.
 
 use std::{cmp::Reverse, ops::Range, sync::Arc};
 
 use super::{
     disk::Disk,
     error::LogError,
-    partition::{FileSlice, Log},
+    lookup::{Located, MemoryOnly, Miss, ReadLimits},
+    partition::{FileSlice, Log, State},
+    response_slice::ResponseSlice,
     scan::Found,
     segment::{AbortedTxn, Kind, Segment, TimestampOffset},
     transactions::find_aborted,
 };
-use crate::{base::Offset, protocol::batch::Header};
+use crate::{
+    base::Offset,
+    protocol::batch::{HEADER_BYTES, Header},
+};
 
 /// How often a read starts again because the log changed under it.
 pub(super) const MAX_RETRIES: usize = 8;
@@ -30,6 +35,29 @@ pub struct TimestampBatch {
     pub last_offset: Offset,
     /// The epoch it was written in.
     pub leader_epoch: crate::base::LeaderEpoch,
+}
+
+/// The result of [`Log::read_cached`].
+#[derive(Debug)]
+pub(crate) enum CachedRead {
+    /// No batch qualifies.
+    Nothing,
+    Batches(CachedSlice),
+    /// The read needs an index or a batch header from a file.
+    Miss,
+}
+
+/// Batches that were located without reading a file.
+#[derive(Debug)]
+pub(crate) struct CachedSlice {
+    /// Its file is not pinned, and may not be open.
+    pub(crate) slice: ResponseSlice,
+    /// The base offset of the first batch.
+    pub(crate) base_offset: Offset,
+    /// See [`FileSlice::is_cut`].
+    pub(crate) is_cut: bool,
+    /// Whether they are in the active segment, which compaction has not changed.
+    pub(crate) is_active: bool,
 }
 
 impl Log {
@@ -67,68 +95,85 @@ impl Log {
         let mut found = self.read_batches(from, upper_bound, max_bytes, at_least_one)?;
         let mut empty = None;
         while let Some((slice, first)) = found {
-            if first.count > 0 {
+            if first.has_records {
                 return Ok(Some(slice));
             }
             empty.get_or_insert(slice);
-            found = self.read_batches(first.next_offset(), upper_bound, max_bytes, at_least_one)?;
+            found =
+                self.read_batches(first.batch.next_offset, upper_bound, max_bytes, at_least_one)?;
         }
         Ok(empty)
     }
 
-    /// The slice, and the header of its first batch.
+    /// Like [`Self::read_records`], but only from cached positions, so it never blocks. With
+    /// `needs_aborted`, it also misses unless no aborted transaction can overlap the batches.
+    pub(crate) fn read_cached(
+        &self,
+        from: Offset,
+        limits: ReadLimits,
+        needs_aborted: bool,
+    ) -> Result<CachedRead, LogError> {
+        self.disk.check()?;
+        // A truncation needs the write lock, so this read needs no retries.
+        let state = self.state.read();
+        self.check_readable(&state, Some(from))?;
+        let upper_bound = limits.upper_bound.min(state.log_end_offset);
+        let has_space = limits.at_least_one || limits.max_bytes as usize >= HEADER_BYTES;
+        if from >= upper_bound || !has_space {
+            return Ok(CachedRead::Nothing);
+        }
+        let segments = &state.segments[state.segment_at(from)..];
+        let (segment, next_base) = (&segments[0], segments.get(1).map(|next| next.base));
+        let Ok(Some(Located { batch, .. })) = segment.first_batch(&MemoryOnly, from) else {
+            return Ok(CachedRead::Miss);
+        };
+        if needs_aborted && segments.iter().any(|segment| segment.may_abort_from(from)) {
+            return Ok(CachedRead::Miss);
+        }
+        let limits = ReadLimits { upper_bound, ..limits };
+        Ok(match segment.extent(&MemoryOnly, batch, next_base, limits) {
+            Err(Miss) => CachedRead::Miss,
+            Ok(None) => CachedRead::Nothing,
+            Ok(Some(extent)) => CachedRead::Batches(CachedSlice {
+                slice: ResponseSlice::unpinned(&self.disk, segment, extent),
+                base_offset: batch.base_offset,
+                is_cut: extent.is_cut,
+                is_active: next_base.is_none(),
+            }),
+        })
+    }
+
+    /// The slice and its first batch.
     fn read_batches(
         &self,
         from: Offset,
         upper_bound: Offset,
         max_bytes: u32,
         at_least_one: bool,
-    ) -> Result<Option<(FileSlice, Header)>, LogError> {
+    ) -> Result<Option<(FileSlice, Located)>, LogError> {
         self.with_retries(
             |view| {
                 let upper_bound = upper_bound.min(view.end);
                 if from >= upper_bound {
                     return Ok(None);
                 }
-                let Some((segment, next_base, found)) = view.locate(&self.disk, from)? else {
+                let Some((segment, next_base, first)) = view.locate(&self.disk, from)? else {
                     return Ok(None);
                 };
-                if found.header.base_offset >= upper_bound {
+                let limits = ReadLimits { upper_bound, max_bytes, at_least_one };
+                let Some(extent) = segment.extent(&*self.disk, first.batch, next_base, limits)?
+                else {
                     return Ok(None);
-                }
-                let start = found.position as u32;
-                // The active segment may have grown beyond the offset that was taken with it.
-                let whole = next_base.is_some_and(|base| base <= upper_bound);
-                let end = if whole {
-                    segment.size_bytes()
-                } else if let Some(size_bytes) = segment.size_before(upper_bound) {
-                    size_bytes
-                } else {
-                    // Before the look: what is appended during it is beyond the bound.
-                    let size_bytes = segment.size_bytes();
-                    let beyond = segment.locate(&self.disk, upper_bound)?;
-                    beyond.map_or(size_bytes, |found| found.position as u32)
                 };
-                let limit = start.saturating_add(max_bytes);
-                let wanted = end;
-                let mut end =
-                    if end > limit { segment.batch_end(&self.disk, start, limit)? } else { end };
-                if end <= start {
-                    if !at_least_one || upper_bound < found.header.next_offset() {
-                        return Ok(None);
-                    }
-                    end = start + found.header.size_bytes() as u32;
-                }
-                let file = segment.file(&self.disk, Kind::Log)?;
                 let slice = FileSlice {
-                    file,
-                    position: u64::from(start),
-                    len_bytes: end - start,
-                    is_cut: end < wanted || next_base.is_some_and(|base| base < upper_bound),
+                    file: segment.file(&self.disk, Kind::Log)?,
+                    position: u64::from(extent.position),
+                    len_bytes: extent.len_bytes,
+                    is_cut: extent.is_cut,
                     disk: Arc::clone(&self.disk),
                     segment: Arc::clone(segment),
                 };
-                Ok(Some((slice, found.header)))
+                Ok(Some((slice, first)))
             },
             Some(from),
         )
@@ -244,7 +289,7 @@ impl Log {
                     return Ok(Vec::new());
                 }
                 let first = view.locate(&self.disk, range.start)?;
-                let is_split = first.is_some_and(|(.., it)| it.header.base_offset < range.start);
+                let is_split = first.is_some_and(|(.., it)| it.batch.base_offset < range.start);
                 let segments = view.segments.iter().filter(|segment| segment.base < range.end);
                 let mut segments: Vec<_> = segments
                     .filter_map(|segment| Some((segment.max_timestamp()?.0, segment)))
@@ -340,17 +385,24 @@ impl Log {
         }
     }
 
-    fn view(&self, from: Option<Offset>) -> Result<View, LogError> {
-        let state = self.state.read();
+    /// Fails if the log is closed, or if `from` is out of range.
+    fn check_readable(&self, state: &State, from: Option<Offset>) -> Result<(), LogError> {
         if state.closed {
             return Err(LogError::Closed(Arc::clone(&self.name)));
         }
         let (start, end) = (state.log_start_offset, state.log_end_offset);
-        if let Some(offset) = from
-            && !(start..=end).contains(&offset)
-        {
-            return Err(LogError::OffsetOutOfRange { offset, start, end });
+        match from {
+            Some(offset) if !(start..=end).contains(&offset) => {
+                Err(LogError::OffsetOutOfRange { offset, start, end })
+            }
+            _ => Ok(()),
         }
+    }
+
+    fn view(&self, from: Option<Offset>) -> Result<View, LogError> {
+        let state = self.state.read();
+        self.check_readable(&state, from)?;
+        let (start, end) = (state.log_start_offset, state.log_end_offset);
         let first = state.segment_at(from.unwrap_or(start));
         let segments = match from {
             // One to read from, and those that follow where compaction emptied it.
@@ -385,13 +437,13 @@ struct View {
     removals: u64,
 }
 
-type Located<'a> = (&'a Arc<Segment>, Option<Offset>, Found);
+type Start<'a> = (&'a Arc<Segment>, Option<Offset>, Located);
 
 impl View {
     /// The first batch that holds `offset` or a later one, its segment and the next one's base.
-    fn locate(&self, disk: &Disk, offset: Offset) -> Result<Option<Located<'_>>, LogError> {
+    fn locate(&self, disk: &Disk, offset: Offset) -> Result<Option<Start<'_>>, LogError> {
         for (at, segment) in self.segments.iter().enumerate() {
-            if let Some(found) = segment.locate(disk, offset)? {
+            if let Some(found) = segment.first_batch(disk, offset)? {
                 let next = self.segments.get(at + 1).map(|segment| segment.base);
                 return Ok(Some((segment, next.or(self.next_base), found)));
             }

@@ -10,6 +10,7 @@ use super::{
     dir::File,
     disk::Disk,
     handles::Pin,
+    lookup::Extent,
     partition::FileSlice,
     segment::{Kind, Segment},
 };
@@ -32,6 +33,23 @@ impl From<FileSlice> for ResponseSlice {
 }
 
 impl ResponseSlice {
+    pub(super) fn unpinned(disk: &Arc<Disk>, segment: &Arc<Segment>, extent: Extent) -> Self {
+        Self {
+            pinned: None,
+            position: u64::from(extent.position),
+            len_bytes: extent.len_bytes,
+            disk: Arc::clone(disk),
+            segment: Arc::clone(segment),
+        }
+    }
+
+    /// Pins the file if the budget allows. Returns `None` if the file is not open, because opening
+    /// it may block.
+    pub(crate) fn pin_if_open(self) -> Option<Self> {
+        let file = self.open_file()?;
+        Some(Self { pinned: self.disk.try_pin().map(|pin| (file, pin)), ..self })
+    }
+
     pub(crate) const fn len_bytes(&self) -> u32 {
         self.len_bytes
     }
@@ -44,15 +62,27 @@ impl ResponseSlice {
         self.segment.read_batches(&self.disk, &*self.file()?, self.position + position, buffer)
     }
 
+    /// Like [`Self::read_at`], but returns `false` instead of waiting for a disk.
+    pub(crate) fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+        self.open_file().is_some_and(|file| file.read_cached_at(self.position + position, buffer))
+    }
+
     /// Whether a read would probably be served from the page cache.
     pub(crate) fn is_cached(&self, position: u64, length: usize) -> bool {
-        self.file().is_ok_and(|file| file.is_cached(self.position + position, length))
+        self.open_file().is_some_and(|file| file.is_cached(self.position + position, length))
     }
 
     /// The pinned descriptor and the slice's position in its file, for `sendfile`.
     pub(crate) fn descriptor(&self) -> Option<(BorrowedFd<'_>, u64)> {
         let (file, _) = self.pinned.as_ref()?;
         Some((file.descriptor()?, self.position))
+    }
+
+    fn open_file(&self) -> Option<Arc<dyn File>> {
+        match &self.pinned {
+            Some((file, _)) => Some(Arc::clone(file)),
+            None => self.segment.open_log(&self.disk),
+        }
     }
 
     fn file(&self) -> io::Result<Arc<dyn File>> {

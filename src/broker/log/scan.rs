@@ -11,7 +11,7 @@ use super::{
 use crate::protocol::batch::{HEADER_BYTES, Header};
 
 /// Enough for the headers of several small batches, or of one large one.
-const HEADERS_BYTES: usize = 4096;
+pub(super) const HEADERS_BYTES: usize = 4096;
 /// Whole batches are read in at least this much.
 const BATCHES_BYTES: usize = 128 << 10;
 

@@ -1,8 +1,10 @@
 //! One segment: a `.log` file with its `.index`, `.timeindex` and `.txnindex`.
 //!
-//! Owns what is known of the files in memory. Only the log's single writer changes it; readers
-//! take the lock for moments and read files outside of it. Batches that are published (within
-//! `size_bytes`) never change, except that a truncation may cut them.
+//! Owns the in-memory state of the files. Only the log's single writer changes them. Published batches
+//! (within `size_bytes`) never change, but a truncation may remove them.
+//!
+//! Invariant: `state` is never held during file I/O. Async tasks lock it, so a blocked disk would
+//! otherwise block the runtime's workers.
 
 use std::{io, io::IoSlice, ops::Range, sync::Arc};
 
@@ -12,8 +14,9 @@ use super::{
     dir::{File, Open, read_exact_at},
     disk::Disk,
     error::{LogError, Operation},
-    index::{OffsetEntry, SparseIndex, TimeEntry},
-    scan::{Found, Scan},
+    index::{OffsetEntry, SparseIndex, TimeEntry, Unwritten},
+    positions::Positions,
+    scan::Scan,
 };
 use crate::{
     base::{LeaderEpoch, Offset, ProducerId},
@@ -86,7 +89,7 @@ pub(crate) struct Segment {
     pub(crate) id: u64,
     pub(crate) log: Arc<str>,
     pub(crate) base: Offset,
-    state: Mutex<State>,
+    pub(super) state: Mutex<State>,
     access: RwLock<Access>,
 }
 
@@ -100,13 +103,16 @@ enum Access {
     Retired,
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) size_bytes: u32,
-    /// The end of its last batch, where that was written since the segment was opened or cut.
-    end: Option<Offset>,
-    offsets: SparseIndex<OffsetEntry>,
-    times: SparseIndex<TimeEntry>,
+    /// The end offset of its last batch, if that is known.
+    pub(super) end: Option<Offset>,
+    /// Whether the log has rolled to a later segment.
+    pub(super) is_finished: bool,
+    pub(super) positions: Positions,
+    pub(super) offsets: SparseIndex<OffsetEntry>,
+    pub(super) times: SparseIndex<TimeEntry>,
     since_index_bytes: u32,
     /// The highest timestamp and the last offset of the first batch that has it.
     max_timestamp: Option<(i64, Offset)>,
@@ -117,6 +123,8 @@ pub(crate) struct State {
     /// Timestamp of the first batch: `segment.ms` counts from it.
     first_timestamp_ms: Option<i64>,
     aborted_txns: u32,
+    /// An offset above all its abort markers, if one is known.
+    aborts_end: Option<Offset>,
 }
 
 impl Segment {
@@ -188,6 +196,16 @@ impl Segment {
         }
     }
 
+    /// The `.log` file, if it is open. Does not block.
+    pub(super) fn open_log(&self, disk: &Disk) -> Option<Arc<dyn File>> {
+        // `retire` can be queued for the lock behind a thread that is opening a file.
+        match &*self.access.try_read()? {
+            Access::ByName => disk.open_handle((self.id, Kind::Log as u8)),
+            Access::Pinned(files) => Some(Arc::clone(&files[Kind::Log as usize])),
+            Access::Retired => None,
+        }
+    }
+
     /// Opens none of its files from now on. Who has one open goes on reading.
     pub(crate) fn retire(&self, disk: &Disk) {
         *self.access.write() = Access::Retired;
@@ -224,7 +242,7 @@ impl Segment {
         })
     }
 
-    fn absolute(&self, relative: u32) -> Offset {
+    pub(super) fn absolute(&self, relative: u32) -> Offset {
         self.base.plus(i64::from(relative))
     }
 
@@ -238,12 +256,6 @@ impl Segment {
 
     pub(crate) fn max_timestamp(&self) -> Option<(i64, Offset)> {
         self.state.lock().max_timestamp
-    }
-
-    /// How many bytes it has, where it is known that all of them are before `offset`.
-    pub(crate) fn size_before(&self, offset: Offset) -> Option<u32> {
-        let state = self.state.lock();
-        state.end.filter(|end| *end <= offset).map(|_| state.size_bytes)
     }
 
     /// How old the newest record is. Where none has a time, their age counts from the first look at
@@ -307,6 +319,8 @@ impl Segment {
         }
         state.untimed_since_ms = None;
         state.end = Some(header.next_offset());
+        state.is_finished = false;
+        state.positions.push(header, state.size_bytes);
         if state.max_timestamp.is_none_or(|(max, _)| header.max_timestamp_ms > max) {
             state.max_timestamp = Some((header.max_timestamp_ms, header.last_offset()));
         }
@@ -334,43 +348,55 @@ impl Segment {
 
     /// Notes the highest timestamp as a last entry, as no more batches follow.
     pub(crate) fn finish(&self, disk: &Disk) -> Result<(), LogError> {
-        self.push_time(&mut self.state.lock());
+        {
+            let mut state = self.state.lock();
+            self.push_time(&mut state);
+            state.is_finished = true;
+            state.positions.narrow();
+        }
         self.write_indexes(disk)
     }
 
-    /// Writes the index entries that wait. To be called by the writer only.
+    /// Writes the pending index entries. Only the log's writer calls it.
     pub(crate) fn write_indexes(&self, disk: &Disk) -> Result<(), LogError> {
-        let (offsets, times) = {
-            let state = self.state.lock();
-            (state.offsets.has_pending(), state.times.has_pending())
-        };
-        if offsets {
-            let file = self.file(disk, Kind::Index)?;
-            let result = self.state.lock().offsets.write(&*file);
-            result.map_err(|e| disk.failed(Operation::Write, &self.path(Kind::Index), e))?;
-        }
-        if times {
-            let file = self.file(disk, Kind::TimeIndex)?;
-            let result = self.state.lock().times.write(&*file);
-            result.map_err(|e| disk.failed(Operation::Write, &self.path(Kind::TimeIndex), e))?;
-        }
-        Ok(())
+        self.write_pending(|kind, entries| {
+            let written = entries.write(&*self.file(disk, kind)?);
+            written.map_err(|error| disk.failed(Operation::Write, &self.path(kind), error))
+        })
     }
 
-    /// Writes the indexes of a segment that is not in its place yet to the files given.
+    /// Writes the indexes of a segment that is not part of the log yet to the given files.
     pub(crate) fn write_indexes_to(
         &self,
         index: &dyn File,
         times: &dyn File,
         aborted: (&dyn File, &[AbortedTxn]),
     ) -> io::Result<()> {
-        let mut state = self.state.lock();
-        self.push_time(&mut state);
-        state.offsets.write(index)?;
-        state.times.write(times)?;
         let entries: Vec<u8> = aborted.1.iter().flat_map(AbortedTxn::encode).collect();
-        aborted.0.write_at(0, &mut [IoSlice::new(&entries)])?;
-        state.aborted_txns = aborted.1.len() as u32;
+        {
+            let mut state = self.state.lock();
+            self.push_time(&mut state);
+            state.is_finished = true;
+            state.aborted_txns = aborted.1.len() as u32;
+        }
+        self.write_pending(|kind, new| new.write(if kind == Kind::Index { index } else { times }))?;
+        aborted.0.write_at(0, &mut [IoSlice::new(&entries)])
+    }
+
+    /// Readers find the entries in memory until `write` has returned.
+    fn write_pending<E>(&self, write: impl Fn(Kind, &Unwritten) -> Result<(), E>) -> Result<(), E> {
+        let (offsets, times) = {
+            let state = self.state.lock();
+            (state.offsets.unwritten(), state.times.unwritten())
+        };
+        if let Some(offsets) = offsets {
+            write(Kind::Index, &offsets)?;
+            self.state.lock().offsets.handle_written(&offsets);
+        }
+        if let Some(times) = times {
+            write(Kind::TimeIndex, &times)?;
+            self.state.lock().times.handle_written(&times);
+        }
         Ok(())
     }
 
@@ -395,86 +421,11 @@ impl Segment {
         Ok(Scan::new(self.file(disk, Kind::Log)?, u64::from(position), end))
     }
 
-    /// The first batch whose last offset is `offset` or more.
-    pub(crate) fn locate(&self, disk: &Disk, offset: Offset) -> Result<Option<Found>, LogError> {
-        let position = self.lookup(disk, |entry| self.absolute(entry.relative) <= offset)?;
-        for found in self.scan(disk, position)? {
-            let found = found.map_err(|e| e.into_error(disk, &self.path(Kind::Log)))?;
-            if found.header.last_offset() >= offset {
-                return Ok(Some(found));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Where the batches before `position` end.
-    pub(crate) fn end_before(&self, disk: &Disk, position: u32) -> Result<Offset, LogError> {
-        let from = self.lookup(disk, |entry| entry.position < position)?;
-        let mut end = self.base;
-        for found in self.scan(disk, from)? {
-            let found = found.map_err(|e| e.into_error(disk, &self.path(Kind::Log)))?;
-            if found.position >= u64::from(position) {
-                break;
-            }
-            end = found.header.next_offset();
-        }
-        Ok(end)
-    }
-
-    /// The end of the last whole batch within `start..limit`; `start` where there is none.
-    pub(crate) fn batch_end(&self, disk: &Disk, start: u32, limit: u32) -> Result<u32, LogError> {
-        let position = self.lookup(disk, |entry| entry.position <= limit)?;
-        let mut end = start.max(position);
-        for found in self.scan(disk, end)? {
-            let found = found.map_err(|e| e.into_error(disk, &self.path(Kind::Log)))?;
-            let next = found.position + found.header.size_bytes() as u64;
-            if next > u64::from(limit) {
-                break;
-            }
-            end = next as u32;
-        }
-        Ok(end)
-    }
-
-    /// The position of the last indexed batch for which `below` holds.
-    fn lookup(&self, disk: &Disk, below: impl Fn(&OffsetEntry) -> bool) -> Result<u32, LogError> {
-        let offsets = self.state.lock().offsets.clone();
-        let found = offsets.last_where(below, || self.index_file(disk, Kind::Index));
-        let found = found.map_err(|e| e.into_error(disk, &self.path(Kind::Index)))?;
-        Ok(found.map_or(0, |entry| entry.position))
-    }
-
-    /// The first batch that holds a timestamp of `timestamp_ms` or later.
-    pub(crate) fn locate_timestamp(
-        &self,
-        disk: &Disk,
-        timestamp_ms: i64,
-    ) -> Result<Option<Found>, LogError> {
-        let times = self.state.lock().times.clone();
-        let earlier = times.last_where(
-            |entry| entry.timestamp_ms < timestamp_ms,
-            || self.index_file(disk, Kind::TimeIndex),
-        );
-        let earlier = earlier.map_err(|e| e.into_error(disk, &self.path(Kind::TimeIndex)))?;
-        let offset = earlier.map_or(self.base, |entry| self.absolute(entry.relative));
-        let position = self.lookup(disk, |entry| self.absolute(entry.relative) <= offset)?;
-        for found in self.scan(disk, position)? {
-            let found = found.map_err(|e| e.into_error(disk, &self.path(Kind::Log)))?;
-            if found.header.max_timestamp_ms >= timestamp_ms {
-                return Ok(Some(found));
-            }
-        }
-        Ok(None)
-    }
-
-    fn index_file(&self, disk: &Disk, kind: Kind) -> Result<Arc<dyn File>, IndexFailure> {
-        self.file(disk, kind).map_err(IndexFailure::Log)
-    }
-
     /// Readers that begin now get no further than `position`; [`Self::truncate`] follows.
     pub(crate) fn shrink(&self, position: u32) {
         let mut state = self.state.lock();
         (state.size_bytes, state.end) = (position, None);
+        state.positions.handle_truncation();
     }
 
     /// Cuts everything from `position` on; `offset` is the first that goes.
@@ -488,13 +439,17 @@ impl Segment {
         let log = self.file(disk, Kind::Log)?;
         let index = self.file(disk, Kind::Index)?;
         let times = self.file(disk, Kind::TimeIndex)?;
-        let mut state = self.state.lock();
+        self.shrink(position);
+        let (mut offsets, mut time_entries) = {
+            let state = self.state.lock();
+            (state.offsets.clone(), state.times.clone())
+        };
         let keep = self.relative(offset);
-        state.offsets.truncate(&*index, |e| e.position < position).map_err(failed(Kind::Index))?;
-        let truncated = state.times.truncate(&*times, |e| e.relative < keep);
-        truncated.map_err(failed(Kind::TimeIndex))?;
+        offsets.truncate(&*index, |e| e.position < position).map_err(failed(Kind::Index))?;
+        time_entries.truncate(&*times, |e| e.relative < keep).map_err(failed(Kind::TimeIndex))?;
         log.set_len(u64::from(position)).map_err(failed(Kind::Log))?;
-        (state.size_bytes, state.end) = (position, None);
+        let mut state = self.state.lock();
+        (state.offsets, state.times) = (offsets, time_entries);
         state.first_timestamp_ms = state.first_timestamp_ms.filter(|_| position > 0);
         state.max_timestamp =
             state.times.last().map(|last| (last.timestamp_ms, self.absolute(last.relative)));
@@ -519,25 +474,32 @@ impl Segment {
             since = since.saturating_add(header.size_bytes() as u32);
             next_offset = Some(header.next_offset());
         }
-        self.state.lock().since_index_bytes = since;
+        let mut state = self.state.lock();
+        (state.since_index_bytes, state.end, state.aborts_end) = (since, next_offset, next_offset);
         Ok(next_offset)
     }
 
     /// Appends to the transaction index.
     pub(crate) fn add_aborted(&self, disk: &Disk, txn: AbortedTxn) -> Result<(), LogError> {
         let file = self.file(disk, Kind::TxnIndex)?;
-        let mut state = self.state.lock();
-        let bytes = txn.encode();
-        let position = u64::from(state.aborted_txns) * ABORTED_TXN_BYTES as u64;
-        file.write_at(position, &mut [IoSlice::new(&bytes)])
+        let position = (self.aborted_count() * ABORTED_TXN_BYTES) as u64;
+        file.write_at(position, &mut [IoSlice::new(&txn.encode())])
             .map_err(|e| disk.failed(Operation::Write, &self.path(Kind::TxnIndex), e))?;
+        let mut state = self.state.lock();
         state.aborted_txns += 1;
+        state.aborts_end = Some(txn.last_offset.plus(1));
         Ok(())
     }
 
     /// The segment's aborted transactions, in the order of their markers.
     pub(crate) fn aborted(&self, disk: &Disk) -> Result<Vec<AbortedTxn>, LogError> {
         self.read_aborted(disk, 0..self.aborted_count())
+    }
+
+    /// Whether the segment may have an abort marker at or after `offset`. Reads no file.
+    pub(super) fn may_abort_from(&self, offset: Offset) -> bool {
+        let state = self.state.lock();
+        state.aborted_txns > 0 && state.aborts_end.is_none_or(|end| offset < end)
     }
 
     pub(crate) fn aborted_count(&self) -> usize {
@@ -614,28 +576,6 @@ impl Segment {
 /// A file of a segment, relative to the log directory.
 pub(crate) fn path(log: &str, base: Offset, suffix: &str) -> String {
     format!("{log}/{:020}{suffix}", base.0)
-}
-
-/// Reading an index failed, at the file or before.
-#[derive(Debug)]
-enum IndexFailure {
-    Log(LogError),
-    Io(io::Error),
-}
-
-impl From<io::Error> for IndexFailure {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl IndexFailure {
-    fn into_error(self, disk: &Disk, path: &str) -> LogError {
-        match self {
-            Self::Log(error) => error,
-            Self::Io(error) => disk.failed(Operation::Read, path, error),
-        }
-    }
 }
 
 /// Where a record is, with its batch's leader epoch.

@@ -64,6 +64,7 @@ struct State {
     shortage: Option<Shortage>,
     /// Calls that failed for lack of a descriptor.
     descriptor_failures: u64,
+    reads: u64,
     open_files_max: Option<u64>,
     /// Each open file holds a reference.
     open_files: Arc<()>,
@@ -144,6 +145,7 @@ impl State {
     }
 
     fn fault(&mut self, operation: SimOperation, path: &str) -> io::Result<()> {
+        self.reads += u64::from(operation == SimOperation::Read);
         for fault in &mut self.faults {
             if fault.operation == operation && path.contains(&fault.path_contains) {
                 if fault.after == 0 {
@@ -304,6 +306,12 @@ impl SimDir {
     #[must_use]
     pub fn descriptor_failures(&self) -> u64 {
         self.0.lock().descriptor_failures
+    }
+
+    /// How many reads of files there have been.
+    #[cfg(test)]
+    pub(crate) fn reads(&self) -> u64 {
+        self.0.lock().reads
     }
 
     /// Whoever opens a segment waits until what this returns is dropped, as if recovery took long.

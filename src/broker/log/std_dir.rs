@@ -207,6 +207,18 @@ impl File for StdFile {
         probes.into_iter().all(|position| is_cached(&self.0, position))
     }
 
+    #[cfg(target_os = "linux")]
+    fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+        let (length, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
+        match rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(buffer)], position, flags) {
+            // Such a file system cannot tell, and `is_cached` also assumes the best.
+            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
+                self.read_at(position, buffer).is_ok_and(|read| read == length)
+            }
+            read => read == Ok(length),
+        }
+    }
+
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         Some(self.0.as_fd())
     }

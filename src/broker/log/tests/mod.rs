@@ -7,6 +7,7 @@ mod descriptors;
 mod kafka_tool;
 mod lifecycle;
 mod moves;
+mod positions;
 mod rot;
 mod timestamps;
 mod transactions;
