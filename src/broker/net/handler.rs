@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{admission::Admit, budget::RequestMemory};
-use crate::{config::SecurityProtocol, security::Principal};
+use crate::{base::Blocking, config::SecurityProtocol, security::Principal};
 
 /// Answers the requests of client connections.
 pub trait Handler: Send + Sync + 'static {
@@ -235,6 +235,16 @@ pub trait RecordSource: Send + Sync + 'static {
     /// Whether `length` bytes from `position` on are in memory, so that reading or sending them
     /// does not wait for a disk. A guess: pages may be evicted at any time.
     fn is_cached(&self, position: u64, length: usize) -> bool;
+
+    /// Like [`Self::read_at`], but returns `false` instead of waiting for a disk or failing.
+    fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+        self.is_cached(position, buffer.len()) && self.read_at(position, buffer).is_ok()
+    }
+
+    /// The threads for reads that wait for a disk. With `None`, the server's own pool is used.
+    fn read_threads(&self) -> Option<&Blocking> {
+        None
+    }
 
     /// The file that they lie in one after the other, and where they begin, if they do.
     fn file(&self) -> Option<(BorrowedFd<'_>, u64)> {

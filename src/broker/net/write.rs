@@ -1,10 +1,11 @@
-//! Writes responses: what is in memory with vectored writes, records straight from their file where
-//! the stream can, else through a pooled buffer.
+//! Writes responses: large cached slices of records with `sendfile`, and everything else with
+//! vectored writes, through a pooled buffer if it has to be copied.
 //!
-//! `sendfile` takes half the CPU of reading and writing. It would wait for a disk on the
-//! connection's task, so what is not in the page cache is read by the blocking pool instead; nor is
-//! it worth a system call of its own for a few bytes. A client that does not take its response
-//! holds at most [`PROBE_BYTES`] of it in memory once buffers are scarce.
+//! `sendfile` takes half the CPU of reading and writing, but it would wait for a disk on the
+//! connection's task. Records that are not in memory are therefore read on their log directory's
+//! threads. Small slices are gathered in the buffer with the headers between them, so that one write
+//! sends many partitions. A client that does not read its response holds at most [`PROBE_BYTES`] of
+//! it in memory once buffers are scarce.
 
 use std::{
     collections::VecDeque,
@@ -37,6 +38,8 @@ const SEND_FILE_MIN_BYTES: u64 = 16 << 10;
 const SEND_FILE_MAX_BYTES: u64 = 128 << 10;
 /// How many pieces one write takes.
 const PIECES: usize = 64;
+/// Encoded bytes up to this size are copied into the buffer after records, to save a piece.
+const GATHER_MAX_BYTES: usize = 4 << 10;
 
 /// Why a response could not be sent.
 #[derive(Debug, thiserror::Error)]
@@ -167,58 +170,81 @@ impl Cursor {
         }
     }
 
-    /// Makes the next step ready: as much as one buffer and one vectored write take.
+    /// Prepares the next step: as much as one buffer and one vectored write take.
     async fn fill(&mut self, means: &Means) -> Result<Step, WriteError> {
         let mut step = Step::default();
+        let mut cold = Vec::new();
         let mut used = 0;
         while step.pieces.len() < PIECES {
             self.skip_done();
             let Some(part) = self.parts.get(self.part) else { break };
-            let left = part.len() - self.position;
+            let left = usize::try_from(part.len() - self.position).expect("within a response");
+            let range = used..BUFFER_BYTES.min(used + left);
             match part {
                 // Sent from its file next, if it can be.
                 Part::Records(_) if !step.pieces.is_empty() && self.is_file_next() => break,
-                Part::Bytes(bytes) => {
-                    let at = usize::try_from(self.position).expect("within a slice");
-                    step.pieces.push_back(Piece::Memory(bytes.slice(at..)));
-                    self.position += left;
-                }
+                Part::Records(_) if range.is_empty() => break,
                 Part::Records(records) => {
-                    let room = BUFFER_BYTES - used;
-                    if room == 0 {
-                        break;
+                    let buffer = step.buffer.get_or_insert_with(|| means.pool.take());
+                    if !records.read_cached_at(self.position, &mut buffer[range.clone()]) {
+                        let (records, range) = (Arc::clone(records), range.clone());
+                        cold.push(ColdRead { records, position: self.position, range });
                     }
-                    let length = usize::try_from(left).map_or(room, |left| left.min(room));
-                    let range = used..used + length;
-                    let buffer = step.buffer.take().unwrap_or_else(|| means.pool.take());
-                    let source = Arc::clone(records);
-                    let buffer =
-                        read(source, self.position, buffer, range.clone(), &means.blocking).await?;
-                    step.buffer = Some(buffer);
-                    step.pieces.push_back(Piece::Pooled(range));
-                    used += length;
-                    self.position += length as u64;
+                }
+                Part::Bytes(bytes) => {
+                    let at = bytes.len() - left;
+                    let is_gathered = left <= GATHER_MAX_BYTES && range.len() == left;
+                    let Some(buffer) = step.buffer.as_mut().filter(|_| is_gathered) else {
+                        step.pieces.push_back(Piece::Memory(bytes.slice(at..)));
+                        self.position += left as u64;
+                        continue;
+                    };
+                    buffer[range.clone()].copy_from_slice(&bytes[at..]);
                 }
             }
+            used = range.end;
+            self.position += range.len() as u64;
+            match step.pieces.back_mut() {
+                Some(Piece::Pooled(last)) => last.end = range.end,
+                _ => step.pieces.push_back(Piece::Pooled(range)),
+            }
+        }
+        if let Some(buffer) = step.buffer.take() {
+            step.buffer = Some(read_cold(cold, buffer, &means.blocking).await?);
         }
         Ok(step)
     }
 }
 
-/// Fills `range` of `buffer`, on this task where no disk is needed.
-async fn read(
+/// Records that must be read from a disk into `range` of the buffer.
+struct ColdRead {
     records: Arc<dyn RecordSource>,
     position: u64,
-    mut buffer: Buffer,
     range: Range<usize>,
-    blocking: &Blocking,
+}
+
+/// Performs `reads` in one job per thread pool.
+async fn read_cold(
+    mut reads: Vec<ColdRead>,
+    mut buffer: Buffer,
+    default: &Blocking,
 ) -> Result<Buffer, WriteError> {
-    let read = if records.is_cached(position, range.len()) {
-        records.read_at(position, &mut buffer[range]).map(|()| buffer)
-    } else {
-        blocking.run(move || records.read_at(position, &mut buffer[range]).map(|()| buffer)).await?
-    };
-    read.map_err(WriteError::Records)
+    while let Some(first) = reads.first().map(|read| Arc::clone(&read.records)) {
+        let threads = first.read_threads().unwrap_or(default);
+        let shares_threads = |read: &mut ColdRead| {
+            std::ptr::eq(read.records.read_threads().unwrap_or(default), threads)
+        };
+        let mut job = vec![reads.remove(0)];
+        job.extend(reads.extract_if(.., shares_threads));
+        let read = threads.run(move || -> io::Result<Buffer> {
+            for ColdRead { records, position, range } in job {
+                records.read_at(position, &mut buffer[range])?;
+            }
+            Ok(buffer)
+        });
+        buffer = read.await?.map_err(WriteError::Records)?;
+    }
+    Ok(buffer)
 }
 
 enum Piece {
@@ -352,5 +378,49 @@ mod tests {
         let sent =
             write_response(&mut stream, Bytes::from_static(b"response").into(), &means).await;
         assert!(matches!(sent, Err(WriteError::TooSlow)), "{sent:?}");
+    }
+
+    /// 100 copies of a byte, which are in memory unless they have threads.
+    struct Repeated(u8, Option<Arc<Blocking>>);
+
+    impl RecordSource for Repeated {
+        fn len(&self) -> u64 {
+            100
+        }
+
+        fn read_at(&self, _: u64, buffer: &mut [u8]) -> io::Result<()> {
+            let thread = std::thread::current();
+            let pool = if self.0 % 3 == 1 { "first" } else { "second" };
+            assert!(self.1.is_none() || thread.name().unwrap().starts_with(pool));
+            buffer.fill(self.0);
+            Ok(())
+        }
+
+        fn is_cached(&self, _: u64, _: usize) -> bool {
+            self.1.is_none()
+        }
+
+        fn read_threads(&self) -> Option<&Blocking> {
+            self.1.as_deref()
+        }
+    }
+
+    #[tokio::test]
+    async fn many_small_slices_take_one_write_and_cold_ones_use_their_own_threads() {
+        let pool = |name| Some(Arc::new(Blocking::threads(name, 1, 1).unwrap()));
+        let pools = [None, pool("first"), pool("second")];
+        let (mut parts, mut expected) = (Vec::new(), vec![0; PREFIX_BYTES]);
+        for n in 0..=255u8 {
+            parts.push(Part::Records(Arc::new(Repeated(n, pools[usize::from(n % 3)].clone()))));
+            parts.push(Part::Bytes(vec![!n; 40].into()));
+            expected.extend([n; 100].into_iter().chain([!n; 40]));
+        }
+        let pace = Pace { grace: Duration::from_secs(30), bytes_per_second: 4096 };
+        let means = Means { pool: Pool::new(1), blocking: Blocking::inline(), pace };
+        let mut step = Cursor::new([0; PREFIX_BYTES], parts, true).fill(&means).await.unwrap();
+        let mut written = Vec::new();
+        step.write(&mut written, &means.pool).await.unwrap();
+        assert!(step.is_done());
+        assert_eq!(written, expected);
     }
 }

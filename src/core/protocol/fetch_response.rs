@@ -20,6 +20,11 @@ use super::{
 };
 use crate::protocol::messages::ApiKey;
 
+/// The encoded size of a partition without records, aborted transactions and tagged fields.
+const PARTITION_BYTES: usize = 42;
+/// Enough for the fixed fields of a response or a topic.
+const FIXED_BYTES: usize = 32;
+
 /// Record batches that know how long they are.
 pub trait RecordSource {
     /// How many bytes will be sent for it; exactly.
@@ -99,7 +104,15 @@ pub fn encode<R: RecordSource>(
     correlation_id: i32,
     response: FetchResponse<R>,
 ) -> Result<Vec<Part<R>>, EncodeError> {
-    let mut encoder = Encoder { version, parts: Vec::new(), buffer: BytesMut::new(), records: 0 };
+    // One allocation for all parts: a buffer that was split cannot grow in place.
+    let topic_bytes = |topic: &Topic<R>| {
+        FIXED_BYTES + topic.name.len() + PARTITION_BYTES * topic.partitions.len()
+    };
+    let capacity = FIXED_BYTES + response.topics.iter().map(topic_bytes).sum::<usize>();
+    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let parts = Vec::with_capacity(2 * partitions.filter(|one| one.records.is_some()).count() + 1);
+    let mut encoder =
+        Encoder { version, parts, buffer: BytesMut::with_capacity(capacity), records: 0 };
     encoder.response(correlation_id, response)?;
     encoder.finish()
 }
