@@ -129,7 +129,8 @@ impl Context {
         let slots = config.current().max_incremental_fetch_session_cache_slots;
         let limits = Limits {
             slots: usize::try_from(slots).unwrap_or(0),
-            partitions: 2_000_000,
+            partitions: 1_000_000,
+            connection_partitions: 250_000,
             eviction_ms: 120_000,
         };
         let fetch_sessions = FetchSessions::new(limits, parts.seed);

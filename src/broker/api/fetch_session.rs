@@ -1,478 +1,461 @@
 //! Incremental fetch sessions (KIP-227).
 //!
-//! A consumer that fetches the same partitions again and again names them once: the session
-//! remembers them, later requests carry only what changed, and later responses only the partitions
-//! with something new. This module owns the sessions of one node. It does no I/O and reads no
-//! clock.
+//! A consumer that fetches the same partitions repeatedly names them once. The session remembers
+//! them, later requests carry only what changed, and later responses only the partitions with
+//! something new. A client without a session gets a table on its connection instead, which saves the
+//! node the same work but not the bytes. This module does no I/O and reads no clock.
+//!
+//! The node-wide map is locked only to find, add or remove a session. A request holds its own
+//! session's lock until it has its response.
 //!
 //! Invariants:
-//! - A session answers the epochs 1, 2, 3, … in this order and no other; a repeated or skipped
-//!   epoch is refused, so that both sides always agree on the set of partitions.
+//! - A session accepts the epochs 1, 2, 3, … in this order and no other, so both sides always agree
+//!   on the set of partitions.
 //! - The cache never holds more sessions than it has slots.
 
-use indexmap::IndexMap;
-use kafka_protocol::{
-    ResponseError,
-    messages::{FetchRequest, fetch_request::FetchPartition},
+use std::sync::{
+    Arc, OnceLock, Weak,
+    atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed},
 };
-use parking_lot::Mutex;
+
+use kafka_protocol::{ResponseError, messages::FetchRequest};
+use parking_lot::RwLock;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
+use super::{
+    fetch_table::{Slot, Table},
+    request::Caller,
+};
 use crate::{
-    base::{HashMap, PartitionIndex, TopicId},
+    base::HashMap,
+    config::BrokerConfig,
     protocol::StrBytes,
+    replication::{FetchWait, Isolation},
 };
 
-/// The epoch of a request that asks for a full fetch and a new session.
-pub(crate) const INITIAL_EPOCH: i32 = 0;
-/// The epoch of a request that asks for a full fetch without a session.
-pub(crate) const FINAL_EPOCH: i32 = -1;
+/// The epoch of a full fetch that requests a new session.
+pub(super) const INITIAL_EPOCH: i32 = 0;
+/// The epoch of a full fetch without a session.
+pub(super) const FINAL_EPOCH: i32 = -1;
 
-/// How a client names a topic: by id from Fetch v13 on, by name before.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum TopicKey {
-    Id(TopicId),
-    Name(StrBytes),
+/// Limits of the cache, from `max.incremental.fetch.session.cache.slots` and
+/// `min.incremental.fetch.session.eviction.ms`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) slots: usize,
+    /// The partitions in all sessions together, at about 150 bytes each.
+    pub(super) partitions: usize,
+    /// The partitions in the tables of all connections together.
+    pub(super) connection_partitions: usize,
+    pub(super) eviction_ms: i64,
 }
 
-/// What a client last asked of one partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Asked {
-    pub(crate) fetch_offset: i64,
-    pub(crate) current_leader_epoch: i32,
-    pub(crate) last_fetched_epoch: i32,
-    pub(crate) max_bytes: i32,
-}
-
-impl From<&FetchPartition> for Asked {
-    fn from(partition: &FetchPartition) -> Self {
-        Self {
-            fetch_offset: partition.fetch_offset,
-            current_leader_epoch: partition.current_leader_epoch,
-            last_fetched_epoch: partition.last_fetched_epoch,
-            max_bytes: partition.partition_max_bytes,
-        }
-    }
-}
-
-/// What decides whether a partition without records is still worth mentioning.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Reported {
-    pub(crate) high_watermark: i64,
-    pub(crate) log_start_offset: i64,
-    pub(crate) last_stable_offset: i64,
-    pub(crate) error_code: i16,
-    /// Whether the client is directed to another replica or offset.
-    pub(crate) is_elsewhere: bool,
-}
-
-pub(crate) type PartitionKey = (TopicKey, PartitionIndex);
-
+/// Everything outside a partition that its result in a fetch depends on.
 #[derive(Debug)]
-struct Remembered {
-    asked: Asked,
-    reported: Option<Reported>,
-    /// Whether the last response had records of it.
-    had_records: bool,
+pub(super) struct Scope {
+    /// Of the metadata image, which has the topics, the ACLs and the racks.
+    pub(super) applied_index: u64,
+    pub(super) config: Weak<BrokerConfig>,
+    pub(super) offline_directories: usize,
+    /// Another principal may continue a session.
+    pub(super) caller: Weak<Caller>,
+    pub(super) version: i16,
+    pub(super) is_replica: bool,
+    pub(super) isolation: Isolation,
+    pub(super) rack: StrBytes,
 }
 
-impl Remembered {
-    const fn new(asked: Asked) -> Self {
-        Self { asked, reported: None, had_records: false }
+impl PartialEq for Scope {
+    fn eq(&self, other: &Self) -> bool {
+        let values = |scope: &Self| {
+            let Self { applied_index, offline_directories, version, is_replica, isolation, .. } =
+                *scope;
+            (applied_index, offline_directories, version, is_replica, isolation)
+        };
+        values(self) == values(other)
+            && self.config.ptr_eq(&other.config)
+            && self.caller.ptr_eq(&other.caller)
+            && self.rack == other.rack
     }
+}
+
+/// A longer `client.rack` is not stored, so its partitions are never idle.
+const RACK_MAX_BYTES: usize = 256;
+
+/// A number of partitions out of a node-wide limit, which are returned when this is dropped.
+#[derive(Debug, Default)]
+struct Reservation {
+    total: Arc<AtomicUsize>,
+    count: AtomicUsize,
+}
+
+impl Reservation {
+    fn of(total: &Arc<AtomicUsize>) -> Self {
+        Self { total: Arc::clone(total), count: AtomicUsize::new(0) }
+    }
+
+    /// Grows to at least `count`, unless the total would exceed `limit`.
+    fn grow(&self, count: usize, limit: usize) -> bool {
+        let more = count.saturating_sub(self.count.load(Relaxed));
+        let take = |total: usize| Some(total + more).filter(|total| *total <= limit);
+        let fits = more == 0 || self.total.fetch_update(Relaxed, Relaxed, take).is_ok();
+        if fits {
+            self.count.fetch_add(more, Relaxed);
+        }
+        fits
+    }
+
+    fn release(&self) {
+        self.total.fetch_sub(self.count.swap(0, Relaxed), Relaxed);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+/// What one request at a time may change.
+#[derive(Debug, Default)]
+struct State {
+    table: Table,
+    scope: Option<Scope>,
+    next_epoch: i32,
 }
 
 #[derive(Debug)]
 struct Session {
     by_id: bool,
-    next_epoch: i32,
     created_ms: i64,
-    used_ms: i64,
-    /// In the order in which they are to be served: what was served last goes to the end.
-    partitions: IndexMap<PartitionKey, Remembered, rustc_hash::FxBuildHasher>,
+    used_ms: AtomicI64,
+    partitions: Reservation,
+    /// The table's, to interrupt a long poll.
+    wait: Arc<FetchWait>,
+    state: Arc<Mutex<State>>,
 }
 
-/// One request's view of its session, or of its absence.
+/// The table of a connection's fetches without a session.
+#[derive(Debug, Default)]
+pub(super) struct ConnectionFetches(OnceLock<Box<(Arc<Mutex<State>>, Reservation)>>);
+
+/// One request's exclusive use of a table.
 #[derive(Debug)]
-pub(crate) struct FetchContext {
-    /// Zero where the response must not name a session.
-    pub(crate) session_id: i32,
-    /// Whether the response leaves out partitions without news.
-    pub(crate) incremental: bool,
-    /// What to fetch, in the order in which to serve it.
-    pub(crate) partitions: Vec<(PartitionKey, Asked)>,
+pub(super) struct Lease {
+    /// Zero if the response must not name a session.
+    pub(super) session_id: i32,
+    /// The partitions of a full fetch, in its order. `None` for an incremental fetch.
+    pub(super) listed: Option<Vec<Slot>>,
+    state: OwnedMutexGuard<State>,
+    /// Whether the table is emptied after this request.
+    is_temporary: bool,
 }
 
-/// Limits of the cache, from `max.incremental.fetch.session.cache.slots` and
-/// `min.incremental.fetch.session.eviction.ms`.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
-    pub(crate) slots: usize,
-    /// What all sessions together remember, at about a hundred bytes each.
-    pub(crate) partitions: usize,
-    pub(crate) eviction_ms: i64,
+impl Lease {
+    pub(super) fn table(&mut self) -> &mut Table {
+        &mut self.state.table
+    }
+
+    /// Makes every partition pending if `scope` differs from that of the previous request.
+    pub(super) fn enter(&mut self, scope: Scope) {
+        if self.state.scope.as_ref() != Some(&scope) {
+            self.state.table.invalidate();
+            self.state.scope = (scope.rack.len() <= RACK_MAX_BYTES).then(|| {
+                // A copy, because a slice would keep the whole request in memory.
+                Scope { rack: StrBytes::from_string(scope.rack.as_str().to_owned()), ..scope }
+            });
+        }
+    }
+
+    /// Empties a connection's table after this request, because the request names topics that are
+    /// unknown and so can have names of any length.
+    pub(super) const fn do_not_keep(&mut self) {
+        self.is_temporary |= self.session_id == 0;
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if self.is_temporary {
+            *self.state = State::default();
+        }
+    }
 }
 
 /// All fetch sessions of a node.
 #[derive(Debug)]
-pub(crate) struct FetchSessions {
+pub(super) struct FetchSessions {
     limits: Limits,
-    inner: Mutex<Inner>,
+    cache: RwLock<Cache>,
+    session_partitions: Arc<AtomicUsize>,
+    connection_partitions: Arc<AtomicUsize>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct Cache {
     rng: SmallRng,
-    sessions: HashMap<i32, Session>,
+    sessions: HashMap<i32, Arc<Session>>,
 }
 
 impl FetchSessions {
-    pub(crate) fn new(limits: Limits, seed: u64) -> Self {
-        let inner = Inner { rng: SmallRng::seed_from_u64(seed), sessions: HashMap::default() };
-        Self { limits, inner: Mutex::new(inner) }
+    pub(super) fn new(limits: Limits, seed: u64) -> Self {
+        let cache = Cache { rng: SmallRng::seed_from_u64(seed), sessions: HashMap::default() };
+        Self {
+            limits,
+            cache: RwLock::new(cache),
+            session_partitions: Arc::default(),
+            connection_partitions: Arc::default(),
+        }
     }
 
-    #[cfg(test)]
-    fn len(&self) -> usize {
-        self.inner.lock().sessions.len()
-    }
-
-    /// Finds or makes the session that `request` belongs to, and brings it up to date.
-    pub(crate) fn begin(
+    /// Finds or creates the table that `request` belongs to, and applies the request to it.
+    pub(super) async fn begin(
         &self,
         request: &FetchRequest,
         version: i16,
+        connection: &ConnectionFetches,
         now_ms: i64,
-    ) -> Result<FetchContext, ResponseError> {
+    ) -> Result<Lease, ResponseError> {
         let by_id = version >= 13;
-        let mut inner = self.inner.lock();
-        match request.session_epoch {
-            INITIAL_EPOCH | FINAL_EPOCH => {
-                inner.sessions.remove(&request.session_id);
-                let partitions = requested(request, by_id);
-                let session_id = if request.session_epoch == INITIAL_EPOCH && version >= 7 {
-                    inner.create(self.limits, by_id, &partitions, now_ms).unwrap_or(0)
-                } else {
-                    0
-                };
-                let partitions = partitions.into_iter().collect();
-                Ok(FetchContext { session_id, incremental: false, partitions })
-            }
-            epoch => inner.resume(self.limits, request, epoch, by_id, now_ms),
+        if !matches!(request.session_epoch, INITIAL_EPOCH | FINAL_EPOCH) {
+            return self.resume(request, by_id, now_ms).await;
         }
-    }
-
-    /// Tells which of the served partitions belong into an incremental response, and remembers what
-    /// was said. `had_records` are moved to the end, so that every partition gets its turn.
-    pub(crate) fn finish(
-        &self,
-        context: &FetchContext,
-        served: &[(PartitionKey, Reported, bool)],
-    ) -> Vec<bool> {
-        if context.session_id == 0 {
-            return vec![true; served.len()];
+        if request.session_id != 0 {
+            self.remove(request.session_id);
         }
-        let mut inner = self.inner.lock();
-        let Some(session) = inner.sessions.get_mut(&context.session_id) else {
-            return vec![true; served.len()];
-        };
-        let mut mention = Vec::with_capacity(served.len());
-        for (key, reported, had_records) in served {
-            let Some(remembered) = session.partitions.get_mut(key) else {
-                mention.push(true);
-                continue;
-            };
-            let news = *had_records
-                || reported.error_code != 0
-                || reported.is_elsewhere
-                || remembered.reported.as_ref() != Some(reported);
-            // An error is said again until it is gone.
-            remembered.reported = (reported.error_code == 0).then_some(*reported);
-            remembered.had_records = *had_records;
-            mention.push(!context.incremental || news);
+        let count = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let wants_session = request.session_epoch == INITIAL_EPOCH && version >= 7 && count > 0;
+        let created = wants_session.then(|| self.create(by_id, count, now_ms)).flatten();
+        if let Some((session_id, mut state)) = created {
+            let listed = Some(state.table.replace(request, by_id));
+            return Ok(Lease { session_id, listed, state, is_temporary: false });
         }
-        if served.iter().any(|(.., had_records)| *had_records) {
-            // All at once: to move each by itself would take long where there are thousands.
-            session.partitions.sort_by(|_, one, _, other| one.had_records.cmp(&other.had_records));
-        }
-        mention
-    }
-}
-
-impl Inner {
-    fn create(
-        &mut self,
-        limits: Limits,
-        by_id: bool,
-        partitions: &IndexMap<PartitionKey, Asked, rustc_hash::FxBuildHasher>,
-        now_ms: i64,
-    ) -> Option<i32> {
-        if !self.has_room(limits, partitions.len()) {
-            self.sessions.retain(|_, session| now_ms - session.used_ms <= limits.eviction_ms);
-        }
-        let has_room = self.has_room(limits, partitions.len());
-        if partitions.is_empty() || !has_room || !self.make_room(limits, partitions.len(), now_ms) {
-            return None;
-        }
-        let session_id = loop {
-            let id = self.rng.random_range(1..=i32::MAX);
-            if !self.sessions.contains_key(&id) {
-                break id;
-            }
-        };
-        let partitions = partitions
-            .iter()
-            .map(|(key, asked)| (key.clone(), Remembered::new(asked.clone())))
-            .collect();
-        let session =
-            Session { by_id, next_epoch: 1, created_ms: now_ms, used_ms: now_ms, partitions };
-        self.sessions.insert(session_id, session);
-        Some(session_id)
-    }
-
-    /// Whether so many partitions more may be remembered.
-    fn has_room(&self, limits: Limits, more: usize) -> bool {
-        let held: usize = self.sessions.values().map(|session| session.partitions.len()).sum();
-        held + more <= limits.partitions
-    }
-
-    /// Evicts a stale session, or else a smaller one that has had its time.
-    fn make_room(&mut self, limits: Limits, size: usize, now_ms: i64) -> bool {
-        if self.sessions.len() < limits.slots {
-            return true;
-        }
-        let oldest = |session: &Session| session.used_ms;
-        let victim = self
-            .sessions
-            .iter()
-            .filter(|(_, s)| {
-                let stale = now_ms - s.used_ms > limits.eviction_ms;
-                let had_its_time = now_ms - s.created_ms > limits.eviction_ms;
-                stale || (had_its_time && s.partitions.len() < size)
-            })
-            .min_by_key(|(id, session)| (oldest(session), **id))
-            .map(|(id, _)| *id);
-        victim.is_some_and(|id| self.sessions.remove(&id).is_some())
-    }
-
-    fn resume(
-        &mut self,
-        limits: Limits,
-        request: &FetchRequest,
-        epoch: i32,
-        by_id: bool,
-        now_ms: i64,
-    ) -> Result<FetchContext, ResponseError> {
-        let asked = requested(request, by_id);
-        let more = self.sessions.get(&request.session_id).map_or(0, |session| {
-            asked.keys().filter(|key| !session.partitions.contains_key(*key)).count()
+        let (table, partitions) = &**connection.0.get_or_init(|| {
+            Box::new((Arc::default(), Reservation::of(&self.connection_partitions)))
         });
-        if more > 0 && !self.has_room(limits, more) {
-            // The client begins anew, with all that it wants, and is told then that it gets no session.
-            self.sessions.remove(&request.session_id);
+        // A pipelined fetch does not wait for the long poll before it.
+        let own = Arc::clone(table).try_lock_owned().ok();
+        let is_own = own.is_some();
+        let mut state = own.unwrap_or_else(|| new_state().1);
+        let listed = Some(state.table.replace(request, by_id));
+        let is_kept =
+            is_own && partitions.grow(state.table.capacity(), self.limits.connection_partitions);
+        if is_own && !is_kept {
+            partitions.release();
         }
-        let session = self
-            .sessions
-            .get_mut(&request.session_id)
-            .ok_or(ResponseError::FetchSessionIdNotFound)?;
-        if session.next_epoch != epoch {
+        Ok(Lease { session_id: 0, listed, state, is_temporary: !is_kept })
+    }
+
+    async fn resume(
+        &self,
+        request: &FetchRequest,
+        by_id: bool,
+        now_ms: i64,
+    ) -> Result<Lease, ResponseError> {
+        let (mut session_id, epoch) = (request.session_id, request.session_epoch);
+        let session = self.cache.read().sessions.get(&session_id).cloned();
+        let session = session.ok_or(ResponseError::FetchSessionIdNotFound)?;
+        let mut state = if let Ok(state) = Arc::clone(&session.state).try_lock_owned() {
+            state
+        } else {
+            // Differs from Kafka: there, the previous request continues its long poll.
+            session.wait.interrupt();
+            Arc::clone(&session.state).lock_owned().await
+        };
+        session.wait.take_interrupt();
+        if state.next_epoch != epoch {
             return Err(ResponseError::InvalidFetchSessionEpoch);
         }
         if session.by_id != by_id {
             return Err(ResponseError::FetchSessionTopicIdError);
         }
-        session.next_epoch = if epoch == i32::MAX { 1 } else { epoch + 1 };
-        session.used_ms = now_ms;
-        for (key, asked) in asked {
-            session
-                .partitions
-                .entry(key)
-                .and_modify(|remembered| remembered.asked = asked.clone())
-                .or_insert_with(|| Remembered::new(asked.clone()));
+        state.next_epoch = if epoch == i32::MAX { 1 } else { epoch + 1 };
+        session.used_ms.store(now_ms, Relaxed);
+        state.table.update(request, by_id);
+        if !session.partitions.grow(state.table.capacity(), self.limits.partitions) {
+            // The client then sends a full fetch, which gets no session.
+            self.remove(session_id);
+            return Err(ResponseError::FetchSessionIdNotFound);
         }
-        for topic in &request.forgotten_topics_data {
-            let topic_key = topic_key(by_id, topic.topic_id, &topic.topic);
-            for partition in &topic.partitions {
-                let key = (topic_key.clone(), PartitionIndex(*partition));
-                session.partitions.shift_remove(&key);
+        if state.table.len() == 0 {
+            // Kafka closes a session that has no partitions left.
+            self.remove(std::mem::take(&mut session_id));
+        }
+        Ok(Lease { session_id, listed: None, state, is_temporary: false })
+    }
+
+    fn remove(&self, session_id: i32) {
+        // Dropped after the lock is released, because that locks every watched partition.
+        let removed = self.cache.write().sessions.remove(&session_id);
+        drop(removed);
+    }
+
+    /// Creates an empty session for `count` partitions, if the cache has or can free the capacity.
+    fn create(
+        &self,
+        by_id: bool,
+        count: usize,
+        now_ms: i64,
+    ) -> Option<(i32, OwnedMutexGuard<State>)> {
+        let Limits { slots, partitions: limit, eviction_ms, .. } = self.limits;
+        let is_stale = |session: &Session| now_ms - session.used_ms.load(Relaxed) > eviction_ms;
+        let partitions = Reservation::of(&self.session_partitions);
+        if !partitions.grow(count, limit) {
+            let stale: Vec<_> =
+                self.cache.write().sessions.extract_if(|_, session| is_stale(session)).collect();
+            drop(stale);
+            partitions.grow(count, limit).then_some(())?;
+        }
+        // A full cache evicts a stale session, or a smaller one that is old enough. The search
+        // shares the lock, because clients that get no session repeat it with every request.
+        let victim = {
+            let sessions = &self.cache.read().sessions;
+            let is_evictable = |session: &Session| {
+                let is_smaller = session.partitions.count.load(Relaxed) < count;
+                is_stale(session) || (is_smaller && now_ms - session.created_ms > eviction_ms)
+            };
+            let evictable = sessions.iter().filter(|(_, session)| is_evictable(session));
+            let by_use = evictable.map(|(id, session)| (session.used_ms.load(Relaxed), *id));
+            if sessions.len() < slots { None } else { Some(by_use.min()?.1) }
+        };
+        if let Some(victim) = victim {
+            self.remove(victim);
+        }
+        let (state, mut guard) = new_state();
+        guard.next_epoch = 1;
+        let (used_ms, wait) = (AtomicI64::new(now_ms), Arc::clone(guard.table.wait()));
+        let session = Session { by_id, created_ms: now_ms, used_ms, partitions, wait, state };
+        let mut cache = self.cache.write();
+        if cache.sessions.len() >= slots {
+            return None;
+        }
+        let session_id = loop {
+            let id = cache.rng.random_range(1..=i32::MAX);
+            if !cache.sessions.contains_key(&id) {
+                break id;
             }
-        }
-        let partitions =
-            session.partitions.iter().map(|(key, r)| (key.clone(), r.asked.clone())).collect();
-        let session_id = request.session_id;
-        if session.partitions.is_empty() {
-            // Kafka ends a session that fetches nothing any more; the client starts a new one.
-            self.sessions.remove(&session_id);
-            return Ok(FetchContext { session_id: 0, incremental: true, partitions });
-        }
-        Ok(FetchContext { session_id, incremental: true, partitions })
+        };
+        cache.sessions.insert(session_id, Arc::new(session));
+        Some((session_id, guard))
     }
 }
 
-fn topic_key(by_id: bool, id: uuid::Uuid, name: &str) -> TopicKey {
-    if by_id {
-        TopicKey::Id(TopicId(id))
-    } else {
-        TopicKey::Name(StrBytes::from_string(name.to_owned()))
-    }
-}
-
-fn requested(
-    request: &FetchRequest,
-    by_id: bool,
-) -> IndexMap<PartitionKey, Asked, rustc_hash::FxBuildHasher> {
-    let mut partitions = IndexMap::default();
-    for topic in &request.topics {
-        let topic_key = topic_key(by_id, topic.topic_id, &topic.topic);
-        for partition in &topic.partitions {
-            let key = (topic_key.clone(), PartitionIndex(partition.partition));
-            partitions.insert(key, Asked::from(partition));
-        }
-    }
-    partitions
+fn new_state() -> (Arc<Mutex<State>>, OwnedMutexGuard<State>) {
+    let state = Arc::<Mutex<State>>::default();
+    let guard = Arc::clone(&state).try_lock_owned().expect("no other task knows the lock");
+    (state, guard)
 }
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::{
-        messages::fetch_request::{FetchTopic, ForgottenTopic},
-        protocol::StrBytes,
-    };
+    use futures::FutureExt as _;
+    use kafka_protocol::messages::fetch_request::ForgottenTopic;
 
     use super::*;
+    use crate::api::fetch_tests::request;
 
-    const LIMITS: Limits = Limits { slots: 2, partitions: 9, eviction_ms: 1_000 };
+    const LIMITS: Limits =
+        Limits { slots: 2, partitions: 9, connection_partitions: 3, eviction_ms: 1_000 };
 
-    fn request(session_id: i32, epoch: i32, partitions: &[i32]) -> FetchRequest {
-        let partitions = partitions
-            .iter()
-            .map(|p| FetchPartition::default().with_partition(*p).with_fetch_offset(7))
-            .collect::<Vec<_>>();
-        let name = StrBytes::from_static_str("topic").into();
-        let topic = FetchTopic::default().with_topic(name).with_partitions(partitions);
-        FetchRequest::default()
-            .with_session_id(session_id)
-            .with_session_epoch(epoch)
-            .with_topics(vec![topic])
+    fn at_start(session_id: i32, epoch: i32, partitions: &[i32]) -> FetchRequest {
+        request(session_id, epoch, partitions.iter().map(|partition| (*partition, 0)))
     }
 
-    fn reported(high_watermark: i64) -> Reported {
-        Reported {
-            high_watermark,
-            log_start_offset: 0,
-            last_stable_offset: high_watermark,
-            error_code: 0,
-            is_elsewhere: false,
+    impl FetchSessions {
+        fn start(&self, request: &FetchRequest, now_ms: i64) -> Result<Lease, ResponseError> {
+            self.begin(request, 12, &ConnectionFetches::default(), now_ms).now_or_never().unwrap()
         }
-    }
 
-    fn numbers(context: &FetchContext) -> Vec<i32> {
-        context.partitions.iter().map(|((_, partition), _)| partition.0).collect()
-    }
+        fn open(&self, partitions: &[i32], now_ms: i64) -> i32 {
+            self.start(&at_start(0, 0, partitions), now_ms).unwrap().session_id
+        }
 
-    #[test]
-    fn a_session_remembers_its_partitions_and_takes_changes() {
-        let sessions = FetchSessions::new(LIMITS, 1);
-        let first = sessions.begin(&request(0, 0, &[0, 1]), 12, 0).unwrap();
-        assert!(!first.incremental);
-        let id = first.session_id;
-        assert_ne!(id, 0);
-
-        let mut next = request(id, 1, &[2]);
-        let forgotten = ForgottenTopic::default()
-            .with_topic(StrBytes::from_static_str("topic").into())
-            .with_partitions(vec![0]);
-        next.forgotten_topics_data = vec![forgotten];
-        let second = sessions.begin(&next, 12, 0).unwrap();
-        assert!(second.incremental);
-        assert_eq!(numbers(&second), [1, 2]);
-    }
-
-    #[test]
-    fn epochs_are_answered_once_and_in_order() {
-        let sessions = FetchSessions::new(LIMITS, 1);
-        let id = sessions.begin(&request(0, 0, &[0]), 12, 0).unwrap().session_id;
-        let again = |epoch| sessions.begin(&request(id, epoch, &[]), 12, 0).map(|c| c.session_id);
-        assert_eq!(again(2), Err(ResponseError::InvalidFetchSessionEpoch));
-        assert_eq!(again(1), Ok(id));
-        assert_eq!(again(1), Err(ResponseError::InvalidFetchSessionEpoch));
-        assert_eq!(again(2), Ok(id));
-        let unknown = sessions.begin(&request(id ^ 1, 3, &[]), 12, 0).map(|c| c.session_id);
-        assert_eq!(unknown, Err(ResponseError::FetchSessionIdNotFound));
-        let other_keys = sessions.begin(&request(id, 3, &[]), 13, 0).map(|c| c.session_id);
-        assert_eq!(other_keys, Err(ResponseError::FetchSessionTopicIdError));
-    }
-
-    #[test]
-    fn partitions_without_news_are_left_out_and_served_ones_go_last() {
-        let sessions = FetchSessions::new(LIMITS, 1);
-        let context = sessions.begin(&request(0, 0, &[0, 1, 2]), 12, 0).unwrap();
-        let served = |context: &FetchContext, with_records: i32, high_watermark| {
-            let served = context
-                .partitions
-                .iter()
-                .map(|(key, _)| (key.clone(), reported(high_watermark), key.1.0 == with_records))
-                .collect::<Vec<_>>();
-            sessions.finish(context, &served)
-        };
-        assert_eq!(served(&context, 0, 5), [true, true, true]);
-        let context = sessions.begin(&request(context.session_id, 1, &[]), 12, 0).unwrap();
-        assert_eq!(numbers(&context), [1, 2, 0]);
-        assert_eq!(served(&context, 2, 5), [false, true, false]);
-        let context = sessions.begin(&request(context.session_id, 2, &[]), 12, 0).unwrap();
-        assert_eq!(numbers(&context), [1, 0, 2]);
-        assert_eq!(served(&context, -1, 6), [true, true, true]);
-    }
-
-    #[test]
-    fn a_client_that_is_to_read_elsewhere_is_told_each_time() {
-        let sessions = FetchSessions::new(LIMITS, 1);
-        let mut context = sessions.begin(&request(0, 0, &[0]), 12, 0).unwrap();
-        for epoch in 1..4 {
-            let elsewhere = Reported { is_elsewhere: true, ..reported(5) };
-            let served = [(context.partitions[0].0.clone(), elsewhere, false)];
-            assert_eq!(sessions.finish(&context, &served), [true], "{epoch}");
-            context = sessions.begin(&request(context.session_id, epoch, &[]), 12, 0).unwrap();
+        fn len(&self) -> usize {
+            self.cache.read().sessions.len()
         }
     }
 
     #[test]
-    fn sessions_remember_so_many_partitions_together() {
+    fn a_session_remembers_its_partitions_and_closes_with_the_last() {
         let sessions = FetchSessions::new(LIMITS, 1);
-        let open = |partitions: &[i32]| {
-            sessions.begin(&request(0, 0, partitions), 12, 0).unwrap().session_id
+        let id = sessions.open(&[0, 1], 0);
+        let forget = |epoch, added: &[i32], partitions| {
+            let topic = ForgottenTopic::default().with_topic(StrBytes::from_static_str("t").into());
+            let forgotten = vec![topic.with_partitions(partitions)];
+            let request = at_start(id, epoch, added).with_forgotten_topics_data(forgotten);
+            sessions.start(&request, 0).unwrap()
         };
-        let id = open(&[0, 1, 2, 3, 4, 5, 6, 7]);
-        assert_eq!(open(&[0, 1]), 0);
-        assert!(sessions.begin(&request(id, 1, &[0, 8]), 12, 0).is_ok());
-        assert!(sessions.begin(&request(id, 2, &[0, 8]), 12, 0).is_ok());
-        let more = sessions.begin(&request(id, 3, &[9]), 12, 0).map(|context| context.session_id);
-        assert_eq!(more, Err(ResponseError::FetchSessionIdNotFound));
-        // One that nobody uses any more gives way.
-        assert_ne!(open(&[0, 1, 2, 3, 4, 5, 6, 7]), 0);
-        let later = sessions.begin(&request(0, 0, &[0, 1]), 12, LIMITS.eviction_ms + 1).unwrap();
-        assert_ne!(later.session_id, 0);
+        let mut second = forget(1, &[2], vec![0, 0, 7]);
+        assert_eq!((second.session_id, &second.listed), (id, &None));
+        let table = second.table();
+        let numbers: Vec<_> =
+            table.pending().iter().map(|slot| table.entry(*slot).index.0).collect();
+        assert_eq!(numbers, [1, 2]);
+        drop(second);
+        assert_eq!((forget(2, &[], vec![1, 2]).session_id, sessions.len()), (0, 0));
+    }
+
+    #[test]
+    fn epochs_are_accepted_once_and_in_order() {
+        let sessions = FetchSessions::new(LIMITS, 1);
+        let id = sessions.open(&[0], 0);
+        let again = |id, epoch| sessions.start(&at_start(id, epoch, &[]), 0).map(|c| c.session_id);
+        assert_eq!(again(id, 2), Err(ResponseError::InvalidFetchSessionEpoch));
+        assert_eq!(again(id, 1), Ok(id));
+        assert_eq!(again(id, 1), Err(ResponseError::InvalidFetchSessionEpoch));
+        assert_eq!(again(id, 2), Ok(id));
+        assert_eq!(again(id ^ 1, 3), Err(ResponseError::FetchSessionIdNotFound));
+        let (request, connection) = (at_start(id, 3, &[]), ConnectionFetches::default());
+        let by_id = sessions.begin(&request, 13, &connection, 0).now_or_never().unwrap();
+        assert_eq!(by_id.unwrap_err(), ResponseError::FetchSessionTopicIdError);
+    }
+
+    #[test]
+    fn sessions_share_a_limit_on_their_partitions() {
+        let sessions = FetchSessions::new(LIMITS, 1);
+        let id = sessions.open(&[0, 1, 2, 3, 4, 5, 6, 7], 0);
+        assert_eq!(sessions.open(&[0, 1], 0), 0);
+        assert!(sessions.start(&at_start(id, 1, &[0, 8]), 0).is_ok());
+        assert!(sessions.start(&at_start(id, 2, &[0, 8]), 0).is_ok());
+        let more = sessions.start(&at_start(id, 3, &[9]), 0);
+        assert_eq!(more.unwrap_err(), ResponseError::FetchSessionIdNotFound);
+        assert_ne!(sessions.open(&[0, 1, 2, 3, 4, 5, 6, 7], 0), 0);
+        assert_ne!(sessions.open(&[0, 1], LIMITS.eviction_ms + 1), 0, "a stale session is evicted");
     }
 
     #[test]
     fn a_full_cache_evicts_only_what_is_stale_or_smaller_and_old() {
         let sessions = FetchSessions::new(LIMITS, 1);
-        let open = |partitions: &[i32], now_ms| {
-            sessions.begin(&request(0, 0, partitions), 12, now_ms).unwrap().session_id
-        };
-        let (first, second) = (open(&[0], 0), open(&[0, 1], 500));
-        assert_eq!(open(&[0, 1, 2], 900), 0, "no room yet");
-        assert_ne!(open(&[0], 1_001), 0, "the first one is stale");
+        let (first, second) = (sessions.open(&[0], 0), sessions.open(&[0, 1], 500));
+        assert_eq!(sessions.open(&[0, 1, 2], 900), 0, "the cache is full");
+        assert_ne!(sessions.open(&[0], 1_001), 0, "the first one is stale");
         assert_eq!(sessions.len(), LIMITS.slots);
-        let resume = |id| sessions.begin(&request(id, 1, &[]), 12, 1_001).is_ok();
+        let resume = |id| sessions.start(&at_start(id, 1, &[]), 1_001).is_ok();
         assert!(!resume(first) && resume(second));
     }
 
     #[test]
     fn a_final_epoch_closes_the_session() {
         let sessions = FetchSessions::new(LIMITS, 1);
-        let id = sessions.begin(&request(0, 0, &[0]), 12, 0).unwrap().session_id;
-        let last = sessions.begin(&request(id, -1, &[0]), 12, 0).unwrap();
-        assert_eq!((last.session_id, last.incremental, sessions.len()), (0, false, 0));
+        let id = sessions.open(&[0], 0);
+        let last = sessions.start(&at_start(id, -1, &[0]), 0).unwrap();
+        assert_eq!((last.session_id, last.listed.is_some(), sessions.len()), (0, true, 0));
+    }
+
+    #[test]
+    fn connections_keep_their_tables_only_within_a_limit() {
+        let sessions = FetchSessions::new(LIMITS, 1);
+        let kept_after = |connection: &ConnectionFetches, partitions: &[i32]| {
+            let request = at_start(0, -1, partitions);
+            drop(sessions.begin(&request, 12, connection, 0).now_or_never().unwrap().unwrap());
+            connection.0.get().unwrap().0.try_lock().unwrap().table.len()
+        };
+        let (first, second) = (ConnectionFetches::default(), ConnectionFetches::default());
+        assert_eq!(kept_after(&first, &[0, 1, 1]), 2);
+        assert_eq!(kept_after(&second, &[0, 1]), 0);
+        assert_eq!(kept_after(&first, &[1]), 1);
+        drop(first);
+        assert_eq!(kept_after(&second, &[0, 1]), 2);
     }
 }

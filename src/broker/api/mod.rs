@@ -27,7 +27,11 @@ mod describe;
 mod discovery;
 mod error;
 mod fetch;
+mod fetch_poll;
 mod fetch_session;
+mod fetch_table;
+#[cfg(test)]
+mod fetch_tests;
 mod grants;
 mod group_handlers;
 pub mod groups;

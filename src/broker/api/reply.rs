@@ -15,6 +15,7 @@ use crate::{
         frame, generated,
     },
     quota::throttle_time_ms,
+    replication::Records,
 };
 
 /// The result of a request, before it is encoded.
@@ -23,7 +24,7 @@ pub(super) enum Outcome {
     /// The response of a handler that uses the generated types.
     Generated(generated::ResponseKind),
     /// A Fetch response, whose records stay in their files.
-    Fetch(FetchResponse<FileRecords>),
+    Fetch(FetchResponse<Records>),
     /// No response: Produce with `acks=0`.
     Silent,
     Close(CloseReason),
@@ -78,11 +79,11 @@ fn throttle(meter: &Meter, outcome: &mut Outcome) {
     }
 }
 
-fn from_parts(parts: Vec<fetch_response::Part<FileRecords>>) -> Response {
+fn from_parts(parts: Vec<fetch_response::Part<Records>>) -> Response {
     let parts = parts.into_iter().enumerate().map(|(index, part)| match part {
         fetch_response::Part::Bytes(bytes) if index == 0 => Part::Bytes(without_length(bytes)),
         fetch_response::Part::Bytes(bytes) => Part::Bytes(bytes),
-        fetch_response::Part::Records(records) => Part::Records(Arc::new(records)),
+        fetch_response::Part::Records(records) => Part::Records(Arc::new(FileRecords(records))),
     });
     Response::new(parts.collect())
 }

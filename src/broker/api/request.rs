@@ -2,7 +2,10 @@
 
 use std::{net::SocketAddr, ops::Deref, sync::Arc};
 
-use super::{Context, error::WireError, grants::Grants, meter::Meter, reject::Reject, table};
+use super::{
+    Context, error::WireError, fetch_session::ConnectionFetches, grants::Grants, meter::Meter,
+    reject::Reject, table,
+};
 use crate::{
     config::SecurityProtocol,
     controller::{ControllerRequest, Requester},
@@ -23,6 +26,7 @@ pub(super) struct Caller {
     /// Whether the client logged in with a delegation token.
     pub(super) is_token: bool,
     pub(super) grants: Grants,
+    pub(super) fetches: ConnectionFetches,
     pub(super) software: Arc<ClientSoftware>,
 }
 

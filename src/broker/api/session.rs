@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Context,
+    fetch_session::ConnectionFetches,
     grants::Grants,
     meter::Throttle,
     reply::Outcome,
@@ -102,6 +103,7 @@ impl Session {
             protocol,
             is_token: false,
             grants: Grants::default(),
+            fetches: ConnectionFetches::default(),
             software: Arc::default(),
         };
         Self(Mutex::new(State {
@@ -273,6 +275,7 @@ impl Session {
             is_token: login.token_requester.is_some(),
             listener: Arc::clone(&state.caller.listener),
             grants: Grants::default(),
+            fetches: ConnectionFetches::default(),
             software: Arc::clone(&state.caller.software),
             ..*state.caller
         });

@@ -37,8 +37,9 @@ mod strays;
 mod streams;
 pub mod subscription;
 mod tail;
+mod tail_cache;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod throttle;
 mod topic_configs;
 mod waiting;
@@ -48,16 +49,17 @@ pub use alter::AskController;
 pub use bug::Bug;
 pub use directories::Misplaced;
 pub use internal_log::InternalLog;
+pub(crate) use io::DirectoryIo;
 pub use manager::{OpenError, Partitions, PartitionsConfig};
 pub use metrics::Metrics;
 pub use moves::{Move, MoveError, Stepped};
 pub use partition::{
     Acks, AppendError, Appended, Carrier, FetchError, Fetched, Isolation, Lag, Partition, Source,
 };
-pub(crate) use partition::{TxnGuard, TxnProtocol, WaitGuard};
+pub(crate) use partition::{Offsets, PartitionRead, ReadRequest, Records, TxnGuard, TxnProtocol};
 pub(crate) use rejections::Destination;
 pub use replacement::Lost;
 pub(crate) use stall::StallDetector;
 pub use streams::Opener;
 pub use throttle::Budget;
-pub(crate) use waiting::FetchWait;
+pub(crate) use waiting::{FetchWait, Watch};

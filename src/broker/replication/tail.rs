@@ -15,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 
+use super::tail_cache::{CacheWriter, TailCache};
 use crate::{
     base::Offset,
     log::StampedHeader,
@@ -31,9 +32,9 @@ const COPY_MAX_BYTES: usize = 4 << 10;
 /// whole.
 const COPY_MAX_PART: usize = 2;
 
-/// The memory that the tails of a node take together.
+/// The bytes that a node's tails hold for followers, and its cache for consumers.
 #[derive(Debug, Clone, Default)]
-pub(super) struct TailMemory(Arc<AtomicUsize>);
+pub(super) struct TailMemory(Arc<AtomicUsize>, Arc<TailCache>);
 
 #[derive(Debug)]
 struct Kept {
@@ -57,11 +58,13 @@ pub(super) struct Tail {
     batches: VecDeque<Kept>,
     memory_bytes: usize,
     memory: TailMemory,
+    /// Consumers read a batch later than followers, so they have their own copy.
+    pub(super) cache: CacheWriter,
 }
 
 impl Tail {
-    pub(super) const fn new(memory: TailMemory) -> Self {
-        Self { batches: VecDeque::new(), memory_bytes: 0, memory }
+    pub(super) fn new(memory: TailMemory) -> Self {
+        Self { batches: VecDeque::new(), memory_bytes: 0, cache: memory.1.writer(), memory }
     }
 
     /// Takes batches that were appended, with their headers as the log has them. They came in a

@@ -336,7 +336,7 @@ async fn a_new_leader_does_not_say_where_records_end_before_it_knows() {
 }
 
 /// An image in which this node leads `count` partitions of one topic, in no known directory.
-pub(super) fn image(topic: TopicId, count: i32) -> MetadataImage {
+pub(crate) fn image(topic: TopicId, count: i32) -> MetadataImage {
     let name = TopicRecord { name: "t".to_owned(), topic_id: topic.into() };
     let partition = |index| PartitionRecord {
         partition_id: index,
@@ -358,7 +358,7 @@ pub(super) fn image(topic: TopicId, count: i32) -> MetadataImage {
     MetadataImage::default().apply(1, &batch).0
 }
 
-pub(super) async fn opened(dirs: &[SimDir], image: &MetadataImage) -> Partitions {
+pub(crate) async fn opened(dirs: &[SimDir], image: &MetadataImage) -> Partitions {
     let settings = [("node.id", "1"), ("log.dirs", "/simulated-a,/simulated-b")];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let directories = dirs.iter().zip(DIRECTORY..).map(|(dir, id)| {

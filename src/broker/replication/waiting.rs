@@ -1,20 +1,21 @@
 //! Requests that wait for a partition: writes for their acknowledgement, fetches for records.
 //!
-//! Nothing here polls. A partition wakes exactly the writes that its progress completes, and a
-//! fetch when as many bytes have come as it misses.
+//! Nothing here polls. A partition wakes exactly the writes that its progress completes. It wakes a
+//! fetch once the missing bytes are committed, and records which of the fetch's partitions changed.
 
 use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
 };
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::{AppendError, Appended};
-use crate::base::Offset;
+use crate::base::{LeaderEpoch, Offset};
 
 /// How far a write must have come before its producer hears of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,61 +86,169 @@ impl WaitingWrites {
 #[derive(Debug, Default)]
 pub(crate) struct FetchWait {
     missing_bytes: AtomicI64,
+    is_interrupted: AtomicBool,
     ready: Notify,
+    changes: Mutex<Changes>,
+}
+
+/// The slots that changed, each once.
+#[derive(Debug, Default)]
+struct Changes {
+    slots: Vec<u32>,
+    /// For each slot in `slots`, whether it is still watched.
+    by_slot: Vec<Option<bool>>,
+}
+
+/// A watched partition has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Change {
+    pub(crate) slot: u32,
+    /// False if the change ended the watch.
+    pub(crate) is_watched: bool,
+}
+
+/// A request to report a partition's changes to `wait`, under the number `slot`.
+///
+/// A watch outlives the request that registered it. It ends with the first change that wakes the
+/// fetch, or that finds no fetch waiting, so an abandoned session costs each partition one change.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Watch<'a> {
+    pub(crate) wait: &'a Arc<FetchWait>,
+    pub(crate) slot: u32,
 }
 
 impl FetchWait {
     /// A fetch that misses this many bytes.
     pub(crate) fn missing(bytes: i64) -> Arc<Self> {
-        Arc::new(Self { missing_bytes: AtomicI64::new(bytes), ready: Notify::new() })
+        Arc::new(Self { missing_bytes: AtomicI64::new(bytes), ..Self::default() })
     }
 
-    /// Waits until the bytes have come or something happened that the client should hear of.
+    /// Waits until the bytes are committed or a partition's state changes. May return early.
     pub(crate) async fn ready(&self) {
         self.ready.notified().await;
     }
 
-    /// Counts anew what is missing, after a look at the partitions.
+    /// Restarts the count of missing bytes, before the partitions are read.
     pub(crate) fn reset(&self, bytes: i64) {
         self.missing_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes came that the fetch may see.
-    pub(crate) fn handle_bytes(&self, bytes: i64) {
-        if self.missing_bytes.fetch_sub(bytes, Ordering::Relaxed) <= bytes {
+    /// Counts bytes that the fetch may read. Returns whether that woke it.
+    pub(crate) fn handle_bytes(&self, bytes: i64) -> bool {
+        let is_enough = self.missing_bytes.fetch_sub(bytes, Ordering::Relaxed) <= bytes;
+        if is_enough {
             self.ready.notify_one();
+        }
+        is_enough
+    }
+
+    /// Ends the wait, because the client has sent its next request.
+    pub(crate) fn interrupt(&self) {
+        self.is_interrupted.store(true, Ordering::Relaxed);
+        self.ready.notify_one();
+    }
+
+    /// Whether [`Self::interrupt`] was called since the last call.
+    pub(crate) fn take_interrupt(&self) -> bool {
+        self.is_interrupted.swap(false, Ordering::Relaxed)
+    }
+
+    /// The changes since the last call.
+    pub(crate) fn take_changes(&self) -> Vec<Change> {
+        let Changes { slots, by_slot } = &mut *self.changes.lock();
+        let mut changes = Vec::with_capacity(slots.len());
+        changes.extend(
+            slots.drain(..).filter_map(|slot| {
+                Some(Change { slot, is_watched: by_slot[slot as usize].take()? })
+            }),
+        );
+        changes
+    }
+
+    /// Discards a change of the partition that `slot` no longer stands for.
+    pub(crate) fn forget_change(&self, slot: u32) {
+        if let Some(change) = self.changes.lock().by_slot.get_mut(slot as usize) {
+            *change = None;
         }
     }
 
-    /// Something happened that the client should hear of at once.
-    pub(crate) fn handle_change(&self) {
-        self.ready.notify_one();
+    /// Records that `slot` has `bytes` more, or has changed otherwise if that is `None`. Returns
+    /// whether it is still watched.
+    fn handle_slot(&self, slot: u32, bytes: Option<i64>) -> bool {
+        // Under the lock, so that a fetch that is woken finds the change.
+        let Changes { slots, by_slot } = &mut *self.changes.lock();
+        let is_watched = !self.wake(bytes);
+        if by_slot.len() <= slot as usize {
+            by_slot.resize(slot as usize + 1, None);
+        }
+        if by_slot[slot as usize].replace(is_watched).is_none() {
+            slots.push(slot);
+        }
+        is_watched
+    }
+
+    fn wake(&self, bytes: Option<i64>) -> bool {
+        let Some(bytes) = bytes else {
+            self.ready.notify_one();
+            return true;
+        };
+        self.handle_bytes(bytes)
     }
 }
 
-/// The fetches that wait for one partition.
+/// What a fetch's result depends on, besides the high watermark and the last stable offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct FetchState {
+    /// `None` if the replica serves no consumers.
+    pub(crate) leader_epoch: Option<LeaderEpoch>,
+    pub(crate) log_start_offset: Offset,
+}
+
+/// The fetches that wait for one partition, or watch it.
 #[derive(Debug, Default)]
-pub(crate) struct WaitingFetches(Vec<Arc<FetchWait>>);
+pub(crate) struct WaitingFetches {
+    /// A wait without a slot stays until it is removed.
+    waits: Vec<(Arc<FetchWait>, Option<u32>)>,
+    state: FetchState,
+}
 
 impl WaitingFetches {
-    pub(crate) fn add(&mut self, fetch: Arc<FetchWait>) {
-        self.0.push(fetch);
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waits.is_empty()
     }
 
-    pub(crate) fn remove(&mut self, fetch: &Arc<FetchWait>) {
-        self.0.retain(|waiting| !Arc::ptr_eq(waiting, fetch));
+    pub(crate) fn add(&mut self, wait: Arc<FetchWait>, slot: Option<u32>) {
+        self.waits.push((wait, slot));
     }
 
-    pub(crate) fn handle_bytes(&self, bytes: i64) {
-        for fetch in &self.0 {
-            fetch.handle_bytes(bytes);
+    pub(crate) fn remove(&mut self, wait: &Arc<FetchWait>, slot: Option<u32>) {
+        self.waits.retain(|known| !Arc::ptr_eq(&known.0, wait) || known.1 != slot);
+    }
+
+    pub(crate) fn handle_bytes(&mut self, bytes: i64) {
+        self.notify(Some(bytes));
+    }
+
+    /// Wakes all fetches, however many bytes they miss.
+    pub(crate) fn handle_change(&mut self) {
+        self.notify(None);
+    }
+
+    /// Wakes all fetches if `state` differs from that of the last call.
+    pub(crate) fn handle_state(&mut self, state: FetchState) {
+        if std::mem::replace(&mut self.state, state) != state {
+            self.handle_change();
         }
     }
 
-    pub(crate) fn handle_change(&self) {
-        for fetch in &self.0 {
-            fetch.handle_change();
-        }
+    fn notify(&mut self, bytes: Option<i64>) {
+        self.waits.retain(|(wait, slot)| {
+            let Some(slot) = slot else {
+                wait.wake(bytes);
+                return true;
+            };
+            wait.handle_slot(*slot, bytes)
+        });
     }
 }
 
@@ -177,13 +286,27 @@ mod tests {
     async fn a_fetch_wakes_when_its_bytes_have_come() {
         let fetch = FetchWait::missing(100);
         let mut fetches = WaitingFetches::default();
-        fetches.add(Arc::clone(&fetch));
+        fetches.add(Arc::clone(&fetch), None);
         fetches.handle_bytes(60);
         assert!(futures::poll!(Box::pin(fetch.ready())).is_pending());
         fetches.handle_bytes(40);
         fetch.ready().await;
-        fetches.remove(&fetch);
+        fetches.remove(&fetch, None);
         fetches.handle_bytes(1_000);
         assert!(futures::poll!(Box::pin(fetch.ready())).is_pending());
+    }
+
+    #[test]
+    fn a_watch_counts_bytes_until_it_wakes_its_fetch_and_then_ends() {
+        let fetch = FetchWait::missing(100);
+        let mut fetches = WaitingFetches::default();
+        fetches.add(Arc::clone(&fetch), Some(7));
+        fetches.handle_bytes(30);
+        fetches.handle_bytes(30);
+        assert_eq!(fetch.take_changes(), [Change { slot: 7, is_watched: true }]);
+        fetches.handle_bytes(40);
+        assert!(fetches.is_empty());
+        assert_eq!(fetch.take_changes(), [Change { slot: 7, is_watched: false }]);
+        assert_eq!(fetch.take_changes(), []);
     }
 }

@@ -1,12 +1,17 @@
 //! Serves consumers: the offsets that they may see, their reads, and the fetches that wait.
 
-use std::sync::Arc;
+use std::{io, os::fd::BorrowedFd, sync::Arc};
 
 use super::{Inner, Partition, role::Role};
 use crate::{
-    base::{LeaderEpoch, NodeId, Offset},
-    log::{AbortedTxn, FileSlice, LogError},
-    replication::{leader::FollowerStatus, waiting::FetchWait},
+    base::{Blocking, LeaderEpoch, NodeId, Offset},
+    log::{AbortedTxn, CachedRead, CachedSlice, FileSlice, LogError, ReadLimits, ResponseSlice},
+    replication::{
+        io::DirectoryIo,
+        leader::FollowerStatus,
+        tail_cache::CachedBatches,
+        waiting::{FetchState, FetchWait, Watch},
+    },
 };
 
 /// Which records a consumer may see.
@@ -64,6 +69,107 @@ pub struct Fetched {
     pub is_cut: bool,
 }
 
+/// A consumer's read of one partition.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReadRequest {
+    pub(crate) from: Offset,
+    pub(crate) max_bytes: u32,
+    /// Whether the first batch is read even if it exceeds `max_bytes`.
+    pub(crate) at_least_one: bool,
+    pub(crate) isolation: Isolation,
+    pub(crate) source: Source,
+}
+
+/// The offsets that a Fetch response reports for a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Offsets {
+    pub(crate) high_watermark: Offset,
+    pub(crate) last_stable_offset: Offset,
+    pub(crate) log_start_offset: Offset,
+}
+
+impl Offsets {
+    const fn visible_end(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::ReadUncommitted => self.high_watermark,
+            Isolation::ReadCommitted => self.last_stable_offset,
+        }
+    }
+}
+
+/// Like [`Fetched`], for a response: its records keep a file open only within a budget.
+#[derive(Debug)]
+pub(crate) struct PartitionRead {
+    pub(crate) offsets: Offsets,
+    pub(crate) records: Option<Records>,
+    pub(crate) aborted: Vec<AbortedTxn>,
+    /// See [`Fetched::is_cut`].
+    pub(crate) is_cut: bool,
+    /// Whether the consumer had already read everything that it may see.
+    pub(crate) is_at_end: bool,
+    /// Whether records may exist that only [`Partition::fetch_blocking`] can locate.
+    pub(crate) needs_disk: bool,
+}
+
+impl PartitionRead {
+    fn without_records(offsets: Offsets, request: ReadRequest) -> Self {
+        let is_at_end = request.from >= offsets.visible_end(request.isolation);
+        // Without `at_least_one`, a batch may have been too large.
+        let is_cut = !is_at_end && !request.at_least_one;
+        Self { offsets, records: None, aborted: Vec::new(), is_cut, is_at_end, needs_disk: false }
+    }
+
+    pub(crate) fn len_bytes(&self) -> usize {
+        self.records.as_ref().map_or(0, |records| records.len_bytes() as usize)
+    }
+
+    /// Leaves the records for the next fetch.
+    pub(crate) fn discard_records(&mut self) {
+        self.is_cut |= self.records.take().is_some();
+        self.aborted.clear();
+    }
+}
+
+/// The record batches of one partition in a response.
+#[derive(Debug)]
+pub(crate) struct Records {
+    slice: ResponseSlice,
+    /// The same bytes in memory, until they are evicted.
+    copy: Option<CachedBatches>,
+    io: Arc<DirectoryIo>,
+}
+
+impl Records {
+    pub(crate) const fn len_bytes(&self) -> u32 {
+        self.slice.len_bytes()
+    }
+
+    /// Fills `buffer` from `position` on. Blocks, so it belongs on [`Self::read_threads`].
+    pub(crate) fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.slice.read_at(position, buffer)
+    }
+
+    /// Fills `buffer` from the tail cache or the page cache. Returns `false` if it is in neither.
+    pub(crate) fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.read_at(position, buffer))
+            || self.slice.read_cached_at(position, buffer)
+    }
+
+    /// Whether these bytes are probably in the page cache.
+    pub(crate) fn is_cached(&self, position: u64, length: usize) -> bool {
+        self.slice.is_cached(position, length)
+    }
+
+    /// The file and the position in it, for `sendfile`. `None` for records in the tail cache.
+    pub(crate) fn descriptor(&self) -> Option<(BorrowedFd<'_>, u64)> {
+        self.slice.descriptor()
+    }
+
+    pub(crate) fn read_threads(&self) -> &Blocking {
+        &self.io.read
+    }
+}
+
 impl Partition {
     /// The end of what this replica knows to be committed and decided, whether it leads or not.
     #[must_use]
@@ -115,7 +221,7 @@ impl Partition {
 
     /// Needs the lock, because the log forgets ended transactions when the high watermark rises.
     pub(super) fn last_stable_offset(&self, _locked: &Inner, high_watermark: Offset) -> Offset {
-        let unstable = self.log().first_unstable_offset(high_watermark);
+        let unstable = self.log.load().first_unstable_offset(high_watermark);
         unstable.map_or(high_watermark, |first| first.min(high_watermark))
     }
 
@@ -138,8 +244,8 @@ impl Partition {
         }
     }
 
-    /// Finds committed records from `from` on, at most `max_bytes` of them, or one whole batch
-    /// where `at_least_one` and that is larger. Reads indexes and headers only.
+    /// Finds committed records from `from` on: at most `max_bytes` of them, or with `at_least_one`
+    /// a larger first batch. May block to read indexes and batch headers.
     ///
     /// # Errors
     /// See [`FetchError`].
@@ -180,10 +286,106 @@ impl Partition {
         })
     }
 
-    /// Has `wait` told of every record that comes, as long as the guard lives.
+    /// [`Self::fetch`] for a response. Blocks.
+    pub(crate) fn fetch_blocking(&self, request: ReadRequest) -> Result<PartitionRead, FetchError> {
+        let ReadRequest { from, max_bytes, at_least_one, isolation, source } = request;
+        let Fetched {
+            records,
+            high_watermark,
+            last_stable_offset,
+            log_start_offset,
+            aborted,
+            is_cut,
+        } = self.fetch(from, max_bytes, at_least_one, isolation, source)?;
+        let offsets = Offsets { high_watermark, last_stable_offset, log_start_offset };
+        let records = records.map(|slice| self.records(slice.into(), None));
+        let read = PartitionRead::without_records(offsets, request);
+        Ok(PartitionRead { records, aborted, is_cut, ..read })
+    }
+
+    /// Like [`Self::fetch_blocking`], but sets `needs_disk` instead of using a file. Registers
+    /// `watch` atomically with the read, also if that fails, so no later change is missed.
+    pub(crate) fn fetch_cached(
+        &self,
+        request: ReadRequest,
+        watch: Option<Watch<'_>>,
+    ) -> Result<PartitionRead, FetchError> {
+        let ReadRequest { from, max_bytes, at_least_one, isolation, source } = request;
+        let mut inner = self.inner.lock();
+        let state = self.fetch_state(&inner);
+        inner.fetches.handle_state(state);
+        if let Some(Watch { wait, slot }) = watch {
+            inner.fetches.add(Arc::clone(wait), Some(slot));
+        }
+        let (_, high_watermark) = inner.readable(source)?;
+        // Another leader may have more records, so neither waiting nor OFFSET_OUT_OF_RANGE is right.
+        if self.shared.is_out_of_touch() && inner.misses_replica() && from >= high_watermark {
+            return Err(FetchError::NotLeader);
+        }
+        let offsets = Offsets {
+            high_watermark,
+            last_stable_offset: self.last_stable_offset(&inner, high_watermark),
+            log_start_offset: state.log_start_offset,
+        };
+        let mut read = PartitionRead::without_records(offsets, request);
+        let limits =
+            ReadLimits { upper_bound: offsets.visible_end(isolation), max_bytes, at_least_one };
+        let needs_aborted = isolation == Isolation::ReadCommitted;
+        let found = self.with_log(|log| log.read_cached(from, limits, needs_aborted))?;
+        let cache = match &mut inner.role {
+            Role::Leading(leading) => Some(&mut leading.tail.cache),
+            Role::Idle | Role::Following(_) => None,
+        };
+        match found {
+            CachedRead::Miss => read.needs_disk = true,
+            CachedRead::Nothing => {
+                if let Some(cache) = cache.filter(|_| read.is_at_end) {
+                    cache.handle_caught_up();
+                }
+            }
+            CachedRead::Batches(CachedSlice { slice, base_offset, is_cut, is_active }) => {
+                let cache = cache.filter(|_| is_active);
+                let copy = cache.and_then(|cache| cache.read(base_offset, slice.len_bytes()));
+                drop(inner);
+                let slice = if copy.is_some() { Some(slice) } else { slice.pin_if_open() };
+                read.records = slice.map(|slice| self.records(slice, copy));
+                (read.is_cut, read.needs_disk) = (is_cut, read.records.is_none());
+            }
+        }
+        Ok(read)
+    }
+
+    fn records(&self, slice: ResponseSlice, copy: Option<CachedBatches>) -> Records {
+        Records { slice, copy, io: Arc::clone(self.io()) }
+    }
+
+    /// Ends a watch that [`Self::fetch_cached`] registered, if it has not ended yet.
+    pub(crate) fn unwatch(&self, watch: Watch<'_>) {
+        self.inner.lock().fetches.remove(watch.wait, Some(watch.slot));
+    }
+
+    /// Notifies `wait` of every commit and change until the guard is dropped.
     pub(crate) fn wait(self: &Arc<Self>, wait: Arc<FetchWait>) -> WaitGuard {
-        self.inner.lock().fetches.add(Arc::clone(&wait));
+        let mut inner = self.inner.lock();
+        let state = self.fetch_state(&inner);
+        inner.fetches.handle_state(state);
+        inner.fetches.add(Arc::clone(&wait), None);
         WaitGuard { partition: Arc::clone(self), wait }
+    }
+
+    /// Wakes the fetches if the log start offset moved, or a follower gained or lost its leader.
+    pub(super) fn notify_fetches(&self, inner: &mut Inner) {
+        if !inner.fetches.is_empty() {
+            let state = self.fetch_state(inner);
+            inner.fetches.handle_state(state);
+        }
+    }
+
+    fn fetch_state(&self, inner: &Inner) -> FetchState {
+        FetchState {
+            leader_epoch: inner.readable(Source::AnyReplica).ok().map(|(epoch, _)| epoch),
+            log_start_offset: self.log.load().log_start_offset(),
+        }
     }
 }
 
@@ -211,6 +413,6 @@ pub(crate) struct WaitGuard {
 
 impl Drop for WaitGuard {
     fn drop(&mut self) {
-        self.partition.inner.lock().fetches.remove(&self.wait);
+        self.partition.inner.lock().fetches.remove(&self.wait, None);
     }
 }

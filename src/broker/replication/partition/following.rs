@@ -298,8 +298,8 @@ impl Partition {
         }
         if let Some(Assignment::Follow { .. }) = inner.next_role {
             inner.next_role = None;
-            inner.fetches.handle_change();
         }
+        inner.fetches.handle_change();
     }
 }
 

@@ -121,13 +121,14 @@ impl Leading {
         self.subscribers.values().map(|subscriber| (subscriber.session, &subscriber.stream))
     }
 
-    /// Keeps batches that were appended for the followers at the tail.
+    /// Keeps appended batches for the consumers and followers at the tail.
     pub(super) fn keep(
         &mut self,
         headers: &[StampedHeader],
         batches: &[Bytes],
         request_bytes: usize,
     ) {
+        self.tail.cache.push(headers, batches);
         let mut classes = self.subscribers.values().map(|subscriber| subscriber.stream.class());
         if classes.any(|class| class == StreamClass::Replica) {
             self.tail.push(headers, batches, request_bytes);

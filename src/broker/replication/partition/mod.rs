@@ -38,8 +38,8 @@ use tokio::time::Instant;
 
 pub use self::append::Carrier;
 pub(super) use self::deletion::StartCheckpoints;
-pub(crate) use self::fetch::WaitGuard;
 pub use self::fetch::{FetchError, Fetched, Isolation, Source};
+pub(crate) use self::fetch::{Offsets, PartitionRead, ReadRequest, Records};
 pub(crate) use self::transactions::{TxnGuard, TxnProtocol};
 use self::{
     append::PendingAppend, deletion::WaitingDeletions, role::Role, transactions::TxnGuards,
@@ -348,8 +348,9 @@ impl Partition {
         self.follow_on(inner);
     }
 
-    /// Has the core looked after when it asks for it.
+    /// Ends every step of a core: notifies the fetches that it affects, and schedules its timer.
     fn note_deadline(&self, inner: &mut Inner) {
+        self.notify_fetches(inner);
         let deadline_ms = match &inner.role {
             Role::Idle => None,
             Role::Leading(leading) => leading.core.next_deadline_ms(),
