@@ -1,6 +1,6 @@
 //! The 61 bytes in front of a batch's records.
 
-use super::{BatchError, MAGIC};
+use super::{BatchError, MAGIC, crc};
 use crate::{
     base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId},
     protocol::compression::Compression,
@@ -223,7 +223,7 @@ impl Header {
     /// # Errors
     /// [`BatchError::Crc`].
     pub fn check_crc(&self, batch: &[u8]) -> Result<(), BatchError> {
-        let actual = crc32c::crc32c(&batch[CRC_FROM..]);
+        let actual = crc::checksum(&batch[CRC_FROM..]);
         if actual == self.crc {
             Ok(())
         } else {
@@ -269,21 +269,21 @@ impl Header {
         fixed[..8].copy_from_slice(&base_offset.0.to_be_bytes());
         fixed[12..16].copy_from_slice(&leader_epoch.0.to_be_bytes());
         let Some(time_ms) = log_append_time_ms else { return };
-        let before = crc32c::crc32c(&fixed[CRC_FROM..]);
+        let before = crc::checksum(&fixed[CRC_FROM..]);
         self.attributes = self.attributes.with_timestamp_type(TimestampType::LogAppendTime);
         self.max_timestamp_ms = time_ms;
         fixed[21..23].copy_from_slice(&self.attributes.0.to_be_bytes());
         fixed[35..43].copy_from_slice(&time_ms.to_be_bytes());
         // A CRC is linear, so the header's share in it can be exchanged.
-        let changed = before ^ crc32c::crc32c(&fixed[CRC_FROM..]);
-        self.crc ^= crc32c::crc32c_combine(changed, 0, body_bytes);
+        let changed = before ^ crc::checksum(&fixed[CRC_FROM..]);
+        self.crc ^= crc::shift(changed, body_bytes);
         fixed[17..21].copy_from_slice(&self.crc.to_be_bytes());
     }
 
     /// The CRC of this header followed by `body`.
     #[doc(hidden)]
     pub fn crc_with(&self, body: &[u8]) -> u32 {
-        crc32c::crc32c_append(crc32c::crc32c(&self.encode()[CRC_FROM..]), body)
+        crc::shift(crc::checksum(&self.encode()[CRC_FROM..]), body.len()) ^ crc::checksum(body)
     }
 }
 

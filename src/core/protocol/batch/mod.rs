@@ -8,6 +8,7 @@
 //! when it was parsed. References: KIP-98, KIP-82, KIP-101.
 
 mod builder;
+mod crc;
 mod header;
 mod marker;
 mod records;
@@ -84,6 +85,16 @@ impl Batch {
         }
         header.check_crc(&bytes[..size])?;
         Ok(Self { header, bytes: bytes.split_to(size) })
+    }
+
+    /// Like [`Self::split_from`], and also requires one record for each offset.
+    pub(super) fn split_produced(bytes: &mut Bytes) -> Result<Self, BatchError> {
+        let batch = Self::split_from(bytes)?;
+        let Header { count, last_offset_delta, .. } = batch.header;
+        if count < 1 || last_offset_delta != count - 1 {
+            return Err(BatchError::Count { count, last_offset_delta });
+        }
+        Ok(batch)
     }
 
     /// A copy with a changed header and the CRC that matches it. `change` must keep the length and
@@ -212,12 +223,7 @@ impl Batches {
     pub fn parse(mut bytes: Bytes) -> Result<Vec<Batch>, BatchError> {
         let mut batches = Vec::new();
         while !bytes.is_empty() {
-            let batch = Batch::split_from(&mut bytes)?;
-            let Header { count, last_offset_delta, .. } = *batch.header();
-            if count < 1 || last_offset_delta != count - 1 {
-                return Err(BatchError::Count { count, last_offset_delta });
-            }
-            batches.push(batch);
+            batches.push(Batch::split_produced(&mut bytes)?);
         }
         Ok(batches)
     }
