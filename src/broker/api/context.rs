@@ -15,7 +15,7 @@ use super::{
     probes::Probes,
     producers::ProducerIds,
     throttler::Throttler,
-    validate::ValidationSlots,
+    validate::{DefaultProduceConfig, ValidationSlots},
 };
 use crate::{
     audit::Audit,
@@ -90,6 +90,7 @@ pub struct Shared {
     pub(super) out_of_reach: OutOfReach,
     pub(super) probes: Probes,
     pub(super) validation_slots: ValidationSlots,
+    pub(super) default_produce_config: DefaultProduceConfig,
     pub(super) throttler: Throttler,
 }
 
@@ -155,6 +156,7 @@ impl Context {
             out_of_reach: OutOfReach::default(),
             probes: Probes::default(),
             validation_slots: ValidationSlots::default(),
+            default_produce_config: DefaultProduceConfig::default(),
         }))
     }
 

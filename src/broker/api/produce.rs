@@ -38,24 +38,47 @@ pub(super) type Outcome = oneshot::Receiver<Result<Appended, AppendError>>;
 
 /// One partition's part of a request, appended or refused.
 struct Started {
-    topic: TopicRef,
+    /// The position of its topic in the request.
+    topic: usize,
     partition: PartitionIndex,
     outcome: Result<(ProducerId, Outcome), ProduceError>,
 }
 
-/// The request's partitions that this node only follows. Topics that the caller may not write to are
-/// skipped, because the wait for newer metadata would reveal that they exist.
-fn early(context: &RequestContext, request: &ProduceRequest, version: i16) -> Vec<TopicPartition> {
-    let mut early = Vec::new();
-    for topic in &request.topic_data {
-        let found = context.topic_ref(version >= 13, topic.topic_id, &topic.name);
-        if context.may(Operation::Write, Resource::topic(&found.name)) {
-            early.extend(
-                context.followed(found.id, topic.partition_data.iter().map(|data| data.index)),
-            );
+/// What a request names, in its order. Each topic and partition is looked up once.
+struct Targets {
+    topics: Vec<TopicRef>,
+    /// For each partition, its replica if this node leads it.
+    led: Vec<Option<Arc<Partition>>>,
+    /// The partitions that this node only follows. Topics that the caller may not write to are
+    /// skipped, because the wait for newer metadata would reveal that they exist.
+    followed: Vec<TopicPartition>,
+}
+
+impl Targets {
+    fn of(context: &RequestContext, request: &ProduceRequest) -> Self {
+        let partitions = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
+        let mut topics = Vec::with_capacity(request.topic_data.len());
+        let (mut led, mut followed) = (Vec::with_capacity(partitions), Vec::new());
+        for data in &request.topic_data {
+            let topic = context.topic_ref(context.version >= 13, data.topic_id, &data.name);
+            let followed_before = followed.len();
+            for data in &data.partition_data {
+                let id = TopicPartition { topic: topic.id, partition: PartitionIndex(data.index) };
+                let mut replica = context.partitions.lookup(id);
+                if replica.take_if(|replica| replica.leader_epoch().is_none()).is_some() {
+                    followed.push(id);
+                }
+                led.push(replica);
+            }
+            if followed.len() > followed_before
+                && !context.may(Operation::Write, Resource::topic(&topic.name))
+            {
+                followed.truncate(followed_before);
+            }
+            topics.push(topic);
         }
+        Self { topics, led, followed }
     }
-    early
 }
 
 /// Appends the request's records. If the client may know of a newer leader, it first waits for the
@@ -66,7 +89,12 @@ pub(super) async fn start(
     request: ProduceRequest,
 ) -> impl Future<Output = reply::Outcome> + Send + use<> {
     let (carrier, version) = (&context.carrier, context.version);
-    context.catch_up_with_client(&early(context, &request, version)).await;
+    let mut targets = Targets::of(context, &request);
+    if !targets.followed.is_empty() {
+        context.catch_up_with_client(&targets.followed).await;
+        targets = Targets::of(context, &request);
+    }
+    let Targets { topics, led, .. } = targets;
     let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let acks = match request.acks {
         0 => Ok(Acks::None),
@@ -75,26 +103,29 @@ pub(super) async fn start(
         _ => Err(WireError::from(ResponseError::InvalidRequiredAcks)),
     };
     let silent = request.acks == 0;
-    let (mut started, mut validator) = (Vec::new(), Validator::new(context, version));
+    let (mut started, mut validator) =
+        (Vec::with_capacity(led.len()), Validator::new(context, version));
     let (mut transaction, admitted) = match Transaction::of(context, &request) {
         Ok(transaction) => (transaction, Ok(())),
         Err(error) => (None, Err(error)),
     };
-    for topic in request.topic_data {
-        let reference = context.topic_ref(version >= 13, topic.topic_id, &topic.name);
-        let produce_config = validator.produce_config(&reference.name);
+    let (image, mut led) = (context.image(), led.into_iter());
+    for ((position, topic), data) in topics.iter().enumerate().zip(request.topic_data) {
+        let produce_config = validator.produce_config(&image, &topic.name);
         let acks = admitted
             .clone()
-            .and_then(|()| context.authorize_topic(Operation::Write, &reference))
+            .and_then(|()| context.authorize_topic(Operation::Write, topic))
             .and_then(|()| acks.clone());
-        for data in topic.partition_data {
+        let mut config = None;
+        for data in data.partition_data {
             let (partition, slot) = (PartitionIndex(data.index), started.len());
+            let replica = led.next().flatten();
             let append = async {
                 let acks = acks.clone()?;
                 let records = data.records.as_deref().unwrap_or_default();
-                let replica = writable(context, &reference, partition, records)?;
-                let config = replica.config();
-                let batch = validator.validate(data.records, &config, &produce_config).await?;
+                let replica = writable(context, topic, partition, replica, records)?;
+                let config = config.get_or_insert_with(|| replica.config());
+                let batch = validator.validate(data.records, config, &produce_config).await?;
                 let producer = batch.producer_id();
                 if let Some(transaction) = transaction.as_mut().filter(|_| batch.is_transactional())
                 {
@@ -104,7 +135,7 @@ pub(super) async fn start(
                 Ok((producer, replica.append(batches, carrier.clone(), acks, Origin::Client)))
             };
             let outcome = append.await;
-            started.push(Started { topic: reference.clone(), partition, outcome });
+            started.push(Started { topic: position, partition, outcome });
         }
     }
     if let Some(transaction) = transaction {
@@ -118,7 +149,8 @@ pub(super) async fn start(
         let deadline = time::sleep(timeout);
         tokio::pin!(deadline);
         let (mut outcomes, mut moved) = (Vec::with_capacity(started.len()), Vec::new());
-        for Started { topic, partition, outcome } in started {
+        // The last append usually completes last, so waiting for it first wakes the task once.
+        for Started { topic, partition, outcome } in started.into_iter().rev() {
             let outcome = match outcome {
                 Err(error) => Err(error),
                 Ok((producer, outcome)) => match future::select(outcome, deadline.as_mut()).await {
@@ -134,21 +166,19 @@ pub(super) async fn start(
                 .map_err(ProduceError::from),
             };
             if is_moved(&outcome) {
-                moved.push((topic.clone(), partition));
+                moved.push((topics[topic].clone(), partition));
             }
             outcomes.push((topic, partition, outcome));
         }
         if !moved.is_empty() {
             context.hear_of_resignations(&moved).await;
         }
-        let answers: Vec<_> = outcomes
-            .into_iter()
-            .map(|(topic, partition, outcome)| {
-                (answer(&context, &topic, partition, outcome), topic)
-            })
-            .collect();
-        let failed = answers.iter().any(|(answer, _)| answer.error_code != 0);
-        let topics = by_topic(answers);
+        let (is_leaving, mut failed) = (context.is_leaving(), false);
+        let answers = outcomes.into_iter().rev().map(|(topic, partition, outcome)| {
+            failed |= outcome.is_err();
+            (answer(&context, &topics[topic], partition, outcome, is_leaving), topic)
+        });
+        let topics = by_topic(&topics, answers);
         match (silent, failed) {
             (false, _) => {
                 let answers = topics.iter().flat_map(|topic| &topic.partition_responses);
@@ -168,16 +198,20 @@ pub(super) async fn start(
     }
 }
 
-fn by_topic(answers: Vec<(PartitionProduceResponse, TopicRef)>) -> Vec<TopicProduceResponse> {
+fn by_topic(
+    requested: &[TopicRef],
+    answers: impl Iterator<Item = (PartitionProduceResponse, usize)>,
+) -> Vec<TopicProduceResponse> {
     let mut topics: Vec<TopicProduceResponse> = Vec::new();
-    for (answer, topic) in answers {
+    for (answer, position) in answers {
+        let topic = &requested[position];
         match topics.last_mut() {
             Some(last) if topic.names(&last.name, last.topic_id) => {
                 last.partition_responses.push(answer);
             }
             _ => topics.push(
                 TopicProduceResponse::default()
-                    .with_name(TopicName(topic.name))
+                    .with_name(TopicName(topic.name.clone()))
                     .with_topic_id(topic.id.0)
                     .with_partition_responses(vec![answer]),
             ),
@@ -190,17 +224,19 @@ fn is_moved<T>(outcome: &Result<T, ProduceError>) -> bool {
     outcome.as_ref().is_err_and(|failed| failed.error.code == ResponseError::NotLeaderOrFollower)
 }
 
-/// The partition, if clients may append to it on this node.
+/// The partition, if clients may append to it on this node. `led` is from [`Targets`].
 fn writable(
     context: &Context,
     topic: &TopicRef,
     index: PartitionIndex,
+    led: Option<Arc<Partition>>,
     records: &[u8],
 ) -> Result<Arc<Partition>, WireError> {
-    let partition = context.leader_partition(topic, index).inspect_err(|_| {
-        let id = TopicPartition { topic: topic.id, partition: index };
-        context.partitions.note_rejected(Destination { id, topic: &topic.name }, records);
-    })?;
+    let partition =
+        led.map_or_else(|| context.leader_partition(topic, index), Ok).inspect_err(|_| {
+            let id = TopicPartition { topic: topic.id, partition: index };
+            context.partitions.note_rejected(Destination { id, topic: &topic.name }, records);
+        })?;
     if topic.is_reserved(context) {
         return Err(WireError::new(
             ResponseError::InvalidTopicException,
@@ -215,6 +251,7 @@ fn answer(
     topic: &TopicRef,
     partition: PartitionIndex,
     outcome: Result<(ProducerId, Appended), ProduceError>,
+    is_leaving: bool,
 ) -> PartitionProduceResponse {
     let response = PartitionProduceResponse::default().with_index(partition.0);
     let id = TopicPartition { topic: topic.id, partition };
@@ -223,7 +260,9 @@ fn answer(
             .with_base_offset(appended.base_offset.0)
             .with_log_append_time_ms(appended.log_append_time_ms.unwrap_or(-1))
             .with_log_start_offset(appended.log_start_offset.0)
-            .with_current_leader(leader_hint(context.successor(topic, partition, producer))),
+            .with_current_leader(leader_hint(
+                is_leaving.then(|| context.successor(topic, partition, producer)).flatten(),
+            )),
         Err(ProduceError { error, records }) => {
             let moved = error.code == ResponseError::NotLeaderOrFollower;
             let replica = context.partitions.lookup(id);

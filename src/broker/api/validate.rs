@@ -1,7 +1,13 @@
 //! Validates produced batches by their topic's settings, without stalling the async workers.
 
-use std::{error::Error as _, num::NonZeroUsize, thread};
+use std::{
+    error::Error as _,
+    num::NonZeroUsize,
+    sync::{Arc, Weak},
+    thread,
+};
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use tokio::{sync::Semaphore, task::yield_now};
 
@@ -9,20 +15,21 @@ use super::{Context, error::WireError};
 use crate::{
     base::{Offset, run_blocking_inline},
     config::{self, CompressionType, ProduceConfig, TopicConfig, TopicLayers},
-    metadata::ConfigResource,
+    metadata::{ConfigResource, MetadataImage},
     protocol::{
         ResponseError,
         batch::{Batch, Header, RecordLimits, TimestampType},
         compression::{Codec, Compression},
         validate::{
-            self, INLINE_DECOMPRESSED_BYTES, InvalidRecord, MAX_RECORD_ERRORS, Rejected, Rules,
-            Validation,
+            self, INLINE_LZ4_BYTES, InvalidRecord, MAX_RECORD_ERRORS, Rejected, Rules, Validation,
         },
     },
 };
 
 /// How many bytes of one request are validated before the worker's other tasks get a turn.
 const YIELD_BYTES: usize = 4 << 20;
+/// What starting a decompressor counts towards [`YIELD_BYTES`].
+const DECOMPRESSOR_BYTES: usize = 16 << 10;
 
 /// Limits the expensive validations on a node to one per core. Each takes a thread, and memory up to
 /// the decompression limit.
@@ -35,6 +42,10 @@ impl Default for ValidationSlots {
         Self(Semaphore::new(cores.max(2)))
     }
 }
+
+/// The [`ProduceConfig`] of topics that override none of its keys, and the image that it is from.
+#[derive(Debug, Default)]
+pub(super) struct DefaultProduceConfig(ArcSwapOption<(Weak<MetadataImage>, ProduceConfig)>);
 
 /// Why a batch was not written, with the records that caused it (KIP-467).
 #[derive(Debug)]
@@ -53,24 +64,40 @@ impl From<WireError> for ProduceError {
 pub(super) struct Validator<'a> {
     context: &'a Context,
     version: i16,
+    now_ms: i64,
     bytes_since_yield: usize,
     /// How many more invalid records the response may name.
     record_errors_left: usize,
 }
 
 impl<'a> Validator<'a> {
-    pub(super) const fn new(context: &'a Context, version: i16) -> Self {
-        Self { context, version, bytes_since_yield: 0, record_errors_left: MAX_RECORD_ERRORS }
+    pub(super) fn new(context: &'a Context, version: i16) -> Self {
+        let (now_ms, record_errors_left) = (context.clock.wall_ms(), MAX_RECORD_ERRORS);
+        Self { context, version, now_ms, bytes_since_yield: 0, record_errors_left }
     }
 
     /// The topic's settings that `TopicConfig` does not have.
-    pub(super) fn produce_config(&self, topic: &str) -> ProduceConfig {
-        let (context, image) = (self.context, self.context.image());
+    pub(super) fn produce_config(&self, image: &Arc<MetadataImage>, topic: &str) -> ProduceConfig {
+        let context = self.context;
         let topic = image.config(&ConfigResource::topic(topic));
-        let own = image.config(&ConfigResource::broker(context.node_id()));
-        let cluster_default = image.config(&ConfigResource::all_brokers());
-        let broker = context.node.layers(&own, &cluster_default);
-        ProduceConfig::resolve(TopicLayers { topic: &topic, broker })
+        let resolve = || {
+            let own = image.config(&ConfigResource::broker(context.node_id()));
+            let cluster_default = image.config(&ConfigResource::all_brokers());
+            let broker = context.node.layers(&own, &cluster_default);
+            ProduceConfig::resolve(TopicLayers { topic: &topic, broker })
+        };
+        if topic.is_some_and(|own| ProduceConfig::KEYS.iter().any(|key| own.get(key).is_some())) {
+            return resolve();
+        }
+        let cache = &context.default_produce_config.0;
+        if let Some((source, config)) = cache.load().as_deref()
+            && source.as_ptr() == Arc::as_ptr(image)
+        {
+            return config.clone();
+        }
+        let config = resolve();
+        cache.store(Some(Arc::new((Arc::downgrade(image), config.clone()))));
+        config
     }
 
     /// Returns the batch to append for one partition.
@@ -87,14 +114,19 @@ impl<'a> Validator<'a> {
             yield_now().await;
         }
         let is_compressed = header.is_some_and(|header| header.compression != Compression::None);
-        self.bytes_since_yield +=
-            bytes.len() + usize::from(is_compressed) * INLINE_DECOMPRESSED_BYTES;
+        self.bytes_since_yield += bytes.len() + usize::from(is_compressed) * DECOMPRESSOR_BYTES;
 
         let rules =
             Rules { strict: produce_config.ottla_record_validation_enable, ..rules(config) };
-        let now_ms = self.context.clock.wall_ms();
-        let validated = match validate::start(records, self.version, &rules, now_ms) {
-            Ok(Validation::Done(validated)) => Ok(validated),
+        let started = validate::start(records, self.version, &rules, self.now_ms);
+        if is_compressed {
+            self.bytes_since_yield += match &started {
+                Ok(Validation::Done { scanned_bytes, .. }) => *scanned_bytes,
+                _ => INLINE_LZ4_BYTES,
+            };
+        }
+        let validated = match started {
+            Ok(Validation::Done { validated, .. }) => Ok(validated),
             Ok(Validation::Expensive(rest)) => {
                 let _slot = self.context.validation_slots.0.acquire().await;
                 rest.finish()

@@ -119,7 +119,7 @@ struct TooLarge {
     limit: usize,
 }
 
-fn too_large(limit: usize) -> io::Error {
+pub(super) fn too_large(limit: usize) -> io::Error {
     io::Error::other(TooLarge { limit })
 }
 

@@ -14,6 +14,7 @@ pub mod frame;
 pub mod generated;
 mod key;
 pub mod lags;
+mod lz4;
 #[doc(hidden)]
 pub mod pins;
 pub mod shape;

@@ -28,13 +28,15 @@ use crate::base::{LeaderEpoch, Offset, ProducerId, run_blocking_inline};
 // Differs from Kafka, which names all of them.
 #[doc(hidden)]
 pub const MAX_RECORD_ERRORS: usize = 10_000;
-/// The largest uncompressed batch that is scanned on an async worker.
+/// The largest uncompressed or LZ4 batch that is scanned on an async worker.
 const INLINE_SCAN_BYTES: usize = 2 << 20;
-/// The largest batch that is decompressed or rewritten on an async worker.
+/// The largest batch that is rewritten, or decompressed with another codec, on an async worker.
 const INLINE_CODEC_BYTES: usize = 64 << 10;
 /// The most that an async worker decompresses of one batch.
+const INLINE_DECOMPRESSED_BYTES: usize = 256 << 10;
+/// The same for LZ4, which decompresses about as fast as an uncompressed batch is checked.
 #[doc(hidden)]
-pub const INLINE_DECOMPRESSED_BYTES: usize = 256 << 10;
+pub const INLINE_LZ4_BYTES: usize = 2 << 20;
 /// zstd may be produced from this version of Produce on (KIP-110).
 const ZSTD_FROM_VERSION: i16 = 7;
 /// The timestamp of a record that has none.
@@ -214,7 +216,7 @@ pub fn validate(
     now_ms: i64,
 ) -> Result<Validated, Rejected> {
     match start(records, version, rules, now_ms)? {
-        Validation::Done(validated) => Ok(validated),
+        Validation::Done { validated, .. } => Ok(validated),
         Validation::Expensive(rest) => rest.finish(),
     }
 }
@@ -224,7 +226,12 @@ pub fn validate(
 #[derive(Debug)]
 pub enum Validation {
     /// The batch is valid.
-    Done(Validated),
+    Done {
+        /// The batch to append.
+        validated: Validated,
+        /// The uncompressed size of the records that were checked.
+        scanned_bytes: usize,
+    },
     /// The header is valid, and the records are too much work for an async worker.
     Expensive(RecordCheck),
 }
@@ -241,9 +248,10 @@ pub fn start(
     rules: &Rules,
     now_ms: i64,
 ) -> Result<Validation, Rejected> {
-    let mut batches = Batches::parse(records.unwrap_or_default())?;
-    let mut batch = batches.pop().ok_or(Rejected::Empty)?;
-    if !batches.is_empty() {
+    let mut records = records.filter(|records| !records.is_empty()).ok_or(Rejected::Empty)?;
+    let mut batch = Batch::split_produced(&mut records)?;
+    if !records.is_empty() {
+        Batches::parse(records)?;
         return Err(Rejected::Many);
     }
     check_header(&batch, version, rules)?;
@@ -256,12 +264,9 @@ pub fn start(
     }
     let check = RecordCheck { batch, rules: *rules, now_ms };
     if !claims_append_time && !check.is_required() {
-        return check.trust_header().map(Validation::Done);
+        return Ok(Validation::Done { validated: check.trust_header()?, scanned_bytes: 0 });
     }
-    Ok(match check.try_inline()? {
-        Some(validated) => Validation::Done(validated),
-        None => Validation::Expensive(check),
-    })
+    check.try_inline()
 }
 
 fn check_header(batch: &Batch, version: i16, rules: &Rules) -> Result<(), Rejected> {
@@ -312,7 +317,10 @@ impl RecordCheck {
     /// # Errors
     /// As [`validate`].
     pub fn finish(self) -> Result<Validated, Rejected> {
-        run_blocking_inline(|| self.apply(self.scan(self.rules.limits)?))
+        run_blocking_inline(|| {
+            let (correction, _) = self.scan(self.rules.limits)?;
+            self.apply(correction)
+        })
     }
 
     fn is_required(&self) -> bool {
@@ -329,7 +337,7 @@ impl RecordCheck {
         self.rules.codec.filter(|codec| codec.compression != self.batch.compression())
     }
 
-    fn trust_header(&self) -> Result<Validated, Rejected> {
+    fn trust_header(self) -> Result<Validated, Rejected> {
         let timestamp_ms = self.batch.max_timestamp_ms();
         if !self.allows(timestamp_ms) {
             let limit_ms = self.rules.timestamp_after_max_ms;
@@ -339,29 +347,37 @@ impl RecordCheck {
     }
 
     /// Completes the validation if that is cheap.
-    fn try_inline(&self) -> Result<Option<Validated>, Rejected> {
-        let is_compressed = self.batch.compression() != Compression::None;
-        let is_small = self.batch.size_bytes() <= INLINE_CODEC_BYTES;
-        let may_scan = is_small || !is_compressed && self.batch.size_bytes() <= INLINE_SCAN_BYTES;
-        let may_rewrite = is_small && !is_compressed;
-        if !may_scan || !may_rewrite && self.target_codec().is_some() {
-            return Ok(None);
+    fn try_inline(self) -> Result<Validation, Rejected> {
+        let compression = self.batch.compression();
+        let (max_bytes, max_decompressed_bytes) = match compression {
+            Compression::None | Compression::Lz4 => (INLINE_SCAN_BYTES, INLINE_LZ4_BYTES),
+            _ => (INLINE_CODEC_BYTES, INLINE_DECOMPRESSED_BYTES),
+        };
+        let bytes = self.batch.size_bytes();
+        let may_rewrite = bytes <= INLINE_CODEC_BYTES && compression == Compression::None;
+        if bytes > max_bytes || !may_rewrite && self.target_codec().is_some() {
+            return Ok(Validation::Expensive(self));
         }
         // Only decompressing a batch shows how large it is.
-        let limit = self.rules.limits.uncompressed_bytes.min(INLINE_DECOMPRESSED_BYTES);
+        let limit = self.rules.limits.uncompressed_bytes.min(max_decompressed_bytes);
         match self.scan(RecordLimits { uncompressed_bytes: limit }) {
             Err(Rejected::Decode(RecordError::Compression(CompressionError::TooLarge {
                 ..
-            }))) => Ok(None),
-            Ok(Correction::Rewrite(_)) if !may_rewrite => Ok(None),
-            scanned => self.apply(scanned?).map(Some),
+            }))) => Ok(Validation::Expensive(self)),
+            Ok((Correction::Rewrite(_), _)) if !may_rewrite => Ok(Validation::Expensive(self)),
+            Ok((correction, scanned_bytes)) => {
+                Ok(Validation::Done { validated: self.apply(correction)?, scanned_bytes })
+            }
+            Err(rejected) => Err(rejected),
         }
     }
 
-    fn scan(&self, limits: RecordLimits) -> Result<Correction, Rejected> {
+    /// Also returns the uncompressed size of the records.
+    fn scan(&self, limits: RecordLimits) -> Result<(Correction, usize), Rejected> {
         let (mut max_timestamp_ms, mut has_consecutive_offsets) = (NO_TIMESTAMP, true);
-        let (mut records, mut count) = (Vec::new(), 0);
+        let (mut records, mut count, mut scanned_bytes) = (Vec::new(), 0, 0);
         self.batch.scan(limits, |record| {
+            scanned_bytes += record.body_bytes;
             max_timestamp_ms = max_timestamp_ms.max(record.timestamp_ms);
             has_consecutive_offsets &= record.offset_delta == record.index;
             if let Some(reason) = self.fault(record) {
@@ -374,7 +390,7 @@ impl RecordCheck {
         if count > 0 {
             return Err(Rejected::Records { records, count });
         }
-        Ok(if let Some(codec) = self.target_codec() {
+        let correction = if let Some(codec) = self.target_codec() {
             Correction::Rewrite(codec)
         } else if !has_consecutive_offsets {
             // Differs from Kafka, which fails on such a batch if it is compressed.
@@ -383,9 +399,11 @@ impl RecordCheck {
             Correction::MaxTimestamp(max_timestamp_ms)
         } else {
             Correction::None
-        })
+        };
+        Ok((correction, scanned_bytes))
     }
 
+    #[inline]
     fn fault(&self, record: RecordSummary) -> Option<RecordFault> {
         if self.rules.compacted && !record.has_key {
             return Some(RecordFault::NoKey);
@@ -393,6 +411,7 @@ impl RecordCheck {
         (!self.allows(record.timestamp_ms)).then_some(RecordFault::Timestamp(record.timestamp_ms))
     }
 
+    #[inline]
     fn allows(&self, timestamp_ms: i64) -> bool {
         let Self { rules, now_ms, .. } = self;
         rules.timestamp_type == TimestampType::LogAppendTime
@@ -401,9 +420,9 @@ impl RecordCheck {
                 && timestamp_ms.saturating_sub(*now_ms) <= rules.timestamp_after_max_ms
     }
 
-    fn apply(&self, correction: Correction) -> Result<Validated, Rejected> {
+    fn apply(self, correction: Correction) -> Result<Validated, Rejected> {
         let batch = match correction {
-            Correction::None => self.batch.clone(),
+            Correction::None => self.batch,
             Correction::MaxTimestamp(max_timestamp_ms) => {
                 self.batch.with_header(|header| header.max_timestamp_ms = max_timestamp_ms)
             }

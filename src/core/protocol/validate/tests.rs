@@ -247,13 +247,19 @@ fn offset_deltas_are_renumbered() {
 fn only_small_work_is_done_inline_and_the_decompression_limit_holds() {
     let is_inline = |batch: &Batch| {
         let started = start(Some(batch.bytes().clone()), 13, &Rules::default(), NOW_MS);
-        matches!(started.unwrap(), Validation::Done(_))
+        matches!(started.unwrap(), Validation::Done { .. })
     };
+    let value = vec![0; INLINE_LZ4_BYTES];
+    assert!(!is_inline(&build(
+        Compression::Lz4,
+        &[NewRecord { value: Some(&value), ..at(NOW_MS) }]
+    )));
     let value = vec![0; 2 * INLINE_DECOMPRESSED_BYTES];
     for compression in Compression::ALL {
         assert!(is_inline(&batch(compression, None, NOW_MS)));
         let large = build(compression, &[NewRecord { value: Some(&value), ..at(NOW_MS) }]);
-        assert_eq!(is_inline(&large), compression == Compression::None, "{compression}");
+        let is_fast = matches!(compression, Compression::None | Compression::Lz4);
+        assert_eq!(is_inline(&large), is_fast, "{compression}");
         assert_eq!(run(&large, &Rules::default()).unwrap().batch, large);
         if compression != Compression::None {
             let limits = RecordLimits { uncompressed_bytes: value.len() };
