@@ -214,7 +214,7 @@ impl Meter {
         let bytes = self.limit_of(produce).or_else(|| self.limit_of(fetch));
         let first = bytes.filter(|_| !self.throttle.has_transferred.swap(true, Relaxed));
         let debt = first.map_or(Duration::ZERO, |limit| {
-            self.context.throttler.with_buckets(|buckets, now| buckets.delay(limit, now))
+            self.context.throttler.with_buckets(limit, |buckets, now| buckets.delay(limit, now))
         });
         self.charge(self.limit_of(produce), usage.frame_bytes as f64);
         self.charge(self.time_limit.as_ref(), usage.cpu_time.unwrap_or_default().as_secs_f64());
@@ -224,7 +224,9 @@ impl Meter {
     /// The most record bytes that a fetch should return now, apart from its first batch.
     pub(super) fn fetch_allowance(&self) -> usize {
         self.limit_of(QuotaKind::ConsumerByteRate).map_or(usize::MAX, |limit| {
-            self.context.throttler.with_buckets(|buckets, now| buckets.fetch_allowance(limit, now))
+            self.context
+                .throttler
+                .with_buckets(limit, |buckets, now| buckets.fetch_allowance(limit, now))
         })
     }
 
@@ -287,7 +289,10 @@ impl Meter {
     fn charge(&self, limit: Option<&Limit>, amount: f64) {
         let Some(limit) = limit else { return };
         let throttler = &self.context.throttler;
-        self.mute(limit, throttler.with_buckets(|buckets, now| buckets.charge(limit, amount, now)));
+        self.mute(
+            limit,
+            throttler.with_buckets(limit, |buckets, now| buckets.charge(limit, amount, now)),
+        );
     }
 
     fn mute(&self, limit: &Limit, delay: Duration) {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use crate::{
-    base::LogLimit,
+    base::{LogLimit, Sharded},
     config::NodeConfig,
     net::Admit,
     quota::{Buckets, Client, Limit, Windows, throttle_time_ms},
@@ -20,12 +20,14 @@ use crate::{
 
 /// The longest delay for a new connection (KIP-612).
 const CONNECTION_DELAY_MAX: Duration = Duration::from_secs(1);
+/// The number of locks over the buckets.
+const SHARDS: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Throttler {
     windows: Windows,
     origin: Instant,
-    buckets: Mutex<Buckets>,
+    buckets: Sharded<Mutex<Buckets>>,
     /// By [`QuotaKind`]. Clients choose their names, so those appear in the log and not in labels.
     delays: [Histogram; QuotaKind::VARIANTS.len()],
     bucket_count: Gauge,
@@ -46,7 +48,7 @@ impl Throttler {
         Self {
             windows: Windows::read(node.layers(&(), &())),
             origin: Instant::now(),
-            buckets: Mutex::default(),
+            buckets: Sharded::new(SHARDS, || Mutex::new(Buckets::shard(SHARDS))),
             delays: QuotaKind::VARIANTS
                 .map(|kind| histogram!("ottla_quota_throttle_seconds", "quota" => kind.key())),
             bucket_count: gauge!("ottla_quota_buckets"),
@@ -65,11 +67,19 @@ impl Throttler {
         Limit::for_client(quotas, self.windows, kind, client)
     }
 
-    /// Runs `action` on the buckets, with a time that never decreases between calls.
-    pub(super) fn with_buckets<T>(&self, action: impl FnOnce(&mut Buckets, Duration) -> T) -> T {
-        let mut buckets = self.buckets.lock();
+    /// Runs `action` on the table that has the bucket of `limit`, with a time that never decreases
+    /// between calls.
+    pub(super) fn with_buckets<T>(
+        &self,
+        limit: &Limit,
+        action: impl FnOnce(&mut Buckets, Duration) -> T,
+    ) -> T {
+        let mut buckets = self.buckets.get(limit.bucket_hash()).lock();
+        let before = buckets.len();
         let result = action(&mut buckets, self.origin.elapsed());
-        self.bucket_count.set(buckets.len() as f64);
+        if buckets.len() != before {
+            self.bucket_count.increment(buckets.len() as f64 - before as f64);
+        }
         result
     }
 
@@ -88,7 +98,7 @@ impl Throttler {
         let Some(limit) = Limit::for_address(quotas, self.windows, address) else {
             return Admit::Now;
         };
-        let admitted = self.with_buckets(|buckets, now| {
+        let admitted = self.with_buckets(&limit, |buckets, now| {
             buckets.admit_connection(&limit, CONNECTION_DELAY_MAX, now)
         });
         match admitted {

@@ -23,13 +23,29 @@ struct Bucket {
 }
 
 /// The usage of all clients.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Buckets {
     buckets: BTreeMap<Key, Bucket>,
     next_sweep: Duration,
+    capacity: usize,
+}
+
+impl Default for Buckets {
+    fn default() -> Self {
+        Self::shard(1)
+    }
 }
 
 impl Buckets {
+    /// One of `shards` tables that together stay within the bound.
+    pub(crate) const fn shard(shards: usize) -> Self {
+        Self {
+            buckets: BTreeMap::new(),
+            next_sweep: Duration::ZERO,
+            capacity: BUCKETS_MAX / shards,
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.buckets.len()
     }
@@ -51,7 +67,7 @@ impl Buckets {
         let (_, debt_max) = limit.bounds_seconds();
         let used = self.used_seconds(limit, now) + amount / limit.rate;
         let used = used.min(limit.burst_seconds() + debt_max.min(DELAY_MAX.as_secs_f64()));
-        if now >= self.next_sweep || self.buckets.len() >= BUCKETS_MAX {
+        if now >= self.next_sweep || self.buckets.len() >= self.capacity {
             self.sweep(now);
         }
         let bucket = Bucket { full_at: now.as_secs_f64() + used, rate: limit.rate };
@@ -84,10 +100,10 @@ impl Buckets {
     fn sweep(&mut self, now: Duration) {
         let mut cutoff = now.as_secs_f64();
         let mut excess = 0;
-        if self.buckets.len() >= BUCKETS_MAX {
+        if self.buckets.len() >= self.capacity {
             let mut times: Vec<f64> = self.buckets.values().map(|one| one.full_at).collect();
             let (earlier, quartile, _) =
-                times.select_nth_unstable_by(BUCKETS_MAX / 4, f64::total_cmp);
+                times.select_nth_unstable_by(self.capacity / 4, f64::total_cmp);
             cutoff = cutoff.max(*quartile);
             excess = earlier.iter().filter(|full_at| **full_at == cutoff).count();
         }

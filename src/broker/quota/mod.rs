@@ -103,6 +103,11 @@ impl Limit {
         Some(Self { kind, key: key(kind, &parts), rate: rate.max(f64::MIN_POSITIVE), windows })
     }
 
+    /// An evenly distributed number for the limit's bucket.
+    pub(crate) fn bucket_hash(&self) -> usize {
+        usize::from(self.key[0])
+    }
+
     /// The connection rate of an address. Each address has a bucket of its own.
     pub(crate) fn for_address(quotas: &Quotas, windows: Windows, address: IpAddr) -> Option<Self> {
         let (_, rate) = quotas.for_address(address)?;

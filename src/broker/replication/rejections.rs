@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use super::Partitions;
 use crate::{
-    base::{HashMap, ProducerEpoch, ProducerId, TopicId, TopicPartition},
+    base::{HashMap, ProducerEpoch, ProducerId, Sharded, TopicId, TopicPartition},
     protocol::batch::{Header, add_sequence},
 };
 
@@ -30,6 +30,8 @@ use crate::{
 pub(super) const IN_FLIGHT_MS: u64 = 5_000;
 /// The most pairs of producer and partition that are tracked.
 const ENTRIES_MAX: usize = 1 << 16;
+const SHARDS: usize = 16;
+const SHARD_ENTRIES_MAX: usize = ENTRIES_MAX / SHARDS;
 
 /// The partition that a batch was sent to.
 #[derive(Debug, Clone, Copy)]
@@ -40,16 +42,24 @@ pub(crate) struct Destination<'a> {
 }
 
 /// The batches that this node rejected recently with a retriable error.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Rejections {
     /// When the newest entry expires. From then on, appends do not take the lock.
     until_ms: AtomicU64,
-    state: Mutex<State>,
+    shards: Sharded<Mutex<State>>,
+}
+
+impl Default for Rejections {
+    fn default() -> Self {
+        Self { until_ms: AtomicU64::new(0), shards: Sharded::new(SHARDS, Mutex::default) }
+    }
 }
 
 #[derive(Debug, Default)]
 struct State {
     entries: HashMap<Key, Entry>,
+    /// When the newest of them expires.
+    until_ms: u64,
     /// Until then, rejections are missing because there were too many.
     overflow_until_ms: u64,
 }
@@ -84,14 +94,16 @@ impl Rejections {
         // The id is preferred, because it does not carry over to a re-created topic.
         let [by_id, by_name] = to.keys(&header);
         let key = if to.id.topic == TopicId::NONE { by_name } else { by_id };
-        let mut state = self.state.lock();
-        if self.until_ms.fetch_max(until_ms, Ordering::Relaxed) <= now_ms {
+        let mut state = self.shard(to, &header).lock();
+        self.until_ms.fetch_max(until_ms, Ordering::Relaxed);
+        if state.until_ms <= now_ms {
             state.entries = HashMap::default();
         }
-        if state.entries.len() >= ENTRIES_MAX {
+        state.until_ms = state.until_ms.max(until_ms);
+        if state.entries.len() >= SHARD_ENTRIES_MAX {
             state.entries.retain(|_, entry| entry.until_ms > now_ms);
             // Keeping a nearly full table would make every call sweep it.
-            if state.entries.len() >= ENTRIES_MAX / 2 {
+            if state.entries.len() >= SHARD_ENTRIES_MAX / 2 {
                 state.entries.clear();
                 state.overflow_until_ms = until_ms;
             }
@@ -108,7 +120,7 @@ impl Rejections {
         if self.has_recent(now_ms)
             && let Some(header) = idempotent(batch)
         {
-            let mut state = self.state.lock();
+            let mut state = self.shard(to, &header).lock();
             for key in to.keys(&header) {
                 state.entries.remove(&key);
             }
@@ -127,7 +139,7 @@ impl Rejections {
             return is_new_leader;
         }
         let Some(header) = idempotent(batch) else { return false };
-        let state = self.state.lock();
+        let state = self.shard(to, &header).lock();
         let rejected = to.keys(&header).map(|key| {
             let entry = state.entries.get(&key).filter(|entry| entry.until_ms > now_ms);
             entry.map(|entry| entry.sequence)
@@ -136,6 +148,11 @@ impl Rejections {
         let is_retry = rejected.contains(&Some(sequence));
         rejected.into_iter().flatten().any(|earlier| precedes(earlier, sequence))
             || !is_retry && (is_new_leader || state.overflow_until_ms > now_ms)
+    }
+
+    /// It does not depend on the topic, which may be known by id or only by name.
+    fn shard(&self, to: Destination<'_>, header: &Header) -> &Mutex<State> {
+        self.shards.get((header.producer_id.0 ^ i64::from(to.id.partition.0)) as usize)
     }
 
     fn has_recent(&self, now_ms: u64) -> bool {
@@ -208,11 +225,12 @@ mod tests {
     fn too_many_rejections_cost_bounded_memory_and_no_ordering() {
         let rejections = Rejections::default();
         let mut batch = batch(0, 0);
-        for producer in 0..=ENTRIES_MAX as i64 {
+        for producer in 0..(ENTRIES_MAX + SHARDS) as i64 {
             batch[43..51].copy_from_slice(&producer.to_be_bytes());
             rejections.rejected(topic(1), &batch, 0);
         }
-        assert!(rejections.state.lock().entries.len() <= ENTRIES_MAX);
+        let entries = rejections.shards.shards().map(|shard| shard.lock().entries.len());
+        assert!(entries.sum::<usize>() <= ENTRIES_MAX);
         assert!(rejections.may_overtake(topic(1), &self::batch(3, 1), false, 1));
     }
 }

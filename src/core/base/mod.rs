@@ -19,6 +19,7 @@ mod pattern;
 mod planted;
 mod race;
 mod runtimes;
+mod sharded;
 #[doc(hidden)]
 pub mod text;
 
@@ -45,6 +46,8 @@ pub use planted::Planted;
 pub use race::race;
 #[doc(hidden)]
 pub use runtimes::{Runtimes, Workload};
+#[doc(hidden)]
+pub use sharded::Sharded;
 
 /// A hash map whose order is the same in every run: its hasher has no random seed.
 ///
