@@ -196,8 +196,9 @@ impl<H: Handler> Server<H> {
             let shared = Arc::clone(shared);
             let (tls, stop) = (tls.clone(), drain.subscribe());
             let decision = shared.handler.admit(peer.ip());
+            let socket = descriptors::ClientSocket::count();
             connections.spawn(async move {
-                let _place = place;
+                let _counted = (place, socket);
                 if !shared.admission.apply(decision).await {
                     return;
                 }

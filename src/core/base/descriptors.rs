@@ -5,11 +5,17 @@
 //! file table. They say nothing about the disk, and the failed call has changed nothing, so
 //! [`retry`] closes cached files and repeats the call until it succeeds. To the rest of the node, a
 //! long shortage looks like a slow disk.
+//!
+//! Client connections have the largest share. While they are few, they lend most of it to the caches
+//! of open log files.
 
 use std::{
     fs::File,
     io,
-    sync::{Arc, LazyLock, Weak},
+    sync::{
+        Arc, LazyLock, Weak,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
     thread,
     time::Duration,
 };
@@ -32,6 +38,64 @@ pub trait Cache: Send + Sync {
 }
 
 static CACHES: Mutex<Vec<Weak<dyn Cache>>> = Mutex::new(Vec::new());
+
+static LOAN: Loan = Loan::new();
+
+/// The half of the open file limit that client connections lend to caches.
+struct Loan {
+    connections: AtomicUsize,
+    is_recalled: AtomicBool,
+}
+
+impl Loan {
+    /// Smaller limits lend nothing, because they leave little margin.
+    const LIMIT_MIN: usize = 4_096;
+
+    const fn new() -> Self {
+        Self { connections: AtomicUsize::new(0), is_recalled: AtomicBool::new(false) }
+    }
+
+    /// Counts a new connection. Returns whether the caches must return the loan now.
+    fn connect(&self, limit: usize) -> bool {
+        let connections = self.connections.fetch_add(1, Relaxed) + 1;
+        limit >= Self::LIMIT_MIN && connections > limit / 4 && !self.is_recalled.swap(true, Relaxed)
+    }
+
+    fn amount(&self, limit: usize) -> usize {
+        // Well below the recall, so that a fluctuating count does not keep clearing the caches.
+        if self.connections.load(Relaxed) <= limit / 8 {
+            self.is_recalled.store(false, Relaxed);
+        }
+        if limit < Self::LIMIT_MIN || self.is_recalled.load(Relaxed) { 0 } else { limit / 2 }
+    }
+}
+
+/// Counts a client connection's descriptor until it is dropped.
+#[derive(Debug)]
+pub struct ClientSocket(());
+
+impl ClientSocket {
+    /// Closes all cached files if connections now need the descriptors that they lent.
+    #[must_use]
+    pub fn count() -> Self {
+        if LOAN.connect(limit().map_or(usize::MAX, |limit| limit as usize)) {
+            run_blocking_inline(clear_caches);
+        }
+        Self(())
+    }
+}
+
+impl Drop for ClientSocket {
+    fn drop(&mut self) {
+        LOAN.connections.fetch_sub(1, Relaxed);
+    }
+}
+
+/// How many descriptors all caches together may use beyond their own share of `limit`.
+#[must_use]
+pub fn lent_to_caches(limit: usize) -> usize {
+    LOAN.amount(limit)
+}
 
 /// The open file limit of this process, if it has one.
 #[must_use]
@@ -106,6 +170,18 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+
+    #[test]
+    fn connections_recall_their_loan_once_and_renew_it_when_they_are_few() {
+        let (loan, limit) = (Loan::new(), 8_000);
+        assert_eq!((loan.amount(1_024), loan.amount(limit)), (0, 4_000));
+        let recalls: Vec<_> = (1..=6_000).filter(|_| loan.connect(limit)).collect();
+        assert_eq!(recalls, [2_001]);
+        loan.connections.store(1_001, Relaxed);
+        assert_eq!(loan.amount(limit), 0);
+        loan.connections.store(1_000, Relaxed);
+        assert_eq!(loan.amount(limit), 4_000);
+    }
 
     #[test]
     fn only_a_lack_of_descriptors_is_retried() {
