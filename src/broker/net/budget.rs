@@ -1,18 +1,22 @@
 //! Bounds on the memory that connections hold together: request bytes, and buffers for records.
 //!
-//! A request takes its share as its bytes arrive, never by the length that its sender claims.
+//! A request takes its share as its bytes arrive. It takes more in advance only while at least half
+//! of the budget stays free. Taking and returning memory needs no lock unless a request waits.
 
 use std::{
     any::Any,
     ops::{Deref, DerefMut},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{
+            AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
 };
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedSemaphorePermit, Semaphore};
 
 /// The bytes of requests that may be in memory at one time, of all connections together.
 ///
@@ -20,17 +24,46 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// the memory could wait for each other for ever. So the real bound is `bytes` plus the largest
 /// request.
 #[derive(Debug, Clone)]
-pub(super) struct Budget {
-    bytes: Arc<Semaphore>,
+pub(super) struct Budget(Arc<Account>);
+
+#[derive(Debug)]
+struct Account {
+    total_bytes: usize,
+    used_bytes: AtomicUsize,
+    /// The requests that wait for memory. Others do not overtake them.
+    waiters: AtomicUsize,
+    /// Held by the request that has waited longest.
+    turn: AsyncMutex<()>,
+    released: Notify,
     overdraft: Arc<Semaphore>,
-    total: usize,
 }
 
-/// What one request has taken from a [`Budget`]. Given back when dropped.
+/// Counts a request as waiting until it is dropped.
+struct Waiter<'a>(&'a Account);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.waiters.fetch_sub(1, SeqCst);
+    }
+}
+
+/// What one request has taken from a [`Budget`]. Returned when dropped.
 #[derive(Debug, Default)]
 pub(super) struct Reservation {
-    permit: Option<OwnedSemaphorePermit>,
+    /// Set if `bytes` is not zero.
+    account: Option<Arc<Account>>,
+    bytes: usize,
     overdraft: Option<OwnedSemaphorePermit>,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let Some(account) = &self.account else { return };
+        account.used_bytes.fetch_sub(self.bytes, SeqCst);
+        if account.waiters.load(SeqCst) > 0 {
+            account.released.notify_one();
+        }
+    }
 }
 
 /// The memory that one request has taken so far, for its handler to take more.
@@ -69,47 +102,85 @@ impl RequestMemory {
 
 impl Reservation {
     pub(super) const fn is_empty(&self) -> bool {
-        self.permit.is_none() && self.overdraft.is_none()
+        self.bytes == 0 && self.overdraft.is_none()
+    }
+}
+
+impl Account {
+    /// Takes `bytes` if no more than `limit` are used then.
+    fn take(&self, bytes: usize, limit: usize) -> bool {
+        let add = |used: usize| used.checked_add(bytes).filter(|used| *used <= limit);
+        self.used_bytes.fetch_update(SeqCst, SeqCst, add).is_ok()
+    }
+
+    /// Takes `bytes` after the requests that already wait. Cancel safe.
+    async fn take_in_turn(&self, bytes: usize) {
+        self.waiters.fetch_add(1, SeqCst);
+        let _waiter = Waiter(self);
+        let _turn = self.turn.lock().await;
+        while !self.take(bytes, self.total_bytes) {
+            self.released.notified().await;
+        }
     }
 }
 
 impl Budget {
     pub(super) fn new(bytes: usize) -> Self {
-        let total = bytes.clamp(1, Semaphore::MAX_PERMITS);
-        Self {
-            bytes: Arc::new(Semaphore::new(total)),
+        Self(Arc::new(Account {
+            total_bytes: bytes.max(1),
+            used_bytes: AtomicUsize::new(0),
+            waiters: AtomicUsize::new(0),
+            turn: AsyncMutex::new(()),
+            released: Notify::new(),
             overdraft: Arc::new(Semaphore::new(1)),
-            total,
-        }
+        }))
     }
 
-    /// How many bytes are taken, without what is beyond the bound.
+    /// How many bytes are taken, without the overdraft.
     pub(super) fn used_bytes(&self) -> usize {
-        self.total - self.bytes.available_permits()
+        self.0.used_bytes.load(Relaxed)
     }
 
     /// Waits until `reservation` covers `bytes`. Cancel safe.
     pub(super) async fn grow(&self, reservation: &mut Reservation, bytes: usize) {
-        if reservation.overdraft.is_some() {
+        if self.try_grow(reservation, bytes) {
             return;
         }
-        let held = reservation.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let Some(missing) = bytes.checked_sub(held).filter(|missing| *missing > 0) else { return };
-        // Where one request exceeds the bound all by itself, only the overdraft can serve it.
-        let missing = u32::try_from(missing).unwrap_or(u32::MAX);
+        // If one request alone exceeds the bound, only the overdraft can serve it.
         tokio::select! {
             biased;
-            permit = Arc::clone(&self.bytes).acquire_many_owned(missing) => {
-                let permit = permit.expect("the semaphore is never closed");
-                match &mut reservation.permit {
-                    Some(held) => held.merge(permit),
-                    none => *none = Some(permit),
-                }
-            }
-            permit = Arc::clone(&self.overdraft).acquire_owned() => {
+            () = self.0.take_in_turn(bytes - reservation.bytes) => self.record(reservation, bytes),
+            permit = Arc::clone(&self.0.overdraft).acquire_owned() => {
                 reservation.overdraft = Some(permit.expect("the semaphore is never closed"));
             }
         }
+    }
+
+    /// Makes `reservation` cover `bytes`, if that needs no wait.
+    pub(super) fn try_grow(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        self.try_grow_within(reservation, bytes, self.0.total_bytes)
+    }
+
+    /// Makes `reservation` cover `bytes` that have not arrived, if half of the budget stays free.
+    pub(super) fn try_grow_ahead(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        self.try_grow_within(reservation, bytes, self.0.total_bytes / 2)
+    }
+
+    fn try_grow_within(&self, reservation: &mut Reservation, bytes: usize, limit: usize) -> bool {
+        if reservation.overdraft.is_some() || bytes <= reservation.bytes {
+            return true;
+        }
+        let is_taken =
+            self.0.waiters.load(SeqCst) == 0 && self.0.take(bytes - reservation.bytes, limit);
+        if is_taken {
+            self.record(reservation, bytes);
+        }
+        is_taken
+    }
+
+    fn record(&self, reservation: &mut Reservation, bytes: usize) {
+        reservation.bytes = bytes;
+        reservation.account.get_or_insert_with(|| Arc::clone(&self.0));
     }
 }
 
@@ -197,6 +268,48 @@ mod tests {
         budget.grow(&mut other, 80).await;
         assert_eq!(budget.used_bytes(), 80);
         drop(other);
+        assert_eq!(budget.used_bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn waiting_requests_are_served_in_order_and_may_give_up() {
+        let budget = Budget::new(100);
+        let [mut most, mut overdraft, mut first, mut second, mut third] = Default::default();
+        budget.grow(&mut most, 90).await;
+        budget.grow(&mut overdraft, 1_000).await;
+        let mut first = Box::pin(budget.grow(&mut first, 1_000));
+        let mut second = Box::pin(budget.grow(&mut second, 50));
+        assert!(
+            futures::poll!(&mut first).is_pending() && futures::poll!(&mut second).is_pending()
+        );
+        assert!(!budget.try_grow(&mut third, 1), "it overtakes those that wait");
+        drop(first);
+        assert!(futures::poll!(&mut second).is_pending());
+        drop(most);
+        second.await;
+        assert!(budget.try_grow(&mut third, 1));
+        assert_eq!(budget.used_bytes(), 51);
+    }
+
+    #[test]
+    fn concurrent_requests_stay_within_the_bound_and_miss_no_release() {
+        let budget = Budget::new(100);
+        let runtime = || tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let mut overdraft = Reservation::default();
+        runtime().block_on(budget.grow(&mut overdraft, 1_000));
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    runtime().block_on(async {
+                        for _ in 0..500 {
+                            let mut reservation = Reservation::default();
+                            budget.grow(&mut reservation, 60).await;
+                            assert_eq!(budget.used_bytes(), 60);
+                        }
+                    });
+                });
+            }
+        });
         assert_eq!(budget.used_bytes(), 0);
     }
 

@@ -2,11 +2,13 @@
 //!
 //! State: the bytes of the request that is arriving. A connection that waits for its next request
 //! owns no buffer: the first bytes land on the stack of the poll that finds them. A buffer grows
-//! with the bytes that arrived, never to a length that was only claimed.
+//! with the bytes that have arrived, so a claimed length alone reserves nothing. A connection that
+//! has delivered a request of similar size before gets the whole buffer in one step, and its bytes
+//! are not copied again.
 
 use std::{io, mem::MaybeUninit, pin::Pin, time::Duration};
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, ReadBuf},
     time::Instant,
@@ -26,6 +28,8 @@ const FIRST_BUFFER_BYTES: usize = 64 << 10;
 /// and how much of the request must have arrived before it gets one: the four bytes of a length
 /// are none.
 const BUFFER_AFTER_BYTES: usize = FIRST_READ_BYTES / 2;
+/// A buffer is at most this many times what has arrived of its request, or of an earlier one.
+const GROWTH: usize = 4;
 
 /// Why a connection cannot be read any further.
 #[derive(Debug, thiserror::Error)]
@@ -87,6 +91,10 @@ impl Pace {
 pub(super) struct FrameReader {
     buffer: BytesMut,
     reservation: Reservation,
+    /// The size of the buffer that was allocated for this request; 0 until then.
+    allocated_bytes: usize,
+    /// The largest request that this connection has delivered.
+    largest_bytes: usize,
     /// When the first byte of the request in `buffer` arrived, later by the time that was spent
     /// waiting for memory, which is not the client's fault.
     started: Option<Instant>,
@@ -162,21 +170,25 @@ impl FrameReader {
 
     fn take(&mut self, length: usize) -> (Frame, Reservation) {
         let now = Instant::now();
-        let mut payload = self.buffer.split_to(PREFIX_BYTES + length);
-        let _prefix = payload.split_to(PREFIX_BYTES);
-        if self.buffer.is_empty() {
-            self.buffer = BytesMut::new();
+        let mut payload = if self.buffer.len() == PREFIX_BYTES + length {
             self.started = None;
+            std::mem::take(&mut self.buffer)
         } else {
             self.started = Some(now);
-        }
+            self.buffer.split_to(PREFIX_BYTES + length)
+        };
+        payload.advance(PREFIX_BYTES);
+        self.allocated_bytes = 0;
+        self.largest_bytes = self.largest_bytes.max(length);
         let frame = Frame { payload: payload.freeze(), received_at: now };
         (frame, std::mem::take(&mut self.reservation))
     }
 
     async fn reserve(&mut self, budget: &Budget, bytes: usize) {
-        self.waits_since.get_or_insert_with(Instant::now);
-        budget.grow(&mut self.reservation, bytes).await;
+        if !budget.try_grow(&mut self.reservation, bytes) {
+            self.waits_since.get_or_insert_with(Instant::now);
+            budget.grow(&mut self.reservation, bytes).await;
+        }
         if let (Some(since), Some(started)) = (self.waits_since.take(), &mut self.started) {
             *started += since.elapsed();
         }
@@ -202,15 +214,18 @@ impl FrameReader {
         total: usize,
         budget: &Budget,
     ) -> Result<(), ReadError> {
-        if self.buffer.len() == self.buffer.capacity() || self.buffer.len() <= FIRST_READ_BYTES {
-            let capacity = total.min(FIRST_BUFFER_BYTES.max(4 * self.buffer.len()));
+        if self.buffer.len() >= self.allocated_bytes {
+            let is_whole = total <= self.largest_bytes.saturating_mul(GROWTH)
+                && budget.try_grow_ahead(&mut self.reservation, total);
+            let step = total.min(FIRST_BUFFER_BYTES.max(GROWTH * self.buffer.len()));
+            let capacity = if is_whole { total } else { step };
             self.reserve(budget, capacity).await;
             // Not `reserve`, which may take twice as much.
             let mut grown = BytesMut::with_capacity(capacity);
             grown.extend_from_slice(&self.buffer);
-            self.buffer = grown;
+            (self.buffer, self.allocated_bytes) = (grown, capacity);
         }
-        let room = self.buffer.capacity().min(total) - self.buffer.len();
+        let room = self.allocated_bytes - self.buffer.len();
         let read = stream.read_buf(&mut (&mut self.buffer).limit(room)).await?;
         self.arrived(read)
     }
@@ -224,5 +239,45 @@ impl FrameReader {
         self.started.get_or_insert(now);
         self.last_read = Some(now);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use tokio::io::{AsyncWriteExt as _, duplex};
+
+    use super::*;
+
+    /// Sends a request in pieces, and returns the sizes of the buffers that it went through.
+    async fn buffers(reader: &mut FrameReader, budget: &Budget, length: usize) -> Vec<usize> {
+        let payload: Vec<u8> = (0..=250).cycle().take(length).collect();
+        let request = [&(length as u32).to_be_bytes()[..], &payload].concat();
+        let (mut client, mut server) = duplex(1 << 20);
+        let mut sizes = Vec::new();
+        for piece in request.chunks(5_000) {
+            client.write_all(piece).await.unwrap();
+            let mut next = || {
+                tokio::task::unconstrained(reader.next(&mut server, 1 << 30, budget)).now_or_never()
+            };
+            // The first bytes of a request return `None`.
+            if let Some((frame, _)) = (0..2).find_map(|_| next()?.unwrap()) {
+                assert!(frame.payload == payload);
+                sizes.dedup();
+                return sizes;
+            }
+            assert_eq!(budget.used_bytes(), reader.buffer.capacity());
+            sizes.push(reader.buffer.capacity());
+        }
+        panic!("the request did not arrive");
+    }
+
+    #[tokio::test]
+    async fn a_buffer_is_allocated_once_if_the_connection_has_sent_a_similar_request() {
+        let (mut reader, budget) = (FrameReader::default(), Budget::new(4 << 20));
+        assert_eq!(buffers(&mut reader, &budget, 300_000).await, [64 << 10, 256 << 10, 300_004]);
+        assert_eq!(buffers(&mut reader, &budget, 1_000_000).await, [1_000_004]);
+        // This one would take more than half of the budget in advance.
+        assert_eq!(buffers(&mut reader, &budget, 3_000_000).await[0], 64 << 10);
     }
 }
