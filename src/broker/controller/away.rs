@@ -33,6 +33,10 @@ impl Away {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// The broker is back: it and its directories count anew.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.0.retain(|(one, _), _| *one != node);

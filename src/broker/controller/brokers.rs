@@ -44,7 +44,7 @@ use crate::{
         election::{self, Change, Rules},
     },
     metadata::{
-        Broker, MetadataImage, Partition, features,
+        Broker, ConfigResource, MetadataImage, Partition, features,
         records::{
             BrokerEndpoint, BrokerFeature, BrokerRegistrationChangeRecord, RegisterBrokerRecord,
             UnregisterBrokerRecord,
@@ -524,14 +524,22 @@ fn announce_shutdown(draft: &mut Draft, id: NodeId) {
     }
 }
 
-/// The rules of a topic are looked up once for all its partitions.
+/// Resolves rules once per topic, and once for all topics without configs of their own.
 #[derive(Debug, Default)]
-pub(super) struct RulesByTopic(BTreeMap<TopicId, Rules>);
+pub(super) struct RulesByTopic {
+    topics: BTreeMap<TopicId, Rules>,
+    defaults: Option<Rules>,
+}
 
 impl RulesByTopic {
     pub(super) fn of(&mut self, view: &View<'_>, topic: TopicId) -> Rules {
-        let name = || view.image.topic(topic).map_or("", |topic| &*topic.name);
-        *self.0.entry(topic).or_insert_with(|| view.rules(name()))
+        *self.topics.entry(topic).or_insert_with(|| {
+            let name = view.image.topic(topic).map_or("", |topic| &*topic.name);
+            match view.image.config(&ConfigResource::topic(name)) {
+                Some(_) => view.rules(name),
+                None => *self.defaults.get_or_insert_with(|| view.rules(name)),
+            }
+        })
     }
 }
 

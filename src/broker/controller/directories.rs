@@ -17,7 +17,12 @@ use kafka_protocol::{
 
 use crate::{
     base::{DirectoryId, NodeId, PartitionIndex, TopicId, TopicPartition},
-    controller::{Decision, View, brokers::registered, draft::Draft, election::Change},
+    controller::{
+        Decision, View,
+        brokers::{RulesByTopic, registered},
+        draft::Draft,
+        election::Change,
+    },
     metadata::{
         Broker, Partition, directory,
         records::{LeaderChange, PartitionChangeRecord},
@@ -33,7 +38,7 @@ pub(super) fn assign(
         Ok(broker) => broker,
         Err(error) => return Decision::answer(response.with_error_code(error.code())),
     };
-    let mut draft = Draft::new(view.image);
+    let (mut draft, mut rules) = (Draft::new(view.image), RulesByTopic::default());
     let mut directories = Vec::with_capacity(request.directories.len());
     for wanted in &request.directories {
         let mut topics = Vec::with_capacity(wanted.topics.len());
@@ -44,7 +49,8 @@ pub(super) fn assign(
                     topic: TopicId(topic.topic_id),
                     partition: PartitionIndex(index),
                 };
-                let assigned = assign_one(view, &mut draft, at, broker, DirectoryId(wanted.id));
+                let assigned =
+                    assign_one(view, &mut draft, &mut rules, at, broker, DirectoryId(wanted.id));
                 PartitionData::default()
                     .with_partition_index(index)
                     .with_error_code(assigned.err().map_or(0, |error| error.code()))
@@ -60,11 +66,12 @@ pub(super) fn assign(
 fn assign_one(
     view: &View<'_>,
     draft: &mut Draft,
+    rules: &mut RulesByTopic,
     at: TopicPartition,
     broker: &Broker,
     to: DirectoryId,
 ) -> Result<(), ResponseError> {
-    let image = draft.image().clone();
+    let image = draft.image();
     let topic = image.topic(at.topic).ok_or(ResponseError::UnknownTopicId)?;
     let partition = topic.partition(at.partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
     let node = broker.id;
@@ -76,7 +83,7 @@ fn assign_one(
     let is_lost = is_named(from) && !broker.has_online(from) && has_others(partition);
     let leaves = is_lost || !broker.has_online(to);
     let isr = partition.isr.iter().copied().filter(|id| !(leaves && *id == node)).collect();
-    let rules = view.at(&image).rules(&topic.name);
+    let rules = rules.of(view, at.topic);
     if is_lost && from != directory::LOST && !rules.unclean && awaited(partition) == Some(node) {
         // The broker reports the replica again after each change of the partition.
         return Ok(());
@@ -85,7 +92,7 @@ fn assign_one(
         isr,
         unclean_shutdown: leaves.then_some(node),
         barred: is_lost.then_some(node),
-        ..Change::of(at, &moved, &image, rules)
+        ..Change::of(at, &moved, image, rules)
     };
     let mut record = change.build().unwrap_or_else(|| PartitionChangeRecord::new(at));
     if is_lost {

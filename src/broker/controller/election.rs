@@ -342,7 +342,7 @@ impl Election<'_> {
         let topic = topic.ok_or(unknown)?;
         let at = TopicPartition { topic: topic.id, partition: index };
         // As it is after the elections before it: a partition may be named twice.
-        let image = self.draft.image().clone();
+        let image = self.draft.image();
         let partition = image.partition(at).ok_or(unknown)?;
         let preferred = partition.preferred_replica();
         let (needless, unavailable) = match self.wanted {
@@ -359,7 +359,7 @@ impl Election<'_> {
         let mut rules = self.rules.of(self.view, at.topic);
         rules.unclean |= self.wanted == Wanted::Unclean;
         let elect = |partition: &Partition| {
-            let change = Change { prefer: true, ..Change::of(at, partition, &image, rules) };
+            let change = Change { prefer: true, ..Change::of(at, partition, image, rules) };
             change.build().filter(|record| {
                 let leader = record.leader.and_then(|change| change.leader.map(NodeId));
                 leader.is_some() && (self.wanted == Wanted::Unclean || leader == preferred)

@@ -13,7 +13,12 @@ use kafka_protocol::{
 
 use crate::{
     base::{BrokerEpoch, NodeId, PartitionIndex, TopicId, TopicPartition},
-    controller::{Decision, View, brokers::registered, draft::Draft, election::Change},
+    controller::{
+        Decision, View,
+        brokers::{RulesByTopic, registered},
+        draft::Draft,
+        election::Change,
+    },
     metadata::{MetadataImage, Partition, records::PartitionChangeRecord},
 };
 
@@ -26,7 +31,7 @@ pub(super) fn alter(
         return Decision::answer(response.with_error_code(error.code()));
     }
     let leader = NodeId(request.broker_id.0 as u32);
-    let mut draft = Draft::new(view.image);
+    let (mut draft, mut rules) = (Draft::new(view.image), RulesByTopic::default());
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let id = TopicId(topic.topic_id);
@@ -34,7 +39,7 @@ pub(super) fn alter(
             let at =
                 TopicPartition { topic: id, partition: PartitionIndex(wanted.partition_index) };
             let answer = PartitionData::default().with_partition_index(wanted.partition_index);
-            match alter_one(view, &mut draft, at, leader, wanted) {
+            match alter_one(view, &mut draft, &mut rules, at, leader, wanted) {
                 Ok(()) => match draft.image().partition(at) {
                     // The change ended a reassignment, and with it this leadership.
                     Some(partition) if partition.leader != Some(leader) => {
@@ -58,17 +63,18 @@ pub(super) fn alter(
 fn alter_one(
     view: &View<'_>,
     draft: &mut Draft,
+    rules: &mut RulesByTopic,
     at: TopicPartition,
     leader: NodeId,
     wanted: &Wanted,
 ) -> Result<(), ResponseError> {
-    let image = draft.image().clone();
+    let image = draft.image();
     let topic = image.topic(at.topic).ok_or(ResponseError::UnknownTopicId)?;
     let partition = topic.partition(at.partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
-    let isr = validate(&image, partition, leader, wanted)?;
-    let rules = view.at(&image).rules(&topic.name);
+    let isr = validate(image, partition, leader, wanted)?;
+    let rules = rules.of(view, at.topic);
     let recovered = wanted.leader_recovery_state == 0;
-    let change = Change { isr, recovered, ..Change::of(at, partition, &image, rules) };
+    let change = Change { isr, recovered, ..Change::of(at, partition, image, rules) };
     let record = change.build().unwrap_or_else(|| {
         // Differs from Kafka: asking for what is so already raises the partition epoch. A leader asks
         // for that to make sure that no earlier question of its own is acted on any more.

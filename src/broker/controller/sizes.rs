@@ -78,9 +78,15 @@ pub(super) struct Sizes {
     partitions: BTreeMap<TopicPartition, u64>,
     /// Of each broker, as it said under this registration.
     directories: BTreeMap<NodeId, (BrokerEpoch, Vec<DirectoryRoom>)>,
+    /// Counts the changes of a size, and the first reports of brokers.
+    changes: u64,
 }
 
 impl Sizes {
+    pub(super) const fn changes(&self) -> u64 {
+        self.changes
+    }
+
     pub(super) fn bytes(&self, at: TopicPartition) -> Option<u64> {
         self.partitions.get(&at).copied()
     }
@@ -117,12 +123,14 @@ impl Sizes {
             Ok(broker) => (broker.id, broker.epoch),
             Err(error) => return answer(Some(error)),
         };
-        self.directories.insert(node, (epoch, directories.clone()));
+        let former = self.directories.insert(node, (epoch, directories.clone()));
+        self.changes += u64::from(former.is_none_or(|(former, _)| former != epoch));
         for topic in topics {
             let id = TopicId::from(topic.topic_id);
             for (partition, bytes) in topic.partitions.iter().zip(&topic.bytes) {
                 let at = TopicPartition { topic: id, partition: PartitionIndex(*partition) };
-                if leads(image, node, at) {
+                if self.bytes(at) != Some(*bytes) && leads(image, node, at) {
+                    self.changes += 1;
                     self.partitions.insert(at, *bytes);
                 }
             }

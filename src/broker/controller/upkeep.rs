@@ -41,6 +41,8 @@ const ELECT_MORE_MS: u64 = 1_000;
 const PLANNED_MAX: usize = 100;
 /// How often to say that brokers lack room.
 const SAY_EVERY_MS: u64 = 600_000;
+/// The most consecutive scans that the balancer skips while its inputs do not change.
+const SKIPPED_SCANS_MAX: u32 = 9;
 const DRAIN: &str = "ottla.broker.drain";
 
 /// When what is done at intervals is due.
@@ -52,6 +54,26 @@ pub(super) struct Upkeep {
     away: Away,
     /// When it was last said that brokers lack room.
     said_ms: Option<u64>,
+    /// The inputs of the last scan, if it found nothing to do.
+    settled: Option<ScanInputs>,
+    skipped_scans: u32,
+}
+
+/// Identifies the metadata and the partition sizes that a scan of the balancer reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ScanInputs {
+    index: u64,
+    size_changes: u64,
+}
+
+/// The result of a scan, apart from the moves that it started.
+#[derive(Default)]
+struct Scan {
+    /// The moves that wait for others to finish.
+    planned: usize,
+    shortages: Vec<Shortage>,
+    /// Whether it wanted to move anything, so that more free space could change the result.
+    has_work: bool,
 }
 
 impl Upkeep {
@@ -64,6 +86,8 @@ impl Upkeep {
             replicas_ms: now_ms.saturating_add(replicas_interval_ms(view)),
             away: Away::default(),
             said_ms: None,
+            settled: None,
+            skipped_scans: 0,
         }
     }
 
@@ -103,19 +127,31 @@ impl Upkeep {
         // A shorter interval applies without waiting for the previous one to pass.
         self.replicas_ms = self.replicas_ms.min(now_ms.saturating_add(replicas_interval_ms(&view)));
         if self.replicas_ms <= now_ms {
-            let image = draft.image().clone();
-            self.away.look(&image, now_ms);
-            let mut planned = 0;
-            if view.broker_flag("ottla.balancer.enable") {
-                sizes.keep_known(&image);
-                let (waiting, shortages) =
-                    spread(&view.at(&image), sizes, &self.away, draft, now_ms);
-                planned = waiting;
-                self.say(&shortages, now_ms);
-            }
-            config.planned_moves.store(planned as u64, Relaxed);
+            self.balance(config, sizes, draft, now_ms);
             self.replicas_ms = now_ms.saturating_add(replicas_interval_ms(&view));
         }
+    }
+
+    /// Runs the balancer, unless its last scan found nothing to do and nothing has changed since.
+    fn balance(&mut self, config: &Config, sizes: &mut Sizes, draft: &mut Draft, now_ms: u64) {
+        let inputs = ScanInputs { index: draft.next_index(), size_changes: sizes.changes() };
+        if self.settled == Some(inputs) && self.skipped_scans < SKIPPED_SCANS_MAX {
+            self.skipped_scans += 1;
+            return;
+        }
+        let image = draft.image().clone();
+        let view = View { image: &image, config };
+        self.away.look(&image, now_ms);
+        let mut scan = Scan::default();
+        if view.broker_flag("ottla.balancer.enable") {
+            sizes.keep_known(&image);
+            scan = spread(&view, sizes, &self.away, draft, now_ms);
+            self.say(&scan.shortages, now_ms);
+        }
+        config.planned_moves.store(scan.planned as u64, Relaxed);
+        // The grace period of an offline broker or directory ends without any change.
+        self.settled = (!scan.has_work && self.away.is_empty()).then_some(inputs);
+        self.skipped_scans = 0;
     }
 
     /// Names the brokers that lack room, now and then.
@@ -173,15 +209,8 @@ fn prefer(view: &View<'_>, draft: &mut Draft) -> bool {
     found.len() == ELECTED_MAX
 }
 
-/// Begins as many moves as may be under way at a time. Returns how many there would be besides, and
-/// who lacks room for more.
-fn spread(
-    view: &View<'_>,
-    sizes: &Sizes,
-    away: &Away,
-    draft: &mut Draft,
-    now_ms: u64,
-) -> (usize, Vec<Shortage>) {
+/// Starts as many moves as may run concurrently.
+fn spread(view: &View<'_>, sizes: &Sizes, away: &Away, draft: &mut Draft, now_ms: u64) -> Scan {
     let image = view.image;
     // Negative for never.
     let grace_ms = u64::try_from(view.broker_number("ottla.broker.replacement.grace.ms")).ok();
@@ -242,8 +271,10 @@ fn spread(
         let all = copies(&plan_over(&nodes, limit + PLANNED_MAX));
         (all.saturating_sub(begun), Vec::new())
     };
+    let has_work =
+        limit == 0 || !plan.moves.is_empty() || !plan.stuck.is_empty() || !shortages.is_empty();
     begin(view, draft, plan);
-    (planned, shortages)
+    Scan { planned, shortages, has_work }
 }
 
 /// The brokers that lack the free space for the moves that `plan` would otherwise make.

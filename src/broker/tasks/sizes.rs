@@ -63,7 +63,9 @@ async fn report(
     };
     let directories: Vec<_> = partitions.spaces().await.into_iter().filter_map(room).collect();
     let led = partitions.all().into_iter().filter(|one| one.leader_epoch().is_some());
-    let led: Vec<_> = led.map(|one| (one.id(), one.log().size_bytes())).collect();
+    let mut led: Vec<_> = led.map(|one| (one.id(), one.log().size_bytes())).collect();
+    // A request then names few topics, and the controller reads its table in order.
+    led.sort_unstable();
     // A node that leads nothing has room all the same.
     let chunks = led.chunks(REQUEST_MAX).chain(led.is_empty().then_some(&[][..]));
     for chunk in chunks {

@@ -77,6 +77,9 @@ impl<K> Planner<'_, K> {
         let mut queue = VecDeque::from([from]);
         while let Some(giver) = queue.pop_front() {
             for at in preferred.get(&giver).into_iter().flatten() {
+                if reached.len() + 1 == preferred.len() {
+                    return reached;
+                }
                 if self.is_fixed[*at] {
                     continue;
                 }

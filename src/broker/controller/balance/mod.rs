@@ -412,6 +412,9 @@ impl<'a, K> Planner<'a, K> {
     fn spread(&mut self) {
         let racks: BTreeSet<_> =
             self.with(Stance::Takes).into_iter().map(|node| self.rack(node)).collect();
+        if racks.len() <= 1 {
+            return;
+        }
         for at in 0..self.now.len() {
             let count = self.racks(at, NodeId(u32::MAX), NodeId(u32::MAX));
             if count >= racks.len().min(self.now[at].len()) || !self.may_move(at) {
