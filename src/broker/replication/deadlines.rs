@@ -1,4 +1,7 @@
-//! When partitions want to be looked after: one timer for all of them.
+//! One timer for the deadlines of all partitions.
+//!
+//! A partition registers a deadline only if it is earlier than its current one. A busy leader thus
+//! takes the lock about once per `replica.lag.time.max.ms`, not once per append.
 
 use std::{
     collections::BTreeSet,
@@ -7,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{sync::Notify, time::sleep_until};
+use tokio::{sync::Notify, task::coop::consume_budget, time::sleep_until};
 
 use super::{Partition, Partitions};
 use crate::base::{Runtimes, TopicPartition, Workload};
@@ -69,6 +72,8 @@ impl Partitions {
                     if let Some(partition) = self.lookup(id) {
                         partition.handle_deadline();
                     }
+                    // After a failover, thousands of deadlines expire together.
+                    consume_budget().await;
                 }
                 Err(None) => deadlines.earlier.notified().await,
                 Err(Some(at_ms)) => {

@@ -32,14 +32,22 @@ pub(super) enum PlaceError {
 /// The replicas of this node whose directory the image does not name as it is.
 pub type Misplaced = BTreeMap<TopicPartition, DirectoryId>;
 
-/// The directories of the logs that were placed but are not created yet, one entry per log.
+/// How many logs were placed in each directory but are not created yet.
 #[derive(Default)]
-pub(super) struct PendingLogs(Vec<Arc<LogDirectory>>);
+pub(super) struct PendingLogs(Vec<(Arc<LogDirectory>, usize)>);
 
 impl PendingLogs {
     /// The number of logs that `directory` will have.
     fn total(&self, directory: &Arc<LogDirectory>) -> usize {
-        directory.log_count() + self.0.iter().filter(|one| Arc::ptr_eq(one, directory)).count()
+        let pending = self.0.iter().find(|(one, _)| Arc::ptr_eq(one, directory));
+        directory.log_count() + pending.map_or(0, |(_, count)| *count)
+    }
+
+    fn add(&mut self, directory: &Arc<LogDirectory>) {
+        match self.0.iter_mut().find(|(one, _)| Arc::ptr_eq(one, directory)) {
+            Some((_, count)) => *count += 1,
+            None => self.0.push((Arc::clone(directory), 1)),
+        }
     }
 }
 
@@ -101,7 +109,7 @@ impl Partitions {
     ) -> Result<Arc<LogDirectory>, PlaceError> {
         let directory = self.choose_directory(id, topic, registered, pending)?;
         if directory.log(topic, id.partition).is_none() {
-            pending.0.push(Arc::clone(&directory));
+            pending.add(&directory);
         }
         Ok(directory)
     }
@@ -155,8 +163,11 @@ impl Partitions {
             let mut changed = false;
             for id in ids {
                 let said = image.partition(*id).and_then(|partition| partition.directory(node));
+                if is_only_one && said == Some(directory::UNASSIGNED) {
+                    misplaced.remove(id);
+                    continue;
+                }
                 let is = match self.lookup(*id) {
-                    _ if is_only_one && said == Some(directory::UNASSIGNED) => None,
                     Some(partition) => self.holder(&partition),
                     None if self.is_gone_unnoticed(image, *id) => Some(directory::LOST),
                     // Where the image names a directory, that one is known to be offline.

@@ -21,13 +21,14 @@ use super::{
     io::DirectoryIo,
     moves::Moves,
     partition::Shared,
+    replicas::Replicas,
     streams::{self, Upstreams},
     tail::TailMemory,
     throttle::Throttles,
 };
 use crate::{
     base::{
-        Blocking, BlockingStopped, BrokerEpoch, Clock, DirectoryId, HashMap, LogLimit, Offset,
+        Blocking, BlockingStopped, BrokerEpoch, Clock, DirectoryId, LogLimit, Offset,
         TopicPartition,
     },
     config::{BrokerConfig, NodeConfig},
@@ -66,7 +67,9 @@ pub struct Partitions {
     pub(super) config: PartitionsConfig,
     pub(super) shared: Arc<Shared>,
     pub(super) broker_epoch: Mutex<Option<BrokerEpoch>>,
-    pub(super) online: RwLock<HashMap<TopicPartition, Arc<Partition>>>,
+    pub(super) online: Replicas,
+    /// The replicas of compacted topics, so that the cleaner need not scan the others.
+    pub(super) compacted: Mutex<BTreeSet<TopicPartition>>,
     /// Replicas that the image gives to this node and that no directory can serve.
     pub(super) offline: RwLock<BTreeSet<TopicPartition>>,
     /// The logs that are there were looked for: what appears from now on is new.
@@ -119,7 +122,8 @@ impl Partitions {
             config,
             shared: Arc::new(shared),
             broker_epoch: Mutex::default(),
-            online: RwLock::default(),
+            online: Replicas::default(),
+            compacted: Mutex::default(),
             offline: RwLock::default(),
             opened: AtomicBool::new(false),
             failures,
@@ -144,7 +148,7 @@ impl Partitions {
     /// A replica of this node.
     #[must_use]
     pub fn lookup(&self, id: TopicPartition) -> Option<Arc<Partition>> {
-        self.online.read().get(&id).cloned()
+        self.online.get(id)
     }
 
     /// Whether the controller has not answered this node for a while.
@@ -175,7 +179,7 @@ impl Partitions {
 
     /// Lets go of a replica whose log is to be begun anew.
     pub(super) fn forget(&self, id: TopicPartition) {
-        self.online.write().remove(&id);
+        self.online.remove(id);
     }
 
     /// How many replicas should be here and could not be opened.
@@ -187,7 +191,12 @@ impl Partitions {
     /// All replicas of this node that were opened.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<Partition>> {
-        self.online.read().values().cloned().collect()
+        self.online.select(|_| true)
+    }
+
+    /// The open replicas of compacted topics.
+    pub(crate) fn compacted(&self) -> Vec<Arc<Partition>> {
+        self.compacted.lock().iter().filter_map(|id| self.lookup(*id)).collect()
     }
 
     /// Stops leading and following everywhere, so that whoever waits is told. The logs stay open.

@@ -32,6 +32,7 @@ mod partition;
 mod reconcile;
 mod rejections;
 mod replacement;
+mod replicas;
 mod stall;
 mod strays;
 mod streams;

@@ -3,25 +3,46 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::join_all, stream};
+use tokio::task::coop::consume_budget;
 use tracing::{error, warn};
 
 use super::{
-    OpenError, Partition, Partitions, directories::PendingLogs, leader::Registration,
-    partition::Assignment, topic_configs::TopicConfigs,
+    Metrics, OpenError, Partition, Partitions,
+    directories::{PendingLogs, PlaceError},
+    leader::Registration,
+    partition::Assignment,
+    topic_configs::TopicConfigs,
 };
 use crate::{
-    base::{NodeId, Offset, PartitionIndex, TopicPartition},
+    base::{HashSet, NodeId, Offset, PartitionIndex, TopicPartition},
     config::TopicConfig,
-    log::{self, LogConfig, LogDirectory, LogError, ownership::KnownTopic},
-    metadata::{self, ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage},
+    log::{self, CreateError, Log, LogConfig, LogDirectory, LogError, ownership::KnownTopic},
+    metadata::{self, ConfigResourceType, MetadataDelta, MetadataImage},
 };
 
-/// Logs that are opened or created at a time, per step.
+/// The logs that one job opens or creates.
 const OPEN_BATCH: usize = 64;
+/// The logs that are placed before any of them is created. Their jobs run concurrently, and leave
+/// some of a directory's background threads free.
+const CREATE_ROUND: usize = 2 * OPEN_BATCH;
+/// The bound on `num.recovery.threads.per.data.dir`.
+const RECOVERY_THREADS_MAX: usize = 64;
+
+/// A replica whose log is to be created, or taken from those that were loaded.
+struct NewReplica {
+    id: TopicPartition,
+    topic: Arc<str>,
+    config: Arc<LogConfig>,
+    /// It is the partition's only replica, and its registered directory is missing.
+    is_only: bool,
+}
 
 impl Partitions {
     /// Opens the logs that are there, deletes those whose topic is gone, and takes up what the image
@@ -38,10 +59,14 @@ impl Partitions {
         let directories = self.config.directories.clone();
         // A directory that fails at it is offline, and says so.
         let _ = self.config.blocking.run(move || log::settle(&directories)).await?;
+        let total = self.working_directories().map(|directory| directory.found().len()).sum();
+        let opened = AtomicUsize::new(0);
+        let progress = |more| progress(opened.fetch_add(more, Ordering::Relaxed) + more, total);
+        let mut loads = Vec::new();
         for directory in self.working_directories() {
-            self.load(directory, image, &configs, &progress).await?;
-            self.delete_strays(directory, image).await?;
+            loads.push(self.load(directory, image, &configs, &progress));
         }
+        join_all(loads).await.into_iter().collect::<Result<(), _>>()?;
         self.set_doubles_aside(image).await?;
         self.delete_stray_moved(image).await?;
         self.reconcile(image).await?;
@@ -74,10 +99,10 @@ impl Partitions {
     ) -> Result<(), OpenError> {
         let configs = TopicConfigs::new(&self.config.node, image);
         let node = self.config.node.node_id;
-        let mut changed = BTreeSet::new();
+        let (mut changed, mut deleted) = (Vec::new(), HashSet::default());
         for (topic, change) in delta.topics() {
             if change.deleted {
-                self.delete(|id| id.topic == *topic).await?;
+                deleted.insert(*topic);
                 continue;
             }
             let id = |partition: &PartitionIndex| TopicPartition {
@@ -86,20 +111,24 @@ impl Partitions {
             };
             changed.extend(change.partitions.iter().map(id));
         }
-        let leaves = |id: &TopicPartition| {
-            changed.contains(id) && image.partition(*id).is_none_or(|p| !p.replicas.contains(&node))
-        };
-        // It looks at every replica of this node.
-        if changed.iter().any(leaves) {
-            self.delete(leaves).await?;
+        let is_elsewhere =
+            |id: &TopicPartition| image.partition(*id).is_none_or(|p| !p.replicas.contains(&node));
+        let is_held = |id: &TopicPartition| self.online.contains(*id) || self.is_offline(*id);
+        let left: HashSet<_> =
+            changed.extract_if(.., |id| is_elsewhere(id)).filter(is_held).collect();
+        // This scans every replica of this node.
+        if !deleted.is_empty() || !left.is_empty() {
+            self.delete(|id| deleted.contains(&id.topic) || left.contains(id)).await?;
         }
         // Which replicas may be in sync, and what this node may do, depends on registrations.
         for broker in delta.brokers() {
-            let online = self.online.read();
-            changed.extend(image.partitions_of(*broker).filter(|id| online.contains_key(id)));
+            changed.extend(image.partitions_of(*broker).filter(|id| self.online.contains(*id)));
         }
+        // A stable sort merges the sorted runs in linear time.
+        changed.sort();
+        changed.dedup();
         self.know_oneself(image);
-        self.take_up(image, &configs, changed.into_iter().collect()).await?;
+        self.take_up(image, &configs, changed).await?;
         self.apply_configs(image, delta, &configs);
         Ok(())
     }
@@ -115,7 +144,7 @@ impl Partitions {
         directory: &Arc<LogDirectory>,
         image: &MetadataImage,
         configs: &TopicConfigs<'_>,
-        progress: &impl Fn(usize, usize),
+        progress: &impl Fn(usize),
     ) -> Result<(), OpenError> {
         let names = directory.found();
         let now_ms = self.config.clock.wall_ms();
@@ -129,9 +158,13 @@ impl Partitions {
                 names.iter().map(config).collect()
             })
             .collect();
+        let threads = configs.broker().num_recovery_threads_per_data_dir;
+        let threads = usize::try_from(threads).unwrap_or(1).clamp(1, RECOVERY_THREADS_MAX);
+        // The setting may exceed the directory's background threads.
+        let pool = self.io_of(directory).background.sibling("recovery", threads);
         let load = |chunk: Vec<(String, Option<KnownTopic>, Arc<LogConfig>)>| {
             let directory = Arc::clone(directory);
-            self.config.blocking.run(move || {
+            pool.run(move || {
                 let opened = chunk.len();
                 for (name, known, config) in chunk {
                     load_one(&directory, &name, known, config, now_ms);
@@ -139,15 +172,11 @@ impl Partitions {
                 opened
             })
         };
-        let threads = configs.broker().num_recovery_threads_per_data_dir;
-        let threads = usize::try_from(threads).unwrap_or(1).max(1);
         let mut loading = stream::iter(chunks.into_iter().map(load)).buffer_unordered(threads);
-        let mut opened = 0;
         while let Some(count) = loading.next().await {
-            opened += count?;
-            progress(opened, names.len());
+            progress(count?);
         }
-        Ok(())
+        Ok(self.delete_strays(directory, image).await?)
     }
 
     async fn take_up(
@@ -156,13 +185,16 @@ impl Partitions {
         configs: &TopicConfigs<'_>,
         ids: Vec<TopicPartition>,
     ) -> Result<(), OpenError> {
-        self.make_way(image, &ids);
-        let missing: Vec<_> = ids.iter().copied().filter(|id| self.lookup(*id).is_none()).collect();
-        for chunk in missing.chunks(OPEN_BATCH) {
+        if self.working_directories().count() < self.directories().len() {
+            self.make_way(image, &ids);
+        }
+        let missing: Vec<_> = ids.iter().copied().filter(|id| !self.online.contains(*id)).collect();
+        for chunk in missing.chunks(CREATE_ROUND) {
             self.create(image, configs, chunk).await?;
         }
         for id in &ids {
             self.assign(image, configs, *id);
+            consume_budget().await;
         }
         self.compare_places(image, &ids);
         Ok(self.delete_moved(image, &ids).await?)
@@ -177,65 +209,63 @@ impl Partitions {
         let node = self.config.node.node_id;
         let now_ms = self.config.clock.wall_ms();
         let mut pending = PendingLogs::default();
-        let mut jobs = Vec::with_capacity(ids.len());
-        for id in ids {
+        let mut placed: Vec<(Arc<LogDirectory>, Vec<NewReplica>)> = Vec::new();
+        for &id in ids {
             let Some(topic) = image.topic(id.topic) else { continue };
             let Some(registered) = topic.partition(id.partition) else { continue };
             let Some(directory) = registered.directory(node) else { continue };
             let is_only = *registered.replicas == [node] && self.has_lost(image, directory);
-            let directory = self.place(*id, &topic.name, directory, &mut pending);
-            let config = configs.log(&topic.name);
-            jobs.push((*id, Arc::clone(&topic.name), config, directory, is_only));
-        }
-        if jobs.is_empty() {
-            return Ok(());
-        }
-        let metrics = self.config.metrics.clone();
-        let create = move || {
-            let mut created = Vec::with_capacity(jobs.len());
-            for (id, topic, config, directory, is_only) in jobs {
-                let log = directory.and_then(|directory| {
-                    let is_lost = is_only && directory.log(&topic, id.partition).is_none();
-                    let log = directory.create(&topic, id.partition, id.topic, config, now_ms)?;
-                    if is_lost {
-                        metrics.unclean_leaderships.increment(1);
-                        error!(
-                            log = log.name(),
-                            "re-creating a partition's only replica empty because its disk is \
-                             missing: acknowledged records are lost. If the disk is just \
-                             unmounted, stop this node and mount it before more is written"
-                        );
-                    } else if is_only {
-                        warn!(
-                            log = log.name(),
-                            "the disk with a partition's only replica is back. Any records \
-                             produced while it was missing are only on the disk that replaced it"
-                        );
-                    }
-                    let high_watermark = directory.high_watermark(log.name());
-                    Ok((log, high_watermark.unwrap_or(Offset::ZERO)))
-                });
-                created.push((id, topic, log));
-            }
-            created
-        };
-        for (id, topic, log) in self.config.blocking.run(create).await? {
-            match log {
-                Ok((log, high_watermark)) => {
-                    let config = configs.topic(&topic);
-                    let shared = Arc::clone(&self.shared);
-                    let partition = Partition::new(id, topic, log, high_watermark, config, shared);
-                    self.offline.write().remove(&id);
-                    self.online.write().insert(id, partition);
-                }
+            let (topic, config) = (Arc::clone(&topic.name), configs.log(&topic.name));
+            let directory = match self.place(id, &topic, directory, &mut pending) {
+                Ok(directory) => directory,
                 Err(error) => {
-                    if self.offline.write().insert(id) {
-                        error!(%topic, partition = %id.partition, %error, "a replica is offline");
+                    self.mark_offline(id, &topic, &error);
+                    continue;
+                }
+            };
+            let replica = NewReplica { id, topic, config, is_only };
+            let has_space = |(one, batch): &&mut (_, Vec<_>)| {
+                Arc::ptr_eq(one, &directory) && batch.len() < OPEN_BATCH
+            };
+            match placed.iter_mut().find(has_space) {
+                Some((_, batch)) => batch.push(replica),
+                None => placed.push((directory, vec![replica])),
+            }
+        }
+        let mut jobs = Vec::new();
+        for (directory, batch) in placed {
+            let metrics = self.config.metrics.clone();
+            jobs.push(self.io_of(&directory).background.run(move || {
+                let create = |one: NewReplica| (one.create(&directory, &metrics, now_ms), one);
+                batch.into_iter().map(create).collect::<Vec<_>>()
+            }));
+        }
+        for created in join_all(jobs).await {
+            for (log, NewReplica { id, topic, .. }) in created? {
+                match log {
+                    Ok((log, high_watermark)) => {
+                        let (config, shared) = (configs.topic(&topic), Arc::clone(&self.shared));
+                        self.offline.write().remove(&id);
+                        self.online.insert(Partition::new(
+                            id,
+                            topic,
+                            log,
+                            high_watermark,
+                            config,
+                            shared,
+                        ));
                     }
+                    Err(error) => self.mark_offline(id, &topic, &error.into()),
                 }
             }
         }
         Ok(())
+    }
+
+    fn mark_offline(&self, id: TopicPartition, topic: &str, error: &PlaceError) {
+        if self.offline.write().insert(id) {
+            error!(%topic, partition = %id.partition, %error, "a replica is offline");
+        }
     }
 
     /// Has a replica do what the image says, as the image has it set.
@@ -244,6 +274,11 @@ impl Partitions {
             return;
         };
         let (config, log_config) = configs.both(partition.topic());
+        if log_config.compact {
+            self.compacted.lock().insert(id);
+        } else {
+            self.compacted.lock().remove(&id);
+        }
         partition.log().set_config(log_config);
         let node = self.config.node.node_id;
         // What an image says that does not know this process speaks of another one.
@@ -266,10 +301,8 @@ impl Partitions {
 
     /// Deletes the replicas that are not this node's any more.
     async fn delete(&self, is_gone: impl Fn(&TopicPartition) -> bool) -> Result<(), OpenError> {
-        let gone: Vec<_> = {
-            let mut online = self.online.write();
-            online.extract_if(|id, _| is_gone(id)).map(|(_, partition)| partition).collect()
-        };
+        let gone = self.online.extract(&is_gone);
+        self.compacted.lock().retain(|id| !is_gone(id));
         self.offline.write().retain(|id| !is_gone(id));
         self.misplaced.send_if_modified(|misplaced| {
             misplaced.retain(|id, _| !is_gone(id));
@@ -295,7 +328,7 @@ impl Partitions {
                 deletions.push(pool.run(move || delete_logs(&directory, &gone)));
             }
         }
-        Ok(futures::future::join_all(deletions).await.into_iter().collect::<Result<(), _>>()?)
+        Ok(join_all(deletions).await.into_iter().collect::<Result<(), _>>()?)
     }
 
     fn apply_configs(
@@ -309,18 +342,50 @@ impl Partitions {
         if !brokers && !has(ConfigResourceType::Topic) {
             return;
         }
-        let changed = |partition: &Arc<Partition>| {
-            brokers || delta.configs().contains_key(&ConfigResource::topic(partition.topic()))
-        };
+        let topics = delta.configs().keys().filter(|one| one.kind == ConfigResourceType::Topic);
+        let topics: HashSet<_> =
+            topics.filter_map(|one| Some(image.topic_by_name(&one.name)?.id)).collect();
         if brokers {
             self.shared.throttles.set(configs.rates());
         }
-        for partition in self.all().iter().filter(|partition| changed(partition)) {
-            for one in self.moves().iter().filter(|one| one.partition().id() == partition.id()) {
-                one.future().set_config(configs.log(partition.topic()));
-            }
+        let is_changed = |id: &TopicPartition| brokers || topics.contains(&id.topic);
+        for one in self.moves().iter().filter(|one| is_changed(&one.partition().id())) {
+            one.future().set_config(configs.log(one.partition().topic()));
+        }
+        for partition in self.online.select(is_changed) {
             self.assign(image, configs, partition.id());
         }
+    }
+}
+
+impl NewReplica {
+    /// Returns the log and its checkpointed high watermark. Blocks.
+    fn create(
+        &self,
+        directory: &LogDirectory,
+        metrics: &Metrics,
+        now_ms: i64,
+    ) -> Result<(Arc<Log>, Offset), CreateError> {
+        let Self { id, topic, config, is_only } = self;
+        let is_lost = *is_only && directory.log(topic, id.partition).is_none();
+        let log = directory.create(topic, id.partition, id.topic, Arc::clone(config), now_ms)?;
+        if is_lost {
+            metrics.unclean_leaderships.increment(1);
+            error!(
+                log = log.name(),
+                "re-creating a partition's only replica empty because its disk is missing: \
+                 acknowledged records are lost. If the disk is just unmounted, stop this node and \
+                 mount it before more is written"
+            );
+        } else if *is_only {
+            warn!(
+                log = log.name(),
+                "the disk with a partition's only replica is back. Any records produced while it \
+                 was missing are only on the disk that replaced it"
+            );
+        }
+        let high_watermark = directory.high_watermark(log.name());
+        Ok((log, high_watermark.unwrap_or(Offset::ZERO)))
     }
 }
 

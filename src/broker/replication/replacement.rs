@@ -109,7 +109,7 @@ impl Partitions {
         });
         let directory_of = |log: &Arc<crate::log::Log>| {
             let mut directories = self.directories().iter();
-            let holds = |one: &&Arc<LogDirectory>| one.logs().iter().any(|l| Arc::ptr_eq(l, log));
+            let holds = |one: &&Arc<LogDirectory>| one.stores(log);
             directories.find(holds).map(|one| one.location())
         };
         let describe = |(id, partition): (TopicPartition, Option<Arc<super::Partition>>)| {
@@ -153,7 +153,9 @@ impl Partitions {
         };
         let mut rooms: Vec<Room> = spaces.into_iter().filter_map(room).collect();
         let mut placed = self.placed.lock();
-        placed.retain(|id, _| lost.iter().all(|one| one.id != *id));
+        for one in &lost {
+            placed.remove(&one.id);
+        }
         placed.retain(|id, (_, bytes)| {
             self.lookup(*id).is_some_and(|one| one.log().size_bytes() < *bytes)
         });

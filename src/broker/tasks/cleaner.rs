@@ -188,12 +188,9 @@ impl Cleaner {
     /// its directory.
     async fn most_urgent(&mut self) -> Option<(Arc<Partition>, StallDetector)> {
         let now = Instant::now();
-        let partitions = self.partitions.all();
-        let compacted: BTreeMap<_, _> = partitions
-            .into_iter()
-            .filter(|partition| partition.log().config().compact)
-            .map(|partition| (partition.id(), partition))
-            .collect();
+        let partitions = self.partitions.compacted();
+        let compacted: BTreeMap<_, _> =
+            partitions.into_iter().map(|partition| (partition.id(), partition)).collect();
         self.uncleanable.retain(|id, uncleanable| {
             compacted.get(id).is_some_and(|partition| uncleanable.holds(partition, now))
         });
