@@ -41,6 +41,9 @@ use crate::base::{BrokerEpoch, LeaderEpoch, Offset, Planted};
 /// The most bytes that wait to be appended, where the log takes none: it is being cut, or moved to
 /// another directory. What comes on top is asked for again later.
 const WAITING_MAX_BYTES: usize = 8 << 20;
+/// The backoff doubles after this many `NotLeader` rejections in a row, up to `DOUBLINGS_MAX` times.
+const REJECTIONS_PER_DOUBLING: u8 = 3;
+const DOUBLINGS_MAX: u8 = 3;
 
 /// How a follower is set.
 #[derive(Debug, Clone, Copy)]
@@ -124,6 +127,8 @@ pub struct Follower {
     broker_epoch: BrokerEpoch,
     leader_epoch: LeaderEpoch,
     state: State,
+    /// The consecutive subscriptions that were rejected because the node is not the leader.
+    not_leader_rejections: u8,
     log_start_offset: Offset,
     log_start: LogStart,
     log_end_offset: Offset,
@@ -154,6 +159,7 @@ impl Follower {
             broker_epoch: start.broker_epoch,
             leader_epoch: start.leader_epoch,
             state: State::Idle(now_ms),
+            not_leader_rejections: 0,
             log_start_offset: log.log_start_offset(),
             log_start: LogStart::default(),
             log_end_offset: log.log_end_offset(),
@@ -233,6 +239,7 @@ impl Follower {
     pub fn handle_leader(&mut self, leader_epoch: LeaderEpoch, now_ms: u64) {
         if leader_epoch > self.leader_epoch {
             self.leader_epoch = leader_epoch;
+            self.not_leader_rejections = 0;
             self.leave(now_ms);
         }
     }
@@ -257,6 +264,7 @@ impl Follower {
         match answer {
             Answer::Agreed => {
                 self.state = State::Following(session);
+                self.not_leader_rejections = 0;
                 self.acknowledged = None;
                 self.log_start = LogStart::default();
                 self.acknowledge();
@@ -420,10 +428,15 @@ impl Follower {
         self.actions.push_back(action);
     }
 
-    /// Has no subscription any more; one that is sent elsewhere makes another at once.
+    /// Schedules the next subscription: immediately after a redirect, otherwise after a backoff.
     fn wait(&mut self, why: Option<Refusal>, now_ms: u64) {
         let is_redirected = why.is_some_and(|why| why.redirect().is_some());
-        let pause_ms = if is_redirected { 0 } else { self.config.retry_backoff_ms };
+        let mut pause_ms = if is_redirected { 0 } else { self.config.retry_backoff_ms };
+        if why == Some(Refusal::NotLeader) {
+            // A leader that is creating thousands of logs rejects all their followers for seconds.
+            self.not_leader_rejections = self.not_leader_rejections.saturating_add(1);
+            pause_ms <<= (self.not_leader_rejections / REJECTIONS_PER_DOUBLING).min(DOUBLINGS_MAX);
+        }
         self.state = State::Idle(now_ms + pause_ms);
     }
 

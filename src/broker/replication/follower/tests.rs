@@ -333,3 +333,17 @@ fn the_log_start_offset_is_reported_only_while_it_is_durable() {
     follower.handle_checkpointed(second);
     assert_eq!(follower.poll_log_start_report(), Some((Session(1), Offset(5))));
 }
+
+#[test]
+fn the_backoff_grows_to_a_bound_while_the_leader_does_not_have_the_partition() {
+    let (mut follower, log) = follower(9, 1);
+    let (mut now_ms, mut pauses) = (0, Vec::new());
+    for _ in 0..12 {
+        assert!(matches!(poll(&mut follower, now_ms), Some(Action::Subscribe(_))));
+        follower.handle_answer(Session(now_ms), Answer::Refused(Refusal::NotLeader), &log, now_ms);
+        let next_ms = follower.next_deadline_ms().unwrap();
+        pauses.push(next_ms - now_ms);
+        now_ms = next_ms;
+    }
+    assert_eq!(pauses, [50, 50, 100, 100, 100, 200, 200, 200, 400, 400, 400, 400]);
+}

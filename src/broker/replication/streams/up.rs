@@ -1,7 +1,7 @@
 //! A stream to the node that leads what this one follows: kept up while there are subscriptions.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU8, AtomicU64, Ordering},
@@ -78,7 +78,8 @@ pub(in crate::replication) struct Upstream {
 #[derive(Debug, Default)]
 struct State {
     sessions: HashMap<Session, Arc<Partition>>,
-    subscribe: VecDeque<(TopicPartition, Subscribe)>,
+    /// Not sent yet. Sessions are numbered in the order of their creation.
+    subscribe: BTreeMap<Session, (TopicPartition, Subscribe)>,
     unsubscribe: Vec<Session>,
     acknowledged: BTreeMap<Session, Offset>,
     log_starts: BTreeMap<Session, Offset>,
@@ -147,7 +148,7 @@ impl Upstream {
     ) {
         let mut state = self.state.lock();
         state.sessions.insert(subscribe.session, Arc::clone(partition));
-        state.subscribe.push_back((partition.id(), subscribe));
+        state.subscribe.insert(subscribe.session, (partition.id(), subscribe));
         drop(state);
         self.wake.notify_one();
     }
@@ -160,9 +161,7 @@ impl Upstream {
         }
         state.acknowledged.remove(&session);
         state.log_starts.remove(&session);
-        let before = state.subscribe.len();
-        state.subscribe.retain(|(_, subscribe)| subscribe.session != session);
-        if state.subscribe.len() == before {
+        if state.subscribe.remove(&session).is_none() {
             state.unsubscribe.push(session);
             drop(state);
             self.wake.notify_one();
@@ -228,7 +227,12 @@ impl Upstream {
 
     /// The registration to open the stream with, once there is anything to subscribe to.
     fn wanted(&self) -> Option<BrokerEpoch> {
-        self.state.lock().subscribe.back().map(|(_, subscribe)| subscribe.broker_epoch)
+        self.state
+            .lock()
+            .subscribe
+            .values()
+            .next_back()
+            .map(|(_, subscribe)| subscribe.broker_epoch)
     }
 
     async fn serve(
@@ -330,7 +334,7 @@ impl Upstream {
             for session in unsubscribe {
                 batch.push(&[], &[Request::Unsubscribe(session).encode()])?;
             }
-            for (id, subscribe) in subscribe {
+            for (id, subscribe) in subscribe.into_values() {
                 if subscribe.broker_epoch != broker_epoch {
                     return Err(StreamEnd::Registered);
                 }
