@@ -231,9 +231,12 @@ impl Partitions {
     /// Writes the checkpoints of one directory. Blocks.
     pub(crate) fn checkpoint_directory(&self, directory: &LogDirectory) {
         let high_watermarks = || {
-            let partitions = self.all();
-            let known = partitions.iter().map(|partition| {
-                (partition.log().name().to_owned(), partition.known_high_watermark())
+            // A log that is being moved may belong to another directory after a crash.
+            let moving: BTreeSet<_> = self.moves().iter().map(|one| one.partition().id()).collect();
+            let known = self.all().into_iter().filter_map(|partition| {
+                let log = partition.log();
+                (directory.stores(&log) || moving.contains(&partition.id()))
+                    .then(|| (log.name().to_owned(), partition.known_high_watermark()))
             });
             known.collect::<BTreeMap<String, Offset>>()
         };
