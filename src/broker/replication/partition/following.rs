@@ -170,7 +170,7 @@ impl Partition {
             };
             match action {
                 Action::Subscribe(subscribe) => {
-                    let stream = upstreams.stream(*leader, *class, self.id);
+                    let stream = upstreams.stream(*leader, *class);
                     stream.subscribe(self, subscribe);
                     *upstream = Some(stream);
                 }

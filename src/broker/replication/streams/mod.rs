@@ -1,8 +1,8 @@
 //! Streams between replicas: those that this node opens to the leaders of what it follows
 //! ([`Upstream`]), and those that its followers open ([`Downstream`]).
 //!
-//! A follower opens one stream per class and bulk connection to each leader. A partition belongs to one
-//! of them, so its batches stay in order. Replicas that catch up from disk use the second class.
+//! A follower opens one stream per class and bulk connection to each leader. A subscription stays on
+//! one of them, so its batches stay in order. Replicas that catch up from disk use the second class.
 //!
 //! Memory is bounded per stream: by the transport's window, one frame being read, one write being
 //! collected, a few log reads per directory, and an entry per subscription.

@@ -55,7 +55,7 @@ pub(in crate::replication) struct Upstreams {
     sessions: AtomicU64,
     /// Streams per leader and class.
     shards: AtomicU8,
-    streams: Mutex<BTreeMap<(NodeId, StreamClass, u32), Arc<Upstream>>>,
+    streams: Mutex<BTreeMap<(NodeId, StreamClass, u8), Arc<Upstream>>>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -112,17 +112,14 @@ impl Upstreams {
         Session((broker_epoch.0.unsigned_abs() << SESSION_BITS).wrapping_add(count))
     }
 
-    /// The stream of a partition to its leader.
-    pub(in crate::replication) fn stream(
-        &self,
-        node: NodeId,
-        class: StreamClass,
-        id: TopicPartition,
-    ) -> Arc<Upstream> {
-        let low = id.topic.0.as_u128() as u32;
-        let shard = low.wrapping_add(id.partition.0.unsigned_abs())
-            % u32::from(self.shards.load(Ordering::Relaxed));
+    /// The stream for a new subscription: the one with the fewest. A hash of the partition number
+    /// would follow the replica placement, which is striped too, and could use one stream for all.
+    pub(in crate::replication) fn stream(&self, node: NodeId, class: StreamClass) -> Arc<Upstream> {
         let mut streams = self.streams.lock();
+        let subscriptions = |shard: &u8| {
+            streams.get(&(node, class, *shard)).map_or(0, |one| one.state.lock().sessions.len())
+        };
+        let shard = (0..self.shards.load(Ordering::Relaxed)).min_by_key(subscriptions).unwrap_or(0);
         let stream = streams.entry((node, class, shard)).or_insert_with(|| {
             let (state, wake) = (Mutex::default(), Notify::new());
             let throttles = Arc::clone(&self.throttles);
