@@ -136,6 +136,32 @@ async fn what_is_acknowledged_is_on_all_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn partitions_are_spread_over_the_configured_connections() {
+    const PARTITIONS: i32 = 9;
+    let cluster = TestCluster::new(3).with_separate_runtimes();
+    let nodes = cluster.three(&[("ottla.cluster.replica.connections", "3")]).await;
+    let topic = NewTopic {
+        name: TOPIC.to_owned(),
+        partitions: Some(PARTITIONS),
+        replication_factor: Some(3),
+        configs: vec![("min.insync.replicas".to_owned(), "3".to_owned())],
+    };
+    nodes[0].client().create_topic(&topic, false).await.unwrap();
+    for node in &nodes {
+        node.hears_of(TOPIC).await;
+    }
+    let producer = Producer::new(nodes[0].client(), ProducerConfig::default());
+    for partition in 0..PARTITIONS {
+        let record = Record { value: Some(vec![7; 200_000].into()), ..Record::default() };
+        let receipt = producer.send(TOPIC, Some(partition), record).await.unwrap();
+        receipt.delivered().await.unwrap();
+    }
+    // Each node leads three partitions: three connections in each direction.
+    let connections = || nodes[0].metric("ottla_cluster_connections{peer=\"2\",lane=\"bulk\"}");
+    eventually("all connections are used", || (connections() == Some(6.0)).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_away_catches_up() {
     let mut three = Three::start().await;
     three.in_sync(1).await;

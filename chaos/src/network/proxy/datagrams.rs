@@ -1,6 +1,7 @@
 //! What nodes send each other: datagrams, each of which fares as its link's conditions say.
 //!
-//! A node is known by the address that its datagrams come from, as it has one socket for all. Those
+//! A node is known by the address of its cluster listener. Datagrams from its ephemeral ports are
+//! dropped, as by a strict firewall, so all its replica connections fall back to the listener. Those
 //! from A to the front of B leave from a socket that stands for A at B; what B answers there leaves
 //! from B's front to A. So each sees the other at one address, whichever of them began.
 

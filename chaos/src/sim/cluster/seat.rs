@@ -219,6 +219,8 @@ impl Seat {
             ("advertised.listeners", format!("PLAINTEXT://{}:{KAFKA_PORT}", host(node))),
             ("ottla.cluster.listener", format!("0.0.0.0:{CLUSTER_PORT}")),
             ("ottla.cluster.advertised.listener", format!("{}:{CLUSTER_PORT}", host(node))),
+            // Nodes differ, so that every run covers both one connection and several.
+            ("ottla.cluster.replica.connections", (1 + node % 3).to_string()),
             ("ottla.seeds", seeds.join(",")),
         ];
         let mut all = settings.clone();

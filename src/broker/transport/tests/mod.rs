@@ -238,7 +238,7 @@ impl Service for Echo {
             while let Ok(Some(bytes)) = receiver.read(64 << 10).await {
                 *seen.stream_bytes.lock().entry(class).or_default() += bytes.len() as u64;
             }
-            let total = seen.stream_bytes.lock()[&class];
+            let total = seen.stream_bytes.lock().get(&class).copied().unwrap_or(0);
             let _ = sender.write_frame(&mut [Bytes::from(total.to_string())]).await;
             sender.finish();
             let _ = sender.acknowledged().await;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::transport::hello::Hello;
 
 const MIB: usize = 1 << 20;
 
@@ -41,20 +42,22 @@ impl Datagrams for Filtered {
     }
 }
 
-/// Starts a node whose bulk connection `n` uses port `PORT + n`.
+/// Starts a node whose bulk connection `n` uses port `port + n`.
 async fn start_spread(
     credentials: &Credentials,
     seen: &Arc<Seen>,
     mut options: Options,
+    port: u16,
     path: &Arc<Mutex<Path>>,
 ) -> Transport {
     let bind = async |port| Socket::simulated(Filtered(SimUdp::new(port).await, Arc::clone(path)));
     for index in 1..options.bulk_connections {
-        options.sockets.push(bind(PORT + u16::from(index)).await);
+        options.sockets.push(bind(port + u16::from(index)).await);
     }
     let node = credentials.node_id().0;
     let (clock, resolver) = (TokioClock::starting_at(EPOCH_MS), Arc::new(SimResolver));
-    let seams = Seams { socket: bind(PORT).await, clock, resolver, seed: node.into() };
+    let seed = u64::from(node) + u64::from(port);
+    let seams = Seams { socket: bind(port).await, clock, resolver, seed };
     let service = Arc::new(Echo(Arc::clone(seen)));
     Transport::start_with(config(node), credentials, seams, service, options).unwrap()
 }
@@ -63,6 +66,7 @@ async fn start_spread(
 struct Pair {
     ours: Transport,
     theirs: Transport,
+    credentials: Credentials,
     seen: Arc<Seen>,
     path: Arc<Mutex<Path>>,
 }
@@ -101,16 +105,18 @@ fn run(ours: Options, theirs: Options, test: impl AsyncFnOnce(Pair) + 'static) {
     let (started, peer) = tokio::sync::oneshot::channel();
     let (done, is_done) = tokio::sync::oneshot::channel::<()>();
     sim.client(host(2), async move {
-        started.send(start_spread(&two, &Arc::default(), theirs, &Arc::default()).await).unwrap();
+        started
+            .send(start_spread(&two, &Arc::default(), theirs, PORT, &Arc::default()).await)
+            .unwrap();
         let _ = is_done.await;
         Ok(())
     });
     sim.client(host(1), async move {
         let (theirs, seen, path) = (peer.await?, Arc::default(), Arc::default());
-        let ours = start_spread(&one, &seen, ours, &path).await;
+        let ours = start_spread(&one, &seen, ours, PORT, &path).await;
         ours.set_peers(book(&[2]));
         eventually("connected", || ours.links().iter().all(|link| link.connected)).await;
-        test(Pair { ours, theirs, seen, path }).await;
+        test(Pair { ours, theirs, credentials: one, seen, path }).await;
         drop(done);
         Ok(())
     });
@@ -174,6 +180,37 @@ fn the_loss_of_one_connection_affects_only_its_streams() {
         transfer(third).await.unwrap();
         assert_eq!(pair.busy_ports(), [PORT, PORT + 2]);
         assert_eq!(*pair.seen.unreachable.lock(), [], "the peer was reported unreachable");
+    });
+}
+
+#[test]
+fn a_restarted_node_loses_its_old_connections_before_they_time_out() {
+    run(three(), Options::default(), async |pair| {
+        let _streams = pair.open_three().await;
+        let open = || pair.theirs.shared().traffic.open()[&(NodeId(1), Lane::Bulk)].connections;
+        sleep(Duration::from_millis(50)).await;
+        assert_eq!(open(), 3);
+        pair.path.lock().blocked_ports = [PORT, PORT + 1, PORT + 2].into();
+        let restarted =
+            start_spread(&pair.credentials, &pair.seen, three(), PORT + 10, &pair.path).await;
+        restarted.set_peers(book(&[2]));
+        sleep(Duration::from_millis(200)).await;
+        assert_eq!(open(), 1);
+    });
+}
+
+#[test]
+fn a_hello_may_omit_the_connection_limit_but_not_exceed_it() {
+    run(three(), Options::default(), async |pair| {
+        let ours = pair.ours.shared().hello();
+        let decode = |hello: Hello| Hello::decode(&hello.encode()[hello::HEAD_BYTES..]);
+        // Protobuf omits zeros, so this has the fields of an older release.
+        let older = decode(Hello { bulk_connections_max: 0, ..ours.clone() }).unwrap();
+        assert_eq!((older.bulk_connections_max, older.index), (1, 0));
+        for (lane, index) in [(Lane::Bulk, 8), (Lane::Control, 1)] {
+            let rejected = decode(Hello { lane, index, ..ours.clone() });
+            assert_eq!(rejected, Err(HelloError::Index(index.into())));
+        }
     });
 }
 
