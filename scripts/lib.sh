@@ -61,21 +61,27 @@ apt_install() {
     "${missing[@]}"
 }
 
-# What the build needs. Rust itself is expected, or installed through rustup by its owner.
-need_build_tools() {
+# Puts cargo on PATH. The scripts do not install Rust.
+need_cargo() {
   if [ -f "$HOME/.cargo/env" ] && ! have cargo; then
     # shellcheck source=/dev/null
     . "$HOME/.cargo/env"
   fi
   have cargo || { echo 'Rust is missing; see https://rustup.rs' >&2; return 1; }
+}
+
+# Installs what the build needs.
+need_build_tools() {
+  need_cargo || return 1
   apt_install build-essential clang libclang-dev pkg-config
   export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$CACHE/target}
   need_rocksdb
 }
 
-# The version of librocksdb-sys, such as 0.19.0+11.8.1. RocksDB's own version follows the plus sign.
-rocksdb_crate_version() {
-  awk '/^name = "librocksdb-sys"/ { getline; gsub(/version = |"/, ""); print }' "$ROOT/Cargo.lock"
+# crate_version NAME: the version in Cargo.lock, such as 0.19.0+11.8.1 for librocksdb-sys. The version
+# of a bundled library follows the plus sign.
+crate_version() {
+  awk -v name="name = \"$1\"" '$0 == name { getline; gsub(/version = |"/, ""); print }' "$ROOT/Cargo.lock"
 }
 
 # conda_install PREFIX PACKAGE…: installs conda-forge packages once. Fails without micromamba.
@@ -99,7 +105,7 @@ need_rocksdb() {
 # Binaries load this shared library from the cache, so they run only on this machine.
 link_prebuilt_rocksdb() {
   local version prefix flags=CARGO_BUILD_RUSTFLAGS
-  version=$(rocksdb_crate_version)
+  version=$(crate_version librocksdb-sys)
   prefix=$CACHE/rocksdb-${version#*+}
   # Cargo splits compiler flags at white space.
   if [[ $prefix == *[[:space:]]* ]]; then return 1; fi
@@ -116,7 +122,7 @@ link_prebuilt_rocksdb() {
 # information is left out because it costs a quarter of that time.
 link_compiled_rocksdb() {
   local version lib=$CACHE/rocksdb
-  version=$(rocksdb_crate_version)
+  version=$(crate_version librocksdb-sys)
   if [ -f "$lib/version" ] && [ "$(cat "$lib/version")" != "$version" ]; then
     rm -f "$lib/$ROCKSDB_LIB"
   fi
@@ -143,6 +149,15 @@ need_cargo_tool() {
     rm -rf "$CACHE/tool-build"
   fi
   export PATH=$prefix/bin:$PATH
+}
+
+# Builds a release and sets OTTLA_BIN to it, unless OTTLA_BIN already names a binary.
+need_ottla() {
+  if [ -n "${OTTLA_BIN:-}" ]; then return; fi
+  need_build_tools
+  say 'building ottla'
+  (cd "$ROOT" && cargo build --release --locked --bin ottla)
+  OTTLA_BIN=$CARGO_TARGET_DIR/release/ottla
 }
 
 # Kafka 4 needs Java 17, and the drivers need its compiler.
@@ -338,6 +353,34 @@ PROPERTIES
 kafka_command() {
   echo java -server "-Xms$1" "-Xmx$1" -XX:+UseG1GC -XX:MaxGCPauseMillis=20 \
     -XX:InitiatingHeapOccupancyPercent=35 -cp "$KAFKA_LIB/*" kafka.Kafka "$2"
+}
+
+# configure_cluster ottla|kafka NODES DIRECTORY: prepares a stopped cluster in an existing directory,
+# for callers that start and kill the nodes individually. Sets BOOTSTRAP, and NODE_COMMANDS to one
+# command line per node. KAFKA_HEAP replaces the 1g of Kafka's start script.
+configure_cluster() {
+  local system=$1 nodes=$2 dir=$3 node port
+  NODE_COMMANDS=()
+  if [ "$system" = kafka ]; then
+    configure_kafka "$nodes" "$dir"
+    BOOTSTRAP=$KAFKA
+    for node in $(seq "$nodes"); do
+      NODE_COMMANDS+=("$(kafka_command "${KAFKA_HEAP:-1g}" "$dir/kafka-$node.properties")")
+    done
+    return
+  fi
+  # Bootstraps the cluster. With several nodes, it also writes their config files.
+  start_node "$OTTLA_BIN" "$dir/ottla" "$nodes" || { stop_node; return 1; }
+  stop_node
+  if [ "$nodes" = 1 ]; then
+    port=${BOOTSTRAP##*:}
+    NODE_COMMANDS=("$OTTLA_BIN dev --dir $dir/ottla --kafka-port $port \
+--cluster-port $((port + 1)) --http-port $((port + 2))")
+    return
+  fi
+  for node in $(seq "$nodes"); do
+    NODE_COMMANDS+=("$OTTLA_BIN server --end-with-parent --config $dir/ottla/node-$node.toml")
+  done
 }
 
 # free_port [COUNT]: the first of so many ports in a row that nothing listens on now, below the
