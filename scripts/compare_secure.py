@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
+from benchmark.usage import GIB, MIB, cpu_seconds
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import (
     AclBinding,
@@ -25,7 +25,6 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-MIB, GIB = 1 << 20, 1 << 30
 VALUE = random.randbytes(1024)
 PARTITIONS = 6
 # Values of flush.messages: Ottla's default and Kafka's.
@@ -49,10 +48,6 @@ class Node:
     def admin(self) -> Any:
         return AdminClient(self.login(os.environ["SUPERUSER"]))
 
-    def cpu_seconds(self) -> float:
-        user, system = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-        return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
-
 
 @dataclass
 class Run:
@@ -63,10 +58,10 @@ class Run:
 
 def measure(node: Node, load: Callable[[], int]) -> Run:
     """Runs a load that returns its number of records."""
-    started, cpu = time.monotonic(), node.cpu_seconds()
+    started, cpu = time.monotonic(), cpu_seconds(node.pid)
     records = load()
     size = records * len(VALUE)
-    return Run(records, size / MIB / (time.monotonic() - started), (node.cpu_seconds() - cpu) * GIB / size)
+    return Run(records, size / MIB / (time.monotonic() - started), (cpu_seconds(node.pid) - cpu) * GIB / size)
 
 
 def complete(futures: dict[Any, Future[Any]]) -> None:

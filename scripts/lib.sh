@@ -160,6 +160,35 @@ need_ottla() {
   OTTLA_BIN=$CARGO_TARGET_DIR/release/ottla
 }
 
+# Compiles librdkafka's rdkafka_performance once, from the sources in the rdkafka-sys crate, and sets
+# RDKAFKA_PERFORMANCE to it. Debian 12's librdkafka 2.0 has no fetch.queue.backoff.ms.
+need_rdkafka_performance() {
+  local version build sources
+  version=$(crate_version rdkafka-sys)
+  RDKAFKA_PERFORMANCE=$CACHE/rdkafka_performance-${version#*+}
+  if [ -x "$RDKAFKA_PERFORMANCE" ]; then return; fi
+  apt_install build-essential || return 1
+  local registry=${CARGO_HOME:-$HOME/.cargo}/registry
+  if ! compgen -G "$registry/cache/*/rdkafka-sys-$version.crate" >/dev/null; then
+    need_cargo && cargo fetch --locked --manifest-path "$ROOT/Cargo.toml" || return 1
+  fi
+  sources=("$registry"/cache/*/"rdkafka-sys-$version.crate")
+  say "compiling rdkafka_performance ${version#*+} (once)"
+  build=$(mktemp -d "$CACHE/librdkafka.XXXXXX")
+  if ! (
+    tar -xzf "${sources[0]}" -C "$build" && cd "$build"/*/librdkafka &&
+      ./configure --disable-{ssl,gssapi,curl,zlib,zstd,lz4-ext,debug-symbols} &&
+      make -j "$(nproc)" -C src librdkafka.a &&
+      cc -O2 -Isrc examples/rdkafka_performance.c src/librdkafka.a -lm -ldl -lpthread -o "$build/tool"
+  ) >"$build/log" 2>&1; then
+    tail -n 20 "$build/log" >&2
+    rm -rf "$build"
+    return 1
+  fi
+  mv "$build/tool" "$RDKAFKA_PERFORMANCE"
+  rm -rf "$build"
+}
+
 # Kafka 4 needs Java 17, and the drivers need its compiler.
 have_java() {
   have java && have javac &&

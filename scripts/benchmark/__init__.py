@@ -1,0 +1,1 @@
+"""The benchmark behind scripts/compare. docs/testing.md describes its options and modules."""

@@ -1,0 +1,221 @@
+"""The stock clients: their command lines, their processes and the parsing of their output."""
+
+import bisect
+import json
+import random
+import re
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Self
+
+from .results import BenchmarkError
+from .rows import Row
+from .usage import MIB
+
+REPORT_INTERVAL_MS = "100"
+JAVA_BATCH_BYTES, JAVA_BUFFER_BYTES = 16 << 10, 32 * MIB
+
+
+@dataclass
+class Progress:
+    """What a client has reported so far."""
+
+    # When each report arrived, and the total of acknowledged or consumed records at that time.
+    times: list[float] = field(default_factory=list)
+    totals: list[int] = field(default_factory=list)
+    # The duration that rdkafka_performance reports, from its first record.
+    elapsed_s: float = 0.0
+    latency_lines: list[tuple[float, str]] = field(default_factory=list)
+    error: str | None = None
+    last_message: str = ""
+
+    @property
+    def records(self) -> int:
+        return self.totals[-1] if self.totals else 0
+
+    def add(self, at: float, total: int) -> None:
+        self.totals.append(total)
+        self.times.append(at)
+
+    def records_at(self, at: float) -> float:
+        """Interpolates between two reports."""
+        after = bisect.bisect_right(self.times, at)
+        if after in (0, len(self.times)):
+            return self.totals[after - 1] if after else 0
+        share = (at - self.times[after - 1]) / (self.times[after] - self.times[after - 1])
+        return self.totals[after - 1] + share * (self.totals[after] - self.totals[after - 1])
+
+    def latencies_us(self, start: float, end: float) -> list[int]:
+        return [int(value) for at, line in self.latency_lines if start < at <= end for value in line.split()[1:]]
+
+
+Parser = Callable[[Progress, float, str], None]
+
+
+def parse_rdkafka(progress: Progress, at: float, line: str) -> None:
+    """Parses the table of `rdkafka_performance -u`. A producer's has 11 or 15 columns, and a consumer's 8."""
+    cells = line.replace("|", " ").split()
+    if not line.startswith("|") or len(cells) < 8:
+        progress.last_message = line
+        if "FATAL" in line or "Consume error" in line:
+            progress.error = line
+    elif cells[0].isdigit():
+        records, errors = (cells[4], cells[7]) if len(cells) >= 11 else (cells[1], cells[6])
+        progress.elapsed_s = int(cells[0]) / 1000
+        progress.add(at, int(records))
+        if int(errors):
+            progress.error = f"rdkafka_performance reported {errors} failed records"
+
+
+def parse_java(progress: Progress, at: float, line: str) -> None:
+    """Parses ProducerPerformance's reports."""
+    if sent := re.match(r"(\d+) records sent, ", line):
+        progress.add(at, progress.records + int(sent[1]))
+    elif not line.startswith(("SLF4J", "\t")):
+        progress.last_message = line
+        if "Exception" in line:
+            progress.error = progress.error or line
+
+
+def parse_probe(progress: Progress, at: float, line: str) -> None:
+    """Parses the output of a Java tool with LatencyProbe, whose lines replace the tool's own reports."""
+    if line.startswith("latency "):
+        progress.latency_lines.append((at, line))
+        progress.add(at, progress.records + line.count(" "))
+    elif " records sent, " not in line:
+        parse_java(progress, at, line)
+
+
+class Client:
+    """A client process. As a context manager, it kills the process on exit."""
+
+    def __init__(self, name: str, command: list[str], parser: Parser) -> None:
+        self.name = name
+        self.progress = Progress()
+        self.process = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
+        )
+        self.reader = threading.Thread(target=self.read, args=(parser,), daemon=True)
+        self.reader.start()
+
+    def read(self, parser: Parser) -> None:
+        assert self.process.stdout
+        with self.process.stdout as lines:
+            for line in lines:
+                # A killed client may leave half a line.
+                if line.endswith("\n"):
+                    parser(self.progress, time.monotonic(), line.rstrip())
+
+    @property
+    def finished(self) -> bool:
+        """The process has closed its output. It is not reaped yet, so /proc still has its CPU time."""
+        return not self.reader.is_alive()
+
+    def check(self, may_finish: bool = False) -> None:
+        if self.progress.error:
+            raise BenchmarkError(f"{self.name} failed: {self.progress.error}")
+        if self.finished and not may_finish:
+            raise BenchmarkError(f"{self.name} exited early: {self.progress.last_message}")
+
+    def interrupt(self) -> None:
+        """Lets the client write its files and exit."""
+        self.process.send_signal(signal.SIGINT)
+        with suppress(subprocess.TimeoutExpired):
+            self.process.wait(10)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.process.kill()
+        self.process.wait()
+        self.reader.join()
+
+
+def sample_payloads(record_bytes: int) -> str:
+    """JSON events, one per line, which lz4 compresses about as well as application data."""
+    generator = random.Random(0)
+    words = [generator.randbytes(4).hex() for _ in range(200)]
+
+    def event() -> str:
+        identifier, amount = generator.randbytes(8).hex(), generator.randrange(100_000)
+        return json.dumps({"id": identifier, "customer": generator.choice(words), "amount": amount, "state": "shipped"})
+
+    events_per_record = record_bytes // 64 + 1
+    return "\n".join("".join(event() for _ in range(events_per_record))[:record_bytes] for _ in range(4096))
+
+
+@dataclass
+class Tools:
+    """Starts clients. They use their default settings, except as commented here."""
+
+    rdkafka_performance: str
+    kafka_lib: str
+    work: Path
+
+    def java(self, tool: str, *arguments: str) -> list[str]:
+        # A client lives for seconds, so the optimizing compiler would take CPU from the brokers and repay little.
+        options = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xms1g", "-Xmx1g", "-Duser.language=en"]
+        class_path = f"{self.work}/classes:{self.kafka_lib}/*"
+        return ["java", *options, "-cp", class_path, f"org.apache.kafka.tools.{tool}", *arguments]
+
+    def rdkafka(self, name: str, bootstrap: str, topic: str, options: list[str], settings: list[str]) -> Client:
+        command = ["stdbuf", "-oL", self.rdkafka_performance, "-b", bootstrap, "-t", topic, *options]
+        # -T 0 disables librdkafka's statistics, whose cost grows with the number of partitions.
+        command += ["-u", "-i", REPORT_INTERVAL_MS, "-T", "0", *(f"-X{setting}" for setting in settings)]
+        return Client(name, command, parse_rdkafka)
+
+    def rdkafka_producer(self, bootstrap: str, topic: str, row: Row, *options: str) -> Client:
+        # The tool overrides these three; the values are librdkafka's defaults.
+        settings = [f"linger.ms={row.linger_ms}", "retries=2147483647", "retry.backoff.ms=100"]
+        arguments = ["-P", "-s", str(row.record_bytes), "-z", row.compression, *options]
+        if row.keyed:
+            # The tool has only one key, so the partitioner supplies the randomness.
+            arguments += ["-k", "00000000"]
+            settings.append("partitioner=random")
+        if row.rate:
+            arguments += ["-r", str(row.rate)]
+        return self.rdkafka("the librdkafka producer", bootstrap, topic, arguments, settings)
+
+    def rdkafka_consumer(self, bootstrap: str, topic: str, row: Row, *options: str) -> Client:
+        arguments = ["-C", "-o", "beginning", *(f"-p{partition}" for partition in range(row.partitions)), *options]
+        # The default pause at a full queue, one second, would dominate the result.
+        return self.rdkafka("the librdkafka consumer", bootstrap, topic, arguments, ["fetch.queue.backoff.ms=1"])
+
+    def java_producer(self, bootstrap: str, topic: str, row: Row) -> Client:
+        # With --record-size, the tool spends most of its time on drawing random bytes.
+        payloads = self.work / f"payloads-{row.record_bytes}"
+        if not payloads.exists():
+            payloads.write_text(sample_payloads(row.record_bytes))
+        arguments = ["--bootstrap-server", bootstrap, "--topic", topic, "--payload-file", str(payloads)]
+        arguments += ["--num-records", str(10**11), "--throughput", str(row.rate or -1)]
+        arguments += ["--reporting-interval", REPORT_INTERVAL_MS]
+        if row.keyed:
+            arguments += ["--key-distribution", "random", "--record-key-range", str(10**8)]
+        settings = [f"linger.ms={row.linger_ms}", f"compression.type={row.compression}"]
+        if row.partitions * JAVA_BATCH_BYTES > JAVA_BUFFER_BYTES:
+            # Without memory for one batch per partition, the producer sends the records one by one.
+            settings.append(f"buffer.memory={JAVA_BUFFER_BYTES + row.partitions * JAVA_BATCH_BYTES}")
+        if row.rate:
+            settings.append("interceptor.classes=LatencyProbe")
+        command = self.java("ProducerPerformance", *arguments, "--command-property", *settings)
+        return Client("the Java producer", command, parse_probe if row.rate else parse_java)
+
+    def java_consumer(self, bootstrap: str, topic: str) -> Client:
+        arguments = ["--bootstrap-server", bootstrap, "--topic", topic, "--group", f"compare-{time.monotonic_ns()}"]
+        arguments += ["--from-latest", "--num-records", str(10**11), "--timeout", "600000"]
+        command = self.java("ConsumerPerformance", *arguments, "--command-property", "interceptor.classes=LatencyProbe")
+        return Client("the Java consumer", command, parse_probe)
+
+    def quorum_leader(self, bootstrap: str) -> int:
+        command = self.java("MetadataQuorumCommand", "--bootstrap-server", bootstrap, "describe", "--status")
+        output = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        if leader := re.search(r"^LeaderId:\s+(\d+)", output.stdout, re.MULTILINE):
+            return int(leader[1])
+        raise BenchmarkError(f"cannot find the active controller: {output.stdout[-200:]}{output.stderr[-200:]}")

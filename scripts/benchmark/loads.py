@@ -1,0 +1,200 @@
+"""The rows that put a load on a topic: throughput, reads of a backlog, and latency."""
+
+import os
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from .clients import Client, Tools
+from .cluster import Cluster
+from .machine import evict
+from .results import BenchmarkError, Metrics
+from .rows import Kind, Row
+from .usage import GIB, MIB, Meter, is_client_limited
+
+SAMPLE_INTERVAL_S = 0.25
+# A load stops before it leaves less disk space than this.
+RESERVED_BYTES = 5 * GIB
+DISK_FULL = f"less than {RESERVED_BYTES // GIB} GiB of disk space is left; shorten the runs or set TMPDIR"
+BACKLOG_MIB_PER_SECOND_OF_RUN = 150
+# A client that reaches less than this share of the offered records has fallen behind.
+KEEPING_UP = 0.9
+
+
+def percentiles(latencies_us: list[int]) -> Metrics:
+    if not latencies_us:
+        raise BenchmarkError("no record completed during the measurement")
+    ordered = sorted(latencies_us)
+    return {f"p{percent}_ms": ordered[len(ordered) * percent // 100] / 1000 for percent in (50, 99)}
+
+
+@dataclass
+class Window:
+    start: float
+    end: float
+
+    @property
+    def seconds(self) -> float:
+        return self.end - self.start
+
+    def records(self, clients: list[Client]) -> float:
+        return sum(one.progress.records_at(self.end) - one.progress.records_at(self.start) for one in clients)
+
+
+@dataclass
+class Load:
+    """One measurement of one row on one cluster."""
+
+    tools: Tools
+    cluster: Cluster
+    row: Row
+    topic: str
+    policy: str
+    seconds: float
+    # How long the clients run before the measurement, from their first record.
+    lead_in_s: float
+    # The file for `perf record`, if the brokers are profiled.
+    profile: Path | None = None
+
+    def measure(self) -> Metrics:
+        self.cluster.set_policy(self.topic, self.policy)
+        with ExitStack() as stack:
+            return self.read_backlog(stack) if self.row.kind is Kind.BACKLOG else self.stream(stack)
+
+    def disk_is_full(self) -> bool:
+        return shutil.disk_usage(self.cluster.directory).free < RESERVED_BYTES
+
+    def wait(self, event: str, happened: Callable[[], bool], running: list[Client]) -> None:
+        def check() -> bool:
+            for client in running:
+                client.check()
+            if self.disk_is_full():
+                raise BenchmarkError(DISK_FULL)
+            return happened()
+
+        # The lead-in and the backlog grow with the length of a run.
+        self.cluster.until(event, check, 0.05, extra_s=4 * self.seconds)
+
+    def lead_in(self, clients: list[Client]) -> None:
+        self.wait("each client's first record", lambda: all(one.progress.records for one in clients), clients)
+        end = time.monotonic() + self.lead_in_s
+        self.wait("the lead-in", lambda: time.monotonic() >= end, clients)
+
+    @contextmanager
+    def profiled(self) -> Iterator[None]:
+        if not self.profile:
+            yield
+            return
+        pids = ",".join(map(str, self.cluster.pids))
+        command = ["perf", "record", "-q", "-g", "-F", "999", "--no-buildid", "-p", pids, "-o", str(self.profile)]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as perf:
+            try:
+                yield
+            finally:
+                perf.send_signal(signal.SIGINT)
+
+    def stream(self, stack: ExitStack) -> Metrics:
+        """Runs producers and tail consumers, and measures a window in their steady state."""
+        row, tools, target = self.row, self.tools, (self.cluster.bootstrap, self.topic)
+        ack_file = tools.work / "ack-latencies"
+        if row.java:
+            consumers = [stack.enter_context(tools.java_consumer(*target)) for _ in range(row.consumers)]
+            producers = [stack.enter_context(tools.java_producer(*target, row)) for _ in range(row.producers)]
+        else:
+            options = ["-l", "-A", str(ack_file)] if row.kind is Kind.LATENCY else []
+            consumers = [stack.enter_context(tools.rdkafka_consumer(*target, row)) for _ in range(row.consumers)]
+            producers = [
+                stack.enter_context(tools.rdkafka_producer(*target, row, *options)) for _ in range(row.producers)
+            ]
+        clients = producers + consumers
+        pids = [client.process.pid for client in clients]
+        self.lead_in(clients)
+        with self.profiled():
+            meter, start = Meter(self.cluster.pids, pids), time.monotonic()
+            # On a fast machine, a shorter window is better than none.
+            while (left := start + self.seconds - time.monotonic()) > 0 and not self.disk_is_full():
+                time.sleep(min(left, SAMPLE_INTERVAL_S))
+                meter.sample(pids)
+            window = Window(start, time.monotonic())
+            # The cost per GiB is scaled below, once the reports that follow the window have arrived.
+            metrics = meter.metrics(window.seconds, GIB)
+        if window.seconds < self.seconds / 4:
+            raise BenchmarkError(DISK_FULL)
+        time.sleep(2 * SAMPLE_INTERVAL_S)
+        self.cluster.check()
+        for client in clients:
+            client.check()
+
+        written, read = window.records(producers), window.records(consumers)
+        delivered = read if consumers else written
+        if not delivered:
+            raise BenchmarkError("no record completed during the measurement")
+        metrics["broker_cpu_s_per_gib"] *= GIB / ((written + read) * row.record_bytes)
+        metrics["mib_per_s"] = delivered * row.record_bytes / MIB / window.seconds
+        metrics["written_mib_per_s"] = written * row.record_bytes / MIB / window.seconds
+        offered = row.rate * window.seconds if row.rate else written
+        metrics["behind"] = delivered < KEEPING_UP * offered * max(row.consumers, 1)
+        if row.kind is Kind.THROUGHPUT:
+            return metrics | {"client_limited": is_client_limited(metrics)}
+        if consumers:
+            return metrics | percentiles(consumers[0].progress.latencies_us(window.start, window.end))
+        # The file has one line per acknowledgement, and is complete only after a clean exit.
+        first, last = (round(producers[0].progress.records_at(at)) for at in (window.start, window.end))
+        producers[0].interrupt()
+        return metrics | percentiles([int(line) for line in ack_file.read_text().split()[first:last]])
+
+    def run_to_end(self, client: Client, records: int, others: list[Client], meter: Meter | None = None) -> None:
+        def finished() -> bool:
+            done = client.finished
+            if meter:
+                meter.sample(one.process.pid for one in (client, *others))
+            client.check(may_finish=True)
+            return done
+
+        self.wait(f"{client.name} to finish", finished, others)
+        if client.progress.records < records:
+            raise BenchmarkError(f"{client.name} exited after {client.progress.records} of {records} records")
+
+    def read_backlog(self, stack: ExitStack) -> Metrics:
+        """Writes a backlog and reads it repeatedly, each time from disk if the row also has a producer."""
+        row, cluster, bootstrap = self.row, self.cluster, self.cluster.bootstrap
+        spare = (shutil.disk_usage(cluster.directory).free - RESERVED_BYTES) // (2 * cluster.nodes)
+        records = int(max(min(self.seconds * BACKLOG_MIB_PER_SECOND_OF_RUN * MIB, spare), MIB)) // row.record_bytes
+        with self.tools.rdkafka_producer(bootstrap, self.topic, replace(row, rate=0), "-c", str(records)) as filler:
+            self.run_to_end(filler, records, [])
+        os.sync()
+        writers = []
+        if row.rate:
+            written_topic = cluster.create_topic(row.partitions)
+            stack.callback(cluster.delete_topic, written_topic)
+            cluster.set_policy(written_topic, self.policy)
+            writers.append(stack.enter_context(self.tools.java_producer(bootstrap, written_topic, row)))
+            self.lead_in(writers)
+
+        passes: list[Window] = []
+        with self.profiled():
+            meter, start = Meter(cluster.pids, [writer.process.pid for writer in writers]), time.monotonic()
+            while not passes or time.monotonic() < start + self.seconds:
+                if writers:
+                    for directory in cluster.log_directories(self.topic):
+                        for segment in directory.glob("*.log"):
+                            evict(segment)
+                with self.tools.rdkafka_consumer(bootstrap, self.topic, row, "-c", str(records)) as consumer:
+                    self.run_to_end(consumer, records, writers, meter)
+                # The tool's own duration leaves out connecting and closing.
+                end = consumer.progress.times[-1]
+                passes.append(Window(end - consumer.progress.elapsed_s, end))
+            read_bytes, seconds = len(passes) * records * row.record_bytes, sum(one.seconds for one in passes)
+            written = Window(start, time.monotonic()).records(writers)
+            metrics = meter.metrics(seconds, read_bytes + written * row.record_bytes)
+        metrics |= {"mib_per_s": read_bytes / MIB / seconds, "client_limited": is_client_limited(metrics)}
+        if writers:
+            metrics["cached"] = metrics["broker_disk_read_mib_per_s"] < metrics["mib_per_s"] / 2
+            acks = writers[0].progress
+            metrics |= percentiles([us for one in passes for us in acks.latencies_us(one.start, one.end)])
+        return metrics

@@ -1,0 +1,257 @@
+"""Renders results as Markdown tables and plots, and writes them into the benchmarks page."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from .plots import Group, bar_chart
+from .results import (
+    BenchmarkError,
+    Cell,
+    Measurement,
+    Rounds,
+    Run,
+    divide,
+    find_cell,
+    find_latest,
+    save,
+)
+from .rows import COLUMNS, DEFAULTS, ROWS, Column, Kind, Row
+
+# The directory beside the page for plots and raw results.
+ASSETS = "benchmarks"
+MISSING = "–"
+# The flags of a measurement, with their marks and explanations.
+MARKS = {
+    "client_limited": ("†", "The client was the limit."),
+    "behind": ("‡", "The system fell behind the offered rate, or the consumers behind the producer."),
+    "cached": ("§", "Less than half of the backlog came from disk."),
+}
+THROUGHPUT = {"mib_per_s": "MiB/s", "broker_cpu_s_per_gib": "CPU s/GiB", "broker_rss_mib": "memory MiB"}
+LATENCY = {"p50_ms": "p50 ms", "p99_ms": "p99 ms", "broker_cores": "cores"}
+LIFECYCLE = (
+    ("start-up", "start_s", "Start of an empty cluster until the first acknowledged write, s"),
+    ("start-up", "start_cpu_s", "CPU for that start, s"),
+    ("start-up", "broker_rss_mib", "Memory after that start, MiB"),
+    ("failover", "new_leaders_s", "Kill of a broker until all its partitions have new leaders, s"),
+    ("failover", "rejoin_s", "Its restart until it is in every ISR, s"),
+)
+SCALE = {
+    "create_s": "Creation s",
+    "create_cpu_s": "Creation CPU s",
+    "idle_percent": "Idle CPU per node, % of a core",
+    "broker_rss_mib": "Memory MiB",
+    "new_leaders_s": "New leaders after a kill, s",
+    "new_leaders_controller_s": "After a kill of the controller, s",
+}
+# A metric at many partitions, relative to the same load at few.
+GROWTH = (
+    ("mib_per_s", "keyed-1000", "keyed-6", "Throughput at 1,000 partitions, relative to 6"),
+    ("p50_ms", "latency-1000", "latency-6", "End-to-end p50 at 1,000 partitions, relative to 6"),
+)
+
+
+def number(value: float | None) -> str:
+    if value is None:
+        return MISSING
+    return f"{value:,.{0 if value >= 99.95 else 1 if value >= 9.995 else 2}f}"
+
+
+def figure(rounds: Rounds, metric: str, marked: bool = False) -> str:
+    """The median. With `marked`, adds the marks that apply to at least half of the rounds."""
+    value = rounds.median(metric)
+    if value is None and marked and rounds.errors:
+        return "skipped" if all(one.skipped for one in rounds.errors) else "failed"
+    marks = "".join(mark for flag, (mark, _) in MARKS.items() if marked and rounds.median(flag))
+    return number(value) + marks
+
+
+def spread(cell: Cell, metric: str) -> str:
+    """Half the range of the rounds relative to their median, for the system that varied more."""
+    shares = [
+        (max(values) - min(values)) / 2 / median
+        for _, rounds in cell.sides()
+        if len(values := rounds.values(metric)) > 1 and (median := rounds.median(metric))
+    ]
+    return f"±{max(shares):.0%}" if shares else MISSING
+
+
+def table(header: list[str], lines: list[list[str]]) -> str:
+    """A Markdown table, padded so that it also reads well in a terminal."""
+    widths = [max(4, *map(len, cells)) for cells in zip(header, *lines, strict=True)]
+    rule = ["-" * widths[0], *("-" * (width - 1) + ":" for width in widths[1:])]
+
+    def padded(cells: list[str]) -> str:
+        first, *others = zip(cells, widths, strict=True)
+        return "| " + " | ".join([first[0].ljust(first[1]), *(cell.rjust(width) for cell, width in others)]) + " |"
+
+    return "\n".join(map(padded, [header, rule, *lines]))
+
+
+def failures(label: str, measurements: list[Measurement]) -> Iterator[str]:
+    """One list item per distinct error. What was skipped because of a failure is implied by that failure."""
+    errors = [one for one in measurements if one.error]
+    for one in [one for one in errors if not one.skipped] or errors:
+        yield f"- {label} {'was skipped' if one.skipped else f'failed in round {one.round}'}: {one.error}"
+
+
+@dataclass
+class Report:
+    """The sections of the page, by the name in their markers."""
+
+    runs: list[Run]
+    with_plots: bool = False
+    sections: dict[str, list[str]] = field(default_factory=dict)
+    plots: dict[str, str] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if len({run.nodes for run in self.runs}) > 1:
+            raise BenchmarkError("cannot merge runs with different numbers of nodes; render them separately")
+        self.sections["runs"] = [
+            "\n".join(f"- `{run.command}` on {run.date}: {run.versions}; {run.machine}." for run in self.runs)
+        ]
+        for column in COLUMNS:
+            self.sections[column.name] = list(self.column(column))
+        self.sections["lifecycle"] = list(self.lifecycle())
+        self.sections["scale"] = list(self.scale())
+        self.sections["machine"] = list(self.machine())
+
+    def cells(self, column: Column, *kinds: Kind) -> list[tuple[Row, Cell]]:
+        found = ((row, find_cell(self.runs, row.name, column)) for row in ROWS if row.kind in kinds)
+        return [(row, cell) for row, cell in found if cell]
+
+    def plot(self, name: str, title: str, cells: list[tuple[Row, Cell]], metric: str) -> list[str]:
+        if not self.with_plots:
+            return []
+        groups = [
+            Group(row.title, {name: (side.median(metric), figure(side, metric, True)) for name, side in cell.sides()})
+            for row, cell in cells
+        ]
+        self.plots[f"{name}.svg"] = bar_chart(title, groups)
+        return [f"![{title}]({ASSETS}/{name}.svg)"]
+
+    @staticmethod
+    def comparison(cells: list[tuple[Row, Cell]], metrics: dict[str, str], with_clients: bool) -> str:
+        first = next(iter(metrics))
+        header = ["Load", *(name for unit in metrics.values() for name in (f"Kafka {unit}", "Ottla", "Ratio"))]
+        header += ["Spread", "Client cores"] if with_clients else ["Spread"]
+        lines = []
+        for row, cell in cells:
+            line = [row.title + (", until the ack" if row.kind is Kind.BACKLOG and first == "p50_ms" else "")]
+            for metric in metrics:
+                line += [figure(side, metric, metric == first) for _, side in cell.sides()]
+                line.append(number(cell.ratio(metric)))
+            line.append(spread(cell, first))
+            if with_clients:
+                line.append(" / ".join(figure(side, "client_cores") for _, side in cell.sides()))
+            lines.append(line)
+        return table(header, lines)
+
+    def column(self, column: Column) -> Iterator[str]:
+        throughput = self.cells(column, Kind.THROUGHPUT, Kind.BACKLOG)
+        latency = self.cells(column, Kind.LATENCY)
+        writes_during_reads = [(row, cell) for row, cell in throughput if row.rate]
+        blocks = []
+        if throughput:
+            title = f"{column.title}: throughput in MiB/s (logarithmic; higher is better)"
+            blocks += self.plot(f"{column.name}-throughput", title, throughput, "mib_per_s")
+            if column is DEFAULTS:
+                title = f"{column.title}: broker CPU seconds per GiB (logarithmic; lower is better)"
+                blocks += self.plot(f"{column.name}-cpu", title, throughput, "broker_cpu_s_per_gib")
+            blocks.append(self.comparison(throughput, THROUGHPUT, with_clients=True))
+        if latency:
+            title = f"{column.title}: p99 latency in ms (logarithmic; lower is better)"
+            blocks += self.plot(f"{column.name}-latency", title, latency, "p99_ms")
+        if latency or writes_during_reads:
+            blocks.append(self.comparison(latency + writes_during_reads, LATENCY, with_clients=False))
+        yield from blocks
+        if legend := [f"{mark} {meaning}" for mark, meaning in MARKS.values() if mark in "".join(blocks)]:
+            yield " ".join(legend)
+        yield from self.growth(column)
+        yield from self.failures(throughput + latency)
+
+    def growth(self, column: Column) -> Iterator[str]:
+        lines = []
+        for metric, many_row, few_row, title in GROWTH:
+            # Both rows come from one run, like the two sides of any other ratio.
+            runs = [run for run in self.runs if all(find_cell([run], row, column) for row in (many_row, few_row))]
+            many, few = find_cell(runs, many_row, column), find_cell(runs, few_row, column)
+            if many and few:
+                pairs = ((many.kafka, few.kafka), (many.ottla, few.ottla))
+                lines.append([title, *(number(divide(top.median(metric), base.median(metric))) for top, base in pairs)])
+        if lines:
+            yield table(["Effect of partitions", "Kafka", "Ottla"], lines)
+
+    @staticmethod
+    def failures(cells: list[tuple[Row, Cell]]) -> Iterator[str]:
+        items = [
+            item
+            for row, cell in cells
+            for system, side in cell.sides()
+            for item in failures(f"`{row.name}` on {system}", side.measurements)
+        ]
+        if items:
+            yield "\n".join(dict.fromkeys(items))
+
+    def lifecycle(self) -> Iterator[str]:
+        cells = self.cells(DEFAULTS, Kind.START_UP, Kind.FAILOVER)
+        lines = [
+            [title, figure(cell.kafka, metric, True), figure(cell.ottla, metric, True), number(cell.ratio(metric))]
+            for name, metric, title in LIFECYCLE
+            for row, cell in cells
+            if row.name == name
+        ]
+        if lines:
+            yield table(["Measure", "Kafka", "Ottla", "Ratio"], lines)
+        yield from self.failures(cells)
+
+    def scale(self) -> Iterator[str]:
+        cells = self.cells(DEFAULTS, Kind.SCALE)
+        for _, cell in cells:
+            lines = [
+                [f"{system}, {size:,}", *(figure(side.part(str(size)), name, name == "create_s") for name in SCALE)]
+                for system, side in cell.sides()
+                for size in sorted({int(one.part) for one in side.measurements})
+            ]
+            yield table(["Partitions", *SCALE.values()], lines)
+        yield from self.failures(cells)
+
+    def machine(self) -> Iterator[str]:
+        lines = []
+        items: list[str] = []
+        for row in ("machine", "quic"):
+            rounds = Rounds(find_latest(self.runs, row))
+            for part in dict.fromkeys(one.part for one in rounds.measurements if one.metrics):
+                metrics = ("mib_per_s", "cpu_s_per_gib", "sync_ms")
+                lines.append([part, *(figure(rounds.part(part), metric) for metric in metrics)])
+            items += failures(f"`{row}`", rounds.measurements)
+        if lines:
+            yield table(["Path", "MiB/s", "CPU s/GiB", "ms per write and sync"], lines)
+        if items:
+            yield "\n".join(dict.fromkeys(items))
+
+    def text(self) -> str:
+        return "\n\n".join(f"== {name}\n\n" + "\n\n".join(blocks) for name, blocks in self.sections.items() if blocks)
+
+
+def replace_section(page: str, name: str, content: str) -> str:
+    begin, end = f"<!-- compare:{name} -->", f"<!-- /compare:{name} -->"
+    page, count = re.subn(f"(?s){begin}.*?{end}", lambda _: f"{begin}\n\n{content}\n\n{end}", page)
+    if count != 1:
+        raise BenchmarkError(f"the page must contain the markers {begin} and {end} exactly once; restore them")
+    return page
+
+
+def write_page(runs: list[Run], path: Path) -> None:
+    """Replaces every marked section, the plots and the raw results, so that the page shows only `runs`."""
+    report, page, assets = Report(runs, with_plots=True), path.read_text(), path.with_name(ASSETS)
+    for name, blocks in report.sections.items():
+        page = replace_section(page, name, "\n\n".join(blocks) or "Not measured.")
+    save(runs, assets / "results.json")
+    for column in COLUMNS:
+        for stale in assets.glob(f"{column.name}-*.svg"):
+            stale.unlink()
+    for name, svg in report.plots.items():
+        (assets / name).write_text(svg)
+    path.write_text(page)

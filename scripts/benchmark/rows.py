@@ -1,0 +1,159 @@
+"""The rows and columns of the comparison, and their selection by name."""
+
+import re
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+
+SYSTEMS = ("kafka", "ottla")
+FLUSH, NO_FLUSH = "flush", "no-flush"
+DEFAULT_POLICY = {"kafka": NO_FLUSH, "ottla": FLUSH}
+
+
+@dataclass(frozen=True)
+class Column:
+    name: str
+    title: str
+    # The flush policy of each system. Columns with the same policy for a system share its measurement.
+    policy: dict[str, str]
+
+
+DEFAULTS = Column("defaults", "Both on their defaults", DEFAULT_POLICY)
+UNFLUSHED = Column("no-flush", "Both without flush", dict.fromkeys(SYSTEMS, NO_FLUSH))
+FLUSHED = Column("flush", "Both with flush", dict.fromkeys(SYSTEMS, FLUSH))
+COLUMNS = (DEFAULTS, UNFLUSHED, FLUSHED)
+
+
+class Kind(Enum):
+    # Producers write as fast as they can. Consumers, if any, read the tail.
+    THROUGHPUT = auto()
+    # A consumer reads a backlog. If the row has a rate, it reads from disk while a producer writes.
+    BACKLOG = auto()
+    # A producer writes at a fixed rate. The latency is end to end if there is a consumer.
+    LATENCY = auto()
+    FAILOVER = auto()
+    START_UP = auto()
+    SCALE = auto()
+    MACHINE = auto()
+    QUIC = auto()
+
+
+@dataclass(frozen=True)
+class Row:
+    name: str
+    title: str
+    kind: Kind
+    java: bool = False
+    record_bytes: int = 1024
+    partitions: int = 6
+    producers: int = 1
+    consumers: int = 0
+    # Spreads the records over the partitions one by one.
+    keyed: bool = False
+    compression: str = "none"
+    # Records per second, or 0 for no limit.
+    rate: int = 0
+    linger_ms: int = 5
+    # Runs only if LOADS contains the name.
+    opt_in: bool = False
+
+    @property
+    def depends_on_flush(self) -> bool:
+        return self.kind in (Kind.THROUGHPUT, Kind.LATENCY) or self.rate > 0
+
+
+def vary(base: Row, name: str, title: str, **factors: int | str) -> Row:
+    return replace(base, name=name, title=title, **factors)  # type: ignore[arg-type]
+
+
+_PRODUCE = Row("produce-1KiB", "librdkafka, 1 KiB", Kind.THROUGHPUT)
+_KEYED = vary(_PRODUCE, "keyed-6", "Java, keyed, 6 partitions", java=True, keyed=True)
+_LATENCY = replace(_KEYED, name="latency-6", title="5,000/s, 6 partitions", kind=Kind.LATENCY, rate=5000, consumers=1)
+
+# In the order in which they run. Rows that end with a new cluster come last, so that Kafka warms up once.
+ROWS = (
+    Row("machine", "Disk, page cache and loopback TCP", Kind.MACHINE),
+    Row("quic", "QUIC at each datagram size", Kind.QUIC),
+    _PRODUCE,
+    vary(_PRODUCE, "produce-100B", "librdkafka, 100 B", record_bytes=100),
+    vary(_PRODUCE, "produce-16-producers", "librdkafka, 16 producers", producers=16),
+    vary(_PRODUCE, "tail-1-consumer", "Tail reads, 1 consumer", consumers=1),
+    vary(_PRODUCE, "tail-10-consumers", "Tail reads, 10 consumers", consumers=10),
+    Row("read-page-cache", "Backlog from the page cache", Kind.BACKLOG, consumers=1),
+    Row("read-disk", "Backlog from disk during writes", Kind.BACKLOG, consumers=1, java=True, rate=10_000),
+    vary(_PRODUCE, "produce-java", "Java, no keys", java=True),
+    _KEYED,
+    vary(_KEYED, "keyed-lz4", "Java, keyed, lz4", compression="lz4"),
+    vary(_KEYED, "keyed-100", "Java, keyed, 100 partitions", partitions=100),
+    Row("latency-ack", "200/s, no linger, librdkafka, until the ack", Kind.LATENCY, rate=200, linger_ms=0),
+    vary(_LATENCY, "latency-200/s", "200/s, no linger", rate=200, linger_ms=0),
+    _LATENCY,
+    vary(_LATENCY, "latency-20000/s", "20,000/s, 6 partitions", rate=20_000),
+    vary(_LATENCY, "latency-100", "5,000/s, 100 partitions", partitions=100),
+    vary(_LATENCY, "latency-1000", "5,000/s, 1,000 partitions", partitions=1000),
+    vary(_KEYED, "keyed-1000", "Java, keyed, 1,000 partitions", partitions=1000),
+    vary(_PRODUCE, "spread-1000", "librdkafka, 1,000 partitions", partitions=1000, keyed=True, opt_in=True),
+    vary(_KEYED, "keyed-10000", "Java, keyed, 10,000 partitions", partitions=10_000),
+    Row("start-up", "Start-up", Kind.START_UP),
+    Row("failover", "Failover", Kind.FAILOVER, partitions=100),
+    Row("scale", "Up to 50,000 partitions", Kind.SCALE, opt_in=True),
+)
+BY_NAME = {row.name: row for row in ROWS}
+
+# The load names of release e26cc3e, each with its rows and column.
+RELEASED_NAMES: dict[str, tuple[tuple[str, ...], Column]] = {
+    "flushed": (("produce-1KiB", "produce-100B"), FLUSHED),
+    "unflushed": (("produce-1KiB", "produce-100B"), UNFLUSHED),
+    "flushed-4-producers": (("produce-16-producers",), FLUSHED),
+    "flushed-one-by-one": (("latency-200/s",), FLUSHED),
+    "unflushed-one-by-one": (("latency-200/s",), UNFLUSHED),
+    "flushed-one-by-one-librdkafka": (("latency-ack",), FLUSHED),
+    "unflushed-one-by-one-librdkafka": (("latency-ack",), UNFLUSHED),
+    "flushed-2-MiB/s": (("latency-6",), FLUSHED),
+    "unflushed-2-MiB/s": (("latency-6",), UNFLUSHED),
+    "consume": (("read-page-cache",), DEFAULTS),
+}
+
+
+def select(loads: str, columns: list[str]) -> dict[str, list[str]]:
+    """Returns the columns to measure for each row that the regular expression `loads` selects, in row order."""
+    cells = {
+        (row.name, column.name)
+        for row in ROWS
+        for column in COLUMNS
+        if (row.name in loads if row.opt_in else re.search(loads, row.name))
+    }
+    for released, (names, column) in RELEASED_NAMES.items():
+        if re.search(loads, released):
+            cells.update((name, column.name) for name in names)
+    selection = {}
+    for row in ROWS:
+        selected = [column.name for column in COLUMNS if (row.name, column.name) in cells]
+        if row.depends_on_flush:
+            selected = [column for column in selected if column in columns]
+        elif selected:
+            selected = [DEFAULTS.name]
+        if selected:
+            selection[row.name] = selected
+    return selection
+
+
+@dataclass(frozen=True)
+class Step:
+    system: str
+    policy: str
+    round: int
+
+
+def schedule(systems: list[str], columns: list[str], rounds: int, by_system: bool) -> list[Step]:
+    """Orders the measurements of one row.
+
+    The systems alternate, and every other round runs in reverse, which cancels a steady drift in the
+    machine's speed. With `by_system`, one system finishes all its rounds before the other starts.
+    """
+    policies = {
+        system: list(dict.fromkeys(column.policy[system] for column in COLUMNS if column.name in columns))
+        for system in systems
+    }
+    order = [(system, policy) for index in range(2) for system in systems for policy in policies[system][index:][:1]]
+    steps = [Step(*cell, number + 1) for number in range(rounds) for cell in order[:: -1 if number % 2 else 1]]
+    return sorted(steps, key=lambda step: systems.index(step.system)) if by_system else steps

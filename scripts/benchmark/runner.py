@@ -1,0 +1,218 @@
+"""Runs the selected rows. Owns the clusters, and records a failure instead of stopping at it."""
+
+import argparse
+import os
+import resource
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from confluent_kafka import KafkaException
+
+from . import lifecycle, machine
+from .clients import Tools
+from .cluster import Cluster
+from .loads import Load
+from .results import BenchmarkError, Measurement, Run, save
+from .rows import BY_NAME, DEFAULT_POLICY, Kind, Row, Step, schedule
+
+# From this many partitions, creating and deleting a topic takes longer than measuring. A system then runs all
+# rounds on one topic.
+MANY_PARTITIONS = 1000
+# From this many partitions, a new cluster is quicker than deleting the topic.
+DISPOSABLE_PARTITIONS = 10_000
+# Large batches, many partitions, and many small requests of producers and consumers.
+WARM_UP_ROWS = (
+    BY_NAME["tail-1-consumer"],
+    BY_NAME["keyed-100"],
+    replace(BY_NAME["latency-6"], linger_ms=0, partitions=30),
+)
+FAILURES = (BenchmarkError, KafkaException, OSError, subprocess.SubprocessError)
+PROGRESS_METRICS = ("mib_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_gib", "start_s", "new_leaders_s", "create_s")
+
+
+class Runner:
+    def __init__(self, options: argparse.Namespace, run: Run, work: Path) -> None:
+        self.options, self.run, self.work = options, run, work
+        self.tools = Tools(os.environ.get("RDKAFKA_PERFORMANCE", ""), os.environ["KAFKA_LIB"], work)
+        self.clusters: dict[str, Cluster] = {}
+        self.started = time.monotonic()
+        # The free disk space before the current topic was created.
+        self.free_bytes = 0
+
+    def log(self, message: str) -> None:
+        minutes, seconds = divmod(int(time.monotonic() - self.started), 60)
+        print(f"{minutes:2}:{seconds:02} {message}", file=sys.stderr, flush=True)
+
+    def record(self, measurement: Measurement) -> None:
+        measurement.metrics = {name: round(float(value), 4) for name, value in measurement.metrics.items()}
+        self.run.measurements.append(measurement)
+        save([self.run], self.options.output)
+        label = " ".join(filter(None, (measurement.row, measurement.system, measurement.policy, measurement.part)))
+        shown = {name: value for name, value in measurement.metrics.items() if name in PROGRESS_METRICS}
+        outcome = " ".join(f"{name}={value:.2f}" for name, value in (shown or measurement.metrics).items())
+        if measurement.error:
+            outcome = f"{'skipped' if measurement.skipped else 'FAILED'}: {measurement.error}"
+        self.log(f"{label}, round {measurement.round}: {outcome}")
+
+    @contextmanager
+    def attempt(self, measurement: Measurement) -> Iterator[None]:
+        """Records a failure under `measurement`, and discards the cluster, whose state is then unknown."""
+        try:
+            yield
+        except FAILURES as error:
+            reason = " ".join(str(error).replace(f"{self.work}/", "").split()) or type(error).__name__
+            self.record(replace(measurement, metrics={}, error=reason))
+            self.discard(measurement.system)
+
+    def discard(self, system: str) -> None:
+        if cluster := self.clusters.pop(system, None):
+            cluster.destroy()
+
+    def new_cluster(self, system: str) -> Cluster:
+        self.discard(system)
+        self.clusters[system] = Cluster(system, self.run.nodes, self.work)
+        return self.clusters[system]
+
+    def running(self, system: str) -> Cluster:
+        if system not in self.clusters:
+            self.log(f"starting {system}")
+            self.new_cluster(system).start()
+        return self.clusters[system]
+
+    def warm_up(self, system: str) -> None:
+        """Warms up Kafka's JIT compiler. Ottla needs only its first writes, which allocate files and buffers."""
+        cluster = self.running(system)
+        if not cluster.warm:
+            rows, seconds = (WARM_UP_ROWS, self.options.warm_up) if system == "kafka" else (WARM_UP_ROWS[:1], 2)
+            self.log(f"warming up {system} for {seconds} s")
+            for row in rows if seconds else ():
+                topic = cluster.create_topic(row.partitions)
+                Load(self.tools, cluster, row, topic, DEFAULT_POLICY[system], seconds / len(rows), 0).measure()
+                cluster.delete_topic(topic)
+            cluster.warm = True
+
+    def run_all(self) -> None:
+        hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+        try:
+            for name, columns in self.run.selection.items():
+                row = BY_NAME[name]
+                steps = schedule(self.options.systems, columns, self.options.rounds, row.partitions >= MANY_PARTITIONS)
+                if row.kind in (Kind.MACHINE, Kind.QUIC):
+                    self.run_machine(row)
+                elif row.kind is Kind.SCALE:
+                    for system in self.options.systems:
+                        self.run_scale(row, system)
+                elif row.kind in (Kind.START_UP, Kind.FAILOVER):
+                    self.run_lifecycle(row, steps)
+                else:
+                    self.run_load(row, steps)
+        finally:
+            for system in list(self.clusters):
+                self.discard(system)
+
+    def run_machine(self, row: Row) -> None:
+        mib, cluster_plane = min(int(100 * self.options.seconds) + 1, 1024), os.environ.get("CLUSTER_PLANE_BIN", "")
+        if row.kind is Kind.QUIC and not cluster_plane:
+            reason = "with OTTLA_BIN, also set CLUSTER_PLANE_BIN to a build of benches/cluster_plane"
+            self.record(Measurement(row.name, "", error=reason, skipped=True))
+            return
+        for number in range(1, self.options.rounds + 1):
+            base = Measurement(row.name, "", round=number)
+            with self.attempt(base):
+                paths = machine.quic(cluster_plane, mib) if row.kind is Kind.QUIC else machine.limits(self.work, mib)
+                for part, metrics in paths:
+                    self.record(replace(base, part=part, metrics=metrics))
+
+    def run_load(self, row: Row, steps: list[Step]) -> None:
+        # Kafka's warm-up must not separate the two sides of a ratio.
+        for system in self.options.systems:
+            first = next(step for step in steps if step.system == system)
+            with self.attempt(Measurement(row.name, system, first.policy)):
+                self.warm_up(system)
+        for index, step in enumerate(steps):
+            measurement = Measurement(row.name, step.system, step.policy, step.round)
+            if step.system not in self.clusters:
+                # Each repetition could cost a timeout, a new cluster and a warm-up.
+                self.record(replace(measurement, error="an earlier measurement of this row failed", skipped=True))
+                continue
+            with self.attempt(measurement):
+                self.run_step(row, measurement, all(later.system != step.system for later in steps[index + 1 :]))
+
+    def run_step(self, row: Row, measurement: Measurement, last_of_system: bool) -> None:
+        cluster, seconds = self.clusters[measurement.system], self.options.seconds
+        # A Java client needs longer to reach its speed.
+        lead_in_s = seconds * (0.5 if row.java else 0.3)
+        if not cluster.kept_topic:
+            self.free_bytes = shutil.disk_usage(self.work).free
+            cluster.kept_topic = cluster.create_topic(row.partitions)
+            if row.partitions >= MANY_PARTITIONS:
+                cluster.settle(30)
+                # The first write to each log is slow.
+                lead_in_s *= 4
+        for other in self.clusters.values():
+            other.settle(2)
+        profile = self.profile_path(measurement)
+        load = Load(self.tools, cluster, row, cluster.kept_topic, measurement.policy, seconds, lead_in_s, profile)
+        self.record(replace(measurement, metrics=load.measure()))
+
+        filling_up = shutil.disk_usage(self.work).free < self.free_bytes / 2
+        if row.partitions >= DISPOSABLE_PARTITIONS and last_of_system:
+            self.discard(measurement.system)
+        elif row.partitions < MANY_PARTITIONS or last_of_system or filling_up:
+            cluster.delete_topic(cluster.kept_topic)
+            cluster.kept_topic = None
+        else:
+            cluster.settle(10)
+            os.sync()
+
+    def profile_path(self, measurement: Measurement) -> Path | None:
+        if not self.options.perf or measurement.system != "ottla":
+            return None
+        self.options.perf.mkdir(parents=True, exist_ok=True)
+        name = f"{measurement.row.replace('/', '-')}-{measurement.policy}-{measurement.round}.data"
+        return Path(self.options.perf, name)
+
+    def run_lifecycle(self, row: Row, steps: list[Step]) -> None:
+        for step in steps:
+            measurement = Measurement(row.name, step.system, step.policy, step.round)
+            if row.kind is Kind.FAILOVER and self.run.nodes == 1:
+                self.record(replace(measurement, error="needs three nodes", skipped=True))
+                continue
+            with self.attempt(measurement):
+                cluster = self.new_cluster(step.system) if row.kind is Kind.START_UP else self.running(step.system)
+                if row.kind is Kind.START_UP:
+                    metrics = lifecycle.start_up(cluster)
+                else:
+                    topic = cluster.create_topic(row.partitions)
+                    cluster.settle(5)
+                    metrics = lifecycle.failover(self.tools, cluster, [topic])
+                self.record(replace(measurement, metrics=metrics))
+                cluster.settle(5)
+
+    def run_scale(self, row: Row, system: str) -> None:
+        """Runs once, on a new cluster that has the machine to itself."""
+        for other in list(self.clusters):
+            self.discard(other)
+        base = Measurement(row.name, system, DEFAULT_POLICY[system])
+        limit = lifecycle.kafka_partition_limit() if system == "kafka" else sys.maxsize
+        sizes = [size for size in self.options.sizes if size <= limit]
+        for size in self.options.sizes[len(sizes) :]:
+            reason = f"Kafka needs a higher `ulimit -n` or vm.max_map_count for more than {limit:,} partitions"
+            self.record(replace(base, part=str(size), error=reason, skipped=True))
+        if not sizes:
+            return
+        base.part = str(sizes[0])
+        with self.attempt(base):
+            growth = lifecycle.grow(self.tools, self.running(system), sizes, 2 * self.options.seconds)
+            for index, metrics in enumerate(growth, 1):
+                self.record(replace(base, metrics=metrics))
+                # A failure belongs to the next size. The kills belong to the largest.
+                base.part = str(sizes[min(index, len(sizes) - 1)])
+        self.discard(system)
