@@ -220,6 +220,8 @@ impl Compaction {
         let Some(plan) = log.plan(&self.config, self.how.now_ms, self.how.stable_offset) else {
             return Ok(self.end(0));
         };
+        // Only segments below the recovery point are compacted, so they need no sync.
+        log.disk.discard_journaled(&log.name, plan.end, || Ok(()))?;
         // The batches that are left may not say where an epoch began.
         log.checkpoint_epochs()?;
         let aborted = {

@@ -53,6 +53,11 @@ impl Space {
 pub trait Dir: fmt::Debug + Send + Sync + 'static {
     /// Opens a file for reading and writing.
     fn open(&self, path: &str, open: Open) -> io::Result<Arc<dyn File>>;
+    /// Opens an existing file whose writes bypass the page cache, if the file system supports that.
+    /// Their positions, lengths and memory addresses must be multiples of 4,096.
+    fn open_direct(&self, path: &str) -> io::Result<Arc<dyn File>> {
+        self.open(path, Open::Existing)
+    }
     /// Makes a directory; its parent must exist. No error where it exists.
     fn create_dir(&self, path: &str) -> io::Result<()>;
     /// Moves a file over another, or a directory to a name that is free.
@@ -67,6 +72,11 @@ pub trait Dir: fmt::Debug + Send + Sync + 'static {
     fn sync_dir(&self, path: &str) -> io::Result<()>;
     /// Makes everything in the directory, as it is now, survive a power cut.
     fn sync_all(&self) -> io::Result<()>;
+    /// Whether [`Self::sync_all`] is as durable as a sync of each file, and reports the same errors.
+    /// Must not block.
+    fn has_reliable_sync_all(&self) -> bool {
+        false
+    }
     /// Claims the directory for this process, until the returned value is dropped.
     fn lock(&self) -> io::Result<Box<dyn Lock>>;
     /// Room on the volume.

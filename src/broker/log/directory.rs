@@ -15,8 +15,9 @@ use super::{
     },
     config::LogConfig,
     dir::{Dir, Lock, Space},
-    disk::Disk,
+    disk::{Disk, DiskId, SYNCED_EACH},
     error::{LogError, Operation},
+    journal::ALL_SEGMENTS,
     moves,
     ownership::MARKED,
     partition::Log,
@@ -24,9 +25,6 @@ use super::{
 };
 use crate::base::{Offset, PartitionIndex, TopicId};
 
-/// Up to so many changed logs are synced one by one at a stop. To sync the whole volume is quicker
-/// for more, but writes out what others have left in memory, too, and all who write there wait.
-const SYNCED_EACH: usize = 100;
 /// The longest name of a file, in bytes.
 const NAME_MAX: usize = 255;
 pub(super) const DELETED: &str = "-delete";
@@ -65,7 +63,7 @@ pub enum CreateError {
 #[derive(Debug)]
 pub struct LogDirectory {
     pub(super) disk: Arc<Disk>,
-    _lock: Option<Box<dyn Lock>>,
+    lock: Mutex<Option<Box<dyn Lock>>>,
     meta: RwLock<Option<MetaProperties>>,
     pub(super) logs: RwLock<BTreeMap<Arc<str>, Arc<Log>>>,
     /// Copies that are to take the place of a log in another directory, by that log's name.
@@ -99,7 +97,7 @@ fn log_name(topic: &str, partition: PartitionIndex) -> String {
 }
 
 impl LogDirectory {
-    /// Claims a directory and reads what it says of itself. No log is loaded yet.
+    /// Locks a directory, reads its checkpoints and replays its journal. No log is loaded yet.
     ///
     /// # Errors
     /// Where another process has it, or its files cannot be read.
@@ -145,9 +143,9 @@ impl LogDirectory {
         disk.high_watermarks.offsets.lock().clone_from(&found.high_watermarks);
         // It stays until a log is opened: a start that is broken off before leaves all as it was.
         *disk.marked_clean.lock() = found.clean;
-        Ok(Self {
+        let directory = Self {
             disk,
-            _lock: Some(lock),
+            lock: Mutex::new(Some(lock)),
             meta: RwLock::new(meta),
             logs: RwLock::default(),
             futures: RwLock::default(),
@@ -155,7 +153,9 @@ impl LogDirectory {
             found,
             deletions: Mutex::new(last_number),
             closed: RwLock::default(),
-        })
+        };
+        directory.replay_journal()?;
+        Ok(directory)
     }
 
     /// A directory that could not be opened, kept as one that is offline.
@@ -163,7 +163,7 @@ impl LogDirectory {
     pub fn failed(dir: Arc<dyn Dir>, error: LogError) -> Self {
         Self {
             disk: Arc::new(Disk::offline(dir, error)),
-            _lock: None,
+            lock: Mutex::default(),
             meta: RwLock::default(),
             logs: RwLock::default(),
             futures: RwLock::default(),
@@ -275,6 +275,10 @@ impl LogDirectory {
         self.logs.read().get(&*log_name(topic, partition)).cloned()
     }
 
+    pub(crate) fn disk_id(&self) -> DiskId {
+        self.disk.id()
+    }
+
     /// Whether `log` is or was stored in this directory.
     pub(crate) fn stores(&self, log: &Log) -> bool {
         Arc::ptr_eq(&self.disk, &log.disk)
@@ -346,6 +350,7 @@ impl LogDirectory {
     /// A former log of that name must lend nothing to the one that is begun.
     pub(super) fn forget(&self, name: &str) -> Result<(), LogError> {
         let disk = &*self.disk;
+        disk.discard_journaled(name, ALL_SEGMENTS, || Ok(()))?;
         let checkpoints =
             [&disk.recovery_points, &disk.cleaner_points, &disk.log_starts, &disk.high_watermarks];
         checkpoints.iter().try_for_each(|one| disk.lower(one, name, Offset::ZERO))
@@ -473,8 +478,12 @@ impl LogDirectory {
             }
             logs.iter().for_each(|log| log.finished());
         }
+        self.remove_journal()?;
         self.checkpoint()?;
-        self.disk.replace(CLEAN_SHUTDOWN, b"{\"version\":0,\"brokerEpoch\":-1}")
+        self.disk.replace(CLEAN_SHUTDOWN, b"{\"version\":0,\"brokerEpoch\":-1}")?;
+        // A queued job may keep the directory for a moment, which must not fail the next start.
+        self.lock.lock().take();
+        Ok(())
     }
 }
 

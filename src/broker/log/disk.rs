@@ -23,10 +23,15 @@ use super::{
     dir::{Dir, File, Open, read_all, replace},
     error::{Damage, LogError, Operation, StorageError},
     handles::{HandleId, Handles, Pin},
+    journal::Journal,
     positions::PositionBudget,
     retrying_dir::RetryingDir,
 };
 use crate::base::Offset;
+
+/// Up to this many files are synced one by one. For more, a sync of the whole volume is faster,
+/// although it also writes unrelated data.
+pub(super) const SYNCED_EACH: usize = 100;
 
 type OnOffline = Box<dyn Fn(&LogError) + Send + Sync>;
 
@@ -40,11 +45,16 @@ pub(crate) struct Disk {
     on_offline: Mutex<Vec<OnOffline>>,
     /// Whether the mark of a clean stop is there.
     pub(crate) marked_clean: Mutex<bool>,
+    pub(super) journal: Journal,
     pub(crate) recovery_points: Checkpoint,
     pub(crate) cleaner_points: Checkpoint,
     pub(crate) log_starts: Checkpoint,
     pub(crate) high_watermarks: Checkpoint,
 }
+
+/// Identifies a log directory within this process, while it or one of its logs exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct DiskId(usize);
 
 /// A file with an offset for each log.
 pub(crate) struct Checkpoint {
@@ -70,6 +80,7 @@ impl Disk {
             failure: OnceLock::new(),
             on_offline: Mutex::default(),
             marked_clean: Mutex::default(),
+            journal: Journal::default(),
             recovery_points: Checkpoint::new(RECOVERY_POINTS),
             cleaner_points: Checkpoint::new(CLEANER),
             log_starts: Checkpoint::new(LOG_STARTS),
@@ -93,6 +104,10 @@ impl Disk {
             }
             None => waiting.push(then),
         }
+    }
+
+    pub(super) fn id(&self) -> DiskId {
+        DiskId(std::ptr::from_ref(self).addr())
     }
 
     pub(crate) fn location(&self) -> String {
@@ -211,6 +226,20 @@ impl Disk {
             *marked = false;
         }
         Ok(())
+    }
+
+    /// Whether [`Self::sync_together`] syncs this many files. Does no I/O.
+    pub(super) fn syncs_together(&self, files: usize) -> bool {
+        files > SYNCED_EACH && self.dir.has_reliable_sync_all()
+    }
+
+    /// Syncs the whole volume if that is safe, and faster than syncing `files` files. Returns whether
+    /// it did.
+    pub(super) fn sync_together(&self, files: usize) -> Result<bool, LogError> {
+        if !self.syncs_together(files) {
+            return Ok(false);
+        }
+        self.run(Operation::Sync, "", Dir::sync_all).map(|()| true)
     }
 
     /// Replaces a small file atomically and durably.

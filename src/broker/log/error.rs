@@ -120,6 +120,9 @@ pub enum Damage {
     /// The records of a batch do not decode.
     #[error("a batch's records cannot be decoded")]
     Records,
+    /// Part of a journal file that was synced is unreadable.
+    #[error("the journal is damaged before its end")]
+    Journal,
 }
 
 /// Why an operation on a log failed.
@@ -180,6 +183,10 @@ impl LogError {
             Self::Storage(_) => {
                 "check the disk (see the system log), its mount and its permissions, then restart \
                  the node"
+            }
+            Self::Corrupt { damage: Damage::Journal, .. } => {
+                "if other replicas are in sync, empty the log directory. Otherwise move both \
+                 ottla-journal files aside, which can lose the newest records. Then restart the node"
             }
             Self::Corrupt { .. } => {
                 "restore the file from a backup, or move the partition's directory aside (losing \

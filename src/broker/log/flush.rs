@@ -1,4 +1,4 @@
-//! What makes a log survive a power cut: flushes while it is in use, and its orderly end.
+//! Syncs the files of logs: flushes that bypass the journal, and the clean shutdown.
 
 use std::{
     io::IoSlice,
@@ -10,6 +10,8 @@ use parking_lot::MutexGuard;
 use super::{
     checkpoint::{LEADER_EPOCHS, PARTITION_METADATA},
     dir::Open,
+    directory::LogDirectory,
+    durable::LogEnd,
     error::{LogError, Operation},
     partition::Log,
     segment::{Kind, Segment, path},
@@ -42,14 +44,14 @@ impl Log {
             let state = self.state.read();
             if state.recovery_point == state.log_end_offset
                 && !self.epochs_dirty.load(Ordering::Acquire)
-                && !self.dir_dirty.load(Ordering::Acquire)
+                && self.dir_changes.unsynced().is_none()
             {
                 return Ok(state.log_end_offset);
             }
             // The segment that ends at the recovery point was closed after it was flushed.
             let from = state.segment_at(state.recovery_point.plus(-1));
             let unsynced = state.segments[from..].to_vec();
-            (unsynced, state.log_end_offset, state.generation)
+            (unsynced, state.end(), state.generation)
         };
         // After a crash the active segment is read whole, and its batches say their epochs. So a new
         // leader's first writes wait for one sync, as all others do, and not for three.
@@ -69,7 +71,7 @@ impl Log {
                 }
             }
         }
-        if self.dir_dirty.swap(false, Ordering::AcqRel) {
+        if let Some(changes) = self.dir_changes.unsynced() {
             let name = &self.name;
             let metadata = format!("{name}/{PARTITION_METADATA}");
             self.disk.run_optional(Operation::Sync, &metadata, |dir| {
@@ -79,13 +81,31 @@ impl Log {
                 dir.sync_dir(name)?;
                 dir.sync_dir("")
             })?;
+            self.dir_changes.synced(changes);
         }
+        Ok(self.advance_recovery_point(&end, generation))
+    }
+
+    /// Records that the log's files are synced up to `end`, and returns the recovery point.
+    fn advance_recovery_point(&self, end: &LogEnd, generation: u64) -> Offset {
         let mut state = self.state.write();
+        // Records that have replaced truncated ones since then are not synced.
         if state.generation == generation {
-            state.recovery_point = state.recovery_point.max(end);
+            state.recovery_point = state.recovery_point.max(end.offset);
+            state.durable.advance(end);
         }
-        // Records that came in place of some that were cut meanwhile are not on disk.
-        Ok(state.recovery_point)
+        state.recovery_point
+    }
+
+    /// The state that a sync of the whole volume makes durable. `None` if the log first has to write
+    /// its leader epochs.
+    fn before_volume_sync(&self) -> Option<(LogEnd, u64, Option<u64>)> {
+        let _flushing = self.flushing.lock();
+        let state = self.state.read();
+        let is_simple = !state.closed
+            && state.segment_at(state.recovery_point.plus(-1)) + 1 == state.segments.len()
+            && !self.epochs_dirty.load(Ordering::Acquire);
+        is_simple.then(|| (state.end(), state.generation, self.dir_changes.unsynced()))
     }
 
     /// Whether leader epochs have begun since [`Self::checkpoint_epochs`].
@@ -149,7 +169,7 @@ impl Log {
         state.generation > 0
             || state.opened_clean_at != Some(state.log_end_offset)
             || self.epochs_dirty.load(Ordering::Acquire)
-            || self.dir_dirty.load(Ordering::Acquire)
+            || self.dir_changes.unsynced().is_some()
     }
 
     /// Writes what the next start needs in order to recover nothing, and refuses everything from
@@ -181,6 +201,9 @@ impl Log {
             self.flush_locked()?;
             self.sync_beside(&active, end)?;
             self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
+        } else if !self.disk.syncs_together(usize::MAX) {
+            // The journal is about to be removed, and a volume sync is not trusted with its records.
+            self.flush_locked()?;
         }
         self.discard();
         Ok(true)
@@ -208,5 +231,30 @@ impl Log {
         for segment in &segments {
             segment.retire(&self.disk);
         }
+    }
+}
+
+impl LogDirectory {
+    /// Whether [`Self::flush_all`] flushes this many logs with one sync of the volume.
+    pub(crate) fn flushes_together(&self, logs: usize) -> bool {
+        self.disk.syncs_together(logs)
+    }
+
+    /// [`Log::flush`] for each of `logs`, with one sync of the volume if there are many.
+    pub(crate) fn flush_all(&self, logs: &[Arc<Log>]) -> Vec<Result<(), LogError>> {
+        if !self.flushes_together(logs.len()) {
+            return logs.iter().map(|log| log.flush().map(drop)).collect();
+        }
+        let before = logs.iter().map(|log| log.before_volume_sync().filter(|_| self.stores(log)));
+        let before: Vec<_> = before.collect();
+        let synced = self.disk.sync_together(logs.len());
+        let flush = |(log, before): (&Arc<Log>, Option<_>)| {
+            let Some((end, generation, changes)) = before else { return log.flush().map(drop) };
+            synced.clone()?;
+            log.dir_changes.synced(Option::unwrap_or(changes, 0));
+            log.advance_recovery_point(&end, generation);
+            Ok(())
+        };
+        logs.iter().zip(before).map(flush).collect()
     }
 }

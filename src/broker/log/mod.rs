@@ -9,8 +9,8 @@
 //! runs and say what time it is. All disk access passes the [`Dir`] seam. Records are decoded by
 //! compaction, by timestamp lookups and to confirm that a segment has expired.
 //!
-//! Invariants: a batch once visible never changes; what [`Log::flush`] answered survives a power
-//! cut; a directory that failed once is offline for good and says why.
+//! Invariants: a visible batch never changes. Records below [`Log::flushed_offset`] survive a power
+//! cut, in their segment or in the directory's `journal`. A directory that failed stays offline.
 
 #[doc(hidden)]
 pub mod checkpoint;
@@ -21,6 +21,7 @@ mod config;
 mod dir;
 mod directory;
 mod disk;
+mod durable;
 mod epochs;
 mod error;
 mod expiry;
@@ -28,6 +29,7 @@ mod flush;
 mod handles;
 mod header;
 mod index;
+mod journal;
 mod log_start;
 mod lookup;
 mod moves;
@@ -60,6 +62,7 @@ pub use dir::{Dir, Entry, File, Lock, Open, Space};
 #[doc(hidden)]
 pub use directory::is_log_name;
 pub use directory::{CreateError, LogDirectory, OpenError};
+pub(crate) use disk::DiskId;
 pub use epochs::EpochStart;
 pub use error::{AppendError, Damage, LogError, Operation, StorageError};
 pub(crate) use log_start::checkpoint_log_starts;

@@ -22,6 +22,7 @@ use super::{
     disk::Disk,
     error::{AppendError, Damage, LogError, Operation},
     header,
+    journal::ALL_SEGMENTS,
     ownership::future_name,
     partition::{Append, Log},
     producers::Origin,
@@ -296,6 +297,7 @@ impl LogDirectory {
     /// # Errors
     /// Where the disk fails.
     pub fn set_aside(&self, log: &Log) -> Result<(), LogError> {
+        self.disk.discard_journaled(&log.name, ALL_SEGMENTS, || log.flush().map(drop))?;
         self.logs.write().remove(&log.name);
         self.put_away(log, STRAY)?;
         self.sync_names()
@@ -443,7 +445,7 @@ pub fn swap(
         return Err(SwapError::Incomplete { copied, end });
     }
     future.adopt(source);
-    future.dir_dirty.store(true, Ordering::Release);
+    future.dir_changes.add();
     future.flush()?;
     // With the start and the recovery point of the copy, under the name that it is about to get.
     to.checkpoint()?;
@@ -475,6 +477,7 @@ fn take_name(
     to: &LogDirectory,
     now_ms: i64,
 ) -> Result<Arc<Log>, LogError> {
+    to.disk.discard_journaled(&source.key, ALL_SEGMENTS, || Ok(()))?;
     to.disk.run(Operation::Rename, &future.name, |dir| {
         dir.rename(&future.name, &source.key)?;
         dir.sync_dir("")
@@ -494,9 +497,11 @@ fn take_name(
         state.epochs = of.epochs.clone();
         // So that the next orderly stop writes and syncs what is needed.
         state.opened_clean_at = None;
+        let end = state.log_end_offset;
+        state.durable.truncate(end);
     }
     log.epochs_dirty.store(true, Ordering::Release);
-    log.dir_dirty.store(true, Ordering::Release);
+    log.dir_changes.add();
     let snapshot = path(&log.name, source.log_end_offset(), ".snapshot");
     to.disk.run_optional(Operation::Sync, &snapshot, |dir| {
         dir.open(&snapshot, super::dir::Open::Existing)?.sync_data()

@@ -258,6 +258,14 @@ impl LogDirectory {
         self.sync_names()
     }
 
+    /// Whether the directory `name` still holds the log of `topic_id` that this node wrote. An operator
+    /// may have replaced it while the node was down.
+    pub(super) fn is_same_log(&self, name: &str, topic_id: TopicId) -> Result<bool, LogError> {
+        let contents = self.contents(name)?;
+        let is_own = contents.is_unmarked() || self.marked_topic(&contents, name).is_some();
+        Ok(is_own && contents.topic_id == Some(topic_id))
+    }
+
     fn is_own(&self, contents: &Contents, path: &str, name: &str) -> bool {
         // Kafka names a future after a random ID, and Ottla after the topic ID.
         let is_own_name = path == name

@@ -22,7 +22,8 @@ use parking_lot::{Mutex, RwLock};
 use super::{
     config::LogConfig,
     dir::{File, Open},
-    disk::Disk,
+    disk::{Disk, DiskId},
+    durable::{DirChanges, Durable},
     epochs::{EpochStart, Epochs},
     error::{AppendError, Damage, LogError, Operation},
     header::{self, EndMarker},
@@ -56,8 +57,7 @@ pub struct Log {
     /// Whoever flushes: what one takes upon itself, such as the directory, another must not take for
     /// done before it is.
     pub(super) flushing: Mutex<()>,
-    /// Files were made or removed since the directory was last synced.
-    pub(super) dir_dirty: AtomicBool,
+    pub(super) dir_changes: DirChanges,
     /// The checkpoint of leader epochs may say what is not so.
     pub(super) epochs_dirty: AtomicBool,
     /// It lacks epochs, which recovery finds in the segments that it checks.
@@ -69,7 +69,10 @@ pub(super) struct State {
     pub(super) segments: Vec<Arc<Segment>>,
     pub(super) log_start_offset: Offset,
     pub(super) log_end_offset: Offset,
+    /// The size of the active segment at `log_end_offset`.
+    pub(super) active_bytes: u32,
     pub(super) recovery_point: Offset,
+    pub(super) durable: Durable,
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
     pub(super) undo: Undo,
@@ -167,6 +170,10 @@ impl Log {
         self.disk.location()
     }
 
+    pub(crate) fn disk_id(&self) -> DiskId {
+        self.disk.id()
+    }
+
     /// The name of the log that it is, or is a copy of: `topic-0`.
     #[must_use]
     pub fn of(&self) -> &str {
@@ -192,7 +199,7 @@ impl Log {
         self.state.read().log_end_offset
     }
 
-    /// Everything below is on disk.
+    /// The offset below which all records are synced in their segments.
     #[must_use]
     pub fn recovery_point(&self) -> Offset {
         self.state.read().recovery_point
@@ -473,6 +480,7 @@ impl Log {
                 }
                 state.log_end_offset = header.next_offset();
             }
+            state.active_bytes = segment.size_bytes();
             let end = state.log_end_offset;
             state.producers.commit(staged, |former| state.undo.push(start..end, former));
         }
@@ -523,9 +531,10 @@ impl Log {
         })?;
         let segment = Arc::new(Segment::empty(&self.disk, &self.name, base));
         segment.file(&self.disk, Kind::Log)?;
-        self.dir_dirty.store(true, Ordering::Release);
+        self.dir_changes.add();
         let mut state = self.state.write();
         state.segments.push(segment);
+        state.active_bytes = 0;
         state.rolled_ms = now_ms;
         Ok(())
     }

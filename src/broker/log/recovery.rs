@@ -22,6 +22,7 @@ use super::{
     config::LogConfig,
     dir::{Open, read_exact_at},
     disk::Disk,
+    durable::{DirChanges, Durable},
     epochs::Epochs,
     error::{Damage, LogError, Operation},
     header::{self, EndMarker},
@@ -165,7 +166,9 @@ impl Log {
             opening;
         let first = segments.first().map_or(Offset::ZERO, |segment| segment.base);
         let log_start_offset = checkpointed.log_start_offset.max(first).min(end);
-        let state = State {
+        let mut state = State {
+            active_bytes: segments.last().map_or(0, |active| active.size_bytes()),
+            durable: Durable::default(),
             segments,
             log_start_offset,
             log_end_offset: end,
@@ -181,6 +184,14 @@ impl Log {
             is_starting_over: false,
             closed: false,
         };
+        let dir_changes = DirChanges::default();
+        if files.segments.is_empty() {
+            dir_changes.add();
+        } else {
+            // A clean shutdown or the recovery above has synced everything.
+            let end = state.end();
+            state.durable.advance(&end);
+        }
         let key = super::moves::key_of(&name).map_or_else(|| Arc::clone(&name), Arc::from);
         let log = Self {
             name,
@@ -194,7 +205,7 @@ impl Log {
             flushing: Mutex::new(()),
             compacting: AtomicBool::new(false),
             state: RwLock::new(state),
-            dir_dirty: AtomicBool::new(!checkpointed.clean),
+            dir_changes,
             epochs_dirty: AtomicBool::new(epochs_changed),
             epochs_behind: AtomicBool::new(false),
         };

@@ -28,6 +28,14 @@ impl Dir for RetryingDir {
         self.retry(|dir| dir.open(path, open))
     }
 
+    fn open_direct(&self, path: &str) -> io::Result<Arc<dyn File>> {
+        self.retry(|dir| dir.open_direct(path))
+    }
+
+    fn has_reliable_sync_all(&self) -> bool {
+        self.dir.has_reliable_sync_all()
+    }
+
     fn create_dir(&self, path: &str) -> io::Result<()> {
         self.retry(|dir| dir.create_dir(path))
     }

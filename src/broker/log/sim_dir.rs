@@ -61,10 +61,11 @@ struct State {
     locked: bool,
     capacity_bytes: Option<u64>,
     faults: Vec<SimFault>,
+    /// The number of calls, by [`SimOperation`].
+    operations: [u64; 3],
     shortage: Option<Shortage>,
     /// Calls that failed for lack of a descriptor.
     descriptor_failures: u64,
-    reads: u64,
     open_files_max: Option<u64>,
     /// Each open file holds a reference.
     open_files: Arc<()>,
@@ -145,7 +146,7 @@ impl State {
     }
 
     fn fault(&mut self, operation: SimOperation, path: &str) -> io::Result<()> {
-        self.reads += u64::from(operation == SimOperation::Read);
+        self.operations[operation as usize] += 1;
         for fault in &mut self.faults {
             if fault.operation == operation && path.contains(&fault.path_contains) {
                 if fault.after == 0 {
@@ -296,6 +297,12 @@ impl SimDir {
         self.0.lock().open_files_max = max;
     }
 
+    /// The number of operations of this kind so far.
+    #[must_use]
+    pub fn operations(&self, operation: SimOperation) -> u64 {
+        self.0.lock().operations[operation as usize]
+    }
+
     /// The number of files that are open.
     #[must_use]
     pub fn open_files(&self) -> u64 {
@@ -311,7 +318,7 @@ impl SimDir {
     /// How many reads of files there have been.
     #[cfg(test)]
     pub(crate) fn reads(&self) -> u64 {
-        self.0.lock().reads
+        self.operations(SimOperation::Read)
     }
 
     /// Whoever opens a segment waits until what this returns is dropped, as if recovery took long.
@@ -468,6 +475,10 @@ impl Dir for SimDir {
             inode.unsynced = false;
         }
         Ok(())
+    }
+
+    fn has_reliable_sync_all(&self) -> bool {
+        true
     }
 
     fn lock(&self) -> io::Result<Box<dyn Lock>> {

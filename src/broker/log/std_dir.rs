@@ -8,7 +8,7 @@ use std::{
         unix::fs::FileExt,
     },
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use rustix::fs::FlockOperation;
@@ -27,6 +27,9 @@ const PROBE_STEP_BYTES: usize = 128 << 10;
 #[derive(Debug)]
 pub struct StdDir {
     root: PathBuf,
+    /// The root, open since the directory was locked, if `syncfs` is reliable on it. `syncfs` reports
+    /// the write errors since its descriptor was opened.
+    volume: OnceLock<fs::File>,
 }
 
 impl StdDir {
@@ -36,13 +39,13 @@ impl StdDir {
     /// Where it cannot be made or resolved.
     pub fn create(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
-        Ok(Self { root: root.canonicalize()? })
+        Ok(Self::at(&root.canonicalize()?))
     }
 
     /// The directory at `root`, whether it is there or not.
     #[must_use]
     pub fn at(root: &Path) -> Self {
-        Self { root: root.to_owned() }
+        Self { root: root.to_owned(), volume: OnceLock::new() }
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -59,6 +62,17 @@ impl Dir for StdDir {
             .truncate(open == Open::Truncated)
             .open(self.path(path))?;
         Ok(Arc::new(StdFile(file)))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn open_direct(&self, path: &str) -> io::Result<Arc<dyn File>> {
+        use rustix::fs::{Mode, OFlags};
+        let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
+        // Elsewhere the open may succeed although writes then fail or are not faster.
+        match self.volume.get().map(|_| rustix::fs::open(self.path(path), flags, Mode::empty())) {
+            Some(Ok(file)) => Ok(Arc::new(StdFile(file.into()))),
+            Some(Err(_)) | None => self.open(path, Open::Existing),
+        }
     }
 
     fn create_dir(&self, path: &str) -> io::Result<()> {
@@ -108,14 +122,26 @@ impl Dir for StdDir {
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        // One commit of the file system's journal instead of one for each file.
-        Ok(rustix::fs::syncfs(fs::File::open(&self.root)?)?)
+        let Some(volume) = self.volume.get() else {
+            return Ok(rustix::fs::syncfs(fs::File::open(&self.root)?)?);
+        };
+        rustix::fs::syncfs(volume)?;
+        // Without a file system journal, `syncfs` writes metadata after it has flushed the disk's cache.
+        volume.sync_all()
+    }
+
+    fn has_reliable_sync_all(&self) -> bool {
+        self.volume.get().is_some()
     }
 
     fn lock(&self) -> io::Result<Box<dyn Lock>> {
         let path = self.root.join(".lock");
         let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        let root = fs::File::open(&self.root)?;
+        if is_reliable_volume(&root) {
+            self.volume.get_or_init(|| root);
+        }
         Ok(Box::new(StdLock { _file: file }))
     }
 
@@ -134,6 +160,19 @@ impl Dir for StdDir {
     fn location(&self) -> String {
         self.root.display().to_string()
     }
+}
+
+/// Whether `root` is on ext4 or XFS, and the kernel reports write errors from `syncfs` (Linux 5.8).
+/// On FUSE, for example, `syncfs` does not reach the file system.
+fn is_reliable_volume(root: &fs::File) -> bool {
+    const EXT4: u32 = 0xEF53;
+    const XFS: u32 = 0x5846_5342;
+    let system = rustix::system::uname();
+    let release = system.release().to_string_lossy();
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().ok());
+    let version = [numbers.next(), numbers.next()].map(|number| number.flatten().unwrap_or(0u32));
+    let kind = rustix::fs::fstatfs(root).map(|volume| u32::try_from(volume.f_type));
+    version >= [5, 8] && matches!(kind, Ok(Ok(EXT4 | XFS)))
 }
 
 #[derive(Debug)]

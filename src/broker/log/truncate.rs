@@ -4,6 +4,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use super::{
     error::{LogError, Operation},
+    journal::ALL_SEGMENTS,
     partition::Log,
     segment::{Kind, Segment, path},
     undo::Undo,
@@ -25,7 +26,9 @@ impl Log {
         };
         if offset >= end {
             // An epoch in which nothing was written may begin at the end.
-            if self.state.write().epochs.truncate_from_end(offset) {
+            let mut state = self.state.write();
+            if state.epochs.truncate_from_end(offset) {
+                state.durable.truncate(end);
                 self.epochs_dirty.store(true, Ordering::Release);
             }
             return Ok(());
@@ -33,7 +36,7 @@ impl Log {
         if offset <= start {
             return self.start_over(offset, false);
         }
-        let at = self.state.read().segment_at(offset);
+        let (at, synced) = (self.state.read().segment_at(offset), self.recovery_point());
         let segment = &segments[at];
         let cut = segment.locate(&self.disk, offset)?;
         let position = cut.map_or_else(|| segment.size_bytes(), |cut| cut.position as u32);
@@ -50,13 +53,15 @@ impl Log {
             let mut state = self.state.write();
             state.segments.truncate(at + 1);
             segment.shrink(position);
-            state.log_end_offset = end;
+            (state.log_end_offset, state.active_bytes) = (end, position);
+            state.durable.truncate(end);
             state.recovery_point = state.recovery_point.min(end);
             state.generation += 1;
             if state.epochs.truncate_from_end(end) {
                 self.epochs_dirty.store(true, Ordering::Release);
             }
         }
+        self.discard_journaled(&segments[..=at], synced)?;
         self.disk.lower(&self.disk.recovery_points, &self.key, end)?;
         self.disk.lower(&self.disk.cleaner_points, &self.key, end)?;
         self.disk.lower(&self.disk.high_watermarks, &self.key, end)?;
@@ -93,14 +98,15 @@ impl Log {
     fn start_over(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
         // A flush would open the new segment's files, whose names may still be those of the old one's.
         let _flushing = self.flushing.lock();
-        let end = self.log_end_offset();
+        let (end, synced) = (self.log_end_offset(), self.recovery_point());
         let old = {
             let mut state = self.state.write();
             let old = std::mem::take(&mut state.segments);
             let segment = Arc::new(Segment::empty(&self.disk, &self.name, offset));
             state.segments.push(segment);
             state.log_start_offset = offset;
-            state.log_end_offset = offset;
+            (state.log_end_offset, state.active_bytes) = (offset, 0);
+            state.durable.truncate(offset);
             state.recovery_point = offset;
             state.is_starting_over = true;
             state.generation += 1;
@@ -110,6 +116,7 @@ impl Log {
             old
         };
         self.epochs_dirty.store(true, Ordering::Release);
+        self.discard_journaled(if keep_files { &old } else { &[] }, synced)?;
         self.disk.lower(&self.disk.recovery_points, &self.key, Offset::ZERO)?;
         self.disk.lower(&self.disk.cleaner_points, &self.key, Offset::ZERO)?;
         self.disk.lower(&self.disk.log_starts, &self.key, offset)?;
@@ -129,6 +136,15 @@ impl Log {
         self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
         self.state.write().is_starting_over = false;
         Ok(())
+    }
+
+    /// Cancels the log's journal entries before a truncation changes its files. The segments in `kept`
+    /// that reach beyond the offset `synced` are synced first.
+    fn discard_journaled(&self, kept: &[Arc<Segment>], synced: Offset) -> Result<(), LogError> {
+        let first = kept.partition_point(|segment| segment.base <= synced).saturating_sub(1);
+        self.disk.discard_journaled(&self.name, ALL_SEGMENTS, || {
+            kept[first..].iter().try_for_each(|segment| segment.sync(&self.disk, &[Kind::Log]))
+        })
     }
 
     fn snapshots(&self) -> Result<Vec<Offset>, LogError> {
@@ -265,7 +281,7 @@ impl Log {
             segment.remove(&self.disk)?;
         }
         if !removed.is_empty() {
-            self.dir_dirty.store(true, Ordering::Release);
+            self.dir_changes.add();
         }
         Ok(removed.len())
     }

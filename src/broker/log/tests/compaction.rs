@@ -93,6 +93,7 @@ enum Step {
     Append { rows: Vec<(u8, Option<u8>)>, producer: Option<i64>, codec: u8 },
     End { commit: bool },
     Flush,
+    Commit,
     Checkpoint,
     Compact { max_map_bytes: usize, later_ms: i64 },
     CrashWhileCompacting { after: u32, sync: bool, seed: u64 },
@@ -108,7 +109,8 @@ fn step() -> impl Strategy<Value = Step> {
         12 => (prop::collection::vec(row, 1..6), producer, 0..5u8)
             .prop_map(|(rows, producer, codec)| Step::Append { rows, producer, codec }),
         3 => any::<bool>().prop_map(|commit| Step::End { commit }),
-        3 => Just(Step::Flush),
+        1 => Just(Step::Flush),
+        5 => Just(Step::Commit),
         1 => Just(Step::Checkpoint),
         4 => (prop_oneof![Just(1usize), Just(300), Just(1 << 20)], 0..200i64)
             .prop_map(|(max_map_bytes, later_ms)| Step::Compact { max_map_bytes, later_ms }),
@@ -194,6 +196,10 @@ impl World {
             }
             Step::Flush => {
                 self.log.flush().unwrap();
+                self.model.flushed = self.model.rows.len();
+            }
+            Step::Commit => {
+                commit(self.directory.as_ref().unwrap(), &self.log).unwrap();
                 self.model.flushed = self.model.rows.len();
             }
             Step::Checkpoint => self.directory.as_ref().unwrap().checkpoint().unwrap(),

@@ -10,6 +10,7 @@ enum Step {
     Append { records: usize, size: usize, producer: Option<i64> },
     Elect,
     Flush,
+    Commit,
     Checkpoint,
     CheckpointEpochs,
     Truncate { back: i64 },
@@ -23,7 +24,8 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (1..5usize, 1..900usize, prop::option::of(0..3i64))
             .prop_map(|(records, size, producer)| Step::Append { records, size, producer }),
         2 => Just(Step::Elect),
-        3 => Just(Step::Flush),
+        1 => Just(Step::Flush),
+        5 => Just(Step::Commit),
         1 => Just(Step::Checkpoint),
         1 => Just(Step::CheckpointEpochs),
         1 => (1..20i64).prop_map(|back| Step::Truncate { back }),
@@ -72,6 +74,10 @@ impl World {
             Step::Flush => {
                 let end = self.log.flush().unwrap();
                 assert_eq!(end, self.log.log_end_offset());
+                self.model.flushed = self.model.records.len();
+            }
+            Step::Commit => {
+                commit(self.directory.as_ref().unwrap(), &self.log).unwrap();
                 self.model.flushed = self.model.records.len();
             }
             Step::Checkpoint => self.directory.as_ref().unwrap().checkpoint().unwrap(),

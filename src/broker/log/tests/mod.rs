@@ -4,6 +4,7 @@ mod compaction;
 mod crash;
 mod cut;
 mod descriptors;
+mod journal;
 mod kafka_tool;
 mod lifecycle;
 mod moves;
@@ -84,6 +85,19 @@ pub(super) fn directory(dir: &SimDir) -> LogDirectory {
 pub(super) fn create(directory: &LogDirectory, config: Arc<LogConfig>) -> Arc<Log> {
     let topic = TopicId(uuid::Uuid::from_u128(7));
     directory.create("t", PartitionIndex(0), topic, config, NOW_MS).unwrap()
+}
+
+/// Flushes as a node does: through a small journal if possible.
+fn commit(directory: &LogDirectory, log: &Arc<Log>) -> Result<(), LogError> {
+    directory.enable_journal(32 << 10, 1)?;
+    if directory.has_retired_journal() {
+        directory.reclaim_journal()?;
+    }
+    if !directory.commit(std::slice::from_ref(log))?[0] {
+        log.flush()?;
+    }
+    assert_eq!(log.flushed_offset(), log.log_end_offset());
+    Ok(())
 }
 
 /// Every record from the log start on, as a consumer reads them.

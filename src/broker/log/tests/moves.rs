@@ -17,6 +17,7 @@ enum Step {
         producer: Option<i64>,
     },
     Flush,
+    Commit,
     Checkpoint,
     /// A new leader has cut the log, and writes in its own epoch.
     Truncate {
@@ -54,7 +55,8 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (1..5usize, 1..900usize, prop::option::of(0..3i64))
             .prop_map(|(records, size, producer)| Step::Append { records, size, producer }),
-        3 => Just(Step::Flush),
+        1 => Just(Step::Flush),
+        5 => Just(Step::Commit),
         1 => Just(Step::Checkpoint),
         1 => (1..20i64).prop_map(|back| Step::Truncate { back }),
         1 => (0..20i64).prop_map(|back| Step::Delete { back }),
@@ -123,6 +125,10 @@ impl World {
             }
             Step::Flush => {
                 self.log.flush().ok()?;
+                self.model.flushed = self.model.records.len();
+            }
+            Step::Commit => {
+                commit(&self.directories[self.at], &self.log).ok()?;
                 self.model.flushed = self.model.records.len();
             }
             Step::Checkpoint => {

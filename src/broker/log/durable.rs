@@ -1,0 +1,113 @@
+//! Tracks how much of a log survives a power cut, in its segments or in the journal. No I/O.
+
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use super::{
+    partition::{Log, State},
+    segment::Segment,
+};
+use crate::base::Offset;
+
+/// The end of a log at some moment.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LogEnd {
+    pub(super) offset: Offset,
+    segment: u64,
+    position: u32,
+    truncations: u64,
+}
+
+/// The durable end of a log.
+#[derive(Debug, Default)]
+pub(super) struct Durable {
+    offset: Offset,
+    /// The segment and position of `offset`. `None` until a flush has synced all other state.
+    position: Option<(u64, u32)>,
+    truncations: u64,
+}
+
+impl Durable {
+    /// Records that the log is durable up to `end`, unless it was truncated since.
+    pub(super) fn advance(&mut self, end: &LogEnd) {
+        if end.truncations == self.truncations && end.offset >= self.offset {
+            self.offset = end.offset;
+            self.position = Some((end.segment, end.position));
+        }
+    }
+
+    /// Records a truncation of the log or its epochs. The next flush must sync the log's own files.
+    pub(super) fn truncate(&mut self, end: Offset) {
+        self.offset = self.offset.min(end);
+        self.position = None;
+        self.truncations += 1;
+    }
+}
+
+impl State {
+    pub(super) fn end(&self) -> LogEnd {
+        LogEnd {
+            offset: self.log_end_offset,
+            segment: self.active().id,
+            position: self.active_bytes,
+            truncations: self.durable.truncations,
+        }
+    }
+}
+
+/// The bytes of the active segment that are all that a log needs to be durable up to `to`.
+#[derive(Debug)]
+pub(super) struct Unflushed {
+    pub(super) segment: Arc<Segment>,
+    pub(super) bytes: Range<u32>,
+    pub(super) to: LogEnd,
+}
+
+impl Log {
+    /// The offset below which all records survive a power cut. Unlike [`Self::recovery_point`], it
+    /// includes records that only the journal has synced.
+    #[must_use]
+    pub fn flushed_offset(&self) -> Offset {
+        let state = self.state.read();
+        state.durable.offset.max(state.recovery_point)
+    }
+
+    /// `None` if the log is closed, or needs more than its active segment's tail to be durable.
+    pub(super) fn unflushed(&self) -> Option<Unflushed> {
+        let state = self.state.read();
+        let (to, (segment, position)) = (state.end(), state.durable.position?);
+        (segment == to.segment && !state.closed).then(|| Unflushed {
+            segment: Arc::clone(state.active()),
+            bytes: position..to.position,
+            to,
+        })
+    }
+}
+
+/// Counts the changes to a log's directory entries, and how many of them are synced.
+#[derive(Debug, Default)]
+pub(super) struct DirChanges {
+    made: AtomicU64,
+    synced: AtomicU64,
+}
+
+impl DirChanges {
+    pub(super) fn add(&self) {
+        self.made.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// The value for [`Self::synced`] after a sync that starts now. `None` if all are synced.
+    pub(super) fn unsynced(&self) -> Option<u64> {
+        let made = self.made.load(Ordering::Acquire);
+        (made > self.synced.load(Ordering::Acquire)).then_some(made)
+    }
+
+    pub(super) fn synced(&self, made: u64) {
+        self.synced.fetch_max(made, Ordering::AcqRel);
+    }
+}

@@ -1,0 +1,208 @@
+//! The journal's file format. No I/O.
+//!
+//! A file is a header block followed by frames. Each frame starts on a block boundary and is written
+//! with one sync. Integers are big-endian.
+//!
+//! | Part | Fields |
+//! |---|---|
+//! | Header | magic `OTTLAJNL`, version (u32), generation (u64), salt (u64), length of the previous generation (u64), CRC-32C (u32) |
+//! | Frame | salt (u64), length of the entries (u32), CRC-32C of the entries (u32), entries, padding |
+//! | Append entry | 1 (u8), log name (u8 length and UTF-8), topic ID, segment base offset (i64), position (u32), length (u32), bytes |
+//! | Discard entry | 2 (u8), log name, segment base offset (i64) |
+//!
+//! A header of zeros marks a free file. The random salt separates a generation's frames from the
+//! leftovers of earlier ones, which contain bytes that clients chose.
+
+use bytes::Buf as _;
+use uuid::Uuid;
+
+use crate::{
+    base::{Offset, TopicId},
+    log::error::Damage,
+};
+
+/// The unit of all writes, which suits direct I/O on any disk.
+pub(super) const BLOCK_BYTES: usize = 4096;
+pub(super) const FRAME_HEADER_BYTES: usize = 16;
+/// No frame has more bytes of entries. This bounds the memory for writing and for replay.
+pub(super) const ENTRIES_MAX_BYTES: usize = 4 << 20;
+/// The size of an append entry without its data, for the longest log name.
+pub(super) const ENTRY_OVERHEAD_MAX_BYTES: usize = 2 + 255 + 16 + 16;
+
+const MAGIC: &[u8; 8] = b"OTTLAJNL";
+const VERSION: u32 = 1;
+const HEADER_BYTES: usize = 40;
+const APPEND: u8 = 1;
+const DISCARD: u8 = 2;
+
+/// The start of a file that is in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Header {
+    pub(super) generation: u64,
+    pub(super) salt: u64,
+    /// The length of the previous generation if it was still in use, or else 0.
+    pub(super) previous_bytes: u64,
+}
+
+impl Header {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        bytes.extend(VERSION.to_be_bytes());
+        for field in [self.generation, self.salt, self.previous_bytes] {
+            bytes.extend(field.to_be_bytes());
+        }
+        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+        bytes
+    }
+
+    /// `None` for a free file.
+    pub(super) fn decode(block: &[u8]) -> Result<Option<Self>, Damage> {
+        let mut bytes = block.get(..HEADER_BYTES).ok_or(Damage::Journal)?;
+        if bytes.iter().all(|byte| *byte == 0) {
+            return Ok(None);
+        }
+        let crc = crc32c::crc32c(&bytes[..HEADER_BYTES - 4]);
+        let is_known = bytes.get_u64().to_be_bytes() == *MAGIC && bytes.get_u32() == VERSION;
+        let (generation, salt, previous_bytes) =
+            (bytes.get_u64(), bytes.get_u64(), bytes.get_u64());
+        if !is_known || bytes.get_u32() != crc {
+            return Err(Damage::Journal);
+        }
+        Ok(Some(Self { generation, salt, previous_bytes }))
+    }
+}
+
+/// The place in a segment's `.log` file where bytes were appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Place<'a> {
+    pub(super) log: &'a str,
+    pub(super) topic_id: TopicId,
+    pub(super) base: Offset,
+    pub(super) position: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Entry<'a> {
+    Append(Place<'a>, &'a [u8]),
+    /// Cancels the log's earlier entries for segments whose base offset is below `below`.
+    Discard {
+        log: &'a str,
+        below: Offset,
+    },
+}
+
+/// Builds frames in one reused buffer, aligned for direct I/O.
+#[derive(Debug, Default)]
+pub(super) struct FrameBuilder {
+    buffer: Vec<u8>,
+    /// The aligned position in `buffer` at which the frame starts.
+    start: usize,
+    entries_bytes: usize,
+}
+
+impl FrameBuilder {
+    pub(super) const fn entries_bytes(&self) -> usize {
+        self.entries_bytes
+    }
+
+    /// Drops all entries after the first `entries_bytes`.
+    pub(super) const fn truncate(&mut self, entries_bytes: usize) {
+        self.entries_bytes = entries_bytes;
+    }
+
+    /// Adds an append entry, and returns its data for the caller to fill.
+    pub(super) fn append(&mut self, place: Place<'_>, len_bytes: u32) -> &mut [u8] {
+        self.put_kind(APPEND, place.log);
+        self.put(place.topic_id.0.as_bytes());
+        self.put(&place.base.0.to_be_bytes());
+        self.put(&place.position.to_be_bytes());
+        self.put(&len_bytes.to_be_bytes());
+        self.extend(len_bytes as usize)
+    }
+
+    pub(super) fn discard(&mut self, log: &str, below: Offset) {
+        self.put_kind(DISCARD, log);
+        self.put(&below.0.to_be_bytes());
+    }
+
+    /// Returns the frame, padded to whole blocks, and starts the next one.
+    pub(super) fn finish(&mut self, salt: u64) -> &[u8] {
+        let entries_bytes = std::mem::take(&mut self.entries_bytes);
+        assert!(entries_bytes <= ENTRIES_MAX_BYTES, "replay rejects a larger frame");
+        let frame = self.blocks(frame_bytes(entries_bytes));
+        let (header, rest) = frame.split_at_mut(FRAME_HEADER_BYTES);
+        let (entries, padding) = rest.split_at_mut(entries_bytes);
+        padding.fill(0);
+        header[..8].copy_from_slice(&salt.to_be_bytes());
+        header[8..12].copy_from_slice(&(entries_bytes as u32).to_be_bytes());
+        header[12..].copy_from_slice(&crc32c::crc32c(entries).to_be_bytes());
+        frame
+    }
+
+    /// Aligned blocks that hold `prefix` and then zeros. Overwrites any unfinished frame.
+    pub(super) fn padded(&mut self, prefix: &[u8], len_bytes: usize) -> &[u8] {
+        let blocks = self.blocks(len_bytes);
+        blocks.fill(0);
+        blocks[..prefix.len()].copy_from_slice(prefix);
+        blocks
+    }
+
+    fn put_kind(&mut self, kind: u8, log: &str) {
+        self.put(&[kind, u8::try_from(log.len()).expect("a log's name is a file name")]);
+        self.put(log.as_bytes());
+    }
+
+    fn put(&mut self, bytes: &[u8]) {
+        self.extend(bytes.len()).copy_from_slice(bytes);
+    }
+
+    fn extend(&mut self, len_bytes: usize) -> &mut [u8] {
+        let from = FRAME_HEADER_BYTES + self.entries_bytes;
+        self.entries_bytes += len_bytes;
+        &mut self.blocks(from + len_bytes)[from..]
+    }
+
+    /// The first `len_bytes` of the aligned buffer, which keeps its content when it grows.
+    fn blocks(&mut self, len_bytes: usize) -> &mut [u8] {
+        if self.start + len_bytes > self.buffer.len() {
+            let mut grown = vec![0; len_bytes.next_power_of_two() + 2 * BLOCK_BYTES];
+            let start = grown.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+            let kept = &self.buffer[self.start..];
+            grown[start..start + kept.len()].copy_from_slice(kept);
+            (self.buffer, self.start) = (grown, start);
+        }
+        &mut self.buffer[self.start..self.start + len_bytes]
+    }
+}
+
+/// The size of a frame on disk.
+pub(super) const fn frame_bytes(entries_bytes: usize) -> usize {
+    (FRAME_HEADER_BYTES + entries_bytes).next_multiple_of(BLOCK_BYTES)
+}
+
+/// The length and CRC of a frame's entries, if `header` starts a frame with this salt.
+pub(super) fn decode_frame_header(
+    header: &[u8; FRAME_HEADER_BYTES],
+    salt: u64,
+) -> Option<(usize, u32)> {
+    let mut bytes = &header[..];
+    let (found, len_bytes, crc) = (bytes.get_u64(), bytes.get_u32() as usize, bytes.get_u32());
+    (found == salt && (1..=ENTRIES_MAX_BYTES).contains(&len_bytes)).then_some((len_bytes, crc))
+}
+
+/// Decodes the first entry and advances `bytes` past it.
+pub(super) fn decode_entry<'a>(bytes: &mut &'a [u8]) -> Option<Entry<'a>> {
+    let (kind, name_bytes) = (bytes.try_get_u8().ok()?, bytes.try_get_u8().ok()?);
+    let log = std::str::from_utf8(bytes.split_off(..usize::from(name_bytes))?).ok()?;
+    match kind {
+        APPEND => {
+            let topic_id = TopicId(Uuid::from_u128(bytes.try_get_u128().ok()?));
+            let base = Offset(bytes.try_get_i64().ok()?);
+            let (position, len_bytes) = (bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?);
+            let data = bytes.split_off(..len_bytes as usize)?;
+            Some(Entry::Append(Place { log, topic_id, base, position }, data))
+        }
+        DISCARD => Some(Entry::Discard { log, below: Offset(bytes.try_get_i64().ok()?) }),
+        _ => None,
+    }
+}

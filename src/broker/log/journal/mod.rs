@@ -1,0 +1,369 @@
+//! The group-commit journal of a log directory: one sync makes the appends of many logs durable.
+//!
+//! Appends go to their segments as always. A commit copies each log's unflushed bytes into one frame
+//! and syncs only that. After a crash, `replay` writes them back before any log is opened.
+//!
+//! Two files take turns. When the active one is full it is retired, its logs' segments are synced in
+//! the background, and it becomes free. If both are in use, logs sync their own segments.
+//!
+//! Invariants:
+//! - Everything of a log before its journaled bytes is durable, including its directory entries.
+//! - A frame is synced before the next is written, so only the last one can be torn.
+//! - A file is freed only after its logs are synced, and before any newer file.
+//! - Before a segment's bytes are replaced or its name is reused, a durable discard entry cancels
+//!   the journal's entries for it.
+
+mod format;
+mod replay;
+
+use std::{
+    collections::BTreeMap,
+    io::IoSlice,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
+
+use self::format::{
+    BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder, Header, Place,
+};
+use super::{
+    dir::File,
+    directory::LogDirectory,
+    disk::Disk,
+    durable::Unflushed,
+    error::{LogError, Operation},
+    partition::Log,
+    segment::Kind,
+};
+use crate::base::{Offset, Planted};
+
+/// The journal's files, in the root of the log directory.
+const FILES: [&str; 2] = ["ottla-journal.0", "ottla-journal.1"];
+/// The bound for [`Disk::discard_journaled`] that covers a whole log.
+pub(super) const ALL_SEGMENTS: Offset = Offset(i64::MAX);
+/// A log with more unflushed bytes syncs its segment, which is cheaper than writing them twice.
+const APPEND_MAX_BYTES: u32 = 256 << 10;
+/// A file is extended with zeros by up to this much, so that most syncs change no file metadata.
+const PREALLOCATE_MAX_BYTES: u64 = 1 << 20;
+/// The journal takes at most this fraction of its volume.
+const VOLUME_DIVISOR: u64 = 50;
+
+/// A planted bug; see [`Planted`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct AcknowledgeBeforeSync;
+
+const BUGS: [(AcknowledgeBeforeSync, &str); 1] =
+    [(AcknowledgeBeforeSync, "acknowledge-before-journal-sync")];
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    /// Held over each write and its sync, so async tasks must not take it.
+    writer: Mutex<Writer>,
+    /// Held while a retired file is reclaimed. Taken before `writer`.
+    reclaiming: Mutex<()>,
+    is_enabled: AtomicBool,
+    has_retired: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Writer {
+    /// The size at which a file is retired.
+    file_bytes: u64,
+    salts: Option<SmallRng>,
+    next_generation: u64,
+    /// The open files and their lengths.
+    files: [Option<(Arc<dyn File>, u64)>; 2],
+    active: Option<Generation>,
+    retired: Option<Generation>,
+    frame: FrameBuilder,
+}
+
+/// One use of a file.
+#[derive(Debug)]
+struct Generation {
+    slot: usize,
+    salt: u64,
+    end: u64,
+    /// The logs that have entries, each with its oldest segment that has one.
+    logs: BTreeMap<Arc<str>, (Weak<Log>, Offset)>,
+}
+
+impl Writer {
+    fn retire(&mut self) {
+        if self.retired.is_none() {
+            self.retired = self.active.take();
+        }
+    }
+
+    /// Retires a full file. Returns false if both files are full.
+    fn make_space(&mut self) -> bool {
+        let is_full = |this: &Self| this.active.as_ref().is_some_and(|a| a.end >= this.file_bytes);
+        if is_full(self) {
+            self.retire();
+        }
+        !is_full(self)
+    }
+
+    /// Starts a generation unless one is active. Its header is synced with its first frame.
+    fn activate(&mut self, disk: &Disk) -> Result<(), LogError> {
+        if self.active.is_some() {
+            return Ok(());
+        }
+        let generation = self.next_generation;
+        self.next_generation += 1;
+        let slot = usize::from(generation % 2 == 1);
+        let path = FILES[slot];
+        if self.files[slot].is_none() {
+            disk.replace(path, &[0; BLOCK_BYTES])?;
+            let file = disk.run(Operation::Open, path, |dir| dir.open_direct(path))?;
+            self.files[slot] = Some((file, BLOCK_BYTES as u64));
+        }
+        let salt = self.salts.as_mut().expect("the journal is enabled").random();
+        let previous_bytes = self.retired.as_ref().map_or(0, |retired| retired.end);
+        let header = Header { generation, salt, previous_bytes }.encode();
+        let (file, _) = self.files[slot].as_ref().expect("the file is open");
+        write(disk, slot, &**file, 0, FrameBuilder::default().padded(&header, BLOCK_BYTES))?;
+        self.active =
+            Some(Generation { slot, salt, end: BLOCK_BYTES as u64, logs: BTreeMap::new() });
+        Ok(())
+    }
+
+    /// Writes and syncs the frame that was built.
+    fn write_frame(&mut self, disk: &Disk) -> Result<&mut Generation, LogError> {
+        self.activate(disk)?;
+        let active = self.active.as_mut().expect("a generation is active");
+        let (file, len_bytes) = self.files[active.slot].as_mut().expect("the file is open");
+        let skips_sync = Planted::of_process(&BUGS).is(AcknowledgeBeforeSync);
+        if skips_sync {
+            sync(disk, active.slot, &**file)?;
+        }
+        let frame = self.frame.finish(active.salt);
+        let frame_bytes = frame.len() as u64;
+        write(disk, active.slot, &**file, active.end, frame)?;
+        active.end += frame_bytes;
+        if active.end > *len_bytes {
+            let step = active.end.min(PREALLOCATE_MAX_BYTES);
+            // Zeros would only double the writes of frames that are about as large as a step.
+            let step = if frame_bytes * 4 <= step { step } else { 0 };
+            write(disk, active.slot, &**file, active.end, self.frame.padded(&[], step as usize))?;
+            *len_bytes = active.end + step;
+        }
+        if !skips_sync {
+            sync(disk, active.slot, &**file)?;
+        }
+        Ok(active)
+    }
+
+    /// Adds a log's unflushed bytes to the frame. Returns false if they cannot be read.
+    fn add(&mut self, log: &Log, unflushed: &Unflushed) -> bool {
+        let Unflushed { segment, bytes, .. } = unflushed;
+        let Ok(file) = segment.file(&log.disk, Kind::Log) else { return false };
+        let place = Place {
+            log: &log.name,
+            topic_id: log.topic_id(),
+            base: segment.base,
+            position: bytes.start,
+        };
+        let before = self.frame.entries_bytes();
+        let data = self.frame.append(place, bytes.end - bytes.start);
+        let read = segment.read_batches(&log.disk, &*file, u64::from(bytes.start), data);
+        if read.is_err() {
+            self.frame.truncate(before);
+        }
+        read.is_ok()
+    }
+
+    fn generations(&mut self) -> impl Iterator<Item = &mut Generation> {
+        self.active.iter_mut().chain(&mut self.retired)
+    }
+}
+
+fn write(disk: &Disk, slot: usize, file: &dyn File, at: u64, data: &[u8]) -> Result<(), LogError> {
+    if data.is_empty() {
+        return Ok(());
+    }
+    disk.run(Operation::Write, FILES[slot], |_| file.write_at(at, &mut [IoSlice::new(data)]))
+}
+
+fn sync(disk: &Disk, slot: usize, file: &dyn File) -> Result<(), LogError> {
+    disk.run(Operation::Sync, FILES[slot], |_| file.sync_data())
+}
+
+/// Removes the files in this order, each durably.
+fn remove_files(disk: &Disk, slots: impl IntoIterator<Item = usize>) -> Result<(), LogError> {
+    slots.into_iter().try_for_each(|slot| {
+        disk.run(Operation::Remove, FILES[slot], |dir| {
+            dir.remove_file(FILES[slot])?;
+            dir.sync_dir("")
+        })
+    })
+}
+
+impl Disk {
+    /// Durably cancels the journal's entries for the segments of `log` whose base offset is below
+    /// `below`. If there are any, `sync` first makes durable what must outlive them.
+    ///
+    /// The caller ensures that no new entry is written for these segments.
+    pub(super) fn discard_journaled(
+        &self,
+        log: &str,
+        below: Offset,
+        sync: impl FnOnce() -> Result<(), LogError>,
+    ) -> Result<(), LogError> {
+        let has_entries = |generation: &mut Generation| {
+            generation.logs.get(log).is_some_and(|(_, oldest)| *oldest < below)
+        };
+        if !self.journal.writer.lock().generations().any(has_entries) {
+            return Ok(());
+        }
+        sync()?;
+        let mut writer = self.journal.writer.lock();
+        if !writer.generations().any(has_entries) {
+            return Ok(());
+        }
+        self.check()?;
+        writer.frame.discard(log, below);
+        writer.write_frame(self)?;
+        for generation in writer.generations() {
+            if below == ALL_SEGMENTS {
+                generation.logs.remove(log);
+            } else if let Some((_, oldest)) = generation.logs.get_mut(log) {
+                *oldest = below.max(*oldest);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Log {
+    /// Whether the journal can currently flush this log. Does no I/O.
+    pub(crate) fn fits_journal(&self) -> bool {
+        self.disk.journal.is_enabled.load(Ordering::Acquire) && self.journal_entry().is_some()
+    }
+
+    fn journal_entry(&self) -> Option<Unflushed> {
+        self.unflushed().filter(|unflushed| unflushed.bytes.len() <= APPEND_MAX_BYTES as usize)
+    }
+}
+
+impl LogDirectory {
+    /// Allows a journal of about `max_bytes`; 0 keeps it off. `seed` must be unknown to clients.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    #[doc(hidden)]
+    pub fn enable_journal(&self, max_bytes: u64, seed: u64) -> Result<(), LogError> {
+        let journal = &self.disk.journal;
+        if max_bytes == 0 || journal.is_enabled.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let max_bytes = max_bytes.min(self.space()?.total_bytes / VOLUME_DIVISOR);
+        let mut writer = journal.writer.lock();
+        writer.file_bytes = max_bytes / 2;
+        writer.salts.get_or_insert_with(|| SmallRng::seed_from_u64(seed));
+        journal.is_enabled.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Makes the appends of `logs` durable through the journal, with one sync per 4 MiB. Returns for
+    /// each log whether that succeeded. The others need [`Log::flush`].
+    ///
+    /// # Errors
+    /// If the disk fails.
+    #[doc(hidden)]
+    pub fn commit(&self, logs: &[Arc<Log>]) -> Result<Vec<bool>, LogError> {
+        let (disk, journal) = (&*self.disk, &self.disk.journal);
+        let mut writer = journal.writer.lock();
+        let mut is_durable = vec![false; logs.len()];
+        let mut remaining = logs.iter().enumerate().filter(|(_, log)| self.stores(log)).peekable();
+        let full_bytes = ENTRIES_MAX_BYTES - APPEND_MAX_BYTES as usize - ENTRY_OVERHEAD_MAX_BYTES;
+        while remaining.peek().is_some()
+            && journal.is_enabled.load(Ordering::Acquire)
+            && writer.make_space()
+        {
+            disk.check()?;
+            let mut added = Vec::new();
+            while writer.frame.entries_bytes() <= full_bytes
+                && let Some((index, log)) = remaining.next()
+            {
+                let Some(unflushed) = log.journal_entry() else { continue };
+                if unflushed.bytes.is_empty() {
+                    is_durable[index] = true;
+                } else if writer.add(log, &unflushed) {
+                    added.push((index, log, unflushed));
+                }
+            }
+            if added.is_empty() {
+                break;
+            }
+            let active = writer.write_frame(disk)?;
+            for (index, log, unflushed) in added {
+                if !active.logs.contains_key(&log.name) {
+                    let entry = (Arc::downgrade(log), unflushed.segment.base);
+                    active.logs.insert(Arc::clone(&log.name), entry);
+                }
+                log.state.write().durable.advance(&unflushed.to);
+                is_durable[index] = true;
+            }
+        }
+        journal.has_retired.store(writer.retired.is_some(), Ordering::Release);
+        Ok(is_durable)
+    }
+
+    /// Whether a full journal file waits for [`Self::reclaim_journal`]. Does no I/O.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_retired_journal(&self) -> bool {
+        self.disk.journal.has_retired.load(Ordering::Acquire)
+    }
+
+    /// Frees the journal's older file, after syncing the logs that have entries in it. Commits continue
+    /// meanwhile.
+    ///
+    /// # Errors
+    /// If the disk fails or the directory is closed.
+    #[doc(hidden)]
+    pub fn reclaim_journal(&self) -> Result<(), LogError> {
+        let (disk, journal) = (&*self.disk, &self.disk.journal);
+        // A clean shutdown closes logs before it syncs them, and they must not count as deleted.
+        let _open = self.stay_open("the journal")?;
+        let _reclaiming = journal.reclaiming.lock();
+        let (slot, file, logs) = {
+            let mut writer = journal.writer.lock();
+            writer.retire();
+            let Some(retired) = &writer.retired else { return Ok(()) };
+            let logs: Vec<_> = retired.logs.values().filter_map(|(log, _)| log.upgrade()).collect();
+            let (file, _) = writer.files[retired.slot].as_ref().expect("the file is open");
+            (retired.slot, Arc::clone(file), logs)
+        };
+        for flushed in self.flush_all(&logs) {
+            match flushed {
+                // Deleted, or moved to another directory.
+                Ok(()) | Err(LogError::Closed(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        write(disk, slot, &*file, 0, FrameBuilder::default().padded(&[], BLOCK_BYTES))?;
+        sync(disk, slot, &*file)?;
+        let mut writer = journal.writer.lock();
+        writer.retired = None;
+        journal.has_retired.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    /// Removes the journal at a clean shutdown, after every log is closed and synced.
+    pub(super) fn remove_journal(&self) -> Result<(), LogError> {
+        let journal = &self.disk.journal;
+        let mut writer = journal.writer.lock();
+        journal.is_enabled.store(false, Ordering::Release);
+        let older = usize::from(writer.next_generation % 2 == 1);
+        let Writer { files, .. } = std::mem::take(&mut *writer);
+        remove_files(&self.disk, [older, 1 - older].into_iter().filter(|at| files[*at].is_some()))
+    }
+}
