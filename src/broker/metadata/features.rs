@@ -27,6 +27,8 @@ pub const SECURITY: i32 = 3;
 pub const REQUESTS: i32 = 2;
 /// The level from which on voters that were removed are remembered.
 pub const EXCLUDED_VOTERS: i32 = 2;
+/// The first level at which log directories use a journal, which earlier releases do not replay.
+const JOURNAL: i32 = 3;
 /// The first level at which partitions can be pinned.
 pub const PINS: i32 = 3;
 /// The first level at which [`TRANSACTION_VERSION`] and [`GROUP_VERSION`] can be raised. It cannot
@@ -132,6 +134,10 @@ impl MetadataImage {
     #[must_use]
     pub fn supports_consumer_groups(&self) -> bool {
         self.feature(GROUP_VERSION).unwrap_or(0) >= 1
+    }
+
+    pub(crate) fn supports_journal(&self) -> bool {
+        self.metadata_version() >= JOURNAL
     }
 
     pub(crate) fn supports_pins(&self) -> bool {

@@ -17,7 +17,6 @@ use super::{
     Metrics, Misplaced, Opener, Partition,
     alter::IsrQuestions,
     deadlines::Deadlines,
-    flushes::Flushes,
     io::DirectoryIo,
     moves::Moves,
     partition::Shared,
@@ -93,7 +92,7 @@ impl Partitions {
     pub fn new(config: PartitionsConfig) -> Self {
         let lag_ms = config.broker().replica_lag_time_max_ms;
         let throttles = Throttles::new(&config.metrics);
-        let directories = config.directories.iter().cloned().enumerate();
+        let directories = config.directories.iter().enumerate();
         let io = directories.map(|(index, one)| DirectoryIo::new(index, one, &config.blocking));
         let shared = Shared {
             node: config.node.node_id,
@@ -105,7 +104,6 @@ impl Partitions {
             replica_lag_time_max_ms: u64::try_from(lag_ms).unwrap_or(0),
             tails: TailMemory::default(),
             deadlines: Deadlines::default(),
-            flushes: Flushes::default(),
             rejections: Default::default(),
             misfits: LogLimit::default(),
             questions: IsrQuestions::default(),
@@ -240,8 +238,9 @@ impl Partitions {
             });
             known.collect::<BTreeMap<String, Offset>>()
         };
-        // Under a policy that never flushes, this lets closed segments be compacted and bounds recovery.
-        // A failure takes the directory offline and is logged there.
+        // These syncs raise the recovery points, which bounds recovery and lets closed segments be
+        // compacted. A failure takes the directory offline and is logged there.
+        drop(directory.reclaim_journal());
         let unflushed = directory.logs().into_iter().filter(|log| log.has_unflushed_segments());
         unflushed.for_each(|log| drop(log.flush()));
         let elected = directory.logs().into_iter().filter(|log| log.has_new_epochs());

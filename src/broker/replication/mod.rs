@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - Batches of one connection are appended in the order in which they arrived.
-//! - No lock is held over a write or a flush: one appender and one flusher at a time work for all
-//!   who wait (group commit).
+//! - Appends and flushes run on the threads of the log's directory (`io`), one of each at a time per
+//!   partition, and under no lock that an async task takes.
 //! - Consumers see nothing at or beyond the high watermark.
 //!
 //! Must not: propose metadata changes by itself, or decode records.
@@ -19,7 +19,6 @@ mod alter;
 mod bug;
 mod deadlines;
 mod directories;
-mod flushes;
 pub mod follower;
 mod internal_log;
 pub(crate) mod io;

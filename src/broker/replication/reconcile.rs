@@ -83,6 +83,7 @@ impl Partitions {
         let configs = TopicConfigs::new(&self.config.node, image);
         let mine: BTreeSet<_> = image.partitions_of(self.config.node.node_id).collect();
         self.know_oneself(image);
+        self.enable_journals(image);
         self.shared.throttles.set(configs.rates());
         self.delete(|id| !mine.contains(id)).await?;
         self.take_up(image, &configs, mine.into_iter().collect()).await
@@ -128,6 +129,7 @@ impl Partitions {
         changed.sort();
         changed.dedup();
         self.know_oneself(image);
+        self.enable_journals(image);
         self.take_up(image, &configs, changed).await?;
         self.apply_configs(image, delta, &configs);
         Ok(())

@@ -19,7 +19,6 @@ use super::{
     PartitionsConfig, Source,
     alter::IsrQuestions,
     deadlines::Deadlines,
-    flushes::Flushes,
     io::DirectoryIo,
     leader::Registration,
     partition::{Assignment, Shared},
@@ -77,13 +76,12 @@ pub(super) fn replica(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> 
         node: NODE,
         origin: Instant::now(),
         clock,
-        io: vec![DirectoryIo::new(0, Arc::new(directory), &blocking)],
+        io: vec![DirectoryIo::new(0, &Arc::new(directory), &blocking)],
         blocking,
         metrics: Metrics::new(),
         replica_lag_time_max_ms: 30_000,
         tails: TailMemory::default(),
         deadlines: Deadlines::default(),
-        flushes: Flushes::default(),
         rejections: Default::default(),
         misfits: LogLimit::default(),
         questions: IsrQuestions::default(),
@@ -131,7 +129,7 @@ fn sequenced(base_sequence: i32) -> Bytes {
 }
 
 pub(super) fn unflushed(partition: &Partition) -> i64 {
-    partition.log().log_end_offset().since(partition.log().recovery_point())
+    partition.log().log_end_offset().since(partition.log().flushed_offset())
 }
 
 #[tokio::test(start_paused = true)]

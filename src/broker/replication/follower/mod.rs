@@ -45,6 +45,11 @@ const WAITING_MAX_BYTES: usize = 8 << 20;
 const REJECTIONS_PER_DOUBLING: u8 = 3;
 const DOUBLINGS_MAX: u8 = 3;
 
+/// The pause before a replica on a stalled disk subscribes again.
+const STALLED_BACKOFF_MS: u64 = 500;
+/// Queued appends are merged into one write up to this size.
+const MERGED_MAX_BYTES: usize = 1 << 20;
+
 /// How a follower is set.
 #[derive(Debug, Clone, Copy)]
 pub struct FollowerConfig {
@@ -329,6 +334,13 @@ impl Follower {
         Ok(())
     }
 
+    /// A push was dropped because the disk is stalled. The replica subscribes again later.
+    pub(crate) fn handle_dropped_push(&mut self, session: Session, now_ms: u64) {
+        if self.state == State::Following(session) {
+            self.leave(now_ms + STALLED_BACKOFF_MS);
+        }
+    }
+
     /// The flush of this number is done, up to `end`. One that began before the log was cut says
     /// nothing of the log as it is.
     pub fn handle_flushed(&mut self, number: u64, end: Offset) {
@@ -401,7 +413,12 @@ impl Follower {
         self.log_end_offset = batches.end;
         self.last_epoch = batches.last_epoch;
         self.waiting_bytes += size_bytes(&batches.parts);
-        self.actions.push_back(Action::Append(batches.parts));
+        match self.actions.back_mut() {
+            Some(Action::Append(queued)) if self.waiting_bytes <= MERGED_MAX_BYTES => {
+                queued.extend(batches.parts);
+            }
+            _ => self.actions.push_back(Action::Append(batches.parts)),
+        }
     }
 
     /// Says what it holds by now, or has it flushed first.

@@ -1,9 +1,16 @@
-//! Appending as the leader: whoever finds nobody writing writes for all who ask meanwhile.
+//! Appends as the leader. Requests queue in their partition, and the directory's appender writes all
+//! that have queued, with one write if it can.
 
-use std::{any::Any, collections::VecDeque, sync::Arc};
+use std::{
+    any::Any,
+    collections::{VecDeque, vec_deque},
+    iter::Take,
+    sync::Arc,
+};
 
-use bytes::Bytes;
-use tokio::{sync::oneshot, task::yield_now};
+use bytes::{Buf as _, Bytes};
+use parking_lot::MutexGuard;
+use tokio::sync::oneshot;
 
 use super::{Acks, AppendError, Appended, Inner, Partition, role::Role, transactions::TxnCheck};
 use crate::{
@@ -18,8 +25,8 @@ use crate::{
     },
 };
 
-/// How often a client's connection writes for others before a task of its own does.
-const ROUNDS_MAX: usize = 16;
+/// Queued appends are merged into one write up to this size.
+const MERGED_MAX_BYTES: usize = 1 << 20;
 
 /// The request that batches are slices of.
 #[derive(Debug, Clone, Default)]
@@ -42,7 +49,25 @@ pub(super) struct PendingAppend {
     reply: Reply,
 }
 
-/// What became of one write.
+impl PendingAppend {
+    fn first_batch(&self) -> &[u8] {
+        self.batches.first().map_or(&[], |first| first)
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.batches.iter().map(Bytes::len).sum()
+    }
+
+    /// Whether it is one batch from a client that only the log has to check.
+    fn is_plain(&self) -> bool {
+        self.origin == Origin::Client
+            && self.batches.len() == 1
+            && self.epoch.is_none()
+            && self.transaction.is_none()
+    }
+}
+
+/// The result of one append.
 struct Written {
     appended: Appended,
     end: Offset,
@@ -105,88 +130,139 @@ impl Partition {
         }
         let append = PendingAppend { batches, carrier, acks, origin, epoch, transaction, reply };
         inner.pending.push_back(append);
-        if inner.writing || inner.held {
-            return outcome;
+        if !inner.writing && !inner.held {
+            self.schedule_append(inner);
         }
-        inner.writing = true;
-        drop(inner);
-        self.append_pending();
         outcome
     }
 
-    /// Writes what is pending, for everybody who asked meanwhile too.
-    pub(super) fn append_pending(self: &Arc<Self>) {
-        for _ in 0..ROUNDS_MAX {
-            if !self.append_round() {
-                return;
-            }
-        }
-        // The others never stop to ask, and whoever began has a client of its own to serve.
-        let partition = Arc::clone(self);
-        tokio::spawn(async move {
-            while partition.append_round() {
-                yield_now().await;
-            }
-        });
+    /// Queues the partition for the appender of its log directory.
+    pub(super) fn schedule_append(self: &Arc<Self>, mut inner: MutexGuard<'_, Inner>) {
+        inner.writing = true;
+        drop(inner);
+        self.io().schedule_append(Arc::clone(self));
     }
 
-    /// Writes what is pending now. False where nothing was, so that nobody writes any more.
-    fn append_round(self: &Arc<Self>) -> bool {
-        let (pending, leader_epoch, is_new_leader, config) = {
-            let mut inner = self.inner.lock();
-            // A leader's next epoch must not wait for a moment in which nobody asks.
-            self.take_up_role(&mut inner);
-            if inner.pending.is_empty() || inner.held {
-                inner.writing = false;
-                self.change_role(inner);
-                return false;
-            }
+    /// Writes the queued appends. Blocks.
+    pub(in crate::replication) fn write_pending(self: &Arc<Self>) {
+        let mut inner = self.inner.lock();
+        if let Some(replicated) = inner.replicated.take() {
+            return self.write_replicated(inner, replicated);
+        }
+        // Under constant load there is no idle moment at which to start the next leader epoch.
+        self.take_up_role(&mut inner);
+        if !inner.held {
             let leader_epoch = inner.role.leader().map(Leader::leader_epoch);
             let is_new_leader = self.shared.now_ms() < inner.new_leader_until_ms;
-            let pending = std::mem::take(&mut inner.pending);
-            (pending, leader_epoch, is_new_leader, Arc::clone(&inner.config))
-        };
-        let outcomes = self.write_all(pending, leader_epoch, is_new_leader, &config);
-        let mut inner = self.inner.lock();
-        for (append, outcome) in outcomes {
-            inner.settle(append, outcome, leader_epoch);
+            let (pending, config) = (std::mem::take(&mut inner.pending), Arc::clone(&inner.config));
+            let outcomes = MutexGuard::unlocked(&mut inner, || {
+                self.write_all(pending, leader_epoch, is_new_leader, &config)
+            });
+            for (append, outcome) in outcomes {
+                inner.settle(append, outcome, leader_epoch);
+            }
+            self.count_own(&mut inner);
         }
-        self.count_own(&mut inner);
-        true
+        self.finish_writing(inner);
+    }
+
+    /// Ends a change to the log, and continues with what has queued meanwhile.
+    pub(super) fn finish_writing(self: &Arc<Self>, mut inner: MutexGuard<'_, Inner>) {
+        if inner.pending.is_empty() || inner.held {
+            inner.writing = false;
+            self.change_role(inner);
+        } else {
+            self.schedule_append(inner);
+        }
     }
 
     fn write_all(
         &self,
-        pending: VecDeque<PendingAppend>,
+        mut pending: VecDeque<PendingAppend>,
         leader_epoch: Option<LeaderEpoch>,
         is_new_leader: bool,
         config: &TopicConfig,
     ) -> Outcomes {
         let (rejections, to) = (&self.shared.rejections, self.destination());
         let now_ms = self.shared.now_ms();
-        let write = |mut append: PendingAppend| {
-            let first = append.batches.first().map_or(&[][..], |first| &first[..]);
-            if append.origin == Origin::Client
-                && rejections.may_overtake(to, first, is_new_leader, now_ms)
-            {
-                append.origin = Origin::ClientAfterRefusal;
-            }
-            let outcome = match leader_epoch {
-                Some(epoch) if append.epoch.is_none_or(|wanted| wanted == epoch) => {
-                    self.write(&append, epoch, config)
-                }
-                _ => Err(AppendError::NotLeader),
-            };
-            match &outcome {
-                Ok(_) => rejections.appended(to, first, now_ms),
-                Err(AppendError::NotLeader | AppendError::OutOfTurn) => {
-                    self.note_rejected(&append.batches);
-                }
-                Err(_) => {}
-            }
-            (append, outcome)
+        let may_overtake = |append: &PendingAppend| {
+            append.origin == Origin::Client
+                && rejections.may_overtake(to, append.first_batch(), is_new_leader, now_ms)
         };
-        pending.into_iter().map(write).collect()
+        let mut outcomes = Outcomes::with_capacity(pending.len());
+        while !pending.is_empty() {
+            let mut bytes = 0;
+            let is_mergeable = |append: &&PendingAppend| {
+                bytes += append.size_bytes();
+                bytes <= MERGED_MAX_BYTES && append.is_plain() && !may_overtake(append)
+            };
+            let count = pending.iter().take_while(is_mergeable).count().max(1);
+            let merged = leader_epoch
+                .filter(|_| count > 1)
+                .and_then(|epoch| self.write_merged(pending.iter().take(count), epoch, config));
+            let mut merged = merged.into_iter().flatten();
+            for mut append in pending.drain(..count) {
+                let outcome = match (merged.next(), leader_epoch) {
+                    (Some(written), _) => Ok(written),
+                    (None, Some(epoch)) if append.epoch.is_none_or(|wanted| wanted == epoch) => {
+                        if may_overtake(&append) {
+                            append.origin = Origin::ClientAfterRefusal;
+                        }
+                        self.write(&append, epoch, config)
+                    }
+                    (None, _) => Err(AppendError::NotLeader),
+                };
+                match &outcome {
+                    Ok(_) => rejections.appended(to, append.first_batch(), now_ms),
+                    Err(AppendError::NotLeader | AppendError::OutOfTurn) => {
+                        self.note_rejected(&append.batches);
+                    }
+                    Err(_) => {}
+                }
+                outcomes.push((append, outcome));
+            }
+        }
+        outcomes
+    }
+
+    /// Appends the batches of several requests with one write. If any of them is a duplicate or is
+    /// rejected, nothing is written and the result is `None`.
+    fn write_merged(
+        &self,
+        appends: Take<vec_deque::Iter<'_, PendingAppend>>,
+        leader_epoch: LeaderEpoch,
+        config: &TopicConfig,
+    ) -> Option<Vec<Written>> {
+        let batches: Vec<_> = appends.map(|append| append.batches[0].clone()).collect();
+        let how = self.append_options(Origin::Client, leader_epoch, config);
+        let (all, headers) = self.log().append_stamped(&batches, how).ok()?;
+        let base_offset = |header: &StampedHeader| Offset((&header[..]).get_i64());
+        let ends = headers.iter().skip(1).map(base_offset).chain([all.last_offset.plus(1)]);
+        let written = headers.iter().zip(ends).map(|(header, end)| {
+            let appended = Appended {
+                base_offset: base_offset(header),
+                log_append_time_ms: all.log_append_time_ms,
+                log_start_offset: all.log_start_offset,
+            };
+            Written { appended, end, headers: vec![*header] }
+        });
+        (!all.duplicate).then(|| written.collect())
+    }
+
+    fn append_options(
+        &self,
+        origin: Origin,
+        leader_epoch: LeaderEpoch,
+        config: &TopicConfig,
+    ) -> log::Append {
+        let now_ms = self.shared.clock.wall_ms();
+        let is_stamped = config.message_timestamp_type == TimestampType::LogAppendTime;
+        log::Append {
+            origin,
+            leader_epoch,
+            log_append_time_ms: is_stamped.then_some(now_ms),
+            now_ms,
+        }
     }
 
     pub(super) fn destination(&self) -> Destination<'_> {
@@ -206,14 +282,7 @@ impl Partition {
         leader_epoch: LeaderEpoch,
         config: &TopicConfig,
     ) -> Result<Written, AppendError> {
-        let now_ms = self.shared.clock.wall_ms();
-        let stamped = config.message_timestamp_type == TimestampType::LogAppendTime;
-        let how = log::Append {
-            origin: append.origin,
-            leader_epoch,
-            log_append_time_ms: stamped.then_some(now_ms),
-            now_ms,
-        };
+        let how = self.append_options(append.origin, leader_epoch, config);
         let log = self.log();
         let write = || log.append_stamped(&append.batches, how).map_err(AppendError::from);
         let written = match &append.transaction {
@@ -267,8 +336,7 @@ impl Inner {
             Ok(written) => written,
             Err(error) => return drop(append.reply.send(Err(error))),
         };
-        let bytes: usize = append.batches.iter().map(Bytes::len).sum();
-        self.uncommitted_bytes += i64::try_from(bytes).unwrap_or(i64::MAX);
+        self.uncommitted_bytes += i64::try_from(append.size_bytes()).unwrap_or(i64::MAX);
         let leads_on = self.role.leader().map(Leader::leader_epoch) == epoch;
         if let (true, Role::Leading(leading)) = (leads_on, &mut self.role) {
             leading.keep(&headers, &append.batches, append.carrier.bytes);

@@ -68,13 +68,11 @@ impl Partition {
     fn release(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
         inner.held = false;
-        inner.flushed = self.log().recovery_point();
+        inner.flushed = self.log().flushed_offset();
         self.count_flushed(&mut inner);
         if inner.pending.is_empty() {
             return self.change_role(inner);
         }
-        inner.writing = true;
-        drop(inner);
-        self.append_pending();
+        self.schedule_append(inner);
     }
 }

@@ -13,6 +13,7 @@ use crate::{
     replication::{
         Bug,
         follower::{self, Action, Follower, FollowerConfig},
+        io::BacklogShare,
         streams::Upstream,
         subscription::{Answer, Refusal, Session},
         wire::Pushed,
@@ -48,9 +49,13 @@ impl Following {
     }
 }
 
+/// Batches from the leader, and its epoch.
+#[derive(Debug)]
+pub(super) struct Replicated(Vec<Bytes>, LeaderEpoch);
+
 /// A change of the log, which is made outside of the lock.
 enum Change {
-    Append(Vec<Bytes>, LeaderEpoch),
+    Append(Replicated),
     Truncate(Offset),
     StartAt(Offset),
 }
@@ -71,7 +76,21 @@ impl Partition {
         self.follow_on(inner);
     }
 
-    /// The leader has pushed.
+    /// Handles a push once the log directory's backlog has capacity for it. If the disk is stalled, the
+    /// follower drops the records and subscribes again later.
+    pub(in crate::replication) async fn receive(self: &Arc<Self>, pushed: Pushed) {
+        let backlog = &self.io().backlog;
+        if pushed.records.is_empty() || !backlog.is_full() || backlog.wait_for_capacity().await {
+            return self.pushed(pushed);
+        }
+        let mut inner = self.inner.lock();
+        if let Role::Following(following) = &mut inner.role {
+            following.core.handle_dropped_push(pushed.session, self.shared.now_ms());
+        }
+        self.follow_on(inner);
+    }
+
+    /// Handles a push from the leader.
     pub(in crate::replication) fn pushed(self: &Arc<Self>, pushed: Pushed) {
         let now_ms = self.shared.now_ms();
         let Pushed { session, from, progress, records } = pushed;
@@ -79,7 +98,9 @@ impl Partition {
         if let Role::Following(following) = &mut inner.role {
             let bytes = records.len();
             self.shared.metrics.received_bytes.increment(bytes as u64);
+            let end = following.core.log_end_offset();
             let taken = following.core.handle_push(session, from, progress, records, now_ms);
+            let is_queued = following.core.log_end_offset() != end;
             if let Err(error) = taken
                 && let Some(more) = self.shared.misfits.permits()
             {
@@ -93,6 +114,10 @@ impl Partition {
                 );
             }
             inner.uncommitted_bytes += i64::try_from(bytes).unwrap_or(i64::MAX);
+            if is_queued {
+                let new = || BacklogShare::new(Arc::clone(&self.io().backlog));
+                inner.backlog.get_or_insert_with(new).add(bytes);
+            }
         }
         self.follow_on(inner);
     }
@@ -110,39 +135,52 @@ impl Partition {
         self.follow_on(inner);
     }
 
-    /// Does what the follower's core asks for, until there is nothing more to do or somebody else is
-    /// at it.
-    pub(super) fn follow_on<'a>(self: &'a Arc<Self>, mut inner: MutexGuard<'a, Inner>) {
-        while !inner.writing && !inner.held {
-            let Some(change) = self.next_change(&mut inner) else {
+    /// Carries out the actions of the follower's core, up to the next change to the log.
+    pub(super) fn follow_on(self: &Arc<Self>, mut inner: MutexGuard<'_, Inner>) {
+        if inner.writing || inner.held {
+            return;
+        }
+        let committed = inner.high_watermark;
+        match self.next_change(&mut inner) {
+            None => {
+                inner.backlog = None;
                 self.note_committed(&mut inner);
-                return self.note_deadline(&mut inner);
-            };
-            inner.writing = true;
-            let committed = inner.high_watermark;
-            drop(inner);
-            let outcome = match change {
-                Change::Append(batches, epoch) => self.append_pushed(&batches, epoch),
-                // These sync, and whoever asked must not wait for that, nor give it up.
-                Change::Truncate(to) => return self.cut(move |log| truncate(log, to, committed)),
-                Change::StartAt(offset) => {
-                    return self.cut(move |log| start_at(log, offset, committed));
-                }
-            };
-            inner = self.inner.lock();
-            inner.writing = false;
-            self.take_outcome(&mut inner, outcome);
-            self.flush_in_time(&mut inner);
-            if inner.next_role.is_some() {
-                return self.change_role(inner);
+                self.note_deadline(&mut inner);
             }
+            Some(Change::Append(replicated)) => {
+                inner.replicated = Some(replicated);
+                self.schedule_append(inner);
+            }
+            Some(Change::Truncate(to)) => self.cut(inner, move |log| truncate(log, to, committed)),
+            Some(Change::StartAt(at)) => self.cut(inner, move |log| start_at(log, at, committed)),
         }
     }
 
-    /// Shows what the core knows to be committed, as the log holds all of it by now.
+    /// Appends batches from the leader. Blocks.
+    pub(super) fn write_replicated(
+        self: &Arc<Self>,
+        mut inner: MutexGuard<'_, Inner>,
+        Replicated(batches, leader_epoch): Replicated,
+    ) {
+        let bytes = batches.iter().map(Bytes::len).sum();
+        let outcome = MutexGuard::unlocked(&mut inner, move || {
+            let (origin, now_ms) = (Origin::Replication, self.shared.clock.wall_ms());
+            let how = Append { origin, leader_epoch, log_append_time_ms: None, now_ms };
+            self.log().append(&batches, how).map(drop)
+        });
+        if let Some(backlog) = &mut inner.backlog {
+            backlog.release(bytes);
+        }
+        self.take_outcome(&mut inner, outcome);
+        self.flush_in_time(&mut inner);
+        self.note_committed(&mut inner);
+        self.finish_writing(inner);
+    }
+
+    /// Raises the high watermark to the core's, as far as the log has the records.
     fn note_committed(&self, inner: &mut Inner) {
         let Role::Following(following) = &inner.role else { return };
-        let high_watermark = following.core.high_watermark();
+        let high_watermark = following.core.high_watermark().min(self.log().log_end_offset());
         if high_watermark > inner.high_watermark {
             let former = std::mem::replace(&mut inner.high_watermark, high_watermark);
             inner.handle_committed(former, &self.log());
@@ -184,10 +222,10 @@ impl Partition {
                         upstream.acknowledge(session, end);
                     }
                 }
-                Action::Flush(number) => self.flush_for_follower(number),
+                Action::Flush(number) => self.request_flush(Some(number)),
                 Action::RaiseLogStart(offset) => self.log().raise_start(offset),
                 Action::Append(batches) => {
-                    return Some(Change::Append(batches, core.leader_epoch()));
+                    return Some(Change::Append(Replicated(batches, core.leader_epoch())));
                 }
                 Action::Truncate(to) => return Some(Change::Truncate(to)),
                 Action::StartAt(offset) => return Some(Change::StartAt(offset)),
@@ -195,24 +233,19 @@ impl Partition {
         }
     }
 
-    fn append_pushed(
-        &self,
-        batches: &[Bytes],
-        leader_epoch: LeaderEpoch,
-    ) -> Result<(), AppendError> {
-        let now_ms = self.shared.clock.wall_ms();
-        let origin = Origin::Replication;
-        let how = Append { origin, leader_epoch, log_append_time_ms: None, now_ms };
-        self.log().append(batches, how).map(drop)
-    }
-
-    /// Cuts the log on the pool, in a task that nobody can drop half-way.
-    fn cut(self: &Arc<Self>, cut: impl FnOnce(&Log) -> Result<(), LogError> + Send + 'static) {
+    /// Truncates the log on the directory's threads, in a task that no caller can cancel.
+    fn cut(
+        self: &Arc<Self>,
+        mut inner: MutexGuard<'_, Inner>,
+        cut: impl FnOnce(&Log) -> Result<(), LogError> + Send + 'static,
+    ) {
+        inner.writing = true;
+        drop(inner);
         self.shared.metrics.truncations.increment(1);
         let partition = Arc::clone(self);
         tokio::spawn(async move {
             let log = partition.log();
-            let outcome = partition.shared.blocking.run(move || cut(&log)).await;
+            let outcome = partition.io().flush.run(move || cut(&log)).await;
             let mut inner = partition.inner.lock();
             inner.writing = false;
             let (start, end) = {
@@ -272,7 +305,7 @@ impl Partition {
                 "the log ends in an epoch newer than the leader epoch; truncating it"
             );
         }
-        inner.flushed = log.recovery_point();
+        inner.flushed = log.flushed_offset();
         let start = follower::Start {
             flushed: inner.flushed,
             high_watermark: inner.high_watermark,

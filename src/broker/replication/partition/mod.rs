@@ -42,9 +42,11 @@ pub use self::fetch::{FetchError, Fetched, Isolation, Source};
 pub(crate) use self::fetch::{Offsets, PartitionRead, ReadRequest, Records};
 pub(crate) use self::transactions::{TxnGuard, TxnProtocol};
 use self::{
-    append::PendingAppend, deletion::WaitingDeletions, role::Role, transactions::TxnGuards,
+    append::PendingAppend, deletion::WaitingDeletions, following::Replicated, role::Role,
+    transactions::TxnGuards,
 };
 pub(super) use self::{
+    flush::FlushRequest,
     leading::{FinishedRead, LogRead, Turn},
     role::Assignment,
 };
@@ -52,8 +54,7 @@ use super::{
     Metrics,
     alter::IsrQuestions,
     deadlines::Deadlines,
-    flushes::Flushes,
-    io::DirectoryIo,
+    io::{BacklogShare, DirectoryIo},
     leader::{FollowerStatus, Leader, Registration},
     rejections::Rejections,
     streams::{Downstream, Upstreams},
@@ -138,7 +139,7 @@ struct Inner {
     role: Role,
     /// What it is to be once whoever writes to the log is done.
     next_role: Option<Assignment>,
-    /// Somebody changes the log.
+    /// A change to the log is queued or in progress.
     writing: bool,
     /// Nobody is to begin to: another log takes its place.
     held: bool,
@@ -148,6 +149,10 @@ struct Inner {
     has_followed: bool,
     config: Arc<TopicConfig>,
     pending: VecDeque<PendingAppend>,
+    /// The follower's append that waits for the directory's appender.
+    replicated: Option<Replicated>,
+    /// The pushed bytes that are not appended yet.
+    backlog: Option<BacklogShare>,
     /// Until then, producers may have batches in flight to a previous leader.
     new_leader_until_ms: u64,
     flushing: bool,
@@ -179,7 +184,6 @@ pub(super) struct Shared {
     pub(super) replica_lag_time_max_ms: u64,
     pub(super) tails: TailMemory,
     pub(super) deadlines: Deadlines,
-    pub(super) flushes: Flushes,
     pub(super) rejections: Rejections,
     /// What leaders send that does not fit.
     pub(super) misfits: LogLimit,
@@ -209,7 +213,7 @@ impl Partition {
         config: Arc<TopicConfig>,
         shared: Arc<Shared>,
     ) -> Arc<Self> {
-        let flushed = log.recovery_point();
+        let flushed = log.flushed_offset();
         let high_watermark = high_watermark.max(log.log_start_offset()).min(log.log_end_offset());
         // Recovery remembers every transaction that it replayed.
         log.high_watermark_moved(high_watermark);
@@ -221,6 +225,8 @@ impl Partition {
             early: BTreeMap::new(),
             config,
             pending: VecDeque::new(),
+            replicated: None,
+            backlog: None,
             has_followed: false,
             new_leader_until_ms: 0,
             flushing: false,
@@ -258,7 +264,7 @@ impl Partition {
     /// The thread pools of the directory that currently stores the log.
     pub(crate) fn io(&self) -> &Arc<DirectoryIo> {
         let log = self.log.load();
-        let io = self.shared.io.iter().find(|io| io.directory.stores(&log));
+        let io = self.shared.io.iter().find(|io| io.stores(&log));
         io.expect("the log is in a directory of this node")
     }
 

@@ -200,7 +200,7 @@ impl Partition {
                 let mut config = LeaderConfig::new(self.shared.node);
                 config.bug = Planted::of_process(&Bug::ALL);
                 config.replica_lag_time_max_ms = self.shared.replica_lag_time_max_ms;
-                inner.flushed = self.log().recovery_point();
+                inner.flushed = self.log().flushed_offset();
                 let mut core = Leader::new(config, registration, start, now_ms);
                 core.handle_log_start(self.log().log_start_offset());
                 inner.role = Role::Leading(Box::new(Leading {

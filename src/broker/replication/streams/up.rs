@@ -271,7 +271,7 @@ impl Upstream {
                 }
                 Reply::Push(pushed) => {
                     if let Some(partition) = self.partition(pushed.session) {
-                        partition.pushed(pushed);
+                        partition.receive(pushed).await;
                     }
                 }
                 Reply::Close(session, refusal) => {

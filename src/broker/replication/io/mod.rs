@@ -1,0 +1,132 @@
+//! The I/O threads of one log directory. A slow disk delays only the jobs of its own directory.
+
+mod backlog;
+mod queue;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+pub(super) use self::backlog::BacklogShare;
+use self::{backlog::Backlog, queue::Queues};
+use super::{Partitions, StallDetector, partition::StartCheckpoints};
+use crate::{
+    base::Blocking,
+    log::{DiskId, Log, LogDirectory, Space},
+    metadata::MetadataImage,
+};
+
+/// The longest that an append or a flush takes on a working disk.
+const HANG_TIMEOUT: Duration = Duration::from_secs(10);
+/// A directory has one appender for every two cores, up to this many.
+const APPENDERS_MAX: usize = 4;
+/// Syncs of several files overlap in the file system, so more threads than cores pay off.
+const FLUSH_THREADS: usize = 8;
+const READ_THREADS: usize = 8;
+const BACKGROUND_THREADS: usize = 4;
+/// How long a request or task waits for the free space of a directory.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A log directory with its thread pools.
+#[derive(Debug)]
+pub(crate) struct DirectoryIo {
+    /// Weak, so that a replica that outlives its node does not keep the directory locked.
+    directory: Weak<LogDirectory>,
+    disk: DiskId,
+    /// Appends and journal commits.
+    write: Blocking,
+    /// Syncs and truncations that an acknowledgement waits for.
+    pub(crate) flush: Blocking,
+    /// Reads and lookups that may miss the page cache.
+    pub(crate) read: Blocking,
+    /// Compaction, retention, checkpoints, and loading, creating, moving and deleting logs.
+    pub(crate) background: Blocking,
+    appenders_max: usize,
+    /// Never held over I/O.
+    queues: Mutex<Queues>,
+    pub(super) backlog: Arc<Backlog>,
+    has_journal: AtomicBool,
+    pub(super) start_checkpoints: StartCheckpoints,
+    space_queries: StallDetector,
+}
+
+impl DirectoryIo {
+    /// The pools of the directory at position `index` in `log.dirs`.
+    pub(super) fn new(index: usize, directory: &Arc<LogDirectory>, like: &Blocking) -> Arc<Self> {
+        let pool = |name: &str, threads| like.sibling(&format!("dir{index}-{name}"), threads);
+        let appenders_max = (like.parallelism() / 2).clamp(1, APPENDERS_MAX);
+        Arc::new(Self {
+            directory: Arc::downgrade(directory),
+            disk: directory.disk_id(),
+            // One more thread each, for the journal's commits and for reclaiming its files.
+            write: pool("write", appenders_max + 1),
+            flush: pool("flush", FLUSH_THREADS + 1),
+            appenders_max,
+            queues: Mutex::default(),
+            backlog: Arc::default(),
+            has_journal: AtomicBool::new(false),
+            read: pool("read", READ_THREADS),
+            background: pool("bg", BACKGROUND_THREADS),
+            start_checkpoints: StartCheckpoints::default(),
+            space_queries: StallDetector::new(SPACE_TIMEOUT),
+        })
+    }
+
+    pub(super) fn stores(&self, log: &Log) -> bool {
+        self.disk == log.disk_id()
+    }
+}
+
+impl Partitions {
+    /// Each log directory with the space on its volume, or `None` if it has failed or does not respond
+    /// within [`SPACE_TIMEOUT`].
+    pub(crate) async fn spaces(&self) -> Vec<(Arc<LogDirectory>, Option<Space>)> {
+        let query = |(io, directory): (&Arc<DirectoryIo>, &Arc<LogDirectory>)| {
+            let (io, directory) = (Arc::clone(io), Arc::clone(directory));
+            async move {
+                let queried = Arc::clone(&directory);
+                let space = io.space_queries.try_run(&io.read, move || queried.space().ok()).await;
+                (directory, space.flatten())
+            }
+        };
+        join_all(self.shared.io.iter().zip(self.directories()).map(query)).await
+    }
+
+    /// The thread pools of one of this node's log directories.
+    pub(crate) fn io_of(&self, directory: &LogDirectory) -> &Arc<DirectoryIo> {
+        let io = self.shared.io.iter().find(|io| io.disk == directory.disk_id());
+        io.expect("the directory belongs to this node")
+    }
+
+    /// Whether a write to some log directory hangs, so that other nodes should lead.
+    #[must_use]
+    pub fn disk_hangs(&self) -> bool {
+        let mut oldest = self.shared.io.iter().filter_map(|io| io.queues.lock().oldest_job());
+        oldest.any(|scheduled| scheduled.elapsed() > HANG_TIMEOUT)
+    }
+
+    /// Enables the journals once the cluster can no longer be downgraded to a release without them.
+    pub(super) fn enable_journals(&self, image: &MetadataImage) {
+        if !image.supports_journal() {
+            return;
+        }
+        for (io, directory) in self.shared.io.iter().zip(self.directories()) {
+            if io.has_journal.swap(true, Ordering::Relaxed) {
+                continue;
+            }
+            let (directory, bytes) = (Arc::clone(directory), self.config.node.journal_bytes());
+            let (high, low) = self.config.incarnation.as_u64_pair();
+            // A failure takes the directory offline, which logs it.
+            io.flush.spawn(move || drop(directory.enable_journal(bytes, high ^ low)));
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Appends and flushes through a directory's queues, on simulated disks.
+//!
+//! The test named `cost_*` guards the speed of the produce path. It counts writes, syncs and
+//! allocations for a fixed input, so it does not depend on timing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use crate::{
+    base::{Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition},
+    log::{self, Dir as _, Origin, SimDir, SimOperation},
+    metadata::{Batch, features::METADATA_VERSION, records::FeatureLevelRecord},
+    protocol::batch::{BatchBuilder, BatchOptions, NewRecord, Producer},
+    replication::{
+        Acks, AppendError, Carrier, Partition, Partitions,
+        tests::{NOW_MS, image, opened},
+    },
+};
+
+const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(7));
+
+async fn node(dir: &SimDir, partitions: i32, feature_level: i32) -> Partitions {
+    let level = FeatureLevelRecord { name: METADATA_VERSION.to_owned(), feature_level };
+    let batch = Batch { metadata_version: 1, records: vec![level.into()] };
+    opened(std::slice::from_ref(dir), &image(TOPIC, partitions).apply(2, &batch).0).await
+}
+
+fn partition(node: &Partitions, index: i32) -> Arc<Partition> {
+    node.lookup(TopicPartition { topic: TOPIC, partition: PartitionIndex(index) }).unwrap()
+}
+
+/// One record of an idempotent producer.
+fn batch(base_sequence: i32) -> Bytes {
+    let producer = Producer { id: ProducerId(5), epoch: ProducerEpoch(0), base_sequence };
+    let mut builder = BatchBuilder::new(BatchOptions { producer, ..BatchOptions::default() });
+    builder.push(&NewRecord { timestamp_ms: NOW_MS, value: Some(b"v"), ..NewRecord::default() });
+    builder.build().unwrap().bytes().clone()
+}
+
+/// Queues the batches in every partition before any is written, and returns their base offsets.
+async fn produce(to: &[Arc<Partition>], batches: &[Bytes]) -> Vec<Result<i64, AppendError>> {
+    let appends = batches.iter().flat_map(|batch| {
+        to.iter().map(|partition| {
+            partition.append(vec![batch.clone()], Carrier::default(), Acks::All, Origin::Client)
+        })
+    });
+    let outcomes = join_all(appends).await.into_iter();
+    outcomes.map(|outcome| outcome.unwrap().map(|appended| appended.base_offset.0)).collect()
+}
+
+#[test]
+fn cost_of_produce_is_one_write_per_partition_and_one_sync_for_all() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let dir = SimDir::named("-a");
+    let node = runtime.block_on(node(&dir, 200, 3));
+    let all: Vec<_> = (0..200).map(|index| partition(&node, index)).collect();
+    let count = || [SimOperation::Write, SimOperation::Sync].map(|kind| dir.operations(kind));
+    let cost = |sequences: std::ops::Range<i32>| {
+        let (before, batches) = (count(), sequences.map(batch).collect::<Vec<_>>());
+        let allocations = allocation_counter::measure(|| {
+            assert!(runtime.block_on(produce(&all, &batches)).iter().all(Result::is_ok));
+        });
+        (count()[0] - before[0], count()[1] - before[1], allocations.count_total)
+    };
+    assert_eq!(cost(0..1).1, 1, "new logs share a sync of the volume");
+    cost(1..2);
+
+    // The journal takes one write, and one more if it is extended.
+    let (writes, syncs, allocations) = cost(2..3);
+    assert!((201..=202).contains(&writes) && syncs == 1, "{writes} writes, {syncs} syncs");
+    assert!(allocations <= 200 * 16, "{allocations} allocations");
+    let (writes, syncs, allocations) = cost(3..8);
+    assert!((201..=202).contains(&writes) && syncs == 1, "{writes} writes, {syncs} syncs");
+    assert!(allocations <= 1_000 * 8, "{allocations} allocations");
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_appends_get_their_own_outcomes() {
+    let node = node(&SimDir::named("-a"), 1, 3).await;
+    let to = [partition(&node, 0)];
+    let offsets = |outcomes: Vec<Result<i64, _>>| outcomes.into_iter().map(Result::ok).collect();
+    let merged: Vec<_> = offsets(produce(&to, &[0, 1, 2].map(batch)).await);
+    assert_eq!(merged, [0, 1, 2].map(Some));
+    let with_retries: Vec<_> = offsets(produce(&to, &[3, 1, 4, 4].map(batch)).await);
+    assert_eq!(with_retries, [3, 1, 4, 4].map(Some));
+    let with_gap = produce(&to, &[5, 9, 6].map(batch)).await;
+    assert!(matches!(
+        with_gap[..],
+        [Ok(5), Err(AppendError::Log(log::AppendError::OutOfOrderSequence { .. })), Ok(6)]
+    ));
+    assert_eq!(to[0].log().log_end_offset(), Offset(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_journal_is_used_only_from_its_feature_level_and_both_ways_survive_a_power_cut() {
+    for (level, seed) in [2, 3].into_iter().flat_map(|level| (0..8).map(move |seed| (level, seed)))
+    {
+        let dir = SimDir::named("-a");
+        let before = node(&dir, 1, level).await;
+        for sequence in 0..3 {
+            produce(&[partition(&before, 0)], &[batch(sequence)]).await[0].clone().unwrap();
+        }
+        let files = dir.list("").unwrap();
+        assert_eq!(files.iter().any(|file| file.name.contains("journal")), level == 3);
+        dir.crash(seed);
+        assert_eq!(partition(&node(&dir, 1, level).await, 0).log().log_end_offset(), Offset(3));
+    }
+}
