@@ -33,10 +33,11 @@ pub(crate) struct BugsArgs {
 }
 
 /// What nodes are told, the scenario that should show it, and how many records are written per second.
-const PLANTED: [(&str, &str, u32); 5] = [
+const PLANTED: [(&str, &str, u32); 6] = [
     // The suite's disks take no write to a file while it is synced: rarely written ones are those that
     // have acknowledged more than they hold.
     ("acknowledge-before-flush", "power-cut-slow-disk", 10),
+    ("acknowledge-before-journal-sync", "power-cut-slow-disk", 10),
     ("skip-truncation", "leader-cut-off", 1_000),
     ("ignore-leader-epoch", "leader-cut-off", 1_000),
     ("grow-isr-early", "late-replica", 1_000),
@@ -78,7 +79,7 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
     if !known.iter().any(|name| wanted(name)) {
         bail!("unknown bug; use one of {}, or another --workload", known.join(", "));
     }
-    println!("{:<26} {:>4}  found as", "bug", "runs");
+    println!("{:<31} {:>4}  found as", "bug", "runs");
     let mut all_found = true;
     for (index, bug) in known.into_iter().enumerate().filter(|(_, name)| wanted(name)) {
         let mut found = None;
@@ -98,10 +99,10 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
         match found {
             Some((runs, kinds, place)) => {
                 let kinds: Vec<_> = kinds.iter().map(ToString::to_string).collect();
-                println!("{bug:<26} {runs:>4}  {} in {place}", kinds.join(", "));
+                println!("{bug:<31} {runs:>4}  {} in {place}", kinds.join(", "));
             }
             None => {
-                println!("{bug:<26} {:>4}  not found", args.runs);
+                println!("{bug:<31} {:>4}  not found", args.runs);
                 all_found = false;
             }
         }

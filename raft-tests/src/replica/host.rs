@@ -67,6 +67,22 @@ pub(super) struct Life {
     pub(super) deadline_ms: Option<u64>,
 }
 
+/// Small, so that its files are reused many times in a run.
+const JOURNAL_BYTES: u64 = 32 << 10;
+
+impl Life {
+    /// Flushes the log as a node does, through the journal if possible. Returns the flushed offset.
+    pub(super) fn flush(&self) -> anyhow::Result<Offset> {
+        if self.directory.has_retired_journal() {
+            self.directory.reclaim_journal()?;
+        }
+        if !self.directory.commit(std::slice::from_ref(&self.log))?[0] {
+            self.log.flush()?;
+        }
+        Ok(self.log.flushed_offset())
+    }
+}
+
 pub(super) enum Role {
     Idle,
     Leading(Leading),
@@ -130,6 +146,7 @@ impl Host {
         self.lives += 1;
         let (config, wall_ms) = (log_config(), WALL_MS + now_ms as i64);
         let directory = LogDirectory::open(Arc::new(self.disk.clone()))?;
+        directory.enable_journal(JOURNAL_BYTES, self.lives)?;
         let name = format!("{TOPIC}-0");
         if directory.found().contains(&name) {
             directory.load(&name, Arc::clone(&config), wall_ms)?;

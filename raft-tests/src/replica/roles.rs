@@ -95,7 +95,7 @@ impl Sim {
         let end = life.log.log_end_offset();
         let start = leader::Start {
             log_end_offset: end,
-            acknowledged: if is_strict { life.log.recovery_point() } else { end },
+            acknowledged: if is_strict { life.log.flushed_offset() } else { end },
             high_watermark: life.high_watermark,
         };
         let (start_offset, log) = (life.log.log_start_offset(), &life.log);
@@ -131,7 +131,7 @@ impl Sim {
         let Some(life) = &mut self.hosts[host].life else { return };
         let Some(broker_epoch) = life.broker_epoch else { return };
         let start = follower::Start {
-            flushed: life.log.recovery_point(),
+            flushed: life.log.flushed_offset(),
             high_watermark: life.high_watermark,
             broker_epoch,
             leader_epoch: epoch,
@@ -169,7 +169,7 @@ impl Sim {
         let here = this.here(host);
         let Some(life) = &mut this.life else { return Ok(()) };
         let end = life.log.log_end_offset();
-        this.holds = if is_strict { life.log.recovery_point() } else { end };
+        this.holds = if is_strict { life.log.flushed_offset() } else { end };
         let deadline_ms = match &life.role {
             Role::Idle => None,
             Role::Leading(leading) => leading.core.next_deadline_ms(),
@@ -195,7 +195,7 @@ impl Sim {
             leading.core.handle_own_acknowledged(end, now_ms);
         }
         let asked = leading.core.poll_alter_partition(now_ms);
-        let flushes = is_strict && log.recovery_point() < end && !leading.flushing;
+        let flushes = is_strict && log.flushed_offset() < end && !leading.flushing;
         leading.flushing |= flushes;
         let pumps = !leading.pumping && Self::has_pushes(leading, log);
         leading.pumping |= pumps;
@@ -318,7 +318,7 @@ impl Sim {
     ) -> Result<(), Failure> {
         let now_ms = self.now_ms;
         let Some(life) = self.life(at) else { return Ok(()) };
-        let flushed = life.log.flush().map_err(anyhow::Error::from)?.min(end);
+        let flushed = life.flush()?.min(end);
         if life.roles == role {
             match &mut life.role {
                 Role::Idle => {}

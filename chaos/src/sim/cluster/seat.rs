@@ -224,6 +224,8 @@ impl Seat {
             ("ottla.seeds", seeds.join(",")),
         ];
         let mut all = settings.clone();
+        // Small, so that its files are reused many times in a run.
+        all.entry("ottla.log.journal.bytes".to_owned()).or_insert_with(|| (128 << 10).to_string());
         all.extend(own.map(|(name, value)| (name.to_owned(), value)));
         let founds = (node == 1).then(|| (1..=nodes).map(NodeId).collect());
         Ok(Self {
