@@ -98,7 +98,6 @@ impl Partitions {
             node: config.node.node_id,
             origin: Instant::now(),
             clock: Arc::clone(&config.clock),
-            blocking: config.blocking.clone(),
             io: io.collect(),
             metrics: config.metrics.clone(),
             replica_lag_time_max_ms: u64::try_from(lag_ms).unwrap_or(0),

@@ -77,7 +77,6 @@ pub(super) fn replica(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> 
         origin: Instant::now(),
         clock,
         io: vec![DirectoryIo::new(0, &Arc::new(directory), &blocking)],
-        blocking,
         metrics: Metrics::new(),
         replica_lag_time_max_ms: 30_000,
         tails: TailMemory::default(),

@@ -64,7 +64,7 @@ use super::{
     waiting::{WaitingFetches, WaitingWrites},
 };
 use crate::{
-    base::{Blocking, Clock, LeaderEpoch, LogLimit, NodeId, Offset, TopicPartition},
+    base::{Clock, LeaderEpoch, LogLimit, NodeId, Offset, TopicPartition},
     config::TopicConfig,
     log::{self, Log},
 };
@@ -177,7 +177,6 @@ pub(super) struct Shared {
     /// What the cores count their milliseconds from.
     pub(super) origin: Instant,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) blocking: Blocking,
     /// One entry for each log directory.
     pub(super) io: Vec<Arc<DirectoryIo>>,
     pub(super) metrics: Metrics,
