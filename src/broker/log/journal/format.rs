@@ -51,7 +51,7 @@ impl Header {
         for field in [self.generation, self.salt, self.previous_bytes] {
             bytes.extend(field.to_be_bytes());
         }
-        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+        bytes.extend(crc_fast::crc32_iscsi(&bytes).to_be_bytes());
         bytes
     }
 
@@ -61,7 +61,7 @@ impl Header {
         if bytes.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
-        let crc = crc32c::crc32c(&bytes[..HEADER_BYTES - 4]);
+        let crc = crc_fast::crc32_iscsi(&bytes[..HEADER_BYTES - 4]);
         let is_known = bytes.get_u64().to_be_bytes() == *MAGIC && bytes.get_u32() == VERSION;
         let (generation, salt, previous_bytes) =
             (bytes.get_u64(), bytes.get_u64(), bytes.get_u64());
@@ -135,7 +135,7 @@ impl FrameBuilder {
         padding.fill(0);
         header[..8].copy_from_slice(&salt.to_be_bytes());
         header[8..12].copy_from_slice(&(entries_bytes as u32).to_be_bytes());
-        header[12..].copy_from_slice(&crc32c::crc32c(entries).to_be_bytes());
+        header[12..].copy_from_slice(&crc_fast::crc32_iscsi(entries).to_be_bytes());
         frame
     }
 

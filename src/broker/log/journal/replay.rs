@@ -64,7 +64,7 @@ impl Source {
         let decoded = decode_frame_header(&header, self.header.salt).filter(|_| is_whole);
         let Some((len_bytes, crc)) = decoded else { return Ok(false) };
         into.resize(len_bytes, 0);
-        Ok(read(position + FRAME_HEADER_BYTES as u64, into)? && crc32c::crc32c(into) == crc)
+        Ok(read(position + FRAME_HEADER_BYTES as u64, into)? && crc_fast::crc32_iscsi(into) == crc)
     }
 
     /// Visits the entries up to the first frame that is not intact, and returns its position.
