@@ -1,17 +1,4 @@
-//! The journal's file format. No I/O.
-//!
-//! A file is a header block followed by frames. Each frame starts on a block boundary and is written
-//! with one sync. Integers are big-endian.
-//!
-//! | Part | Fields |
-//! |---|---|
-//! | Header | magic `OTTLAJNL`, version (u32), generation (u64), salt (u64), length of the previous generation (u64), CRC-32C (u32) |
-//! | Frame | salt (u64), length of the entries (u32), CRC-32C of the entries (u32), entries, padding |
-//! | Append entry | 1 (u8), log name (u8 length and UTF-8), topic ID, segment base offset (i64), position (u32), length (u32), bytes |
-//! | Discard entry | 2 (u8), log name, segment base offset (i64) |
-//!
-//! A header of zeros marks a free file. The random salt separates a generation's frames from the
-//! leftovers of earlier ones, which contain bytes that clients chose.
+//! Encodes and decodes the journal's files, as docs/internals/journal.md specifies them. No I/O.
 
 use bytes::Buf as _;
 use uuid::Uuid;
