@@ -191,3 +191,49 @@ async fn retention_continues_while_another_disk_is_blocked() {
     eventually("a segment expires", || has_expired(machine.second(), "blocked-0").then_some(()))
         .await;
 }
+
+mod long {
+    use kafka_protocol::messages::DescribeLogDirsRequest;
+    use ottla::client::{Lane, Target};
+
+    use super::*;
+
+    /// Waits out the timeouts after which a directory counts as stalled.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn compaction_and_space_queries_skip_a_stalled_directory() {
+        let machine = Machine::with_two_directories();
+        let settings = [("log.cleaner.threads", "1"), ("log.cleaner.backoff.ms", "10")];
+        let node = TestCluster::standalone(&machine, &settings).await;
+        for topic in ["healthy", "blocked"] {
+            let configs = [("segment.bytes", "1048576"), ("retention.ms", "-1")];
+            node.create_topic_with(topic, &configs).await;
+            for _ in 0..3 {
+                let update = record("key", Some(vec![1; 600_000]), 1);
+                node.produce(topic, [update]).await.remove(0).unwrap();
+            }
+        }
+        assert!(is_in_second_directory(&node, "blocked", 0));
+        let partitions = &node.node.context().partitions;
+        partitions.checkpoint();
+        let compact =
+            |topic: &str| node.set(Resource::Topic(topic.to_owned()), "cleanup.policy", "compact");
+        let compacted =
+            |directory: usize, log| partitions.directories()[directory].cleaner_point(log);
+
+        let closed = machine.second_gate().close();
+        compact("blocked").await;
+        let is_running = || (node.metric("ottla_compactions_running")? > 0.0).then_some(());
+        eventually("the only cleaner thread is taken", is_running).await;
+        compact("healthy").await;
+        let request = DescribeLogDirsRequest::default().with_topics(None);
+        let described = node.shared_client.call(Target::Node(1), Lane::GENERAL, &request).await;
+        let results = described.unwrap().results;
+        let found =
+            results.iter().map(|one| (one.error_code, one.topics.len(), one.total_bytes > 0));
+        assert_eq!(found.collect::<Vec<_>>(), [(0, 1, true), (0, 1, false)]);
+        eventually("the healthy log is compacted", || compacted(0, "healthy-0")).await;
+
+        drop(closed);
+        eventually("the blocked log is compacted", || compacted(1, "blocked-0")).await;
+    }
+}
