@@ -68,6 +68,10 @@ impl Dir for Gated<dyn Dir> {
         Ok(Arc::new(Gated(self.0.clone(), dir.open(path, open)?)))
     }
 
+    fn open_direct(&self, path: &str) -> io::Result<Arc<dyn File>> {
+        Ok(Arc::new(Gated(self.0.clone(), self.1.open_direct(path)?)))
+    }
+
     fn create_dir(&self, path: &str) -> io::Result<()> {
         self.gated().create_dir(path)
     }
@@ -94,6 +98,10 @@ impl Dir for Gated<dyn Dir> {
 
     fn sync_all(&self) -> io::Result<()> {
         self.gated().sync_all()
+    }
+
+    fn has_reliable_sync_all(&self) -> bool {
+        self.1.has_reliable_sync_all()
     }
 
     fn lock(&self) -> io::Result<Box<dyn Lock>> {
@@ -136,6 +144,10 @@ impl File for Gated<dyn File> {
 
     fn is_cached(&self, position: u64, length: usize) -> bool {
         self.1.is_cached(position, length)
+    }
+
+    fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+        self.1.read_cached_at(position, buffer)
     }
 
     fn modified_ms(&self) -> Option<i64> {
