@@ -474,7 +474,7 @@ impl LogDirectory {
         }
         if written {
             if !each {
-                self.disk.run(Operation::Sync, "", Dir::sync_all)?;
+                self.disk.sync_volume()?;
             }
             logs.iter().for_each(|log| log.finished());
         }

@@ -46,6 +46,7 @@ pub(crate) struct Disk {
     /// Whether the mark of a clean stop is there.
     pub(crate) marked_clean: Mutex<bool>,
     pub(super) journal: Journal,
+    volume_sync: Mutex<()>,
     pub(crate) recovery_points: Checkpoint,
     pub(crate) cleaner_points: Checkpoint,
     pub(crate) log_starts: Checkpoint,
@@ -81,6 +82,7 @@ impl Disk {
             on_offline: Mutex::default(),
             marked_clean: Mutex::default(),
             journal: Journal::default(),
+            volume_sync: Mutex::default(),
             recovery_points: Checkpoint::new(RECOVERY_POINTS),
             cleaner_points: Checkpoint::new(CLEANER),
             log_starts: Checkpoint::new(LOG_STARTS),
@@ -239,7 +241,14 @@ impl Disk {
         if !self.syncs_together(files) {
             return Ok(false);
         }
-        self.run(Operation::Sync, "", Dir::sync_all).map(|()| true)
+        self.sync_volume().map(|()| true)
+    }
+
+    /// Syncs the whole volume. The system reports a write error to only one of several concurrent
+    /// syncs, so they take turns, and the later ones find the directory offline.
+    pub(super) fn sync_volume(&self) -> Result<(), LogError> {
+        let _turn = self.volume_sync.lock();
+        self.run(Operation::Sync, "", Dir::sync_all)
     }
 
     /// Replaces a small file atomically and durably.

@@ -18,7 +18,7 @@ impl Log {
     /// # Errors
     /// Where the disk fails, or the log is closed.
     pub fn truncate_to(&self, offset: Offset) -> Result<(), LogError> {
-        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+        let _halted = self.halt();
         self.check_open()?;
         let (segments, start, end) = {
             let state = self.state.read();
@@ -82,7 +82,7 @@ impl Log {
     /// # Errors
     /// Where the disk fails.
     pub fn truncate_fully_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
-        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+        let _halted = self.halt();
         self.check_open()?;
         self.start_over(offset, false)
     }
@@ -90,14 +90,14 @@ impl Log {
     /// Like [`Self::truncate_fully_and_start_at`], but renames the segments to `*.discarded` instead
     /// of deleting them. Only an operator removes such files.
     pub(crate) fn discard_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
-        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+        let _halted = self.halt();
         self.check_open()?;
         self.start_over(offset, true)
     }
 
+    /// The caller has halted the log: a flush would open the new segment's files, whose names may still
+    /// be the old one's.
     fn start_over(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
-        // A flush would open the new segment's files, whose names may still be those of the old one's.
-        let _flushing = self.flushing.lock();
         let (end, synced) = (self.log_end_offset(), self.recovery_point());
         let old = {
             let mut state = self.state.write();
