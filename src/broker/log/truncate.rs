@@ -264,9 +264,18 @@ impl Log {
     /// Removes segments that lie wholly below the log start offset; returns how many. For whoever
     /// holds `cutting`.
     fn remove_below_start(&self) -> Result<usize, LogError> {
+        // A power cut can undo the removal. If a segment then returned without its end, recovery would
+        // truncate the log there, so only synced segments are removed.
+        let has_unsynced = {
+            let state = self.state.read();
+            state.segment_at(state.recovery_point) < state.segment_at(state.log_start_offset)
+        };
+        if has_unsynced {
+            self.flush()?;
+        }
         let removed = {
             let mut state = self.state.write();
-            let kept_from = state.segment_at(state.log_start_offset);
+            let kept_from = state.segment_at(state.log_start_offset.min(state.recovery_point));
             let removed: Vec<_> = state.segments.drain(..kept_from).collect();
             // Readers that meet a removed file start over.
             state.removals += u64::from(!removed.is_empty());
