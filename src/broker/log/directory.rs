@@ -327,15 +327,13 @@ impl LogDirectory {
         // What is left of one that has moved away would be taken for this one.
         self.delete_moved(&name)?;
         self.forget(&name)?;
-        self.create_log_directory(&name, &name, topic_id)?;
+        let is_empty = self.create_log_directory(&name, &name, topic_id)?;
         self.write_metadata(&name, topic_id)?;
-        let checkpointed = Checkpointed {
-            clean: false,
-            recovery_point: Offset::ZERO,
-            log_start_offset: Offset::ZERO,
-        };
-        let (log, _) = Log::open(&self.disk, &name, config, checkpointed, now_ms)?;
-        let log = Arc::new(log);
+        let log = Arc::new(if is_empty {
+            Log::create(&self.disk, &name, config, topic_id, now_ms)?
+        } else {
+            Log::open(&self.disk, &name, config, Checkpointed::NEW, now_ms)?.0
+        });
         self.logs.write().insert(Arc::clone(&log.name), Arc::clone(&log));
         Ok(log)
     }

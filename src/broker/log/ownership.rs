@@ -162,19 +162,22 @@ impl LogDirectory {
     }
 
     /// Creates and marks the directory `path` for the log `name`. If a directory that is not this log
-    /// has appeared under that path, it is set aside first.
+    /// has appeared under that path, it is set aside first. Returns false if it already has files
+    /// of this log.
     pub(super) fn create_log_directory(
         &self,
         path: &str,
         name: &str,
         topic_id: TopicId,
-    ) -> Result<(), LogError> {
+    ) -> Result<bool, LogError> {
         let contents = self.contents(path)?;
-        if !contents.entries.is_empty() && contents.topic_id != Some(topic_id) {
+        let is_same_log = contents.topic_id == Some(topic_id);
+        if !contents.entries.is_empty() && !is_same_log {
             self.set_foreign_aside(path, &contents)?;
         }
         self.disk.run(Operation::Create, path, |dir| dir.create_dir(path))?;
-        self.write_marker(path, name, topic_id)
+        self.write_marker(path, name, topic_id)?;
+        Ok(!is_same_log)
     }
 
     /// Decides whether the directory `path` is a future of the log `name` of `topic_id`, or one that

@@ -48,6 +48,12 @@ pub(crate) struct Checkpointed {
     pub(crate) log_start_offset: Offset,
 }
 
+impl Checkpointed {
+    /// Of a log that no checkpoint lists.
+    pub(super) const NEW: Self =
+        Self { clean: false, recovery_point: Offset::ZERO, log_start_offset: Offset::ZERO };
+}
+
 /// What recovery did to a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
@@ -62,6 +68,7 @@ pub struct Recovery {
 }
 
 /// The files of a log directory, by base offset.
+#[derive(Default)]
 struct Files {
     segments: BTreeMap<Offset, [Option<u64>; 4]>,
     snapshots: Vec<Offset>,
@@ -157,11 +164,36 @@ impl Log {
             },
             None => TopicId::NONE,
         };
-        let mut opening = Opening::new(disk, &name, &config, checkpointed, now_ms)?;
-        let known = opening.take_at_their_word(&files)?;
-        opening.load_snapshot(&files, files.segments.keys().nth(known.len()).copied())?;
-        opening.load_segments(&files, known)?;
-        opening.finish(&files)?;
+        let mut opening = Opening::new(disk, &name, &config, checkpointed, now_ms);
+        opening.read_epochs()?;
+        Self::recover(opening, &files, topic_id, Arc::clone(&config))
+    }
+
+    /// Starts a log in a directory that has only its metadata and owner marker. Reads nothing.
+    pub(super) fn create(
+        disk: &Arc<Disk>,
+        name: &str,
+        config: Arc<LogConfig>,
+        topic_id: TopicId,
+        now_ms: i64,
+    ) -> Result<Self, LogError> {
+        let name = name.into();
+        let opening = Opening::new(disk, &name, &config, Checkpointed::NEW, now_ms);
+        Ok(Self::recover(opening, &Files::default(), topic_id, Arc::clone(&config))?.0)
+    }
+
+    fn recover(
+        mut opening: Opening<'_>,
+        files: &Files,
+        topic_id: TopicId,
+        config: Arc<LogConfig>,
+    ) -> Result<(Self, Recovery), LogError> {
+        let Opening { disk, checkpointed, now_ms, .. } = opening;
+        let name = Arc::clone(opening.name);
+        let known = opening.take_at_their_word(files)?;
+        opening.load_snapshot(files, files.segments.keys().nth(known.len()).copied())?;
+        opening.load_segments(files, known)?;
+        opening.finish(files)?;
         let Opening { segments, epochs, epochs_changed, producers, end, recovery, checked, .. } =
             opening;
         let first = segments.first().map_or(Offset::ZERO, |segment| segment.base);
@@ -230,7 +262,7 @@ impl Log {
         let seen_ms = producers.last_seen_ms();
         let checkpointed = Checkpointed { clean: true, recovery_point: end, log_start_offset: end };
         let config = self.config();
-        let mut opening = Opening::new(&self.disk, &self.name, &config, checkpointed, seen_ms)?;
+        let mut opening = Opening::new(&self.disk, &self.name, &config, checkpointed, seen_ms);
         if let Some(at) = undo.rewind(&mut producers, end) {
             (opening.producers, opening.producers_at) = (producers, at);
         } else {
@@ -253,29 +285,31 @@ impl<'a> Opening<'a> {
         config: &'a LogConfig,
         checkpointed: Checkpointed,
         now_ms: i64,
-    ) -> Result<Self, LogError> {
-        let checkpoint = format!("{name}/{LEADER_EPOCHS}");
-        let epochs = match disk.read_optional(&checkpoint)? {
-            Some(bytes) => {
-                Epochs::decode(&bytes).map_err(|damage| disk.corrupt(&checkpoint, 0, damage))?
-            }
-            None => Epochs::default(),
-        };
-        Ok(Self {
+    ) -> Self {
+        Self {
             disk,
             name,
             config,
             checkpointed,
             now_ms,
             segments: Vec::new(),
-            epochs,
+            epochs: Epochs::default(),
             epochs_changed: false,
             producers: Producers::default(),
             producers_at: Offset::ZERO,
             end: Offset::ZERO,
             checked: 0,
             recovery: Recovery::default(),
-        })
+        }
+    }
+
+    fn read_epochs(&mut self) -> Result<(), LogError> {
+        let checkpoint = format!("{}/{LEADER_EPOCHS}", self.name);
+        if let Some(bytes) = self.disk.read_optional(&checkpoint)? {
+            self.epochs = Epochs::decode(&bytes)
+                .map_err(|damage| self.disk.corrupt(&checkpoint, 0, damage))?;
+        }
+        Ok(())
     }
 
     /// Whether a segment that is followed by the one at `next` must be checked. Where the recovery

@@ -103,15 +103,17 @@ impl Dir for StdDir {
             let entry = entry?;
             // A name that is not UTF-8 is listed too, so that its directory does not look empty.
             let name = entry.file_name().to_string_lossy().into_owned();
-            let metadata = match entry.metadata() {
-                Ok(metadata) => metadata,
+            // The type comes with the name, so only files need another system call.
+            let length = entry
+                .file_type()
+                .and_then(|kind| (!kind.is_dir()).then(|| Ok(entry.metadata()?.len())).transpose());
+            let length = match length {
+                Ok(length) => length,
                 // Replaced or removed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
-            let is_dir = metadata.is_dir();
-            let len_bytes = if is_dir { 0 } else { metadata.len() };
-            entries.push(Entry { name, is_dir, len_bytes });
+            entries.push(Entry { name, is_dir: length.is_none(), len_bytes: length.unwrap_or(0) });
         }
         entries.sort_unstable();
         Ok(entries)
