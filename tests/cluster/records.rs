@@ -192,6 +192,40 @@ async fn a_topic_or_the_cluster_can_opt_out_of_record_validation() {
 }
 
 #[tokio::test]
+async fn each_partition_of_a_request_gets_its_own_result_in_order() {
+    let node = serve().await;
+    node.create_topic("a").await;
+    node.create_topic_with("b", &[("cleanup.policy", "compact")]).await;
+    let topic = |topic, indexes: &[i32]| {
+        let data = PartitionProduceData::default().with_records(Some(timed(&[1_000])));
+        let data = indexes.iter().map(|index| data.clone().with_index(*index));
+        TopicProduceData::default().with_name(name(topic)).with_partition_data(data.collect())
+    };
+    let topics =
+        vec![topic("a", &[999, 0]), topic("none", &[0]), topic("b", &[0]), topic("a", &[0])];
+    let request = ProduceRequest::default()
+        .with_transactional_id(None)
+        .with_acks(-1)
+        .with_timeout_ms(60_000)
+        .with_topic_data(topics);
+    let response = call(&mut node.connect().await, &request, 9).await;
+    let results = response.responses.iter().flat_map(|topic| {
+        let partitions = topic.partition_responses.iter();
+        partitions.map(|one| (topic.name.as_str(), one.index, one.error_code, one.base_offset))
+    });
+    let unknown = ResponseError::UnknownTopicOrPartition.code();
+    let expected = [
+        ("a", 999, unknown, -1),
+        ("a", 0, 0, 0),
+        ("none", 0, unknown, -1),
+        ("b", 0, INVALID_RECORD, -1),
+        ("a", 0, 0, 1),
+    ];
+    assert_eq!(results.collect::<Vec<_>>(), expected);
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn lookups_ignore_deleted_records() {
     let node = serve().await;
     node.create_topic("t").await;

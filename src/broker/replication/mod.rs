@@ -29,6 +29,8 @@ mod metrics;
 mod moves;
 mod partition;
 mod reconcile;
+#[cfg(test)]
+mod reconcile_tests;
 mod rejections;
 mod replacement;
 mod replicas;

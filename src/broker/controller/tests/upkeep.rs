@@ -1,6 +1,9 @@
 //! What the controller does by itself, at intervals.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::*;
 use crate::captured_logs::CapturedLogs;
@@ -151,6 +154,25 @@ fn large_partitions_move_once_their_leaders_have_said_how_large_they_are() {
     // Two small ones come back for the large one.
     let large: Vec<_> = moving(&world).into_iter().filter(|topic| "ab".contains(topic)).collect();
     assert_eq!(large.len(), 1, "{:?}", moving(&world));
+}
+
+#[test]
+fn the_balancer_skips_scans_while_nothing_changes() {
+    let mut world = World::with_brokers(2);
+    world.create_unpinned("a", &[1]);
+    world.live(60_000, &[1, 2]);
+    // Every scan overwrites this gauge.
+    let gauge = Arc::clone(&world.controller.config.planned_moves);
+    let scans_within = |world: &mut World, ms| {
+        gauge.store(7, Ordering::Relaxed);
+        world.live(ms, &[1, 2]);
+        gauge.load(Ordering::Relaxed) == 0
+    };
+    assert!(!scans_within(&mut world, 120_000));
+    assert_eq!(world.report(1, world.epoch(1), &[("a", 40)], ROOM), 0);
+    assert!(scans_within(&mut world, 35_000));
+    assert!(!scans_within(&mut world, 120_000));
+    assert!(scans_within(&mut world, 300_000), "the number of skipped scans is bounded");
 }
 
 #[test]
