@@ -59,7 +59,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     add("loads", metavar="LOADS", nargs="?", default=".", help="a regular expression that selects rows by name")
     add("--columns", type=subset_of(COLUMN_NAMES), default=COLUMN_NAMES, help=f"any of {','.join(COLUMN_NAMES)}")
     add("--systems", type=subset_of(SYSTEMS), default=list(SYSTEMS), help=f"any of {','.join(SYSTEMS)}")
-    add("--warm-up", metavar="SECONDS", type=at_least(0), default=WARM_UP_S, help="for Kafka; default: %(default)s")
+    add("--warm-up", metavar="SECONDS", type=at_least(0), default=WARM_UP_S, help="for the JVMs; default: %(default)s")
     add("--sizes", type=sizes, default=SIZES, help="the partition counts of the row scale; default: %(default)s")
     add("--perf", metavar="DIRECTORY", type=Path, help="profile Ottla's nodes during each load with perf record")
     add("--output", metavar="FILE", type=Path, help="for the raw results; default: a new file in OTTLA_CACHE/compare")
@@ -123,9 +123,6 @@ def measure(options: argparse.Namespace) -> Run:
     run = Run(command_line(options), date, machine.describe(), versions(), options.nodes, options.selection)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="compare-") as work:
-        probe = Path(__file__).with_name("LatencyProbe.java")
-        javac = ["javac", "-proc:none", "-cp", f"{os.environ['KAFKA_LIB']}/*", "-d", f"{work}/classes", str(probe)]
-        subprocess.run(javac, check=True)
         try:
             Runner(options, run, Path(work)).run_all()
         finally:

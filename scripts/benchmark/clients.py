@@ -19,7 +19,8 @@ from .rows import Row
 from .usage import MIB
 
 REPORT_INTERVAL_MS = "100"
-JAVA_BATCH_BYTES, JAVA_BUFFER_BYTES = 16 << 10, 32 * MIB
+STOP_TIMEOUT_S = 30
+JAVA_BUFFER_BYTES = 32 * MIB
 
 
 @dataclass
@@ -92,50 +93,102 @@ def parse_probe(progress: Progress, at: float, line: str) -> None:
         parse_java(progress, at, line)
 
 
-class Client:
-    """A client process. As a context manager, it kills the process on exit."""
+class Program:
+    """A process whose output a thread passes to `on_line`."""
 
-    def __init__(self, name: str, command: list[str], parser: Parser) -> None:
-        self.name = name
-        self.progress = Progress()
+    def __init__(self, command: list[str], on_line: Callable[[str], None]) -> None:
+        self.on_line = on_line
         self.process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
         )
-        self.reader = threading.Thread(target=self.read, args=(parser,), daemon=True)
+        self.reader = threading.Thread(target=self.read, daemon=True)
         self.reader.start()
 
-    def read(self, parser: Parser) -> None:
+    def read(self) -> None:
         assert self.process.stdout
         with self.process.stdout as lines:
             for line in lines:
-                # A killed client may leave half a line.
+                # A killed process may leave half a line.
                 if line.endswith("\n"):
-                    parser(self.progress, time.monotonic(), line.rstrip())
+                    self.on_line(line.rstrip())
+
+    def send(self, line: str) -> None:
+        print(line, file=self.process.stdin, flush=True)
 
     @property
     def finished(self) -> bool:
         """The process has closed its output. It is not reaped yet, so /proc still has its CPU time."""
         return not self.reader.is_alive()
 
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+        self.reader.join()
+
+
+class Client:
+    """A running tool. As a context manager, it stops the tool on exit."""
+
+    program: Program
+
+    def __init__(self, name: str, parser: Parser) -> None:
+        self.name, self.parser = name, parser
+        self.progress = Progress()
+
+    def on_line(self, line: str) -> None:
+        self.parser(self.progress, time.monotonic(), line)
+
+    @property
+    def pid(self) -> int:
+        return self.program.process.pid
+
     def check(self, may_finish: bool = False) -> None:
         if self.progress.error:
             raise BenchmarkError(f"{self.name} failed: {self.progress.error}")
-        if self.finished and not may_finish:
+        if self.program.finished and not may_finish:
             raise BenchmarkError(f"{self.name} exited early: {self.progress.last_message}")
 
     def interrupt(self) -> None:
-        """Lets the client write its files and exit."""
-        self.process.send_signal(signal.SIGINT)
+        """Lets the tool write its files and exit."""
+        self.program.process.send_signal(signal.SIGINT)
         with suppress(subprocess.TimeoutExpired):
-            self.process.wait(10)
+            self.program.process.wait(STOP_TIMEOUT_S)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.process.kill()
-        self.process.wait()
-        self.reader.join()
+        self.program.kill()
+
+
+class RdkafkaClient(Client):
+    def __init__(self, name: str, command: list[str]) -> None:
+        super().__init__(name, parse_rdkafka)
+        self.program = Program(command, self.on_line)
+
+
+class JavaClient(Client):
+    """A tool in a ToolHost process, which outlives it."""
+
+    def __init__(self, name: str, parser: Parser, host: Program, arguments: list[str]) -> None:
+        super().__init__(name, parser)
+        self.program, self.stopped = host, threading.Event()
+        host.on_line = self.on_line
+        host.send("\t".join(arguments))
+
+    def on_line(self, line: str) -> None:
+        if line == "tool stopped":
+            self.stopped.set()
+        elif line == "tool exited":
+            self.progress.error = self.progress.error or f"it exited early: {self.progress.last_message}"
+        else:
+            super().on_line(line)
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(BrokenPipeError):
+            self.program.send("stop")
+        if self.program.finished or not self.stopped.wait(STOP_TIMEOUT_S):
+            self.program.kill()
 
 
 def sample_payloads(record_bytes: int) -> str:
@@ -158,18 +211,35 @@ class Tools:
     rdkafka_performance: str
     kafka_lib: str
     work: Path
+    # The JVM of each Java tool.
+    hosts: dict[str, Program] = field(default_factory=dict)
+
+    def compile(self) -> None:
+        sources = map(str, Path(__file__).parent.glob("*.java"))
+        command = ["javac", "-proc:none", "-cp", f"{self.kafka_lib}/*", "-d", f"{self.work}/classes", *sources]
+        if subprocess.run(command, check=False).returncode:
+            raise BenchmarkError("cannot compile the Java classes of the benchmark; check OTTLA_KAFKA_LIB")
+
+    def close(self) -> None:
+        for host in self.hosts.values():
+            host.kill()
 
     def java(self, tool: str, *arguments: str) -> list[str]:
-        # A client lives for seconds, so the optimizing compiler would take CPU from the brokers and repay little.
-        options = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xms1g", "-Xmx1g", "-Duser.language=en"]
+        # This collector takes the least CPU from the brokers.
+        options = ["-XX:+UseSerialGC", "-Xms1g", "-Xmx1g", "-Duser.language=en"]
         class_path = f"{self.work}/classes:{self.kafka_lib}/*"
         return ["java", *options, "-cp", class_path, f"org.apache.kafka.tools.{tool}", *arguments]
+
+    def hosted(self, name: str, parser: Parser, tool: str, arguments: list[str]) -> Client:
+        if tool not in self.hosts or self.hosts[tool].finished:
+            self.hosts[tool] = Program(self.java("ToolHost"), lambda _: None)
+        return JavaClient(name, parser, self.hosts[tool], [tool, *arguments])
 
     def rdkafka(self, name: str, bootstrap: str, topic: str, options: list[str], settings: list[str]) -> Client:
         command = ["stdbuf", "-oL", self.rdkafka_performance, "-b", bootstrap, "-t", topic, *options]
         # -T 0 disables librdkafka's statistics, whose cost grows with the number of partitions.
         command += ["-u", "-i", REPORT_INTERVAL_MS, "-T", "0", *(f"-X{setting}" for setting in settings)]
-        return Client(name, command, parse_rdkafka)
+        return RdkafkaClient(name, command)
 
     def rdkafka_producer(self, bootstrap: str, topic: str, row: Row, *options: str) -> Client:
         # The tool overrides these three; the values are librdkafka's defaults.
@@ -198,20 +268,20 @@ class Tools:
         arguments += ["--reporting-interval", REPORT_INTERVAL_MS]
         if row.keyed:
             arguments += ["--key-distribution", "random", "--record-key-range", str(10**8)]
-        settings = [f"linger.ms={row.linger_ms}", f"compression.type={row.compression}"]
-        if row.partitions * JAVA_BATCH_BYTES > JAVA_BUFFER_BYTES:
+        settings = [f"linger.ms={row.linger_ms}", f"batch.size={row.batch_bytes}", f"compression.type={row.compression}"]
+        if row.partitions * row.batch_bytes > JAVA_BUFFER_BYTES:
             # Without memory for one batch per partition, the producer sends the records one by one.
-            settings.append(f"buffer.memory={JAVA_BUFFER_BYTES + row.partitions * JAVA_BATCH_BYTES}")
+            settings.append(f"buffer.memory={JAVA_BUFFER_BYTES + row.partitions * row.batch_bytes}")
         if row.rate:
             settings.append("interceptor.classes=LatencyProbe")
-        command = self.java("ProducerPerformance", *arguments, "--command-property", *settings)
-        return Client("the Java producer", command, parse_probe if row.rate else parse_java)
+        arguments += ["--command-property", *settings]
+        return self.hosted("the Java producer", parse_probe if row.rate else parse_java, "produce", arguments)
 
     def java_consumer(self, bootstrap: str, topic: str) -> Client:
         arguments = ["--bootstrap-server", bootstrap, "--topic", topic, "--group", f"compare-{time.monotonic_ns()}"]
         arguments += ["--from-latest", "--num-records", str(10**11), "--timeout", "600000"]
-        command = self.java("ConsumerPerformance", *arguments, "--command-property", "interceptor.classes=LatencyProbe")
-        return Client("the Java consumer", command, parse_probe)
+        arguments += ["--command-property", "interceptor.classes=LatencyProbe"]
+        return self.hosted("the Java consumer", parse_probe, "consume", arguments)
 
     def quorum_leader(self, bootstrap: str) -> int:
         command = self.java("MetadataQuorumCommand", "--bootstrap-server", bootstrap, "describe", "--status")

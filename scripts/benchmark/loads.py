@@ -112,7 +112,7 @@ class Load:
                 stack.enter_context(tools.rdkafka_producer(*target, row, *options)) for _ in range(row.producers)
             ]
         clients = producers + consumers
-        pids = [client.process.pid for client in clients]
+        pids = [client.pid for client in clients]
         self.lead_in(clients)
         with self.profiled():
             meter, start = Meter(self.cluster.pids, pids), time.monotonic()
@@ -150,9 +150,9 @@ class Load:
 
     def run_to_end(self, client: Client, records: int, others: list[Client], meter: Meter | None = None) -> None:
         def finished() -> bool:
-            done = client.finished
+            done = client.program.finished
             if meter:
-                meter.sample(one.process.pid for one in (client, *others))
+                meter.sample(one.pid for one in (client, *others))
             client.check(may_finish=True)
             return done
 
@@ -178,7 +178,7 @@ class Load:
 
         passes: list[Window] = []
         with self.profiled():
-            meter, start = Meter(cluster.pids, [writer.process.pid for writer in writers]), time.monotonic()
+            meter, start = Meter(cluster.pids, [writer.pid for writer in writers]), time.monotonic()
             while not passes or time.monotonic() < start + self.seconds:
                 if writers:
                     for directory in cluster.log_directories(self.topic):

@@ -53,6 +53,8 @@ class Row:
     # Records per second, or 0 for no limit.
     rate: int = 0
     linger_ms: int = 5
+    # The Java producer's batch.size.
+    batch_bytes: int = 16 << 10
     # Runs only if LOADS contains the name.
     opt_in: bool = False
 
@@ -83,6 +85,7 @@ ROWS = (
     vary(_PRODUCE, "produce-java", "Java, no keys", java=True),
     _KEYED,
     vary(_KEYED, "keyed-lz4", "Java, keyed, lz4", compression="lz4"),
+    vary(_KEYED, "keyed-large-batches", "Java, keyed, 256 KiB batches", batch_bytes=256 << 10),
     vary(_KEYED, "keyed-100", "Java, keyed, 100 partitions", partitions=100),
     Row("latency-ack", "200/s, no linger, librdkafka, until the ack", Kind.LATENCY, rate=200, linger_ms=0),
     vary(_LATENCY, "latency-200/s", "200/s, no linger", rate=200, linger_ms=0),

@@ -27,11 +27,9 @@ MANY_PARTITIONS = 1000
 # From this many partitions, a new cluster is quicker than deleting the topic.
 DISPOSABLE_PARTITIONS = 10_000
 # Large batches, many partitions, and many small requests of producers and consumers.
-WARM_UP_ROWS = (
-    BY_NAME["tail-1-consumer"],
-    BY_NAME["keyed-100"],
-    replace(BY_NAME["latency-6"], linger_ms=0, partitions=30),
-)
+TAIL_WARM_UP, KEYED_WARM_UP = BY_NAME["tail-1-consumer"], BY_NAME["keyed-100"]
+LATENCY_WARM_UP = replace(BY_NAME["latency-6"], linger_ms=0)
+WARM_UP_ROWS = (TAIL_WARM_UP, KEYED_WARM_UP, LATENCY_WARM_UP)
 FAILURES = (BenchmarkError, KafkaException, OSError, subprocess.SubprocessError)
 PROGRESS_METRICS = ("mib_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_gib", "start_s", "new_leaders_s", "create_s")
 
@@ -41,6 +39,7 @@ class Runner:
         self.options, self.run, self.work = options, run, work
         self.tools = Tools(os.environ.get("RDKAFKA_PERFORMANCE", ""), os.environ["KAFKA_LIB"], work)
         self.clusters: dict[str, Cluster] = {}
+        self.warm_clients: set[Row] = set()
         self.started = time.monotonic()
         # The free disk space before the current topic was created.
         self.free_bytes = 0
@@ -85,21 +84,28 @@ class Runner:
             self.new_cluster(system).start()
         return self.clusters[system]
 
-    def warm_up(self, system: str) -> None:
-        """Warms up Kafka's JIT compiler. Ottla needs only its first writes, which allocate files and buffers."""
-        cluster = self.running(system)
+    def warm_up(self, system: str, row: Row) -> None:
+        """Warms up the cluster, and the Java clients that `row` needs."""
+        cluster, seconds = self.running(system), self.options.warm_up / len(WARM_UP_ROWS)
+        loads = {}
         if not cluster.warm:
-            rows, seconds = (WARM_UP_ROWS, self.options.warm_up) if system == "kafka" else (WARM_UP_ROWS[:1], 2)
-            self.log(f"warming up {system} for {seconds} s")
-            for row in rows if seconds else ():
-                topic = cluster.create_topic(row.partitions)
-                Load(self.tools, cluster, row, topic, DEFAULT_POLICY[system], seconds / len(rows), 0).measure()
-                cluster.delete_topic(topic)
-            cluster.warm = True
+            # Ottla needs only its first writes, which allocate files and buffers.
+            loads = dict.fromkeys(WARM_UP_ROWS, seconds) if system == "kafka" else {TAIL_WARM_UP: min(seconds, 2)}
+        client_load = LATENCY_WARM_UP if row.rate else KEYED_WARM_UP
+        if row.java and client_load not in self.warm_clients:
+            loads.setdefault(client_load, seconds / 2)
+        for load, length in loads.items() if seconds else ():
+            self.log(f"warming up {system} with {load.name} for {length:.0f} s")
+            topic = cluster.create_topic(load.partitions)
+            Load(self.tools, cluster, load, topic, DEFAULT_POLICY[system], length, 0).measure()
+            cluster.delete_topic(topic)
+            self.warm_clients.add(load)
+        cluster.warm = True
 
     def run_all(self) -> None:
         hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+        self.tools.compile()
         try:
             for name, columns in self.run.selection.items():
                 row = BY_NAME[name]
@@ -114,6 +120,7 @@ class Runner:
                 else:
                     self.run_load(row, steps)
         finally:
+            self.tools.close()
             for system in list(self.clusters):
                 self.discard(system)
 
@@ -135,7 +142,7 @@ class Runner:
         for system in self.options.systems:
             first = next(step for step in steps if step.system == system)
             with self.attempt(Measurement(row.name, system, first.policy)):
-                self.warm_up(system)
+                self.warm_up(system, row)
         for index, step in enumerate(steps):
             measurement = Measurement(row.name, step.system, step.policy, step.round)
             if step.system not in self.clusters:
@@ -147,15 +154,14 @@ class Runner:
 
     def run_step(self, row: Row, measurement: Measurement, last_of_system: bool) -> None:
         cluster, seconds = self.clusters[measurement.system], self.options.seconds
-        # A Java client needs longer to reach its speed.
-        lead_in_s = seconds * (0.5 if row.java else 0.3)
+        lead_in_s = 0.3 * seconds
         if not cluster.kept_topic:
             self.free_bytes = shutil.disk_usage(self.work).free
             cluster.kept_topic = cluster.create_topic(row.partitions)
             if row.partitions >= MANY_PARTITIONS:
                 cluster.settle(30)
                 # The first write to each log is slow.
-                lead_in_s *= 4
+                lead_in_s = seconds * (1 + row.partitions / 4000)
         for other in self.clusters.values():
             other.settle(2)
         profile = self.profile_path(measurement)
