@@ -24,6 +24,7 @@ use crate::{
 };
 
 /// How long a fetch waits for a log directory. The response then omits that directory's records.
+// Differs from Kafka: there, the fetch waits for the disk without a limit.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How often a fetch reads partitions whose records did not fit behind those of other directories.
 const ROUNDS_MAX: usize = 3;
