@@ -192,6 +192,45 @@ async fn retention_continues_while_another_disk_is_blocked() {
         .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fetches_that_wait_for_one_disk_delay_no_fetch_from_another() {
+    // More than a segment caches the positions of.
+    const BATCHES: usize = 12;
+    let machine = Machine::with_two_directories();
+    let node = TestCluster::standalone(&machine, &[]).await;
+    let mut topics = ["first", "second"];
+    for topic in topics {
+        node.create_topic(topic).await;
+        for _ in 0..BATCHES {
+            node.produce(topic, [record("key", None, 1)]).await[0].as_ref().unwrap();
+        }
+    }
+    topics.sort_by_key(|topic| is_in_second_directory(&node, topic, 0));
+    let [healthy, slow] = topics;
+    assert!(is_in_second_directory(&node, slow, 0) && !is_in_second_directory(&node, healthy, 0));
+    let first_offset = |topic, offset: i64| {
+        let mut consumer = Consumer::new(node.client(), ConsumerConfig::default());
+        consumer.assign([(Partition::new(topic, 0), offset)]);
+        async move {
+            let fetched = consumer.poll(LONG).await.unwrap().expect("the records are missing");
+            fetched.records().unwrap()[0].offset
+        }
+    };
+
+    let closed = machine.second_gate().close_for_reads();
+    // The early offsets wait for a lookup, and the late ones for their records.
+    let stuck: Vec<_> = (0..12).map(|offset| tokio::spawn(first_offset(slow, offset))).collect();
+    let blocked = || (machine.second_gate().blocked() >= 8).then_some(());
+    eventually("all read threads of the directory are blocked", blocked).await;
+    assert_eq!(join_all([0, 11].map(|offset| first_offset(healthy, offset))).await, [0, 11]);
+    assert!(stuck.iter().all(|fetch| !fetch.is_finished()));
+    drop(closed);
+    for (offset, fetch) in (0..).zip(stuck) {
+        assert_eq!(fetch.await.unwrap(), offset);
+    }
+    node.stop().await;
+}
+
 mod long {
     use kafka_protocol::messages::DescribeLogDirsRequest;
     use ottla::client::{Lane, Target};

@@ -15,6 +15,8 @@ pub(crate) struct Gate(Arc<(Mutex<State>, Condvar)>);
 #[derive(Debug, Default)]
 struct State {
     is_closed: bool,
+    /// Whether reads miss the page cache, and so pass through the gate too.
+    is_cold: bool,
     blocked: usize,
 }
 
@@ -26,6 +28,17 @@ impl Gate {
     pub(crate) fn close(&self) -> Closed {
         self.0.0.lock().unwrap().is_closed = true;
         Closed(self.clone())
+    }
+
+    /// Like [`Self::close`], and empties the disk's page cache until the gate opens.
+    pub(crate) fn close_for_reads(&self) -> Closed {
+        self.0.0.lock().unwrap().is_cold = true;
+        self.close()
+    }
+
+    fn is_cold(&self) -> bool {
+        let state = self.0.0.lock().unwrap();
+        state.is_closed && state.is_cold
     }
 
     /// Blocks the calling thread while the gate is closed.
@@ -45,13 +58,14 @@ impl Gate {
 impl Drop for Closed {
     fn drop(&mut self) {
         let (state, opened) = &*self.0.0;
-        state.lock().unwrap().is_closed = false;
+        let mut state = state.lock().unwrap();
+        (state.is_closed, state.is_cold) = (false, false);
         opened.notify_all();
     }
 }
 
-/// A directory or file on which every change, sync and space query passes through a gate. Reads do
-/// not, like reads from the page cache of a disk that hangs.
+/// A directory or file on which every change, sync and space query passes through a gate. By default,
+/// reads do not, like reads from the page cache of a disk that hangs.
 #[derive(Debug)]
 pub(super) struct Gated<T: ?Sized>(pub(super) Gate, pub(super) Arc<T>);
 
@@ -127,7 +141,7 @@ impl File for Gated<dyn File> {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.1.read_at(position, buffer)
+        if self.0.is_cold() { self.gated() } else { &*self.1 }.read_at(position, buffer)
     }
 
     fn len_bytes(&self) -> io::Result<u64> {
@@ -143,7 +157,7 @@ impl File for Gated<dyn File> {
     }
 
     fn is_cached(&self, position: u64, length: usize) -> bool {
-        self.1.is_cached(position, length)
+        !self.0.is_cold() && self.1.is_cached(position, length)
     }
 
     fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
