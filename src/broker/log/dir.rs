@@ -111,6 +111,8 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
         self.is_cached(position, length)
             && self.read_at(position, buffer).is_ok_and(|read| read == length)
     }
+    /// Advises the system that the whole pages within the first `len_bytes` will not be read soon.
+    fn release_cache(&self, _len_bytes: u64) {}
     /// When the file was last written, in milliseconds since the Unix epoch, if that is known.
     fn modified_ms(&self) -> Option<i64> {
         None

@@ -19,7 +19,7 @@ use crate::base::Offset;
 pub(super) struct LogEnd {
     pub(super) offset: Offset,
     segment: u64,
-    position: u32,
+    pub(super) position: u32,
     truncations: u64,
 }
 

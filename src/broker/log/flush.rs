@@ -83,6 +83,9 @@ impl Log {
             })?;
             self.dir_changes.synced(changes);
         }
+        if let Some((active, closed)) = unsynced.split_last() {
+            self.release_pages(closed, active, end.position);
+        }
         Ok(self.advance_recovery_point(&end, generation))
     }
 
@@ -253,6 +256,8 @@ impl LogDirectory {
             synced.clone()?;
             log.dir_changes.synced(Option::unwrap_or(changes, 0));
             log.advance_recovery_point(&end, generation);
+            let active = Arc::clone(log.state.read().active());
+            log.release_pages(&[], &active, end.position);
             Ok(())
         };
         logs.iter().zip(before).map(flush).collect()

@@ -36,6 +36,7 @@ mod moves;
 mod order;
 mod output;
 pub(crate) mod ownership;
+mod page_cache;
 mod partition;
 mod positions;
 mod producers;

@@ -58,6 +58,8 @@ pub struct Log {
     /// done before it is.
     pub(super) flushing: Mutex<()>,
     pub(super) dir_changes: DirChanges,
+    /// Whether synced pages are dropped from the page cache.
+    pub(super) is_unread: AtomicBool,
     /// The checkpoint of leader epochs may say what is not so.
     pub(super) epochs_dirty: AtomicBool,
     /// It lacks epochs, which recovery finds in the segments that it checks.

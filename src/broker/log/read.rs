@@ -113,6 +113,7 @@ impl Log {
         limits: ReadLimits,
         needs_aborted: bool,
     ) -> Result<CachedRead, LogError> {
+        self.note_read();
         self.disk.check()?;
         // A truncation needs the write lock, so this read needs no retries.
         let state = self.state.read();
@@ -151,6 +152,7 @@ impl Log {
         max_bytes: u32,
         at_least_one: bool,
     ) -> Result<Option<(FileSlice, Located)>, LogError> {
+        self.note_read();
         self.with_retries(
             |view| {
                 let upper_bound = upper_bound.min(view.end);

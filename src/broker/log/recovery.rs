@@ -238,6 +238,7 @@ impl Log {
             compacting: AtomicBool::new(false),
             state: RwLock::new(state),
             dir_changes,
+            is_unread: AtomicBool::new(false),
             epochs_dirty: AtomicBool::new(epochs_changed),
             epochs_behind: AtomicBool::new(false),
         };

@@ -63,6 +63,9 @@ struct State {
     faults: Vec<SimFault>,
     /// The number of calls, by [`SimOperation`].
     operations: [u64; 3],
+    /// The length in the latest [`File::release_cache`].
+    #[cfg(test)]
+    released_bytes: u64,
     shortage: Option<Shortage>,
     /// Calls that failed for lack of a descriptor.
     descriptor_failures: u64,
@@ -301,6 +304,11 @@ impl SimDir {
     #[must_use]
     pub fn operations(&self, operation: SimOperation) -> u64 {
         self.0.lock().operations[operation as usize]
+    }
+
+    #[cfg(test)]
+    pub(super) fn take_released_bytes(&self) -> u64 {
+        std::mem::take(&mut self.0.lock().released_bytes)
     }
 
     /// The number of files that are open.
@@ -593,6 +601,11 @@ impl File for SimFile {
             inode.live.resize(len_bytes as usize, 0);
             inode.unsynced = true;
         })
+    }
+
+    #[cfg(test)]
+    fn release_cache(&self, len_bytes: u64) {
+        self.dir.0.lock().released_bytes = len_bytes;
     }
 
     fn is_cached(&self, _: u64, _: usize) -> bool {

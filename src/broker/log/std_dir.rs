@@ -260,6 +260,15 @@ impl File for StdFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn release_cache(&self, len_bytes: u64) {
+        // A partial last page stays, or the next append would have to read it back.
+        if let Some(len) = std::num::NonZeroU64::new(len_bytes - len_bytes % PAGE_BYTES) {
+            // Only advice: a failure leaves the pages cached.
+            let _ = rustix::fs::fadvise(&self.0, 0, Some(len), rustix::fs::Advice::DontNeed);
+        }
+    }
+
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         Some(self.0.as_fd())
     }

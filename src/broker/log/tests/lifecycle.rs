@@ -570,3 +570,20 @@ fn deleted_records_leave_the_disk_though_nothing_more_is_written() {
     log.apply_retention(NOW_MS, Offset::ZERO).unwrap();
     assert_eq!((log.size_bytes(), log.log_end_offset()), (0, Offset(1)));
 }
+
+#[test]
+fn synced_pages_are_released_only_while_a_followers_log_is_not_read() {
+    let dir = SimDir::new();
+    let directory = directory(&dir);
+    let log = create(&directory, small());
+    let released_by_flush = || {
+        log.append(&[batch(&[vec![1; 100]], None)], client()).unwrap();
+        log.flush().unwrap();
+        dir.take_released_bytes()
+    };
+    assert_eq!(released_by_flush(), 0);
+    log.set_unread(true);
+    assert_eq!(released_by_flush(), log.size_bytes());
+    read_all(&log);
+    assert_eq!(released_by_flush(), 0);
+}

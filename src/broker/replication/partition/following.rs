@@ -298,6 +298,7 @@ impl Partition {
         let log = self.log();
         // No other replica knows of it, so the leader would have the log cut, and an empty one begun anew.
         log.forget_empty_epoch();
+        log.set_unread(true);
         if let Some(epoch) = log.latest_epoch().filter(|epoch| *epoch > leader_epoch) {
             let log = log.name();
             error!(

@@ -188,6 +188,7 @@ impl Partition {
                          lost"
                     );
                 }
+                self.log().set_unread(false);
                 self.log().assign_epoch(registration.leader_epoch);
                 let end = self.log().log_end_offset();
                 // Everything that this replica holds of the leaders before is kept; it commits once
