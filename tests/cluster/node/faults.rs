@@ -19,9 +19,9 @@ use ottla::{
     node::NodeFailure,
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
 };
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{io::AsyncWriteExt as _, net::TcpStream, time::timeout};
 
-use crate::common::{Machine, TestCluster, TestNode, call, eventually, record};
+use crate::common::{Machine, TestCluster, TestNode, call, eventually, frame, receive, record};
 
 pub(crate) const SETTINGS: &[(&str, &str)] = &[("log.retention.ms", "-1")];
 const OFFLINE: &str = "ottla_log_directory_offline{directory=\"/simulated\"}";
@@ -70,20 +70,25 @@ async fn produce_once(served: &TestNode) -> i16 {
     response.responses[0].partition_responses[0].error_code
 }
 
-/// The error code that one fetch request gets.
-async fn fetch_once(served: &TestNode, version: i16) -> i16 {
+/// A fetch from the start of `t-0`.
+async fn fetch_request(served: &TestNode) -> FetchRequest {
     let id = served.shared_client.topic("t").await.unwrap().id;
     let partition = FetchPartition::default().with_partition(0).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default()
         .with_topic(TopicName(StrBytes::from_static_str("t")))
         .with_topic_id(id.0)
         .with_partitions(vec![partition]);
-    let request = FetchRequest::default()
+    FetchRequest::default()
         .with_max_wait_ms(100)
         .with_min_bytes(1)
         .with_max_bytes(1 << 20)
         .with_session_epoch(-1)
-        .with_topics(vec![topic]);
+        .with_topics(vec![topic])
+}
+
+/// The error code that one fetch request gets.
+async fn fetch_once(served: &TestNode, version: i16) -> i16 {
+    let request = fetch_request(served).await;
     let address = served.node.bootstrap_servers().next().unwrap();
     let response = call(&mut TcpStream::connect(address).await.unwrap(), &request, version).await;
     match response.responses.first() {
@@ -211,7 +216,13 @@ async fn a_flush_that_fails_is_not_tried_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_cannot_be_read_takes_its_directory_offline() {
     let machine = Machine::with_two_directories();
-    let served = served_with_records(&machine).await;
+    served_with_records(&machine).await.stop().await;
+    // After a restart no batch positions are cached, so the lookup fails.
+    let served = TestCluster::standalone(&machine, SETTINGS).await;
+    let replicas = served.node.context().partitions.all();
+    let leads = || replicas.iter().all(|replica| replica.leader_epoch().is_some()).then_some(());
+    eventually("the node leads", leads).await;
+    drop(replicas);
     machine.first().inject(fault(SimOperation::Read, "t-0", EIO));
     assert_eq!(fetch_once(&served, 13).await, STORAGE_ERROR);
     assert_refuses(&served, &["cannot read /simulated/t-0/", "check the disk"]).await;
@@ -220,6 +231,14 @@ async fn a_disk_that_cannot_be_read_takes_its_directory_offline() {
     machine.first().clear_faults();
     let served = TestCluster::standalone(&machine, SETTINGS).await;
     assert_eq!(numbers(&served, "t").await, all(0..100));
+
+    // With cached positions, the first read is that of the records, after the response is built.
+    let (request, mut connection) = (fetch_request(&served).await, served.connect().await);
+    machine.first().inject(fault(SimOperation::Read, "t-0", EIO));
+    connection.write_all(&frame(&request, 13)).await.unwrap();
+    assert_eq!(receive(&mut connection).await, None);
+    assert_eq!(served.metric(OFFLINE), Some(1.0));
+    assert_eq!(fetch_once(&served, 13).await, STORAGE_ERROR);
     served.stop().await;
 }
 

@@ -130,6 +130,8 @@ fn a_deletion_beside_a_flush_or_a_read_leaves_the_directory_online() {
         let hook = if of_read { &hooked.after_read } else { &hooked.after_sync };
         *hook.lock() = Some(Box::new(delete));
         if of_read {
+            // Without cached positions, the lookup must read the file.
+            log.state.read().segments[0].state.lock().positions.handle_truncation();
             let refused = log.read(Offset(0), Offset(20), 100, true).unwrap_err();
             assert!(matches!(refused, LogError::Closed(_)), "{refused}");
         } else {
