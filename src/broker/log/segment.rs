@@ -8,7 +8,7 @@
 
 use std::{io, io::IoSlice, ops::Range, sync::Arc};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, ReentrantMutex, RwLock};
 
 use super::{
     dir::{File, Open, read_exact_at},
@@ -91,6 +91,8 @@ pub(crate) struct Segment {
     pub(crate) base: Offset,
     pub(super) state: Mutex<State>,
     access: RwLock<Access>,
+    /// Syncs take turns, because the system reports a write error to only one of several concurrent ones.
+    syncing: ReentrantMutex<()>,
 }
 
 /// How a segment comes by its files.
@@ -139,6 +141,7 @@ impl Segment {
             base,
             state: Mutex::new(state),
             access: RwLock::new(Access::ByName),
+            syncing: ReentrantMutex::new(()),
         }
     }
 
@@ -407,6 +410,7 @@ impl Segment {
 
     /// Makes the given files survive a power cut.
     pub(crate) fn sync(&self, disk: &Disk, kinds: &[Kind]) -> Result<(), LogError> {
+        let _turn = self.syncing.lock();
         for kind in kinds {
             let file = self.file(disk, *kind)?;
             file.sync_data()

@@ -18,7 +18,7 @@ impl Log {
     /// # Errors
     /// Where the disk fails, or the log is closed.
     pub fn truncate_to(&self, offset: Offset) -> Result<(), LogError> {
-        let _halted = self.halt();
+        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
         self.check_open()?;
         let (segments, start, end) = {
             let state = self.state.read();
@@ -82,7 +82,7 @@ impl Log {
     /// # Errors
     /// Where the disk fails.
     pub fn truncate_fully_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
-        let _halted = self.halt();
+        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
         self.check_open()?;
         self.start_over(offset, false)
     }
@@ -90,14 +90,14 @@ impl Log {
     /// Like [`Self::truncate_fully_and_start_at`], but renames the segments to `*.discarded` instead
     /// of deleting them. Only an operator removes such files.
     pub(crate) fn discard_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
-        let _halted = self.halt();
+        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
         self.check_open()?;
         self.start_over(offset, true)
     }
 
-    /// The caller has halted the log: a flush would open the new segment's files, whose names may still
-    /// be the old one's.
     fn start_over(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
+        // A flush would open the new segment's files, whose names may still be the old one's.
+        let _flushing = self.flushing.lock();
         let (end, synced) = (self.log_end_offset(), self.recovery_point());
         let old = {
             let mut state = self.state.write();
@@ -266,16 +266,15 @@ impl Log {
     fn remove_below_start(&self) -> Result<usize, LogError> {
         // A power cut can undo the removal. If a segment then returned without its end, recovery would
         // truncate the log there, so only synced segments are removed.
-        let has_unsynced = {
+        let (kept_from, unsynced) = {
             let state = self.state.read();
-            state.segment_at(state.recovery_point) < state.segment_at(state.log_start_offset)
+            let kept_from = state.segment_at(state.log_start_offset);
+            let first = state.segment_at(state.recovery_point).min(kept_from);
+            (kept_from, state.segments[first..kept_from].to_vec())
         };
-        if has_unsynced {
-            self.flush()?;
-        }
+        unsynced.iter().try_for_each(|segment| segment.sync(&self.disk, &[Kind::Log]))?;
         let removed = {
             let mut state = self.state.write();
-            let kept_from = state.segment_at(state.log_start_offset.min(state.recovery_point));
             let removed: Vec<_> = state.segments.drain(..kept_from).collect();
             // Readers that meet a removed file start over.
             state.removals += u64::from(!removed.is_empty());

@@ -329,13 +329,15 @@ fn a_journal_of_format_version_1_is_replayed() {
 /// The journal's entries for a removed segment can be freed before the removal is durable.
 #[test]
 fn a_segment_is_synced_before_it_is_removed() {
-    let directory = open(&SimDir::new(), 1 << 20);
+    let dir = SimDir::new();
+    let directory = open(&dir, 1 << 20);
     let log = log(&directory, 0).unwrap();
     log.flush().unwrap();
     append(&log, &[1; 5_000]);
     commit(&directory, &log).unwrap();
     append(&log, &[2; 5_000]);
-    assert_eq!((log.segment_count(), log.recovery_point()), (2, Offset(0)));
-    log.delete_records(Offset(1), Offset(2)).unwrap();
-    assert_eq!((log.segment_count(), log.recovery_point()), (1, Offset(2)));
+    let path_contains = SEGMENT.to_owned();
+    dir.inject(SimFault { operation: SimOperation::Sync, path_contains, after: 0, errno: 5 });
+    log.delete_records(Offset(1), Offset(2)).unwrap_err();
+    assert!(dir.open(SEGMENT, Open::Existing).is_ok());
 }
