@@ -6,7 +6,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -95,6 +95,10 @@ class Cluster:
         self.admin = None
         for node in list(self.processes):
             self.kill_node(node)
+        # On a file system that discards freed blocks, each removal waits for the disk.
+        with ThreadPoolExecutor(64) as pool:
+            for directory in list(self.log_directories("*")):
+                pool.submit(shutil.rmtree, directory, ignore_errors=True)
         shutil.rmtree(self.directory, ignore_errors=True)
         os.sync()
 
@@ -181,7 +185,7 @@ class Cluster:
         def deleted() -> bool:
             return all(self.system == "ottla" and path.name.endswith("-delete") for path in self.log_directories(topic))
 
-        self.until("the deletion of a topic's files", deleted, 0.1)
+        self.until("the deletion of a topic's files", deleted, 0.1, extra_s=TIMEOUT_S)
         # Ottla removes deleted logs at its next retention check, and more frequent checks would distort the results.
         for directory in self.log_directories(topic):
             with suppress(FileNotFoundError):

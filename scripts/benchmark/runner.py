@@ -24,8 +24,8 @@ from .rows import BY_NAME, DEFAULT_POLICY, Kind, Row, Step, schedule
 # From this many partitions, creating and deleting a topic takes longer than measuring. A system then runs all
 # rounds on one topic.
 MANY_PARTITIONS = 1000
-# From this many partitions, a new cluster is quicker than deleting the topic.
-DISPOSABLE_PARTITIONS = 10_000
+# From this many partitions, a new cluster is quicker than deleting the topic. Kafka's would need another warm-up.
+DISPOSABLE_PARTITIONS = {"kafka": 10_000, "ottla": MANY_PARTITIONS}
 # Large batches, many partitions, and many small requests of producers and consumers.
 TAIL_WARM_UP, KEYED_WARM_UP = BY_NAME["tail-1-consumer"], BY_NAME["keyed-100"]
 LATENCY_WARM_UP = replace(BY_NAME["latency-6"], linger_ms=0)
@@ -87,7 +87,7 @@ class Runner:
     def warm_up(self, system: str, row: Row) -> None:
         """Warms up the cluster, and the Java clients that `row` needs."""
         cluster, seconds = self.running(system), self.options.warm_up / len(WARM_UP_ROWS)
-        loads = {}
+        loads: dict[Row, float] = {}
         if not cluster.warm:
             # Ottla needs only its first writes, which allocate files and buffers.
             loads = dict.fromkeys(WARM_UP_ROWS, seconds) if system == "kafka" else {TAIL_WARM_UP: min(seconds, 2)}
@@ -169,7 +169,7 @@ class Runner:
         self.record(replace(measurement, metrics=load.measure()))
 
         filling_up = shutil.disk_usage(self.work).free < self.free_bytes / 2
-        if row.partitions >= DISPOSABLE_PARTITIONS and last_of_system:
+        if row.partitions >= DISPOSABLE_PARTITIONS[measurement.system] and last_of_system:
             self.discard(measurement.system)
         elif row.partitions < MANY_PARTITIONS or last_of_system or filling_up:
             cluster.delete_topic(cluster.kept_topic)
