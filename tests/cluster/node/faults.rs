@@ -195,19 +195,21 @@ fn fault(operation: SimOperation, path: &str, errno: i32) -> SimFault {
 async fn a_flush_that_fails_is_not_tried_again() {
     let machine = Machine::with_two_directories();
     let served = served_with_records(&machine).await;
-    machine.first().inject(fault(SimOperation::Sync, "t-0", EIO));
+    // The log's first flush syncs its own files, and this one is sure to create the journal.
+    write(&served, "t", 100..101).await;
+    machine.first().inject(fault(SimOperation::Sync, "ottla-journal", EIO));
     assert_eq!(produce_once(&served).await, STORAGE_ERROR);
     // What the disk has kept is not known, although it works again.
     machine.first().clear_faults();
-    assert_refuses(&served, &["cannot sync /simulated/t-0/", "restart"]).await;
+    assert_refuses(&served, &["cannot sync /simulated/ottla-journal.0", "restart"]).await;
     assert_eq!(served.metric("ottla_log_flushes_failed_total"), Some(1.0));
     served.stop().await;
 
     let served = TestCluster::standalone(&machine, SETTINGS).await;
     // The one that was not acknowledged may be there, or not.
     let read = served.consume("t").await;
-    assert!(read.len() == 100 || read.len() == 101, "{}", read.len());
-    for (n, record) in read[..100].iter().enumerate() {
+    assert!(read.len() == 101 || read.len() == 102, "{}", read.len());
+    for (n, record) in read[..101].iter().enumerate() {
         assert_eq!(record.value.as_deref(), Some(n.to_string().as_bytes()));
     }
     served.stop().await;
@@ -268,6 +270,8 @@ async fn damage_in_what_was_not_known_to_be_flushed_is_cut_and_kept() {
     let served = served_with_segments(&machine).await;
     crash(&machine, served).await;
     machine.first().corrupt(FIRST, 500_000, 1);
+    // Its replay could repair the damage.
+    ottla::log::Dir::remove_file(machine.first(), "ottla-journal.0").unwrap();
 
     let served = TestCluster::standalone(&machine, SETTINGS).await;
     let read = numbers(&served, "t").await;
