@@ -161,7 +161,7 @@ impl File for Gated<dyn File> {
     }
 
     fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
-        self.1.read_cached_at(position, buffer)
+        !self.0.is_cold() && self.1.read_cached_at(position, buffer)
     }
 
     fn modified_ms(&self) -> Option<i64> {
