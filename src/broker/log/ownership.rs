@@ -191,6 +191,10 @@ impl LogDirectory {
         let contents = self.contents(path)?;
         if contents.topic_id == Some(topic_id) {
             self.write_marker(path, name, topic_id)?;
+        } else if self.marked_topic(&contents, name) == Some(topic_id) {
+            // A power cut before the first flush has torn the file.
+            let text = encode_partition_metadata(topic_id);
+            self.disk.replace(&format!("{path}/{PARTITION_METADATA}"), text.as_bytes())?;
         } else if !self.is_own(&contents, path, name) {
             self.set_foreign_aside(path, &contents)?;
             return Ok(false);
@@ -266,7 +270,8 @@ impl LogDirectory {
     pub(super) fn is_same_log(&self, name: &str, topic_id: TopicId) -> Result<bool, LogError> {
         let contents = self.contents(name)?;
         let is_own = contents.is_unmarked() || self.marked_topic(&contents, name).is_some();
-        Ok(is_own && contents.topic_id == Some(topic_id))
+        // A log has no topic ID if a power cut tore `partition.metadata` before its first flush.
+        Ok(is_own && (topic_id == TopicId::NONE || contents.topic_id == Some(topic_id)))
     }
 
     fn is_own(&self, contents: &Contents, path: &str, name: &str) -> bool {

@@ -329,6 +329,19 @@ impl World {
     }
 }
 
+#[test]
+fn a_copy_that_lost_its_topic_id_in_a_power_cut_keeps_its_later_commits() {
+    for seed in 0..32 {
+        let mut world = World::new();
+        let append = Step::Append { records: 1, size: 1, producer: None };
+        let moved = [Step::Begin, Step::Crash { seed }, Step::Begin, Step::Swap, Step::Flush];
+        for step in moved.iter().chain(&[append, Step::Commit, Step::Crash { seed }]) {
+            world.step(step);
+            world.check();
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
