@@ -253,15 +253,26 @@ async fn an_unknown_producer_is_held_back_only_by_a_new_leader_and_only_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_to_a_directory_that_fails_is_refused_for_that_though_the_role_ends_first() {
-    let dir = SimDir::new();
-    let disk = Blocking::simulated(1, Duration::from_millis(30));
-    let partition = partition(&dir, TopicConfig::default(), disk);
-    let outcome = partition.append(vec![batch()], Carrier::default(), Acks::Leader, Origin::Client);
-    let operation = SimOperation::Sync;
-    dir.inject(SimFault { operation, path_contains: String::new(), after: 0, errno: 5 });
-    partition.log().flush().unwrap_err();
-    partition.rest();
-    assert!(matches!(outcome.await.unwrap(), Err(AppendError::Log(_))));
+    for queued in 1..=2 {
+        let dir = SimDir::new();
+        let disk = Blocking::simulated(1, Duration::from_millis(30));
+        let partition = partition(&dir, TopicConfig::default(), disk);
+        let append =
+            || partition.append(vec![batch()], Carrier::default(), Acks::Leader, Origin::Client);
+        // The first write waits for its flush, and the second for the appender.
+        let mut outcomes = vec![append()];
+        while unflushed(&partition) == 0 {
+            time::sleep(Duration::from_millis(1)).await;
+        }
+        outcomes.extend((1..queued).map(|_| append()));
+        let operation = SimOperation::Sync;
+        dir.inject(SimFault { operation, path_contains: String::new(), after: 0, errno: 5 });
+        partition.log().flush().unwrap_err();
+        partition.rest();
+        for outcome in outcomes {
+            assert!(matches!(outcome.await.unwrap(), Err(AppendError::Log(_))));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

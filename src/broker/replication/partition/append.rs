@@ -210,7 +210,7 @@ impl Partition {
                         }
                         self.write(&append, epoch, config)
                     }
-                    (None, _) => Err(AppendError::NotLeader),
+                    (None, _) => Err(self.not_leader_error()),
                 };
                 match &outcome {
                     Ok(_) => rejections.appended(to, append.first_batch(), now_ms),

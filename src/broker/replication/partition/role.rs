@@ -132,14 +132,17 @@ impl Partition {
     /// Ends the role: whoever waits is told.
     fn retire(&self, inner: &mut Inner) {
         inner.end_role();
-        // The role may end before the flush says that it has failed.
-        let why = match self.log().check_online() {
-            Ok(()) => AppendError::NotLeader,
-            Err(error) => AppendError::Log(error.into()),
-        };
-        inner.writes.fail(&why);
+        inner.writes.fail(&self.not_leader_error());
         inner.deletions.fail();
         inner.fetches.handle_change();
+    }
+
+    /// The error for a write after the leadership has ended. If a disk failure ended it, that is the
+    /// error, although the write's own append or flush has not failed yet.
+    pub(super) fn not_leader_error(&self) -> AppendError {
+        self.log()
+            .check_online()
+            .map_or_else(|e| AppendError::Log(e.into()), |()| AppendError::NotLeader)
     }
 
     /// Takes up the next role, if there is one and nobody writes.

@@ -112,6 +112,7 @@ async fn a_leader_that_wrote_nothing_has_nothing_to_cut_when_it_follows() {
     let partition = follower(TopicConfig::default());
     partition.answered(session(&partition), Answer::Agreed);
     push(&partition, 0, batch(0, 1), 1, 0);
+    pause(10).await;
     partition.assign(Assignment::Lead(registration(4, &[NODE]), Vec::new()), partition.config());
     assert_eq!(partition.log().latest_epoch(), Some(LeaderEpoch(4)));
     let (leader, leader_epoch, broker_epoch) = (NodeId(2), LeaderEpoch(5), BrokerEpoch(1));
