@@ -24,6 +24,10 @@ use crate::{
 /// The pause before a leader is followed anew that sent what does not fit.
 const FOLLOW_ANEW_MS: u64 = 5_000;
 
+/// Records from one datagram are a slice of a much larger receive buffer. They are copied, so that the
+/// backlog's bound on queued bytes also bounds memory.
+const COPIED_MAX_BYTES: usize = 9_000;
+
 /// What a replica holds while it follows.
 #[derive(Debug)]
 pub(super) struct Following {
@@ -93,7 +97,10 @@ impl Partition {
     /// Handles a push from the leader.
     pub(in crate::replication) fn pushed(self: &Arc<Self>, pushed: Pushed) {
         let now_ms = self.shared.now_ms();
-        let Pushed { session, from, progress, records } = pushed;
+        let Pushed { session, from, progress, mut records } = pushed;
+        if records.len() <= COPIED_MAX_BYTES {
+            records = Bytes::copy_from_slice(&records);
+        }
         let mut inner = self.inner.lock();
         if let Role::Following(following) = &mut inner.role {
             let bytes = records.len();
@@ -114,7 +121,8 @@ impl Partition {
                 );
             }
             inner.uncommitted_bytes += i64::try_from(bytes).unwrap_or(i64::MAX);
-            if is_queued {
+            // During a move the disk is not the cause, and the core bounds its own queue.
+            if is_queued && !inner.held {
                 let new = || BacklogShare::new(Arc::clone(&self.io().backlog));
                 inner.backlog.get_or_insert_with(new).add(bytes);
             }
