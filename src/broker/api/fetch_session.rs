@@ -13,9 +13,12 @@
 //!   on the set of partitions.
 //! - The cache never holds more sessions than it has slots.
 
-use std::sync::{
-    Arc, OnceLock, Weak,
-    atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use kafka_protocol::{ResponseError, messages::FetchRequest};
@@ -138,7 +141,7 @@ struct Session {
 
 /// The table of a connection's fetches without a session.
 #[derive(Debug, Default)]
-pub(super) struct ConnectionFetches(OnceLock<Box<(Arc<Mutex<State>>, Reservation)>>);
+pub(super) struct ConnectionFetches(OnceLock<Box<(Arc<Mutex<State>>, Arc<Reservation>)>>);
 
 /// One request's exclusive use of a table.
 #[derive(Debug)]
@@ -150,6 +153,8 @@ pub(super) struct Lease {
     state: OwnedMutexGuard<State>,
     /// Whether the table is emptied after this request.
     is_temporary: bool,
+    /// Set if the table is the connection's.
+    reservation: Option<Arc<Reservation>>,
 }
 
 impl Lease {
@@ -179,6 +184,9 @@ impl Drop for Lease {
     fn drop(&mut self) {
         if self.is_temporary {
             *self.state = State::default();
+            if let Some(reservation) = &self.reservation {
+                reservation.release();
+            }
         }
     }
 }
@@ -224,15 +232,15 @@ impl FetchSessions {
         if request.session_id != 0 {
             self.remove(request.session_id);
         }
-        let count = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-        let wants_session = request.session_epoch == INITIAL_EPOCH && version >= 7 && count > 0;
-        let created = wants_session.then(|| self.create(by_id, count, now_ms)).flatten();
+        let wants_session = request.session_epoch == INITIAL_EPOCH && version >= 7;
+        let count = if wants_session { distinct_partitions(request) } else { 0 };
+        let created = (count > 0).then(|| self.create(by_id, count, now_ms)).flatten();
         if let Some((session_id, mut state)) = created {
             let listed = Some(state.table.replace(request, by_id));
-            return Ok(Lease { session_id, listed, state, is_temporary: false });
+            return Ok(Lease { session_id, listed, state, is_temporary: false, reservation: None });
         }
         let (table, partitions) = &**connection.0.get_or_init(|| {
-            Box::new((Arc::default(), Reservation::of(&self.connection_partitions)))
+            Box::new((Arc::default(), Arc::new(Reservation::of(&self.connection_partitions))))
         });
         // A pipelined fetch does not wait for the long poll before it.
         let own = Arc::clone(table).try_lock_owned().ok();
@@ -241,10 +249,8 @@ impl FetchSessions {
         let listed = Some(state.table.replace(request, by_id));
         let is_kept =
             is_own && partitions.grow(state.table.capacity(), self.limits.connection_partitions);
-        if is_own && !is_kept {
-            partitions.release();
-        }
-        Ok(Lease { session_id: 0, listed, state, is_temporary: !is_kept })
+        let reservation = is_own.then(|| Arc::clone(partitions));
+        Ok(Lease { session_id: 0, listed, state, is_temporary: !is_kept, reservation })
     }
 
     async fn resume(
@@ -282,7 +288,7 @@ impl FetchSessions {
             // Kafka closes a session that has no partitions left.
             self.remove(std::mem::take(&mut session_id));
         }
-        Ok(Lease { session_id, listed: None, state, is_temporary: false })
+        Ok(Lease { session_id, listed: None, state, is_temporary: false, reservation: None })
     }
 
     fn remove(&self, session_id: i32) {
@@ -339,6 +345,13 @@ impl FetchSessions {
         cache.sessions.insert(session_id, Arc::new(session));
         Some((session_id, guard))
     }
+}
+
+fn distinct_partitions(request: &FetchRequest) -> usize {
+    let partitions = request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|one| (topic.topic_id, topic.topic.as_str(), one.partition))
+    });
+    partitions.collect::<BTreeSet<_>>().len()
 }
 
 fn new_state() -> (Arc<Mutex<State>>, OwnedMutexGuard<State>) {
@@ -409,6 +422,17 @@ mod tests {
         let (request, connection) = (at_start(id, 3, &[]), ConnectionFetches::default());
         let by_id = sessions.begin(&request, 13, &connection, 0).now_or_never().unwrap();
         assert_eq!(by_id.unwrap_err(), ResponseError::FetchSessionTopicIdError);
+    }
+
+    #[test]
+    fn only_partitions_that_a_table_keeps_count_against_the_limits() {
+        let sessions = FetchSessions::new(LIMITS, 1);
+        assert_ne!(sessions.open(&[0; 9], 0), 0);
+        assert_eq!(sessions.session_partitions.load(Relaxed), 1);
+
+        let (request, connection) = (at_start(0, -1, &[0, 1]), ConnectionFetches::default());
+        sessions.begin(&request, 12, &connection, 0).now_or_never().unwrap().unwrap().do_not_keep();
+        assert_eq!(sessions.connection_partitions.load(Relaxed), 0);
     }
 
     #[test]
