@@ -128,6 +128,8 @@ pub(super) struct Poll<'a> {
     /// The size of the records in `visits`.
     bytes: usize,
     is_urgent: bool,
+    /// The directories that did not respond in time. The fetch does not wait for them again.
+    stalled: Vec<Arc<DirectoryIo>>,
     /// Counts reads of partitions.
     #[cfg(test)]
     pub(super) reads: usize,
@@ -141,6 +143,7 @@ impl<'a> Poll<'a> {
             visits: Vec::new(),
             bytes: 0,
             is_urgent: false,
+            stalled: Vec::new(),
             #[cfg(test)]
             reads: 0,
         }
@@ -311,7 +314,8 @@ impl<'a> Poll<'a> {
     }
 
     /// Reads all directories concurrently. None knows how much space the others take.
-    async fn read_cold(&mut self, cold: ColdReads) {
+    async fn read_cold(&mut self, mut cold: ColdReads) {
+        cold.retain(|(io, _)| !self.stalled.iter().any(|stalled| Arc::ptr_eq(stalled, io)));
         let jobs = cold.into_iter().map(|(io, reads)| async move {
             let job = io.read.run(move || {
                 let mut bytes = 0;
@@ -322,10 +326,14 @@ impl<'a> Poll<'a> {
                 };
                 reads.into_iter().map(read).collect::<Vec<_>>()
             });
-            time::timeout(DISK_WAIT_MAX, job).await.ok()?.ok()
+            let reads = time::timeout(DISK_WAIT_MAX, job).await.ok().and_then(Result::ok);
+            (io, reads)
         });
-        for (at, read) in join_all(jobs).await.into_iter().flatten().flatten() {
-            self.visits[at].set(read);
+        for (io, reads) in join_all(jobs).await {
+            match reads {
+                Some(reads) => reads.into_iter().for_each(|(at, read)| self.visits[at].set(read)),
+                None => self.stalled.push(io),
+            }
         }
     }
 
