@@ -160,7 +160,7 @@ impl Partitions {
                 names.iter().map(config).collect()
             })
             .collect();
-        let threads = configs.broker().num_recovery_threads_per_data_dir;
+        let threads = configs.broker_config().num_recovery_threads_per_data_dir;
         let threads = usize::try_from(threads).unwrap_or(1).clamp(1, RECOVERY_THREADS_MAX);
         // The setting may exceed the directory's background threads.
         let pool = self.io_of(directory).background.sibling("recovery", threads);

@@ -44,10 +44,10 @@ impl<'a> TopicConfigs<'a> {
     }
 
     pub(super) fn rates(&self) -> Rates {
-        Rates::of(&self.broker())
+        Rates::of(&self.broker_config())
     }
 
-    pub(super) fn broker(&self) -> BrokerConfig {
+    pub(super) fn broker_config(&self) -> BrokerConfig {
         BrokerConfig::resolve(self.node.layers(&self.broker, &self.cluster_default))
     }
 
