@@ -141,7 +141,9 @@ struct Session {
 
 /// The table of a connection's fetches without a session.
 #[derive(Debug, Default)]
-pub(super) struct ConnectionFetches(OnceLock<Box<(Arc<Mutex<State>>, Arc<Reservation>)>>);
+pub(super) struct ConnectionFetches(OnceLock<ConnectionTable>);
+
+type ConnectionTable = (Arc<Mutex<State>>, Arc<Reservation>);
 
 /// One request's exclusive use of a table.
 #[derive(Debug)]
@@ -239,9 +241,8 @@ impl FetchSessions {
             let listed = Some(state.table.replace(request, by_id));
             return Ok(Lease { session_id, listed, state, is_temporary: false, reservation: None });
         }
-        let (table, partitions) = &**connection.0.get_or_init(|| {
-            Box::new((Arc::default(), Arc::new(Reservation::of(&self.connection_partitions))))
-        });
+        let new_table = || (Arc::default(), Arc::new(Reservation::of(&self.connection_partitions)));
+        let (table, partitions) = connection.0.get_or_init(new_table);
         // A pipelined fetch does not wait for the long poll before it.
         let own = Arc::clone(table).try_lock_owned().ok();
         let is_own = own.is_some();

@@ -201,7 +201,7 @@ impl DirectoryIo {
             match outcome {
                 // The log has moved to another directory.
                 Err(LogError::Closed(_)) if !Arc::ptr_eq(&log, &request.log()) => {
-                    request.schedule()
+                    request.schedule();
                 }
                 outcome => request.complete(outcome),
             }
