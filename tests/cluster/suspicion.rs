@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use kafka_protocol::messages::{MetadataRequest, metadata_request::MetadataRequestTopic};
+use kafka_protocol::messages::{
+    FetchRequest, MetadataRequest,
+    fetch_request::{FetchPartition, FetchTopic},
+    metadata_request::MetadataRequestTopic,
+};
 use ottla::{
     base::NodeId,
     client::{Lane, NewTopic, Target, TopicView},
@@ -14,7 +18,7 @@ use ottla::{
 use tokio::time::timeout;
 
 use crate::{
-    common::{FAILURE_DETECTOR, LONG, Machine, TestCluster, TestNode, eventually},
+    common::{FAILURE_DETECTOR, LONG, Machine, TestCluster, TestNode, call, eventually},
     topics::write,
 };
 
@@ -86,6 +90,30 @@ async fn a_node_that_is_cut_off_does_not_say_that_a_topic_is_not_there() {
     let alone = status.wait_for(|status| status.leader().is_none());
     timeout(LONG, alone).await.expect("it knows of no leader").unwrap();
     assert_eq!(told().await, (ResponseError::LeaderNotAvailable.code(), -1));
+}
+
+/// The consumer would reset its position, and process records twice or skip them.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_leader_does_not_report_a_later_offset_as_out_of_range() {
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.three(&[]).await;
+    let leader = &nodes[replicated(&nodes).await as usize - 1];
+    let address = leader.node.bootstrap_servers().next().unwrap();
+    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
+    let mut error_at = async |offset| {
+        let partition = FetchPartition::default().with_fetch_offset(offset);
+        let topic = FetchTopic::default().with_topic(StrBytes::from("t").into());
+        let request =
+            FetchRequest::default().with_topics(vec![topic.with_partitions(vec![partition])]);
+        let response = call(&mut stream, &request, 12).await;
+        ResponseError::try_from_code(response.responses[0].partitions[0].error_code)
+    };
+    // On a busy machine the quorum may take several attempts to confirm the leadership.
+    let confirmed = async { while error_at(5).await != Some(ResponseError::OffsetOutOfRange) {} };
+    timeout(LONG, confirmed).await.unwrap();
+
+    leader.cluster().transport().cloned().expect("it has one").stop().await;
+    assert_eq!(error_at(5).await, Some(ResponseError::NotLeaderOrFollower));
 }
 
 #[tokio::test(flavor = "multi_thread")]

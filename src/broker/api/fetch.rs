@@ -134,6 +134,7 @@ async fn handle(context: &RequestContext, mut request: FetchRequest) -> FetchRes
         rack: request.rack_id.clone(),
     });
 
+    let image = context.image();
     let mut poll = Poll::new(lease.table(), plan);
     let rack = &request.rack_id;
     let mut checker = Checker { context, source, is_replica, rack, topics: HashMap::default() };
@@ -165,12 +166,19 @@ async fn handle(context: &RequestContext, mut request: FetchRequest) -> FetchRes
     if !moved.is_empty() {
         context.hear_of_resignations(&moved).await;
     }
+    let ahead = poll.errors().filter(|(_, error)| *error == ResponseError::OffsetOutOfRange);
+    let ahead: Vec<_> = ahead.filter_map(|(entry, _)| checker.id_unless_deleted(entry)).collect();
+    let deposed = context.unconfirmed_leaderships(&image, ahead).await;
     let names_unknown = poll.errors().any(|(_, error)| is_unread(error));
     let visits = poll.finish();
     if names_unknown {
         lease.do_not_keep();
     }
-    let topics = topics(&mut lease, visits, isolation, |entry, error| checker.error(entry, error));
+    let topics = topics(&mut lease, visits, isolation, |entry, error| {
+        // Differs from Kafka: there a deposed leader makes a consumer reset an offset that is valid.
+        let is_deposed = !deposed.is_empty() && deposed.contains(&checker.id_of(entry));
+        checker.error(entry, if is_deposed { ResponseError::NotLeaderOrFollower } else { error })
+    });
     let partitions = topics.iter().flat_map(|topic| &topic.partitions);
     let leaders = partitions.map(|partition| partition.data.current_leader.leader_id);
     let node_endpoints = context.endpoints(leaders, context.listener(), |node, endpoint| {
@@ -242,6 +250,13 @@ impl Checker<'_> {
 
     fn id_of(&mut self, entry: &Entry) -> TopicPartition {
         TopicPartition { topic: self.topic(&entry.topic).0.id, partition: entry.index }
+    }
+
+    /// The entry's partition, unless its offset is below the log start offset.
+    fn id_unless_deleted(&mut self, entry: &Entry) -> Option<TopicPartition> {
+        let id = self.id_of(entry);
+        let start = self.context.partitions.lookup(id)?.log().log_start_offset();
+        (Offset(entry.position.fetch_offset) >= start).then_some(id)
     }
 
     fn check(&mut self, entry: &Entry) -> Result<Target, ResponseError> {

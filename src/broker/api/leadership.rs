@@ -13,7 +13,7 @@
 //! it leads. All other producers receive `NOT_LEADER_OR_FOLLOWER` with the new leader (KIP-951) after
 //! leadership has moved, and retry there.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::timeout;
 
@@ -116,6 +116,27 @@ impl Context {
                 return;
             }
         }
+    }
+
+    /// Of the `partitions` that this node leads in `believed`, those for which the quorum does not
+    /// confirm that. Another node may have committed records that this one lacks.
+    pub(super) async fn unconfirmed_leaderships(
+        &self,
+        believed: &MetadataImage,
+        mut partitions: Vec<TopicPartition>,
+    ) -> BTreeSet<TopicPartition> {
+        let own_epoch = |image: &MetadataImage, id: &TopicPartition| {
+            let partition = image.partition(*id)?;
+            (partition.leader == Some(self.node_id())).then_some(partition.leader_epoch)
+        };
+        partitions.retain(|id| own_epoch(believed, id).is_some());
+        if !partitions.is_empty()
+            && matches!(timeout(NEWS_MAX, self.quorum.read_index()).await, Ok(Ok(_)))
+        {
+            let current = self.quorum.image();
+            partitions.retain(|id| own_epoch(&current, id) != own_epoch(believed, id));
+        }
+        partitions.into_iter().collect()
     }
 
     /// Waits until clients are served from all that was decided before this call.
