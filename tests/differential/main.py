@@ -23,6 +23,9 @@ from session import CASES, Case, Session, prepare
 HERE = Path(__file__).parent
 DOCS = HERE.parents[1] / "docs" / "compatibility.md"
 
+# Kafka serves these without advertising them, unless it has a plug-in. The `telemetry` case compares them.
+UNADVERTISED_BY_KAFKA = ("GetTelemetrySubscriptions", "PushTelemetry")
+
 
 class Suite:
     def __init__(self, apis: dict[str, Api], known: list[compare.Known], options: argparse.Namespace) -> None:
@@ -47,7 +50,7 @@ class Suite:
             theirs = kafka.versions.get(api, range(0))
             common[api] = range(max(ours.start, theirs.start), min(ours.stop, theirs.stop))
         for api, shared in common.items():
-            # Kafka serves the telemetry APIs only in the profile that has a plug-in.
+            # Some APIs are served only in some profiles.
             self.served[api] = self.served.get(api) or shared
         for case in cases:
             versions = [version for version in common.get(case.api, ()) if version >= case.since]
@@ -91,7 +94,7 @@ class Suite:
         """The oldest and newest versions that have no case, and their request fields that no case sets."""
         gaps = []
         for api, versions in self.served.items():
-            if not versions:
+            if not versions and api not in UNADVERTISED_BY_KAFKA:
                 gaps.append(f"Kafka serves no version of {api} that Ottla serves")
             for version in sorted({*versions[:1], *versions[-1:]}):
                 if (api, version) not in self.coverage:
