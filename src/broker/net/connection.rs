@@ -30,6 +30,7 @@ use super::{
     budget::RequestMemory,
     frame::{FrameReader, ReadError},
     handler::{CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Reply, Started},
+    pipelining::{InFlight, Pipeline},
     server::Shared,
     stream::{Outgoing, SendFile, split},
     write::{Means, WriteError, write_response},
@@ -66,6 +67,7 @@ struct Receipt {
     api_key: Option<i16>,
     received_at: Instant,
     _memory: RequestMemory,
+    _in_flight: Option<InFlight>,
 }
 
 /// A request that has been started.
@@ -116,6 +118,7 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     let (mut incoming, outgoing) = split(stream, send_file);
     let mut outgoing = Some(outgoing);
     let mut reader = FrameReader::default();
+    let pipeline = shared.pipelining.connection();
     let mut waiting = FuturesOrdered::<Waiting>::new();
     let mut outbox = VecDeque::new();
     let mut starting: Option<BoxFuture<'_, Waiting>> = None;
@@ -160,7 +163,7 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
             return end;
         }
         if quiet && let Some((frame, memory)) = held.take() {
-            starting = Some(start(shared, &session, frame, memory));
+            starting = Some(start(shared, &session, &pipeline, frame, memory));
             continue;
         }
         let Gate { login_deadline, muted_until: requested } = shared.handler.gate(&session);
@@ -184,7 +187,7 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
             && starting.is_none()
             && held.is_none()
             // Other connections may be waiting for that memory.
-            && (!is_muted || reader.holds_memory())
+            && (!(is_muted || pipeline.is_full()) || reader.holds_memory())
             && in_flight < in_flight_max;
         // A mute does not count against a request in transit. It does count as idle time, because a
         // muted connection cannot notice that the client has closed it.
@@ -229,7 +232,7 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                 if shared.handler.is_barrier(&frame) {
                     held = Some((frame, memory));
                 } else {
-                    starting = Some(start(shared, &session, frame, memory));
+                    starting = Some(start(shared, &session, &pipeline, frame, memory));
                 }
             }
             () = &mut unmute, if is_muted => unmuted_at = Instant::now(),
@@ -262,6 +265,7 @@ async fn next_started(starting: &mut Option<BoxFuture<'_, Waiting>>) -> Waiting 
 fn start<'a, H: Handler>(
     shared: &'a Shared<H>,
     session: &'a H::Session,
+    pipeline: &Pipeline<'_>,
     frame: Frame,
     mut memory: RequestMemory,
 ) -> BoxFuture<'a, Waiting> {
@@ -269,12 +273,13 @@ fn start<'a, H: Handler>(
     let api = shared.metrics.api(api_key);
     api.requests.increment(1);
     api.request_bytes.record(frame.payload.len() as f64);
-    let received_at = frame.received_at;
+    let (received_at, in_flight) = (frame.received_at, pipeline.enter(frame.payload.len()));
     // What is awaited here is the start; the rest waits beside the requests that follow.
     #[expect(clippy::async_yields_async)]
     Box::pin(async move {
         let started = shared.handler.start(session, frame, &mut memory).await;
-        Waiting::new(started, Receipt { api_key, received_at, _memory: memory })
+        let receipt = Receipt { api_key, received_at, _memory: memory, _in_flight: in_flight };
+        Waiting::new(started, receipt)
     })
 }
 

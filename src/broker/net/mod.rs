@@ -21,6 +21,7 @@ mod frame;
 mod handler;
 mod listener;
 mod metrics;
+mod pipelining;
 mod read_ahead;
 mod server;
 mod stream;

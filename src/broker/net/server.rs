@@ -28,6 +28,7 @@ use super::{
     frame::{Pace, ReadError},
     handler::{Connection, ConnectionSecurity, Handler},
     metrics::Metrics,
+    pipelining::Pipelining,
     tls::{Secured, TlsAcceptor},
     write::Means,
 };
@@ -65,6 +66,7 @@ pub(super) struct Shared<H> {
     /// Unbounded, so that clients that have not logged in cannot take memory from those that have.
     /// Each of them has a small limit instead.
     pub(super) login_budget: Budget,
+    pub(super) pipelining: Pipelining,
     pub(super) means: Means,
     pub(super) metrics: Metrics,
     admission: Arc<Admission>,
@@ -91,6 +93,7 @@ impl<H: Handler> Server<H> {
             handler,
             budget: Budget::new(limits.request_memory_bytes),
             login_budget: Budget::new(usize::MAX),
+            pipelining: Pipelining::new(blocking.parallelism()),
             means: Means { pool: Pool::new(limits.record_buffers), blocking, pace },
             limits: ArcSwap::from_pointee(limits),
             metrics: Metrics::new(),

@@ -255,6 +255,37 @@ async fn a_connection_is_not_read_beyond_its_pipeline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_busy_node_takes_one_large_request_per_connection() {
+    let fixture = Fixture::start(Limits::default());
+    let send = async |count: i32, extra: usize| {
+        let (mut reader, mut writer) = tokio::io::split(fixture.connect().await);
+        tokio::spawn(async move {
+            for number in 0..count {
+                writer.write_all(&request(number, WAIT, extra)).await.unwrap();
+            }
+        });
+        let responses = tokio::spawn(async move {
+            for number in 0..count {
+                assert_eq!(response(&mut reader).await[4..8], number.to_be_bytes());
+            }
+        });
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        (std::mem::take(&mut *fixture.handler.started.lock()).len(), responses)
+    };
+    let first = send(10, pipelining::MIN_BYTES / 8).await;
+    let second = send(3, pipelining::LARGE_BYTES).await;
+    let small = send(5, 100).await;
+    assert_eq!([first.0, second.0, small.0], [8, 1, 5]);
+    for _ in 0..3 {
+        fixture.handler.release.notify_waiters();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    for (_, responses) in [first, second, small] {
+        responses.await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn records_arrive_whole_and_between_the_bytes_around_them() {
     // Without spare buffers every stall makes the writer give its buffer back and read again.
     for record_buffers in [0, 64] {

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The memory that the tail of one partition may take.
-const PARTITION_MAX_BYTES: usize = 4 << 20;
+const PARTITION_MAX_BYTES: usize = 16 << 20;
 /// The memory that the tails of all partitions of a node may take.
 const NODE_MAX_BYTES: usize = 64 << 20;
 /// Up to this size a batch is copied, so that it does not hold the buffer of its request.
