@@ -5,7 +5,7 @@ use std::{
     io::IoSlice,
     os::{
         fd::{AsFd, BorrowedFd},
-        unix::fs::FileExt,
+        unix::fs::{FileExt, OpenOptionsExt as _},
     },
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
@@ -55,13 +55,17 @@ impl StdDir {
 
 impl Dir for StdDir {
     fn open(&self, path: &str, open: Open) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(open != Open::Existing)
-            .truncate(open == Open::Truncated)
-            .open(self.path(path))?;
-        Ok(Arc::new(StdFile(file)))
+        let (mut options, path) = (fs::OpenOptions::new(), self.path(path));
+        options.read(true).write(true);
+        options.create(open != Open::Existing).truncate(open == Open::Truncated);
+        // Even with `relatime`, each read after an append would update the inode. Only a file's owner
+        // may turn that off.
+        let no_atime = rustix::fs::OFlags::NOATIME.bits().cast_signed();
+        let file = match options.clone().custom_flags(no_atime).open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => options.open(&path),
+            opened => opened,
+        };
+        Ok(Arc::new(StdFile(file?)))
     }
 
     #[cfg(target_os = "linux")]
