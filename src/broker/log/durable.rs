@@ -9,6 +9,7 @@ use std::{
 };
 
 use super::{
+    journal::AppendCopy,
     partition::{Log, State},
     segment::Segment,
 };
@@ -30,6 +31,8 @@ pub(super) struct Durable {
     /// The segment and position of `offset`. `None` until a flush has synced all other state.
     position: Option<(u64, u32)>,
     truncations: u64,
+    /// The appends since the last journal commit, while they are small.
+    pub(super) copy: Option<AppendCopy>,
 }
 
 impl Durable {
@@ -45,6 +48,7 @@ impl Durable {
     pub(super) fn truncate(&mut self, end: Offset) {
         self.offset = self.offset.min(end);
         self.position = None;
+        self.copy = None;
         self.truncations += 1;
     }
 }
@@ -57,6 +61,16 @@ impl State {
             position: self.active_bytes,
             truncations: self.durable.truncations,
         }
+    }
+
+    /// `None` if the log is closed, or needs more than its active segment's tail to be durable.
+    pub(super) fn unflushed(&self) -> Option<Unflushed> {
+        let (to, (segment, position)) = (self.end(), self.durable.position?);
+        (segment == to.segment && !self.closed).then(|| Unflushed {
+            segment: Arc::clone(self.active()),
+            bytes: position..to.position,
+            to,
+        })
     }
 }
 
@@ -75,17 +89,6 @@ impl Log {
     pub fn flushed_offset(&self) -> Offset {
         let state = self.state.read();
         state.durable.offset.max(state.recovery_point)
-    }
-
-    /// `None` if the log is closed, or needs more than its active segment's tail to be durable.
-    pub(super) fn unflushed(&self) -> Option<Unflushed> {
-        let state = self.state.read();
-        let (to, (segment, position)) = (state.end(), state.durable.position?);
-        (segment == to.segment && !state.closed).then(|| Unflushed {
-            segment: Arc::clone(state.active()),
-            bytes: position..to.position,
-            to,
-        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Releases the page cache of logs that nobody reads.
+//! Releases the page cache of logs that no consumer reads.
 //!
 //! A follower's records are rarely read. Dropping their pages once they are synced leaves the cache to
 //! the leaders, and lets the next appends reuse those pages, which costs less than fresh ones.

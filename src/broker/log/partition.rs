@@ -363,13 +363,10 @@ impl Log {
         let staged = self.stage(&headers, batches, how)?;
         self.roll_if_due(&config, &first, last.last_offset(), size, how.now_ms)?;
         let segment = Arc::clone(self.state.read().active());
-        let mut parts: Vec<IoSlice<'_>> = Vec::with_capacity(2 * stamped.len());
-        for (fixed, batch) in stamped.iter().zip(batches) {
-            parts.push(IoSlice::new(fixed));
-            parts.push(IoSlice::new(&batch[HEADER_BYTES..]));
-        }
-        segment.write(&self.disk, &mut parts)?;
-        self.publish(&config, &segment, &headers, staged)?;
+        let parts = stamped.iter().zip(batches);
+        let parts = parts.flat_map(|(fixed, batch)| [&fixed[..], &batch[HEADER_BYTES..]]);
+        segment.write(&self.disk, &mut parts.clone().map(IoSlice::new).collect::<Vec<_>>())?;
+        self.publish(&config, &segment, &headers, parts, staged)?;
         let appended = Appended {
             first_offset: first.base_offset,
             last_offset: last.last_offset(),
@@ -453,12 +450,13 @@ impl Log {
         Ok(staged)
     }
 
-    /// Makes what was written visible.
+    /// Makes the written batches visible. `parts` are their bytes.
     fn publish(
         &self,
         config: &LogConfig,
         segment: &Segment,
         headers: &[Header],
+        parts: impl Iterator<Item = impl AsRef<[u8]>>,
         staged: Staged,
     ) -> Result<(), LogError> {
         // First, so that no reader finds a transaction ended but missing from the index.
@@ -482,7 +480,9 @@ impl Log {
                 }
                 state.log_end_offset = header.next_offset();
             }
-            state.active_bytes = segment.size_bytes();
+            let written = state.active_bytes..segment.size_bytes();
+            state.active_bytes = written.end;
+            state.durable.copy.take_if(|copy| !copy.extend(segment.id, written, parts));
             let end = state.log_end_offset;
             state.producers.commit(staged, |former| state.undo.push(start..end, former));
         }

@@ -13,6 +13,7 @@
 //! - Before a segment's bytes are replaced or its name is reused, a durable discard entry cancels
 //!   the journal's entries for it.
 
+mod copies;
 mod format;
 mod replay;
 
@@ -28,8 +29,12 @@ use std::{
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
-use self::format::{
-    BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder, Header, Place,
+pub(super) use self::copies::AppendCopy;
+use self::{
+    copies::CopiedBytes,
+    format::{
+        BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder, Header, Place,
+    },
 };
 use super::{
     dir::File,
@@ -37,7 +42,7 @@ use super::{
     disk::Disk,
     durable::Unflushed,
     error::{LogError, Operation},
-    partition::Log,
+    partition::{Log, State},
     segment::Kind,
 };
 use crate::base::{Offset, Planted};
@@ -69,6 +74,7 @@ pub(super) struct Journal {
     reclaiming: Mutex<()>,
     is_enabled: AtomicBool,
     has_retired: AtomicBool,
+    copied_bytes: CopiedBytes,
 }
 
 #[derive(Debug, Default)]
@@ -161,9 +167,8 @@ impl Writer {
     }
 
     /// Adds a log's unflushed bytes to the frame. Returns false if they cannot be read.
-    fn add(&mut self, log: &Log, unflushed: &Unflushed) -> bool {
+    fn add(&mut self, log: &Log, unflushed: &Unflushed, copy: Option<&AppendCopy>) -> bool {
         let Unflushed { segment, bytes, .. } = unflushed;
-        let Ok(file) = segment.file(&log.disk, Kind::Log) else { return false };
         let place = Place {
             log: &log.name,
             topic_id: log.topic_id(),
@@ -172,11 +177,17 @@ impl Writer {
         };
         let before = self.frame.entries_bytes();
         let data = self.frame.append(place, bytes.end - bytes.start);
-        let read = segment.read_batches(&log.disk, &*file, u64::from(bytes.start), data);
-        if read.is_err() {
+        if let Some(copied) = copy.and_then(|copy| copy.get(segment.id, bytes)) {
+            data.copy_from_slice(copied);
+            return true;
+        }
+        let is_read = segment.file(&log.disk, Kind::Log).is_ok_and(|file| {
+            segment.read_batches(&log.disk, &*file, u64::from(bytes.start), data).is_ok()
+        });
+        if !is_read {
             self.frame.truncate(before);
         }
-        read.is_ok()
+        is_read
     }
 
     fn generations(&mut self) -> impl Iterator<Item = &mut Generation> {
@@ -244,12 +255,22 @@ impl Disk {
 impl Log {
     /// Whether the journal can currently flush this log. Does no I/O.
     pub(crate) fn fits_journal(&self) -> bool {
-        self.disk.journal.is_enabled.load(Ordering::Acquire) && self.journal_entry().is_some()
+        self.disk.journal.is_enabled.load(Ordering::Acquire)
+            && journal_entry(&self.state.read()).is_some()
     }
 
-    fn journal_entry(&self) -> Option<Unflushed> {
-        self.unflushed().filter(|unflushed| unflushed.bytes.len() <= APPEND_MAX_BYTES as usize)
+    /// Returns what a commit must write and the copy of it, if any, and starts the next copy.
+    fn start_commit(&self) -> Option<(Unflushed, Option<AppendCopy>)> {
+        let mut state = self.state.write();
+        let unflushed = journal_entry(&state)?;
+        let Unflushed { segment, bytes, .. } = &unflushed;
+        let next = AppendCopy::new(segment.id, bytes.end, &self.disk.journal.copied_bytes);
+        Some((unflushed, state.durable.copy.replace(next)))
     }
+}
+
+fn journal_entry(state: &State) -> Option<Unflushed> {
+    state.unflushed().filter(|unflushed| unflushed.bytes.len() <= APPEND_MAX_BYTES as usize)
 }
 
 impl LogDirectory {
@@ -292,10 +313,10 @@ impl LogDirectory {
             while writer.frame.entries_bytes() <= full_bytes
                 && let Some((index, log)) = remaining.next()
             {
-                let Some(unflushed) = log.journal_entry() else { continue };
+                let Some((unflushed, copy)) = log.start_commit() else { continue };
                 if unflushed.bytes.is_empty() {
                     is_durable[index] = true;
-                } else if writer.add(log, &unflushed) {
+                } else if writer.add(log, &unflushed, copy.as_ref()) {
                     added.push((index, log, unflushed));
                 }
             }

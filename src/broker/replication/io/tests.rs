@@ -68,7 +68,9 @@ fn cost_of_produce_is_one_write_per_partition_and_one_sync_for_all() {
     cost(1..2);
 
     // The journal takes one write, and one more if it is extended.
+    let reads = dir.operations(SimOperation::Read);
     let (writes, syncs, allocations) = cost(2..3);
+    assert_eq!(dir.operations(SimOperation::Read), reads, "a commit reads nothing back");
     assert!((201..=202).contains(&writes) && syncs == 1, "{writes} writes, {syncs} syncs");
     assert!(allocations <= 200 * 16, "{allocations} allocations");
     let (writes, syncs, allocations) = cost(3..8);
