@@ -282,7 +282,7 @@ impl Partitions {
 
 impl PartitionsConfig {
     /// What cannot be changed while the node runs.
-    fn broker(&self) -> BrokerConfig {
+    pub(super) fn broker(&self) -> BrokerConfig {
         BrokerConfig::resolve(self.node.layers(&(), &()))
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     replication::{
         io::DirectoryIo,
         leader::{AlterError, AlterPartition, Leader, Push},
-        streams::{Downstream, Due, Permit, Priority},
+        streams::{Downstream, Permit, Priority},
         subscription::{Answer, Progress, Refusal, Session, Subscribe},
         tail::Tail,
         throttle::{Budget, Gates},
@@ -45,6 +45,8 @@ pub(super) struct Subscriber {
     session: Session,
     stream: Arc<Downstream>,
     queued: Queued,
+    /// For [`Downstream::queue_later`].
+    later_round: Option<u64>,
 }
 
 /// Whether the stream knows that there is something to send.
@@ -202,11 +204,11 @@ impl Partition {
             };
             if due > subscriber.queued {
                 subscriber.queued = due;
-                let due = match due {
-                    Queued::Now => Due::Now(priority(core, *node)),
-                    _ => Due::Later,
-                };
-                subscriber.stream.queue(subscriber.session, due);
+                let Subscriber { session, stream, later_round, .. } = subscriber;
+                match due {
+                    Queued::Now => stream.queue(*session, priority(core, *node)),
+                    _ => stream.queue_later(*session, later_round),
+                }
             }
         }
     }
@@ -286,7 +288,12 @@ impl Partition {
         // Before the first push.
         stream.answer(session, answer);
         if answer == Answer::Agreed {
-            let subscriber = Subscriber { session, stream: Arc::clone(stream), queued: Queued::No };
+            let subscriber = Subscriber {
+                session,
+                stream: Arc::clone(stream),
+                queued: Queued::No,
+                later_round: None,
+            };
             if let Some(former) = leading.subscribers.insert(node, subscriber) {
                 former.stream.forget(former.session);
             }

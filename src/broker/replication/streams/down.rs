@@ -3,7 +3,10 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -31,8 +34,11 @@ use crate::{
 const REQUEST_MAX_BYTES: usize = 128 << 10;
 /// Answers that may wait for a follower to read.
 const REPLIES_MAX: usize = 64 << 10;
-/// How long the news that more is committed waits for batches that take it along.
-const LATER: Duration = Duration::from_millis(5);
+/// The longest that a new high watermark waits for batches to carry it. With many partitions, sending
+/// each one promptly would double the number of frames.
+const HIGH_WATERMARK_DELAY: Duration = Duration::from_millis(250);
+/// The same if consumers are sent to followers, because they wait for it.
+const HIGH_WATERMARK_DELAY_WITH_SELECTOR: Duration = Duration::from_millis(5);
 
 /// See the module.
 #[derive(Debug)]
@@ -40,6 +46,9 @@ pub(in crate::replication) struct Downstream {
     node: NodeId,
     class: StreamClass,
     outbox: Mutex<Outbox>,
+    high_watermark_delay: Duration,
+    /// How often `Outbox::later` was emptied. Changed under the lock.
+    later_round: AtomicU64,
     pub(super) wake: Notify,
     pub(super) throttles: Arc<Throttles>,
 }
@@ -74,15 +83,6 @@ pub(in crate::replication) struct Permit<'a> {
     sent_bytes: u64,
 }
 
-/// When a subscription gets what there is for it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::replication) enum Due {
-    /// As soon as it is its turn.
-    Now(Priority),
-    /// Only the high watermark has changed, which may wait for batches to carry it.
-    Later,
-}
-
 /// What the writer does next.
 pub(super) enum Next {
     Reply(Reply),
@@ -98,7 +98,11 @@ pub(in crate::replication) async fn serve(
 ) {
     let node = stream.peer.node_id;
     let throttles = Arc::clone(&partitions.shared.throttles);
-    let down = Arc::new(Downstream::new(node, class, throttles));
+    let mut down = Downstream::new(node, class, throttles);
+    if partitions.config.broker().replica_selector_class.is_some() {
+        down.high_watermark_delay = HIGH_WATERMARK_DELAY_WITH_SELECTOR;
+    }
+    let down = Arc::new(down);
     let reports_log_starts = stream.peer.features & LOG_START_REPORTS != 0;
     let Stream { sender, receiver, .. } = stream;
     // Two tasks, since neither side may wait for the other.
@@ -122,7 +126,15 @@ impl Downstream {
         class: StreamClass,
         throttles: Arc<Throttles>,
     ) -> Self {
-        Self { node, class, outbox: Mutex::default(), wake: Notify::new(), throttles }
+        Self {
+            node,
+            class,
+            outbox: Mutex::default(),
+            high_watermark_delay: HIGH_WATERMARK_DELAY,
+            later_round: AtomicU64::new(0),
+            wake: Notify::new(),
+            throttles,
+        }
     }
 
     /// The follower's node.
@@ -146,25 +158,31 @@ impl Downstream {
         self.outbox.lock().sessions.insert(session, Arc::clone(partition));
     }
 
-    /// There is something for a subscription.
-    pub(in crate::replication) fn queue(&self, session: Session, due: Due) {
+    /// Gives a subscription a turn as soon as possible.
+    pub(in crate::replication) fn queue(&self, session: Session, priority: Priority) {
         let mut outbox = self.outbox.lock();
-        // The writer sleeps only when the queues are empty, so only a first entry wakes it.
-        let is_first = match due {
-            Due::Now(priority) => {
-                let is_first = outbox.ready.is_empty();
-                outbox.ready.push(session, priority);
-                is_first
-            }
-            Due::Later => {
-                outbox.later.push_back(session);
-                let is_first = outbox.later_at.is_none();
-                outbox.later_at.get_or_insert_with(|| Instant::now() + LATER);
-                is_first
-            }
-        };
+        // The writer sleeps only when the queue is empty, so only a first entry wakes it.
+        let is_first = outbox.ready.is_empty();
+        outbox.ready.push(session, priority);
         drop(outbox);
         if is_first {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Gives a subscription a turn after the high watermark delay. `round` is the subscription's own
+    /// record of this call, which keeps it from being queued twice. The caller holds the partition's
+    /// lock, so a turn that is already queued sees its change.
+    pub(in crate::replication) fn queue_later(&self, session: Session, round: &mut Option<u64>) {
+        if *round == Some(self.later_round.load(Ordering::SeqCst)) {
+            return;
+        }
+        let mut outbox = self.outbox.lock();
+        *round = Some(self.later_round.load(Ordering::SeqCst));
+        outbox.later.push_back(session);
+        if outbox.later_at.is_none() {
+            outbox.later_at = Some(Instant::now() + self.high_watermark_delay);
+            drop(outbox);
             self.wake.notify_one();
         }
     }
@@ -284,6 +302,7 @@ impl Downstream {
             let Outbox { ready, later, later_at, .. } = &mut *outbox;
             later.drain(..).for_each(|session| ready.push(session, Priority::InSync));
             *later_at = None;
+            self.later_round.fetch_add(1, Ordering::SeqCst);
         }
         if let Some(session) = outbox.ready.pop() {
             return Next::Push(session);

@@ -17,7 +17,7 @@ mod writer;
 
 pub use self::up::Opener;
 pub(super) use self::{
-    down::{Downstream, Due, Permit, serve},
+    down::{Downstream, Permit, serve},
     queue::Priority,
     up::{Upstream, Upstreams},
 };

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::{
     Downstream,
+    down::Next,
     reads::READS_MAX,
     writer::{Filled, Writer},
 };
@@ -85,6 +86,18 @@ async fn small_batches_of_many_partitions_share_one_write() {
     sessions.sort_unstable();
     assert_eq!(sessions, Vec::from_iter(0..200));
     assert!(chunks <= 2, "{chunks} chunks");
+}
+
+#[tokio::test(start_paused = true)]
+async fn high_watermark_changes_share_one_delayed_turn() {
+    let (stream, mut round) = (stream(), None);
+    for _ in 0..2 {
+        (0..3).for_each(|_| stream.queue_later(Session(1), &mut round));
+        let Next::Wait(Some(at)) = stream.next() else { panic!("the turn is not delayed") };
+        tokio::time::sleep_until(at).await;
+        assert!(matches!(stream.next(), Next::Push(Session(1))));
+        assert!(matches!(stream.next(), Next::Wait(None)));
+    }
 }
 
 #[tokio::test(start_paused = true)]
