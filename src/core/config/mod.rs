@@ -43,6 +43,7 @@ mod tests;
 mod tls;
 mod topic;
 mod transaction;
+mod units;
 mod validator;
 mod value;
 
@@ -84,5 +85,7 @@ pub use topic::ProduceConfig;
 pub use topic::{CleanupPolicy, CompressionType, ThrottledReplicas, TimestampType, TopicConfig};
 #[doc(hidden)]
 pub use transaction::TransactionConfig;
+#[doc(hidden)]
+pub use units::{UnitError, convert_units};
 pub use validator::Validator;
 pub use value::{InvalidReason, Value};
