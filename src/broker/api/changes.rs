@@ -16,7 +16,7 @@ use crate::{
     config::{self, Scope},
     metadata::ConfigResourceType,
     observability::logger_level,
-    protocol::{ResponseError, StrBytes, generated, pins},
+    protocol::{ResponseError, StrBytes, generated, operator, pins},
     security::{
         CLUSTER_NAME, Operation, ResourceType,
         acl::{PatternType, Permission, WireAcl},
@@ -398,7 +398,12 @@ changes! {
     }
     AddRaftVoterRequest => |request, response, changes| {
         let directory = item("directory_id", DirectoryId(request.voter_directory_id));
-        changes.add(&broker(request.voter_id), Some(response.error_code), [directory]);
+        let field = request.unknown_tagged_fields.get(&operator::TAG);
+        let (node, detail) = match field.and_then(|field| operator::decode_transfer(field)) {
+            Some(node) => (i32::try_from(node).unwrap_or(-1), item("action", "transfer-leader")),
+            None => (request.voter_id, directory),
+        };
+        changes.add(&broker(node), Some(response.error_code), [detail]);
     }
     RemoveRaftVoterRequest => |request, response, changes| {
         let directory = item("directory_id", DirectoryId(request.voter_directory_id));

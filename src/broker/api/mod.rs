@@ -43,6 +43,7 @@ mod loggers;
 mod markers;
 mod meter;
 mod offsets;
+mod operator;
 mod probes;
 mod produce;
 mod produce_transaction;

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use kafka_protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, DescribeQuorumRequest, DescribeQuorumResponse,
     RemoveRaftVoterRequest, RemoveRaftVoterResponse, describe_quorum_request,
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::request::RequestContext;
-use super::{Context, error::WireError, reject::Reject};
+use super::{Context, error::WireError, operator, reject::Reject};
 use crate::{
     base::{DirectoryId, NodeId},
     cluster::{Description, LeaderError, Replica, VotersChange, VotersError},
@@ -26,6 +27,7 @@ use crate::{
     protocol::{
         CONTROLLER_ID_NOT_REGISTERED, ResponseError, StrBytes,
         generated::{UnregisterControllerRequest, UnregisterControllerResponse},
+        operator::{Query, TAG, decode_transfer},
     },
 };
 
@@ -39,6 +41,10 @@ pub(super) async fn describe_quorum(
     context: &RequestContext,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
+    let query = request.unknown_tagged_fields.get(&TAG).and_then(|field| Query::decode(field));
+    if let Some(query) = query {
+        return operator::report(context, query).await;
+    }
     let version = context.version;
     match context.cluster.describe(Instant::now() + PATIENCE).await {
         Ok(quorum) => {
@@ -53,7 +59,7 @@ pub(super) async fn describe_quorum(
     }
 }
 
-fn unanswered(error: &LeaderError) -> WireError {
+pub(super) fn unanswered(error: &LeaderError) -> WireError {
     let code = match error {
         LeaderError::NoCluster | LeaderError::NoLeader => ResponseError::NotController,
         LeaderError::Unknown => ResponseError::RequestTimedOut,
@@ -159,6 +165,7 @@ pub(super) async fn add_raft_voter(
         voter_id: request.voter_id,
         directory: request.voter_directory_id,
         change: VotersChange::Add,
+        extension: request.unknown_tagged_fields.get(&TAG),
         deadline: Instant::now() + patience,
     };
     let response = AddRaftVoterResponse::default();
@@ -180,6 +187,7 @@ pub(super) async fn remove_raft_voter(
         voter_id: request.voter_id,
         directory: request.voter_directory_id,
         change: VotersChange::Remove,
+        extension: request.unknown_tagged_fields.get(&TAG),
         deadline: Instant::now() + PATIENCE,
     };
     let response = RemoveRaftVoterResponse::default();
@@ -233,6 +241,8 @@ struct Change<'a> {
     voter_id: i32,
     directory: Uuid,
     change: VotersChange,
+    /// The private tagged field that `ottla quorum` sends.
+    extension: Option<&'a Bytes>,
     deadline: Instant,
 }
 
@@ -242,9 +252,35 @@ async fn change_voters(context: &Context, asked: Change<'_>) -> Result<(), WireE
         let message = "The request's cluster id does not match this cluster.";
         return Err(WireError::new(ResponseError::InconsistentClusterId, message));
     }
-    let node = u32::try_from(asked.voter_id).map_err(|_| ResponseError::InvalidRequest)?;
+    let node = u32::try_from(asked.voter_id).ok();
+    let (change, node) = match asked.extension.filter(|field| !field.is_empty()) {
+        None => (asked.change, node),
+        Some(field) if asked.change == VotersChange::Add => {
+            (VotersChange::Lead, decode_transfer(field))
+        }
+        Some(_) => (asked.change, None),
+    };
+    let node = node.ok_or(ResponseError::InvalidRequest)?;
+    let mut directory = Some(DirectoryId(asked.directory));
+    if asked.extension.is_none() {
+        check_not_applied(context, &asked, node).await?;
+    } else if asked.directory.is_nil() {
+        directory = None;
+    }
+    let changing = context.cluster.change_voters(change, NodeId(node), directory, asked.deadline);
+    changing.await.map_err(|error| match error {
+        VotersError::Refused(why) => WireError::new(ResponseError::InvalidRequest, why),
+        VotersError::Leader(error) => unanswered(&error),
+    })
+}
+
+/// Rejects a change that is already in effect, as Kafka does. The quorum itself would accept it.
+async fn check_not_applied(
+    context: &Context,
+    asked: &Change<'_>,
+    node: u32,
+) -> Result<(), WireError> {
     let directory = DirectoryId(asked.directory);
-    // The change itself counts as done where it was done before, which Kafka's does not.
     let quorum = context.cluster.describe(asked.deadline).await.map_err(|e| unanswered(&e))?;
     let is_meant = |one: &&Replica| one.node == node && one.directory_id() == directory;
     let is_voter = quorum.replicas.iter().find(is_meant).map(|replica| replica.is_voter);
@@ -256,15 +292,7 @@ async fn change_voters(context: &Context, asked: Change<'_>) -> Result<(), WireE
         (VotersChange::Remove, Some(false) | None) => Some(ResponseError::VoterNotFound),
         _ => None,
     };
-    if let Some(code) = code {
-        return Err(code.into());
-    }
-    let changing =
-        context.cluster.change_voters(asked.change, NodeId(node), Some(directory), asked.deadline);
-    changing.await.map_err(|error| match error {
-        VotersError::Refused(why) => WireError::new(ResponseError::InvalidRequest, why),
-        VotersError::Leader(error) => unanswered(&error),
-    })
+    code.map_or(Ok(()), |code| Err(code.into()))
 }
 
 #[cfg(test)]
