@@ -3,11 +3,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use clap::{Args, Subcommand};
-use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::{
     Shared,
+    control::Control,
     failure::Failure,
     operator::{Endpoint, OperatorArgs, OperatorError},
     output::{EVERY, Out, label, progress, tell},
@@ -15,18 +15,14 @@ use super::{
 };
 use crate::{
     cluster::{
-        BrokerState, BrokerSummary, ClusterStatus, ClusterSummary, FoundingSummary, LagFigures,
-        MemberRole, MemberSummary, MovesSummary, NodeFigures, QuorumSummary,
+        BrokerState, BrokerSummary, ClusterSummary, FoundingSummary, LagFigures, MemberRole,
+        MemberSummary, MovesSummary, NodeFigures,
     },
     node::{BootstrapRequest, VotersChangeRequest, VotersRequest},
 };
 
-/// How often a node is asked how far a change is, which it does not tell by itself.
-const LOOK: Duration = Duration::from_millis(200);
-/// How much longer than the node may take to wait for it, so that its own word on it arrives.
-const MARGIN: Duration = Duration::from_secs(1);
-/// How long other nodes may take to say how they are.
-const OTHERS: Duration = Duration::from_secs(2);
+/// How often the progress of a voter change is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Cluster {
@@ -73,16 +69,13 @@ pub(super) struct Voter {
     operator: OperatorArgs,
 }
 
-#[derive(Deserialize)]
-struct Done {}
-
 pub(super) async fn run(command: Cluster, shared: &Shared, out: &mut Out) -> Result<(), Failure> {
     match command {
         Cluster::Bootstrap { operator, voters } => {
             bootstrap(&operator.endpoint(shared)?, &voters, shared.timeout, out).await
         }
         Cluster::Status { operator } => {
-            status(&operator.endpoint(shared)?, shared.timeout, out).await
+            status(&Control::connect(&operator, shared).await?, shared.timeout, out).await
         }
     }
 }
@@ -94,7 +87,7 @@ pub(super) async fn run_quorum(
 ) -> Result<(), Failure> {
     match command {
         Quorum::Describe { operator } => {
-            describe(&operator.endpoint(shared)?, shared.timeout, out).await
+            describe(&Control::connect(&operator, shared).await?, shared.timeout, out).await
         }
         Quorum::Recover(args) => recover::run(&args, out).await,
         Quorum::AddVoter(voter) => {
@@ -153,11 +146,8 @@ fn eprintln_people(out: &Out, text: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn status(operator: &Endpoint, timeout: Duration, out: &mut Out) -> Result<(), Failure> {
-    // A node that does not answer is shown as such, and so not waited for as long as this one.
-    let others = timeout.min(OTHERS);
-    let path = format!("/cluster/status?timeout_ms={}", others.as_millis());
-    let status: ClusterStatus = operator.get(&path, timeout + others).await?;
+async fn status(control: &Control, timeout: Duration, out: &mut Out) -> Result<(), Failure> {
+    let status = control.status(timeout).await?;
     let summary = &status.summary;
     if out.is_json() {
         out.json(&status)?;
@@ -286,9 +276,8 @@ fn seconds(ms: u64) -> String {
     format!("{}.{}", ms / 1_000, ms % 1_000 / 100)
 }
 
-async fn describe(operator: &Endpoint, timeout: Duration, out: &mut Out) -> Result<(), Failure> {
-    let path = format!("/quorum?timeout_ms={}", timeout.as_millis());
-    let described: QuorumSummary = operator.get(&path, timeout + MARGIN).await?;
+async fn describe(control: &Control, timeout: Duration, out: &mut Out) -> Result<(), Failure> {
+    let described = control.quorum(timeout).await?;
     if out.is_json() {
         return out.json(&described);
     }
@@ -321,19 +310,18 @@ async fn change(
     out: &mut Out,
 ) -> Result<(), Failure> {
     let Voter { node, directory, operator } = voter;
-    let (operator, timeout) = (operator.endpoint(shared)?, shared.timeout);
+    let (control, timeout) = (Control::connect(&operator, shared).await?, shared.timeout);
     let timeout_ms = u64::try_from(timeout.as_millis()).ok();
     let request = VotersRequest { change, node, directory, timeout_ms };
-    let asking = operator.post::<Done>("/quorum/voters", &request, timeout + MARGIN);
     let watching = async {
         // Only an addition may take its time: the learner has to catch up.
         if change == VotersChangeRequest::Add {
-            watch(&operator, node, timeout).await;
+            watch(&control, node, timeout).await;
         }
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        done = asking => { done?; }
+        done = control.change_voters(&request, timeout) => done?,
         () = watching => {}
     }
     if out.is_json() {
@@ -347,13 +335,13 @@ async fn change(
     out.note(&format!("node {node} {result}"))
 }
 
-/// Shows how far a learner is behind; where no bar can, says so now and then.
-async fn watch(operator: &Endpoint, node: u32, timeout: Duration) {
+/// Shows a learner's lag: in a progress bar on a terminal, otherwise in periodic lines.
+async fn watch(control: &Control, node: u32, timeout: Duration) {
     let mut bar: Option<indicatif::ProgressBar> = None;
     let mut said = Instant::now();
     loop {
-        sleep(LOOK).await;
-        let Ok(now) = operator.get::<QuorumSummary>("/quorum", timeout).await else { continue };
+        sleep(POLL_INTERVAL).await;
+        let Ok(now) = control.quorum(timeout).await else { continue };
         let learner =
             now.members.iter().find(|one| one.node == node && one.role == MemberRole::Learner);
         let Some(learner) = learner else { continue };

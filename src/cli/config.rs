@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
-use super::{Shared, failure::Failure, output::Out, topic::key_value};
+use super::{Shared, failure::Failure, output::Out, units};
 use crate::{
     client::{ConfigChange, ConfigEntry, Resource},
     config::{Definition, Ignored, Scope, audit_setting, definition, definitions, nearest},
@@ -27,8 +27,8 @@ pub(super) enum Config {
     Set {
         #[command(flatten)]
         of: Of,
-        /// Configs to set
-        #[arg(required = true, value_name = "KEY=VALUE", value_parser = key_value)]
+        /// Configs to set; durations and sizes may have a unit, such as 7d or 1GiB
+        #[arg(required = true, value_name = "KEY=VALUE", value_parser = units::config)]
         settings: Vec<(String, String)>,
         /// Append the values to list configs instead of replacing them
         #[arg(long, conflicts_with = "subtract")]

@@ -16,7 +16,7 @@ use super::{
     printer::{Page, Printer},
     record_format::{Piece, RecordFormat},
     signals::StopSignals,
-    times,
+    tail, times,
 };
 use crate::client::{
     Assignor, Client, Consumer, ConsumerConfig, Fetched, GroupConfig, OffsetSpec, Partition,
@@ -47,6 +47,9 @@ pub(super) struct ConsumeArgs {
     /// Exit at the end offsets that the partitions had when the command started
     #[arg(long, conflicts_with = "group")]
     until_end: bool,
+    /// With --last, keep printing new records until interrupted
+    #[arg(long, requires = "last", conflicts_with = "until_end")]
+    follow: bool,
     /// Exit once all assigned partitions are read to their end and no record has arrived for this
     /// long
     #[arg(long, alias = "idle", value_parser = times::duration, value_name = "DURATION")]
@@ -87,6 +90,17 @@ struct Start {
     /// as 1769860800s, or 2026-01-31T12:00:00Z)
     #[arg(long, conflicts_with = "group", value_name = "TIME", value_parser = times::timestamp_ms)]
     from_timestamp: Option<i64>,
+    /// Start at the first record that is at most this old, such as 15m, 2h or 7d
+    #[arg(long, conflicts_with = "group", value_name = "DURATION", value_parser = times::duration)]
+    since: Option<Duration>,
+    /// Print the newest COUNT records of the selected partitions together, then exit
+    #[arg(
+        long,
+        conflicts_with = "group",
+        value_name = "COUNT",
+        value_parser = clap::value_parser!(u32).range(..=tail::MAX_COUNT)
+    )]
+    last: Option<u32>,
 }
 
 fn assignor(text: &str) -> Result<Assignor, String> {
@@ -97,7 +111,8 @@ fn assignor(text: &str) -> Result<Assignor, String> {
     }
 }
 
-pub(super) async fn run(args: ConsumeArgs, client: &Client, out: &Out) -> Result<(), Failure> {
+pub(super) async fn run(mut args: ConsumeArgs, client: &Client, out: &Out) -> Result<(), Failure> {
+    args.until_end |= args.start.last.is_some() && !args.follow;
     let pieces = Piece::parse(&args.format).map_err(Failure::usage)?;
     let format = if out.is_json() { RecordFormat::Json } else { RecordFormat::Template(pieces) };
     let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from);
@@ -142,7 +157,8 @@ async fn start(
     args: &ConsumeArgs,
     client: &Client,
 ) -> Result<(Consumer, BTreeMap<Partition, i64>), Failure> {
-    let Start { from_beginning, offset, from_timestamp } = args.start;
+    let Start { from_beginning, offset, from_timestamp, since, last } = args.start;
+    let from_timestamp = from_timestamp.or_else(|| since.map(times::ago_ms));
     let reset = if from_beginning { OffsetSpec::Earliest } else { OffsetSpec::Latest };
     let defaults = ConsumerConfig::default();
     let read_committed = args.read_committed || args.isolation_level == Isolation::ReadCommitted;
@@ -168,9 +184,11 @@ async fn start(
     let topic = retrying!(client, client.deadline(), async { client.topic(&args.topic).await })?;
     let partitions = partitions::select(&topic, &args.partition)?;
     let list = async |spec| partitions::offsets(client, &partitions, spec).await;
-    let found = match from_timestamp {
+    let mut found = match from_timestamp {
         Some(timestamp_ms) => list(OffsetSpec::Timestamp(timestamp_ms)).await?,
-        None if from_beginning || offset.is_some() => list(OffsetSpec::Earliest).await?,
+        None if from_beginning || offset.is_some() || last.is_some() => {
+            list(OffsetSpec::Earliest).await?
+        }
         None => BTreeMap::new(),
     };
     let high_watermarks = list(OffsetSpec::Latest).await?;
@@ -179,6 +197,13 @@ async fn start(
         let specs: Vec<_> = partitions.iter().map(|it| (it.clone(), OffsetSpec::Latest)).collect();
         let stable = client.list_stable_offsets(&specs).await?;
         ends.extend(stable.into_iter().filter_map(|(partition, end)| Some((partition, end?))));
+    }
+    if let Some(count) = last {
+        let ranges = found.into_iter().filter_map(|(partition, start)| {
+            let end = *ends.get(&partition)?;
+            Some((partition, start..end))
+        });
+        found = tail::starts(client, ranges.collect(), count as usize, read_committed).await?;
     }
     let mut positions = Vec::new();
     for partition in partitions.iter().cloned() {
@@ -192,8 +217,8 @@ async fn start(
         }
         positions.push((partition, offset.unwrap_or(start)));
     }
-    if args.until_end && !from_beginning && offset.or(from_timestamp).is_none() {
-        warn("--until-end prints nothing without --from-beginning, --offset or --from-timestamp");
+    if args.until_end && !from_beginning && offset.or(from_timestamp).is_none() && last.is_none() {
+        warn("--until-end prints nothing without a start such as --from-beginning or --since");
     }
     consumer.assign(positions);
     Ok((consumer, if args.until_end { ends } else { BTreeMap::new() }))

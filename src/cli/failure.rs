@@ -3,8 +3,9 @@
 use std::{error::Error as _, io, path::PathBuf};
 
 use super::{
-    balance::BalanceError, dev::DevError, lines::LineError, operator::OperatorError,
-    profile_store::ProfileError, settings::SettingsFileError, storage_advice, txn::AbortError,
+    admin_error::AdminError, balance::BalanceError, dev::DevError, lines::LineError,
+    operator::OperatorError, profile_store::ProfileError, settings::SettingsFileError,
+    storage_advice, txn::AbortError,
 };
 use crate::{
     cert::CertError,
@@ -157,6 +158,9 @@ pub(super) enum Failure {
     /// A node's operator endpoint, or the way to it.
     #[error(transparent)]
     Operator(#[from] OperatorError),
+    /// An administrative command rejected a change or its input file.
+    #[error(transparent)]
+    Admin(#[from] AdminError),
     /// Replicas do not move.
     #[error(transparent)]
     Balance(#[from] BalanceError),
@@ -184,6 +188,7 @@ impl Failure {
             | Self::Settings(_)
             | Self::SettingsFile(_)
             | Self::Profile(_)
+            | Self::Admin(AdminError::File { .. })
             | Self::Client(ClientError::Address(_))
             | Self::Node(ProcessError::Config(_))
             | Self::Recover(RecoverError::Process(ProcessError::Config(_))) => 2,
@@ -261,6 +266,11 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
         (Some(E::InvalidUpdateVersion), _) => {
             "run 'ottla feature list' to see the levels and the nodes that need an upgrade"
         }
+        (Some(E::PreferredLeaderNotAvailable), _) => {
+            "start the partition's first replica, and wait until 'ottla topic describe' shows it in \
+             the ISR"
+        }
+        (Some(E::EligibleLeadersNotAvailable), _) => "start a node that has one of its replicas",
         (Some(E::GroupIdNotFound), _) => "run 'ottla group list' to see the existing groups",
         (_, ClientError::FeatureDisabled { .. }) => {
             "once every node runs this release, enable it with 'ottla feature upgrade'"
@@ -377,6 +387,7 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
             ));
         }
         Failure::Abort(error) => return Some(error.next_step()),
+        Failure::Admin(error) => return Some(error.next_step()),
         Failure::Commit { .. } => {
             "the group may receive the last records again; 'ottla group describe' shows its offsets"
         }

@@ -15,7 +15,9 @@ use crate::{client::Client, metadata::features::METADATA_VERSION};
 pub(super) enum Feature {
     /// List each feature's level, and the highest level that all online nodes support
     List,
-    /// Raise all features, or one; ottla.metadata.version cannot be lowered again
+    /// Finalize an upgrade by raising all features, or one; ottla.metadata.version cannot be
+    /// lowered again
+    #[command(visible_alias = "finalize", alias = "finalise")]
     Upgrade {
         /// Feature and its new level (default: every feature, to the highest level that all nodes
         /// support)

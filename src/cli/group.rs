@@ -14,9 +14,8 @@ use super::{
     partitions, times,
     topic::per_element,
 };
-use crate::{
-    base::{Clock as _, SystemClock},
-    client::{Client, ClientError, Committed, GroupMember, OffsetSpec, Partition, WireError},
+use crate::client::{
+    Client, ClientError, Committed, GroupMember, OffsetSpec, Partition, WireError,
 };
 
 #[derive(Debug, Subcommand)]
@@ -362,10 +361,7 @@ async fn targets(
 ) -> Result<BTreeMap<Partition, i64>, ClientError> {
     let starts = partitions::offsets(client, partitions, OffsetSpec::Earliest).await?;
     let ends = partitions::offsets(client, partitions, OffsetSpec::Latest).await?;
-    let timestamp_ms = to.to_timestamp.or_else(|| {
-        let back = to.by_duration?;
-        Some((SystemClock.wall_ms() - i64::try_from(back.as_millis()).unwrap_or(i64::MAX)).max(0))
-    });
+    let timestamp_ms = to.to_timestamp.or_else(|| to.by_duration.map(times::ago_ms));
     let timed = match timestamp_ms {
         Some(timestamp_ms) => {
             partitions::offsets(client, partitions, OffsetSpec::Timestamp(timestamp_ms)).await?

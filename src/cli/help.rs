@@ -32,6 +32,7 @@ const EXAMPLES: &[&str] = &[
     "ottla dev --nodes 3 --dir ./ottla-data",
     "ottla dev --secure",
     "ottla cluster bootstrap --voters 1,2,3",
+    "ottla cluster status --bootstrap-server node1:9092",
     "ottla cluster status --http node1:9644",
     "ottla cluster status --http https://node1:9644 --command-config client.properties",
     "ottla quorum describe",
@@ -42,7 +43,9 @@ const EXAMPLES: &[&str] = &[
     "ottla quorum recover --config /etc/ottla/ottla.toml --lost 3,4 --confirm TOKEN",
     "ottla node list --bootstrap-server node1:9092",
     "ottla node decommission 4 --plan",
-    "ottla node decommission 4 --throttle 50000000 --stall-timeout 30m",
+    "ottla node decommission 4 --throttle 50MiB --stall-timeout 30m",
+    "ottla node unregister 4",
+    "ottla node unregister 4 --execute",
     "ottla node directories 1 --replicas",
     "ottla node move-replica 1 orders-0 orders-1 --to /mnt/disk2/ottla",
     "ottla feature list",
@@ -53,9 +56,11 @@ const EXAMPLES: &[&str] = &[
     "ottla topic list --output json",
     "ottla topic describe orders",
     "ottla topic describe --under-replicated-partitions",
-    "ottla topic alter orders --partitions 12 --config retention.ms=86400000",
+    "ottla topic alter orders --partitions 12 --config retention.ms=7d",
     "ottla topic reassign --plan",
-    "ottla topic reassign orders --execute --throttle 50000000",
+    "ottla topic reassign orders --execute --throttle 50MiB",
+    "ottla topic reassign orders:0 --replicas 3,1,2 --plan",
+    "ottla topic reassign --file reassignment.json --execute",
     "ottla topic reassign --verify --remove-throttles",
     "ottla topic pins",
     "ottla topic pins orders --output json",
@@ -63,10 +68,15 @@ const EXAMPLES: &[&str] = &[
     "ottla topic pin orders:0 --replicas 3,1,2",
     "ottla topic unpin orders:0,1 users",
     "ottla topic unpin --all",
+    "ottla topic elect-leaders --all",
+    "ottla topic elect-leaders orders:0 --unclean --execute",
+    "ottla topic delete-records orders --older-than 7d",
+    "ottla topic delete-records orders:0 --before-offset 4200 --execute",
+    "ottla topic delete-records --file offsets.json --execute",
     "ottla topic delete orders --if-exists",
     "ottla config get --topic orders",
     "ottla config get --broker 1 --all",
-    "ottla config set --topic orders retention.ms=86400000",
+    "ottla config set --topic orders retention.ms=7d segment.bytes=1GiB",
     "ottla config set --brokers ottla.balancer.enable=false",
     "ottla config unset --topic orders retention.ms",
     "ottla config explain min.insync.replicas",
@@ -116,6 +126,8 @@ const EXAMPLES: &[&str] = &[
     "ottla produce orders --file orders.txt --transactional-id order-import",
     "ottla consume orders --from-beginning --until-end",
     "ottla consume orders --from-beginning --isolation-level read_committed",
+    "ottla consume orders --last 10",
+    "ottla consume orders --since 15m --format '%p:%o\\t%v\\n'",
     "ottla consume orders --group billing --max-records 100 --output json",
     "ottla log dump /var/lib/ottla/orders-0 --records",
     "ottla log verify /var/lib/ottla",
@@ -134,6 +146,7 @@ const EXAMPLES: &[&str] = &[
     "ottla profile use prod",
     "ottla profile delete test",
     "ottla completions bash",
+    "ottla man /usr/local/share/man/man1",
 ];
 
 /// The complete command line definition.
@@ -178,11 +191,11 @@ fn uses(path: &str, id: &str) -> bool {
     let words: Vec<_> = path.split(' ').skip(1).collect();
     match words[..] {
         ["server" | "dev"] => id == "log_level",
-        ["completions"] => false,
+        ["completions" | "man"] => false,
         ["profile", "create"] => matches!(id, "bootstrap_server" | "command_config" | "output"),
         ["log" | "cert" | "profile", ..] => id == "output",
         ["quorum", "recover"] => matches!(id, "output" | "log_level"),
-        ["cluster" | "quorum", ..] => {
+        ["cluster", "bootstrap"] => {
             matches!(id, "command_config" | "profile" | "output" | "timeout")
         }
         _ => true,
@@ -236,7 +249,8 @@ mod tests {
                 .map(|option| section.contains(option))
         };
         assert_eq!(listed("ottla topic list"), [true; 4]);
-        assert_eq!(listed("ottla cluster status"), [false, true, true, false]);
+        assert_eq!(listed("ottla cluster status"), [true; 4]);
+        assert_eq!(listed("ottla cluster bootstrap"), [false, true, true, false]);
         assert_eq!(listed("ottla quorum recover"), [false, true, false, true]);
         assert_eq!(listed("ottla log dump"), [false, true, false, false]);
         assert_eq!(listed("ottla server"), [false, false, false, true]);

@@ -5,6 +5,8 @@
 //! code. Progress goes to standard error, and only to a terminal.
 
 mod acl;
+mod admin_error;
+mod assign;
 mod audit;
 mod balance;
 mod bench;
@@ -12,17 +14,22 @@ mod cert;
 mod cluster;
 mod config;
 mod consume;
+mod control;
+mod delete_records;
 mod describe;
 mod dev;
 mod dev_secure;
 mod directories;
+mod elect;
 mod failure;
 mod feature;
 mod group;
 mod help;
 mod hold_ups;
+mod kafka_json;
 mod lines;
 mod log;
+mod man;
 mod node;
 mod operator;
 mod output;
@@ -47,12 +54,15 @@ mod serve;
 mod settings;
 mod signals;
 mod storage_advice;
+mod tail;
 mod target;
 mod throttle;
 mod times;
 mod token;
 mod topic;
 mod txn;
+mod units;
+mod unregister;
 mod user;
 
 use std::{
@@ -151,13 +161,13 @@ enum Command {
     /// Describe, change or recover the metadata quorum
     #[command(subcommand)]
     Quorum(cluster::Quorum),
-    /// List and decommission nodes, and manage their log directories
+    /// List, decommission and unregister nodes, and manage their log directories
     #[command(subcommand)]
     Node(node::Node),
-    /// List feature levels, and raise them after an upgrade
+    /// List feature levels, and raise them to finalize an upgrade
     #[command(subcommand)]
     Feature(feature::Feature),
-    /// Create, list, describe, alter, reassign, pin and delete topics
+    /// Manage topics and their replicas, leaders and records
     #[command(subcommand)]
     Topic(topic::Topic),
     /// Get, set and explain topic, broker and group configs
@@ -203,6 +213,11 @@ enum Command {
     Completions {
         /// Shell to generate the script for
         shell: clap_complete::Shell,
+    },
+    /// Write a manual page for every command
+    Man {
+        /// Directory for the pages, such as /usr/local/share/man/man1; created if it is missing
+        directory: std::path::PathBuf,
     },
 }
 
@@ -267,6 +282,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             clap_complete::generate(shell, &mut help::command(), "ottla", &mut script);
             return Out::new(shared.output).write(|writer| writer.write_all(&script));
         }
+        Command::Man { directory } => return man::run(&directory, &mut Out::new(shared.output)),
         Command::Server(args) => return serve::server(args, shared.log_level.as_deref()),
         Command::Dev(args) => return serve::dev(&args, shared.log_level.as_deref()),
         other => other,
@@ -307,7 +323,10 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Command::Cert(command) => cert::run(command, &mut out),
             Command::Profile(command) => profile::run(command, &shared, &mut out),
             Command::Bench(command) => bench::run(command, &shared, &mut out).await,
-            Command::Server(_) | Command::Dev(_) | Command::Completions { .. } => Ok(()),
+            Command::Server(_)
+            | Command::Dev(_)
+            | Command::Completions { .. }
+            | Command::Man { .. } => Ok(()),
         }
     })
 }

@@ -1,4 +1,4 @@
-//! `node`: list the nodes that are brokers, and empty one before it goes.
+//! `node`: lists, drains and unregisters nodes.
 //!
 //! A node that is emptied is marked (`ottla.broker.drain`), so that nothing is placed on it any
 //! more; then its replicas move, some at a time, each round planned anew by what the cluster says.
@@ -20,6 +20,8 @@ use super::{
     throttle::Throttled,
     times,
     topic::per_element,
+    units,
+    unregister::{self, Unregister},
 };
 use crate::{
     client::{Client, ConfigChange, WireError},
@@ -35,6 +37,8 @@ pub(super) enum Node {
     List,
     /// Drain a node: reassign all its replicas and exclude it from new assignments
     Decommission(Decommission),
+    /// Permanently remove a stopped node from the cluster; a dry run without --execute
+    Unregister(Unregister),
     /// List log directories with their state and disk usage
     Directories(Directories),
     /// Move replicas between log directories of one node
@@ -54,8 +58,9 @@ pub(super) struct Decommission {
     /// Maximum number of concurrent partition reassignments
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     concurrent: usize,
-    /// Limit reassignment traffic per node, in bytes per second, until the drain finishes
-    #[arg(long, value_name = "BYTES")]
+    /// Limit reassignment traffic per node, in bytes per second such as 20MiB, until the drain
+    /// finishes
+    #[arg(long, value_name = "RATE", value_parser = units::rate)]
     throttle: Option<u64>,
     /// Fail after this long without progress; running reassignments continue
     #[arg(
@@ -71,6 +76,7 @@ pub(super) struct Decommission {
 pub(super) async fn run(command: Node, client: &Client, out: &mut Out) -> Result<(), Failure> {
     match command {
         Node::List => list(client, out).await,
+        Node::Unregister(args) => unregister::run(&args, client, out).await,
         Node::Directories(args) => directories::list(&args, client, out).await,
         Node::MoveReplica(args) => directories::move_replicas(&args, client, out).await,
         Node::Decommission(args) => {
@@ -185,7 +191,7 @@ async fn decommission(
     }
     out.note(&format!(
         "Node {node} is drained; {total} partition(s) reassigned. If it is a voter, run 'ottla \
-         quorum remove-voter {node}'. Then stop it and unregister it."
+         quorum remove-voter {node}'. Then stop it and run 'ottla node unregister {node}'."
     ))
 }
 

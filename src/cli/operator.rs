@@ -29,7 +29,8 @@ pub(super) struct OperatorArgs {
         env = HTTP_VARIABLE,
         default_value = DEFAULT_HTTP,
         value_name = "HOST:PORT",
-        help = "HTTP endpoint (ottla.http.listener) of any node; write https://HOST:PORT for TLS"
+        help = "HTTP endpoint (ottla.http.listener) of any node; write https://HOST:PORT for TLS. \
+                Only 'cluster bootstrap' needs it if --bootstrap-server is given"
     )]
     address: String,
 }

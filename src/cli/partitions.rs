@@ -26,7 +26,7 @@ pub(super) async fn named(names: &[String], client: &Client) -> Result<Vec<Parti
                 let numbers = numbers.split(',').map(str::parse::<i32>).collect::<Result<_, _>>();
                 let numbers: Vec<_> = numbers.map_err(|_| {
                     Failure::usage(format!(
-                        "invalid --topic '{name}': expected TOPIC or TOPIC:0,1,2"
+                        "invalid partitions '{name}': expected TOPIC or TOPIC:0,1,2"
                     ))
                 })?;
                 (topic, Some(numbers))
@@ -39,6 +39,21 @@ pub(super) async fn named(names: &[String], client: &Client) -> Result<Vec<Parti
     partitions.sort_unstable();
     partitions.dedup();
     Ok(partitions)
+}
+
+/// Fails unless all of these partitions exist.
+pub(super) async fn check_exist(
+    partitions: impl Iterator<Item = &Partition>,
+    client: &Client,
+) -> Result<(), Failure> {
+    for partition in partitions {
+        let topic = client.topic(&partition.topic).await?;
+        if topic.partition(partition.partition).is_none() {
+            let (partition, count) = (partition.clone(), topic.partitions.len());
+            return Err(Failure::UnknownPartition { partition, count });
+        }
+    }
+    Ok(())
 }
 
 /// The offset that `spec` means in each partition. A partition in which no record matches is omitted.

@@ -19,6 +19,7 @@ use super::{
     signals::StopSignals,
     times,
     topic::key_value,
+    units,
 };
 use crate::{
     base::{Clock as _, SystemClock},
@@ -57,8 +58,8 @@ pub(super) struct ProduceArgs {
     /// Time to wait for more records before sending a batch
     #[arg(long, default_value = "5ms", value_parser = times::duration)]
     linger: Duration,
-    /// Batch size limit in bytes
-    #[arg(long, default_value_t = 64 << 10)]
+    /// Batch size limit in bytes, such as 65536 or 64KiB
+    #[arg(long, default_value_t = 64 << 10, value_parser = units::size::<usize>)]
     batch_bytes: usize,
     /// Read this file instead of standard input
     #[arg(short, long)]
@@ -71,7 +72,7 @@ pub(super) struct ProduceArgs {
         long,
         default_value_t = 1 << 20,
         value_name = "BYTES",
-        value_parser = clap::value_parser!(u32).range(1..=1 << 30)
+        value_parser = record_limit
     )]
     max_record_bytes: u32,
     /// Write the whole input in one transaction, and fence other producers with this ID
@@ -206,6 +207,12 @@ impl InFlight {
             }
         }
     }
+}
+
+fn record_limit(text: &str) -> Result<u32, String> {
+    let bytes = units::size::<u64>(text)?;
+    let bytes = u32::try_from(bytes).ok().filter(|bytes| (1..=1 << 30).contains(bytes));
+    bytes.ok_or_else(|| "expected a size between 1 byte and 1GiB".to_owned())
 }
 
 pub(super) async fn run(args: ProduceArgs, client: &Client, out: &mut Out) -> Result<(), Failure> {

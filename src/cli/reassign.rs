@@ -1,15 +1,20 @@
-//! `topic reassign`: shows a plan that spreads replicas and leaders evenly, carries it out, shows
-//! how far it is, and cancels it.
+//! `topic reassign`: plans, starts, verifies and cancels reassignments. The balancer's planner
+//! chooses the targets, unless the user does (see `assign`).
+
+use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
 
 use super::{
+    assign::{self, Assignments},
     balance::{BalanceError, Cluster, MoveRow, rows},
     failure::Failure,
+    kafka_json::{self, Assignment},
     output::{Out, join},
-    throttle,
+    partitions, throttle,
     topic::per_element,
+    units,
 };
 use crate::{
     client::{Client, Partition, Reassignment, retrying},
@@ -21,15 +26,34 @@ const THROTTLES_KEPT: &str =
 
 #[derive(Debug, Args)]
 pub(super) struct Reassign {
-    /// Topics to reassign (default: all)
+    /// Topics to reassign (default: all); with --replicas, each optionally with partitions, such as
+    /// orders:0,1
     topics: Vec<String>,
+    /// Assign the partitions to these nodes, the preferred leader first, and pin them
+    #[arg(
+        long,
+        value_name = "NODES",
+        value_delimiter = ',',
+        requires = "topics",
+        conflicts_with = "limit"
+    )]
+    replicas: Vec<i32>,
+    /// Assign and pin the partitions as in this JSON file of kafka-reassign-partitions
+    #[arg(
+        long,
+        alias = "reassignment-json-file",
+        value_name = "FILE",
+        conflicts_with_all = ["topics", "replicas", "limit"]
+    )]
+    file: Option<PathBuf>,
     #[command(flatten)]
     what: What,
     /// Reassign at most this many partitions
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
-    /// Limit reassignment traffic per node, in bytes per second, until --remove-throttles is run
-    #[arg(long, value_name = "BYTES", requires = "execute")]
+    /// Limit reassignment traffic per node, in bytes per second such as 20MiB, until
+    /// --remove-throttles is run
+    #[arg(long, value_name = "RATE", value_parser = units::rate, requires = "execute")]
     throttle: Option<u64>,
     /// With --verify, remove all broker and topic replication throttles if no reassignment is in
     /// progress
@@ -55,6 +79,14 @@ struct What {
 }
 
 pub(super) async fn run(args: Reassign, client: &Client, out: &mut Out) -> Result<(), Failure> {
+    if let Some(wanted) = assignments(&args, client).await? {
+        return run_assignments(&wanted, &args, client, out).await;
+    }
+    if args.topics.iter().any(|topic| topic.contains(':')) {
+        return Err(Failure::usage(
+            "TOPIC:PARTITIONS needs --replicas; otherwise name whole topics",
+        ));
+    }
     let cluster = Cluster::ask(client).await?;
     for topic in &args.topics {
         retrying!(client, client.deadline(), async { client.topic(topic).await })?;
@@ -62,7 +94,9 @@ pub(super) async fn run(args: Reassign, client: &Client, out: &mut Out) -> Resul
     let limit = args.limit.unwrap_or(usize::MAX);
     match args.what {
         What { verify: true, .. } => verify(&cluster, &args, client, out).await,
-        What { cancel: true, .. } => cancel(&cluster, &args.topics, client, out).await,
+        What { cancel: true, .. } => {
+            cancel(&cluster, |at| is_named(&args.topics, at), client, out).await
+        }
         What { execute, .. } => {
             let plan = cluster.plan(None, &args.topics, limit);
             let moves = rows(&plan);
@@ -85,6 +119,50 @@ pub(super) async fn run(args: Reassign, client: &Client, out: &mut Out) -> Resul
             match execute {
                 true => carry_out(&cluster, &moves, args.throttle, client, out).await,
                 false => summary(&moves, out),
+            }
+        }
+    }
+}
+
+/// The replicas that the user chose with `--replicas` or `--file`, if any.
+async fn assignments(args: &Reassign, client: &Client) -> Result<Option<Assignments>, Failure> {
+    if let Some(path) = &args.file {
+        let wanted = kafka_json::read(path, &kafka_json::REASSIGNMENT)?;
+        partitions::check_exist(wanted.keys(), client).await?;
+        return Ok(Some(wanted));
+    }
+    if args.replicas.is_empty() {
+        return Ok(None);
+    }
+    let assignment = Assignment::new(args.replicas.clone(), None)
+        .map_err(|reason| Failure::usage(format!("--replicas: {reason}")))?;
+    let selected = partitions::named(&args.topics, client).await?;
+    Ok(Some(selected.into_iter().map(|partition| (partition, assignment.clone())).collect()))
+}
+
+async fn run_assignments(
+    wanted: &Assignments,
+    args: &Reassign,
+    client: &Client,
+    out: &mut Out,
+) -> Result<(), Failure> {
+    let cluster = Cluster::ask(client).await?;
+    match args.what {
+        What { plan: true, .. } => assign::plan(wanted, &cluster, out),
+        What { execute: true, .. } => {
+            assign::execute(wanted, &cluster, args.throttle, client, out).await
+        }
+        What { cancel: true, .. } => {
+            cancel(&cluster, |partition| wanted.contains_key(partition), client, out).await
+        }
+        What { .. } => {
+            assign::verify(wanted, &cluster, out)?;
+            if cluster.reassignments.is_empty() {
+                throttles(&cluster, args.remove_throttles, client, out).await
+            } else if args.remove_throttles {
+                out.note(THROTTLES_KEPT)
+            } else {
+                Ok(())
             }
         }
     }
@@ -225,11 +303,11 @@ fn progress(cluster: &Cluster, one: &Reassignment) -> Progress {
 
 async fn cancel(
     cluster: &Cluster,
-    topics: &[String],
+    is_selected: impl Fn(&Partition) -> bool,
     client: &Client,
     out: &mut Out,
 ) -> Result<(), Failure> {
-    let listed = cluster.reassignments.iter().filter(|one| is_named(topics, &one.partition));
+    let listed = cluster.reassignments.iter().filter(|one| is_selected(&one.partition));
     let wanted: Vec<_> = listed.map(|one| (one.partition.clone(), None)).collect();
     if wanted.is_empty() {
         return out.note("No reassignments in progress.");

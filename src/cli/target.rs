@@ -1,8 +1,9 @@
 //! Keeps a command from acting on a cluster other than the one that the user named.
 //!
-//! `cluster` and `quorum` use a node's HTTP endpoint, and most other commands use the Kafka protocol.
-//! Neither address can be derived from the other. If the user named only the one that the command
-//! does not use, the command runs only if both addresses lead to the same cluster id.
+//! Most commands use the Kafka protocol. `cluster` and `quorum` use a node's HTTP endpoint, unless
+//! the user named only bootstrap servers. Neither address can be derived from the other. If the one
+//! that the command does not use has precedence, the command runs only if both addresses lead to the
+//! same cluster id.
 
 use std::{io::Write as _, time::Duration};
 
@@ -13,7 +14,7 @@ use super::{
     DEFAULT_BOOTSTRAP, Shared,
     failure::Failure,
     operator::{DEFAULT_HTTP, Endpoint, HTTP_VARIABLE},
-    settings::{BOOTSTRAP_KEY, HTTP_KEY, Origin, command_path, uses_http},
+    settings::{BOOTSTRAP_KEY, HTTP_KEY, Origin, Settings, command_path, uses_http},
 };
 use crate::cluster::NodeSummary;
 
@@ -41,7 +42,7 @@ pub(super) fn plan(matches: &ArgMatches, shared: &Shared) -> Result<Option<Targe
         )),
         ["quorum", "recover"]
         | ["config", "explain"]
-        | ["server" | "dev" | "log" | "cert" | "completions", ..] => {
+        | ["server" | "dev" | "log" | "cert" | "completions" | "man", ..] => {
             if has_flag {
                 let command = path.join(" ");
                 let text = format!("warning: '{command}' is local and ignores --bootstrap-server");
@@ -52,6 +53,10 @@ pub(super) fn plan(matches: &ArgMatches, shared: &Shared) -> Result<Option<Targe
         ["profile", ..] => Ok(None),
         _ if uses_http(&path) => {
             let settings = shared.settings()?;
+            // A node opens its Kafka listeners only after the bootstrap.
+            if names_only_brokers(settings) && path != ["cluster", "bootstrap"] {
+                return Ok(None);
+            }
             let given = leaf.get_one::<String>("address").map_or("", String::as_str);
             let http = settings.http(given).to_owned();
             let both_local = settings.bootstrap == [DEFAULT_BOOTSTRAP] && http == DEFAULT_HTTP;
@@ -70,7 +75,17 @@ pub(super) fn plan(matches: &ArgMatches, shared: &Shared) -> Result<Option<Targe
     }
 }
 
+/// Whether the user named bootstrap servers, but no HTTP endpoint.
+pub(super) fn names_only_brokers(settings: &Settings) -> bool {
+    settings.bootstrap_origin > Origin::BuiltIn && settings.http_origin == Origin::BuiltIn
+}
+
 impl TargetCheck {
+    /// The check for a command that falls back from the bootstrap servers to the default endpoint.
+    pub(super) fn of_default_http() -> Self {
+        Self { http: DEFAULT_HTTP.to_owned(), uses_http: true, is_required: true }
+    }
+
     /// Fails unless the command would act on the cluster that the user named.
     pub(super) async fn run(self, shared: &Shared) -> Result<(), Failure> {
         let (client, within) = (shared.client()?, shared.timeout.min(LOOKUP_TIMEOUT));
@@ -143,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn every_http_command_checks_a_bootstrap_flag_in_any_position() {
+    fn a_command_that_uses_http_checks_a_bootstrap_flag_in_any_position() {
         for command in [
             "cluster status",
             "cluster bootstrap --voters 1",
@@ -153,7 +168,8 @@ mod tests {
             "quorum transfer-leader 1",
         ] {
             for line in [format!("ottla -b a:1 {command}"), format!("ottla {command} -b a:1")] {
-                assert_eq!(planned(&line).unwrap(), Some(true), "{line}");
+                let needs_http = command.contains("bootstrap");
+                assert_eq!(planned(&line).unwrap(), needs_http.then_some(true), "{line}");
                 assert_eq!(planned(&format!("{line} -H a:2")).unwrap(), Some(false), "{line}");
             }
             assert_eq!(planned(&format!("ottla {command} -H a:2")).unwrap(), None);

@@ -2,6 +2,13 @@
 
 use std::time::Duration;
 
+use crate::base::{Clock as _, SystemClock};
+
+/// The time `age` before now in milliseconds since the Unix epoch, or 0 if that is earlier.
+pub(super) fn ago_ms(age: Duration) -> i64 {
+    SystemClock.wall_ms().saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)).max(0)
+}
+
 /// Reads `250ms`, `90s`, `5m`, `2h`, `7d` or, as ISO 8601 has it, `P1DT2H30M5S`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || {

@@ -1,15 +1,18 @@
-//! `topic`: creates, lists, describes, alters, reassigns, pins and deletes topics.
+//! `topic`: manages topics and their replicas, leaders and records.
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::{
     config::warn_of_unused,
+    delete_records::{self, DeleteRecords},
     describe::{self, Describe},
+    elect::{self, Elect},
     failure::Failure,
     output::{Out, label, warn},
     pins,
     reassign::{self, Reassign},
+    units,
 };
 use crate::{
     client::{
@@ -32,7 +35,7 @@ pub(super) enum Topic {
     Describe(Describe),
     /// Add partitions to a topic or change its configs
     Alter(Alter),
-    /// Reassign partitions to balance replicas and leaders across nodes
+    /// Reassign partitions, to balance the nodes or to replicas that you choose
     Reassign(Reassign),
     /// List the pinned partitions, which the balancer leaves in place
     Pins(pins::Pins),
@@ -40,6 +43,10 @@ pub(super) enum Topic {
     Pin(pins::Pin),
     /// Unpin partitions, so that the balancer may move them
     Unpin(pins::Selection),
+    /// Move leadership to the preferred replicas, or run an unclean leader election
+    ElectLeaders(Elect),
+    /// Delete the oldest records of partitions; a dry run without --execute
+    DeleteRecords(DeleteRecords),
     /// Delete topics and all their records
     Delete {
         /// Topics to delete
@@ -61,8 +68,8 @@ pub(super) struct Create {
     /// Replicas per partition (default: the broker's default.replication.factor)
     #[arg(short, long)]
     replication_factor: Option<i16>,
-    /// Topic config to set (repeatable)
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
+    /// Topic config to set, such as retention.ms=7d or segment.bytes=1GiB (repeatable)
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = units::config)]
     config: Vec<(String, String)>,
     /// Succeed if the topic already exists
     #[arg(long)]
@@ -79,8 +86,8 @@ pub(super) struct Alter {
     /// New total number of partitions; must be greater than the current number
     #[arg(short, long)]
     partitions: Option<i32>,
-    /// Topic config to set (repeatable)
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
+    /// Topic config to set, such as retention.ms=7d or segment.bytes=1GiB (repeatable)
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = units::config)]
     config: Vec<(String, String)>,
     /// Topic config to reset to its default (repeatable)
     #[arg(long, value_name = "KEY")]
@@ -106,6 +113,8 @@ pub(super) async fn run(command: Topic, client: &Client, out: &mut Out) -> Resul
         Topic::Pins(args) => pins::list(&args, client, out).await,
         Topic::Pin(args) => pins::pin(&args, client, out).await,
         Topic::Unpin(args) => pins::unpin(&args, client, out).await,
+        Topic::ElectLeaders(args) => elect::run(&args, client, out).await,
+        Topic::DeleteRecords(args) => delete_records::run(&args, client, out).await,
         Topic::Delete { topics, if_exists } => {
             let absent = |error: &ClientError| {
                 if_exists && error.wire() == Some(WireError::UnknownTopicOrPartition)

@@ -52,7 +52,7 @@ struct Common {
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     replication_factor: i16,
     /// Topic config to set, such as flush.messages=1 (repeatable)
-    #[arg(long, value_name = "KEY=VALUE", value_parser = super::topic::key_value)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = super::units::config)]
     topic_config: Vec<(String, String)>,
     /// Number of client threads
     #[arg(long, default_value_t = 1)]
@@ -65,14 +65,14 @@ struct Common {
 /// What is written.
 #[derive(Debug, Clone, Args)]
 struct LoadArgs {
-    /// Record value size in bytes
-    #[arg(long, default_value_t = 100)]
+    /// Record value size in bytes, such as 100 or 1KiB
+    #[arg(long, default_value_t = 100, value_parser = super::units::size::<usize>)]
     record_size: usize,
     /// Maximum batch size in bytes, before compression
-    #[arg(long, default_value_t = 16 << 10)]
+    #[arg(long, default_value_t = 16 << 10, value_parser = super::units::size::<usize>)]
     batch_bytes: usize,
     /// Maximum request size in bytes
-    #[arg(long, default_value_t = 1 << 20)]
+    #[arg(long, default_value_t = 1 << 20, value_parser = super::units::size::<usize>)]
     request_bytes: usize,
     /// Acknowledgements required for each write
     #[arg(long, value_enum, default_value_t = AcksArg::All)]

@@ -1,9 +1,11 @@
 //! The `ottla` binary as a user runs it: in a shell, with pipes, redirections and signals.
 
+mod admin;
 mod consume;
 mod groups;
 mod offline;
 mod output;
+mod positions;
 mod produce;
 mod transactions;
 

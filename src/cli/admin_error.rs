@@ -1,0 +1,61 @@
+//! Why an administrative command rejects a change or its input file, and the next step.
+
+use std::path::PathBuf;
+
+use crate::client::Partition;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AdminError {
+    /// A JSON file in one of Kafka's formats is invalid.
+    #[error("invalid file {}: {reason}", path.display())]
+    File { path: PathBuf, reason: String, example: &'static str },
+    #[error("the broker returned no report that this release can read")]
+    NoReport,
+    #[error("cannot unregister node {0}: it is online and would register again")]
+    NodeOnline(i32),
+    #[error("cannot unregister node {0}: it is a voter of the metadata quorum")]
+    NodeVotes(i32),
+    #[error(
+        "cannot unregister node {node}: it may have the only current copy of {count} leaderless \
+         partition(s), including {first}"
+    )]
+    NodeNeeded { node: i32, count: usize, first: Partition },
+    #[error(
+        "node {node} has no online log directory {path:?}, which the file names for {partition}"
+    )]
+    UnknownDirectory { node: i32, path: String, partition: Partition },
+    #[error("{0} partition(s) do not have the requested assignment and are not being moved to it")]
+    NotAssigned(usize),
+    #[error("cannot delete records of {partition} before offset {offset}: it ends at {end}")]
+    BeyondEnd { partition: Partition, offset: i64, end: i64 },
+    #[error("cannot delete records of topic {0}: its cleanup.policy does not include delete")]
+    Compacted(String),
+}
+
+impl AdminError {
+    pub(super) fn next_step(&self) -> String {
+        match self {
+            Self::File { example, .. } => format!("correct the file; its format is {example}"),
+            Self::NoReport => "pass --http HOST:PORT of a node's ottla.http.listener".to_owned(),
+            Self::NodeOnline(node) => {
+                format!("drain it with 'ottla node decommission {node}', then stop it")
+            }
+            Self::NodeVotes(node) => format!("run 'ottla quorum remove-voter {node}' first"),
+            Self::NodeNeeded { node, .. } => format!(
+                "start the node and drain it with 'ottla node decommission {node}'; if its data is \
+                 permanently lost, pass --force"
+            ),
+            Self::UnknownDirectory { node, .. } => {
+                format!("run 'ottla node directories {node}' to see its paths, or write \"any\"")
+            }
+            Self::NotAssigned(_) => "run the command with --execute instead of --verify".to_owned(),
+            Self::BeyondEnd { .. } => {
+                "nothing was deleted; run 'ottla topic describe' to see each partition's offsets"
+                    .to_owned()
+            }
+            Self::Compacted(_) => "nothing was deleted; produce tombstones for the keys, or set \
+                                   cleanup.policy=compact,delete"
+                .to_owned(),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! `node unregister`: permanently removes a stopped node from the cluster.
+
+use clap::Args;
+use serde::Serialize;
+
+use super::{admin_error::AdminError, balance::BalanceError, failure::Failure, output::Out};
+use crate::client::{Client, Partition};
+
+#[derive(Debug, Args)]
+pub(super) struct Unregister {
+    /// Node ID
+    #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+    node: i32,
+    /// Show what would happen without changing anything (the default)
+    #[arg(long, conflicts_with = "execute")]
+    dry_run: bool,
+    /// Unregister the node
+    #[arg(long)]
+    execute: bool,
+    /// Proceed even if the node has replicas of leaderless partitions, whose records may be lost
+    #[arg(long)]
+    force: bool,
+    /// Succeed if the node is not registered
+    #[arg(long)]
+    if_exists: bool,
+}
+
+#[derive(Serialize)]
+struct Row {
+    node: i32,
+    /// The replicas that are still assigned to the node.
+    replicas: usize,
+    /// Those of them whose partition has no leader.
+    leaderless: usize,
+    result: &'static str,
+}
+
+pub(super) async fn run(args: &Unregister, client: &Client, out: &mut Out) -> Result<(), Failure> {
+    let node = args.node;
+    let brokers = client.describe_brokers().await?;
+    let Some(broker) = brokers.iter().find(|broker| broker.node == node) else {
+        if !args.if_exists {
+            return Err(BalanceError::Unknown(node).into());
+        }
+        return print(&Row { node, replicas: 0, leaderless: 0, result: "absent" }, out);
+    };
+    if !broker.fenced {
+        return Err(AdminError::NodeOnline(node).into());
+    }
+    if client.voter_ids().await?.contains(&node) {
+        return Err(AdminError::NodeVotes(node).into());
+    }
+    let (mut replicas, mut leaderless) = (0, Vec::new());
+    for topic in client.describe_topics(&[]).await? {
+        for partition in topic.partitions.iter().filter(|it| it.replicas.contains(&node)) {
+            replicas += 1;
+            if partition.leader < 0 {
+                leaderless.push(Partition::new(topic.name.clone(), partition.partition));
+            }
+        }
+    }
+    if let Some(first) = leaderless.first().filter(|_| !args.force) {
+        let (count, first) = (leaderless.len(), first.clone());
+        return Err(AdminError::NodeNeeded { node, count, first }.into());
+    }
+    if args.execute {
+        client.unregister_broker(node).await?;
+    }
+    let result = if args.execute { "unregistered" } else { "valid" };
+    print(&Row { node, replicas, leaderless: leaderless.len(), result }, out)?;
+    if replicas > leaderless.len() {
+        out.note(&format!(
+            "The balancer, if enabled, re-creates {} replica(s) of node {node} on other nodes.",
+            replicas - leaderless.len()
+        ))?;
+    }
+    if !leaderless.is_empty() {
+        out.note(&format!(
+            "{} leaderless partition(s) lose the records that only node {node} has.",
+            leaderless.len()
+        ))?;
+    }
+    if args.execute {
+        return Ok(());
+    }
+    out.note(&format!(
+        "Dry run: nothing changed. Pass --execute to unregister node {node}, which then cannot \
+         rejoin with its current metadata store."
+    ))
+}
+
+fn print(row: &Row, out: &mut Out) -> Result<(), Failure> {
+    out.rows(&[row], &["node", "replicas", "leaderless", "result"], |row| {
+        vec![
+            row.node.to_string(),
+            row.replicas.to_string(),
+            row.leaderless.to_string(),
+            super::output::label(row.result).to_owned(),
+        ]
+    })
+}
