@@ -23,7 +23,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("tls", &["base", "security"]),
     ("kerberos", &[]),
     ("http", &["base", "security", "tls"]),
-    ("cert", &["base"]),
+    ("cert", &["base", "config"]),
     ("config", &["base", "protocol", "security"]),
     ("transport", &["base", "cert", "config"]),
     ("metadata", &["base", "protocol", "security", "config"]),

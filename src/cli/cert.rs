@@ -1,18 +1,35 @@
 //! `cert`: makes and shows certificates of the cluster plane.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs::File,
+    io::Read as _,
+    path::{Path, PathBuf},
+};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::{failure::Failure, output::Out};
 use crate::{
-    base::{Clock as _, ClusterId, NodeId, SystemClock},
+    base::{Clock as _, ClusterId, NodeId, SystemClock, text},
     cert::{self, Files, NewNode, Request, Summary},
+    config::{ClusterSecret, ClusterSecrets},
 };
+
+/// How much of a secret file is read. Two secrets in UTF-16 take 300 bytes.
+const SECRET_FILE_MAX_BYTES: u64 = 4096;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Cert {
+    /// Generate a cluster secret, from which nodes issue their own certificates
+    Secret {
+        /// Write the secret to this new file, with mode 0600 (default: standard output)
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+        /// ID of an existing cluster, to rotate its secret (default: a new cluster ID)
+        #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true)]
+        cluster: Option<String>,
+    },
     /// Create a certificate authority (CA) and a new cluster ID
     Ca {
         /// Output directory for the CA certificate and key; keep the key off the nodes
@@ -21,6 +38,10 @@ pub(super) enum Cert {
         /// ID of an existing cluster, to create an additional CA for it (default: a new cluster ID)
         #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true)]
         cluster: Option<String>,
+        /// Export the CA of the cluster secret in this file, to switch between a secret and
+        /// certificate files
+        #[arg(long, value_name = "FILE", conflicts_with = "cluster")]
+        secret_file: Option<PathBuf>,
         /// Validity period in days
         #[arg(long, default_value_t = 3650, value_name = "DAYS")]
         days: u32,
@@ -77,7 +98,18 @@ pub(super) struct OwnCa {
 pub(super) fn run(command: Cert, out: &mut Out) -> Result<(), Failure> {
     let now_ms = SystemClock.wall_ms();
     match command {
-        Cert::Ca { dir, cluster, days } => ca(&dir, cluster, days, now_ms, out),
+        Cert::Secret { file, cluster } => secret(file.as_deref(), cluster, out),
+        Cert::Ca { dir, cluster, secret_file, days } => {
+            let cluster_id = match secret_file {
+                Some(file) => {
+                    let secret = read_secret(&file)?;
+                    cert::export_ca(&dir, &secret, now_ms, days)?;
+                    secret.cluster_id()
+                }
+                None => cert::new_ca(&dir, cluster_id(cluster)?, now_ms, Some(days))?,
+            };
+            report_ca(&dir, cluster_id, out)
+        }
         Cert::Node(node) => make_node(node, now_ms, out),
         Cert::Request(request) => make_request(request, out),
         Cert::Show { path } => show(&path, now_ms, out),
@@ -95,14 +127,48 @@ fn cluster_id(text: Option<String>) -> Result<Option<ClusterId>, Failure> {
     parsed.map_err(|error| Failure::usage(format!("--cluster: {error}")))
 }
 
-fn ca(
-    dir: &Path,
-    cluster: Option<String>,
-    days: u32,
-    now_ms: i64,
-    out: &mut Out,
-) -> Result<(), Failure> {
-    let cluster_id = cert::new_ca(dir, cluster_id(cluster)?, now_ms, Some(days))?.to_string();
+#[derive(Serialize)]
+struct NewSecret<'a> {
+    cluster_id: String,
+    fingerprint: String,
+    file: Option<&'a Path>,
+    /// Absent if it was written to a file.
+    secret: Option<String>,
+}
+
+fn secret(file: Option<&Path>, cluster: Option<String>, out: &mut Out) -> Result<(), Failure> {
+    let secret = cert::new_secret(cluster_id(cluster)?, file)?;
+    let (cluster_id, fingerprint) = (secret.cluster_id().to_string(), secret.fingerprint());
+    if out.is_json() {
+        let secret = file.is_none().then(|| secret.expose());
+        return out.json(&NewSecret { cluster_id, fingerprint, file, secret });
+    }
+    // Nothing else, so that the output can be redirected or piped.
+    let Some(file) = file else { return out.note(&secret.expose()) };
+    out.note(&format!(
+        "wrote a secret for cluster {cluster_id} to {} (fingerprint {fingerprint})",
+        file.display()
+    ))?;
+    out.note("  next: copy the file to every node, and set ottla.cluster.secret.file to its path")
+}
+
+fn read_secret(path: &Path) -> Result<ClusterSecret, Failure> {
+    let read = || {
+        let mut bytes = Vec::new();
+        File::open(path)?.take(SECRET_FILE_MAX_BYTES).read_to_end(&mut bytes)?;
+        text::decode_file(&bytes)
+    };
+    let text = read().map_err(|source| Failure::File { path: path.to_owned(), source })?;
+    let invalid = |cause: &str| Failure::usage(format!("--secret-file {} {cause}", path.display()));
+    let secrets = text.parse::<ClusterSecrets>().map_err(|error| invalid(&error.to_string()))?;
+    match secrets.as_slice() {
+        [secret] => Ok(secret.clone()),
+        _ => Err(invalid("has two secrets; finish the rotation first")),
+    }
+}
+
+fn report_ca(dir: &Path, cluster_id: ClusterId, out: &mut Out) -> Result<(), Failure> {
+    let cluster_id = cluster_id.to_string();
     let shown = dir.display();
     if out.is_json() {
         let files = vec![dir];

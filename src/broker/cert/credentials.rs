@@ -12,6 +12,7 @@ use rustls::{
 };
 
 use super::{
+    automatic::Issued,
     error::{CertError, Role},
     files::{Files, certificates, read},
     identity::{Identity, IdentityError},
@@ -22,13 +23,16 @@ use crate::base::{ClusterId, NodeId};
 /// What a node shows, and whom it trusts. Usable at the time it was loaded.
 #[derive(Clone)]
 pub struct Credentials {
-    cluster_id: ClusterId,
-    node_id: NodeId,
-    key: Arc<CertifiedKey>,
-    roots: Arc<RootCertStore>,
-    secret: Arc<[u8]>,
-    not_after_ms: i64,
-    ca_not_after_ms: i64,
+    pub(super) cluster_id: ClusterId,
+    pub(super) node_id: NodeId,
+    pub(super) key: Arc<CertifiedKey>,
+    pub(super) roots: Arc<RootCertStore>,
+    /// The private key, in DER.
+    pub(super) secret: Arc<[u8]>,
+    pub(super) not_after_ms: i64,
+    pub(super) ca_not_after_ms: i64,
+    /// `None` if the credentials were loaded from files.
+    pub(super) issued: Option<Issued>,
 }
 
 impl std::fmt::Debug for Credentials {
@@ -119,6 +123,7 @@ impl Credentials {
             secret,
             not_after_ms: summary.not_after_ms,
             ca_not_after_ms,
+            issued: None,
         })
     }
 }
@@ -147,7 +152,7 @@ fn load_roots(path: &Path, now_ms: i64) -> Result<(RootCertStore, i64), CertErro
 }
 
 /// Checks that the chain would be accepted by both sides of a connection.
-fn check_chain(
+pub(super) fn check_chain(
     chain: &[CertificateDer<'static>],
     roots: &RootCertStore,
     provider: &CryptoProvider,

@@ -186,6 +186,9 @@ pub enum CertError {
         /// The days that were asked for.
         days: u32,
     },
+    /// The system's random number generator failed.
+    #[error("cannot generate a secret: the system provides no random numbers")]
+    NoRandomness,
     /// The certificate could not be made.
     #[error("cannot create the certificate")]
     Issue(#[from] rcgen::Error),

@@ -8,6 +8,7 @@ use std::{
 };
 
 use rcgen::{Issuer, KeyPair};
+use ring::rand::{SecureRandom as _, SystemRandom};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use uuid::Uuid;
 
@@ -19,7 +20,10 @@ use super::{
     summary::Summary,
     watch::EXPIRY_WARNING,
 };
-use crate::base::{ClusterId, NodeId, random_uuid};
+use crate::{
+    base::{ClusterId, NodeId, random_uuid},
+    config::ClusterSecret,
+};
 
 const CA: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
@@ -110,18 +114,43 @@ pub fn new_ca(
     now_ms: i64,
     days: Option<u32>,
 ) -> Result<ClusterId, CertError> {
+    let cluster_id =
+        cluster_id.unwrap_or_else(|| ClusterId(random_uuid(Uuid::new_v4().into_bytes())));
+    let identity = Identity { cluster_id, node_id: None };
+    write_ca(directory, &issue::ca(identity, now_ms, days.unwrap_or(CA_DAYS))?)?;
+    Ok(cluster_id)
+}
+
+/// Writes a CA's certificate and key to `directory`, unless it already has a CA.
+pub(super) fn write_ca(directory: &Path, pair: &Pair) -> Result<(), CertError> {
     let remedy = "a CA belongs to one cluster; use a different directory for a new CA";
     let (certificate, key) = (directory.join(CA), directory.join(CA_KEY));
     refuse_existing(&[&certificate, &key], remedy)?;
     make_directory(directory)?;
-    let cluster_id =
-        cluster_id.unwrap_or_else(|| ClusterId(random_uuid(Uuid::new_v4().into_bytes())));
-    let identity = Identity { cluster_id, node_id: None };
-    let pair = issue::ca(identity, now_ms, days.unwrap_or(CA_DAYS))?;
     // The key first: a CA whose key was never written could not be told from a good one.
     create(&key, &pair.key, 0o600, remedy)?;
-    create(&certificate, &pair.certificate, 0o644, remedy)?;
-    Ok(cluster_id)
+    create(&certificate, &pair.certificate, 0o644, remedy)
+}
+
+/// Generates a secret for `cluster_id`, or for a new cluster. If `path` is given, also writes the
+/// secret to that file, which must not exist.
+///
+/// # Errors
+/// If the file exists or cannot be written, or the system provides no random numbers.
+pub fn new_secret(
+    cluster_id: Option<ClusterId>,
+    path: Option<&Path>,
+) -> Result<ClusterSecret, CertError> {
+    let cluster_id =
+        cluster_id.unwrap_or_else(|| ClusterId(random_uuid(Uuid::new_v4().into_bytes())));
+    let mut key = [0; 32];
+    SystemRandom::new().fill(&mut key).map_err(|_| CertError::NoRandomness)?;
+    let secret = ClusterSecret::new(cluster_id, key);
+    if let Some(path) = path {
+        let remedy = "nodes may depend on the secret in it; choose another file";
+        create(path, &format!("{}\n", secret.expose()), 0o600, remedy)?;
+    }
+    Ok(secret)
 }
 
 /// Makes a node's certificate with a CA of [`new_ca`], and copies the CA's certificate beside it.

@@ -55,7 +55,10 @@ pub(super) fn request(identity: Identity, hosts: &[String]) -> Result<Pair, Cert
     Ok(Pair { certificate: request.pem()?, key: key.serialize_pem() })
 }
 
-fn node_params(identity: Identity, hosts: &[String]) -> Result<CertificateParams, CertError> {
+pub(super) fn node_params(
+    identity: Identity,
+    hosts: &[String],
+) -> Result<CertificateParams, CertError> {
     let name = identity.node_id.map_or_else(String::new, |node| format!("Ottla node {node}"));
     let mut params = params(&name, identity, hosts)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -65,7 +68,7 @@ fn node_params(identity: Identity, hosts: &[String]) -> Result<CertificateParams
     Ok(params)
 }
 
-fn params(
+pub(super) fn params(
     name: &str,
     identity: Identity,
     hosts: &[String],

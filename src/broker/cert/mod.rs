@@ -9,6 +9,9 @@
 //! before the cluster exists. With a CA of the user's own, `ottla cert request` chooses the id, and
 //! the CA signs it into each node.
 //!
+//! A node with a cluster secret needs no files: it issues and renews its own certificate
+//! (`automatic`), and the secret carries the cluster id.
+//!
 //! # State it owns
 //! None but files: see [`Files`].
 //!
@@ -23,19 +26,22 @@
 //! # References
 //! RFC 5280 (4.2.1.6, names), RFC 3986.
 
+mod automatic;
 mod credentials;
 mod error;
 mod files;
 mod identity;
 mod issue;
 mod listener;
+mod renewal;
 mod summary;
 #[cfg(test)]
 mod tests;
 mod watch;
 
+pub(crate) use self::{automatic::claimed_fingerprint, renewal::Renewal};
 #[doc(hidden)]
-pub use self::listener::development_listener;
+pub use self::{automatic::export_ca, files::new_secret, listener::development_listener};
 pub use self::{
     credentials::Credentials,
     error::{CertError, Role},

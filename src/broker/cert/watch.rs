@@ -42,7 +42,7 @@ pub struct Watch {
 /// What files look like from outside: size, time and inode of each, `None` for a missing one.
 type Stamp = [Option<(u64, i64, i64, u64)>; 3];
 
-struct Metrics {
+pub(super) struct Metrics {
     node_expiry: Gauge,
     ca_expiry: Gauge,
     loaded: Counter,
@@ -56,7 +56,7 @@ impl std::fmt::Debug for Metrics {
 }
 
 impl Metrics {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         describe_gauge!(
             "ottla_certificate_expiry_timestamp_seconds",
             "Expiry time of the inter-node TLS certificate, in seconds since the Unix epoch."
@@ -74,6 +74,11 @@ impl Metrics {
             loaded: reload("taken"),
             refused: reload("refused"),
         }
+    }
+
+    pub(super) fn show(&self, credentials: &Credentials) {
+        self.node_expiry.set(credentials.not_after_ms() as f64 / 1000.0);
+        self.ca_expiry.set(credentials.ca_not_after_ms() as f64 / 1000.0);
     }
 }
 
@@ -96,7 +101,7 @@ impl Watch {
     pub async fn run(self, mut current: Credentials, take: impl Fn(Credentials) + Send) {
         let mut loaded = self.stamp().await;
         let (mut seen, mut refused, mut warned) = (loaded, None, None);
-        self.show(&current);
+        self.metrics.show(&current);
         loop {
             if warned.is_none_or(|at: time::Instant| at.elapsed() >= WARN_EVERY) {
                 self.warn_of_expiry(&current);
@@ -120,7 +125,7 @@ impl Watch {
                         valid_until = %day(new.not_after_ms()), "reloaded the certificate"
                     );
                     self.metrics.loaded.increment(1);
-                    self.show(&new);
+                    self.metrics.show(&new);
                     (current, warned) = (new.clone(), None);
                     take(new);
                 }
@@ -159,11 +164,6 @@ impl Watch {
         let files = self.config.files.clone();
         let look = move || [&files.ca, &files.certificate, &files.key].map(|path| stamp_of(path));
         self.blocking.run(look).await.unwrap_or_default()
-    }
-
-    fn show(&self, credentials: &Credentials) {
-        self.metrics.node_expiry.set(credentials.not_after_ms() as f64 / 1000.0);
-        self.metrics.ca_expiry.set(credentials.ca_not_after_ms() as f64 / 1000.0);
     }
 
     fn warn_of_expiry(&self, credentials: &Credentials) {

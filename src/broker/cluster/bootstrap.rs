@@ -69,7 +69,7 @@ pub enum BootstrapError {
     /// Without certificates there is no other node.
     #[error(
         "cannot connect to voters {others} because this node has no certificate: set \
-         ottla.cluster.tls.ca, cert and key"
+         ottla.cluster.secret, or ottla.cluster.tls.ca, cert and key"
     )]
     NoCertificate {
         /// Who else was named.

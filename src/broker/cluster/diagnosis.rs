@@ -10,6 +10,7 @@ use crate::transport::{CallError, ConnectError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
     DuplicateNodeId,
+    WrongSecret,
     Certificate,
     Rejected,
     NoMetadata,
@@ -20,7 +21,10 @@ pub(super) enum Cause {
 impl Cause {
     /// Whether a process responded at the address.
     pub(super) const fn is_rejection(self) -> bool {
-        matches!(self, Self::DuplicateNodeId | Self::Certificate | Self::Rejected)
+        matches!(
+            self,
+            Self::DuplicateNodeId | Self::WrongSecret | Self::Certificate | Self::Rejected
+        )
     }
 
     const fn summary_and_remedy(self) -> (&'static str, &'static str) {
@@ -29,10 +33,16 @@ impl Cause {
                 "another node has the same node.id",
                 "Give each node a unique node.id and its own certificate",
             ),
+            Self::WrongSecret => (
+                "the nodes do not share a cluster secret",
+                "Set the same ottla.cluster.secret on every node; each node logs the fingerprint \
+                 of its secret at startup",
+            ),
             Self::Certificate => (
                 "TLS authentication between nodes failed",
-                "Give every node a valid certificate from the cluster's CA, and that CA in \
-                 ottla.cluster.tls.ca; compare them with `ottla cert show`",
+                "Give every node the same ottla.cluster.secret, or a valid certificate from the \
+                 cluster's CA and that CA in ottla.cluster.tls.ca. Check the nodes' clocks, and \
+                 compare certificate files with `ottla cert show`",
             ),
             Self::Rejected => {
                 ("the connection to another node was rejected", "Check the log of that node")
@@ -64,6 +74,7 @@ impl From<&ConnectError> for Unreachable {
     fn from(error: &ConnectError) -> Self {
         let cause = match error {
             _ if error.is_duplicate_node_id() => Cause::DuplicateNodeId,
+            _ if error.is_wrong_secret() => Cause::WrongSecret,
             _ if error.is_certificate_error() => Cause::Certificate,
             _ if error.is_refusal() => Cause::Rejected,
             ConnectError::Resolve { .. } => Cause::UnknownHost,

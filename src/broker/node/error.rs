@@ -63,6 +63,20 @@ pub enum StartError {
         /// The cluster of the certificate.
         certified: ClusterId,
     },
+    /// The cluster secret and the data belong to different clusters.
+    #[error(
+        "log directory {location} belongs to cluster {found}, but ottla.cluster.secret belongs to \
+         cluster {certified}: use the secret of the directory's cluster. To generate a new secret \
+         for that cluster, run `ottla cert secret --cluster {found}`"
+    )]
+    ForeignSecret {
+        /// The directory.
+        location: String,
+        /// The directory's cluster.
+        found: ClusterId,
+        /// The secret's cluster.
+        certified: ClusterId,
+    },
     /// The directory was used, but the metadata in it is gone.
     #[error(
         "log directory {location} belongs to cluster {cluster}, but its metadata store is missing: \

@@ -61,7 +61,7 @@ pub(super) async fn begin(
     let member = Member { node_id: config.node_id, directory_id: directories.home().id };
     let cluster_seams = seams.cluster.take();
     let certified = cluster_seams.as_ref().map(|seams| seams.credentials.cluster_id());
-    let cluster_id = claimed(directories.all(), certified)?.or(certified);
+    let cluster_id = claimed(config, directories.all(), certified)?.or(certified);
     let cluster_config = ClusterConfig {
         member,
         cluster_id,
@@ -175,6 +175,7 @@ fn alone(member: Member, cluster_id: Option<ClusterId>, rng: &mut StdRng) -> Ori
 
 /// The cluster that the directories say they belong to.
 fn claimed(
+    config: &NodeConfig,
     directories: &[Directory],
     certified: Option<ClusterId>,
 ) -> Result<Option<ClusterId>, StartError> {
@@ -183,7 +184,10 @@ fn claimed(
     match (first, certified) {
         (Some((directory, found)), Some(certified)) if found != certified => {
             let location = directory.log.location();
-            Err(StartError::ForeignCertificate { location, found, certified })
+            Err(match config.cluster_secrets() {
+                Some(_) => StartError::ForeignSecret { location, found, certified },
+                None => StartError::ForeignCertificate { location, found, certified },
+            })
         }
         (first, _) => Ok(first.map(|(_, cluster)| cluster)),
     }
@@ -221,6 +225,10 @@ fn connect(
     let transport = metrics::with_local_recorder(&seams.registry, || {
         Transport::start_with(transport_config, &credentials, transport_seams, service, options)
     })?;
+    let fingerprints = credentials.secret_fingerprints().join(",");
+    if !fingerprints.is_empty() {
+        info!(fingerprints, "issued this node's certificate from the cluster secret");
+    }
     let shown = transport.clone();
     seams
         .registry

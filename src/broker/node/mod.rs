@@ -7,6 +7,7 @@
 //! listeners. Clients are served from when the node's own registration is unfenced. Order of the
 //! stop: the other way round.
 
+mod credentials;
 mod dev;
 mod directories;
 mod endpoint;

@@ -17,12 +17,12 @@ use tracing::{error, info, warn};
 
 use super::{
     Beginning, ClusterSeams, Node, NodeFailure, Operator, READINESS, Seams, StartError,
-    endpoint::Endpoint, readiness::RECOVERY,
+    credentials, endpoint::Endpoint, readiness::RECOVERY,
 };
 use crate::{
     base::{Blocking, Runtimes, SystemClock, host_port},
     cert::{self, CertError},
-    config::{ClusterTls, Listener, LoadError, NodeConfig},
+    config::{Listener, LoadError, NodeConfig},
     log::{Dir, StdDir},
     metadata::Release,
     net::{Listener as _, SocketBuffers, TcpListener},
@@ -193,9 +193,7 @@ async fn serve(
     operator.log_level = Some(log_level.clone());
     let endpoint = Endpoint::start(&config, &registry, &readiness, &operator, log_level)?;
     let mut seams = seams(&config, registry, readiness.clone(), operator, beginning)?;
-    if let Some(tls) = &config.cluster_tls {
-        seams.cluster = Some(cluster_seams(&config, tls, &seams, hangup)?);
-    }
+    seams.cluster = cluster_seams(&config, &seams, hangup)?;
     let start = Node::start_on(Arc::clone(&config), seams, listeners, runtimes);
     let signal = async {
         tokio::select! {
@@ -304,20 +302,30 @@ fn seams(
     })
 }
 
-/// Binds the cluster plane, and looks for new certificates, also on SIGHUP.
+/// Binds the cluster listener, unless the node has neither a cluster secret nor a certificate.
 fn cluster_seams(
     config: &NodeConfig,
-    tls: &ClusterTls,
     seams: &Seams,
-    mut hangup: Signal,
-) -> Result<ClusterSeams, ProcessError> {
-    let ClusterTls { ca, certificate, key } = tls.clone();
-    let files = cert::Files { ca, certificate, key };
-    let credentials = files.load(config.node_id, seams.clock.wall_ms())?;
+    hangup: Signal,
+) -> Result<Option<ClusterSeams>, ProcessError> {
+    let Some(credentials) = credentials::load(config, seams.clock.wall_ms())? else {
+        return Ok(None);
+    };
     let listener = &config.cluster_listener;
     let socket = Socket::bind_host(&listener.host, listener.port);
     let socket =
         socket.map_err(|source| ProcessError::Bind { address: listener.to_string(), source })?;
+    let watch = credentials::files(config).map(|files| watch_files(config, files, seams, hangup));
+    Ok(Some(ClusterSeams { credentials, socket, resolver: Arc::new(SystemResolver), watch }))
+}
+
+/// Polls the certificate files for changes, and also checks them on SIGHUP.
+fn watch_files(
+    config: &NodeConfig,
+    files: cert::Files,
+    seams: &Seams,
+    mut hangup: Signal,
+) -> cert::Watch {
     let watch_config =
         cert::WatchConfig { files, node_id: config.node_id, every: CERTIFICATES_EVERY };
     let watch = metrics::with_local_recorder(&seams.registry, || {
@@ -329,8 +337,7 @@ fn cluster_seams(
             check();
         }
     });
-    let resolver = Arc::new(SystemResolver);
-    Ok(ClusterSeams { credentials, socket, resolver, watch: Some(watch) })
+    watch
 }
 
 /// What was promised to be durable may not be: nothing may be answered any more.

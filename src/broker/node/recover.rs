@@ -16,12 +16,12 @@ use futures::{FutureExt as _, future::BoxFuture};
 use rand::{TryRng as _, rngs::SysRng};
 use tokio::time::Instant;
 
-use super::{ProcessError, process::QUORUM_DIRECTORY};
+use super::{ProcessError, credentials, process::QUORUM_DIRECTORY};
 use crate::{
-    base::{NodeId, SystemClock},
-    cert,
+    base::{Clock as _, NodeId, SystemClock},
+    cert::Credentials,
     cluster::{Cluster, ClusterConfig, Description},
-    config::{ClusterTls, NodeConfig},
+    config::NodeConfig,
     metadata::MetadataImage,
     quorum::{self, Member, RocksStore},
     transport::{
@@ -237,8 +237,9 @@ async fn inspect(
     let config = NodeConfig::load(config).map_err(ProcessError::from)?;
     let store = open(config.metadata_home().join(QUORUM_DIRECTORY))?;
     let survey = survey(&store, config.node_id)?;
-    let Some(tls) = &config.cluster_tls else { return Ok((store, survey, Ok(Vec::new()))) };
-    let (description, running) = query_seeds(&config, tls, survey.identity.member).await?;
+    let loaded = credentials::load(&config, SystemClock.wall_ms()).map_err(ProcessError::from)?;
+    let Some(credentials) = loaded else { return Ok((store, survey, Ok(Vec::new()))) };
+    let (description, running) = query_seeds(&config, &credentials, survey.identity.member).await?;
     let Some(description) = description else { return Ok((store, survey, running)) };
     let voters = description.replicas.iter().filter(|replica| replica.is_voter);
     Err(RecoverError::Alive {
@@ -272,14 +273,11 @@ fn survey(store: &RocksStore, node: NodeId) -> Result<quorum::Survey, RecoverErr
 /// The quorum as described by a leader that the seeds know, and the seeds that are members.
 async fn query_seeds(
     config: &NodeConfig,
-    tls: &ClusterTls,
+    credentials: &Credentials,
     member: Member,
 ) -> Result<(Option<Description>, RunningMembers), ProcessError> {
     let system = |what| move |source| ProcessError::System { what, source };
     let clock = Arc::new(SystemClock);
-    let ClusterTls { ca, certificate, key } = tls.clone();
-    let files = cert::Files { ca, certificate, key };
-    let credentials = files.load(config.node_id, crate::base::Clock::wall_ms(&*clock))?;
     let cluster = Cluster::new(ClusterConfig {
         member,
         cluster_id: Some(credentials.cluster_id()),
@@ -295,7 +293,7 @@ async fn query_seeds(
         seed.map_err(|error| system("generate a random seed")(std::io::Error::other(error)))?;
     let seams = transport::Seams { socket, clock, resolver: Arc::new(SystemResolver), seed };
     let transport_config = TransportConfig::new(config, member.directory_id);
-    let started = Transport::start(transport_config, &credentials, seams, Arc::new(Away));
+    let started = Transport::start(transport_config, credentials, seams, Arc::new(Away));
     let transport = started.map_err(|error| ProcessError::Start(Box::new(error.into())))?;
     cluster.connect(transport.clone());
     let deadline = Instant::now() + LOOK_MAX;

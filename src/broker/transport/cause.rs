@@ -1,13 +1,59 @@
 //! Classifies connection failures that an operator has to fix.
 
+use std::sync::Arc;
+
 use quinn::ConnectionError;
+use rustls::{CertificateError, OtherError, pki_types::CertificateDer};
 
 use super::{ConnectError, RefuseError};
+use crate::cert::claimed_fingerprint;
 
 /// QUIC reports TLS alerts with these error codes (RFC 9001, section 4.8).
 const TLS_ALERTS: std::ops::Range<u64> = 0x100..0x200;
 
+const WRONG_SECRET: &str = "wrong cluster secret";
+/// How much of an untrusted chain is inspected: a node certificate and two intermediates.
+const CHAIN_MAX: usize = 3;
+
+/// QUIC sends this text to the peer, so it must read correctly in both logs.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{WRONG_SECRET}: the connecting node has {connecting}, and the listening node has {listening}"
+)]
+struct WrongSecret {
+    connecting: String,
+    listening: String,
+}
+
+/// Replaces the rejection of a server's `chain` with one that names both sides' secrets, if either
+/// side uses one. `own` holds the fingerprints of this node's secrets.
+pub(super) fn explain_unknown_issuer<'a>(
+    error: rustls::Error,
+    own: &[String],
+    chain: impl Iterator<Item = &'a CertificateDer<'a>>,
+) -> rustls::Error {
+    if !matches!(error, rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) {
+        return error;
+    }
+    let theirs: Vec<String> = chain.take(CHAIN_MAX).filter_map(claimed_fingerprint).collect();
+    if own.is_empty() && theirs.is_empty() {
+        return error;
+    }
+    let describe = |fingerprints: &[String]| match fingerprints {
+        [] => "certificate files".to_owned(),
+        _ => format!("fingerprint {}", fingerprints.join(" and ")),
+    };
+    let explained = WrongSecret { connecting: describe(own), listening: describe(&theirs) };
+    rustls::Error::Other(OtherError(Arc::new(explained)))
+}
+
 impl ConnectError {
+    /// Whether the two nodes share no cluster secret.
+    pub(crate) fn is_wrong_secret(&self) -> bool {
+        // QUIC keeps only the text of a TLS error.
+        self.is_certificate_error() && self.to_string().contains(WRONG_SECRET)
+    }
+
     /// Whether either node rejected the other's certificate.
     pub(crate) fn is_certificate_error(&self) -> bool {
         match self {

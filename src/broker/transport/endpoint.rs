@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     base::{Clock, ClusterId, LogLimit, NodeId, Runtimes, Workload, dns::DnsCache},
-    cert::{Credentials, Identity},
+    cert::{Credentials, Identity, Renewal},
     config::Address,
 };
 
@@ -191,7 +191,23 @@ impl Transport {
         });
         let accept = inbound::accept(Arc::clone(&shared));
         shared.runtimes.spawn(Workload::Control, &mut shared.tasks.lock(), accept);
-        Ok(Self { shared })
+        let transport = Self { shared };
+        transport.renew_automatically(credentials);
+        Ok(transport)
+    }
+
+    /// Renews a certificate that was issued from the cluster secret, until the transport stops.
+    fn renew_automatically(&self, credentials: &Credentials) {
+        let Some(renewal) = Renewal::of(credentials, Arc::clone(&self.shared.clock)) else {
+            return;
+        };
+        let transport = self.clone();
+        let renew = renewal.run(move |renewed| {
+            if let Err(error) = transport.set_credentials(renewed) {
+                tracing::error!(%error, "cannot use the renewed certificate");
+            }
+        });
+        self.shared.runtimes.spawn(Workload::Control, &mut self.shared.tasks.lock(), renew);
     }
 
     /// Where the socket is bound.

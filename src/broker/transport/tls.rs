@@ -32,6 +32,7 @@ use rustls::{
 };
 
 use super::{
+    cause::explain_unknown_issuer,
     congestion,
     error::TlsError,
     hello::Lane,
@@ -105,8 +106,11 @@ impl Tls {
         server.send_tls13_tickets = 0;
         server.max_early_data_size = 0;
 
-        let servers =
-            ClusterVerifier { roots: credentials.roots(), provider: Arc::clone(&provider) };
+        let servers = ClusterVerifier {
+            roots: credentials.roots(),
+            secret_fingerprints: credentials.secret_fingerprints(),
+            provider: Arc::clone(&provider),
+        };
         let mut client = rustls::ClientConfig::builder_with_details(provider, time)
             .with_protocol_versions(versions)?
             .dangerous()
@@ -219,6 +223,7 @@ impl TimeSource for WallTime {
 #[derive(Debug)]
 struct ClusterVerifier {
     roots: Arc<RootCertStore>,
+    secret_fingerprints: Vec<String>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -239,7 +244,11 @@ impl ServerCertVerifier for ClusterVerifier {
             intermediates,
             now,
             algorithms,
-        )?;
+        )
+        .map_err(|error| {
+            let chain = [end_entity].into_iter().chain(intermediates);
+            explain_unknown_issuer(error, &self.secret_fingerprints, chain)
+        })?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -22,10 +22,12 @@ mod audit_log;
 mod authentication;
 mod authorizer;
 mod broker;
+mod cluster_secret;
 mod consumer_group;
 mod definition;
 mod describe;
 mod fields;
+mod formation;
 mod group_rules;
 mod host_name;
 mod http;
@@ -57,6 +59,8 @@ pub use audit_log::{AuditConfig, AuditDestination};
 #[doc(hidden)]
 pub use authentication::{Superuser, SuperuserError, read_password};
 pub use broker::BrokerConfig;
+#[doc(hidden)]
+pub use cluster_secret::{ClusterSecret, ClusterSecretError, ClusterSecrets};
 #[doc(hidden)]
 pub use consumer_group::ConsumerGroupConfig;
 pub use definition::{Definition, Importance, Scope, UpdateMode, ValueType};

@@ -78,6 +78,25 @@ pub enum Violation {
     /// An entry of `ottla.audit.excluded.principals` is not a principal.
     #[error("ottla.audit.excluded.principals: {0}, and separate the entries with semicolons")]
     AuditExclusion(String),
+    /// The node has two sources for its certificate.
+    #[error(
+        "ottla.cluster.secret: cannot be combined with ottla.cluster.tls.ca, cert and key; remove \
+         either the secret or those three keys"
+    )]
+    SecretAndCertificate,
+    /// The node cannot authenticate to the other initial voters.
+    #[error(
+        "ottla.bootstrap.voters: lists other nodes, but this node cannot authenticate to them; set \
+         ottla.cluster.secret to a secret from `ottla cert secret`, or set ottla.cluster.tls.ca, \
+         cert and key"
+    )]
+    VotersWithoutCredentials,
+    /// The node cannot find the other initial voters.
+    #[error(
+        "ottla.bootstrap.voters: lists other nodes, but ottla.seeds is empty; list their cluster \
+         listeners there"
+    )]
+    VotersWithoutSeeds,
     /// A security setting would be ignored.
     #[error("{key}: {consequence}. Remove this key, and run Ottla only on a trusted network")]
     Unenforced {
@@ -172,7 +191,7 @@ pub fn check_startup(config: &NodeConfig) -> Vec<Violation> {
     let layers = config.layers(&(), &());
     let rules = RULES.iter().map(|rule| (rule.check)(layers));
     let settings = config.settings.iter().map(|(name, text)| security::check_setting(name, text));
-    rules.chain(settings).filter_map(Result::err).collect()
+    rules.chain(settings).chain([super::formation::check(config)]).filter_map(Result::err).collect()
 }
 
 /// Returns the rules that `changes` to the dynamic settings of `target` would break on a broker

@@ -1,5 +1,7 @@
 //! What a value must satisfy beyond its type.
 
+use super::cluster_secret::ClusterSecrets;
+use super::formation::node_id;
 use super::value::{InvalidReason, Value};
 
 /// A condition on the values of a key.
@@ -37,6 +39,10 @@ pub enum Validator {
     OffsetReset,
     /// A list of `host:port`.
     Endpoints,
+    /// A list of node ids without duplicates.
+    NodeIds,
+    /// One or two secrets of one cluster.
+    ClusterSecret,
 }
 
 /// A floor without a ceiling.
@@ -92,6 +98,14 @@ impl Validator {
                 true => Ok(()),
                 false => Err(InvalidReason::NotEndpoints),
             },
+            Self::NodeIds if value.as_list().iter().all(|one| node_id(one).is_some()) => {
+                check_list(value, true)
+            }
+            Self::NodeIds => Err(InvalidReason::NotNodeIds),
+            Self::ClusterSecret => {
+                let parsed = value.to_property().parse::<ClusterSecrets>();
+                parsed.map(drop).map_err(InvalidReason::ClusterSecret)
+            }
         }
     }
 
@@ -112,6 +126,8 @@ impl Validator {
             Self::ThrottledReplicas => "* or PARTITION:BROKER,…".to_owned(),
             Self::OffsetReset => "earliest, latest or by_duration:DURATION".to_owned(),
             Self::Endpoints => "HOST:PORT,…".to_owned(),
+            Self::NodeIds => "ID,…".to_owned(),
+            Self::ClusterSecret => "one or two secrets from `ottla cert secret`".to_owned(),
         };
         Some(text)
     }

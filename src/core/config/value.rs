@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use super::cluster_secret::ClusterSecretError;
 use super::definition::ValueType;
 
 /// A value of a key, of the type that its definition names.
@@ -89,6 +90,12 @@ pub enum InvalidReason {
     /// Not a list of addresses.
     #[error("must be a list of HOST:PORT")]
     NotEndpoints,
+    /// Not a list of node ids.
+    #[error("must be a list of node ids, such as 1,2,3")]
+    NotNodeIds,
+    /// Not a cluster secret.
+    #[error(transparent)]
+    ClusterSecret(ClusterSecretError),
 }
 
 fn range(low: i64, high: i64, or: Option<i64>) -> String {

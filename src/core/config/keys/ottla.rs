@@ -2,7 +2,7 @@
 
 use crate::config::definition::definitions;
 use crate::config::validator::{
-    Validator::{Any, Between, Endpoints, ListOf, OneOf},
+    Validator::{Any, Between, ClusterSecret, Endpoints, ListOf, NodeIds, OneOf},
     at_least,
 };
 
@@ -40,6 +40,9 @@ definitions! {
         "Name of the SCRAM user that a new cluster starts with; it counts as one of super.users";
     "ottla.bootstrap.superuser.password.file": String = None, Any, High, ReadOnly,
         "File with the first password of ottla.bootstrap.superuser.name";
+    "ottla.bootstrap.voters": List = Some(""), NodeIds, High, ReadOnly,
+        "Node ids of the initial voters; the cluster bootstraps automatically once all of them \
+         report that they are unused";
     "ottla.broker.drain": Boolean = Some("false"), Any, High, PerBroker,
         "Mark this broker for draining, so it receives no new replicas; set by `ottla node \
          decommission`";
@@ -66,6 +69,9 @@ definitions! {
     "ottla.cluster.replica.connections": Int = Some("0"), Between(0, 8), Low, ReadOnly,
         "Number of QUIC connections over which this node replicates from each other node; 0 uses \
          one per four cores, up to 8";
+    "ottla.cluster.secret": Password = None, ClusterSecret, High, ReadOnly,
+        "Shared secret from which nodes issue their own certificates, in place of \
+         ottla.cluster.tls.*; list the old and the new one during a rotation";
     "ottla.cluster.tls.ca": String = None, Any, High, ReadOnly,
         "PEM file with the CA certificates that sign the cluster's node certificates";
     "ottla.cluster.tls.cert": String = None, Any, High, ReadOnly,
