@@ -36,6 +36,7 @@ mod recovery;
 mod replication;
 mod returning_disk;
 mod security;
+mod self_bootstrap;
 mod settings;
 mod stalls;
 mod storage;

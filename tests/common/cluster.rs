@@ -176,7 +176,7 @@ impl TestCluster {
         let launch = Launch {
             id,
             machine,
-            transport: port.map(|port| (port, self.credentials(id))),
+            transport: port.map(|port| (port, self.credentials(id, settings))),
             runtimes: self.runtimes.get(&id),
             beginning: Beginning::Waits,
             release: self.release,
@@ -185,9 +185,14 @@ impl TestCluster {
         launch.start(&[&defaults, settings].concat())
     }
 
-    /// Loads a node's certificate, issuing it on first use.
-    fn credentials(&self, node: u32) -> Credentials {
+    /// Issues a node's certificate from the cluster secret in `settings`. Without one, loads it from
+    /// files, which are created on first use.
+    fn credentials(&self, node: u32, settings: &[(&str, &str)]) -> Credentials {
         let now_ms = SystemClock.wall_ms();
+        if let Some((_, text)) = settings.iter().find(|(name, _)| *name == "ottla.cluster.secret") {
+            return Credentials::from_secrets(&text.parse().unwrap(), NodeId(node), now_ms)
+                .unwrap();
+        }
         let directory = self.pki.path().join(format!("node-{node}"));
         let mut files = Files::within(&directory);
         if !files.key.exists() {

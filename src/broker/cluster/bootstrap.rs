@@ -178,7 +178,7 @@ impl Cluster {
         founding: Uuid,
         members: &BTreeMap<NodeId, Member>,
     ) -> Result<(), BootstrapError> {
-        let promise = Promise { founding: founding.as_bytes().to_vec() };
+        let promise = Promise { founding: founding.as_bytes().to_vec(), proposal: None };
         let asked = members.keys().map(async |node| {
             let answer = self.ask_to_found(*node, Ask::Promise(promise.clone())).await;
             answer.map_err(|why| BootstrapError::NotPromised { node: *node, why })
@@ -209,7 +209,7 @@ impl Cluster {
     }
 
     /// Asks another node, or this one.
-    async fn ask_to_found(&self, node: NodeId, ask: Ask) -> Result<(), String> {
+    pub(super) async fn ask_to_found(&self, node: NodeId, ask: Ask) -> Result<(), String> {
         let deadline = Instant::now() + PATIENCE;
         let answer = match (node == self.node_id(), ask) {
             (true, Ask::Promise(promise)) => return self.promise(promise).await,

@@ -1,6 +1,10 @@
 //! A node that belongs to no cluster yet: what it has promised, and how it comes into one.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::join_all;
 use tokio::{
@@ -14,7 +18,12 @@ use super::{
     diagnosis::{Cause, Diagnosis, Unreachable},
     leader::AskError,
     leaderless::RECOVERY_ADVICE,
-    wire::{Answer, Ask, Found, Inquire, Join, Joined, Leader, Participant, Promise, Standing},
+    self_bootstrap::check_proposal,
+    stage::Stage,
+    wire::{
+        Answer, Ask, Found, Inquire, Join, Joined, Leader, Participant, Promise, Standing,
+        UnusedNode,
+    },
 };
 use crate::{
     base::NodeId,
@@ -23,19 +32,17 @@ use crate::{
     transport::{ConnectError, PeerInfo, RefuseError, Transport},
 };
 
-/// How long a promise holds.
-pub(super) const PROMISE: Duration = Duration::from_secs(10);
 /// The pause between two looks around.
 const ROUND: Duration = Duration::from_millis(500);
 /// How long one node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 /// How long after a node began whoever keeps a connection to it has dialed it again: the longest
 /// pause between two attempts, one that fails, and some more.
 const DIALED: Duration = Duration::from_millis(2500);
 /// How long a leader may take to take a node in.
 const JOIN_PATIENCE: Duration = Duration::from_secs(10);
 
-/// What this node has promised or was told.
+/// The node's [`Stage`], shared between the tasks that advance it.
 #[derive(Debug)]
 pub(super) struct Formation(watch::Sender<Stage>);
 
@@ -43,21 +50,6 @@ impl Default for Formation {
     fn default() -> Self {
         Self(watch::Sender::new(Stage::Waiting(None)))
     }
-}
-
-/// A founding that was promised, and until when. It outlives an attempt to join: while it holds,
-/// another founding must not get one.
-type Promised = Option<(Vec<u8>, Instant)>;
-
-#[derive(Debug, Clone, PartialEq)]
-enum Stage {
-    Waiting(Promised),
-    /// It is to be a first voter.
-    Named(Bootstrap),
-    /// It asks a leader to be taken in.
-    Joining(Promised),
-    /// It takes part.
-    Member,
 }
 
 impl Formation {
@@ -69,48 +61,19 @@ impl Formation {
         *self.0.borrow() == Stage::Member
     }
 
-    /// Promises to take part in no other founding for a while.
-    pub(super) fn promise(&self, promise: Promise) -> Result<(), &'static str> {
-        let now = Instant::now();
-        let mut outcome = Ok(());
-        self.0.send_if_modified(|stage| {
-            let Stage::Waiting(promised) = stage else {
-                outcome = Err("it already belongs to a cluster, or is joining one");
-                return false;
-            };
-            let other =
-                promised.as_ref().filter(|(id, until)| *id != promise.founding && *until > now);
-            if other.is_some() {
-                outcome = Err("another bootstrap is in progress on that node: try again shortly");
-                return false;
-            }
-            *promised = Some((promise.founding, now + PROMISE));
-            false // Nobody waits for it.
-        });
-        outcome
+    /// Applies a transition, and wakes the waiters.
+    fn update<T>(&self, transition: impl FnOnce(&mut Stage) -> T) -> T {
+        let mut outcome = None;
+        self.0.send_modify(|stage| outcome = Some(transition(stage)));
+        outcome.expect("send_modify runs the transition")
     }
 
-    /// Makes this node a first voter, if it has promised itself to this founding.
-    pub(super) fn name(&self, founding: &[u8], bootstrap: Bootstrap) -> Result<(), &'static str> {
-        let now = Instant::now();
-        let mut outcome = Err("it already belongs to a cluster, or is joining one");
-        self.0.send_if_modified(|stage| match stage {
-            Stage::Waiting(Some((id, until))) if id == founding && *until > now => {
-                outcome = Ok(());
-                *stage = Stage::Named(bootstrap);
-                true
-            }
-            Stage::Waiting(_) => {
-                outcome = Err("its reservation expired because the bootstrap took too long");
-                false
-            }
-            Stage::Named(known) if *known == bootstrap => {
-                outcome = Ok(());
-                false
-            }
-            _ => false,
-        });
-        outcome
+    fn reserve(&self, id: Vec<u8>, proposal: Option<Bootstrap>) -> Result<(), &'static str> {
+        self.update(|stage| stage.reserve(id, proposal, Instant::now()))
+    }
+
+    pub(super) fn name(&self, id: &[u8], bootstrap: Bootstrap) -> Result<(), &'static str> {
+        self.update(|stage| stage.name(id, bootstrap, Instant::now()))
     }
 
     /// Waits until the node takes part.
@@ -130,34 +93,16 @@ impl Formation {
         }
     }
 
-    /// Learned from another node that this one is a first voter. False where something else came
-    /// first.
     fn learn(&self, bootstrap: &Bootstrap) -> bool {
-        self.0.send_if_modified(|stage| {
-            let waits = matches!(stage, Stage::Waiting(_));
-            if waits {
-                *stage = Stage::Named(bootstrap.clone());
-            }
-            waits
-        })
+        self.update(|stage| stage.learn(bootstrap, Instant::now()))
     }
 
-    /// Asks to be taken in from now on. False where something else came first.
     fn begin_joining(&self) -> bool {
-        self.0.send_if_modified(|stage| {
-            let Stage::Waiting(promised) = stage else { return false };
-            *stage = Stage::Joining(promised.take());
-            true
-        })
+        self.update(Stage::begin_joining)
     }
 
-    /// Nobody took it in.
     fn end_joining(&self) {
-        self.0.send_if_modified(|stage| {
-            let Stage::Joining(promised) = stage else { return false };
-            *stage = Stage::Waiting(promised.take());
-            true
-        });
+        self.update(Stage::end_joining);
     }
 }
 
@@ -185,16 +130,21 @@ impl Cluster {
     /// Waits until this node is an initial voter or a leader has admitted it. `say` receives what
     /// it is waiting for.
     pub async fn form(&self, say: impl Fn(String) + Sync) -> Origin {
-        self.find_cluster(false, say).await
+        self.find_cluster(false, BTreeSet::new(), say).await
     }
 
     /// Like [`Self::form`]. If `has_lost_store` is set, this node's directory was a member before,
-    /// so the node accepts only a peer id that was never used.
+    /// so the node accepts only a peer id that was never used. Unless `voters` is empty, they
+    /// bootstrap a cluster once all of them are unused. The caller must have found the store empty.
     pub(crate) async fn find_cluster(
         &self,
         has_lost_store: bool,
+        voters: BTreeSet<NodeId>,
         say: impl Fn(String) + Sync,
     ) -> Origin {
+        if !has_lost_store {
+            drop(self.0.bootstrap_voters.set(voters));
+        }
         let search = async {
             loop {
                 let Blocker { text, needs_repair } = match self.look_around(has_lost_store).await {
@@ -225,14 +175,15 @@ impl Cluster {
     pub(super) fn standing(&self) -> Standing {
         let is_starting = self.0.figures.get().is_none();
         let Some(quorum) = self.quorum() else {
-            return Standing { is_starting, ..Standing::default() };
+            let unused = self.unused().as_ref().map(UnusedNode::new);
+            return Standing { is_starting, unused, ..Standing::default() };
         };
         let status = quorum.status();
         let found = first_voters(&status.configuration).map(|voters| {
             let bootstrap = Bootstrap { cluster_id: status.identity.cluster_id, voters };
             Found::new(uuid::Uuid::nil(), &bootstrap)
         });
-        Standing { is_member: true, found, leader: self.leader_hint(), is_starting }
+        Standing { is_member: true, found, leader: self.leader_hint(), is_starting, unused: None }
     }
 
     /// Asks every seed how it stands.
@@ -303,7 +254,7 @@ impl Cluster {
                 }
             }
             match diagnosis.explain() {
-                None => return self.0.formation.promise(promise).map_err(str::to_owned),
+                None => return self.reserve(promise).map_err(str::to_owned),
                 // The other node may just have started.
                 Some(_) if Instant::now() + ROUND < until => sleep(ROUND).await,
                 Some(explanation) => return Err(explanation),
@@ -311,7 +262,17 @@ impl Cluster {
         }
     }
 
-    /// Polls the seeds and the connected nodes once, and joins their cluster if they have one.
+    fn reserve(&self, promise: Promise) -> Result<(), &'static str> {
+        let decode = |found: Found| found.bootstrap().ok_or("cannot decode the proposed voters");
+        let proposal = promise.proposal.map(decode).transpose()?;
+        if let Some(proposal) = &proposal {
+            check_proposal(self.node_id(), self.unused().as_ref(), proposal)?;
+        }
+        self.0.formation.reserve(promise.founding, proposal)
+    }
+
+    /// Polls the seeds and the connected nodes once. Joins their cluster if they have one, and
+    /// otherwise tries the automatic bootstrap.
     async fn look_around(&self, has_lost_store: bool) -> Result<Origin, Blocker> {
         let until = Instant::now() + PATIENCE;
         let (found, callers) = tokio::join!(self.ask_seeds(), self.ask_callers(until));
@@ -321,11 +282,9 @@ impl Cluster {
             let Seed::Node(_, standing) = seed else { continue };
             let named = standing.found.as_ref().and_then(Found::bootstrap);
             let named = named.filter(|one| one.voters.values().any(|voter| *voter == member));
-            if let Some(bootstrap) = named {
+            if let Some(bootstrap) = named.filter(|named| self.0.formation.learn(named)) {
                 info!("learned from another node that this node is an initial voter");
-                if self.0.formation.learn(&bootstrap) {
-                    return Ok(Origin::Bootstrap(bootstrap));
-                }
+                return Ok(Origin::Bootstrap(bootstrap));
             }
         }
         // A seed that also connects to this node is asked only once.
@@ -349,11 +308,12 @@ impl Cluster {
             });
             self.0.formation.end_joining();
         }
+        if let Some(text) = diagnose(&found).explain_rejection().or(reason) {
+            return Err(Blocker { text, needs_repair: true });
+        }
+        let attempted = self.try_self_bootstrap(&found, &callers).await;
         let used_directory = self.0.used_directory.get().map(String::as_str);
-        Err(match diagnose(&found).explain_rejection().or(reason) {
-            Some(text) => Blocker { text, needs_repair: true },
-            None => waits_for(member, used_directory, &found),
-        })
+        attempted.unwrap_or_else(|| Err(waits_for(member, used_directory, &found)))
     }
 
     /// Sends a join request to the leader that `peer` knows.
@@ -411,10 +371,10 @@ fn first_voters(now: &Configuration) -> Option<BTreeMap<u64, Member>> {
 
 /// Why a node has not joined a cluster yet.
 #[derive(Debug)]
-struct Blocker {
-    text: String,
+pub(super) struct Blocker {
+    pub(super) text: String,
     /// False for the normal steps of setting up a cluster.
-    needs_repair: bool,
+    pub(super) needs_repair: bool,
 }
 
 /// The seeds that could not be reached.
@@ -480,7 +440,7 @@ mod tests {
     use super::*;
     use crate::{
         base::{ClusterId, DirectoryId},
-        cluster::ClusterConfig,
+        cluster::{ClusterConfig, stage::RESERVATION},
     };
 
     fn waiting() -> (Cluster, Bootstrap) {
@@ -498,20 +458,16 @@ mod tests {
         (Cluster::new(config), Bootstrap::single(member, cluster_id))
     }
 
-    fn promise(founding: &[u8]) -> Promise {
-        Promise { founding: founding.to_vec() }
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_promise_outlives_looks_around_and_attempts_to_join() {
         let (cluster, bootstrap) = waiting();
         let formation = &cluster.0.formation;
-        formation.promise(promise(b"first")).unwrap();
+        formation.reserve(b"first".to_vec(), None).unwrap();
         cluster.look_around(false).await.unwrap_err();
         assert!(formation.begin_joining());
         formation.name(b"first", bootstrap.clone()).unwrap_err();
         formation.end_joining();
-        formation.promise(promise(b"second")).unwrap_err();
+        formation.reserve(b"second".to_vec(), None).unwrap_err();
         formation.name(b"second", bootstrap.clone()).unwrap_err();
         formation.name(b"first", bootstrap).unwrap();
     }
@@ -520,9 +476,9 @@ mod tests {
     async fn a_promise_ends_by_itself() {
         let (cluster, bootstrap) = waiting();
         let formation = &cluster.0.formation;
-        formation.promise(promise(b"first")).unwrap();
-        sleep(PROMISE).await;
+        formation.reserve(b"first".to_vec(), None).unwrap();
+        sleep(RESERVATION).await;
         formation.name(b"first", bootstrap).unwrap_err();
-        formation.promise(promise(b"second")).unwrap();
+        formation.reserve(b"second".to_vec(), None).unwrap();
     }
 }

@@ -12,6 +12,9 @@
 //! past. So is one whose node has members of a cluster connect to it: it was one of them before its
 //! disk was replaced. A first voter that missed the news learns them from any other.
 //!
+//! With `ottla.bootstrap.voters`, the nodes run the same bootstrap without a command
+//! (`self_bootstrap`).
+//!
 //! A node whose peer id was removed while it was down rejoins under a new one (`rejoin`).
 //!
 //! # State it owns
@@ -42,8 +45,10 @@ mod leaderless;
 mod loopback;
 mod peers;
 mod rejoin;
+mod self_bootstrap;
 mod service;
 mod snapshots;
+mod stage;
 mod status;
 mod summary;
 mod suspicion;
@@ -53,7 +58,7 @@ mod voters;
 mod wire;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
@@ -130,6 +135,8 @@ struct Shared {
     rejoined: OnceLock<Handle>,
     /// A local directory that an existing cluster has used. It rules out a bootstrap.
     used_directory: OnceLock<String>,
+    /// `ottla.bootstrap.voters`. Set once the node has found that it never had a metadata store.
+    bootstrap_voters: OnceLock<BTreeSet<NodeId>>,
     /// Why this node has no cluster or no quorum leader, if that is known.
     blocker: Mutex<Option<String>>,
     controller: OnceLock<driver::Client<Controller>>,
@@ -176,6 +183,7 @@ impl Cluster {
             quorum: OnceLock::new(),
             rejoined: OnceLock::new(),
             used_directory: OnceLock::new(),
+            bootstrap_voters: OnceLock::new(),
             blocker: Mutex::default(),
             controller: OnceLock::new(),
             replicas: OnceLock::new(),

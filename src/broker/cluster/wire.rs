@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use uuid::Uuid;
 
+use super::self_bootstrap::Unused;
 use crate::{
     base::{ClusterId, DirectoryId, NodeId},
     config::Address,
@@ -142,6 +143,32 @@ pub(super) struct Standing {
     /// Whether its logs are not open yet.
     #[prost(bool, tag = "4")]
     pub(super) is_starting: bool,
+    /// Set if the node is certain that no cluster has used it. Older nodes never set it.
+    #[prost(message, optional, tag = "5")]
+    pub(super) unused: Option<UnusedNode>,
+}
+
+/// The wire form of [`Unused`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct UnusedNode {
+    #[prost(bytes = "vec", tag = "1")]
+    directory_id: Vec<u8>,
+    #[prost(uint32, repeated, tag = "2")]
+    voters: Vec<u32>,
+}
+
+impl UnusedNode {
+    pub(super) fn new(unused: &Unused) -> Self {
+        Self {
+            directory_id: unused.directory_id.0.as_bytes().to_vec(),
+            voters: unused.voters.iter().map(|node| node.0).collect(),
+        }
+    }
+
+    pub(super) fn read(&self) -> Option<Unused> {
+        let directory_id = DirectoryId(Uuid::from_slice(&self.directory_id).ok()?);
+        Some(Unused { directory_id, voters: self.voters.iter().copied().map(NodeId).collect() })
+    }
 }
 
 /// Where the leader is.
@@ -181,6 +208,9 @@ pub(super) struct Promise {
     /// Names the founding.
     #[prost(bytes = "vec", tag = "1")]
     pub(super) founding: Vec<u8>,
+    /// The outcome, if the bootstrap is automatic.
+    #[prost(message, optional, tag = "2")]
+    pub(super) proposal: Option<Found>,
 }
 
 /// The first voters of a cluster.

@@ -32,7 +32,7 @@ use crate::{
 pub enum Beginning {
     /// It makes a cluster of its own, such as for development.
     Alone,
-    /// It waits until an operator names the first voters, or a cluster takes it in.
+    /// It waits until a bootstrap names it as an initial voter, or a cluster admits it.
     Waits,
 }
 
@@ -112,7 +112,7 @@ pub(super) async fn begin(
                 (Beginning::Waits, lost_store, _) if can_rejoin || lost_store.is_none() => {
                     let readiness = seams.readiness.clone();
                     let say = move |why| readiness.set(QUORUM, Err(why));
-                    cluster.find_cluster(lost_store.is_some(), say).await
+                    cluster.find_cluster(lost_store.is_some(), config.bootstrap_voters(), say).await
                 }
                 (_, Some((location, cluster)), _) | (_, _, Some((location, cluster))) => {
                     return Err(StartError::LostStore { location, cluster });
