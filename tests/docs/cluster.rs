@@ -1,26 +1,38 @@
-//! The config files in `docs/cluster.md` load and describe one three-node cluster.
+//! The config file in `docs/cluster.md` matches `config/cluster.toml` and serves all three nodes.
 
-use ottla::config::NodeConfig;
+use std::fs;
+
+use ottla::{
+    base::NodeId,
+    cert,
+    config::{NodeConfig, check_startup},
+};
+use tempfile::TempDir;
 
 use crate::markdown::{Page, in_repository};
 
 #[test]
-fn the_config_files_form_a_three_node_cluster() {
+fn one_config_file_forms_a_three_node_cluster() {
+    let directory = TempDir::new().unwrap();
+    let secret_file = directory.path().join("cluster.secret");
+    let secret = cert::new_secret(None, Some(&secret_file)).unwrap();
+    let load = |text: &str, id: u32| {
+        let text = text.replace("/etc/ottla/cluster.secret", secret_file.to_str().unwrap());
+        let file = directory.path().join("ottla.toml");
+        fs::write(&file, format!("node.id = {id}\n{text}")).unwrap();
+        NodeConfig::load(&file).unwrap_or_else(|error| panic!("{error}\n{text}"))
+    };
     let page = Page::read(&in_repository("docs/cluster.md"));
-    let mut configs = Vec::new();
-    for text in page.code("toml") {
-        configs.push(NodeConfig::from_toml(text).unwrap_or_else(|error| panic!("{error}\n{text}")));
-    }
+    let documented = page.code("toml").into_iter().next().unwrap();
+    let example = fs::read_to_string(in_repository("config/cluster.toml")).unwrap();
 
-    let ids: Vec<_> = configs.iter().map(|config| config.node_id.to_string()).collect();
-    assert_eq!(ids, ["1", "2", "3"]);
-    let addresses: Vec<_> =
-        configs.iter().map(|config| config.cluster_advertised_listener.clone()).collect();
-    for config in &configs {
-        let id = config.node_id;
-        assert_eq!(config.seeds, addresses, "the seeds of node {id} must list every node");
-        assert!(config.cluster_tls.is_some(), "node {id} has no certificate");
-        assert!(config.warnings.is_empty(), "node {id} sets unused keys: {:?}", config.warnings);
-        assert_eq!(config.advertised_listeners[0].host, config.cluster_advertised_listener.host);
+    for id in 1..=3 {
+        let config = load(documented, id);
+        assert_eq!(config.settings, load(&example, id).settings);
+        assert_eq!(check_startup(&config), []);
+        assert!(config.warnings.is_empty(), "unused keys: {:?}", config.warnings);
+        assert_eq!(config.seeds.len(), 3);
+        assert_eq!(config.bootstrap_voters(), [1, 2, 3].map(NodeId).into());
+        assert_eq!(config.cluster_secrets().unwrap().fingerprints(), [secret.fingerprint()]);
     }
 }
