@@ -12,6 +12,7 @@ use super::{
     error::WireError,
     fetch_session::{FetchSessions, Limits},
     liveness::OutOfReach,
+    node_report::Host,
     probes::Probes,
     producers::ProducerIds,
     throttler::Throttler,
@@ -75,6 +76,8 @@ pub struct Shared {
     pub(crate) listeners: OnceLock<ListenerControl>,
     /// Unset if the context does not belong to a `Node`.
     pub(crate) txn_channel: OnceLock<TxnChannel>,
+    /// Unset if the context does not belong to a `Node`.
+    pub(crate) host: OnceLock<Host>,
     /// Unset if the application that embeds the node owns the log.
     pub(crate) log_level: OnceLock<LogLevel>,
     pub(crate) telemetry: Arc<Telemetry>,
@@ -150,6 +153,7 @@ impl Context {
             config,
             listeners: OnceLock::new(),
             txn_channel: OnceLock::new(),
+            host: OnceLock::new(),
             fetch_sessions,
             producer_ids,
             recently_fenced,

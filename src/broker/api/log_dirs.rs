@@ -24,6 +24,7 @@ use crate::{
     protocol::{
         ResponseError, StrBytes,
         lags::{self, FollowerLag},
+        node_report,
     },
     replication::{Lag, MoveError, Partition, Partitions},
 };
@@ -82,7 +83,8 @@ async fn alter_one(
     })
 }
 
-/// DescribeLogDirs 1–5. With the tag of [`lags`], leaders report the lag of their followers.
+/// DescribeLogDirs 1–5. With the tag of [`lags`], leaders report the lag of their followers. With
+/// the tag of [`node_report`], the node adds facts about its host.
 // Differs from Kafka: no directory is cordoned, because `cordoned.log.dirs` has no effect.
 pub(super) async fn describe_log_dirs(
     context: &RequestContext,
@@ -106,7 +108,15 @@ pub(super) async fn describe_log_dirs(
         described.collect::<Vec<_>>()
     };
     match context.partitions.blocking().run(describe).await {
-        Ok(results) => DescribeLogDirsResponse::default().with_results(results),
+        Ok(results) => {
+            let mut response = DescribeLogDirsResponse::default().with_results(results);
+            // Differs from Kafka: a private tagged field for `ottla doctor`.
+            if request.unknown_tagged_fields.contains_key(&node_report::TAG) {
+                let report = super::node_report::encoded(context).await;
+                response.unknown_tagged_fields.insert(node_report::TAG, report);
+            }
+            response
+        }
         Err(_) => {
             let response = DescribeLogDirsResponse::default();
             if version < 3 {

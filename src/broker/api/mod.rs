@@ -42,6 +42,7 @@ mod log_dirs;
 mod loggers;
 mod markers;
 mod meter;
+mod node_report;
 mod offsets;
 mod operator;
 mod probes;
@@ -70,6 +71,7 @@ pub use context::{Context, ContextParts};
 #[expect(deprecated)]
 pub use deprecated::serve_forwarded;
 pub use handler::Api;
+pub(crate) use node_report::Host;
 
 pub use crate::cluster::view::Published;
 

@@ -31,7 +31,7 @@ use tokio::{sync::watch, task::JoinSet, time};
 use tracing::{info, warn};
 
 use crate::{
-    api::{Api, Context, ContextParts},
+    api::{Api, Context, ContextParts, Host},
     audit::Audit,
     auth::Authenticator,
     base::{Blocking, Clock, DirectoryId, Runtimes, Workload, host_port, random_uuid},
@@ -392,6 +392,8 @@ impl Node {
             Context::with_state(parts, dynamic.clone(), recently_fenced, authenticator, audit)
         });
         context.txn_channel.get_or_init(|| transactions);
+        let host = Host::new(seams.registry.clone(), &seams.directories, seams.metadata.clone());
+        context.host.get_or_init(|| host);
         context.telemetry.register(&seams.registry);
         if let Some(log_level) = &seams.operator.log_level {
             context.log_level.get_or_init(|| log_level.clone());

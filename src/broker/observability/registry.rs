@@ -69,6 +69,11 @@ impl Registry {
     /// most of the text.
     #[must_use]
     pub fn render(&self) -> String {
+        self.snapshot().finish()
+    }
+
+    /// The current values of all metrics.
+    pub(crate) fn snapshot(&self) -> Render {
         let mut render = Render::default();
         render.gauge(
             "ottla_build_info",
@@ -82,7 +87,7 @@ impl Registry {
         for hook in hooks {
             hook(&mut render);
         }
-        render.finish()
+        render
     }
 
     /// What the counter `name` has reached, over all its labels; 0 where nobody counts it.

@@ -75,6 +75,17 @@ impl Render {
         self.family(name, help, Kind::Counter).sample(name, "", &labels, None, Float(value));
     }
 
+    /// The samples of a gauge with at most one label: the label's value, which is empty if there is
+    /// no label, and the number.
+    pub(crate) fn gauges(&self, name: &str) -> impl Iterator<Item = (&str, f64)> + use<'_> {
+        let text = self.families.get(name).map_or("", |family| family.text.as_str());
+        text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
+            let (series, value) = line.rsplit_once(' ')?;
+            let label = series.split_once('"').and_then(|(_, rest)| rest.strip_suffix("\"}"));
+            Some((label.unwrap_or(""), value.parse().ok()?))
+        })
+    }
+
     pub(super) fn family(&mut self, name: &str, help: &str, kind: Kind) -> &mut FamilyText {
         if !self.families.contains_key(name) {
             let mut text = String::new();

@@ -16,6 +16,8 @@ mod key;
 pub mod lags;
 mod lz4;
 #[doc(hidden)]
+pub mod node_report;
+#[doc(hidden)]
 pub mod operator;
 #[doc(hidden)]
 pub mod pins;
