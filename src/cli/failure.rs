@@ -128,6 +128,9 @@ pub(super) enum Failure {
     /// A check that found something.
     #[error("found {0} problem(s) in the log segments")]
     Problems(usize),
+    /// `doctor` has findings or skipped checks, and has printed them.
+    #[error(transparent)]
+    Doctor(super::doctor::Verdict),
     /// An end-to-end benchmark did not consume everything it produced.
     #[error("{0} acknowledged batch(es) were not consumed before the benchmark timed out")]
     Unconsumed(usize),
@@ -182,6 +185,7 @@ impl Failure {
             | Self::CommitUnknown { cause, .. } => cause.exit_code(),
             Self::Line(LineError::Read(_) | LineError::TooLong { .. }) => 1,
             Self::Line(_) => 2,
+            Self::Doctor(verdict) => verdict.exit_code(),
             Self::Incomplete { .. } | Self::DeliveryTimeout(_) => 3,
             Self::Operator(error) if error.is_unreachable() => 3,
             Self::Usage(_)

@@ -11,11 +11,12 @@ use super::Cli;
 pub(super) const GLOBAL_OPTIONS: &str = "Global options";
 
 /// Each exit code and its meaning.
-pub(super) const EXIT_CODES: [(u8, &str); 4] = [
+pub(super) const EXIT_CODES: [(u8, &str); 5] = [
     (0, "Success"),
     (1, "The operation failed, or a check found problems"),
     (2, "Invalid command line, client settings or node configuration"),
     (3, "Cluster unavailable: unreachable, no leader, or timed out"),
+    (4, "'ottla doctor' found only warnings"),
 ];
 
 const ROOT_EXAMPLES: [&str; 4] = [
@@ -35,6 +36,9 @@ const EXAMPLES: &[&str] = &[
     "ottla cluster status --bootstrap-server node1:9092",
     "ottla cluster status --http node1:9644",
     "ottla cluster status --http https://node1:9644 --command-config client.properties",
+    "ottla doctor --bootstrap-server node1:9092",
+    "ottla doctor --only quorum,partitions --output json",
+    "ottla doctor --ignore listener-unencrypted,access-unrestricted",
     "ottla quorum describe",
     "ottla quorum add-voter 4 --timeout 5m",
     "ottla quorum remove-voter 2",

@@ -20,6 +20,7 @@ mod describe;
 mod dev;
 mod dev_secure;
 mod directories;
+mod doctor;
 mod elect;
 mod failure;
 mod feature;
@@ -158,6 +159,9 @@ enum Command {
     /// Bootstrap a cluster or show its status
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    /// Check a cluster and its hosts for problems; exits with 1 for errors, 3 for skipped checks
+    /// and 4 for warnings
+    Doctor(doctor::DoctorArgs),
     /// Describe, change or recover the metadata quorum
     #[command(subcommand)]
     Quorum(cluster::Quorum),
@@ -306,6 +310,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         match command {
             Command::Cluster(command) => cluster::run(command, &shared, &mut out).await,
             Command::Quorum(command) => cluster::run_quorum(command, &shared, &mut out).await,
+            Command::Doctor(args) => doctor::run(args, &shared, &mut out).await,
             Command::Node(command) => node::run(command, &shared.client()?, &mut out).await,
             Command::Feature(command) => feature::run(command, &shared.client()?, &mut out).await,
             Command::Topic(command) => topic::run(command, &shared.client()?, &mut out).await,

@@ -69,7 +69,7 @@ pub enum Resource {
 }
 
 impl Resource {
-    const fn kind(&self) -> i8 {
+    pub(crate) const fn kind(&self) -> i8 {
         match self {
             Self::Topic(_) => 2,
             Self::Broker(_) | Self::BrokerDefaults => 4,
@@ -90,7 +90,7 @@ impl Resource {
     }
 
     /// Its name in an error message. The cluster-wide defaults have no name on the wire.
-    fn subject(&self) -> String {
+    pub(crate) fn subject(&self) -> String {
         match self {
             Self::BrokerDefaults => "the broker defaults".to_owned(),
             other => other.name(),

@@ -17,7 +17,7 @@ const TRANSACTION_VERSION: &str = "transaction.version";
 const GROUP_VERSION: &str = "group.version";
 
 /// A feature, as one broker reports it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Feature {
     /// Its name, such as `ottla.metadata.version`.
@@ -72,7 +72,11 @@ impl Client {
     /// # Errors
     /// If the broker is unreachable or rejects the request.
     pub async fn describe_features(&self, node: i32) -> Result<Vec<Feature>, ClientError> {
-        let response = self.api_versions(Target::Node(node)).await?;
+        self.features_at(Target::Node(node)).await
+    }
+
+    pub(crate) async fn features_at(&self, target: Target) -> Result<Vec<Feature>, ClientError> {
+        let response = self.api_versions(target).await?;
         let features = response.supported_features.iter().map(|supported| Feature {
             name: supported.name.to_string(),
             level: finalized_level(&response, &supported.name),

@@ -26,6 +26,8 @@ mod features;
 mod fetched;
 mod groups;
 mod handshake;
+#[doc(hidden)]
+pub mod inspect;
 mod maintenance;
 mod membership;
 mod metadata;

@@ -15,6 +15,7 @@ mod consumer_groups;
 mod decommission;
 mod delete_records;
 mod directories;
+mod doctor;
 mod figures;
 mod formation;
 mod groups;

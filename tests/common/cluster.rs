@@ -9,7 +9,7 @@ use std::{
 };
 
 use ottla::{
-    base::{Blocking, Clock as _, NodeId, Runtimes, SystemClock},
+    base::{Blocking, Clock, NodeId, Runtimes, SystemClock},
     cert::{self, Credentials, Files, NewNode},
     config::NodeConfig,
     metadata::Release,
@@ -220,6 +220,16 @@ pub(crate) async fn serve_with(settings: &[(&str, &str)]) -> TestNode {
     Launch::standalone(&Machine::with_real_directory()).start(settings).serves().await
 }
 
+/// The system clock plus a number of milliseconds.
+#[derive(Debug)]
+struct OffsetClock(i64);
+
+impl Clock for OffsetClock {
+    fn wall_ms(&self) -> i64 {
+        SystemClock.wall_ms() + self.0
+    }
+}
+
 /// The parameters of one start of a node.
 struct Launch<'a> {
     id: u32,
@@ -264,7 +274,7 @@ impl<'a> Launch<'a> {
         let (readiness, operator) = (Readiness::new(READINESS), Operator::default());
         let registry = Registry::new();
         let seams = Seams {
-            clock: Arc::new(SystemClock),
+            clock: Arc::new(OffsetClock(machine.clock_offset_ms)),
             directories,
             metadata,
             store: Arc::clone(&machine.store) as _,

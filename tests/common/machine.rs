@@ -26,11 +26,17 @@ pub(crate) struct Machine {
     real: Option<Arc<TempDir>>,
     pub(super) store: Arc<MemStore>,
     starts: Arc<AtomicU64>,
+    /// How far its wall clock is ahead.
+    pub(super) clock_offset_ms: i64,
 }
 
 impl Machine {
     pub(crate) fn with_real_directory() -> Self {
         Self { real: Some(Arc::new(TempDir::new().unwrap())), ..Self::default() }
+    }
+
+    pub(crate) fn with_clock_ahead(clock_offset_ms: i64) -> Self {
+        Self { clock_offset_ms, ..Self::default() }
     }
 
     pub(crate) fn with_two_directories() -> Self {

@@ -1,5 +1,7 @@
 //! The operator HTTP endpoint of `ottla server`: who may use each route, and TLS.
 
+mod doctor;
+
 use std::{fs, path::Path, process::Stdio};
 
 use ottla_core::{security::Properties, tls};

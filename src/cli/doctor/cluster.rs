@@ -1,0 +1,270 @@
+//! Checks of the cluster: its quorum, nodes, advertised addresses, partitions and releases.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    diagnosis::{Check, Diagnosis, Fault},
+    facts::{Contact, Facts, Gap, Node, Quorum, Topic, number},
+    print::some_of,
+    settings::{MIN_ISR, REDUNDANT_NODES},
+};
+use crate::client::{Feature, Partition, inspect::Voter};
+
+/// A voter that lacks more committed entries than this is lagging, not just receiving them.
+const VOTER_LAG_MAX: i64 = 1_000;
+
+pub(super) fn quorum(facts: &Facts, out: &mut Diagnosis) {
+    let mut reports = facts.reports().peekable();
+    let has_no_leader = reports.peek().is_some() && reports.all(|it| !it.has_quorum_leader);
+    match &facts.quorum {
+        Quorum::Voters(all) => voters(all, facts.nodes.len(), out),
+        Quorum::NoResponse if has_no_leader => out.report(
+            Fault::QuorumLeaderless,
+            "cluster",
+            "no reachable node knows a leader of the metadata quorum, so partition leaders cannot \
+             be elected and metadata cannot change",
+            "start a majority of the voters, and check that they reach each other's \
+             ottla.cluster.advertised.listener over UDP; if a majority is permanently lost, see \
+             'ottla quorum recover --help'",
+        ),
+        Quorum::NoResponse => {
+            let gap = Gap::new(
+                "the bootstrap server received no response from a quorum leader",
+                "run the doctor again with another node as --bootstrap-server",
+            );
+            out.skip(Check::Quorum, "cluster", &gap);
+        }
+        Quorum::Unknown(gap) => out.skip(Check::Quorum, "cluster", gap),
+    }
+}
+
+fn voters(voters: &[Voter], nodes: usize, out: &mut Diagnosis) {
+    let active = voters.iter().filter(|voter| voter.is_active).count();
+    let spare = active.saturating_sub(voters.len() / 2 + 1);
+    for Voter { node, is_active, lag } in voters {
+        let object = format!("node {node}");
+        if !is_active {
+            out.report(
+                Fault::VoterOffline,
+                &object,
+                format!(
+                    "the voter does not respond to the quorum leader; the quorum survives {spare} \
+                     more failure(s)"
+                ),
+                format!(
+                    "start the node and check its UDP connectivity; if it is permanently lost, run \
+                     'ottla quorum remove-voter {node}' and add another voter"
+                ),
+            );
+        } else if *lag > VOTER_LAG_MAX {
+            out.report(
+                Fault::VoterLagging,
+                &object,
+                format!("the voter lacks {lag} committed entries of the metadata log"),
+                "if the lag in 'ottla quorum describe' does not fall, check the node's metadata \
+                 disk and its network",
+            );
+        }
+    }
+    if nodes >= REDUNDANT_NODES && voters.len() < REDUNDANT_NODES {
+        out.report(
+            Fault::TooFewVoters,
+            "cluster",
+            format!("{} of {nodes} nodes vote, so one failure can stop the quorum", voters.len()),
+            "run 'ottla quorum add-voter ID' until three nodes vote",
+        );
+    }
+}
+
+pub(super) fn nodes(facts: &Facts, out: &mut Diagnosis) {
+    for node in facts.nodes.iter().filter(|node| node.fenced) {
+        let (cause, next) = match node.contact {
+            Contact::Reached => (
+                "the node is running but fenced, so it leads no partition",
+                "check the node's /readyz and its log: it may be starting, have a hung disk or be \
+                 unable to reach the controller over UDP",
+            ),
+            _ => (
+                "the node is fenced and does not respond at its advertised address",
+                "start the node; if it is permanently lost, run 'ottla node unregister ID'",
+            ),
+        };
+        out.report(Fault::NodeFenced, &node.object(), cause, next);
+    }
+    skip_if_stale(Check::Nodes, facts, out);
+}
+
+/// Without a quorum leader, the metadata does not show later failures.
+fn skip_if_stale(check: Check, facts: &Facts, out: &mut Diagnosis) {
+    if matches!(facts.quorum, Quorum::NoResponse) {
+        let gap = Gap::new(
+            "the bootstrap server has no quorum leader, so its metadata may be outdated",
+            "restore the quorum, then run the doctor again",
+        );
+        out.skip(check, "cluster", &gap);
+    }
+}
+
+pub(super) fn addresses(facts: &Facts, out: &mut Diagnosis) {
+    for node in &facts.nodes {
+        let (object, address) = (node.object(), &node.address);
+        match &node.contact {
+            Contact::Unreachable(error) if !node.fenced => out.report(
+                Fault::AddressUnreachable,
+                &object,
+                format!("the advertised address {address} does not work from here: {error}"),
+                "check that the node is running, that advertised.listeners has an address that \
+                 clients can resolve and reach, and that its certificate is valid for that name",
+            ),
+            Contact::Misdirected(other) if !node.fenced => out.report(
+                Fault::AddressMisdirected,
+                &object,
+                format!("the advertised address {address} leads to {other}"),
+                "set advertised.listeners to an address of this node alone, not localhost or a \
+                 load balancer that other nodes share",
+            ),
+            Contact::NotAdvertised => out.report(
+                Fault::ListenerNotAdvertised,
+                &object,
+                "the node does not advertise the listener of the bootstrap server, so clients of \
+                 that listener cannot use its partitions",
+                "add the listener to the node's listeners and advertised.listeners",
+            ),
+            // Only a report confirms that the right node responded. A fenced node is probably
+            // stopped, which proves nothing about its address.
+            _ => {
+                out.require(Check::Addresses, &object, &node.report);
+            }
+        }
+    }
+}
+
+/// The topics to check. Records a skip if the user may not see all of them.
+pub(super) fn topics<'a>(check: Check, facts: &'a Facts, out: &mut Diagnosis) -> &'a [Topic] {
+    let Some(topics) = out.require(check, "cluster", &facts.topics) else { return &[] };
+    let gap = match facts.reports().map(|report| report.hidden_topics).max() {
+        Some(0) => return topics,
+        Some(hidden) => Gap::new(
+            format!("this user may not describe {hidden} topic(s)"),
+            "grant DESCRIBE and DESCRIBE_CONFIGS on all topics with 'ottla acl add'",
+        ),
+        None => Gap::new(
+            "no node confirmed that this user may describe all topics",
+            "fix the cause of the skipped node checks",
+        ),
+    };
+    out.skip(check, "cluster", &gap);
+    topics
+}
+
+/// The replicas that a reassignment is adding to a partition.
+pub(super) fn adding<'a>(facts: &'a Facts, topic: &Topic, partition: i32) -> &'a [i32] {
+    let at = Partition::new(topic.description.name.clone(), partition);
+    facts.adding.as_ref().ok().and_then(|adding| adding.get(&at)).map_or(&[], Vec::as_slice)
+}
+
+pub(super) fn partitions(facts: &Facts, out: &mut Diagnosis) {
+    skip_if_stale(Check::Partitions, facts, out);
+    out.require(Check::Partitions, "cluster", &facts.adding);
+    for topic in topics(Check::Partitions, facts, out) {
+        partitions_of(facts, topic, out);
+    }
+}
+
+/// Reports each partition under its most severe fault only.
+fn partitions_of(facts: &Facts, topic: &Topic, out: &mut Diagnosis) {
+    let (object, name) = (topic.object(), &topic.description.name);
+    let settings = out.require(Check::Partitions, &object, &topic.settings);
+    let min_isr = settings.and_then(|settings| number(settings, MIN_ISR)).unwrap_or(1);
+    // The partitions, and the nodes whose replicas are missing.
+    let mut faults = BTreeMap::<Fault, (Vec<i32>, BTreeSet<i32>)>::new();
+    for one in &topic.description.partitions {
+        let adding = adding(facts, topic, one.partition);
+        let settled: Vec<i32> =
+            one.replicas.iter().copied().filter(|node| !adding.contains(node)).collect();
+        let is_missing = |node: &i32| one.leader < 0 || !one.isr.contains(node);
+        let fault = if one.leader < 0 {
+            Fault::PartitionsLeaderless
+        } else if one.isr.len() < min_isr.min(settled.len()) {
+            Fault::PartitionsUnderMinIsr
+        } else if settled.iter().any(is_missing) {
+            Fault::PartitionsUnderReplicated
+        } else {
+            continue;
+        };
+        let (partitions, nodes) = faults.entry(fault).or_default();
+        partitions.push(one.partition);
+        nodes.extend(settled.into_iter().filter(is_missing));
+    }
+    for (fault, (partitions, nodes)) in faults {
+        let (count, total) = (partitions.len(), topic.description.partitions.len());
+        let (partitions, nodes) = (some_of(&partitions), some_of(&nodes));
+        let catch_up = format!("start or repair node(s) {nodes}, and let the replicas catch up");
+        let (state, step, filter) = match fault {
+            Fault::PartitionsLeaderless => (
+                "have no leader and cannot be read or written".to_owned(),
+                format!("start or repair a node with a replica: {nodes}"),
+                "unavailable",
+            ),
+            Fault::PartitionsUnderMinIsr => (
+                format!("are below {MIN_ISR}={min_isr} and reject acks=all writes"),
+                catch_up,
+                "under-min-isr",
+            ),
+            _ => ("have a replica that is out of sync".to_owned(), catch_up, "under-replicated"),
+        };
+        out.report(
+            fault,
+            &object,
+            format!("{count} of {total} partitions {state}: {partitions}"),
+            format!("{step}; 'ottla topic describe {name} --{filter}-partitions' shows details"),
+        );
+    }
+}
+
+pub(super) fn upgrade(facts: &Facts, out: &mut Diagnosis) {
+    let mut known: Vec<(&Node, &Vec<Feature>)> = Vec::new();
+    for node in &facts.nodes {
+        let features = out.require(Check::Upgrade, &node.object(), &node.features);
+        known.extend(features.map(|features| (node, features)));
+    }
+    // The finalized level and the highest supported one. A node's metadata can lag.
+    let mut levels = BTreeMap::<&str, (i16, i16)>::new();
+    for feature in known.iter().flat_map(|(_, features)| features.iter()) {
+        let (level, highest) = levels.entry(&feature.name).or_default();
+        (*level, *highest) = (feature.level.max(*level), feature.max_supported.max(*highest));
+    }
+    let finish = "finish the rolling upgrade, then run 'ottla feature upgrade'";
+    let mut is_mixed = false;
+    for (node, features) in &known {
+        let outdated = levels.iter().find_map(|(name, (_, highest))| {
+            let own = features.iter().find(|feature| feature.name == *name);
+            let own = own.map_or(0, |feature| feature.max_supported);
+            (own < *highest).then(|| {
+                format!("the node supports {name} up to level {own}, and others up to {highest}")
+            })
+        });
+        if let Some(cause) = outdated {
+            out.report(Fault::MixedReleases, &node.object(), cause, finish);
+            is_mixed = true;
+        }
+    }
+    let versions: BTreeSet<&str> = facts.reports().map(|report| report.version.as_str()).collect();
+    if !is_mixed && versions.len() > 1 {
+        let cause = format!("the nodes run different releases: {}", some_of(&versions));
+        out.report(Fault::MixedReleases, "cluster", cause, finish);
+        is_mixed = true;
+    }
+    let behind = levels.iter().filter(|(_, (level, highest))| level < highest);
+    let behind: Vec<_> =
+        behind.map(|(name, (level, highest))| format!("{name} {level} of {highest}")).collect();
+    // An unchecked node may not support the higher levels.
+    if !is_mixed && known.len() == facts.nodes.len() && !behind.is_empty() {
+        out.report(
+            Fault::UpgradeNotFinalized,
+            "cluster",
+            format!("all nodes support higher feature levels: {}", some_of(&behind)),
+            "once you no longer need to downgrade, run 'ottla feature upgrade'",
+        );
+    }
+}

@@ -1,0 +1,195 @@
+//! Collects the facts. Sends only read-only requests, to the bootstrap servers and to the addresses
+//! that the cluster advertises.
+//!
+//! Cluster-wide facts come from the bootstrap servers, so a wrong advertised address cannot hide them.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, stream};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    facts::{ClockSample, Contact, Fact, Facts, Gap, Node, Quorum, Topic},
+    settings::{NODE_KEYS, TOPIC_KEYS},
+};
+use crate::{
+    base::{Clock as _, SystemClock},
+    client::{
+        BrokerDescription, Client, ClientConfig, ClientError, ClientSecurity, Resource, TcpConnect,
+        WireError,
+        inspect::{self, Inspection, Settings},
+    },
+};
+
+/// The number of nodes that are inspected concurrently.
+const CONCURRENT_NODES: usize = 64;
+/// A report is requested again while its clock sample has a larger error than this.
+const GOOD_CLOCK_ERROR_MS: u64 = 100;
+const REPORT_ATTEMPTS: usize = 3;
+
+/// Fails only if no bootstrap server lists the nodes.
+pub(super) async fn facts(
+    client: &Client,
+    security: &ClientSecurity,
+    limit: Duration,
+) -> Result<Facts, ClientError> {
+    let brokers = client.describe_brokers().await?;
+    let cluster_id = inspect::cluster_id(client).await?;
+    // A node is inspected in three steps.
+    let step = limit / 3;
+    let inspector = Inspector { config: client.config(), security, cluster_id: &cluster_id, step };
+    let nodes = stream::iter(brokers).map(|broker| inspector.node(broker));
+    let (nodes, quorum, topics, adding) = tokio::join!(
+        nodes.buffer_unordered(CONCURRENT_NODES).collect::<Vec<_>>(),
+        quorum(client, step),
+        within(limit, topics(client)),
+        within(limit, inspect::adding_replicas(client)),
+    );
+    let mut facts = Facts { nodes, quorum, topics, adding };
+    let unlisted: BTreeSet<i32> =
+        facts.reports().flat_map(|report| &report.nodes_without_listener).copied().collect();
+    for id in unlisted {
+        if facts.nodes.iter().all(|node| node.id != id) {
+            facts.nodes.push(Node::unchecked(id, String::new(), false, Contact::NotAdvertised));
+        }
+    }
+    facts.nodes.sort_by_key(|node| node.id);
+    Ok(facts)
+}
+
+async fn within<T>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, ClientError>>,
+) -> Fact<T> {
+    match timeout(limit, request).await {
+        Ok(result) => result.map_err(Gap::from),
+        Err(_) => Err(Gap::new(
+            format!("no response within {limit:.1?}"),
+            "check the node's load and its log, or raise --timeout",
+        )),
+    }
+}
+
+async fn quorum(client: &Client, limit: Duration) -> Quorum {
+    let is_without_leader = |error: &ClientError| {
+        matches!(error.wire(), Some(WireError::NotController | WireError::RequestTimedOut))
+    };
+    match timeout(limit, inspect::voters(client)).await {
+        Ok(Ok(voters)) => Quorum::Voters(voters),
+        Ok(Err(error)) if !is_without_leader(&error) => Quorum::Unknown(error.into()),
+        _ => Quorum::NoResponse,
+    }
+}
+
+async fn topics(client: &Client) -> Result<Vec<Topic>, ClientError> {
+    let descriptions = client.describe_topics(&[]).await?;
+    let resources: Vec<_> =
+        descriptions.iter().map(|topic| Resource::Topic(topic.name.to_string())).collect();
+    let settings = inspect::settings(client, &resources, TOPIC_KEYS).await?;
+    let topics = descriptions.into_iter().zip(settings).filter_map(|(description, settings)| {
+        let error = settings.as_ref().err().and_then(ClientError::wire);
+        let was_deleted = error == Some(WireError::UnknownTopicOrPartition);
+        (!was_deleted).then(|| Topic { description, settings: settings.map_err(Gap::from) })
+    });
+    Ok(topics.collect())
+}
+
+struct Inspector<'a> {
+    config: &'a ClientConfig,
+    security: &'a ClientSecurity,
+    cluster_id: &'a str,
+    step: Duration,
+}
+
+impl Inspector<'_> {
+    async fn node(&self, broker: BrokerDescription) -> Node {
+        let BrokerDescription { node: id, address, fenced, .. } = broker;
+        let unchecked = |contact| Node::unchecked(id, address.clone(), fenced, contact);
+        let client = match self.connect(&address).await {
+            Ok(client) => client,
+            Err(contact) => return unchecked(contact),
+        };
+        let (features, settings) = tokio::join!(
+            within(self.step, inspect::features(&client)),
+            within(self.step, node_settings(&client, id)),
+        );
+        let (directories, report, clock) = match self.inspection(&client).await {
+            Ok(Sample { inspection: Inspection { directories, report }, sent_ms, received_ms }) => {
+                let report = match report {
+                    Some(report) => report.map_err(Gap::from),
+                    None => Err(Gap::new(
+                        "the node's release does not report facts about its host",
+                        "upgrade the node",
+                    )),
+                };
+                let clock = match &report {
+                    Ok(report) => Ok(ClockSample::new(sent_ms, report.wall_ms, received_ms)),
+                    Err(gap) => Err(gap.clone()),
+                };
+                (Ok(directories), report, clock)
+            }
+            Err(gap) => (Err(gap.clone()), Err(gap.clone()), Err(gap)),
+        };
+        if let Ok(report) = &report
+            && report.node != id
+        {
+            return unchecked(Contact::Misdirected(format!("node {}", report.node)));
+        }
+        let contact = Contact::Reached;
+        Node { id, address, fenced, contact, directories, report, clock, settings, features }
+    }
+
+    /// Returns a client that talks only to `address`, if a node of this cluster responds there.
+    async fn connect(&self, address: &str) -> Result<Client, Contact> {
+        let config = ClientConfig { bootstrap: vec![address.to_owned()], ..self.config.clone() };
+        let client = Client::with_security(config, self.security.clone(), Arc::new(TcpConnect))
+            .map_err(|error| Contact::Unreachable(error.to_string()))?;
+        let cluster_id = within(self.step, inspect::cluster_id(&client)).await;
+        match cluster_id {
+            Ok(id) if id == self.cluster_id => Ok(client),
+            Ok(id) => Err(Contact::Misdirected(format!("a node of another cluster, {id}"))),
+            Err(gap) => Err(Contact::Unreachable(gap.reason)),
+        }
+    }
+
+    /// Requests the node's report, and repeats a slow request for a better clock sample.
+    async fn inspection(&self, client: &Client) -> Fact<Sample> {
+        let started = Instant::now();
+        let mut best = within(self.step, Sample::take(client)).await?;
+        for _ in 1..REPORT_ATTEMPTS {
+            if best.round_trip_ms() <= 2 * GOOD_CLOCK_ERROR_MS {
+                break;
+            }
+            let left = self.step.saturating_sub(started.elapsed());
+            let Ok(next) = within(left, Sample::take(client)).await else { break };
+            if next.round_trip_ms() < best.round_trip_ms() {
+                best = next;
+            }
+        }
+        Ok(best)
+    }
+}
+
+async fn node_settings(client: &Client, node: i32) -> Result<Settings, ClientError> {
+    let mut results = inspect::settings(client, &[Resource::Broker(node)], NODE_KEYS).await?;
+    results.pop().unwrap_or(Err(ClientError::UnknownBroker { node }))
+}
+
+/// A response, with this machine's wall clock before and after the request.
+struct Sample {
+    inspection: Inspection,
+    sent_ms: i64,
+    received_ms: i64,
+}
+
+impl Sample {
+    async fn take(client: &Client) -> Result<Self, ClientError> {
+        let sent_ms = SystemClock.wall_ms();
+        let inspection = inspect::node(client).await?;
+        Ok(Self { inspection, sent_ms, received_ms: SystemClock.wall_ms() })
+    }
+
+    const fn round_trip_ms(&self) -> u64 {
+        self.received_ms.abs_diff(self.sent_ms)
+    }
+}

@@ -1,0 +1,89 @@
+//! `doctor`: checks a running cluster and the hosts of its nodes.
+//!
+//! `gather` does all I/O and returns `Facts`. The checks in `cluster`, `hosts` and `settings` are
+//! pure functions of those facts.
+//!
+//! Invariant: a check that lacks a fact records a skip, so it never passes by omission.
+
+mod cluster;
+mod diagnosis;
+mod facts;
+mod gather;
+mod hosts;
+mod print;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use clap::{Args, ValueEnum as _};
+
+pub(super) use self::diagnosis::Verdict;
+use self::{
+    diagnosis::{Check, Diagnosis, Fault, Status},
+    facts::{Facts, Gap},
+};
+use super::{Shared, failure::Failure, output::Out};
+
+#[derive(Debug, Args)]
+pub(super) struct DoctorArgs {
+    /// Report only these checks, separated by commas
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "CHECK")]
+    only: Vec<Check>,
+    /// Accept the findings with these ids, separated by commas
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "ID", hide_possible_values = true)]
+    ignore: Vec<Fault>,
+}
+
+pub(super) async fn run(args: DoctorArgs, shared: &Shared, out: &mut Out) -> Result<(), Failure> {
+    let checks = Check::value_variants().iter().copied();
+    let checks: Vec<_> =
+        checks.filter(|it| args.only.is_empty() || args.only.contains(it)).collect();
+    let client = shared.client()?;
+    let facts = match gather::facts(&client, &shared.settings()?.security, shared.timeout).await {
+        Ok(facts) => facts,
+        Err(error) => {
+            if out.is_json() {
+                let mut diagnosis = Diagnosis::default();
+                for check in &checks {
+                    diagnosis.skip(*check, "cluster", &Gap::from(error.clone()));
+                }
+                out.json(&print::Json::new(&diagnosis, &checks))?;
+            }
+            let missing = "no check could run".to_owned();
+            return Err(Failure::Incomplete { missing, cause: Some(error) });
+        }
+    };
+    let mut diagnosis = diagnose(&facts, &checks);
+    diagnosis.ignore(&args.ignore);
+    if out.is_json() {
+        out.json(&print::Json::new(&diagnosis, &checks))?;
+    } else {
+        let text = print::text(&diagnosis, checks.len(), facts.nodes.len());
+        out.write(|writer| writer.write_all(text.as_bytes()))?;
+    }
+    let verdict = diagnosis.verdict();
+    if verdict.status() == Status::Healthy { Ok(()) } else { Err(Failure::Doctor(verdict)) }
+}
+
+/// Runs `checks`. The findings are sorted with errors first.
+fn diagnose(facts: &Facts, checks: &[Check]) -> Diagnosis {
+    let mut diagnosis = Diagnosis::default();
+    for check in checks {
+        let run: fn(&Facts, &mut Diagnosis) = match check {
+            Check::Quorum => cluster::quorum,
+            Check::Nodes => cluster::nodes,
+            Check::Addresses => cluster::addresses,
+            Check::Partitions => cluster::partitions,
+            Check::Disks => hosts::disks,
+            Check::Files => hosts::files,
+            Check::Udp => hosts::udp,
+            Check::Clocks => hosts::clocks,
+            Check::Certificates => hosts::certificates,
+            Check::Settings => settings::check,
+            Check::Upgrade => cluster::upgrade,
+        };
+        run(facts, &mut diagnosis);
+    }
+    diagnosis.findings.sort_by_key(|finding| (finding.severity, finding.id));
+    diagnosis
+}

@@ -1,0 +1,65 @@
+//! `ottla doctor` against a real process: its certificates, file limit and UDP buffers.
+
+use std::{fs, time::Duration};
+
+use ottla::base::{Clock as _, SystemClock};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+use super::{AUTHORIZER, JAAS, Server, client, ottla, run};
+use crate::{
+    common::secure::{PLAIN_USERS, TestCa},
+    doctor::{assert_mentions, finds},
+};
+
+#[tokio::test]
+async fn the_doctor_reports_the_host_of_a_process() {
+    let ca = TestCa::new();
+    for command in ["cert ca --dir pki --days 5", "cert node --ca pki --node 1 --days 3"] {
+        run(ottla(ca.directory()).args(command.split(' '))).await;
+    }
+    let in_two_days = Duration::from_millis(SystemClock.wall_ms().unsigned_abs() + 2 * 86_400_000);
+    let key_store = ca.key_store_with("server", |certificate| {
+        certificate.not_after = rcgen::date_time_ymd(1970, 1, 1) + in_two_days;
+    });
+    let settings = [
+        ("listeners", "PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0"),
+        (JAAS, PLAIN_USERS),
+        AUTHORIZER,
+        ("super.users", "User:admin;User:ANONYMOUS"),
+        ("ssl.keystore.location", &*key_store),
+        ("ottla.http.tls.enable", "true"),
+        ("ottla.cluster.tls.ca", "pki/node-1/ca.crt"),
+        ("ottla.cluster.tls.cert", "pki/node-1/node.crt"),
+        ("ottla.cluster.tls.key", "pki/node-1/node.key"),
+    ];
+    let mut server = Server::start(ca.directory(), 1, &settings).await;
+    server.url = server.url.replace("http:", "https:");
+    server.client = client(&ca, None);
+    server.bootstrap(Some("admin")).await;
+    let address = server.kafka.parse().unwrap();
+
+    let expiring = ["certificate-expiring node 1"; 4];
+    let report = finds(address, "--only certificates", 4, &expiring).await;
+    for certificate in ["the node certificate", "CA certificate", "listener SSL", "operator API"] {
+        assert_mentions(&report["findings"], certificate);
+    }
+
+    let pid = Pid::from_raw(server.process.id().unwrap().try_into().unwrap()).unwrap();
+    let limit = Rlimit { current: Some(1_000), maximum: Some(1_000) };
+    prlimit(Some(pid), Resource::Nofile, limit).unwrap();
+    let report = finds(address, "--only files", 4, &["file-limit-low node 1"]).await;
+    assert_mentions(&report["findings"], "limit is 1000");
+
+    // A test cannot change these limits, so it expects what they imply.
+    let is_small = |sysctl: &&str| {
+        let limit = fs::read_to_string(format!("/proc/sys/net/core/{sysctl}")).unwrap();
+        limit.trim().parse::<u64>().unwrap() < 4 << 20
+    };
+    match ["rmem_max", "wmem_max"].into_iter().find(is_small) {
+        Some(sysctl) => {
+            let report = finds(address, "--only udp", 4, &["udp-buffers-small node 1"]).await;
+            assert_mentions(&report["findings"], sysctl);
+        }
+        None => drop(finds(address, "--only udp", 0, &[]).await),
+    }
+}
