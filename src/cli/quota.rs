@@ -101,7 +101,7 @@ pub(super) struct Check {
 }
 
 fn kinds() -> impl TypedValueParser<Value = QuotaKind> {
-    PossibleValuesParser::new(QuotaKind::VARIANTS.map(QuotaKind::key))
+    PossibleValuesParser::new(QuotaKind::RATES.map(QuotaKind::key))
         .try_map(|key| QuotaKind::from_key(&key).ok_or("unknown quota"))
 }
 
@@ -146,6 +146,7 @@ fn format_value(kind: QuotaKind, value: f64) -> String {
         QuotaKind::RequestPercentage => format!("{value} %"),
         QuotaKind::ControllerMutationRate => format!("{value} partitions/s"),
         QuotaKind::ConnectionCreationRate => format!("{value} connections/s"),
+        QuotaKind::PartitionLimit => format!("{value} partitions"),
     }
 }
 
@@ -248,7 +249,7 @@ async fn check(args: &Check, client: &Client, out: &mut Out) -> Result<(), Failu
     check_user(&args.user)?;
     let quotas = client.describe_quotas().await?;
     let client_id = args.client_id.as_deref().unwrap_or_default();
-    let rows = QuotaKind::VARIANTS.into_iter().filter_map(|kind| {
+    let rows = QuotaKind::RATES.into_iter().filter_map(|kind| {
         let applied = match kind {
             QuotaKind::ConnectionCreationRate => quotas.for_address(args.ip?),
             _ => quotas.for_client(kind, &args.user, client_id),

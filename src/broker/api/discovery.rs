@@ -325,14 +325,15 @@ pub(super) async fn create(
         .collect()
 }
 
-/// How Metadata says that a topic was not created. What may be over soon has a code on which a
-/// client asks again.
+/// The Metadata error for a topic that was not created. A temporary cause gets a retriable code.
 const fn creation_code(code: ResponseError) -> ResponseError {
     match code {
         ResponseError::TopicAlreadyExists | ResponseError::RequestTimedOut => {
             ResponseError::LeaderNotAvailable
         }
-        ResponseError::InvalidTopicException | ResponseError::InvalidReplicationFactor => code,
+        ResponseError::InvalidTopicException
+        | ResponseError::InvalidReplicationFactor
+        | ResponseError::PolicyViolation => code,
         _ => ResponseError::UnknownTopicOrPartition,
     }
 }

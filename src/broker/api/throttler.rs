@@ -29,7 +29,7 @@ pub(super) struct Throttler {
     origin: Instant,
     buckets: Sharded<Mutex<Buckets>>,
     /// By [`QuotaKind`]. Clients choose their names, so those appear in the log and not in labels.
-    delays: [Histogram; QuotaKind::VARIANTS.len()],
+    delays: [Histogram; QuotaKind::RATES.len()],
     bucket_count: Gauge,
     rejected_connections: Counter,
     client_log: LogLimit,
@@ -49,7 +49,7 @@ impl Throttler {
             windows: Windows::read(node.layers(&(), &())),
             origin: Instant::now(),
             buckets: Sharded::new(SHARDS, || Mutex::new(Buckets::shard(SHARDS))),
-            delays: QuotaKind::VARIANTS
+            delays: QuotaKind::RATES
                 .map(|kind| histogram!("ottla_quota_throttle_seconds", "quota" => kind.key())),
             bucket_count: gauge!("ottla_quota_buckets"),
             rejected_connections: counter!("ottla_quota_connections_rejected_total"),

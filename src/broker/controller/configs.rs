@@ -19,6 +19,7 @@ use crate::{
     controller::{
         Decision, View,
         draft::{Draft, Refusal, wire},
+        tenants::{self, Author},
     },
     metadata::{
         ConfigResource, ConfigResourceType, MetadataImage, Record,
@@ -29,6 +30,7 @@ use crate::{
 pub(super) fn alter_incrementally(
     view: &View<'_>,
     request: IncrementalAlterConfigsRequest,
+    author: Author,
 ) -> Decision<IncrementalAlterConfigsResponse> {
     let mut draft = Draft::new(view.image);
     let named = request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str()));
@@ -39,7 +41,7 @@ pub(super) fn alter_incrementally(
         let result = once(&times, kind, name).and_then(|()| {
             let alterations =
                 resource.configs.iter().map(alteration).collect::<Result<Vec<_>, _>>()?;
-            alter_one(view, &mut draft, kind, name, &Wanted::Alterations(&alterations))
+            alter_one(view, &mut draft, author, kind, name, &Wanted::Alterations(&alterations))
         });
         let (code, message) = wire(&result);
         responses.push(
@@ -57,6 +59,7 @@ pub(super) fn alter_incrementally(
 pub(super) fn alter(
     view: &View<'_>,
     request: AlterConfigsRequest,
+    author: Author,
 ) -> Decision<AlterConfigsResponse> {
     let mut draft = Draft::new(view.image);
     let named = request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str()));
@@ -66,8 +69,9 @@ pub(super) fn alter(
         let (kind, name) = (resource.resource_type, resource.resource_name.as_str());
         let values: Vec<(&str, Option<&str>)> =
             resource.configs.iter().map(|c| (c.name.as_str(), c.value.as_deref())).collect();
-        let result = once(&times, kind, name)
-            .and_then(|()| alter_one(view, &mut draft, kind, name, &Wanted::Whole(&values)));
+        let result = once(&times, kind, name).and_then(|()| {
+            alter_one(view, &mut draft, author, kind, name, &Wanted::Whole(&values))
+        });
         let (code, message) = wire(&result);
         responses.push(
             ReplaceResult::default()
@@ -81,9 +85,10 @@ pub(super) fn alter(
     if request.validate_only { Decision::answer(response) } else { draft.decide(response) }
 }
 
-/// The records that give a topic in the making its configuration.
+/// The config records of a new topic.
 pub(super) fn of_new_topic(
     view: &View<'_>,
+    author: Author,
     topic: &str,
     values: &[(&str, Option<&str>)],
 ) -> Result<Vec<Record>, Refusal> {
@@ -96,6 +101,9 @@ pub(super) fn of_new_topic(
     let values = view
         .with_broker_layers(|layers| config::new_topic(layers, values))
         .map_err(|error| refuse(&error, Target::Topic))?;
+    for (key, value) in &values {
+        tenants::check_config(view, author, topic, key, Some(value))?;
+    }
     let resource = ConfigResource::topic(topic);
     Ok(values.into_iter().map(|(name, value)| record(&resource, name, Some(value))).collect())
 }
@@ -112,6 +120,7 @@ enum Wanted<'a> {
 fn alter_one(
     view: &View<'_>,
     draft: &mut Draft,
+    author: Author,
     kind: i8,
     name: &str,
     wanted: &Wanted<'_>,
@@ -126,6 +135,11 @@ fn alter_one(
         });
         let changes = changes.map_err(|error| refuse(&error, target))?;
         check_rules(&view, &resource, target, &changes)?;
+        if target == Target::Topic {
+            for change in &changes {
+                tenants::check_config(&view, author, name, &change.name, change.value.as_deref())?;
+            }
+        }
         if target == Target::ClientMetrics && current.is_none() && !changes.is_empty() {
             check_subscription_count(view.image)?;
         }

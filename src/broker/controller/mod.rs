@@ -40,6 +40,7 @@ mod quotas;
 mod reassign;
 mod request;
 mod sizes;
+mod tenants;
 mod tokens;
 mod topics;
 mod upkeep;
@@ -74,6 +75,7 @@ pub(crate) use request::{ControllerRequest, Requester};
 pub use request::{Forwarded, Request, Response};
 use sizes::Sizes;
 pub use sizes::{DirectoryRoom, ReplicaSizesRequest, ReplicaSizesResponse, TopicSizes};
+use tenants::Author;
 pub use tokens::{DelegationTokenRequest, DelegationTokenResponse};
 pub(crate) use tokens::{TokenChange, TokenExpiry};
 pub(crate) use topics::illegal as illegal_topic_name;
@@ -173,17 +175,21 @@ impl Controller {
         let unlimited = &mut MutationQuota::default();
         match request {
             Request::CreateTopics(r) => {
-                topics::create(&view, r, unlimited, rng).map(Response::CreateTopics)
+                topics::create(&view, r, Author::Other, unlimited, rng).map(Response::CreateTopics)
             }
             Request::DeleteTopics(r) => {
                 topics::delete(&view, r, unlimited).map(Response::DeleteTopics)
             }
             Request::CreatePartitions(r) => {
-                topics::create_partitions(&view, r, unlimited, rng).map(Response::CreatePartitions)
+                topics::create_partitions(&view, r, Author::Other, unlimited, rng)
+                    .map(Response::CreatePartitions)
             }
-            Request::AlterConfigs(r) => configs::alter(&view, r).map(Response::AlterConfigs),
+            Request::AlterConfigs(r) => {
+                configs::alter(&view, r, Author::Other).map(Response::AlterConfigs)
+            }
             Request::IncrementalAlterConfigs(r) => {
-                configs::alter_incrementally(&view, r).map(Response::IncrementalAlterConfigs)
+                configs::alter_incrementally(&view, r, Author::Other)
+                    .map(Response::IncrementalAlterConfigs)
             }
             Request::BrokerRegistration(r) => {
                 self.register_broker(image, r, now_ms).map(Response::BrokerRegistration)

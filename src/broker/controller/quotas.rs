@@ -19,8 +19,9 @@ use kafka_protocol::{
 use rand::Rng;
 
 use super::{
-    Controller, Decision, Refusal, Request, Requester, Response, View,
+    Controller, Decision, Refusal, Request, Requester, Response, View, configs,
     draft::{Draft, wire},
+    tenants::Author,
     topics,
 };
 use crate::{
@@ -114,7 +115,7 @@ fn alter_entity(draft: &mut Draft, entity: &Entity, ops: &[OpData]) -> Result<()
 }
 
 impl Controller {
-    /// Decides a client's request within the client's mutation quota.
+    /// Decides a client's request within its mutation quota and, for a tenant, its restrictions.
     pub(super) fn decide_within_quota(
         &mut self,
         image: &MetadataImage,
@@ -127,11 +128,19 @@ impl Controller {
         let client = Client { user: requester.principal.name(), id: &requester.client_id };
         let windows = view.with_broker_layers(Windows::read);
         let kind = QuotaKind::ControllerMutationRate;
-        let Some(limit) = Limit::for_client(image.quotas(), windows, kind, client) else {
-            return self.decide(image, request, now_ms, rng);
+        let is_dry_run = match &request {
+            Request::CreateTopics(r) => r.validate_only,
+            Request::CreatePartitions(r) => r.validate_only,
+            _ => false,
         };
         let now = Duration::from_millis(now_ms);
-        let mut quota = MutationQuota::new(&mut self.mutations, limit, requester.enforcement, now);
+        let mut quota = match Limit::for_client(image.quotas(), windows, kind, client) {
+            Some(limit) if !is_dry_run => {
+                MutationQuota::new(&mut self.mutations, limit, requester.enforcement, now)
+            }
+            _ => MutationQuota::default(),
+        };
+        let author = Author::of(image, &requester.principal);
         macro_rules! throttled {
             ($name:ident, $decision:expr) => {
                 $decision.map(|response| {
@@ -141,15 +150,21 @@ impl Controller {
             };
         }
         match request {
-            Request::CreateTopics(r) if !r.validate_only => {
-                throttled!(CreateTopics, topics::create(&view, r, &mut quota, rng))
+            Request::CreateTopics(r) => {
+                throttled!(CreateTopics, topics::create(&view, r, author, &mut quota, rng))
             }
-            Request::CreatePartitions(r) if !r.validate_only => {
-                throttled!(CreatePartitions, topics::create_partitions(&view, r, &mut quota, rng))
+            Request::CreatePartitions(r) => {
+                let decision = topics::create_partitions(&view, r, author, &mut quota, rng);
+                throttled!(CreatePartitions, decision)
             }
             Request::DeleteTopics(r) => {
                 throttled!(DeleteTopics, topics::delete(&view, r, &mut quota))
             }
+            Request::AlterConfigs(r) => {
+                configs::alter(&view, r, author).map(Response::AlterConfigs)
+            }
+            Request::IncrementalAlterConfigs(r) => configs::alter_incrementally(&view, r, author)
+                .map(Response::IncrementalAlterConfigs),
             other => self.decide(image, other, now_ms, rng),
         }
     }

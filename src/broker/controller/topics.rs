@@ -26,6 +26,7 @@ use crate::{
         pins,
         placement::Placer,
         quotas,
+        tenants::{self, Author},
     },
     metadata::{
         ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition, Record, TRANSACTION_TOPIC,
@@ -61,13 +62,15 @@ fn each_once<'a, T>(
 pub(super) fn create(
     view: &View<'_>,
     request: CreateTopicsRequest,
+    author: Author,
     quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Decision<CreateTopicsResponse> {
     let mut draft = Draft::new(view.image);
     let mut results = Vec::with_capacity(request.topics.len());
     for (topic, is_named_once) in each_once(&request.topics, |topic| topic.name.as_str()) {
-        let result = is_named_once.and_then(|()| create_one(view, &mut draft, topic, quota, rng));
+        let result =
+            is_named_once.and_then(|()| create_one(view, &mut draft, topic, author, quota, rng));
         let (code, message) = wire(&result);
         results.push(match result {
             Ok(created) => created,
@@ -86,6 +89,7 @@ fn create_one(
     view: &View<'_>,
     draft: &mut Draft,
     topic: &CreatableTopic,
+    author: Author,
     quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Result<CreatableTopicResult, Refusal> {
@@ -96,15 +100,18 @@ fn create_one(
     // If a key is repeated, its last value applies, as in Kafka.
     let values: BTreeMap<&str, Option<&str>> =
         topic.configs.iter().map(|c| (c.name.as_str(), c.value.as_deref())).collect();
-    let configs = configs::of_new_topic(&view, name, &Vec::from_iter(values))?;
     // All clients need the coordinators' topics, whichever one causes their creation.
     let is_charged = ![OFFSETS_TOPIC, TRANSACTION_TOPIC].contains(&name);
+    let author = if is_charged { author } else { Author::Other };
+    let configs = configs::of_new_topic(&view, author, name, &Vec::from_iter(values))?;
     if is_charged {
         quotas::admit(quota)?;
     }
     let assignments = if topic.assignments.is_empty() {
         place_new(&view, topic, rng)?
     } else {
+        tenants::check_assignment(author)?;
+        tenants::check_partitions(&image, name, topic.assignments.len())?;
         assign_new(&image, topic)?
     };
     let id = draw_topic_id(&image, rng);
@@ -245,6 +252,7 @@ fn place_new(
             ));
         }
     };
+    tenants::check_partitions(view.image, topic.name.as_str(), partitions)?;
     place(view.image, partitions, replication_factor, rng)
 }
 
@@ -466,13 +474,14 @@ fn resolve(image: &MetadataImage, topic: &DeleteTopicState) -> Result<TopicId, R
 pub(super) fn create_partitions(
     view: &View<'_>,
     request: CreatePartitionsRequest,
+    author: Author,
     quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Decision<CreatePartitionsResponse> {
     let mut draft = Draft::new(view.image);
     let mut results = Vec::with_capacity(request.topics.len());
     for (topic, is_named_once) in each_once(&request.topics, |topic| topic.name.as_str()) {
-        let result = is_named_once.and_then(|()| grow(&mut draft, topic, quota, rng));
+        let result = is_named_once.and_then(|()| grow(&mut draft, topic, author, quota, rng));
         let (code, message) = wire(&result);
         results.push(
             CreatePartitionsTopicResult::default()
@@ -488,6 +497,7 @@ pub(super) fn create_partitions(
 fn grow(
     draft: &mut Draft,
     wanted: &CreatePartitionsTopic,
+    author: Author,
     quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Result<(), Refusal> {
@@ -508,6 +518,10 @@ fn grow(
     }
     quotas::admit(quota)?;
     let additional = count - current;
+    tenants::check_partitions(&image, name, additional)?;
+    if wanted.assignments.is_some() {
+        tenants::check_assignment(author)?;
+    }
     let replication_factor =
         topic.partition(PartitionIndex(0)).map_or(1, |first| first.target_replicas().count());
     let assignments = match &wanted.assignments {

@@ -12,6 +12,7 @@ pub mod quota;
 mod resource;
 pub mod scram;
 mod secret;
+pub mod tenant;
 
 pub use mechanism::{Mechanism, UnknownMechanism};
 pub use principal::{Principal, PrincipalError};

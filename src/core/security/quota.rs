@@ -7,6 +7,8 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
 
 use imbl::OrdMap;
 
+use super::tenant;
+
 /// The entity type of a user.
 pub const USER: &str = "user";
 /// The entity type of a client id.
@@ -29,11 +31,24 @@ pub enum QuotaKind {
     ControllerMutationRate,
     /// New connections per second from one address.
     ConnectionCreationRate,
+    /// Partitions in all topics of a [tenant]. Setting it makes a user a tenant.
+    // Differs from Kafka: it has no such quota.
+    PartitionLimit,
 }
 
 impl QuotaKind {
     /// Every kind, in the order of its discriminant.
-    pub const VARIANTS: [Self; 5] = [
+    pub const VARIANTS: [Self; 6] = [
+        Self::ProducerByteRate,
+        Self::ConsumerByteRate,
+        Self::RequestPercentage,
+        Self::ControllerMutationRate,
+        Self::ConnectionCreationRate,
+        Self::PartitionLimit,
+    ];
+
+    /// The kinds that throttle clients, in the same order.
+    pub const RATES: [Self; 5] = [
         Self::ProducerByteRate,
         Self::ConsumerByteRate,
         Self::RequestPercentage,
@@ -50,6 +65,7 @@ impl QuotaKind {
             Self::RequestPercentage => "request_percentage",
             Self::ControllerMutationRate => "controller_mutation_rate",
             Self::ConnectionCreationRate => "connection_creation_rate",
+            Self::PartitionLimit => "ottla.partition.limit",
         }
     }
 
@@ -69,7 +85,7 @@ impl QuotaKind {
         }
         let max = match self {
             Self::ProducerByteRate | Self::ConsumerByteRate => i64::MAX,
-            Self::ConnectionCreationRate => i32::MAX.into(),
+            Self::ConnectionCreationRate | Self::PartitionLimit => i32::MAX.into(),
             Self::RequestPercentage | Self::ControllerMutationRate => return Ok(()),
         };
         let is_whole = (value - value.round()).abs() <= 1e-6 && value.round() >= 1.0;
@@ -104,6 +120,8 @@ pub enum QuotaError {
     NotPositive(QuotaKind),
     #[error("{0} must be a whole number from 1 to {1}")]
     NotWhole(QuotaKind, i64),
+    #[error("{0} can be set only for a user alone, which becomes a tenant; {rule}", rule = tenant::NAME_RULE)]
+    NotATenant(QuotaKind),
 }
 
 /// A user name or client id in an entity.
@@ -170,10 +188,10 @@ impl Entity {
         }
     }
 
-    /// The kinds of quota that can be set for it.
+    /// The [rates](QuotaKind::RATES) that can be set for it.
     #[must_use]
     pub fn kinds(&self) -> &'static [QuotaKind] {
-        const KINDS: &[QuotaKind] = &QuotaKind::VARIANTS;
+        const KINDS: &[QuotaKind] = &QuotaKind::RATES;
         let (of_clients, of_addresses) = KINDS.split_at(QuotaKind::ConnectionCreationRate as usize);
         if matches!(self, Self::Ip(_)) { of_addresses } else { of_clients }
     }
@@ -183,6 +201,10 @@ impl Entity {
     /// # Errors
     /// If the key is unknown or belongs to another type of entity.
     pub fn kind(&self, key: &str) -> Result<QuotaKind, QuotaError> {
+        let limit = QuotaKind::PartitionLimit;
+        if key == limit.key() {
+            return tenant::name_of(self).map(|_| limit).ok_or(QuotaError::NotATenant(limit));
+        }
         QuotaKind::from_key(key).filter(|kind| self.kinds().contains(kind)).ok_or_else(|| {
             let valid: Vec<_> = self.kinds().iter().map(|kind| kind.key()).collect();
             QuotaError::UnknownKey(key.to_owned(), valid.join(", "))

@@ -46,6 +46,7 @@ mod random;
 mod reassign;
 mod recovery;
 mod shutdown;
+mod tenants;
 mod topics;
 mod upkeep;
 mod users;

@@ -1,0 +1,125 @@
+//! The limits of [tenants](crate::security::tenant).
+//!
+//! The partition limit covers all topics under a tenant's prefix, whoever creates them. The other
+//! rules apply only to the tenant's own requests, so that an administrator can make exceptions.
+//! ACLs cannot express them, because CREATE on a topic includes its configs and its placement.
+
+use kafka_protocol::ResponseError;
+
+use super::{Refusal, View};
+use crate::{
+    metadata::{ConfigResource, MetadataImage},
+    security::{Principal, tenant},
+};
+
+/// The topic configs that a tenant may set to any valid value. Keys that are not listed here or in
+/// [`check_config`] are rejected, which includes keys that are added later.
+const UNRESTRICTED_CONFIGS: [&str; 14] = [
+    "cleanup.policy",
+    "delete.retention.ms",
+    "flush.messages",
+    "flush.ms",
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.type",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+    "min.insync.replicas",
+    "retention.bytes",
+    "retention.ms",
+    "segment.bytes",
+    "unclean.leader.election.enable",
+];
+
+/// Limits how fast a tenant can create segment files.
+const ROLL_INTERVAL_MIN_MS: i64 = 60_000;
+
+/// Who sent a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Author {
+    Tenant,
+    /// Any other client, or a node.
+    Other,
+}
+
+impl Author {
+    pub(super) fn of(image: &MetadataImage, principal: &Principal) -> Self {
+        image.quotas().partition_limit(principal.name()).map_or(Self::Other, |_| Self::Tenant)
+    }
+}
+
+fn violation(message: impl Into<String>) -> Result<(), Refusal> {
+    Err(Refusal::new(ResponseError::PolicyViolation, message))
+}
+
+/// Checks that `topic` may get `additional` partitions.
+pub(super) fn check_partitions(
+    image: &MetadataImage,
+    topic: &str,
+    additional: usize,
+) -> Result<(), Refusal> {
+    let limited = |name| Some((name, image.quotas().partition_limit(name)?));
+    let Some((name, limit)) = tenant::owner(topic).and_then(limited) else { return Ok(()) };
+    let prefix = tenant::prefix(name);
+    let topics = image.topics_from(&prefix).take_while(|topic| topic.name.starts_with(&prefix));
+    let used: usize = topics.map(|topic| topic.partitions.len()).sum();
+    if additional <= limit.saturating_sub(used) {
+        return Ok(());
+    }
+    violation(format!(
+        "Tenant '{name}' has {used} partition(s) and a limit of {limit}, so topic '{topic}' cannot \
+         add {additional}. Delete topics, or have an administrator run 'ottla tenant alter {name} \
+         --partition-limit COUNT'."
+    ))
+}
+
+/// Checks a manual replica assignment. It pins the partitions, so a tenant could concentrate its
+/// load on one broker and keep the balancer from spreading it.
+pub(super) fn check_assignment(author: Author) -> Result<(), Refusal> {
+    if author == Author::Other {
+        return Ok(());
+    }
+    violation("A tenant cannot assign replicas to brokers. Give only the number of partitions.")
+}
+
+/// Checks the change of a topic config to a valid `value`, or its removal.
+pub(super) fn check_config(
+    view: &View<'_>,
+    author: Author,
+    topic: &str,
+    key: &str,
+    value: Option<&str>,
+) -> Result<(), Refusal> {
+    if author == Author::Other || UNRESTRICTED_CONFIGS.contains(&key) {
+        return Ok(());
+    }
+    let value = value.map(str::trim);
+    let number = value.and_then(|text| text.parse::<i64>().ok());
+    // No topic has the empty name. A key that is only removed may be unknown.
+    let default = value.and_then(|_| view.topic_config("", key));
+    let is_overridden = view.image.config_value(&ConfigResource::topic(topic), key).is_some();
+    // Tools that copy topics also send defaults.
+    if !is_overridden && default.as_ref().is_some_and(|one| Some(&*one.to_property()) == value) {
+        return Ok(());
+    }
+    let rule = match key {
+        "segment.ms" | "max.compaction.lag.ms" => {
+            if value.is_none() || number.is_some_and(|ms| ms >= ROLL_INTERVAL_MIN_MS) {
+                return Ok(());
+            }
+            format!("set {key} below {ROLL_INTERVAL_MIN_MS}")
+        }
+        // One batch is served at any size, whatever the byte rate quota is.
+        "max.message.bytes" => {
+            let max = default.and_then(|one| one.as_integer()).unwrap_or(0);
+            if value.is_none() || number.is_some_and(|bytes| bytes <= max) {
+                return Ok(());
+            }
+            format!("set {key} above the cluster's default of {max}")
+        }
+        _ => format!("change {key}"),
+    };
+    violation(format!(
+        "A tenant cannot {rule}. Have an administrator change this config of topic '{topic}'."
+    ))
+}
