@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// ACLs per DeleteAcls request. Even the largest ACLs then stay within a request's size limit.
-const DELETE_BATCH: usize = 1_000;
+pub(super) const DELETE_BATCH: usize = 1_000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AclCommand {

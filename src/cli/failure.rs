@@ -5,7 +5,7 @@ use std::{error::Error as _, io, path::PathBuf};
 use super::{
     admin_error::AdminError, balance::BalanceError, dev::DevError, lines::LineError,
     operator::OperatorError, profile_store::ProfileError, settings::SettingsFileError,
-    storage_advice, txn::AbortError,
+    storage_advice, tenant::TenantError, txn::AbortError,
 };
 use crate::{
     cert::CertError,
@@ -122,6 +122,9 @@ pub(super) enum Failure {
     /// `quota remove` found nothing to remove.
     #[error("no such quota is set; run 'ottla quota list' to see the existing ones")]
     NoSuchQuota,
+    /// A `tenant` command rejected the change.
+    #[error(transparent)]
+    Tenant(#[from] TenantError),
     /// `audit` found no audit topic.
     #[error("the audit topic does not exist")]
     NoAuditTopic,
@@ -419,6 +422,7 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
         }
         Failure::SettingsFile(_) => "pass a readable file of Kafka client properties (KEY=VALUE)",
         Failure::Profile(error) => error.next_step(),
+        Failure::Tenant(error) => error.next_step(),
         Failure::Operator(OperatorError::Tls {
             source: AuthenticationError::TlsNotEnabled,
             ..

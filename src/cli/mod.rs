@@ -57,6 +57,7 @@ mod signals;
 mod storage_advice;
 mod tail;
 mod target;
+mod tenant;
 mod throttle;
 mod times;
 mod token;
@@ -195,6 +196,9 @@ enum Command {
     /// Set, list, remove and check client quotas
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
+    /// Share the cluster between teams, each with its own user, prefix and limits
+    #[command(subcommand)]
+    Tenant(tenant::TenantCommand),
     /// Print logins, denials and admin changes from the audit topic
     Audit(audit::AuditArgs),
     /// Produce one record per line of standard input or a file
@@ -321,6 +325,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Command::Token(command) => token::run(command, &shared.client()?, &mut out).await,
             Command::Acl(command) => acl::run(command, &shared.client()?, &mut out).await,
             Command::Quota(command) => quota::run(command, &shared.client()?, &mut out).await,
+            Command::Tenant(command) => tenant::run(command, &shared, &mut out).await,
             Command::Audit(args) => audit::run(args, &shared.client()?, &mut out).await,
             Command::Produce(args) => produce::run(args, &shared.client()?, &mut out).await,
             Command::Consume(args) => consume::run(args, &shared.client()?, &out).await,

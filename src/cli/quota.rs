@@ -80,7 +80,7 @@ pub(super) struct Set {
 
 #[derive(Debug, Args)]
 pub(super) struct Remove {
-    /// The quotas to remove; all of the entity's if none is named
+    /// The quotas to remove; all of the entity's rates if none is named
     #[arg(value_name = "QUOTA", value_parser = kinds())]
     kinds: Vec<QuotaKind>,
     #[command(flatten)]
@@ -119,7 +119,7 @@ const UNITS: [(&str, f64); 9] = [
 ];
 
 /// Parses bytes per second, such as `1024`, `1.5MiB` or `10MB/s`.
-fn size(text: &str) -> Result<f64, &'static str> {
+pub(super) fn size(text: &str) -> Result<f64, &'static str> {
     const EXPECTED: &str =
         "expected a number of bytes, optionally with KB, MB, GB, TB, KiB, MiB, GiB or TiB";
     let text = text.strip_suffix("/s").unwrap_or(text);
@@ -136,7 +136,7 @@ fn size(text: &str) -> Result<f64, &'static str> {
 }
 
 /// A value with its unit. A size uses the largest unit that divides it.
-fn format_value(kind: QuotaKind, value: f64) -> String {
+pub(super) fn format_value(kind: QuotaKind, value: f64) -> String {
     match kind {
         QuotaKind::ProducerByteRate | QuotaKind::ConsumerByteRate => {
             let unit = UNITS.into_iter().find(|(_, factor)| value % factor == 0.0);

@@ -62,6 +62,17 @@ impl ClientSecurity {
         self.credentials.is_some()
     }
 
+    /// The path of the trusted certificates, if they are in a PEM file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ca_file(&self) -> Option<&str> {
+        let Some(store) = self.properties.get("ssl.truststore.location") else {
+            return self.properties.get("ssl.ca.location").filter(|path| *path != "probe");
+        };
+        let kind = self.properties.get("ssl.truststore.type").or_else(|| store.rsplit('.').next());
+        kind.is_some_and(|kind| kind.eq_ignore_ascii_case("PEM")).then_some(store)
+    }
+
     pub(crate) const fn tls(&self) -> Option<&Arc<rustls::ClientConfig>> {
         self.tls.as_ref()
     }

@@ -10,6 +10,7 @@ mod oauth;
 mod quotas;
 mod requests;
 mod sasl;
+mod tenants;
 mod tls;
 mod tokens;
 mod users;

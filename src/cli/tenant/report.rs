@@ -1,0 +1,277 @@
+//! `tenant list` and `describe`: usage against limits.
+
+use std::collections::BTreeMap;
+
+use indicatif::HumanBytes;
+use serde::Serialize;
+
+use super::{
+    credentials,
+    isolation::{Policies, Severity},
+    printable, require_tenant,
+};
+use crate::{
+    cli::{acl::cells, failure::Failure, output::Out, quota},
+    client::{Client, Partition},
+    security::{quota::QuotaKind, tenant},
+};
+
+/// The quotas in the order of their columns.
+const RATES: [QuotaKind; 4] = [
+    QuotaKind::ProducerByteRate,
+    QuotaKind::ConsumerByteRate,
+    QuotaKind::RequestPercentage,
+    QuotaKind::ControllerMutationRate,
+];
+
+#[derive(Debug, Serialize)]
+struct TopicRow {
+    topic: String,
+    partitions: usize,
+    /// The size of one copy: the largest replica of each partition.
+    bytes: u64,
+    /// The size of all replicas on online nodes.
+    disk_bytes: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct GroupRow {
+    group: String,
+    state: String,
+}
+
+/// The resources of one tenant.
+#[derive(Debug, Default)]
+struct Resources {
+    topics: Vec<TopicRow>,
+    groups: Vec<GroupRow>,
+}
+
+/// The resources of some tenants.
+#[derive(Debug)]
+struct Usage<'a> {
+    tenants: BTreeMap<&'a str, Resources>,
+    /// Why the numbers may be too low.
+    gap: Option<String>,
+}
+
+impl<'a> Usage<'a> {
+    async fn read(client: &Client, names: Vec<&'a str>) -> Result<Self, Failure> {
+        let tenants = names.into_iter().map(|name| (name, Resources::default())).collect();
+        let mut usage = Self { tenants, gap: None };
+        if !usage.tenants.is_empty() {
+            usage.read_topics(client).await?;
+            usage.read_groups(client).await?;
+        }
+        Ok(usage)
+    }
+
+    async fn read_topics(&mut self, client: &Client) -> Result<(), Failure> {
+        let topics = client.describe_topics(&[]).await?;
+        let brokers = client.describe_brokers().await?;
+        let online: Vec<_> = brokers.iter().filter(|one| !one.fenced).map(|one| one.node).collect();
+        let disks = client.disk_use(&online).await;
+        let disk = |node: &i32| disks.get(node).and_then(Option::as_ref);
+        if let Some(node) = online.iter().find(|node| disk(node).is_none()) {
+            self.gap = Some(format!("node {node} did not report the sizes of its replicas"));
+        }
+        for topic in topics {
+            let owner = tenant::owner(&topic.name).and_then(|name| self.tenants.get_mut(name));
+            let Some(resources) = owner else { continue };
+            let (mut bytes, mut disk_bytes) = (0, 0);
+            for partition in &topic.partitions {
+                let at = Partition::new(topic.name.clone(), partition.partition);
+                let reported = partition.replicas.iter().filter_map(disk);
+                let sizes: Vec<u64> =
+                    reported.map(|disk| disk.replicas.get(&at).copied().unwrap_or(0)).collect();
+                if sizes.is_empty() {
+                    self.gap = Some(format!("no replica of {at} reported its size"));
+                }
+                bytes += sizes.iter().copied().max().unwrap_or(0);
+                disk_bytes += sizes.iter().sum::<u64>();
+            }
+            let (topic, partitions) = (topic.name.to_string(), topic.partitions.len());
+            resources.topics.push(TopicRow { topic, partitions, bytes, disk_bytes });
+        }
+        Ok(())
+    }
+
+    async fn read_groups(&mut self, client: &Client) -> Result<(), Failure> {
+        let available = client.list_available_groups().await?;
+        if let Some(partition) = available.leaderless.first() {
+            self.gap = Some(format!("{partition} has no leader, so its groups are missing"));
+        }
+        for listing in available.groups {
+            let owner = tenant::owner(&listing.group).and_then(|name| self.tenants.get_mut(name));
+            if let Some(resources) = owner {
+                resources.groups.push(GroupRow { group: listing.group, state: listing.state });
+            }
+        }
+        Ok(())
+    }
+
+    fn check_complete(self) -> Result<(), Failure> {
+        self.gap.map_or(Ok(()), |missing| Err(Failure::Incomplete { missing, cause: None }))
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Row<'a> {
+    tenant: &'a str,
+    prefix: String,
+    status: &'static str,
+    topics: usize,
+    partitions: usize,
+    partition_limit: usize,
+    bytes: u64,
+    disk_bytes: u64,
+    groups: usize,
+    /// The quotas that apply to a client id without quotas of its own; `None` means unlimited.
+    quotas: BTreeMap<&'static str, Option<f64>>,
+    warnings: Vec<String>,
+}
+
+impl<'a> Row<'a> {
+    fn new(name: &'a str, resources: &Resources, policies: &Policies) -> Self {
+        let findings = policies.review(name);
+        let status = if findings.iter().any(|finding| finding.severity == Severity::Breach) {
+            "not-isolated"
+        } else if policies.has_acls_of(name) {
+            "isolated"
+        } else {
+            "incomplete"
+        };
+        let rate = |kind: QuotaKind| {
+            (kind.key(), policies.quotas.for_client(kind, name, "").map(|(_, value)| value))
+        };
+        let topics = &resources.topics;
+        Self {
+            tenant: name,
+            prefix: tenant::prefix(name),
+            status,
+            topics: topics.len(),
+            partitions: topics.iter().map(|topic| topic.partitions).sum(),
+            partition_limit: policies.quotas.partition_limit(name).unwrap_or(0),
+            bytes: topics.iter().map(|topic| topic.bytes).sum(),
+            disk_bytes: topics.iter().map(|topic| topic.disk_bytes).sum(),
+            groups: resources.groups.len(),
+            quotas: RATES.map(rate).into(),
+            warnings: findings.into_iter().map(|finding| finding.text).collect(),
+        }
+    }
+
+    fn partitions_cell(&self) -> String {
+        format!("{}/{}", self.partitions, self.partition_limit)
+    }
+
+    fn quota_cell(&self, kind: QuotaKind) -> String {
+        let value = self.quotas.get(kind.key()).copied().flatten();
+        value.map_or_else(|| "unlimited".to_owned(), |value| quota::format_value(kind, value))
+    }
+}
+
+fn size_cell(bytes: u64) -> String {
+    HumanBytes(bytes).to_string()
+}
+
+pub(super) async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
+    let policies = Policies::read(client).await?;
+    let usage = Usage::read(client, policies.quotas.tenants().collect()).await?;
+    let rows: Vec<_> = usage
+        .tenants
+        .iter()
+        .map(|(name, resources)| Row::new(name, resources, &policies))
+        .collect();
+    let columns = [
+        "tenant",
+        "status",
+        "topics",
+        "partitions",
+        "size",
+        "groups",
+        "produce",
+        "consume",
+        "cpu",
+        "mutations",
+    ];
+    out.rows(&rows, &columns, |row| {
+        let mut cells = vec![
+            row.tenant.to_owned(),
+            row.status.to_owned(),
+            row.topics.to_string(),
+            row.partitions_cell(),
+            size_cell(row.bytes),
+            row.groups.to_string(),
+        ];
+        cells.extend(RATES.map(|kind| row.quota_cell(kind)));
+        cells
+    })?;
+    usage.check_complete()
+}
+
+#[derive(Serialize)]
+struct Description<'a> {
+    #[serde(flatten)]
+    row: Row<'a>,
+    mechanisms: Vec<&'static str>,
+    topic_details: &'a [TopicRow],
+    group_details: &'a [GroupRow],
+}
+
+pub(super) async fn describe(name: &str, client: &Client, out: &mut Out) -> Result<(), Failure> {
+    let policies = Policies::read(client).await?;
+    require_tenant(&policies.quotas, name)?;
+    let mechanisms = credentials(client, name).await?.iter().map(|one| one.0.name()).collect();
+    let usage = Usage::read(client, vec![name]).await?;
+    let resources = &usage.tenants[name];
+    let description = Description {
+        row: Row::new(name, resources, &policies),
+        mechanisms,
+        topic_details: &resources.topics,
+        group_details: &resources.groups,
+    };
+    if out.is_json() {
+        out.json(&description)?;
+    } else {
+        description.print(out)?;
+    }
+    usage.check_complete()
+}
+
+impl Description<'_> {
+    fn print(&self, out: &mut Out) -> Result<(), Failure> {
+        let row = &self.row;
+        let mechanisms =
+            if self.mechanisms.is_empty() { "none".to_owned() } else { self.mechanisms.join(",") };
+        let size =
+            format!("{} ({} in all replicas)", size_cell(row.bytes), size_cell(row.disk_bytes));
+        let fields = [
+            ("tenant", row.tenant.to_owned()),
+            ("prefix", row.prefix.clone()),
+            ("status", row.status.to_owned()),
+            ("credentials", mechanisms),
+            ("partitions", row.partitions_cell()),
+            ("size", size),
+        ];
+        let quotas = RATES.map(|kind| (kind.key(), row.quota_cell(kind)));
+        for (label, value) in fields.into_iter().chain(quotas) {
+            out.note(&format!("{label:<26}{value}"))?;
+        }
+        if !self.topic_details.is_empty() {
+            out.note("")?;
+            out.rows(self.topic_details, &["topic", "partitions", "size"], |one| {
+                cells([&one.topic, &one.partitions.to_string(), &size_cell(one.bytes)])
+            })?;
+        }
+        if !self.group_details.is_empty() {
+            out.note("")?;
+            out.rows(self.group_details, &["group", "state"], |one| {
+                cells([&one.group, &one.state])
+            })?;
+        }
+        if !row.warnings.is_empty() {
+            out.note("\nWarnings:")?;
+        }
+        row.warnings.iter().try_for_each(|text| out.note(&format!("  - {}", printable(text))))
+    }
+}
