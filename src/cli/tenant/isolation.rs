@@ -134,7 +134,10 @@ impl Policies {
 
 /// The entities of a user that have quotas, with or without a client id.
 pub(super) fn quota_entities<'a>(quotas: &'a Quotas, name: &str) -> BTreeSet<&'a Entity> {
-    let is_user = |entity: &&Entity| matches!(entity, Entity::Client { user: Some(Name::Exact(user)), .. } if **user == *name);
+    let is_user = |entity: &&Entity| match entity {
+        Entity::Client { user: Some(Name::Exact(user)), .. } => **user == *name,
+        _ => false,
+    };
     quotas.iter().map(|(entity, ..)| entity).filter(is_user).collect()
 }
 

@@ -1,7 +1,7 @@
 //! `tenant`: create, list, describe, alter and delete [tenants](crate::security::tenant).
 //!
-//! The commands use only Kafka's admin APIs, so a change takes several requests. They are ordered so
-//! that an interrupted command grants no access without limits, and running it again completes it.
+//! The commands use only Kafka's admin APIs, so a change takes several requests. In their order,
+//! an interrupted command grants no access without limits, and running it again completes it.
 
 mod change;
 mod client_settings;
@@ -57,7 +57,10 @@ pub(super) struct Create {
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Create no SCRAM credentials, for a user that logs in with a certificate, OAuth or Kerberos
-    #[arg(long, conflicts_with_all = ["password_file", "settings_dir", "client_bootstrap", "client_protocol"])]
+    #[arg(
+        long,
+        conflicts_with_all = ["password_file", "settings_dir", "client_bootstrap", "client_protocol"]
+    )]
     no_password: bool,
     #[command(flatten)]
     limits: Limits,

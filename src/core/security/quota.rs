@@ -120,7 +120,10 @@ pub enum QuotaError {
     NotPositive(QuotaKind),
     #[error("{0} must be a whole number from 1 to {1}")]
     NotWhole(QuotaKind, i64),
-    #[error("{0} can be set only for a user alone, which becomes a tenant; {rule}", rule = tenant::NAME_RULE)]
+    #[error(
+        "{0} makes a user a tenant, so it needs a user name and no client id; {rule}",
+        rule = tenant::NAME_RULE
+    )]
     NotATenant(QuotaKind),
 }
 
