@@ -59,6 +59,9 @@ pub fn audit_setting(scope: Scope, name: &str, text: &str) -> Option<Ignored> {
             "Ottla accepts the key for compatibility but does not use it",
         ));
     }
+    if key.name == "config.providers" {
+        return Some(Ignored::Unused("config providers apply only to a node's startup settings"));
+    }
     let is_selector = |class| text.trim().ends_with(class);
     let is_custom_selector = key.name == "replica.selector.class"
         && !is_selector(RACK_AWARE_SELECTOR)
@@ -91,6 +94,8 @@ pub(super) fn is_unused_in_file(layers: BrokerLayers<'_>, name: &str) -> bool {
     match name {
         // The controller reads it from the metadata only.
         "ottla.broker.drain" => true,
+        // `sources` withdraws the warning if it applies the key.
+        _ if super::sources::KEYS.contains(&name) => true,
         "broker.id" => layers.find("node.id").value != layers.find(name).value,
         authorizer::SUPER_USERS | authorizer::ALLOW_IF_NO_ACL => {
             layers.file.value(authorizer::CLASS).is_none_or(|class| class.trim().is_empty())

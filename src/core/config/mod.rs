@@ -12,7 +12,7 @@
 //! typed struct reads has the type of its field. A setting either takes effect or is reported:
 //! `rules` and `security` reject it, or `audit` names it as ignored.
 //!
-//! It must not read a clock or keep state; the only I/O is reading configuration files.
+//! It must not read a clock or keep state; the only I/O is reading a node's `sources`.
 //!
 //! References: KIP-226 (dynamic broker configuration), KIP-339 (incremental changes).
 
@@ -39,6 +39,7 @@ mod node;
 pub mod properties;
 mod rules;
 mod security;
+mod sources;
 mod telemetry;
 #[cfg(test)]
 mod tests;
@@ -80,6 +81,8 @@ pub use node::{
 };
 #[doc(hidden)]
 pub use rules::{Violation, check_change, check_startup};
+#[doc(hidden)]
+pub use sources::{Loaded, Origin, SettingError, Sources, is_node_variable};
 #[doc(hidden)]
 pub use telemetry::{ClientField, Subscription, TelemetryConfig};
 #[doc(hidden)]

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,7 +21,9 @@ use super::host_name::canonical_host_name;
 use super::keys::{canonical_name, definition, nearest};
 use super::layers::{BrokerLayers, Layer, TopicLayers};
 use super::listener::{Listener, ListenerError, ListenerSet, split_address};
+use super::sources::SettingError;
 use super::topic::TopicConfig;
+use super::units::{UnitError, convert_units};
 use super::value::{InvalidReason, Value};
 use crate::base::{NodeId, host_port};
 
@@ -138,6 +139,10 @@ pub enum LoadError {
     /// Keys in it are wrong; all of them are listed.
     #[error("{}", list(.0))]
     Invalid(Vec<Problem>),
+    /// Every invalid setting of a node's file, variables and overrides, each with its source.
+    #[doc(hidden)]
+    #[error("{}", list(.0))]
+    Settings(Vec<SettingError>),
 }
 
 /// A key that is wrong.
@@ -205,9 +210,13 @@ pub enum ProblemReason {
     /// A time that is neither positive nor -1.
     #[error("must be at least 1, or -1 for no limit")]
     NoTime,
+    /// The value's unit does not fit the key.
+    #[doc(hidden)]
+    #[error(transparent)]
+    Unit(#[from] UnitError),
 }
 
-fn hint(source: &toml::de::Error) -> &'static str {
+pub(super) fn hint(source: &toml::de::Error) -> &'static str {
     let message = source.message();
     match message.contains("duplicate key") || message.contains("dotted key") {
         true => {
@@ -217,15 +226,15 @@ fn hint(source: &toml::de::Error) -> &'static str {
     }
 }
 
-fn list(problems: &[Problem]) -> String {
+fn list<T: ToString>(problems: &[T]) -> String {
     problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// A value of the file as text, with its place.
-struct Setting {
-    name: String,
-    text: Option<String>,
-    span: Range<usize>,
+/// A setting of a TOML file.
+pub(super) struct Setting {
+    pub(super) name: String,
+    pub(super) text: Option<String>,
+    pub(super) line: usize,
 }
 
 impl NodeConfig {
@@ -291,7 +300,7 @@ impl NodeConfig {
         u8::try_from(reader.number("ottla.cluster.replica.connections")).unwrap_or(0)
     }
 
-    /// Reads and checks a file.
+    /// Reads and checks a TOML file, without the other sources that `ottla server` reads.
     pub fn load(path: &Path) -> Result<Self, LoadError> {
         let text = std::fs::read(path)
             .and_then(|bytes| crate::base::text::decode_file(&bytes))
@@ -301,17 +310,13 @@ impl NodeConfig {
 
     /// Checks the text of a file.
     pub fn from_toml(text: &str) -> Result<Self, LoadError> {
-        let table = DeTable::parse(text).map_err(|source| LoadError::Malformed { source })?;
-        let mut found = Vec::new();
-        flatten("", table.get_ref(), &mut found);
-        found.sort_by_key(|one| one.span.start);
-        let line = |span: &Range<usize>| 1 + text[..span.start].matches('\n').count();
+        let found = parse_toml(text).map_err(|source| LoadError::Malformed { source })?;
         let mut settings = BTreeMap::new();
         let mut lines = BTreeMap::new();
         let mut problems = Vec::new();
         for one in found {
-            let line = line(&one.span);
-            match check_setting(&one) {
+            let line = one.line;
+            match check_setting(&one.name, one.text.as_deref()) {
                 Ok(_) if lines.contains_key(&one.name) => problems.push(Problem {
                     name: one.name,
                     line: Some(line),
@@ -333,14 +338,11 @@ impl NodeConfig {
         let mut canonical = BTreeMap::new();
         for (name, text) in settings {
             let name = canonical_name(&name).to_owned();
-            let one = Setting { name: name.clone(), text: Some(text.clone()), span: 0..0 };
-            let checked = match canonical.insert(name, text) {
-                Some(_) => Err(ProblemReason::Twice),
-                None => check_setting(&one),
+            let reason = match check_setting(&name, Some(&text)) {
+                Ok(text) => canonical.insert(name.clone(), text).map(|_| ProblemReason::Twice),
+                Err(reason) => Some(reason),
             };
-            if let Err(reason) = checked {
-                problems.push(Problem { name: one.name, line: None, reason });
-            }
+            problems.extend(reason.map(|reason| Problem { name, line: None, reason }));
         }
         Self::assemble(canonical, &BTreeMap::new(), problems)
     }
@@ -354,7 +356,7 @@ impl NodeConfig {
         BrokerLayers { broker, cluster_default, file: &self.settings }
     }
 
-    fn assemble(
+    pub(super) fn assemble(
         settings: BTreeMap<String, String>,
         lines: &BTreeMap<String, usize>,
         mut problems: Vec<Problem>,
@@ -383,22 +385,32 @@ impl NodeConfig {
     }
 }
 
+/// The settings of a TOML file, ordered by line.
+pub(super) fn parse_toml(text: &str) -> Result<Vec<Setting>, toml::de::Error> {
+    let line_ends: Vec<_> = text.match_indices('\n').map(|(at, _)| at).collect();
+    let mut found = Vec::new();
+    flatten("", DeTable::parse(text)?.get_ref(), &line_ends, &mut found);
+    found.sort_by_key(|one| one.line);
+    Ok(found)
+}
+
 /// Turns tables into dotted names and values into text.
-fn flatten(prefix: &str, table: &DeTable<'_>, found: &mut Vec<Setting>) {
+fn flatten(prefix: &str, table: &DeTable<'_>, line_ends: &[usize], found: &mut Vec<Setting>) {
     for (key, value) in table {
         let name = match prefix {
             "" => key.get_ref().to_string(),
             prefix => format!("{prefix}.{}", key.get_ref()),
         };
         if let DeValue::Table(inner) = value.get_ref() {
-            flatten(&name, inner, found);
+            flatten(&name, inner, line_ends, found);
             continue;
         }
         // A full name is also valid inside `[ottla]`, where lines from the docs and the CLI get pasted.
         let name =
             name.strip_prefix("ottla.").filter(|rest| rest.starts_with("ottla.")).unwrap_or(&name);
         let name = canonical_name(name).to_owned();
-        found.push(Setting { name, text: text_of(value), span: key.span() });
+        let line = 1 + line_ends.partition_point(|end| *end < key.span().start);
+        found.push(Setting { name, text: text_of(value), line });
     }
 }
 
@@ -426,18 +438,25 @@ fn text_of(value: &Spanned<DeValue<'_>>) -> Option<String> {
     }
 }
 
-/// The text of a setting, if the key exists and takes it.
-fn check_setting(one: &Setting) -> Result<String, ProblemReason> {
-    let Some(key) = definition(Scope::Broker, &one.name) else {
-        if definition(Scope::Topic, &one.name).is_some() {
-            let broker_key = super::keys::broker_synonyms(&one.name).first().map(|one| one.0);
-            return Err(ProblemReason::TopicKey { broker_key });
-        }
-        return Err(ProblemReason::Unknown { nearest: nearest(Scope::Broker, &one.name) });
-    };
-    let text = one.text.clone().ok_or(ProblemReason::WrongKind)?;
+/// Validates a setting and returns its value with any unit converted. `text` is `None` for a TOML
+/// type that no key has.
+pub(super) fn check_setting(name: &str, text: Option<&str>) -> Result<String, ProblemReason> {
+    let Some(key) = definition(Scope::Broker, name) else { return Err(unknown_key(name)) };
+    let text = convert_units(name, text.ok_or(ProblemReason::WrongKind)?)?;
     key.parse(&text)?;
     Ok(text)
+}
+
+/// Why `name` is not a broker key, with the nearest one.
+pub(super) fn unknown_key(name: &str) -> ProblemReason {
+    if definition(Scope::Topic, name).is_some() {
+        let broker_key = super::keys::broker_synonyms(name).first().map(|one| one.0);
+        return ProblemReason::TopicKey { broker_key };
+    }
+    let name = name.to_lowercase();
+    let after_listener = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
+    let key = after_listener.map_or(&*name, |(_, key)| key);
+    ProblemReason::Unknown { nearest: nearest(Scope::Broker, key) }
 }
 
 /// Reads the fields of [`NodeConfig`] from what the file sets.

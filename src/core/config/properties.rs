@@ -59,6 +59,11 @@ pub fn read(path: &Path) -> Result<Properties, PropertiesError> {
 /// # Errors
 /// See [`PropertiesError`].
 pub fn parse(bytes: &[u8]) -> Result<Properties, PropertiesError> {
+    Ok(parse_lines(bytes)?.into_iter().map(|(_, key, value)| (key, value)).collect())
+}
+
+/// The first line, the key and the value of each entry, in the order of the file.
+pub(super) fn parse_lines(bytes: &[u8]) -> Result<Vec<(usize, String, String)>, PropertiesError> {
     let text = decode(bytes)?.replace("\r\n", "\n");
     let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches(BLANKS)).zip(1..);
     let mut entries = Vec::new();
@@ -76,10 +81,11 @@ pub fn parse(bytes: &[u8]) -> Result<Properties, PropertiesError> {
         if !entry.is_empty() {
             let (key, value) = split(&entry);
             let pair = unescape(key).zip(unescape(value));
-            entries.push(pair.ok_or(PropertiesError::Escape { line })?);
+            let (key, value) = pair.ok_or(PropertiesError::Escape { line })?;
+            entries.push((line, key, value));
         }
     }
-    Ok(entries.into_iter().collect())
+    Ok(entries)
 }
 
 /// The text of a file with these properties. It is ASCII, so Java reads the same values.

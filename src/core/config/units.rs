@@ -135,6 +135,8 @@ fn size(text: &str) -> Option<u128> {
     let (number, unit, rest) = term(text)?;
     // A bare K, M or G is rejected: it is binary for the JVM and decimal for Kubernetes.
     let factor: u128 = match unit.to_ascii_lowercase().as_str() {
+        // A lower-case b after a capital usually means bits.
+        _ if unit.ends_with('b') && unit.starts_with(char::is_uppercase) => return None,
         "b" => 1,
         "kib" | "ki" => 1 << 10,
         "mib" | "mi" => 1 << 20,
@@ -210,6 +212,7 @@ mod tests {
             ("retention.ms", "1h30", UnitError::NotDuration("milliseconds")),
             ("retention.ms", "1,5h", UnitError::NotDuration("milliseconds")),
             ("segment.bytes", "1G", UnitError::NotSize),
+            ("segment.bytes", "1Gb", UnitError::NotSize),
             ("segment.bytes", "1MiB/s", UnitError::NotSize),
             ("log.retention.hours", "90m", UnitError::Fraction("hours")),
             ("segment.bytes", "2GiB", too_large(i64::from(i32::MAX), "bytes")),

@@ -33,7 +33,8 @@ definitions! {
     "controller.quorum.auto.join.enable": Boolean = Some("false"), Any, Low, ReadOnly,
         "Let a controller join the quorum as a voter automatically";
     "controller.quorum.bootstrap.servers": List = Some(""), Any, High, ReadOnly,
-        "Addresses used to discover the metadata quorum";
+        "Addresses used to discover the metadata quorum",
+        differs "the default of ottla.seeds; no effect in a TOML file";
     "controller.quorum.election.backoff.max.ms": Int = Some("1000"), at_least(0), High, ReadOnly,
         "Maximum backoff before a new election after a failed one";
     "controller.quorum.election.timeout.ms": Int = Some("1000"), at_least(0), High, ReadOnly,
@@ -49,7 +50,8 @@ definitions! {
     "controller.quorum.retry.backoff.ms": Int = Some("20"), at_least(0), Low, ReadOnly,
         "Backoff before retrying a failed request between voters";
     "controller.quorum.voters": List = Some(""), Any, High, ReadOnly,
-        "Static set of voters, as ID@HOST:PORT,…";
+        "Voters of the metadata quorum, as ID@HOST:PORT,…",
+        differs "the default of ottla.seeds and ottla.bootstrap.voters; no effect in a TOML file";
     "controller.quota.window.num": Int = Some("11"), at_least(1), Low, ReadOnly,
         "Number of samples retained for controller mutation quotas";
     "controller.quota.window.size.seconds": Int = Some("1"), at_least(1), Low, ReadOnly,
@@ -91,7 +93,8 @@ definitions! {
     "process.roles": List = Some("broker,controller"),
         ListOf { allowed: &["broker", "controller"], may_be_empty: false }, High, ReadOnly,
         "Roles of this process: broker, controller or both",
-        differs "optional; every node has both roles";
+        differs "optional; every node is a broker, and a node without the controller role never \
+                 bootstraps a cluster from the controller.quorum keys";
     internal "server.max.startup.time.ms": Long = Some("9223372036854775807"),
         at_least(0), Medium, ReadOnly,
         "Maximum time allowed for startup";

@@ -13,7 +13,8 @@ definitions! {
     "client.quota.callback.class": Class = None, Any, Low, ReadOnly,
         "Class that computes client quotas";
     "config.providers": List = Some(""), List { may_be_empty: true }, Low, ClusterWide,
-        "Names of config providers, which resolve values from external sources";
+        "Names of config providers, which resolve values from external sources",
+        differs "only Kafka's file, directory and environment providers, and only at startup";
     "create.topic.policy.class.name": Class = None, Any, Low, ReadOnly,
         "Policy class that validates topic creation";
     "delete.records.purgatory.purge.interval.requests": Int = Some("1"), Any, Medium, ReadOnly,

@@ -1,0 +1,143 @@
+//! Errors of single settings, printed as `SOURCE: KEY: REASON`.
+
+use std::{fmt, io, path::Path};
+
+use super::{
+    Origin,
+    kraft::{BOOTSTRAP_SERVERS, VOTERS},
+};
+use crate::config::ProblemReason;
+
+/// An invalid setting, or a line that is not a setting.
+#[derive(Debug)]
+pub struct SettingError {
+    source: Option<String>,
+    /// The order in which errors are listed: by source, then by line.
+    position: (u8, usize),
+    key: Option<String>,
+    reason: Reason,
+    hint: Option<String>,
+}
+
+/// Why a setting is rejected.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Reason {
+    #[error(transparent)]
+    Problem(#[from] ProblemReason),
+    #[error("not valid TOML: {0}")]
+    Toml(String),
+    #[error(
+        "expected KEY=VALUE with a known key. Start a comment with #; to continue a value, end the \
+         previous line with a backslash and nothing after it"
+    )]
+    NotASetting,
+    #[error("the quotes would be part of the value; remove them")]
+    Quoted,
+    #[error("the comment would be part of the value; move it to a line of its own")]
+    Comment,
+    #[error("the value is not valid UTF-8")]
+    NotUnicode,
+    #[error(
+        "names no key, so this security setting would not apply; write an underscore in a \
+         listener's name as __ and a dash as ___"
+    )]
+    ListenerVariable,
+    #[error("is set both directly and with .file; remove one of the two")]
+    ValueAndFile,
+    #[error("cannot read {}: {cause}", .path.escape_debug())]
+    Unreadable { path: String, cause: io::Error },
+    #[error("config provider {} has no value for {}", .alias.escape_debug(), .name.escape_debug())]
+    NotProvided { alias: String, name: String },
+    #[error("config provider {} does not allow {}", .alias.escape_debug(), .name.escape_debug())]
+    NotAllowed { alias: String, name: String },
+    #[error(
+        "Ottla cannot load Java classes; set config.providers.{}.class to Kafka's \
+         FileConfigProvider, DirectoryConfigProvider or EnvVarConfigProvider",
+        .0.escape_debug()
+    )]
+    ProviderClass(String),
+    #[error("is not a valid regular expression")]
+    Pattern,
+    #[error("the value is larger than 4 MiB after its references are resolved")]
+    TooLarge,
+    #[error("must be a list of {0}")]
+    NotListOf(&'static str),
+    #[error(
+        "Ottla has no controller-only nodes. Set process.roles=broker,controller and add a client \
+         listener to listeners and advertised.listeners, or drop this node and list brokers in \
+         {VOTERS} or {BOOTSTRAP_SERVERS}"
+    )]
+    ControllerOnly,
+    #[error(
+        "names other nodes, and nodes always authenticate each other. Create a secret with `ottla \
+         cert secret` and set it as ottla.cluster.secret on every node, or set \
+         ottla.cluster.tls.ca, cert and key"
+    )]
+    NoCredentials,
+}
+
+impl SettingError {
+    pub(super) fn new(origin: &Origin, key: Option<&str>, reason: impl Into<Reason>) -> Self {
+        Self {
+            source: Some(origin.to_string()),
+            position: (origin.precedence(), origin.line().unwrap_or(0)),
+            key: key.map(str::to_owned),
+            reason: reason.into(),
+            hint: None,
+        }
+    }
+
+    /// An error about a key that no source sets. `is_empty` is whether `file` has no settings.
+    pub(super) fn unset(
+        file: Option<&Path>,
+        key: &str,
+        reason: ProblemReason,
+        is_empty: bool,
+    ) -> Self {
+        let hint = match reason {
+            ProblemReason::Missing if is_empty => Some("the file has no settings"),
+            ProblemReason::Missing => {
+                Some("set it in a file, with OTTLA_NODE_ID or with --override")
+            }
+            _ => None,
+        };
+        Self {
+            source: file.map(|path| path.display().to_string()),
+            position: (u8::MAX, 0),
+            key: Some(key.to_owned()),
+            reason: reason.into(),
+            hint: hint.map(str::to_owned),
+        }
+    }
+
+    pub(super) fn with_hint(self, hint: Option<String>) -> Self {
+        Self { hint, ..self }
+    }
+
+    pub(super) fn concerns(&self, key: &str) -> bool {
+        self.key.as_deref() == Some(key)
+    }
+
+    pub(super) fn position(&self) -> (u8, usize) {
+        self.position
+    }
+}
+
+impl fmt::Display for SettingError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(source) = &self.source {
+            write!(f, "{source}: ")?;
+        }
+        if let Some(key) = &self.key {
+            write!(f, "{}: ", key.escape_debug())?;
+        }
+        write!(f, "{}", self.reason)?;
+        match (&self.hint, &self.reason) {
+            (Some(hint), _) => write!(f, " ({hint})"),
+            (None, Reason::Problem(ProblemReason::Unknown { nearest: None })) => {
+                f.write_str("; 'ottla config explain' lists all keys")
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Reads a node's file, which is TOML or Java properties.
+
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    path::Path,
+};
+
+use super::{Draft, Origin, Reason, SettingError, typing};
+use crate::{
+    base::text::decode_file,
+    config::{
+        LoadError,
+        node::{hint, parse_toml},
+        properties::{self, MAX_BYTES},
+    },
+};
+
+/// Adds the settings of the file at `path`, which may be a pipe.
+pub(super) fn add(draft: &mut Draft, path: &Path) -> Result<(), LoadError> {
+    let unreadable = |source| LoadError::Unreadable { path: path.to_owned(), source };
+    let bytes = read(path).map_err(unreadable)?;
+    if !is_toml(path, &bytes) {
+        let entries = properties::parse_lines(&bytes).map_err(io::Error::other);
+        for (line, key, value) in entries.map_err(unreadable)? {
+            // Java does not count a no-break space as a blank.
+            let is_blank = key.trim().is_empty() && value.trim().is_empty();
+            if !is_blank {
+                draft.add(&key, Some(value), Origin::Properties(path.to_owned(), line));
+            }
+        }
+        return Ok(());
+    }
+    let mut text = decode_file(&bytes).map_err(unreadable)?;
+    if !text.contains('\n') {
+        text = text.replace('\r', "\n");
+    }
+    for one in parse_toml(&text).map_err(|error| syntax_error(path, &text, &error))? {
+        draft.add(&one.name, one.text, Origin::Toml(path.to_owned(), one.line));
+    }
+    Ok(())
+}
+
+/// Reads a file of at most [`MAX_BYTES`].
+pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > MAX_BYTES {
+        return Err(io::Error::other("the file is larger than 4 MiB"));
+    }
+    Ok(bytes)
+}
+
+/// Decides by the extension, and by the contents if that is neither `.toml` nor `.properties`.
+fn is_toml(path: &Path, bytes: &[u8]) -> bool {
+    let has_extension = |name| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(name));
+    if has_extension("toml") || has_extension("properties") {
+        return has_extension("toml");
+    }
+    let Ok(text) = decode_file(bytes) else { return false };
+    // A TOML file with a syntax error should get a TOML error.
+    let looks_like_toml = |line: &str| {
+        let is_quoted = |(_, value): (&str, &str)| value.starts_with(['"', '\'', '[']);
+        line.starts_with(['[', '"'])
+            || !line.starts_with('#') && line.split_once(" = ").is_some_and(is_quoted)
+    };
+    parse_toml(&text).is_ok() || text.lines().any(looks_like_toml)
+}
+
+/// The parser's own message quotes the line, which may hold a password.
+fn syntax_error(path: &Path, text: &str, error: &toml::de::Error) -> LoadError {
+    let start = error.span().map_or(0, |span| span.start);
+    let number = 1 + text.match_indices('\n').take_while(|(at, _)| *at < start).count();
+    let line = text.lines().nth(number - 1).unwrap_or_default();
+    let reason = Reason::Toml(format!("{}{}", error.message().trim_end(), hint(error)));
+    let error = SettingError::new(&Origin::Toml(path.to_owned(), number), None, reason);
+    LoadError::Settings(vec![error.with_hint(typing::hint(line))])
+}

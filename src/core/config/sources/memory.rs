@@ -1,0 +1,63 @@
+//! Lowers the default memory bounds to fit the memory limit of the process's cgroup.
+
+use std::{fs, path::Path};
+
+use super::{Draft, Origin};
+use crate::config::{BrokerLayers, Value};
+
+const MIB: i64 = 1 << 20;
+/// No bound is lowered below this.
+const FLOOR: i64 = 8 * MIB;
+
+/// The lowest limit of this process's cgroup and its ancestors, in bytes, if that is below the
+/// machine's memory. `root` is the root of the file system.
+pub(super) fn cgroup_limit(root: &Path) -> Option<u64> {
+    let read = |path: &Path| fs::read_to_string(path).ok();
+    let groups = read(&root.join("proc/self/cgroup"))?;
+    let limit_of = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let (mount, file) = match controllers {
+            "" => ("", "memory.max"),
+            _ if controllers.split(',').any(|one| one == "memory") => {
+                (controllers, "memory.limit_in_bytes")
+            }
+            _ => return None,
+        };
+        let mount = root.join("sys/fs/cgroup").join(mount);
+        // In a container the mount's root is often the cgroup itself, whatever its path says.
+        let groups = Path::new(group.trim_start_matches('/')).ancestors();
+        // Version 2 writes "max" for no limit.
+        groups.filter_map(|one| read(&mount.join(one).join(file))?.trim().parse::<u64>().ok()).min()
+    };
+    let limit = groups.lines().filter_map(limit_of).min()?;
+    let machine = read(&root.join("proc/meminfo")).and_then(|text| {
+        let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+        total.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+    });
+    machine.is_none_or(|machine| limit < machine).then_some(limit)
+}
+
+/// Gives an eighth of `limit` to the largest request, an eighth to all other requests and a
+/// sixteenth to the cleaner. The defaults fit from 2 GiB.
+pub(super) fn lower_defaults(draft: &mut Draft, limit: u64) {
+    const LARGEST_REQUEST: &str = "socket.request.max.bytes";
+    let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+    let least = number(draft, "message.max.bytes").saturating_mul(2);
+    lower(draft, LARGEST_REQUEST, least.max(limit / 8));
+    let least = number(draft, LARGEST_REQUEST);
+    lower(draft, "queued.max.request.bytes", least.max(limit / 8));
+    let least = number(draft, "log.cleaner.threads").saturating_mul(MIB);
+    lower(draft, "log.cleaner.dedupe.buffer.size", least.max(limit / 16));
+}
+
+fn lower(draft: &mut Draft, key: &str, bytes: i64) {
+    let bytes = bytes.max(FLOOR);
+    if bytes < number(draft, key) {
+        draft.set_default(key, bytes.to_string(), Origin::MemoryLimit);
+    }
+}
+
+fn number(draft: &Draft, key: &str) -> i64 {
+    let layers = BrokerLayers { file: &draft.settings, ..BrokerLayers::DEFAULTS };
+    layers.find(key).value.as_ref().and_then(Value::as_integer).unwrap_or_default()
+}
