@@ -1,4 +1,4 @@
-//! `config`: get, set, unset, explain.
+//! `config`: get, set, unset, explain, check.
 
 use std::io::{self, Write as _};
 
@@ -56,6 +56,8 @@ pub(super) enum Config {
         /// Config key (default: list all keys)
         key: Option<String>,
     },
+    /// Validate a node's configuration as `ottla server` would read it, without starting the node
+    Check(super::config_check::CheckArgs),
 }
 
 #[derive(Debug, Args)]
@@ -147,6 +149,7 @@ pub(super) async fn run(command: Config, shared: &Shared, out: &mut Out) -> Resu
             }
             out.note(if dry_run { "valid; nothing changed (dry run)" } else { "configs set" })
         }
+        Config::Check(args) => super::config_check::run(args, out),
         Config::Unset { of, keys } => {
             let changes: Vec<_> = keys.into_iter().map(ConfigChange::Unset).collect();
             shared.client()?.alter_configs(&of.resource(), &changes, false).await?;

@@ -30,6 +30,7 @@ use super::{
 use crate::{
     client::ClientSecurity,
     cluster::NodeSummary,
+    config::is_node_variable,
     node::{BootstrapRequest, DevNode},
 };
 
@@ -74,18 +75,19 @@ pub(super) fn settings(
     Ok(settings)
 }
 
-/// Runs `nodes` until SIGTERM or SIGINT, or until all of them have ended.
+/// Runs `nodes` until SIGTERM or SIGINT, or until all of them have exited. Each `ottla server` also
+/// gets `arguments`.
 pub(super) async fn run(
     nodes: Vec<DevNode>,
     secure: Option<&Secure>,
-    log_level: Option<&str>,
+    arguments: &[String],
     ready: impl FnOnce(&str),
 ) -> Result<(), Failure> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut running = Vec::with_capacity(nodes.len());
     for node in nodes {
-        running.push(start(node, secure, log_level)?);
+        running.push(start(node, secure, arguments)?);
     }
     let outcome = tokio::select! {
         served = serve(&mut running) => served,
@@ -117,11 +119,7 @@ pub(super) async fn run(
     stop(running).await
 }
 
-fn start(
-    node: DevNode,
-    secure: Option<&Secure>,
-    log_level: Option<&str>,
-) -> Result<Running, Failure> {
+fn start(node: DevNode, secure: Option<&Secure>, arguments: &[String]) -> Result<Running, Failure> {
     let at = |path: &Path| {
         let path = path.to_owned();
         move |source| Failure::File { path, source }
@@ -145,7 +143,9 @@ fn start(
     let mut child = Command::new(env::current_exe()?)
         .args(["server", "--end-with-parent", "--config"])
         .arg(&config)
-        .args(log_level.map(|level| format!("--log-level={level}")))
+        .args(arguments)
+        .env_clear()
+        .envs(env::vars_os().filter(|(name, _)| !is_node_variable(name)))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(file)

@@ -29,9 +29,11 @@ const ROOT_EXAMPLES: [&str; 4] = [
 /// Each example appears in the help of the command that it starts with.
 const EXAMPLES: &[&str] = &[
     "ottla server --config /etc/ottla/ottla.toml",
+    "ottla server server.properties --override node.id=2 --override log.retention.ms=7d",
     "ottla dev",
     "ottla dev --nodes 3 --dir ./ottla-data",
     "ottla dev --secure",
+    "ottla dev --override num.partitions=6",
     "ottla cluster bootstrap --voters 1,2,3",
     "ottla cluster status --bootstrap-server node1:9092",
     "ottla cluster status --http node1:9644",
@@ -84,6 +86,8 @@ const EXAMPLES: &[&str] = &[
     "ottla config set --brokers ottla.balancer.enable=false",
     "ottla config unset --topic orders retention.ms",
     "ottla config explain min.insync.replicas",
+    "ottla config check server.properties",
+    "ottla config check /etc/ottla/ottla.toml --override node.id=2",
     "ottla user create alice",
     "ottla user create billing --password-file billing.password --iterations 8192",
     "ottla user list",
@@ -208,7 +212,7 @@ fn uses(path: &str, id: &str) -> bool {
         ["server" | "dev"] => id == "log_level",
         ["completions" | "man"] => false,
         ["profile", "create"] => matches!(id, "bootstrap_server" | "command_config" | "output"),
-        ["log" | "cert" | "profile", ..] => id == "output",
+        ["log" | "cert" | "profile", ..] | ["config", "check"] => id == "output",
         ["quorum", "recover"] => matches!(id, "output" | "log_level"),
         ["cluster", "bootstrap"] => {
             matches!(id, "command_config" | "profile" | "output" | "timeout")

@@ -13,6 +13,7 @@ mod bench;
 mod cert;
 mod cluster;
 mod config;
+mod config_check;
 mod consume;
 mod control;
 mod delete_records;
@@ -153,8 +154,8 @@ struct Shared {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a node from a configuration file
-    Server(ServerArgs),
+    /// Run a node from a configuration file, environment variables and overrides
+    Server(serve::ServerCommand),
     /// Run a local development cluster that needs no configuration and keeps its data
     Dev(serve::DevCommand),
     /// Bootstrap a cluster or show its status
@@ -175,7 +176,7 @@ enum Command {
     /// Manage topics and their replicas, leaders and records
     #[command(subcommand)]
     Topic(topic::Topic),
-    /// Get, set and explain topic, broker and group configs
+    /// Get, set and explain topic, broker and group configs, and check a node's file
     #[command(subcommand)]
     Config(config::Config),
     /// List, describe and delete consumer groups, and reset their offsets

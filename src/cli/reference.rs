@@ -28,12 +28,9 @@ client-metrics key of Kafka 4.4 under its Kafka name. Ottla's own keys start wit
 
 ## Setting configs
 
-A node reads a TOML file at startup: `ottla server --config FILE`.
-[config/ottla.toml](../config/ottla.toml) is an annotated example. Keys may be quoted
-(`"log.retention.ms" = 1`), dotted (`log.retention.ms = 1`) or grouped in tables. If one key is a
-prefix of another and you set both, such as `max.connections` and `max.connections.per.ip`, quote
-them. An unknown key or invalid value stops the startup, and the error lists every problem with its
-line number.
+At startup a node reads a Java properties or TOML file, `KAFKA_*` and `OTTLA_*` variables and
+`--override` options. [Configuring a node](node-configuration.md) describes them and their
+precedence. Below, *the file* stands for all of these.
 
 Change dynamic configs with `ottla config set` or `kafka-configs`:
 

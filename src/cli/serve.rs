@@ -5,9 +5,12 @@ use std::{io::Write as _, path::PathBuf};
 use clap::Args;
 
 use super::{dev, dev_secure::Secure, failure::Failure, output::warn};
-use crate::node;
+use crate::{
+    config::{Sources, is_node_variable},
+    node::{self, ProcessError},
+};
 
-/// Arguments of `server`.
+/// Arguments that start a node from a file.
 #[derive(Debug, Clone, Args)]
 pub struct ServerArgs {
     /// Node configuration file (TOML)
@@ -16,6 +19,35 @@ pub struct ServerArgs {
     /// Exit when the parent process exits
     #[arg(long, hide = true)]
     pub end_with_parent: bool,
+}
+
+/// The arguments of `server`, which the public [`ServerArgs`] cannot gain.
+#[derive(Debug, Args)]
+pub(super) struct ServerCommand {
+    /// Configuration file, Java properties or TOML; KAFKA_* and OTTLA_* variables override it
+    #[arg(short, long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Same as --config
+    #[arg(conflicts_with = "config")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    overrides: Overrides,
+    /// Exit when the parent process exits
+    #[arg(long, hide = true)]
+    end_with_parent: bool,
+}
+
+/// The `--override` options of a command.
+#[derive(Debug, Args)]
+pub(super) struct Overrides {
+    /// Set a node config, overriding every other source; may be repeated
+    #[arg(long = "override", value_name = "KEY=VALUE", value_parser = setting)]
+    pub(super) overrides: Vec<(String, String)>,
+}
+
+fn setting(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.trim().to_owned(), value.to_owned()))
 }
 
 /// Arguments of `dev`.
@@ -46,18 +78,24 @@ pub(super) struct DevCommand {
     /// Require TLS, SASL and ACLs; creates a CA, a superuser and client settings in the data directory
     #[arg(long)]
     secure: bool,
+    #[command(flatten)]
+    overrides: Overrides,
 }
 
-pub(super) fn server(args: ServerArgs, log_level: Option<&str>) -> Result<(), Failure> {
+pub(super) fn server(args: ServerCommand, log_level: Option<&str>) -> Result<(), Failure> {
     if args.end_with_parent {
         let term = Some(rustix::process::Signal::TERM);
         rustix::process::set_parent_process_death_signal(term).map_err(std::io::Error::from)?;
     }
-    Ok(node::server_with_log_level(&args.config, log_level, announce)?)
+    let mut sources = Sources::of_process(args.config.or(args.file).as_deref());
+    sources.overrides = args.overrides.overrides;
+    Ok(node::run_node(sources.load().map_err(ProcessError::from)?, log_level, announce)?)
 }
 
 pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), Failure> {
     let args = &command.args;
+    let overrides = &command.overrides.overrides;
+    check_dev_overrides(overrides, args.nodes > 1 || command.secure)?;
     // Certificates and config files are written here before any node starts.
     node::check_directory(&args.dir)?;
     let node = |number| node::DevNode {
@@ -80,13 +118,46 @@ pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
             None => {}
         }
     };
+    let mut sources = Sources::of_process(None);
+    // Variables such as KAFKA_NODE_ID are meant for some other node.
+    sources.variables.retain(|name, _| !is_node_variable(name));
+    sources.generated = dev::settings(&node(1), secure.as_ref())?;
+    sources.overrides.clone_from(overrides);
+    // With several nodes, this reports an invalid override before any of them starts.
+    let mut loaded = sources.load().map_err(ProcessError::from)?;
     if args.nodes == 1 {
-        let settings = dev::settings(&node(1), secure.as_ref())?;
-        return Ok(node::dev_with_settings(settings, log_level, ready)?);
+        loaded.is_standalone = true;
+        return Ok(node::run_node(loaded, log_level, ready)?);
     }
     let nodes = (1..=args.nodes).map(node).collect();
+    let overrides = overrides.iter().map(|(key, value)| format!("--override={key}={value}"));
+    let log_level = log_level.map(|level| format!("--log-level={level}"));
+    let arguments: Vec<_> = overrides.chain(log_level).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(dev::run(nodes, secure.as_ref(), log_level, ready))
+    runtime.block_on(dev::run(nodes, secure.as_ref(), &arguments, ready))
+}
+
+/// Rejects overrides of the keys that `dev` must control. `is_managed` is whether it runs several
+/// nodes or secures them.
+fn check_dev_overrides(overrides: &[(String, String)], is_managed: bool) -> Result<(), Failure> {
+    for (key, _) in overrides {
+        let advice = match key.as_str() {
+            "node.id" | "broker.id" => "nodes are numbered from 1",
+            "listeners" | "advertised.listeners" if is_managed => "use --kafka-port",
+            "log.dirs" | "metadata.log.dir" if is_managed => "use --dir",
+            "ottla.cluster.listener" | "ottla.cluster.advertised.listener" | "ottla.seeds"
+                if is_managed =>
+            {
+                "use --cluster-port"
+            }
+            "ottla.http.listener" if is_managed => "use --http-port",
+            _ => continue,
+        };
+        return Err(Failure::usage(format!(
+            "--override: 'dev' sets {key} for each node; {advice}"
+        )));
+    }
+    Ok(())
 }
 
 /// Reports to a script that clients are served.

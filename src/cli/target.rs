@@ -41,7 +41,7 @@ pub(super) fn plan(matches: &ArgMatches, shared: &Shared) -> Result<Option<Targe
              this machine that --config names",
         )),
         ["quorum", "recover"]
-        | ["config", "explain"]
+        | ["config", "explain" | "check"]
         | ["server" | "dev" | "log" | "cert" | "completions" | "man", ..] => {
             if has_flag {
                 let command = path.join(" ");

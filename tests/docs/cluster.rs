@@ -5,7 +5,7 @@ use std::fs;
 use ottla::{
     base::NodeId,
     cert,
-    config::{NodeConfig, check_startup},
+    config::{Sources, check_startup},
 };
 use tempfile::TempDir;
 
@@ -20,7 +20,9 @@ fn one_config_file_forms_a_three_node_cluster() {
         let text = text.replace("/etc/ottla/cluster.secret", secret_file.to_str().unwrap());
         let file = directory.path().join("ottla.toml");
         fs::write(&file, format!("node.id = {id}\n{text}")).unwrap();
-        NodeConfig::load(&file).unwrap_or_else(|error| panic!("{error}\n{text}"))
+        let mut sources = Sources::default();
+        sources.file = Some(file);
+        sources.load().unwrap_or_else(|error| panic!("{error}\n{text}")).config
     };
     let page = Page::read(&in_repository("docs/cluster.md"));
     let documented = page.code("toml").into_iter().next().unwrap();

@@ -5,14 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    Beginning,
-    process::{self, ProcessError},
-};
+use super::process::{ProcessError, run_node};
 use crate::{
     base::{Clock as _, NodeId, SystemClock},
     cert::{self, CertError},
-    config::NodeConfig,
+    config::{Loaded, NodeConfig},
 };
 
 /// Certificates of all nodes, within their directory.
@@ -100,29 +97,7 @@ fn listener(first_port: u16, number: u16) -> String {
 /// # Errors
 /// See [`ProcessError`].
 pub fn dev(node: &DevNode, ready: impl FnOnce(&str)) -> Result<(), ProcessError> {
-    dev_with_log_level(node, None, ready)
-}
-
-/// Like [`dev`], with a log level other than the default.
-///
-/// # Errors
-/// See [`ProcessError`].
-pub fn dev_with_log_level(
-    node: &DevNode,
-    log_level: Option<&str>,
-    ready: impl FnOnce(&str),
-) -> Result<(), ProcessError> {
-    dev_with_settings(node.settings()?, log_level, ready)
-}
-
-/// Like [`dev_with_log_level`], with a modified copy of [`DevNode::settings`].
-///
-/// # Errors
-/// See [`ProcessError`].
-pub fn dev_with_settings(
-    settings: BTreeMap<String, String>,
-    log_level: Option<&str>,
-    ready: impl FnOnce(&str),
-) -> Result<(), ProcessError> {
-    process::run(NodeConfig::from_settings(settings)?, log_level, Beginning::Alone, ready)
+    let mut loaded = Loaded::from(NodeConfig::from_settings(node.settings()?)?);
+    loaded.is_standalone = true;
+    run_node(loaded, None, ready)
 }

@@ -7,6 +7,7 @@
 //! listeners. Clients are served from when the node's own registration is unfenced. Order of the
 //! stop: the other way round.
 
+mod check;
 mod credentials;
 mod dev;
 mod directories;
@@ -65,9 +66,9 @@ use crate::{
 use parts::{activation, groups, open_partitions, spawn_log_tasks};
 use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING};
 
-pub use dev::{DevNode, dev};
 #[doc(hidden)]
-pub use dev::{dev_with_log_level, dev_with_settings};
+pub use check::check_settings;
+pub use dev::{DevNode, dev};
 pub use error::StartError;
 pub use failure::NodeFailure;
 #[doc(hidden)]
@@ -75,7 +76,7 @@ pub use foreign::check_directory;
 pub use membership::{Beginning, ClusterSeams};
 pub use operator::{BootstrapRequest, Operator, VotersChangeRequest, VotersRequest};
 #[doc(hidden)]
-pub use process::server_with_log_level;
+pub use process::run_node;
 pub use process::{ProcessError, server};
 pub use recover::{
     AffectedPartition, FormerVoter, RecoverError, Recovery, RecoveryError, Survivor, recover,

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     base::{Blocking, Runtimes, SystemClock, host_port},
     cert::{self, CertError},
-    config::{Listener, LoadError, NodeConfig},
+    config::{Listener, LoadError, Loaded, NodeConfig, Origin},
     log::{Dir, StdDir},
     metadata::Release,
     net::{Listener as _, SocketBuffers, TcpListener},
@@ -121,37 +121,41 @@ pub enum ProcessError {
 /// # Errors
 /// See [`ProcessError`].
 pub fn server(config: &Path, ready: impl FnOnce(&str)) -> Result<(), ProcessError> {
-    server_with_log_level(config, None, ready)
+    run_node(NodeConfig::load(config)?.into(), None, ready)
 }
 
-/// Like [`server`]; `log_level` overrides `ottla.log.level`.
+/// Like [`server`], with settings from any sources. `log_level` overrides `ottla.log.level`.
 ///
 /// # Errors
 /// See [`ProcessError`].
-pub fn server_with_log_level(
-    config: &Path,
+pub fn run_node(
+    loaded: Loaded,
     log_level: Option<&str>,
-    ready: impl FnOnce(&str),
-) -> Result<(), ProcessError> {
-    run(NodeConfig::load(config)?, log_level, Beginning::Waits, ready)
-}
-
-pub(super) fn run(
-    mut config: NodeConfig,
-    log_level: Option<&str>,
-    beginning: Beginning,
     ready: impl FnOnce(&str),
 ) -> Result<(), ProcessError> {
     // Before a port is bound or a file is written.
-    super::check_config(&config)
-        .map_err(|source| ProcessError::System { what: "start with this configuration", source })?;
+    super::check::before_start(&loaded)?;
+    let Loaded { mut config, origins, warnings, is_standalone, .. } = loaded;
+    let beginning = if is_standalone { Beginning::Alone } else { Beginning::Waits };
     if let Some(level) = log_level {
         level.clone_into(&mut config.log_level);
         config.settings.insert("ottla.log.level".to_owned(), level.to_owned());
     }
     let log_level = logging::init(&config.log_level, config.log_format)?;
     for warning in &config.warnings {
-        warn!(key = warning.name, line = warning.line, "this key has no effect");
+        let source = origins.get(&warning.name).map(ToString::to_string);
+        let line = Some(warning.line).filter(|line| *line > 0);
+        warn!(key = warning.name, line, source, "this key has no effect");
+    }
+    for warning in warnings {
+        warn!("{warning}");
+    }
+    for (key, origin) in &origins {
+        if let (Origin::Derived(_) | Origin::MemoryLimit, Some(value)) =
+            (origin, config.settings.get(key))
+        {
+            info!("{key}={value} ({origin})");
+        }
     }
     raise_file_limit();
     super::foreign::check(&config)?;
@@ -353,7 +357,7 @@ fn end_the_process() -> FatalHook {
 }
 
 /// The message, followed by those of its causes.
-fn in_words(error: &dyn std::error::Error) -> String {
+pub(super) fn in_words(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -21,7 +21,7 @@ use crate::{
     base::{Clock as _, NodeId, SystemClock},
     cert::Credentials,
     cluster::{Cluster, ClusterConfig, Description},
-    config::NodeConfig,
+    config::{NodeConfig, Sources},
     metadata::MetadataImage,
     quorum::{self, Member, RocksStore},
     transport::{
@@ -234,7 +234,7 @@ type RunningMembers = Result<Vec<Member>, String>;
 async fn inspect(
     config: &Path,
 ) -> Result<(RocksStore, quorum::Survey, RunningMembers), RecoverError> {
-    let config = NodeConfig::load(config).map_err(ProcessError::from)?;
+    let config = Sources::of_process(Some(config)).load().map_err(ProcessError::from)?.config;
     let store = open(config.metadata_home().join(QUORUM_DIRECTORY))?;
     let survey = survey(&store, config.node_id)?;
     let loaded = credentials::load(&config, SystemClock.wall_ms()).map_err(ProcessError::from)?;

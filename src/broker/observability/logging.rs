@@ -127,7 +127,7 @@ impl LogLevel {
     }
 }
 
-fn parse(directives: &str) -> Result<EnvFilter, InvalidLevel> {
+pub(crate) fn parse(directives: &str) -> Result<EnvFilter, InvalidLevel> {
     let mut any = false;
     for directive in directives.split(',').map(str::trim).filter(|one| !one.is_empty()) {
         any = true;

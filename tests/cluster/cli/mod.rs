@@ -3,6 +3,7 @@
 mod admin;
 mod consume;
 mod groups;
+mod node_config;
 mod offline;
 mod output;
 mod positions;

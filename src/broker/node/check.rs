@@ -1,0 +1,65 @@
+//! Checks of a node's configuration that need more than the `config` module: key stores, SASL
+//! mechanisms and certificates. They open no port and write no file.
+
+use std::io;
+
+use super::{ProcessError, check_config, credentials, process::in_words};
+use crate::{
+    auth::Authenticator,
+    base::{Clock as _, SystemClock},
+    cluster::loopback_warnings,
+    config::Loaded,
+    http::Tls,
+    observability::logging,
+};
+
+/// The checks that precede a start.
+pub(super) fn before_start(loaded: &Loaded) -> Result<(), ProcessError> {
+    reject(loaded, &client_problems(loaded))
+}
+
+/// Checks what a start would, except for ports and log directories. Returns warnings.
+///
+/// # Errors
+/// With every problem that was found.
+pub fn check_settings(loaded: &Loaded) -> Result<Vec<String>, ProcessError> {
+    let config = &loaded.config;
+    let mut problems = client_problems(loaded);
+    if let Err(error) = logging::parse(&config.log_level) {
+        problems.push(format!("ottla.log.level: {error}"));
+    }
+    if config.http_listener.is_some() {
+        let error = match config.http_tls_properties() {
+            Ok(properties) => properties.and_then(|it| Some(Tls::load(it).err()?.to_string())),
+            Err(error) => Some(error.to_string()),
+        };
+        problems.extend(error.map(|error| format!("ottla.http.tls.enable: {error}")));
+    }
+    if let Some(files) = credentials::files(config)
+        && let Err(error) = files.load(config.node_id, SystemClock.wall_ms())
+    {
+        problems.push(format!("ottla.cluster.tls.cert: {}", in_words(&error)));
+    }
+    reject(loaded, &problems)?;
+    let mut warnings = loopback_warnings(config);
+    // Only a new cluster needs the password.
+    warnings.extend(config.bootstrap_superuser().err().map(|it| loaded.locate(&it.to_string())));
+    Ok(warnings)
+}
+
+/// The broken rules, and the invalid TLS and SASL settings of the client listeners.
+fn client_problems(loaded: &Loaded) -> Vec<String> {
+    let config = &loaded.config;
+    let rules = check_config(config).err().map(|error| error.to_string()).unwrap_or_default();
+    let sasl = Authenticator::new(config.layers(&(), &())).err();
+    rules.lines().map(str::to_owned).chain(sasl.map(|error| error.to_string())).collect()
+}
+
+fn reject(loaded: &Loaded, problems: &[String]) -> Result<(), ProcessError> {
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let located: Vec<_> = problems.iter().map(|problem| loaded.locate(problem)).collect();
+    let source = io::Error::new(io::ErrorKind::InvalidInput, located.join("\n"));
+    Err(ProcessError::System { what: "start with this configuration", source })
+}

@@ -1,0 +1,68 @@
+//! `config check`: validates a node's configuration and prints the settings that result.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde::Serialize;
+
+use super::{
+    failure::Failure,
+    output::{Out, warn},
+    serve::Overrides,
+};
+use crate::{
+    config::{Loaded, Origin, Scope, Sources, definition},
+    node::{ProcessError, check_settings},
+};
+
+#[derive(Debug, Args)]
+pub(super) struct CheckArgs {
+    /// Configuration file, Java properties or TOML (default: only variables and overrides)
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    overrides: Overrides,
+}
+
+#[derive(Serialize)]
+struct Row {
+    key: String,
+    /// `[hidden]` for a password.
+    value: String,
+    source: String,
+    line: Option<usize>,
+}
+
+pub(super) fn run(args: CheckArgs, out: &mut Out) -> Result<(), Failure> {
+    let mut sources = Sources::of_process(args.file.as_deref());
+    sources.overrides = args.overrides.overrides;
+    let loaded = sources.load().map_err(ProcessError::from)?;
+    for unused in &loaded.config.warnings {
+        warn(&loaded.locate(&format!("{} has no effect", unused.name)));
+    }
+    for warning in &loaded.warnings {
+        warn(warning);
+    }
+    for warning in check_settings(&loaded)? {
+        warn(&warning);
+    }
+    let cells = |row: &Row| vec![row.key.clone(), printable(&row.value), row.source.clone()];
+    out.rows(&rows(&loaded), &["key", "value", "source"], cells)?;
+    out.note("the configuration is valid")
+}
+
+fn rows(loaded: &Loaded) -> Vec<Row> {
+    let row = |(key, origin): (&String, &Origin)| {
+        let value = definition(Scope::Broker, key)?.parse(loaded.config.settings.get(key)?).ok()?;
+        let line = origin.line();
+        let source = if line.is_some() { "file".to_owned() } else { origin.to_string() };
+        Some(Row { key: key.clone(), value: value.to_string(), source, line })
+    };
+    loaded.origins.iter().filter_map(row).collect()
+}
+
+/// Escapes control characters, which a terminal would act on.
+fn printable(text: &str) -> String {
+    let escape =
+        |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() };
+    text.chars().map(escape).collect()
+}

@@ -1,0 +1,106 @@
+//! `server`, `dev` and `config check` with properties files, variables and overrides.
+
+use std::fs;
+
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::Child,
+    time::timeout,
+};
+
+use super::Shell;
+use crate::common::LONG;
+
+const STOCK: &str = include_str!("../../../src/core/config/sources/tests/server.properties");
+
+fn shell_with_stock_file() -> Shell {
+    let shell = Shell { bootstrap: "127.0.0.1:0".to_owned(), directory: TempDir::new().unwrap() };
+    fs::write(shell.directory.path().join("server.properties"), STOCK).unwrap();
+    shell
+}
+
+/// Starts a node and points `shell` at it.
+async fn start(shell: &mut Shell, command: &str) -> Child {
+    let mut node = shell.spawn(&format!("{command} 2>node.log"));
+    let mut lines = BufReader::new(node.stdout.as_mut().unwrap()).lines();
+    let ready = timeout(LONG, lines.next_line()).await.ok().and_then(Result::unwrap);
+    let log = || fs::read_to_string(shell.directory.path().join("node.log")).unwrap();
+    let ready = ready.unwrap_or_else(|| panic!("the node is not ready: {}", log()));
+    ready.strip_prefix("ready: bootstrap servers ").unwrap().clone_into(&mut shell.bootstrap);
+    node
+}
+
+async fn broker_value(shell: &Shell, key: &str) -> serde_json::Value {
+    let json = shell.run(&format!("ottla config get --broker 1 {key} -o json")).await.ok();
+    serde_json::from_str::<serde_json::Value>(&json).unwrap()[0]["value"].clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kafkas_stock_file_starts_a_node_that_serves_clients() {
+    let mut shell = shell_with_stock_file();
+    // Without credentials the node does not open the controller listener's port.
+    let command = "export KAFKA_LISTENERS=PLAINTEXT://127.0.0.1:0,CONTROLLER://:9093 \
+                   KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://127.0.0.1:0 KAFKA_HEAP_OPTS=-Xmx1G \
+                   OTTLA_HTTP_LISTENER= OTTLA_LOG_DIRS=data; \
+                   exec ottla server server.properties --override log.retention.hours=2d";
+    let mut node = start(&mut shell, command).await;
+    assert_eq!(broker_value(&shell, "log.retention.hours").await, "48");
+    shell.run("ottla topic create t").await.reports(0, "");
+    shell.run("grep -q 'variable KAFKA_HEAP_OPTS: ignored' node.log && test -d data").await.ok();
+    node.kill().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_takes_overrides_and_ignores_variables() {
+    let mut shell = shell_with_stock_file();
+    let dev = "ottla dev --kafka-port 0 --cluster-port 0 --http-port 0";
+    shell.run(&format!("{dev} --override node.id=2")).await.reports(2, "numbered from 1");
+    let misspelled = shell.run(&format!("{dev} --nodes 3 --override num.partition=2")).await;
+    misspelled.reports(2, "--override: num.partition: unknown key; did you mean num.partitions?");
+
+    let command = format!("export KAFKA_NODE_ID=7; exec {dev} --override num.partitions=6");
+    let mut node = start(&mut shell, &command).await;
+    assert_eq!(broker_value(&shell, "num.partitions").await, "6");
+    node.kill().await.unwrap();
+}
+
+#[tokio::test]
+async fn config_check_prints_each_setting_with_its_source_and_hides_passwords() {
+    let shell = shell_with_stock_file();
+    let script = "echo hunter2 >secret; KAFKA_NUM_PARTITIONS=4 ottla config check server.properties \
+                  --override delegation.token.secret.key.file=secret --override log.dirs=data -o json";
+    let exited = shell.run(script).await;
+    let json = exited.reports(0, "server.properties, line 13: num.io.threads has no effect");
+    let rows: Vec<serde_json::Value> = serde_json::from_str(json).unwrap();
+    for (key, value, source) in [
+        ("node.id", "1", "file"),
+        ("num.partitions", "4", "variable KAFKA_NUM_PARTITIONS"),
+        ("delegation.token.secret.key", "[hidden]", "--override"),
+        ("ottla.cluster.listener", ":9093", "derived from listeners"),
+    ] {
+        let row = rows.iter().find(|row| row["key"] == key).unwrap();
+        assert!(row["value"] == value && row["source"] == source, "{row}");
+    }
+    assert!(!shell.directory.path().join("data").exists());
+}
+
+#[tokio::test]
+async fn config_check_and_server_reject_security_that_cannot_be_enforced() {
+    let shell = shell_with_stock_file();
+    let file = "node.id=1\nlog.dirs=data\nottla.http.listener=\nlisteners=PLAINTEXT://127.0.0.1:0";
+    fs::write(shell.directory.path().join("a.properties"), file).unwrap();
+    let sasl = "KAFKA_LISTENERS=SASL_PLAINTEXT://127.0.0.1:0 KAFKA_SASL_ENABLED_MECHANISMS=NTLM";
+    for (variables, expected) in [
+        ("KAFKA_AUTHORIZER_CLASS_NAME=a.B", "variable KAFKA_AUTHORIZER_CLASS_NAME: authorizer."),
+        ("KAFKA_LISTENERS=SSL://127.0.0.1:0", "ssl.keystore.location"),
+        (sasl, "(sasl.enabled.mechanisms: variable KAFKA_SASL_ENABLED_MECHANISMS)"),
+    ] {
+        for command in ["config check", "server"] {
+            let script = format!("export {variables}; exec ottla {command} a.properties");
+            shell.run(&script).await.reports(2, expected);
+        }
+    }
+    shell.run("ottla config check missing.toml").await.reports(2, "cannot read missing.toml");
+    assert!(!shell.directory.path().join("data").exists());
+}
