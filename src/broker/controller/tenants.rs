@@ -4,6 +4,8 @@
 //! rules apply only to the tenant's own requests, so that an administrator can make exceptions.
 //! ACLs cannot express them, because CREATE on a topic includes its configs and its placement.
 
+use std::collections::BTreeMap;
+
 use kafka_protocol::ResponseError;
 
 use super::{Refusal, View};
@@ -52,25 +54,47 @@ fn violation(message: impl Into<String>) -> Result<(), Refusal> {
     Err(Refusal::new(ResponseError::PolicyViolation, message))
 }
 
-/// Checks that `topic` may get `additional` partitions.
-pub(super) fn check_partitions(
-    image: &MetadataImage,
-    topic: &str,
-    additional: usize,
-) -> Result<(), Refusal> {
-    let limited = |name| Some((name, image.quotas().partition_limit(name)?));
-    let Some((name, limit)) = tenant::owner(topic).and_then(limited) else { return Ok(()) };
+/// The partitions of the tenants that one request names.
+///
+/// A tenant's topics are counted once per request. The mutation quota does not charge rejected
+/// topics, so a count for each of them would let a tenant at its limit stall the controller.
+#[derive(Debug, Default)]
+pub(super) struct PartitionUsage(BTreeMap<String, usize>);
+
+impl PartitionUsage {
+    /// Checks that `topic` may get `additional` partitions.
+    pub(super) fn check(
+        &mut self,
+        image: &MetadataImage,
+        topic: &str,
+        additional: usize,
+    ) -> Result<(), Refusal> {
+        let limited = |name| Some((name, image.quotas().partition_limit(name)?));
+        let Some((name, limit)) = tenant::owner(topic).and_then(limited) else { return Ok(()) };
+        let used = *self.0.entry(name.to_owned()).or_insert_with(|| partition_count(image, name));
+        if additional <= limit.saturating_sub(used) {
+            return Ok(());
+        }
+        violation(format!(
+            "Tenant '{name}' has {used} partition(s) and a limit of {limit}, so topic '{topic}' \
+             cannot add {additional}. Delete topics, or have an administrator run 'ottla tenant \
+             alter {name} --partition-limit COUNT'."
+        ))
+    }
+
+    /// Records the partitions that the request added to `topic` after a successful check.
+    pub(super) fn record(&mut self, topic: &str, added: usize) {
+        let Some(name) = tenant::owner(topic) else { return };
+        if let Some(used) = self.0.get_mut(name) {
+            *used += added;
+        }
+    }
+}
+
+fn partition_count(image: &MetadataImage, name: &str) -> usize {
     let prefix = tenant::prefix(name);
     let topics = image.topics_from(&prefix).take_while(|topic| topic.name.starts_with(&prefix));
-    let used: usize = topics.map(|topic| topic.partitions.len()).sum();
-    if additional <= limit.saturating_sub(used) {
-        return Ok(());
-    }
-    violation(format!(
-        "Tenant '{name}' has {used} partition(s) and a limit of {limit}, so topic '{topic}' cannot \
-         add {additional}. Delete topics, or have an administrator run 'ottla tenant alter {name} \
-         --partition-limit COUNT'."
-    ))
+    topics.map(|topic| topic.partitions.len()).sum()
 }
 
 /// Checks a manual replica assignment. It pins the partitions, so a tenant could concentrate its

@@ -26,7 +26,7 @@ use crate::{
         pins,
         placement::Placer,
         quotas,
-        tenants::{self, Author},
+        tenants::{self, Author, PartitionUsage},
     },
     metadata::{
         ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition, Record, TRANSACTION_TOPIC,
@@ -67,10 +67,11 @@ pub(super) fn create(
     rng: &mut dyn Rng,
 ) -> Decision<CreateTopicsResponse> {
     let mut draft = Draft::new(view.image);
+    let mut usage = PartitionUsage::default();
     let mut results = Vec::with_capacity(request.topics.len());
     for (topic, is_named_once) in each_once(&request.topics, |topic| topic.name.as_str()) {
-        let result =
-            is_named_once.and_then(|()| create_one(view, &mut draft, topic, author, quota, rng));
+        let result = is_named_once
+            .and_then(|()| create_one(view, &mut draft, topic, author, &mut usage, quota, rng));
         let (code, message) = wire(&result);
         results.push(match result {
             Ok(created) => created,
@@ -90,6 +91,7 @@ fn create_one(
     draft: &mut Draft,
     topic: &CreatableTopic,
     author: Author,
+    usage: &mut PartitionUsage,
     quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Result<CreatableTopicResult, Refusal> {
@@ -108,10 +110,10 @@ fn create_one(
         quotas::admit(quota)?;
     }
     let assignments = if topic.assignments.is_empty() {
-        place_new(&view, topic, rng)?
+        place_new(&view, topic, usage, rng)?
     } else {
         tenants::check_assignment(author)?;
-        tenants::check_partitions(&image, name, topic.assignments.len())?;
+        usage.check(&image, name, topic.assignments.len())?;
         assign_new(&image, topic)?
     };
     let id = draw_topic_id(&image, rng);
@@ -128,6 +130,7 @@ fn create_one(
         records.extend(pins::pin_new(&image, id, 0..partitions));
     }
     draft.add(records)?;
+    usage.record(name, partitions as usize);
     if is_charged {
         quota.charge(partitions as usize);
     }
@@ -230,6 +233,7 @@ fn collision(image: &MetadataImage, name: &str) -> Option<String> {
 fn place_new(
     view: &View<'_>,
     topic: &CreatableTopic,
+    usage: &mut PartitionUsage,
     rng: &mut dyn Rng,
 ) -> Result<Vec<Vec<NodeId>>, Refusal> {
     let replication_factor = match topic.replication_factor {
@@ -252,7 +256,7 @@ fn place_new(
             ));
         }
     };
-    tenants::check_partitions(view.image, topic.name.as_str(), partitions)?;
+    usage.check(view.image, topic.name.as_str(), partitions)?;
     place(view.image, partitions, replication_factor, rng)
 }
 
@@ -479,9 +483,11 @@ pub(super) fn create_partitions(
     rng: &mut dyn Rng,
 ) -> Decision<CreatePartitionsResponse> {
     let mut draft = Draft::new(view.image);
+    let mut usage = PartitionUsage::default();
     let mut results = Vec::with_capacity(request.topics.len());
     for (topic, is_named_once) in each_once(&request.topics, |topic| topic.name.as_str()) {
-        let result = is_named_once.and_then(|()| grow(&mut draft, topic, author, quota, rng));
+        let result =
+            is_named_once.and_then(|()| grow(&mut draft, topic, author, &mut usage, quota, rng));
         let (code, message) = wire(&result);
         results.push(
             CreatePartitionsTopicResult::default()
@@ -498,6 +504,7 @@ fn grow(
     draft: &mut Draft,
     wanted: &CreatePartitionsTopic,
     author: Author,
+    usage: &mut PartitionUsage,
     quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Result<(), Refusal> {
@@ -518,7 +525,7 @@ fn grow(
     }
     quotas::admit(quota)?;
     let additional = count - current;
-    tenants::check_partitions(&image, name, additional)?;
+    usage.check(&image, name, additional)?;
     if wanted.assignments.is_some() {
         tenants::check_assignment(author)?;
     }
@@ -550,6 +557,7 @@ fn grow(
         records.extend(pins::pin_new(&image, topic.id, current as i32..wanted.count));
     }
     draft.add(records)?;
+    usage.record(name, additional);
     quota.charge(additional);
     Ok(())
 }

@@ -123,6 +123,22 @@ fn the_partition_limit_counts_exactly_the_topics_under_the_prefix() {
 }
 
 #[test]
+fn the_topics_that_one_request_grows_share_the_partition_limit() {
+    let mut world = world_with_tenant();
+    world.create(vec![topic("team.a", 1, 1), topic("team.b", 1, 1)]);
+    let topics = ["team.a", "team.b"].map(|name| {
+        CreatePartitionsTopic::default()
+            .with_name(TopicName(text(name)))
+            .with_count(3)
+            .with_assignments(None)
+    });
+    let request = CreatePartitionsRequest::default().with_topics(topics.to_vec());
+    assert_eq!(world.submit_as("team", Request::CreatePartitions(request)), 0);
+    assert_eq!(world.image.topic_by_name("team.a").unwrap().partitions.len(), 3);
+    assert_eq!(world.image.topic_by_name("team.b").unwrap().partitions.len(), 1);
+}
+
+#[test]
 fn only_an_administrator_assigns_the_replicas_of_a_tenant() {
     let mut world = world_with_tenant();
     for (user, code) in [("team", VIOLATION), ("admin", 0)] {
