@@ -10,6 +10,7 @@ use kafka_protocol::ResponseError;
 
 use super::{Refusal, View};
 use crate::{
+    config::{Scope, Value, definition},
     metadata::{ConfigResource, MetadataImage},
     security::{Principal, tenant},
 };
@@ -33,8 +34,11 @@ const UNRESTRICTED_CONFIGS: [&str; 14] = [
     "unclean.leader.election.enable",
 ];
 
-/// Limits how fast a tenant can create segment files.
+/// Limits how fast a tenant creates segment files, unless its record timestamps jump ahead.
 const ROLL_INTERVAL_MIN_MS: i64 = 60_000;
+
+/// Every node keeps a config value as it was sent, including any padding.
+const VALUE_MAX_BYTES: usize = 256;
 
 /// Who sent a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,16 +118,26 @@ pub(super) fn check_config(
     key: &str,
     value: Option<&str>,
 ) -> Result<(), Refusal> {
-    if author == Author::Other || UNRESTRICTED_CONFIGS.contains(&key) {
+    if author == Author::Other {
+        return Ok(());
+    }
+    if value.is_some_and(|text| text.len() > VALUE_MAX_BYTES) {
+        return violation(format!(
+            "A tenant cannot set {key} to more than {VALUE_MAX_BYTES} bytes. Shorten the value."
+        ));
+    }
+    if UNRESTRICTED_CONFIGS.contains(&key) {
         return Ok(());
     }
     let value = value.map(str::trim);
     let number = value.and_then(|text| text.parse::<i64>().ok());
     // No topic has the empty name. A key that is only removed may be unknown.
-    let default = value.and_then(|_| view.topic_config("", key));
-    let is_overridden = view.image.config_value(&ConfigResource::topic(topic), key).is_some();
-    // Tools that copy topics also send defaults.
-    if !is_overridden && default.as_ref().is_some_and(|one| Some(&*one.to_property()) == value) {
+    let default = definition(Scope::Topic, key).and_then(|_| view.topic_config("", key));
+    let default_text = default.as_ref().map(Value::to_property);
+    let resource = ConfigResource::topic(topic);
+    let current = view.image.config_value(&resource, key).map(str::trim);
+    // Tools that copy topics also send defaults, and remove them later.
+    if [current, value].into_iter().flatten().all(|text| Some(text) == default_text.as_deref()) {
         return Ok(());
     }
     let rule = match key {

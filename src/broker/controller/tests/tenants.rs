@@ -177,7 +177,12 @@ fn a_tenant_cannot_set_configs_that_evade_its_quotas() {
     ] {
         assert_eq!(world.submit_as("team", config_change(key, Some(value))), 0, "{key}");
     }
-    assert_eq!(world.submit_as("team", config_change("segment.ms", None)), 0);
+    for key in ["segment.ms", "compression.type"] {
+        assert_eq!(world.submit_as("team", config_change(key, None)), 0, "{key}");
+    }
+    let padded = format!("{}1", "0".repeat(256));
+    let change = config_change("retention.ms", Some(padded.as_str()));
+    assert_eq!(world.submit_as("team", change), VIOLATION);
 
     // The tenant cannot undo an administrator's setting, not even by replacing all configs.
     let key = "compression.type";
