@@ -34,7 +34,7 @@ use crate::{
         ResponseError, StrBytes,
         generated::{ApiVersionsRequest, ApiVersionsResponse},
     },
-    security::{Operation, Resource},
+    security::{Operation, Resource, tenant},
 };
 
 /// How long a client waits for a topic that its request creates. It asks again on its own, so this
@@ -321,19 +321,23 @@ pub(super) async fn create(
         .topics
         .into_iter()
         .filter_map(|topic| Some((topic.name, ResponseError::try_from_code(topic.error_code)?)))
-        .map(|(name, code)| (name, creation_code(code)))
+        .map(|(name, code)| {
+            let owner = tenant::owner(name.as_str());
+            let has_limit = owner.and_then(|user| image.quotas().partition_limit(user)).is_some();
+            (name, creation_code(code, has_limit))
+        })
         .collect()
 }
 
 /// The Metadata error for a topic that was not created. A temporary cause gets a retriable code.
-const fn creation_code(code: ResponseError) -> ResponseError {
+const fn creation_code(code: ResponseError, has_partition_limit: bool) -> ResponseError {
     match code {
         ResponseError::TopicAlreadyExists | ResponseError::RequestTimedOut => {
             ResponseError::LeaderNotAvailable
         }
-        ResponseError::InvalidTopicException
-        | ResponseError::InvalidReplicationFactor
-        | ResponseError::PolicyViolation => code,
+        ResponseError::InvalidTopicException | ResponseError::InvalidReplicationFactor => code,
+        // For other topics it means that the request was too large, so a retry can succeed.
+        ResponseError::PolicyViolation if has_partition_limit => code,
         _ => ResponseError::UnknownTopicOrPartition,
     }
 }
