@@ -91,7 +91,7 @@ struct Start {
     #[arg(long, conflicts_with = "group", value_name = "TIME", value_parser = times::timestamp_ms)]
     from_timestamp: Option<i64>,
     /// Start at the first record that is at most this old, such as 15m, 2h or 7d
-    #[arg(long, conflicts_with = "group", value_name = "DURATION", value_parser = times::duration)]
+    #[arg(long, conflicts_with = "group", value_name = "DURATION", value_parser = times::age)]
     since: Option<Duration>,
     /// Print the newest COUNT records of the selected partitions together, then exit
     #[arg(

@@ -47,7 +47,7 @@ struct Before {
     #[arg(long, value_name = "TIME", value_parser = times::timestamp_ms)]
     before_timestamp: Option<i64>,
     /// Delete up to the first record that is at most this old, such as 7d
-    #[arg(long, value_name = "DURATION", value_parser = times::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = times::age)]
     older_than: Option<Duration>,
     /// Delete all records
     #[arg(long)]

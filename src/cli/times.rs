@@ -9,6 +9,14 @@ pub(super) fn ago_ms(age: Duration) -> i64 {
     SystemClock.wall_ms().saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)).max(0)
 }
 
+/// Parses the age of records like [`duration`], but rejects `1M`, which may be meant as a month.
+pub(super) fn age(text: &str) -> Result<Duration, String> {
+    if text.contains('M') && !text.starts_with('P') {
+        return Err("the unit M is ambiguous: write m for minutes, or 30d for a month".to_owned());
+    }
+    duration(text)
+}
+
 /// Reads `250ms`, `90s`, `5m`, `2h`, `7d` or, as ISO 8601 has it, `P1DT2H30M5S`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || {
@@ -156,6 +164,16 @@ mod tests {
         }
         for wrong in ["", "5", "P", "5x", "s", "P5M", "-1s", "P1\u{e9}"] {
             assert!(duration(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn an_age_in_months_is_not_read_as_minutes() {
+        for text in ["1M", "6M15d", "P1M", "1mo"] {
+            assert!(age(text).is_err(), "{text}");
+        }
+        for text in ["1m", "PT1M"] {
+            assert_eq!(age(text).unwrap().as_secs(), 60, "{text}");
         }
     }
 
