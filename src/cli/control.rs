@@ -44,11 +44,13 @@ impl Control {
                 if matches!(probe().await, Ok(Some(_))) {
                     return Ok(Self::Kafka(client));
                 }
+                // The Kafka port may be a tunnel to another cluster.
+                TargetCheck::of_default_http(false).run(shared).await?;
             } else if retrying!(client, client.deadline(), probe())?.is_some() {
                 return Ok(Self::Kafka(client));
             } else {
                 warn("the broker serves this command only over HTTP; it may run an older release");
-                TargetCheck::of_default_http().run(shared).await?;
+                TargetCheck::of_default_http(true).run(shared).await?;
             }
         }
         Ok(Self::Http(Box::new(args.endpoint(shared)?)))

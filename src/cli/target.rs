@@ -82,8 +82,8 @@ pub(super) fn names_only_brokers(settings: &Settings) -> bool {
 
 impl TargetCheck {
     /// The check for a command that falls back from the bootstrap servers to the default endpoint.
-    pub(super) fn of_default_http() -> Self {
-        Self { http: DEFAULT_HTTP.to_owned(), uses_http: true, is_required: true }
+    pub(super) fn of_default_http(is_required: bool) -> Self {
+        Self { http: DEFAULT_HTTP.to_owned(), uses_http: true, is_required }
     }
 
     /// Fails unless the command would act on the cluster that the user named.
