@@ -14,7 +14,7 @@ use ring::hkdf;
 
 use crate::base::ClusterId;
 
-const PREFIX: &str = "ottla1.";
+pub(super) const PREFIX: &str = "ottla1.";
 /// The current secret, and one more during a rotation.
 const SECRETS_MAX: usize = 2;
 

@@ -31,6 +31,13 @@ pub(super) enum Reason {
          previous line with a backslash and nothing after it"
     )]
     NotASetting,
+    #[error(
+        "expected a key, but found a cluster secret; set it as ottla.cluster.secret, and separate \
+         two secrets with a comma"
+    )]
+    SecretAsKey,
+    #[error("expected a path, but found a cluster secret; set it as ottla.cluster.secret")]
+    SecretAsPath,
     #[error("the quotes would be part of the value; remove them")]
     Quoted,
     #[error("the comment would be part of the value; move it to a line of its own")]

@@ -262,6 +262,9 @@ impl Draft {
             let name = name.escape_debug();
             return self.warn(origin, format!("{name} is ignored, because Kafka 4 removed it"));
         }
+        if name.starts_with(super::cluster_secret::PREFIX) {
+            return self.errors.push(SettingError::new(origin, None, Reason::SecretAsKey));
+        }
         let reason = unknown_key(name);
         let is_unlike_any = matches!(reason, ProblemReason::Unknown { nearest: None });
         let is_key_like = name.contains('.')

@@ -11,7 +11,10 @@ use std::{
 use regex::Regex;
 
 use super::{Draft, Entry, Reason, SettingError, file, is_password, typing};
-use crate::{base::text::decode_file, config::properties};
+use crate::{
+    base::text::decode_file,
+    config::{ClusterSecrets, properties},
+};
 
 pub(super) const PROVIDERS: &str = "config.providers";
 pub(super) const FILE_SUFFIX: &str = ".file";
@@ -204,6 +207,10 @@ impl Provider {
 
 /// The text of a file without its final line ending.
 fn read(path: &Path) -> Result<String, Reason> {
+    // The error for a missing file would print the secret.
+    if path.to_string_lossy().parse::<ClusterSecrets>().is_ok() {
+        return Err(Reason::SecretAsPath);
+    }
     let text = file::read(path).and_then(|bytes| decode_file(&bytes));
     let text = text.map_err(|cause| unreadable(path, cause))?;
     if text.trim().is_empty() {

@@ -102,6 +102,18 @@ fn no_message_contains_a_password() {
 }
 
 #[test]
+fn no_message_contains_a_misplaced_cluster_secret() {
+    let secret = "ottla1.AAAAAAAAAAAAAAAAAAAAAQ.BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc";
+    for (lines, expected) in [
+        (format!("ottla.cluster.secret={secret}\n{secret}"), "line 3: expected a key"),
+        (format!("ottla.cluster.secret.file={secret}"), "expected a path"),
+    ] {
+        let error = properties(&format!("node.id=1\n{lines}")).unwrap_err();
+        assert!(error.contains(expected) && !error.contains("Bwc"), "{error}");
+    }
+}
+
+#[test]
 fn values_may_have_units_in_every_source() {
     let more = sources(&[("KAFKA_LOG_SEGMENT_BYTES", "1GiB")], &[("log.roll.hours", "2d")]);
     let loaded = load("a.toml", "node.id = 1\nlog.retention.ms = '7d'", more).unwrap();
