@@ -50,7 +50,7 @@ impl Renewal {
                     debug!(valid_until = %day(renewed.not_after_ms()), "renewed the certificate");
                 }
                 Err(error) => {
-                    error!(%error, "cannot renew the certificate; check the system clock")
+                    error!(%error, "cannot renew the certificate; check the system clock");
                 }
             }
         }
