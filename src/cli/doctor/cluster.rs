@@ -91,6 +91,10 @@ pub(super) fn nodes(facts: &Facts, out: &mut Diagnosis) {
         };
         out.report(Fault::NodeFenced, &node.object(), cause, next);
     }
+    // DescribeCluster omits these nodes, so it is unknown whether they are fenced.
+    for node in facts.nodes.iter().filter(|node| node.contact == Contact::NotAdvertised) {
+        out.require(Check::Nodes, &node.object(), &node.report);
+    }
     skip_if_stale(Check::Nodes, facts, out);
 }
 

@@ -135,6 +135,13 @@ pub(super) fn files(facts: &Facts, out: &mut Diagnosis) {
                 report.replicas
             );
             out.report(Fault::FileLimitLow, object, cause, raise(needed));
+        } else if report.open_files.is_none() {
+            // Counting needs a descriptor, so it fails when none is free.
+            let gap = Gap::new(
+                "the node cannot count its open files, possibly because no descriptor is free",
+                "check the node's log for 'Too many open files', and that it can read /proc/self/fd",
+            );
+            out.skip(Check::Files, object, &gap);
         }
     });
 }

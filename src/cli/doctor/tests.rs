@@ -306,12 +306,13 @@ fn network_delay_is_not_skew_and_the_outlier_of_two_clocks_is_blamed() {
 fn a_missing_fact_skips_the_checks_that_need_it() {
     use Check::{Addresses, Certificates, Clocks, Disks, Files, Nodes, Partitions, Udp, Upgrade};
     type Case = (&'static [Check], fn(&mut Facts));
-    let cases: [Case; 11] = [
+    let cases: [Case; 12] = [
         (&[Check::Quorum], |f| f.quorum = Quorum::Unknown(gap())),
         (&[Check::Quorum, Nodes, Partitions], |f| f.quorum = Quorum::NoResponse),
         (&[Addresses, Disks, Files, Udp, Certificates], |f| f.nodes[1].report = Err(gap())),
         (&[Disks, Check::Settings], |f| f.nodes[1].directories = Err(gap())),
         (&[Disks], |f| f.directory().usable_bytes = -1),
+        (&[Files], |f| f.report().open_files = None),
         (&[Clocks], |f| f.set_clock(1, 9_000, 1_001)),
         (&[Check::Settings], |f| f.nodes[1].settings = Err(gap())),
         (&[Partitions, Check::Settings], |f| f.topics = Err(gap())),
@@ -329,6 +330,12 @@ fn a_missing_fact_skips_the_checks_that_need_it() {
         assert!(diagnosis.findings.is_empty(), "{diagnosis:#?}");
         assert_eq!(diagnosis.verdict().exit_code(), 3);
     }
+}
+
+#[test]
+fn a_node_without_the_listener_is_not_assumed_to_be_unfenced() {
+    let diagnosis = after(|facts| facts.disconnect(false, Contact::NotAdvertised));
+    assert_eq!(diagnosis.verdict_of(|check| check == Check::Nodes).exit_code(), 3);
 }
 
 #[test]
