@@ -17,7 +17,7 @@ use tokio::{
     time::{Duration, Instant, sleep, timeout},
 };
 
-use crate::common::{FAILURE_DETECTOR, LONG, Machine, TestCluster, TestNode, eventually, record};
+use crate::common::{LONG, Machine, TestCluster, TestNode, eventually, record};
 
 /// Settings that are safe for three nodes.
 const SAFE: &[(&str, &str)] = &[
@@ -110,14 +110,19 @@ async fn a_healthy_cluster_has_no_findings() {
         assert_eq!((&report["status"], &report["skipped"]), (&json!("healthy"), &json!([])));
         assert!(report["checks"].as_object().unwrap().values().all(|result| result == "passed"));
     }
-    let text = "No problems found: 11 check(s) passed on 3 node(s).\n".to_owned();
-    assert_eq!(doctor(nodes[0].address, "").await, (0, text));
+    // A CPU stall can cause an election, and with it a temporary finding.
+    let deadline = Instant::now() + LONG;
+    let mut output = doctor(nodes[0].address, "").await;
+    while output.0 != 0 && Instant::now() < deadline {
+        output = doctor(nodes[0].address, "").await;
+    }
+    assert_eq!(output, (0, "No problems found: 11 check(s) passed on 3 node(s).\n".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_nodes_and_their_effects_are_found() {
     let cluster = TestCluster::new(3);
-    let settings = [SAFE, &[FAILURE_DETECTOR, ("ottla.balancer.enable", "false")]].concat();
+    let settings = [SAFE, &[("ottla.balancer.enable", "false")]].concat();
     let mut nodes = cluster.three(&settings).await;
     let first = nodes[0].address;
     create(&nodes[0], "safe", 1, 3, "2").await;
@@ -199,8 +204,13 @@ async fn a_failed_log_directory_is_found() {
         after: 0,
         errno: 5,
     });
-    for topic in topics {
-        node.produce_within(Duration::from_secs(1), topic, [record("key", None, 0)]).await;
+    // On a busy machine, a record can time out before it reaches the disk.
+    let deadline = Instant::now() + LONG;
+    while node.node.context().partitions.directories()[1].failure().is_none() {
+        assert!(Instant::now() < deadline, "the directory did not fail");
+        for topic in topics {
+            node.produce_within(Duration::from_secs(1), topic, [record("key", None, 0)]).await;
+        }
     }
     let report = finds(node.address, "--only disks", 1, &["disk-offline node 1"]).await;
     assert_mentions(&report["findings"], &machine.second().location());

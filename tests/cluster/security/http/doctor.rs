@@ -1,6 +1,6 @@
 //! `ottla doctor` against a real process: its certificates, file limit and UDP buffers.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use ottla::base::{Clock as _, SystemClock};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
@@ -50,13 +50,16 @@ async fn the_doctor_reports_the_host_of_a_process() {
     let report = finds(address, "--only files", 4, &["file-limit-low node 1"]).await;
     assert_mentions(&report["findings"], "limit is 1000");
 
-    // A test cannot change these limits, so it expects what they imply.
-    let is_small = |sysctl: &&str| {
-        let limit = fs::read_to_string(format!("/proc/sys/net/core/{sysctl}")).unwrap();
-        limit.trim().parse::<u64>().unwrap() < 4 << 20
+    // A test cannot change the kernel's limits, so it expects what the granted sizes imply.
+    let (_, metrics) = server.call(Some("admin"), "GET /metrics", "").await;
+    let is_small = |direction: &str| {
+        let series = format!("ottla_cluster_udp_buffer_bytes{{direction=\"{direction}\"}} ");
+        let bytes = metrics.lines().find_map(|line| line.strip_prefix(series.as_str())).unwrap();
+        bytes.parse::<u64>().unwrap() < (4 << 20)
     };
-    match ["rmem_max", "wmem_max"].into_iter().find(is_small) {
-        Some(sysctl) => {
+    let buffers = [("receive", "rmem_max"), ("send", "wmem_max")];
+    match buffers.into_iter().find(|&(direction, _)| is_small(direction)) {
+        Some((_, sysctl)) => {
             let report = finds(address, "--only udp", 4, &["udp-buffers-small node 1"]).await;
             assert_mentions(&report["findings"], sysctl);
         }
