@@ -24,7 +24,7 @@ pub struct ServerArgs {
 /// The arguments of `server`, which the public [`ServerArgs`] cannot gain.
 #[derive(Debug, Args)]
 pub(super) struct ServerCommand {
-    /// Configuration file, Java properties or TOML; KAFKA_* and OTTLA_* variables override it
+    /// Configuration file, Java properties or TOML; OTTLA_* variables override both, KAFKA_* only properties
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Same as --config

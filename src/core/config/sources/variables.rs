@@ -1,5 +1,8 @@
 //! Settings from `KAFKA_*` variables, spelled as in the apache/kafka image, and from `OTTLA_*`
 //! variables.
+//!
+//! `KAFKA_*` variables do not apply to a TOML file. Earlier releases ignored them, and clients use
+//! names such as `KAFKA_COMPRESSION_TYPE` too, so an upgrade would reconfigure a running node.
 
 use std::{
     collections::BTreeMap,
@@ -45,11 +48,18 @@ pub fn is_node_variable(name: &OsStr) -> bool {
 }
 
 pub(super) fn add(draft: &mut Draft, variables: &BTreeMap<OsString, OsString>) {
+    let is_toml = draft.entries.values().any(|entry| matches!(entry.origin, Origin::Toml(..)));
     let mut has_kafka_keys = false;
     // The map's order puts KAFKA_* before OTTLA_*, as their precedence requires.
     for (name, value) in variables.iter().filter(|(name, _)| is_node_variable(name)) {
         let name = name.to_string_lossy().into_owned();
         let origin = Origin::Variable(name.clone());
+        if is_toml && name.starts_with(KAFKA) {
+            if !is_service_link(&name, &value.to_string_lossy()) {
+                draft.warn(&origin, "ignored, because only OTTLA_* variables override a TOML file");
+            }
+            continue;
+        }
         let image_file = IMAGE_FILES.iter().find(|(variable, _)| *variable == name);
         let keys = image_file.map_or_else(|| keys_of(&name), |(_, key)| vec![(*key).to_owned()]);
         let Some(key) = keys.iter().find(|key| target(key).is_some()) else {

@@ -70,14 +70,14 @@ fn each_source_overrides_those_before_it() {
 
 #[test]
 fn every_error_names_its_source_its_reason_and_the_nearest_key() {
-    let more = || sources(&[("KAFKA_LOG_SEGMENT_BYTES", "4GiB")], &[("retention.ms", "1")]);
+    let more = || sources(&[("OTTLA_LOG_SEGMENT_BYTES", "4GiB")], &[("retention.ms", "1")]);
     for name in ["a.properties", "a.toml"] {
         let file = "node.id = 1\nlog.retension.ms = 5\n\nnum.partitions = 0\nlisteners = 4";
         let expected = format!(
             "{name}, line 2: log.retension.ms: unknown key; did you mean log.retention.ms?\n\
              {name}, line 4: num.partitions: must be at least 1\n\
              {name}, line 5: listeners: \"4\" is not of the form NAME://HOST:PORT\n\
-             variable KAFKA_LOG_SEGMENT_BYTES: log.segment.bytes: must be at most 2147483647 bytes\n\
+             variable OTTLA_LOG_SEGMENT_BYTES: log.segment.bytes: must be at most 2147483647 bytes\n\
              --override: retention.ms: is a topic-level key; for all topics set log.retention.ms"
         );
         assert_eq!(load(name, file, more()).unwrap_err(), expected);
@@ -115,7 +115,7 @@ fn no_message_contains_a_misplaced_cluster_secret() {
 
 #[test]
 fn values_may_have_units_in_every_source() {
-    let more = sources(&[("KAFKA_LOG_SEGMENT_BYTES", "1GiB")], &[("log.roll.hours", "2d")]);
+    let more = sources(&[("OTTLA_LOG_SEGMENT_BYTES", "1GiB")], &[("log.roll.hours", "2d")]);
     let loaded = load("a.toml", "node.id = 1\nlog.retention.ms = '7d'", more).unwrap();
     let value = |key: &str| loaded.config.settings[key].as_str();
     assert_eq!(
@@ -181,6 +181,26 @@ fn a_variable_that_names_no_key_is_ignored() {
     ] {
         assert!(warnings(variable).contains(expected), "{}", warnings(variable));
     }
+}
+
+#[test]
+fn kafka_variables_do_not_change_the_meaning_of_a_toml_file() {
+    let file = "node.id = 1\nlog.dirs = '/a'";
+    let variables = [
+        ("KAFKA_COMPRESSION_TYPE", "none"),
+        ("KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", "required"),
+        ("KAFKA_LOG_DIRS", "/b"),
+        ("KAFKA_SERVICE_HOST", "10.0.0.1"),
+        ("OTTLA_BOOTSTRAP", "a:1"),
+    ];
+    let loaded = load("a.toml", file, sources(&variables, &[])).unwrap();
+    assert_eq!(loaded.config, NodeConfig::from_toml(file).unwrap());
+    assert_eq!(loaded.warnings.len(), 3);
+    assert!(loaded.warnings[2].starts_with("variable KAFKA_LOG_DIRS: ignored, because only"));
+
+    // An empty file, such as /dev/null, has no format.
+    let empty = load("null", "", sources(&[("KAFKA_NODE_ID", "2")], &[])).unwrap();
+    assert_eq!(empty.config.node_id.0, 2);
 }
 
 #[test]
