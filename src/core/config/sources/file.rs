@@ -51,13 +51,20 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Decides by the extension, and by the contents if that is neither `.toml` nor `.properties`.
+/// Decides by the extension and the contents.
 fn is_toml(path: &Path, bytes: &[u8]) -> bool {
     let has_extension = |name| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(name));
-    if has_extension("toml") || has_extension("properties") {
-        return has_extension("toml");
+    if has_extension("toml") {
+        return true;
     }
     let Ok(text) = decode_file(bytes) else { return false };
+    if has_extension("properties") {
+        // Earlier releases read every file as TOML. Plain numbers mean the same in both formats.
+        let has_toml_syntax = |line: &str| {
+            !line.trim_start().starts_with('#') && line.contains(['"', '\'', '[', '#'])
+        };
+        return text.lines().any(has_toml_syntax) && parse_toml(&text).is_ok();
+    }
     // A TOML file with a syntax error should get a TOML error.
     let looks_like_toml = |line: &str| {
         let is_quoted = |(_, value): (&str, &str)| value.starts_with(['"', '\'', '[']);

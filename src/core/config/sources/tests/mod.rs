@@ -96,7 +96,7 @@ fn no_message_contains_a_password() {
         let error = load(name, text, Sources::default()).unwrap_err();
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
-    let quoted = properties("node.id=1\nssl.key.password=\"hunter2\"").unwrap();
+    let quoted = properties("node.id=1\nbroker.rack=a\nssl.key.password=\"hunter2\"").unwrap();
     assert_eq!(quoted.config.settings["ssl.key.password"], "\"hunter2\"");
     assert!(quoted.warnings[0].contains("quotes") && !quoted.warnings[0].contains("hunter2"));
 }

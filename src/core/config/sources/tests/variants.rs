@@ -67,7 +67,9 @@ fn file_names() {
     }
     assert_reported("node.conf", TOML.replace("\"gzip\"", "gzip"), "line 4: not valid TOML");
     assert_reported("a.toml", PROPERTIES, "not valid TOML");
-    assert_reported("a.properties", TOML, "line 3: log.dirs: the quotes would be part");
+    assert_clean("a.properties", TOML);
+    let mixed = TOML.replace("\"gzip\"", "gzip");
+    assert_reported("a.properties", mixed, "line 3: log.dirs: the quotes would be part");
 }
 
 #[test]
