@@ -267,8 +267,11 @@ impl Draft {
         }
         let reason = unknown_key(name);
         let is_unlike_any = matches!(reason, ProblemReason::Unknown { nearest: None });
-        let is_key_like = name.contains('.')
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        // A cluster secret or a token has dots too, but it has capitals.
+        let is_key_character =
+            |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
+        let is_key_like = name.starts_with("listener.name.")
+            || name.contains('.') && name.chars().all(is_key_character);
         // The stray line of a multi-line value may be part of a password or a private key.
         let error = if is_unlike_any && !is_key_like && matches!(origin, Origin::Properties(..)) {
             SettingError::new(origin, None, Reason::NotASetting)
