@@ -190,8 +190,8 @@ impl Sources {
         }
         secrets::resolve(&mut draft, &self.variables);
         draft.validate();
+        variables::default_listeners(&mut draft);
         if draft.errors.is_empty() {
-            variables::default_listeners(&mut draft);
             kraft::translate(&mut draft);
         }
         if let Some(limit) = self.memory_limit {
