@@ -17,13 +17,14 @@ pub(super) const KAFKA: &str = "KAFKA_";
 const OTTLA: &str = "OTTLA_";
 
 /// The variables of the command line and of the repository's scripts.
-const RESERVED: [&str; 7] = [
+const RESERVED: [&str; 8] = [
     "OTTLA_BIN",
     "OTTLA_BOOTSTRAP",
     "OTTLA_CACHE",
     "OTTLA_COMMAND_CONFIG",
     "OTTLA_HTTP",
     "OTTLA_LOG",
+    "OTTLA_PLANTED_BUG",
     "OTTLA_PROFILE",
 ];
 
