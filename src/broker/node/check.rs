@@ -13,9 +13,13 @@ use crate::{
     observability::logging,
 };
 
-/// The checks that precede a start.
-pub(super) fn before_start(loaded: &Loaded) -> Result<(), ProcessError> {
-    reject(loaded, &client_problems(loaded))
+/// The checks that precede a start. `log_level` overrides `ottla.log.level`.
+pub(super) fn before_start(loaded: &Loaded, log_level: Option<&str>) -> Result<(), ProcessError> {
+    let mut problems = client_problems(loaded);
+    if log_level.is_none() {
+        problems.extend(log_level_problem(loaded));
+    }
+    reject(loaded, &problems)
 }
 
 /// Checks what a start would, except for ports and log directories. Returns warnings.
@@ -25,9 +29,7 @@ pub(super) fn before_start(loaded: &Loaded) -> Result<(), ProcessError> {
 pub fn check_settings(loaded: &Loaded) -> Result<Vec<String>, ProcessError> {
     let config = &loaded.config;
     let mut problems = client_problems(loaded);
-    if let Err(error) = logging::parse(&config.log_level) {
-        problems.push(format!("ottla.log.level: {error}"));
-    }
+    problems.extend(log_level_problem(loaded));
     if config.http_listener.is_some() {
         let error = match config.http_tls_properties() {
             Ok(properties) => properties.and_then(|it| Some(Tls::load(it).err()?.to_string())),
@@ -53,6 +55,11 @@ fn client_problems(loaded: &Loaded) -> Vec<String> {
     let rules = check_config(config).err().map(|error| error.to_string()).unwrap_or_default();
     let sasl = Authenticator::new(config.layers(&(), &())).err();
     rules.lines().map(str::to_owned).chain(sasl.map(|error| error.to_string())).collect()
+}
+
+fn log_level_problem(loaded: &Loaded) -> Option<String> {
+    let error = logging::parse(&loaded.config.log_level).err()?;
+    Some(format!("ottla.log.level: {error}"))
 }
 
 fn reject(loaded: &Loaded, problems: &[String]) -> Result<(), ProcessError> {

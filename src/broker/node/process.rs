@@ -134,7 +134,7 @@ pub fn run_node(
     ready: impl FnOnce(&str),
 ) -> Result<(), ProcessError> {
     // Before a port is bound or a file is written.
-    super::check::before_start(&loaded)?;
+    super::check::before_start(&loaded, log_level)?;
     let Loaded { mut config, origins, warnings, is_standalone, .. } = loaded;
     let beginning = if is_standalone { Beginning::Alone } else { Beginning::Waits };
     if let Some(level) = log_level {

@@ -86,7 +86,7 @@ async fn config_check_prints_each_setting_with_its_source_and_hides_passwords() 
 }
 
 #[tokio::test]
-async fn config_check_and_server_reject_security_that_cannot_be_enforced() {
+async fn config_check_and_server_reject_the_same_settings() {
     let shell = shell_with_stock_file();
     let file = "node.id=1\nlog.dirs=data\nottla.http.listener=\nlisteners=PLAINTEXT://127.0.0.1:0";
     fs::write(shell.directory.path().join("a.properties"), file).unwrap();
@@ -94,6 +94,7 @@ async fn config_check_and_server_reject_security_that_cannot_be_enforced() {
     for (variables, expected) in [
         ("KAFKA_AUTHORIZER_CLASS_NAME=a.B", "variable KAFKA_AUTHORIZER_CLASS_NAME: authorizer."),
         ("KAFKA_LISTENERS=SSL://127.0.0.1:0", "ssl.keystore.location"),
+        ("OTTLA_LOG_LEVEL=loud", "variable OTTLA_LOG_LEVEL: ottla.log.level: "),
         (sasl, "(sasl.enabled.mechanisms: variable KAFKA_SASL_ENABLED_MECHANISMS)"),
     ] {
         for command in ["config check", "server"] {
