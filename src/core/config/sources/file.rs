@@ -31,6 +31,13 @@ pub(super) fn add(draft: &mut Draft, path: &Path) -> Result<(), LoadError> {
         }
         return Ok(());
     }
+    if has_extension(path, "properties") {
+        draft.warnings.push(format!(
+            "{}: read as TOML because of its quotes, brackets or trailing comments, so KRaft \
+             settings and KAFKA_* variables have no effect; remove those, or rename it to *.toml",
+            path.display()
+        ));
+    }
     let mut text = decode_file(&bytes).map_err(unreadable)?;
     if !text.contains('\n') {
         text = text.replace('\r', "\n");
@@ -51,14 +58,17 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+fn has_extension(path: &Path, name: &str) -> bool {
+    path.extension().is_some_and(|own| own.eq_ignore_ascii_case(name))
+}
+
 /// Decides by the extension and the contents.
 fn is_toml(path: &Path, bytes: &[u8]) -> bool {
-    let has_extension = |name| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(name));
-    if has_extension("toml") {
+    if has_extension(path, "toml") {
         return true;
     }
     let Ok(text) = decode_file(bytes) else { return false };
-    if has_extension("properties") {
+    if has_extension(path, "properties") {
         // Earlier releases read every file as TOML. Plain numbers mean the same in both formats.
         let has_toml_syntax = |line: &str| {
             !line.trim_start().starts_with('#') && line.contains(['"', '\'', '[', '#'])

@@ -67,7 +67,7 @@ fn file_names() {
     }
     assert_reported("node.conf", TOML.replace("\"gzip\"", "gzip"), "line 4: not valid TOML");
     assert_reported("a.toml", PROPERTIES, "not valid TOML");
-    assert_clean("a.properties", TOML);
+    assert_reported("a.properties", TOML, "read as TOML");
     let mixed = TOML.replace("\"gzip\"", "gzip");
     assert_reported("a.properties", mixed, "line 3: log.dirs: the quotes would be part");
 }
