@@ -118,11 +118,6 @@ async fn add_a_node() -> Duration {
     moved
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_gets_its_share_automatically() {
-    add_a_node().await;
-}
-
 mod timed {
     use super::*;
 
@@ -133,5 +128,14 @@ mod timed {
         let bytes = (12 * RECORDS * RECORD_BYTES) as u64;
         let least = Duration::from_millis((bytes - RATE / 10 - (64 << 10)) * 1_000 / RATE);
         assert!(moved >= least, "{moved:?} instead of {least:?}");
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_new_node_gets_its_share_automatically() {
+        add_a_node().await;
     }
 }

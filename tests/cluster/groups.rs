@@ -38,32 +38,6 @@ async fn write(client: &Client, partition: i32) {
     producer.send("t", Some(partition), record).await.unwrap().delivered().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_group_reads_topics_and_partitions_that_come_later() {
-    let cluster = TestCluster::new(3);
-    let nodes = cluster.three(&[]).await;
-    let client = nodes[0].client();
-    let mut consumer = member(&nodes[1].client());
-    let joined = async {
-        while consumer.assignments() == 0 {
-            assert!(consumer.poll(Duration::from_millis(100)).await.unwrap().is_none());
-        }
-    };
-    timeout(LONG, joined).await.expect("the consumer did not join");
-    assert_eq!((consumer.assignments(), consumer.positions().len()), (1, 0));
-
-    create(&client, 1).await;
-    write(&client, 0).await;
-    let fetched = consumer.poll(LONG).await.unwrap().expect("the new topic is read");
-    assert_eq!(fetched.partition.partition, 0);
-
-    client.create_partitions("t", 2).await.unwrap();
-    client.invalidate();
-    write(&client, 1).await;
-    let fetched = consumer.poll(LONG).await.unwrap().expect("the new partition is read");
-    assert_eq!(fetched.partition.partition, 1);
-}
-
 async fn poll_until_assigned(member: &mut Consumer, partitions: usize) {
     while member.positions().len() != partitions {
         member.poll(Duration::from_millis(100)).await.unwrap();
@@ -85,4 +59,34 @@ async fn members_find_the_next_coordinator_long_before_their_session_ends() {
         tokio::join!(poll_until_assigned(&mut first, 1), poll_until_assigned(&mut second, 1))
     };
     timeout(LONG, joined).await.expect("the group did not rebalance");
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_group_reads_topics_and_partitions_that_come_later() {
+        let cluster = TestCluster::new(3);
+        let nodes = cluster.three(&[]).await;
+        let client = nodes[0].client();
+        let mut consumer = member(&nodes[1].client());
+        let joined = async {
+            while consumer.assignments() == 0 {
+                assert!(consumer.poll(Duration::from_millis(100)).await.unwrap().is_none());
+            }
+        };
+        timeout(LONG, joined).await.expect("the consumer did not join");
+        assert_eq!((consumer.assignments(), consumer.positions().len()), (1, 0));
+
+        create(&client, 1).await;
+        write(&client, 0).await;
+        let fetched = consumer.poll(LONG).await.unwrap().expect("the new topic is read");
+        assert_eq!(fetched.partition.partition, 0);
+
+        client.create_partitions("t", 2).await.unwrap();
+        client.invalidate();
+        write(&client, 1).await;
+        let fetched = consumer.poll(LONG).await.unwrap().expect("the new partition is read");
+        assert_eq!(fetched.partition.partition, 1);
+    }
 }

@@ -59,32 +59,6 @@ async fn a_cluster_of_one_grows_to_three_voters_and_its_first_node_leaves_them()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_promotes_up_to_the_target_but_nobody_who_was_removed() {
-    let cluster = TestCluster::new(4);
-    let target = [("ottla.quorum.voters.target", "3")];
-    let start = |id| cluster.start_with(id, &Machine::default(), &[1], &target);
-    let first = start(1);
-    first.bootstrap(&[1]).await.unwrap();
-    let first = first.serves().await;
-    let (second, third) = (start(2).serves().await, start(3).serves().await);
-    let voters_are = async |wanted: &[u32]| {
-        while voters(&first.describe().await) != wanted {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(LONG, voters_are(&[1, 2, 3])).await.expect("all are promoted");
-    first.voters(Remove, 2).await.unwrap();
-    // The place is taken by somebody else, though who was removed comes first and has caught up.
-    let fourth = start(4).serves().await;
-    timeout(LONG, voters_are(&[1, 3, 4])).await.expect("another is promoted");
-    first.voters(Add, 2).await.unwrap();
-    assert_eq!(voters(&first.describe().await), [1, 2, 3, 4]);
-    for node in [first, second, third, fourth] {
-        node.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_is_refused_leaves_out_who_was_removed() {
     let cluster = TestCluster::new(2);
     let first = cluster.start(1, &Machine::default(), &[1]);
@@ -151,5 +125,35 @@ async fn a_node_that_is_gone_leaves_the_quorum_when_its_broker_is_unregistered()
     assert_eq!(members, [1, 2]);
     for node in [first, second] {
         node.stop().await;
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_leader_promotes_up_to_the_target_but_nobody_who_was_removed() {
+        let cluster = TestCluster::new(4);
+        let target = [("ottla.quorum.voters.target", "3")];
+        let start = |id| cluster.start_with(id, &Machine::default(), &[1], &target);
+        let first = start(1);
+        first.bootstrap(&[1]).await.unwrap();
+        let first = first.serves().await;
+        let (second, third) = (start(2).serves().await, start(3).serves().await);
+        let voters_are = async |wanted: &[u32]| {
+            while voters(&first.describe().await) != wanted {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(LONG, voters_are(&[1, 2, 3])).await.expect("all are promoted");
+        first.voters(Remove, 2).await.unwrap();
+        // The place is taken by somebody else, though who was removed comes first and has caught up.
+        let fourth = start(4).serves().await;
+        timeout(LONG, voters_are(&[1, 3, 4])).await.expect("another is promoted");
+        first.voters(Add, 2).await.unwrap();
+        assert_eq!(voters(&first.describe().await), [1, 2, 3, 4]);
+        for node in [first, second, third, fourth] {
+            node.stop().await;
+        }
     }
 }

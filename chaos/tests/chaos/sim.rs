@@ -41,16 +41,6 @@ fn no_crash_loses_doubles_or_moves_an_acknowledged_record() {
     }
 }
 
-/// Its nodes begin as ones of an older release, and are replaced one by one.
-#[test]
-fn a_simulated_cluster_is_upgraded_while_clients_work() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
-    let ran = command.args(["sim", "change-version", "--trace"]).output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stdout);
-    assert!(ran.status.success(), "{said}");
-    assert!(said.contains("ottla.metadata.version is raised"));
-}
-
 /// Runs a scenario, checks that no step was skipped, and returns the trace.
 fn trace(arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
@@ -59,12 +49,6 @@ fn trace(arguments: &[&str]) -> String {
     let last: Vec<_> = trace.lines().rev().take(20).collect();
     assert!(ran.status.success() && !trace.contains("skipped: "), "{last:#?}");
     trace
-}
-
-#[test]
-fn outdated_disks_return_without_losing_a_record() {
-    let trace = trace(&["unmounted"]);
-    assert_eq!(trace.matches("rejoining as a learner").count(), 2);
 }
 
 #[test]
@@ -102,6 +86,22 @@ fn a_simulation_that_ends_by_itself_is_reported() {
 /// These run in the `sweep` step of `scripts/test long`.
 mod long {
     use super::*;
+
+    /// Its nodes begin as ones of an older release, and are replaced one by one.
+    #[test]
+    fn a_simulated_cluster_is_upgraded_while_clients_work() {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
+        let ran = command.args(["sim", "change-version", "--trace"]).output().unwrap();
+        let said = String::from_utf8_lossy(&ran.stdout);
+        assert!(ran.status.success(), "{said}");
+        assert!(said.contains("ottla.metadata.version is raised"));
+    }
+
+    #[test]
+    fn outdated_disks_return_without_losing_a_record() {
+        let trace = trace(&["unmounted"]);
+        assert_eq!(trace.matches("rejoining as a learner").count(), 2);
+    }
 
     #[test]
     fn equal_seeds_give_equal_runs() {
