@@ -477,7 +477,7 @@ impl Reader<'_> {
 
     fn read(&self, problems: &mut Vec<Problem>) -> Option<NodeConfig> {
         let node_id = self.node_id(problems);
-        let listeners = self.listeners().map_err(|one| problems.push(one)).ok();
+        let listeners = self.listeners(problems);
         let cluster = self.address("ottla.cluster.listener", problems);
         let cluster_advertised = self.address("ottla.cluster.advertised.listener", problems);
         let cluster_tls = self.cluster_tls(problems);
@@ -531,11 +531,11 @@ impl Reader<'_> {
     }
 
     /// The client listeners and their advertised addresses.
-    fn listeners(&self) -> Result<(Vec<Listener>, Vec<Listener>), Problem> {
-        let set =
-            ListenerSet::parse(self.layers()).map_err(|(key, error)| self.problem(key, error))?;
+    fn listeners(&self, problems: &mut Vec<Problem>) -> Option<(Vec<Listener>, Vec<Listener>)> {
+        let set = ListenerSet::parse(self.layers());
+        let set = set.map_err(|(key, error)| problems.push(self.problem(key, error))).ok()?;
         let advertised = set.advertised_with_host_names();
-        Ok((set.listeners, advertised))
+        Some((set.listeners, advertised))
     }
 
     fn address(&self, key: &str, problems: &mut Vec<Problem>) -> Option<Address> {
