@@ -1,0 +1,6 @@
+//! Ottla's SQL server: ksqlDB's dialect and REST API, and ad-hoc queries over topics.
+//!
+//! A server is a process of its own, and reaches the cluster as any client does. No item of this
+//! crate is a stable API. `docs/internals/sql.md` describes the design.
+
+pub mod model;

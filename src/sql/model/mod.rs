@@ -1,0 +1,25 @@
+//! What the other modules share: types, values, sources, statements, plans and their seams.
+//!
+//! It imports no other module of this crate, and nothing of DataFusion.
+
+pub mod ast;
+mod error;
+mod evaluate;
+mod event;
+pub mod limits;
+pub mod plan;
+mod source;
+mod store;
+mod types;
+mod value;
+
+pub use error::{Error, ErrorKind, Position, Result};
+pub use evaluate::{AggregateArguments, AggregateState, Aggregates, Projection, TableFunctions};
+pub use event::{Event, Rejected, RejectedAt, Window};
+pub use source::{
+    Catalog, Column, Format, FormatKind, HeaderColumn, Source, SourceKind, TimestampColumn,
+    WindowKind, Windowing,
+};
+pub use store::{Direction, Entry, Store};
+pub use types::{Field, SqlType};
+pub use value::{Row, Value};
