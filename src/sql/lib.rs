@@ -4,5 +4,7 @@
 //! crate is a stable API. `docs/internals/sql.md` describes the design.
 
 pub mod date_pattern;
+pub mod engine;
 pub mod functions;
 pub mod model;
+pub mod rest;

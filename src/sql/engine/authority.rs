@@ -1,0 +1,53 @@
+//! The interface through which the engine acts as a user.
+
+use std::{fmt, sync::Arc};
+
+use async_trait::async_trait;
+use ottla_client::Client;
+use ottla_connect::api::Clients;
+use ottla_core::security::Principal;
+use serde::{Deserialize, Serialize};
+
+use crate::model::Result;
+
+/// The user of a statement, or the owner of a query. It is stored in the command topic.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct User {
+    /// In Kafka's form, such as `User:alice`. It is `User:ANONYMOUS` on an unsecured cluster.
+    pub principal: String,
+    /// Whether it had SCRAM credentials. Only then can its deletion be observed.
+    pub has_credentials: bool,
+}
+
+impl User {
+    #[must_use]
+    pub fn anonymous() -> Self {
+        Self { principal: Principal::anonymous().to_string(), has_credentials: false }
+    }
+}
+
+impl fmt::Display for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.principal)
+    }
+}
+
+/// The source of a user's clients.
+///
+/// The engine finds a user's rights on topics itself, through these clients, and caches them. Every
+/// request calls `is_secured` and `user`, so both must usually return without contacting a broker.
+#[async_trait]
+pub trait Authority: Send + Sync + 'static {
+    /// Whether rights are enforced. It fails with a retriable error while that is unknown.
+    async fn is_secured(&self) -> Result<bool>;
+
+    /// The user of an authenticated caller.
+    async fn user(&self, principal: &Principal) -> Result<User>;
+
+    /// Creates clients with the rights of `user`, or with the server's on an unsecured cluster.
+    /// They stay usable while the result is held, until [`Clients::revoked`] completes.
+    async fn clients(&self, user: &User) -> Result<Arc<dyn Clients>>;
+
+    /// A new client with the server's own rights.
+    fn server_client(&self, client_id: &str) -> Result<Client>;
+}
