@@ -1,4 +1,4 @@
-//! Java's regular expressions and replacement strings, for topic names.
+//! Java's regular expressions and replacement strings, for topic names and SQL functions.
 //!
 //! `base::Pattern` has no capture groups and follows RE2, so this module translates to the `regex`
 //! crate itself. It rewrites or rejects the syntax that the crate would read differently.
@@ -36,7 +36,7 @@ impl JavaRegex {
                 format!("Invalid regex: {reason}")
             })
         };
-        let pattern = translate(pattern)?;
+        let pattern = translate(pattern, Alphabet::Ascii)?;
         // The first compilation shows that the parentheses balance, so the anchors enclose all.
         Ok(Self { anywhere: compile(&pattern)?, whole: compile(&format!(r"\A(?:{pattern})\z"))? })
     }
@@ -95,7 +95,16 @@ impl JavaRegex {
     }
 }
 
-fn translate(pattern: &str) -> Result<String, String> {
+/// The text that an expression is matched against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Alphabet {
+    /// For an expression that is compiled with Unicode off.
+    Ascii,
+    Unicode,
+}
+
+/// Translates Java's syntax to that of the `regex` crate. The error names the unsupported syntax.
+pub fn translate(pattern: &str, alphabet: Alphabet) -> Result<String, String> {
     let unsupported = |what: &str| Err(format!("Invalid regex: {what} is not supported"));
     let (mut out, mut input) = (String::new(), pattern.chars());
     let (mut class_depth, mut after_repeat) = (0_usize, false);
@@ -103,7 +112,7 @@ fn translate(pattern: &str) -> Result<String, String> {
         let rest = input.as_str();
         let follows_repeat = std::mem::take(&mut after_repeat);
         match next {
-            '\\' => input = escape(rest, &mut out)?.chars(),
+            '\\' => input = escape(rest, alphabet, &mut out)?.chars(),
             '[' => {
                 class_depth += 1;
                 let (open, rest) = rest.strip_prefix('^').map_or(("[", rest), |rest| ("[^", rest));
@@ -136,9 +145,11 @@ fn translate(pattern: &str) -> Result<String, String> {
     Ok(out)
 }
 
-/// Translates what follows a backslash, and returns the remaining text, which is ASCII.
-fn escape<'a>(text: &'a str, out: &mut String) -> Result<&'a str, String> {
-    let (letter, rest) = text.split_at_checked(1).ok_or("Invalid regex: trailing backslash")?;
+/// Translates what follows a backslash, and returns the remaining text.
+fn escape<'a>(text: &'a str, alphabet: Alphabet, out: &mut String) -> Result<&'a str, String> {
+    let first = text.chars().next().ok_or("Invalid regex: trailing backslash")?;
+    let (letter, rest) = text.split_at(first.len_utf8());
+    let is_unicode = alphabet == Alphabet::Unicode;
     let unsupported = || format!("Invalid regex: this use of \\{letter} is not supported");
     match letter {
         "Q" => {
@@ -150,6 +161,11 @@ fn escape<'a>(text: &'a str, out: &mut String) -> Result<&'a str, String> {
             let braced = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
             let (name, rest) = braced.ok_or_else(unsupported)?;
             let class = match name {
+                // A general category, such as `Lu`.
+                _ if is_unicode && name.len() <= 2 => {
+                    out.extend(["\\", letter, "{", name, "}"]);
+                    return Ok(rest);
+                }
                 "L" => "Alpha",
                 "Ll" => "Lower",
                 "Lu" => "Upper",
@@ -163,6 +179,17 @@ fn escape<'a>(text: &'a str, out: &mut String) -> Result<&'a str, String> {
             return Ok(rest);
         }
         "Z" => out.push_str(r"\z"),
+        // Java's predefined classes contain only ASCII characters.
+        "d" | "D" | "s" | "S" | "w" | "W" if is_unicode => {
+            let negation = if first.is_ascii_uppercase() { "^" } else { "" };
+            let class = match first.to_ascii_lowercase() {
+                'd' => "digit",
+                's' => "space",
+                _ => "word",
+            };
+            out.extend(["[[:", negation, class, ":]]"]);
+        }
+        "u" if is_unicode => out.push_str(r"\u"),
         _ if "AzbBdDsSwWtnrfax".contains(letter) => out.extend(["\\", letter]),
         _ if letter.starts_with(char::is_alphanumeric) => return Err(unsupported()),
         _ => letter.chars().for_each(|c| literal(c, out)),
@@ -171,5 +198,9 @@ fn escape<'a>(text: &'a str, out: &mut String) -> Result<&'a str, String> {
 }
 
 fn literal(character: char, out: &mut String) {
-    out.push_str(&format!(r"\x{:02X}", u32::from(character)));
+    if character.is_ascii() {
+        out.push_str(&format!(r"\x{:02X}", u32::from(character)));
+    } else {
+        out.push(character);
+    }
 }

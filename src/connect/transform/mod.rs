@@ -9,7 +9,7 @@ mod extract;
 mod flatten;
 mod headers;
 mod insert;
-mod java_regex;
+pub mod java_regex;
 mod mask;
 mod new_record_state;
 mod predicates;
