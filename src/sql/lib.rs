@@ -7,4 +7,6 @@ pub mod date_pattern;
 pub mod engine;
 pub mod functions;
 pub mod model;
+pub mod planner;
 pub mod rest;
+pub mod syntax;
