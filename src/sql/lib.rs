@@ -3,6 +3,7 @@
 //! A server is a process of its own, and reaches the cluster as any client does. No item of this
 //! crate is a stable API. `docs/internals/sql.md` describes the design.
 
+pub mod adhoc;
 pub mod date_pattern;
 pub mod engine;
 pub mod functions;
