@@ -6,6 +6,7 @@
 pub mod adhoc;
 pub mod date_pattern;
 pub mod engine;
+pub mod format;
 pub mod functions;
 pub mod model;
 pub mod planner;
