@@ -4,8 +4,10 @@
 //! crate is a stable API. `docs/internals/sql.md` describes the design.
 
 pub mod adhoc;
+pub mod aggregates;
 pub mod date_pattern;
 pub mod engine;
+pub mod expression;
 pub mod format;
 pub mod functions;
 pub mod model;
