@@ -6,11 +6,13 @@
 pub mod adhoc;
 pub mod aggregates;
 pub mod date_pattern;
+pub mod encoding;
 pub mod engine;
 pub mod expression;
 pub mod format;
 pub mod functions;
 pub mod model;
+pub mod operators;
 pub mod planner;
 pub mod rest;
 pub mod syntax;

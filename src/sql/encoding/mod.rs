@@ -1,0 +1,204 @@
+//! The stable binary form of rows, keys and shuffled events.
+//!
+//! Changelogs and repartition topics contain these bytes, and keys are partitioned by them, so they
+//! must never change. `docs/internals/sql.md` describes them. Values carry their own tags, so
+//! decoding needs no schema.
+
+mod reader;
+#[cfg(test)]
+mod tests;
+
+pub use reader::Reader;
+
+use crate::model::{Event, Result, Row, Value, Window};
+
+/// The first byte of every encoded row and event, and of every value in a task's store.
+pub const VERSION: u8 = 1;
+
+mod tag {
+    pub(super) const NULL: u8 = 0;
+    pub(super) const FALSE: u8 = 1;
+    pub(super) const TRUE: u8 = 2;
+    pub(super) const INTEGER: u8 = 3;
+    pub(super) const BIGINT: u8 = 4;
+    pub(super) const DOUBLE: u8 = 5;
+    pub(super) const DECIMAL: u8 = 6;
+    pub(super) const STRING: u8 = 7;
+    pub(super) const BYTES: u8 = 8;
+    pub(super) const DATE: u8 = 9;
+    pub(super) const TIME: u8 = 10;
+    pub(super) const TIMESTAMP: u8 = 11;
+    pub(super) const ARRAY: u8 = 12;
+    pub(super) const MAP: u8 = 13;
+    pub(super) const STRUCT: u8 = 14;
+}
+
+const HAS_WINDOW: u8 = 1;
+const HAS_ROW: u8 = 2;
+const HAS_OLD: u8 = 4;
+const CANONICAL_NAN: u64 = 0x7ff8_0000_0000_0000;
+
+/// A row with its version.
+#[must_use]
+pub fn encode_row(row: &[Value]) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    write_row(row, &mut out);
+    out
+}
+
+pub fn decode_row(bytes: &[u8]) -> Result<Row> {
+    let mut reader = Reader::versioned(bytes)?;
+    let row = reader.row()?;
+    reader.finish().map(|()| row)
+}
+
+/// The bytes that identify and partition a key. See [`write_key`].
+#[must_use]
+pub fn encode_key(key: &[Value]) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_key(key, &mut out);
+    out
+}
+
+/// The value of a record in a repartition topic: the whole event, including its key and timestamp.
+#[must_use]
+pub fn encode_event(event: &Event) -> Vec<u8> {
+    let mut out = Vec::with_capacity(64);
+    write_event(event, &mut out);
+    out
+}
+
+/// Appends what [`encode_event`] returns.
+pub fn write_event(event: &Event, out: &mut Vec<u8>) {
+    let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+    out.push(VERSION);
+    out.push(
+        flag(event.window.is_some(), HAS_WINDOW)
+            | flag(event.row.is_some(), HAS_ROW)
+            | flag(event.old.is_some(), HAS_OLD),
+    );
+    write_signed(event.timestamp_ms, out);
+    write_row(&event.key, out);
+    if let Some(window) = event.window {
+        write_signed(window.start_ms, out);
+        write_signed(window.end_ms, out);
+    }
+    for row in event.row.iter().chain(&event.old) {
+        write_row(row, out);
+    }
+}
+
+pub fn decode_event(bytes: &[u8]) -> Result<Event> {
+    let mut reader = Reader::versioned(bytes)?;
+    let flags = reader.byte()?;
+    let mut event = Event { timestamp_ms: reader.signed()?, key: reader.row()?, ..Event::default() };
+    if flags & HAS_WINDOW != 0 {
+        event.window = Some(Window { start_ms: reader.signed()?, end_ms: reader.signed()? });
+    }
+    if flags & HAS_ROW != 0 {
+        event.row = Some(reader.row()?);
+    }
+    if flags & HAS_OLD != 0 {
+        event.old = Some(reader.row()?);
+    }
+    reader.finish().map(|()| event)
+}
+
+/// Appends a row without a version. [`Reader::row`] reads it.
+pub fn write_row(row: &[Value], out: &mut Vec<u8>) {
+    write_values::<false>(row, out);
+}
+
+/// Appends a key. [`Reader::row`] reads it.
+///
+/// Equal keys have equal bytes, whatever the order of a map's entries. No key is a prefix of another.
+/// The order of the bytes is not the order of the values.
+pub fn write_key(key: &[Value], out: &mut Vec<u8>) {
+    write_values::<true>(key, out);
+}
+
+/// Appends eight bytes whose order is that of the numbers. [`Reader::ordered`] reads them.
+pub fn write_ordered(number: i64, out: &mut Vec<u8>) {
+    out.extend_from_slice(&(number ^ i64::MIN).to_be_bytes());
+}
+
+/// Appends a zigzag varint. [`Reader::signed`] reads it.
+pub fn write_signed(number: i64, out: &mut Vec<u8>) {
+    write_unsigned(((number << 1) ^ (number >> 63)).cast_unsigned(), out);
+}
+
+fn write_unsigned(mut number: u64, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+fn write_values<const IS_KEY: bool>(values: &[Value], out: &mut Vec<u8>) {
+    write_unsigned(values.len() as u64, out);
+    for value in values {
+        write_value::<IS_KEY>(value, out);
+    }
+}
+
+fn write_value<const IS_KEY: bool>(value: &Value, out: &mut Vec<u8>) {
+    fn number(tag: u8, number: impl Into<i64>, out: &mut Vec<u8>) {
+        out.push(tag);
+        write_signed(number.into(), out);
+    }
+    fn bytes(tag: u8, bytes: &[u8], out: &mut Vec<u8>) {
+        out.push(tag);
+        write_unsigned(bytes.len() as u64, out);
+        out.extend_from_slice(bytes);
+    }
+    match value {
+        Value::Null => out.push(tag::NULL),
+        Value::Boolean(false) => out.push(tag::FALSE),
+        Value::Boolean(true) => out.push(tag::TRUE),
+        Value::Integer(integer) => number(tag::INTEGER, *integer, out),
+        Value::Bigint(integer) => number(tag::BIGINT, *integer, out),
+        Value::Double(double) => {
+            let bits = if double.is_nan() { CANONICAL_NAN } else { double.to_bits() };
+            out.push(tag::DOUBLE);
+            out.extend_from_slice(&bits.to_be_bytes());
+        }
+        Value::Decimal { unscaled, scale } => {
+            let zigzag = ((unscaled << 1) ^ (unscaled >> 127)).cast_unsigned();
+            out.extend_from_slice(&[tag::DECIMAL, *scale]);
+            write_unsigned(zigzag as u64, out);
+            write_unsigned((zigzag >> 64) as u64, out);
+        }
+        Value::String(text) => bytes(tag::STRING, text.as_bytes(), out),
+        Value::Bytes(data) => bytes(tag::BYTES, data, out),
+        Value::Date(days) => number(tag::DATE, *days, out),
+        Value::Time(time_ms) => number(tag::TIME, *time_ms, out),
+        Value::Timestamp(timestamp_ms) => number(tag::TIMESTAMP, *timestamp_ms, out),
+        Value::Array(elements) => {
+            out.push(tag::ARRAY);
+            write_values::<IS_KEY>(elements, out);
+        }
+        Value::Map(entries) => write_map::<IS_KEY>(entries, out),
+        Value::Struct(fields) => {
+            out.push(tag::STRUCT);
+            write_values::<IS_KEY>(fields, out);
+        }
+    }
+}
+
+fn write_map<const IS_KEY: bool>(entries: &[(Value, Value)], out: &mut Vec<u8>) {
+    let write_entry = |(key, value): &(Value, Value), out: &mut Vec<u8>| {
+        write_value::<IS_KEY>(key, out);
+        write_value::<IS_KEY>(value, out);
+    };
+    out.push(tag::MAP);
+    write_unsigned(entries.len() as u64, out);
+    if IS_KEY {
+        let mut encoded = vec![Vec::new(); entries.len()];
+        entries.iter().zip(&mut encoded).for_each(|(entry, out)| write_entry(entry, out));
+        encoded.sort_unstable();
+        out.extend(encoded.into_iter().flatten());
+    } else {
+        entries.iter().for_each(|entry| write_entry(entry, out));
+    }
+}
