@@ -15,4 +15,5 @@ pub mod model;
 pub mod operators;
 pub mod planner;
 pub mod rest;
+pub mod runtime;
 pub mod syntax;

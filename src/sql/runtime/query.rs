@@ -1,0 +1,173 @@
+//! The queries that the runtime accepts, and what it reports about them.
+
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use ottla_connect::api::Clients;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Error, Result, Row, Source, plan::Topology};
+
+/// The user whose rights a query has.
+#[async_trait]
+pub trait Owner: Send + Sync {
+    /// Called whenever the query starts or restarts. An error or a revocation stops the query.
+    async fn clients(&self) -> Result<Arc<dyn Clients>>;
+}
+
+/// `auto.offset.reset`. It applies to streams, because tables always start at the earliest offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OffsetReset {
+    Earliest,
+    Latest,
+}
+
+/// The `ksql.streams.*` settings of one query.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QuerySettings {
+    pub commit_interval: Duration,
+    /// `cache.max.bytes.buffering`, for all of the query's tasks on one server.
+    pub cache_bytes: usize,
+    pub offset_reset: OffsetReset,
+    pub session_timeout: Duration,
+    /// Of the internal topics. The default is the broker's.
+    pub replication_factor: Option<i16>,
+    /// `max.task.idle.ms`. `None` is -1: a task does not even wait for an input that lags.
+    pub max_task_idle: Option<Duration>,
+}
+
+impl Default for QuerySettings {
+    fn default() -> Self {
+        Self {
+            commit_interval: Duration::from_millis(100),
+            cache_bytes: 10_000_000,
+            offset_reset: OffsetReset::Latest,
+            session_timeout: Duration::from_secs(10),
+            replication_factor: None,
+            max_task_idle: Some(Duration::ZERO),
+        }
+    }
+}
+
+/// A query that writes to a topic, and that all servers run together.
+#[derive(Clone)]
+pub struct PersistentQuery {
+    pub id: String,
+    pub topology: Topology,
+    pub sink: Arc<Source>,
+    pub settings: QuerySettings,
+    pub owner: Arc<dyn Owner>,
+}
+
+/// Where a persistent query starts. It is stored in the query's command, and a replacement keeps it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    pub(super) created_ms: i64,
+    pub(super) topics: BTreeMap<String, TopicStart>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TopicStart {
+    /// The topic ID, which reveals a topic that was deleted and created again.
+    pub(super) id: String,
+    /// One offset for each partition.
+    pub(super) offsets: Vec<i64>,
+}
+
+/// A query that streams its results to one client.
+#[derive(Clone)]
+pub struct PushQuery {
+    pub id: String,
+    pub topology: Topology,
+    pub settings: QuerySettings,
+    pub owner: Arc<dyn Owner>,
+    pub limit: Option<u64>,
+}
+
+/// A query that reads the current contents of one stream or table. See `planner::PullPlan`.
+#[derive(Clone)]
+pub struct PullQuery {
+    pub id: String,
+    pub source: Arc<Source>,
+    /// The keys to look up in a table. `None` is a scan.
+    pub keys: Option<Vec<Row>>,
+    pub window_start_ms: RangeInclusive<i64>,
+    pub window_end_ms: RangeInclusive<i64>,
+    /// One stateless stage.
+    pub topology: Topology,
+    /// Users share a table's copy, so the caller must first check that this one may read the topic.
+    pub owner: Arc<dyn Owner>,
+    pub limit: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum QueryState {
+    /// The query is connecting or joining its group.
+    #[default]
+    Rebalancing,
+    Restoring,
+    Running,
+    Paused,
+    /// The query failed, and restarts from its last commit after a backoff.
+    Error,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    pub timestamp_ms: i64,
+    pub error: Error,
+}
+
+/// Counted on this server, since it started the query. Only committed work counts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// The records read from sources.
+    pub consumed: u64,
+    /// The records written to the sink.
+    pub produced: u64,
+    /// The errors that were reported to the processing log.
+    pub rejected: u64,
+    pub commits: u64,
+    pub restarts: u64,
+    /// The changelog records that were replayed.
+    pub restored: u64,
+    /// When records were last committed.
+    pub last_progress_ms: Option<i64>,
+}
+
+/// One stage for one partition of its inputs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TaskId {
+    pub stage: usize,
+    pub partition: i32,
+}
+
+/// A persistent query's status on this server.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QueryStatus {
+    pub state: QueryState,
+    /// The most recent failures, oldest first. They remain after the query has recovered.
+    pub failures: Vec<Failure>,
+    pub tasks: Vec<TaskId>,
+    pub counters: Counters,
+    /// The records that this server's tasks have not processed yet.
+    pub lag: u64,
+}
+
+/// The progress of all servers together in one input partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionProgress {
+    pub topic: String,
+    pub partition: i32,
+    pub start_offset: i64,
+    pub end_offset: i64,
+    pub committed_offset: Option<i64>,
+}
+
+impl PartitionProgress {
+    #[must_use]
+    pub fn lag(&self) -> i64 {
+        let position = self.committed_offset.unwrap_or(0).max(self.start_offset);
+        (self.end_offset - position).max(0)
+    }
+}
