@@ -92,7 +92,7 @@ pub(crate) fn decode_subscription(mut bytes: &[u8]) -> Option<Vec<Arc<str>>> {
 }
 
 /// An assignment, in version 0 of its format.
-pub(crate) fn encode_assignment(partitions: &[Partition]) -> Bytes {
+pub fn encode_assignment(partitions: &[Partition]) -> Bytes {
     let mut topics = BTreeMap::<_, Vec<i32>>::new();
     for Partition { topic, partition } in partitions {
         topics.entry(topic).or_default().push(*partition);
@@ -110,7 +110,7 @@ pub(crate) fn encode_assignment(partitions: &[Partition]) -> Bytes {
 }
 
 /// The partitions of an assignment of any version; none where the bytes make no sense.
-pub(crate) fn decode_assignment(mut bytes: &[u8]) -> Option<Vec<Partition>> {
+pub fn decode_assignment(mut bytes: &[u8]) -> Option<Vec<Partition>> {
     // A member that got nothing may have got no bytes at all.
     if bytes.is_empty() {
         return Some(Vec::new());

@@ -224,6 +224,17 @@ impl Client {
         Ok(Self(Arc::new(inner)))
     }
 
+    /// A client with the same settings and credentials, but connections and metadata of its own.
+    /// A client keeps the connections of its lanes until it is dropped, so short-lived consumers
+    /// and producers should not share a long-lived one.
+    #[doc(hidden)]
+    pub fn fork(&self, client_id: &str) -> Result<Self, ClientError> {
+        let seed = self.0.rng.lock().random();
+        let config =
+            ClientConfig { client_id: client_id.to_owned(), seed, ..self.0.config.clone() };
+        Self::with_security(config, self.0.security.clone(), Arc::clone(&self.0.connect))
+    }
+
     /// What the client was made with.
     #[must_use]
     pub fn config(&self) -> &ClientConfig {

@@ -64,6 +64,8 @@ pub use admin::{
     ConfigChange, ConfigEntry, ConfigSource, CreatedTopic, NewTopic, PerElement, Resource,
 };
 pub use assignment::Assignor;
+#[doc(hidden)]
+pub use assignment::{decode_assignment, encode_assignment};
 pub use auth::{AuthenticationError, ClientSecurity, SettingsError};
 #[doc(hidden)]
 pub use auth::{SharedToken, files, http};
@@ -73,6 +75,8 @@ pub use cluster::{Client, ClientConfig, Lane, Target};
 #[doc(hidden)]
 pub use connect::HostConnect;
 pub use connect::{Connect, Stream, TcpConnect};
+#[doc(hidden)]
+pub use consumer::fetch;
 pub use consumer::{Consumer, ConsumerConfig, ConsumerEvent, Subscription};
 pub use consumer_groups::{ConsumerGroupDescription, ConsumerGroupMember};
 #[doc(hidden)]
@@ -90,6 +94,8 @@ pub use operator::VoterAction;
 pub use produce::Acks;
 pub use producer::{Delivery, Producer, ProducerConfig, Receipt, SendError};
 pub use reassign::{BrokerDescription, Directory, DiskUse, Reassignment, ReplicaPlace};
+#[doc(hidden)]
+pub use records::BatchEncoder;
 pub use records::{Header, Record, partition_for_key};
 #[doc(hidden)]
 pub use tokens::DelegationToken;

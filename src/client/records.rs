@@ -135,6 +135,47 @@ impl Body {
     }
 }
 
+/// An uncompressed batch that a caller fills itself, to avoid the producer's cost per record.
+#[derive(Debug, Default)]
+pub struct BatchEncoder {
+    bytes: Vec<u8>,
+    count: i32,
+    base_timestamp_ms: i64,
+    max_timestamp_ms: i64,
+}
+
+impl BatchEncoder {
+    /// Appends a record without headers.
+    pub fn push(&mut self, key: Option<&[u8]>, value: Option<&[u8]>, timestamp_ms: i64) {
+        if self.is_empty() {
+            (self.base_timestamp_ms, self.max_timestamp_ms) = (timestamp_ms, timestamp_ms);
+        }
+        self.max_timestamp_ms = self.max_timestamp_ms.max(timestamp_ms);
+        let record = NewRecord { timestamp_ms, key, value, headers: &[] };
+        let timestamp_delta = timestamp_ms.wrapping_sub(self.base_timestamp_ms);
+        batch::put_record(&mut self.bytes, &record, timestamp_delta, self.count);
+        self.count += 1;
+    }
+
+    /// Whether the batch has no records.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// The size of the batch, with its header.
+    #[must_use]
+    pub const fn size_bytes(&self) -> usize {
+        HEADER_BYTES + self.bytes.len()
+    }
+
+    pub(crate) fn finish(self) -> Body {
+        let Self { bytes, count, base_timestamp_ms, max_timestamp_ms } = self;
+        let compression = Compression::None;
+        Body { bytes: bytes.into(), count, compression, base_timestamp_ms, max_timestamp_ms }
+    }
+}
+
 /// Compresses encoded records.
 pub fn compress(
     plain: &Bytes,
@@ -190,6 +231,26 @@ fn murmur2(data: &[u8]) -> i32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_batch_encoder_writes_the_same_bytes_as_the_producer() {
+        let records = [(Some("k"), None, 7), (None, Some("v"), 9), (Some(""), Some("w"), 2)];
+        let records = records.map(|(key, value, timestamp_ms)| Record {
+            key: key.map(Bytes::from),
+            value: value.map(Bytes::from),
+            headers: Vec::new(),
+            timestamp_ms,
+        });
+        let mut encoder = BatchEncoder::default();
+        for record in &records {
+            encoder.push(record.key.as_deref(), record.value.as_deref(), record.timestamp_ms);
+        }
+        let expected = Body::encode(&records, Compression::None, None).unwrap();
+        assert_eq!(encoder.size_bytes(), expected.size_bytes());
+        let body = encoder.finish();
+        assert_eq!(body.bytes, expected.bytes);
+        assert_eq!(body.header(Writer::default(), true), expected.header(Writer::default(), true));
+    }
 
     #[test]
     fn keys_go_where_kafkas_producers_put_them() {

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Fetches each partition, given with its topic id, leader epoch and position, from `node`.
-pub(super) async fn fetch(
+pub async fn fetch(
     client: &Client,
     node: i32,
     lane: Lane,

@@ -23,8 +23,8 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-use self::{fetch::fetch, group::Group};
-pub use self::{group::ConsumerEvent, heartbeat::Subscription};
+use self::group::Group;
+pub use self::{fetch::fetch, group::ConsumerEvent, heartbeat::Subscription};
 use super::{
     cluster::{Client, Lane},
     error::ClientError,

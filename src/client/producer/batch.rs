@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::{Delivery, Permit, Reply, SendError, Transaction};
 use crate::{
     error::ClientError,
+    offsets::Partition,
     protocol::batch::add_sequence,
     records::{Body, Record},
 };
@@ -29,6 +30,14 @@ impl Waiter {
     }
 }
 
+/// Replaces the waiters of a pre-encoded batch. The halves of a split batch share it.
+#[derive(Debug)]
+pub(super) struct Bulk {
+    pub(super) to: Partition,
+    pub(super) transaction: Arc<Transaction>,
+    pub(super) _held: Permit,
+}
+
 #[derive(Debug)]
 pub(super) struct Open {
     pub(super) records: Vec<Record>,
@@ -41,6 +50,7 @@ pub(super) struct Open {
 pub(super) struct Batch {
     pub(super) body: Body,
     pub(super) waiters: Vec<Waiter>,
+    pub(super) bulk: Option<Arc<Bulk>>,
     pub(super) sequence: Option<i32>,
     pub(super) since: Instant,
     pub(super) attempts: u32,
@@ -52,13 +62,19 @@ impl Batch {
     /// number. `None` if the batch cannot be divided.
     pub(super) fn split_off(&mut self, compression_level: Option<i32>) -> Option<Self> {
         let [first, body] = self.body.halves(compression_level)?;
-        let waiters = self.waiters.split_off(usize::try_from(first.count).ok()?);
+        let kept = usize::try_from(first.count).ok()?.min(self.waiters.len());
+        let waiters = self.waiters.split_off(kept);
         let sequence = self.sequence.map(|base| add_sequence(base, first.count));
         self.body = first;
-        Some(Self { body, waiters, sequence, ..*self })
+        Some(Self { body, waiters, bulk: self.bulk.clone(), sequence, ..*self })
     }
 
     pub(super) fn complete(self, delivery: Delivery) {
+        if let Some(bulk) = self.bulk.as_ref().filter(|_| delivery.offset >= 0) {
+            let mut end_offsets = bulk.transaction.end_offsets.lock();
+            let end = end_offsets.entry(bulk.to.clone()).or_default();
+            *end = (*end).max(delivery.offset.saturating_add(self.body.count.into()));
+        }
         for (n, waiter) in (0i64..).zip(self.waiters) {
             let offset = if delivery.offset < 0 { -1 } else { delivery.offset + n };
             // The caller may have dropped the receipt.
@@ -67,6 +83,9 @@ impl Batch {
     }
 
     pub(super) fn fail(self, error: ClientError, cause: Option<ClientError>) {
+        if let Some(bulk) = &self.bulk {
+            bulk.transaction.fail(error.clone());
+        }
         let failed = SendError { error, maybe_written: self.maybe_written, cause };
         self.waiters.into_iter().for_each(|waiter| waiter.fail(&failed));
     }
@@ -225,6 +244,7 @@ mod tests {
             let batch = |sequence, maybe_written| Batch {
                 body: Body::encode(&records, codec, None).unwrap(),
                 waiters: (0..3).map(waiter).collect(),
+                bulk: None,
                 sequence: Some(sequence),
                 since: Instant::now(),
                 attempts: 1,
@@ -255,6 +275,7 @@ mod tests {
         let batch = |sequence| Batch {
             body: body.clone(),
             waiters: Vec::new(),
+            bulk: None,
             sequence,
             since: Instant::now(),
             attempts: 1,

@@ -30,14 +30,14 @@ use kafka_protocol::messages::{ApiKey, InitProducerIdRequest, ProducerId};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use self::task::Task;
+use self::{batch::Bulk, task::Task};
 use super::{
     cluster::{Client, Lane, Target},
     error::ClientError,
     metadata::TopicView,
     offsets::Partition,
     produce::Acks,
-    records::{Record, Writer, partition_for_key},
+    records::{Body, Record, Writer, partition_for_key},
     retrying,
     wire::Compression,
 };
@@ -145,6 +145,7 @@ impl Receipt {
 
 enum Command {
     Send { to: Partition, record: Record, reply: Reply, held: Permit },
+    SendBatch { body: Body, bulk: Arc<Bulk> },
     Flush(oneshot::Sender<()>),
     Begin(Arc<Transaction>),
 }
@@ -158,11 +159,18 @@ pub(crate) struct Transaction {
     /// The first error of any record or call in the transaction.
     failure: OnceLock<ClientError>,
     aborting: AtomicBool,
+    /// The offset after the last acknowledged record of the pre-encoded batches.
+    end_offsets: Mutex<BTreeMap<Partition, i64>>,
 }
 
 impl Transaction {
     pub(crate) fn new(id: Arc<str>, writer: Writer, legacy_protocol: bool) -> Self {
-        Self { id, writer, legacy_protocol, failure: OnceLock::new(), aborting: false.into() }
+        let (failure, end_offsets) = (OnceLock::new(), Mutex::default());
+        Self { id, writer, legacy_protocol, failure, aborting: false.into(), end_offsets }
+    }
+
+    pub(crate) fn end_offsets(&self) -> BTreeMap<Partition, i64> {
+        self.end_offsets.lock().clone()
     }
 
     pub(crate) fn failure(&self) -> Option<&ClientError> {
@@ -276,6 +284,21 @@ impl Producer {
         let command = Command::Send { to, record, reply, held };
         self.commands.send(command).await.map_err(|_| ClientError::Closed)?;
         Ok(Receipt(receipt))
+    }
+
+    /// Queues a pre-encoded batch, whose outcome is reported only to `transaction`.
+    pub(crate) async fn enqueue_batch(
+        &self,
+        to: Partition,
+        body: Body,
+        transaction: Arc<Transaction>,
+    ) -> Result<(), ClientError> {
+        let permits = body.size_bytes().min(self.config.buffer_bytes);
+        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
+        let buffer = Arc::clone(&self.buffer);
+        let held = buffer.acquire_many_owned(permits).await.map_err(|_| ClientError::Closed)?;
+        let bulk = Arc::new(Bulk { to, transaction, _held: held });
+        self.commands.send(Command::SendBatch { body, bulk }).await.map_err(|_| ClientError::Closed)
     }
 
     /// Makes the following records part of `transaction`. The caller must have flushed.

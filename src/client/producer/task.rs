@@ -143,6 +143,18 @@ impl Task {
         match command {
             Command::Flush(done) => self.flushes.push(done),
             Command::Begin(transaction) => self.begin(transaction),
+            Command::SendBatch { body, bulk } => {
+                self.close(&bulk.to);
+                self.partitions.entry(bulk.to.clone()).or_default().ready.push_back(Batch {
+                    body,
+                    waiters: Vec::new(),
+                    bulk: Some(bulk),
+                    sequence: None,
+                    since: Instant::now(),
+                    attempts: 0,
+                    maybe_written: false,
+                });
+            }
             Command::Send { to, record, reply, held } => {
                 let size_bytes = record.size_bytes();
                 let batch_bytes =
@@ -209,6 +221,7 @@ impl Task {
             Ok(body) => queue.ready.push_back(Batch {
                 body,
                 waiters,
+                bulk: None,
                 sequence,
                 since,
                 attempts: 0,

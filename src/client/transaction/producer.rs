@@ -20,7 +20,7 @@ use crate::{
     offsets::{GroupMetadata, Partition},
     produce::Acks,
     producer::{Producer, ProducerConfig, Receipt, Transaction},
-    records::{Record, Writer},
+    records::{BatchEncoder, Record, Writer},
     retrying,
     wire::Error as WireError,
 };
@@ -200,15 +200,48 @@ impl TransactionalProducer {
         let guard = self.enter("send")?;
         let sent = async {
             let to = self.batches.route(topic, partition, &record).await?;
-            self.is_started = true;
-            if self.requests.legacy_protocol && !self.partitions.contains(&to) {
-                self.requests.add_partition(self.writer, &to).await?;
-                self.partitions.insert(to.clone());
-            }
+            self.register(&to).await?;
             self.batches.enqueue(to, record).await
         }
         .await;
         self.leave(guard, sent)
+    }
+
+    /// Like [`TransactionalProducer::send`] for a whole batch. If it fails, so does the commit.
+    #[doc(hidden)]
+    pub async fn send_batch(
+        &mut self,
+        to: Partition,
+        batch: BatchEncoder,
+    ) -> Result<(), TransactionError> {
+        let guard = self.enter("send_batch")?;
+        if batch.is_empty() {
+            return self.leave(guard, Ok(()));
+        }
+        let sent = async {
+            self.register(&to).await?;
+            self.batches.enqueue_batch(to, batch.finish(), Arc::clone(&self.transaction)).await
+        }
+        .await;
+        self.leave(guard, sent)
+    }
+
+    /// The offset after the last acknowledged record that `send_batch` added to each partition, in
+    /// the current or last transaction.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn end_offsets(&self) -> BTreeMap<Partition, i64> {
+        self.transaction.end_offsets()
+    }
+
+    /// Prepares for a write to `partition`, which the legacy protocol must first announce.
+    async fn register(&mut self, partition: &Partition) -> Result<(), ClientError> {
+        self.is_started = true;
+        if self.requests.legacy_protocol && !self.partitions.contains(partition) {
+            self.requests.add_partition(self.writer, partition).await?;
+            self.partitions.insert(partition.clone());
+        }
+        Ok(())
     }
 
     /// Commits `offsets`, each the next offset to read, for `group` as part of the transaction.
