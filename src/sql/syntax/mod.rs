@@ -1,5 +1,8 @@
 //! The parser of ksqlDB's dialect.
 //!
+//! sqlparser's tokenizer splits the text. The grammar is written out here, so that it accepts only
+//! the dialect and bounds the depth of a tree while it builds the tree.
+//!
 //! Expressions are sqlparser's [`Expr`], but only these nodes occur. Parentheses leave no node.
 //!
 //! | SQL | node |
@@ -25,12 +28,37 @@
 //!
 //! Use [`text`] in messages, because `Expr`'s own `Display` prints another dialect.
 
+mod expressions;
+mod lexer;
+mod parser;
+mod print;
+mod queries;
+mod statements;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod types;
+mod variables;
+
 use std::collections::BTreeMap;
 
+use sqlparser::ast::DataType;
+
+use self::{
+    lexer::{Kind, Locator},
+    parser::Parser,
+};
+pub use self::{
+    print::{quote, text},
+    tree::{call, children, children_mut, field, position},
+    types::{TYPE_DEPTH, type_depth},
+};
 use crate::model::{
-    Error, Position, Result, SqlType,
+    Position, Result, SqlType,
     ast::{Expr, Statement},
 };
+
+const START: Position = Position { line: 1, column: 1 };
 
 /// Custom types, by name.
 pub type Types = BTreeMap<String, SqlType>;
@@ -53,48 +81,53 @@ pub struct Parsed {
     pub text: String,
 }
 
-fn pending<T>() -> Result<T> {
-    Err(Error::statement("the parser is not implemented"))
-}
-
 /// Splits a request into statements, and skips empty ones.
-pub fn split(_text: &str) -> Result<Vec<Piece>> {
-    pending()
+pub fn split(text: &str) -> Result<Vec<Piece>> {
+    let lexemes = lexer::lex(text, START)?;
+    let statements = lexemes.split_inclusive(|lexeme| lexeme.kind == Kind::Symbol(";"));
+    let pieces = statements.filter_map(|lexemes| {
+        let (first, last) = (lexemes.first()?, lexemes.last()?);
+        (first.kind != Kind::Symbol(";")).then(|| Piece {
+            text: text[first.bytes.start..last.bytes.end].to_owned(),
+            position: first.position,
+        })
+    });
+    Ok(pieces.collect())
 }
 
-pub fn parse(_piece: &Piece, _variables: &Variables, _types: &Types) -> Result<Parsed> {
-    pending()
+/// Substitutes variables and parses one statement. Positions refer to the text as it was written.
+pub fn parse(piece: &Piece, variables: &Variables, types: &Types) -> Result<Parsed> {
+    let mut lexemes = lexer::lex(&piece.text, piece.position)?;
+    let substituted = variables::substitute(&piece.text, &lexemes, variables)?;
+    if substituted.text != piece.text {
+        lexemes = lexer::lex(&substituted.text, piece.position)?;
+        let mut locator = Locator::new(&piece.text, piece.position);
+        for lexeme in &mut lexemes {
+            lexeme.position = locator.position(substituted.original_offset(lexeme.bytes.start));
+        }
+    }
+    let mut parser = Parser::new(&substituted.text, lexemes, piece.position, types);
+    let statement = parser.statement()?;
+    parser.eat_symbol(";");
+    parser.finish()?;
+    Ok(Parsed { statement, text: substituted.text })
 }
 
-pub fn parse_type(_text: &str, _types: &Types) -> Result<SqlType> {
-    pending()
+pub fn parse_type(text: &str, types: &Types) -> Result<SqlType> {
+    let mut parser = Parser::new(text, lexer::lex(text, START)?, START, types);
+    let sql_type = parser.sql_type()?;
+    parser.finish()?;
+    Ok(sql_type)
 }
 
-pub fn parse_expression(_text: &str, _types: &Types) -> Result<Expr> {
-    pending()
+pub fn parse_expression(text: &str, types: &Types) -> Result<Expr> {
+    let mut parser = Parser::new(text, lexer::lex(text, START)?, START, types);
+    let expr = parser.expression()?;
+    parser.finish()?;
+    Ok(expr)
 }
 
 /// The target of an `Expr::Cast`.
-pub fn cast_type(_data_type: &sqlparser::ast::DataType) -> Result<SqlType> {
-    pending()
-}
-
-/// The name and the arguments, if `expr` is a function call.
-pub fn call(_expr: &Expr) -> Option<(&str, Vec<&Expr>)> {
-    None
-}
-
-/// An identifier as SQL, in backquotes only if it needs them.
-pub fn quote(name: &str) -> String {
-    name.to_owned()
-}
-
-/// An expression as SQL.
-pub fn text(expr: &Expr) -> String {
-    expr.to_string()
-}
-
-/// The position of an expression's first name or literal.
-pub fn position(_expr: &Expr) -> Option<Position> {
-    None
+pub fn cast_type(data_type: &DataType) -> Result<SqlType> {
+    parse_type(&data_type.to_string(), &Types::new())
 }
