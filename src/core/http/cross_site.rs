@@ -4,7 +4,11 @@
 //! `Sec-Fetch-Site` or `Origin`, which a page can neither set nor remove. Other clients send
 //! neither.
 
-use axum::http::{HeaderMap, header};
+use std::net::IpAddr;
+
+use axum::http::{HeaderMap, StatusCode, header};
+
+use super::HttpError;
 
 const FETCH_SITE: &str = "sec-fetch-site";
 
@@ -22,6 +26,31 @@ pub fn is_cross_site(headers: &HeaderMap, is_encrypted: bool) -> bool {
     let authority = origin.strip_prefix(b"https://").or_else(plain);
     let hosts = authority.zip(headers.get(header::HOST));
     !hosts.is_some_and(|(authority, host)| authority.eq_ignore_ascii_case(host.as_bytes()))
+}
+
+/// Returns the request's host name if it is neither an IP address nor in `allowed`, where `*` allows
+/// all. Rejecting such a request stops DNS rebinding, in which a site points its name at a service.
+///
+/// # Errors
+/// Unless the request has exactly one Host header.
+pub fn unlisted_host<'a>(
+    headers: &'a HeaderMap,
+    allowed: &[String],
+) -> Result<Option<&'a str>, HttpError> {
+    let mut values = headers.get_all(header::HOST).iter();
+    let authority = values.next().filter(|_| values.next().is_none());
+    let name = authority.and_then(|authority| {
+        let authority = authority.to_str().ok()?;
+        match authority.strip_prefix('[') {
+            Some(bracketed) => Some(bracketed.split_once(']')?.0),
+            None => authority.split(':').next(),
+        }
+    });
+    let name = name.ok_or_else(|| {
+        HttpError::new(StatusCode::BAD_REQUEST, "the request needs one Host header")
+    })?;
+    let matches = |entry: &String| entry == "*" || entry.eq_ignore_ascii_case(name);
+    Ok((name.parse::<IpAddr>().is_err() && !allowed.iter().any(matches)).then_some(name))
 }
 
 #[cfg(test)]

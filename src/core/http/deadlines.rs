@@ -115,11 +115,18 @@ pub(super) struct TimedBody {
     body: Incoming,
     limit: Duration,
     deadline: Option<Pin<Box<Sleep>>>,
+    /// Whether each frame restarts the deadline.
+    restarts: bool,
 }
 
 impl TimedBody {
     pub(super) const fn new(body: Incoming, limit: Duration) -> Self {
-        Self { body, limit, deadline: None }
+        Self { body, limit, deadline: None, restarts: false }
+    }
+
+    /// A body of any duration, in which each pause is shorter than `limit`.
+    pub(super) const fn with_pauses(body: Incoming, limit: Duration) -> Self {
+        Self { body, limit, deadline: None, restarts: true }
     }
 }
 
@@ -132,6 +139,9 @@ impl Body for TimedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
+            if self.restarts {
+                self.deadline = None;
+            }
             return Poll::Ready(frame.map(|frame| frame.map_err(BoxError::from)));
         }
         let limit = self.limit;

@@ -21,14 +21,16 @@ mod error;
 mod guard;
 mod routes;
 mod server;
+mod streaming;
 #[cfg(test)]
 mod tests;
 mod tls;
 
 pub use credentials::Credentials;
-pub use cross_site::is_cross_site;
+pub use cross_site::{is_cross_site, unlisted_host};
 pub use error::HttpError;
 pub use guard::{Access, Caller, Event, Guard, LoginError, Outcome, Policy};
 pub use routes::{AuditNote, Routes, SessionUser, identify_sender, log_in, run_guarded};
 pub use server::{Accept, Limits, Peer, Server};
+pub use streaming::Streaming;
 pub use tls::{Tls, TlsLoadError};

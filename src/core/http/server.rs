@@ -1,4 +1,4 @@
-//! Accepts connections and serves HTTP/1.1 on them, with optional TLS.
+//! Accepts connections and serves HTTP/1.1 on them, optionally with TLS and HTTP/2.
 
 use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
 use super::{
-    Guard, HttpError, Routes, Tls,
+    Guard, HttpError, Routes, Streaming, Tls,
     deadlines::{Activity, Phase, TimedBody, Watched},
 };
 use crate::{base::LogLimit, security::Principal};
@@ -124,13 +124,37 @@ impl Server {
     /// Serves `routes` until `stop` completes, and then waits for in-flight requests.
     pub async fn serve<G: Guard>(
         self,
+        listener: impl Accept,
+        routes: Routes<G>,
+        stop: impl Future<Output = ()>,
+    ) {
+        self.run(listener, routes, None, stop).await;
+    }
+
+    /// Like [`serve`](Self::serve), but a response may pause for any time, and clients may use
+    /// HTTP/2: with prior knowledge, or through ALPN. Only the first request of an HTTP/1.1 connection
+    /// has [`Limits::head_timeout`]; other heads have [`Limits::idle_timeout`].
+    pub async fn serve_streaming<G: Guard>(
+        self,
+        listener: impl Accept,
+        routes: Routes<G>,
+        streaming: Streaming,
+        stop: impl Future<Output = ()>,
+    ) {
+        self.run(listener, routes, Some(streaming), stop).await;
+    }
+
+    async fn run<G: Guard>(
+        self,
         mut listener: impl Accept,
         routes: Routes<G>,
+        streaming: Option<Streaming>,
         stop: impl Future<Output = ()>,
     ) {
         let shared = Arc::new(Shared {
             router: routes.into_router().layer(DefaultBodyLimit::max(self.limits.body_bytes)),
             server: self,
+            streaming,
             crowded: watch::Sender::new(false),
             stopping: watch::Sender::new(false),
             failed_handshakes: LogLimit::default(),
@@ -151,6 +175,7 @@ impl Server {
 /// The state that the connections of a server share.
 struct Shared {
     server: Server,
+    streaming: Option<Streaming>,
     router: Router,
     /// Whether a connection waits for a slot.
     crowded: watch::Sender<bool>,
@@ -202,7 +227,8 @@ impl Shared {
             let peer = Peer { address, is_encrypted: false, certificate: None, stopping };
             return self.exchange(stream, peer).await;
         };
-        let handshake = timeout(self.server.limits.handshake_timeout, handshake(tls, stream));
+        let handshake = handshake(tls, self.streaming.is_some(), stream);
+        let handshake = timeout(self.server.limits.handshake_timeout, handshake);
         let handshake = tokio::select! {
             finished = handshake => finished.unwrap_or(Err(HandshakeError::TimedOut)),
             () = self.stopped() => return,
@@ -229,6 +255,17 @@ impl Shared {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let limits = &self.server.limits;
+        if let Some(streaming) = &self.streaming {
+            let close = async {
+                tokio::select! {
+                    () = self.stopped() => {}
+                    () = self.displaced() => {}
+                }
+            };
+            // Boxed, so that the connections of other servers stay small.
+            let router = self.router.clone();
+            return Box::pin(streaming.exchange(stream, peer, router, limits, close)).await;
+        }
         let (address, peer, activity) = (peer.address, Arc::new(peer), Activity::new());
         let (routes, reported) = (TowerToHyperService::new(self.router.clone()), activity.clone());
         let body_timeout = limits.body_timeout;
@@ -284,12 +321,13 @@ impl Shared {
 /// Returns `None` if the client closed without sending anything, as TCP health checks do.
 async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     tls: &Tls,
+    offers_http2: bool,
     stream: S,
 ) -> Result<Option<TlsStream<BufReader<S>>>, HandshakeError> {
     let mut stream = BufReader::new(stream);
     match stream.fill_buf().await.ok().and_then(|bytes| bytes.first().copied()) {
         None => Ok(None),
-        Some(TLS_HANDSHAKE) => Ok(Some(tls.acceptor().accept(stream).await?)),
+        Some(TLS_HANDSHAKE) => Ok(Some(tls.acceptor(offers_http2).accept(stream).await?)),
         Some(_) => {
             let error =
                 HttpError::new(StatusCode::BAD_REQUEST, "this port needs TLS: use https://");

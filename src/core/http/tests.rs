@@ -9,8 +9,16 @@ use std::{
 };
 
 use axum::{
-    Extension, extract::Request, middleware::Next, response::Response, routing::MethodFilter,
+    Extension,
+    body::{Body, to_bytes},
+    extract::Request,
+    middleware::Next,
+    response::Response,
+    routing::MethodFilter,
 };
+use futures::{StreamExt as _, stream};
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},
@@ -24,6 +32,8 @@ use crate::security::{Principal, Properties};
 const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 const HOUR: Duration = Duration::from_secs(3600);
 const ADMIN: &str = "authorization: Bearer admin\r\n";
+const STREAMING: Streaming =
+    Streaming { streams: 4, stall_timeout: Duration::from_secs(300), open_bodies: &["/open"] };
 
 struct Pipes(mpsc::UnboundedReceiver<DuplexStream>);
 
@@ -77,6 +87,18 @@ async fn resume_session(mut request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
+async fn host(request: Request) -> String {
+    format!("{:?} {:?}", request.version(), request.headers().get("host"))
+}
+
+/// A body with a pause before each kibibyte.
+fn chunks(pause: Duration, count: usize) -> Body {
+    Body::from_stream(stream::iter(0..count).then(move |_| async move {
+        sleep(pause).await;
+        io::Result::Ok(vec![b'x'; 1024])
+    }))
+}
+
 struct Served {
     guard: Arc<Tokens>,
     pipes: mpsc::UnboundedSender<DuplexStream>,
@@ -84,6 +106,10 @@ struct Served {
 
 impl Served {
     fn start(policy: Policy) -> Self {
+        Self::with(policy, None)
+    }
+
+    fn with(policy: Policy, streaming: Option<Streaming>) -> Self {
         let guard = Arc::new(Tokens { policy, events: Mutex::default() });
         let echo = async |Extension(caller): Extension<Caller>, body: String| {
             format!("{} {body}", caller.principal)
@@ -97,9 +123,19 @@ impl Served {
             .route(MethodFilter::GET, "/echo", Access::Needs(()), echo)
             .route(MethodFilter::PUT, "/echo", Access::Needs(()), echo)
             .route(MethodFilter::POST, "/slow", Access::Needs(()), slow)
+            .route(MethodFilter::GET, "/host", Access::Public, host)
+            .route(MethodFilter::GET, "/hourly", Access::Public, async || chunks(HOUR, 3))
+            .route(MethodFilter::GET, "/flood", Access::Public, async || {
+                chunks(Duration::ZERO, 1 << 20)
+            })
+            .route(MethodFilter::PUT, "/open", Access::Needs(()), echo)
             .wrap(resume_session);
         let (pipes, accepted) = mpsc::unbounded_channel();
-        tokio::spawn(Server::default().serve(Pipes(accepted), routes, pending()));
+        let (server, listener) = (Server::default(), Pipes(accepted));
+        match streaming {
+            None => tokio::spawn(server.serve(listener, routes, pending())),
+            Some(it) => tokio::spawn(server.serve_streaming(listener, routes, it, pending())),
+        };
         Self { guard, pipes }
     }
 
@@ -234,6 +270,56 @@ async fn idle_connections_give_up_their_slots() {
     let started = Instant::now();
     assert_eq!(status(&served.request("GET /health", "").await), "200");
     assert_eq!(started.elapsed(), Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn http2_requests_overlap_stay_open_and_keep_their_limits() {
+    let (served, limits) =
+        (Served::with(Policy::Authenticated, Some(STREAMING)), Limits::default());
+    let stream = TokioIo::new(served.send("").await);
+    let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let call = async |method: &str, path: &str, body: Body| {
+        let request = Request::builder().method(method).uri(format!("http://a.test:1{path}"));
+        let request = request.header("authorization", "Bearer admin").body(body).unwrap();
+        let (head, body) = sender.clone().send_request(request).await.unwrap().into_parts();
+        (head.status.as_u16(), to_bytes(Body::new(body), usize::MAX).await.unwrap())
+    };
+    sleep(2 * limits.head_timeout).await;
+    assert_eq!(call("GET", "/host", Body::empty()).await.1, r#"HTTP/2.0 Some("a.test:1")"#);
+    let pause = limits.idle_timeout / 2;
+    let (hourly, open, slow, large) = tokio::join!(
+        call("GET", "/hourly", Body::empty()),
+        call("PUT", "/open", chunks(pause, 3)),
+        call("PUT", "/echo", chunks(pause, 3)),
+        call("PUT", "/echo", chunks(Duration::ZERO, 5)),
+    );
+    assert_eq!((hourly.1.len(), open.0, slow.0, large.0), (3072, 200, 400, 413));
+    let started = Instant::now();
+    let _ = connection.await.unwrap();
+    assert_eq!(started.elapsed(), limits.idle_timeout);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_streaming_server_closes_silent_stalled_and_rejected_connections() {
+    let (served, limits) = (Served::with(Policy::Authorized, Some(STREAMING)), Limits::default());
+    for start in ["", "GET /he"] {
+        assert_eq!(until_closed(served.send(start).await).await.1, limits.head_timeout);
+    }
+    assert!(served.request("GET /hourly", "").await.ends_with("x\r\n0\r\n\r\n"));
+
+    let stalled = served.send("GET /flood HTTP/1.1\r\n\r\n").await;
+    sleep(STREAMING.stall_timeout + Duration::from_secs(10)).await;
+    assert_eq!(until_closed(stalled).await.1, Duration::ZERO);
+
+    let stream = TokioIo::new(served.send("").await);
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    let (connection, started) = (tokio::spawn(connection), Instant::now());
+    let request = Request::builder().uri("http://a.test/echo");
+    let request = request.header("authorization", "Basic YTpi").body(Body::empty()).unwrap();
+    assert_eq!(sender.send_request(request).await.unwrap().status(), 401);
+    let _ = connection.await.unwrap();
+    assert!(started.elapsed() < limits.idle_timeout);
 }
 
 #[test]

@@ -105,8 +105,12 @@ impl Tls {
         Some(Loaded::read(&self.0.properties).map(|loaded| *self.0.current.lock() = loaded))
     }
 
-    pub(super) fn acceptor(&self) -> TlsAcceptor {
-        Arc::clone(&self.0.current.lock().config).into()
+    pub(super) fn acceptor(&self, offers_http2: bool) -> TlsAcceptor {
+        let mut config = Arc::clone(&self.0.current.lock().config);
+        if offers_http2 {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
+        }
+        config.into()
     }
 
     pub(super) fn principal(&self, certificate: &[u8]) -> Result<Principal, String> {
