@@ -7,17 +7,15 @@ use std::{
     io::{self, Write as _},
     path::PathBuf,
     process::ExitCode,
-    thread,
     time::Duration,
 };
 
 use anyhow::Context as _;
 use clap::Parser;
 use metrics_exporter_prometheus::PrometheusBuilder;
-use ottla_connect::{logging::Loggers, plugins, settings, settings::Settings, worker::Worker};
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::oneshot,
+use ottla_connect::{
+    logging::Loggers, plugins, process::stop_requested, settings, settings::Settings,
+    worker::Worker,
 };
 
 /// How long the exit waits for blocked threads, such as a DNS lookup.
@@ -70,24 +68,4 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     });
     runtime.shutdown_timeout(EXIT_TIMEOUT);
     result
-}
-
-/// Completes at SIGTERM or SIGINT, and optionally at the end of standard input.
-fn stop_requested(with_stdin: bool) -> io::Result<impl Future<Output = ()>> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let (open, closed) = oneshot::channel::<()>();
-    if with_stdin {
-        thread::Builder::new().name("stdin".to_owned()).spawn(move || {
-            let _ = io::copy(&mut io::stdin(), &mut io::sink());
-            drop(open);
-        })?;
-    }
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-            _ = closed, if with_stdin => {}
-        }
-    })
 }

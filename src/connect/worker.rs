@@ -1,17 +1,17 @@
 //! The composition root: starts the REST API and the herder, and stops them in order.
 
-use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use metrics_exporter_prometheus::PrometheusHandle;
 use ottla_client::ClientError;
 use ottla_core::{
     base::{Blocking, LogLimit, SystemClock},
-    http::{Accept, Limits, Server, Tls, TlsLoadError},
+    http::{Limits, Server, Tls, TlsLoadError},
     tls::TlsError,
 };
 use tokio::{
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     sync::watch,
     time::{sleep, timeout},
 };
@@ -21,6 +21,7 @@ use crate::{
     api::{self, Catalog, Environment, Part, with_prefix},
     distributed::{self, Herder, HerderError},
     logging::Loggers,
+    process::Socket,
     rest::{self, App, Peers, Startup},
     security::Security,
     settings::{Listener, Settings},
@@ -150,14 +151,14 @@ impl Worker {
                 stop.await;
                 info!("stopping the worker");
                 herder.shutdown().await;
-                let _ = timeout(EXPIRY_TIMEOUT, app.security.shutdown()).await;
+                let _ = timeout(EXPIRY_TIMEOUT, app.security.access.shutdown()).await;
             }
             stopping.send_replace(true);
             started.map(drop)
         };
         tokio::select! {
             (result, _) = async { tokio::join!(lifecycle, servers) } => result,
-            never = app.security.watch_cluster() => match never {},
+            never = app.security.access.watch_cluster() => match never {},
             never = reload_tls => never,
         }
     }
@@ -167,7 +168,7 @@ impl Worker {
 async fn start(app: &App, settings: &distributed::Settings) -> Result<Herder, WorkerError> {
     let log_limit = LogLimit::default();
     loop {
-        let cause = match app.security.cluster_id().await {
+        let cause = match app.security.access.cluster_id().await {
             Err(error) if !error.is_unreachable() => return Err(WorkerError::Cluster(error)),
             Err(error) => format!("cannot reach the cluster: {error}; check bootstrap.servers"),
             Ok(cluster_id) => {
@@ -220,17 +221,4 @@ fn check_converters(
         (plugin.create)(&config, part, environment).map_err(invalid)?;
     }
     Ok(())
-}
-
-struct Socket(TcpListener);
-
-impl Accept for Socket {
-    type Stream = TcpStream;
-
-    async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        let (stream, address) = self.0.accept().await?;
-        // It fails only if the client has closed the connection, which the first read reports.
-        let _ = stream.set_nodelay(true);
-        Ok((stream, address))
-    }
 }

@@ -11,8 +11,9 @@ use ottla_client::Partition;
 use ottla_core::base::{Clock, TopicId};
 
 use super::{
-    Config, ConfigDef, Data, Error, Origin, Problem, RawConfig, Record, Result, Sandbox,
-    SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets, SourcePartition, TaskId,
+    Config, ConfigDef, Data, Error, Origin, Problem, RawConfig, Record, Result, Sandbox, Schema,
+    SchemaRef, SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets, SourcePartition,
+    TaskId,
 };
 
 /// What a worker offers to its plugins.
@@ -192,6 +193,21 @@ pub trait Converter: Send {
         topic: &'a str,
         bytes: Option<Bytes>,
     ) -> BoxFuture<'a, Result<Data>>;
+
+    /// The text of the registry schema that values of `schema` are written with.
+    fn derive_schema(&self, _schema: &Schema) -> Result<String> {
+        Err(Error::fatal("the converter does not use a Schema Registry"))
+    }
+
+    /// The schema of the values that have a schema ID. If that ID has several types, the name of
+    /// `like` selects one. `None` if the values have no fixed type.
+    fn registered_schema<'a>(
+        &'a mut self,
+        _id: i32,
+        _like: Option<&'a Schema>,
+    ) -> BoxFuture<'a, Result<Option<SchemaRef>>> {
+        Box::pin(async { Ok(None) })
+    }
 }
 
 pub trait Transform: Send {

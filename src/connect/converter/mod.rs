@@ -11,7 +11,7 @@ mod json_schema;
 mod limits;
 mod primitive;
 mod protobuf;
-mod registry;
+pub mod registry;
 #[cfg(test)]
 mod tests;
 pub mod text;

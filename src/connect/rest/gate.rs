@@ -4,7 +4,7 @@
 //! which a site points its own name at the worker. It applies only to an open API, because a
 //! browser holds no credentials for such a name.
 
-use std::{net::IpAddr, panic::AssertUnwindSafe, sync::Arc};
+use std::{panic::AssertUnwindSafe, sync::Arc};
 
 use axum::{
     body::{Body, to_bytes},
@@ -14,7 +14,9 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures::FutureExt as _;
-use ottla_core::http::{HttpError, Peer, SessionUser, identify_sender, is_cross_site};
+use ottla_core::http::{
+    HttpError, Peer, SessionUser, identify_sender, is_cross_site, unlisted_host,
+};
 
 use super::{ApiError, App, BODY_MAX_BYTES, peers};
 use crate::security::Forwarded;
@@ -64,7 +66,7 @@ async fn admit(app: &App, is_https: bool, request: Request) -> Result<Request, R
     if head.uri.path().trim_end_matches('/') == "/health" {
         return Ok(Request::from_parts(head, body));
     }
-    let is_secured = app.security.is_secured().await;
+    let is_secured = app.security.access.is_secured().await;
     if !is_secured.map_err(|error| HttpError::unavailable(error).into_response())? {
         check_host(&app.hosts, &head.headers).map_err(ApiError::into_response)?;
     } else if head.headers.contains_key(peers::CALLER) {
@@ -73,7 +75,7 @@ async fn admit(app: &App, is_https: bool, request: Request) -> Result<Request, R
         let peer = Peer::of(&head.extensions).map_err(HttpError::into_response)?;
         let action = head.method.to_string();
         if let Some(principal) = identify_sender(&*app.security, &head, &peer, action).await? {
-            app.security.load_right(&principal).await.map_err(HttpError::into_response)?;
+            app.security.access.load_right(&principal).await.map_err(HttpError::into_response)?;
         }
     }
     Ok(Request::from_parts(head, body))
@@ -103,16 +105,8 @@ fn authority(headers: &HeaderMap) -> Option<&str> {
 }
 
 fn check_host(allowed: &[String], headers: &HeaderMap) -> Result<(), ApiError> {
-    let name = authority(headers).and_then(|authority| match authority.strip_prefix('[') {
-        Some(bracketed) => Some(bracketed.split_once(']')?.0),
-        None => authority.split(':').next(),
-    });
-    let name = name.ok_or_else(|| ApiError::bad_request("the request needs one Host header"))?;
-    let matches = |entry: &String| entry == "*" || entry.eq_ignore_ascii_case(name);
-    // An IP address involves no DNS.
-    if name.parse::<IpAddr>().is_ok() || allowed.iter().any(matches) {
-        return Ok(());
-    }
+    let unlisted = unlisted_host(headers, allowed).map_err(ApiError::bad_request)?;
+    let Some(name) = unlisted else { return Ok(()) };
     let message = format!(
         "the REST API is not served under the host name {name}; add that name to the worker's \
          ottla.connect.rest.allowed.hosts"

@@ -22,7 +22,7 @@ use tokio::{
 use tracing::{info, warn};
 
 use super::{
-    Security,
+    ClusterAccess, Security, Service,
     cluster::{Right, principal_of, right_in, right_of},
     keyring::join,
 };
@@ -42,6 +42,8 @@ pub(super) struct Callers {
     digest_key: hmac::Key,
     logins: Mutex<Cache<Vec<u8>, Principal>>,
     rights: Mutex<Cache<Principal, Right>>,
+    /// Whether a principal has SCRAM credentials.
+    pub(super) users: Mutex<Cache<Principal, bool>>,
     permits: Semaphore,
     rejections: LogLimit,
 }
@@ -52,6 +54,7 @@ impl Callers {
             digest_key: hmac::Key::new(hmac::HMAC_SHA256, &random_bytes::<32>()),
             logins: Mutex::new(Cache(BTreeMap::new())),
             rights: Mutex::new(Cache(BTreeMap::new())),
+            users: Mutex::new(Cache(BTreeMap::new())),
             permits: Semaphore::new(CONCURRENT_LOGINS),
             rejections: LogLimit::default(),
         }
@@ -59,14 +62,14 @@ impl Callers {
 }
 
 /// A bounded map that evicts its oldest entry.
-struct Cache<K, V>(BTreeMap<K, (Instant, V)>);
+pub(super) struct Cache<K, V>(BTreeMap<K, (Instant, V)>);
 
 impl<K: Ord + Clone, V: Clone> Cache<K, V> {
-    fn get(&self, key: &K, max_age: Duration) -> Option<V> {
+    pub(super) fn get(&self, key: &K, max_age: Duration) -> Option<V> {
         self.0.get(key).filter(|(at, _)| at.elapsed() <= max_age).map(|(_, value)| value.clone())
     }
 
-    fn insert(&mut self, key: K, value: V) {
+    pub(super) fn insert(&mut self, key: K, value: V) {
         if self.0.len() >= CACHE_CAPACITY
             && let Some((oldest, _)) = self.0.iter().min_by_key(|(_, (at, _))| *at)
         {
@@ -130,14 +133,16 @@ impl Security {
             String::from_utf8(BASE64.decode(principal).ok()?).ok()?.parse().ok()?;
         let right =
             [Right::Describe, Right::Alter].into_iter().find(|it| format!("{it:?}") == right)?;
-        let mut rights = self.callers.rights.lock();
+        let mut rights = self.access.callers.rights.lock();
         // A request for which Describe sufficed does not lower a higher right.
-        if rights.get(&principal, self.interval).is_none_or(|known| known < right) {
+        if rights.get(&principal, self.access.interval).is_none_or(|known| known < right) {
             rights.insert(principal.clone(), right);
         }
         Some(principal)
     }
+}
 
+impl ClusterAccess {
     /// Looks up the right of a caller with a client certificate, for [`Guard::authorize`].
     pub(crate) async fn load_right(&self, principal: &Principal) -> Result<(), HttpError> {
         if self.callers.rights.lock().get(principal, self.interval).is_some() {
@@ -174,9 +179,12 @@ impl Security {
         }
         let _permit = self.callers.permits.acquire().await;
         if self.cluster.sasl_bootstrap.is_none() {
-            let message = "the worker knows no SASL listener on which to verify credentials; send \
-                           a client certificate, or set ottla.connect.sasl.bootstrap.servers";
-            return Err(rejected(message, message));
+            let Service { process, sasl_key, .. } = self.cluster.service;
+            let message = format!(
+                "the {process} knows no SASL listener on which to verify credentials; send a client \
+                 certificate, or set {sasl_key}"
+            );
+            return Err(rejected(&message, &message));
         }
         let (principal, right) = self.try_mechanisms(credentials).await?;
         self.callers.rights.lock().insert(principal.clone(), right);
@@ -242,12 +250,34 @@ fn unverified() -> Principal {
 impl Guard for Security {
     type Right = Right;
 
-    async fn policy(&self, _: Right) -> Result<Policy, HttpError> {
-        match self.is_secured().await.map_err(HttpError::unavailable)? {
-            false => Ok(Policy::Open),
-            true if self.keyring.has_key() => Ok(Policy::Authenticated),
-            true => Err(HttpError::unavailable(super::NEEDS_KEY)),
+    async fn policy(&self, right: Right) -> Result<Policy, HttpError> {
+        match self.access.policy(right).await? {
+            Policy::Authenticated if !self.keyring.has_key() => {
+                Err(HttpError::unavailable(super::NEEDS_KEY))
+            }
+            policy => Ok(policy),
         }
+    }
+
+    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
+        self.access.authenticate(credentials).await
+    }
+
+    fn authorize(&self, caller: &Caller, right: Right) -> Result<(), HttpError> {
+        self.access.authorize(caller, right)
+    }
+
+    fn audit(&self, event: Event) {
+        self.access.audit(event);
+    }
+}
+
+impl Guard for ClusterAccess {
+    type Right = Right;
+
+    async fn policy(&self, _: Right) -> Result<Policy, HttpError> {
+        let is_secured = self.is_secured().await.map_err(HttpError::unavailable)?;
+        Ok(if is_secured { Policy::Authenticated } else { Policy::Open })
     }
 
     async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
@@ -267,15 +297,18 @@ impl Guard for Security {
     fn authorize(&self, caller: &Caller, right: Right) -> Result<(), HttpError> {
         let principal = &caller.principal;
         let known = self.callers.rights.lock().get(principal, self.interval + GRACE);
+        // Every verified caller has the lowest right, so that one needs no lookup.
+        let known = known.or_else(|| (right == Right::None).then_some(right));
         match known.filter(|_| *principal != unverified()) {
             Some(known) if known >= right => Ok(()),
             Some(_) => {
-                let operation = if right == Right::Alter { "ALTER" } else { "DESCRIBE" };
+                let operation = right.name();
                 Err(HttpError::forbidden(format!("{principal} needs {operation} on the cluster")))
             }
-            None => Err(HttpError::unavailable(
-                "the worker cannot reach the cluster to verify the credentials; try again",
-            )),
+            None => Err(HttpError::unavailable(format!(
+                "the {} cannot reach the cluster to verify the credentials; try again",
+                self.cluster.service.process
+            ))),
         }
     }
 
@@ -330,6 +363,7 @@ mod tests {
         let mechanisms = |own: &str| {
             let login = ["security.protocol=SASL_PLAINTEXT", "sasl.username=a", "sasl.password=b"];
             security(&[&login[..], &[KEY, &format!("sasl.mechanism={own}")]].concat())
+                .access
                 .password_mechanisms()
         };
         assert_eq!(mechanisms("SCRAM-SHA-512"), [Some(ScramHash::Sha512), Some(ScramHash::Sha256)]);

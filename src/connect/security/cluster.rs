@@ -22,20 +22,28 @@ use ottla_core::security::{
 };
 use tokio::sync::OnceCell;
 
-use crate::settings::Settings;
+use super::{AccessSettings, Service};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a principal may do with the cluster resource. Each right includes the previous one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Right {
+pub enum Right {
     None,
     Describe,
     Alter,
 }
 
+impl Right {
+    /// The ACL operation that gives it.
+    pub(super) const fn name(self) -> &'static str {
+        if matches!(self, Self::Alter) { "ALTER" } else { "DESCRIBE" }
+    }
+}
+
 /// Creates clients of the worker's cluster.
 pub(super) struct Cluster {
+    pub(super) service: &'static Service,
     bootstrap: Vec<String>,
     /// The listener on which callers and tokens log in.
     pub(super) sasl_bootstrap: Option<Vec<String>>,
@@ -46,12 +54,11 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(settings: &Settings) -> Result<Self, ClientError> {
-        let (bootstrap, security) = (settings.bootstrap(), settings.client_security.clone());
-        let worker = client(brief(&bootstrap, settings.client_id()), security.clone())?;
-        let sasl_bootstrap = settings.sasl_bootstrap();
-        let cluster =
-            Self { bootstrap, sasl_bootstrap, security, worker, principal: OnceCell::new() };
+    pub(super) fn new(settings: AccessSettings) -> Result<Self, ClientError> {
+        let AccessSettings { service, bootstrap, sasl_bootstrap, security, .. } = settings;
+        let worker = client(brief(&bootstrap, &settings.client_id), security.clone())?;
+        let principal = OnceCell::new();
+        let cluster = Self { service, bootstrap, sasl_bootstrap, security, worker, principal };
         // Reports a malformed address at the start.
         cluster.login(cluster.security.clone())?;
         Ok(cluster)

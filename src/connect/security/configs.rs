@@ -6,13 +6,10 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use ottla_client::Client;
 use ottla_core::security::Principal;
-use tokio::sync::watch;
 
 use super::{
-    Mode, NEEDS_KEY, Security,
-    cluster::Cluster,
+    NEEDS_KEY, Security,
     masking::{MASK, Masker, Redactor, changed_destination},
     owners::Owner,
     providers::Resolved,
@@ -124,8 +121,9 @@ impl Security {
         previous: Option<&StoredConfig>,
     ) -> Result<StoredConfig> {
         let mut owner = None;
-        if self.is_secured().await? {
-            let is_user = self.needs_token(caller).await? && self.owners.is_user(caller).await?;
+        if self.access.is_secured().await? {
+            let is_user =
+                self.needs_token(caller).await? && self.access.owners.is_user(caller).await?;
             self.clients(Some(owner.insert(Owner { principal: caller.clone(), is_user }))).await?;
         }
         Ok(self.seal(name, submission, owner.as_ref(), previous))
@@ -205,24 +203,19 @@ impl Security {
     }
 
     async fn needs_token(&self, owner: &Principal) -> Result<bool> {
-        if self.runs_as_worker {
-            return Ok(false);
-        }
-        Ok(self.cluster.principal().await.map_err(Error::retriable)? != Some(owner))
+        Ok(!self.runs_as_worker && !self.access.is_own(owner).await?)
     }
 
     async fn clients(&self, owner: Option<&Owner>) -> Result<Arc<dyn Clients>> {
-        if let Some(owner) = owner
-            && self.needs_token(&owner.principal).await?
-        {
-            return Ok(self.owners.lease(owner).await?);
+        match owner {
+            _ if self.runs_as_worker => Ok(self.access.own_clients(None)),
+            Some(owner) => self.access.owner_clients(owner).await,
+            None => Ok(self.access.own_clients(Some(no_owner()))),
         }
-        let mode = (owner.is_none() && !self.runs_as_worker).then(|| self.mode.subscribe());
-        Ok(Arc::new(AsWorker { cluster: Arc::clone(&self.cluster), mode }))
     }
 
     async fn prepare_config(&self, name: &str, stored: &StoredConfig) -> Result<Prepared> {
-        let is_secured = self.is_secured().await?;
+        let is_secured = self.access.is_secured().await?;
         if is_secured && !self.keyring.has_key() {
             return Err(Error::fatal(NEEDS_KEY));
         }
@@ -286,28 +279,4 @@ fn no_owner() -> Error {
         "the connector has no owner, because it was created before the cluster was secured; \
          submit its config again as the user that it should run as",
     )
-}
-
-/// Gives a connector the worker's own rights.
-struct AsWorker {
-    cluster: Arc<Cluster>,
-    /// Present if the connector must stop when the cluster becomes secured.
-    mode: Option<watch::Receiver<Mode>>,
-}
-
-impl Clients for AsWorker {
-    fn client<'a>(&'a self, client_id: &'a str) -> BoxFuture<'a, Result<Client>> {
-        Box::pin(async { self.cluster.worker_client(client_id).map_err(Error::fatal) })
-    }
-
-    fn revoked(&self) -> BoxFuture<'_, Error> {
-        Box::pin(async {
-            if let Some(mut mode) = self.mode.clone()
-                && mode.wait_for(|mode| *mode == Mode::Secured).await.is_ok()
-            {
-                return no_owner();
-            }
-            std::future::pending().await
-        })
-    }
 }

@@ -31,14 +31,16 @@ impl Keys {
 }
 
 /// The current key, and the previous one during a rotation.
-pub(super) struct Keyring(Vec<Keys>);
+pub struct Keyring(Vec<Keys>);
 
 impl Keyring {
-    pub(super) fn new(current: Option<&Secret>, previous: Option<&Secret>) -> Self {
+    #[must_use]
+    pub fn new(current: Option<&Secret>, previous: Option<&Secret>) -> Self {
         Self(current.into_iter().chain(previous).map(Keys::derive).collect())
     }
 
-    pub(super) fn has_key(&self) -> bool {
+    #[must_use]
+    pub fn has_key(&self) -> bool {
         !self.0.is_empty()
     }
 
@@ -68,11 +70,12 @@ impl Keyring {
     }
 
     /// Signs a message. Its first part names its purpose.
-    pub(super) fn sign(&self, parts: &[impl AsRef<[u8]>]) -> Option<String> {
+    pub fn sign(&self, parts: &[impl AsRef<[u8]>]) -> Option<String> {
         Some(BASE64.encode(hmac::sign(&self.0.first()?.signing, &join(parts))))
     }
 
-    pub(super) fn verify(&self, parts: &[impl AsRef<[u8]>], signature: &str) -> bool {
+    #[must_use]
+    pub fn verify(&self, parts: &[impl AsRef<[u8]>], signature: &str) -> bool {
         let (message, signature) = (join(parts), BASE64.decode(signature).unwrap_or_default());
         self.0.iter().any(|keys| hmac::verify(&keys.signing, &message, &signature).is_ok())
     }

@@ -21,7 +21,10 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
-use super::cluster::{Cluster, Right, right_of};
+use super::{
+    Service,
+    cluster::{Cluster, Right, right_of},
+};
 use crate::api::{Clients, Error, Result};
 
 /// How long a lease outlives its last user, so that a task that restarts needs no new token.
@@ -29,16 +32,14 @@ const LINGER: Duration = Duration::from_secs(120);
 /// How long a broker may take to learn of a new token.
 const PROPAGATION: Duration = Duration::from_secs(5);
 const PROPAGATION_POLL: Duration = Duration::from_millis(100);
-const OPT_OUT: &str = "To run connectors with the worker's own rights instead, set \
-                       ottla.connect.run.as=worker on every worker";
 
-/// The principal that a connector runs as.
+/// The principal that a connector or a query runs as.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Owner {
-    pub(super) principal: Principal,
+pub struct Owner {
+    pub principal: Principal,
     /// Whether it had SCRAM credentials when it submitted the config. Only then can its deletion
     /// be observed.
-    pub(super) is_user: bool,
+    pub is_user: bool,
 }
 
 /// The leases of a worker.
@@ -96,7 +97,7 @@ impl Owners {
     async fn start(self: &Arc<Self>, owner: &Owner) -> Result<Arc<Lease>> {
         self.check_user(owner).await?;
         let Issued { token, hash, right, replace_at } = self.issue(&owner.principal).await?;
-        if let Err(error) = check_right(owner, right) {
+        if let Err(error) = check_right(self.cluster.service, owner, right) {
             self.expire(&[token]).await;
             return Err(error);
         }
@@ -113,7 +114,7 @@ impl Owners {
     }
 
     async fn maintain(self: Arc<Self>, owner: Owner, lease: Arc<Lease>, mut replace_at: Instant) {
-        let mut used_at = Instant::now();
+        let (mut used_at, job) = (Instant::now(), self.cluster.service.job);
         let revocation = loop {
             let until_due = replace_at.saturating_duration_since(Instant::now());
             sleep(if until_due.is_zero() { self.interval } else { until_due.min(self.interval) })
@@ -123,13 +124,13 @@ impl Owners {
                 used_at = Instant::now();
             } else if used_at.elapsed() >= LINGER {
                 // A task that took the lease at this instant restarts with a new one.
-                break Error::retriable("the connector's delegation token was released");
+                break Error::retriable(format!("the {job}'s delegation token was released"));
             }
             match self.refresh(&owner, &lease, &mut replace_at).await {
                 Ok(()) => {}
                 Err(error @ Error::Retriable(_)) => debug!(%error, "cannot check an owner's right"),
                 Err(error) => {
-                    warn!(owner = %owner.principal, %error, "stopping the connectors of an owner");
+                    warn!(owner = %owner.principal, %error, "stopping each {job} of an owner");
                     break error;
                 }
             }
@@ -146,7 +147,7 @@ impl Owners {
             // A new login, because an open connection outlives a token that was expired early.
             let client = self.cluster.login(lease.login.clone()).map_err(Error::fatal)?;
             match right_of(&client, Target::Any).await {
-                Ok(right) => return check_right(owner, right),
+                Ok(right) => return check_right(self.cluster.service, owner, right),
                 Err(error) if error.authentication().is_some() => {}
                 Err(error) => return Err(Error::retriable(error)),
             }
@@ -157,13 +158,14 @@ impl Owners {
         let mut tokens = lease.tokens.lock();
         tokens.insert(0, issued.token);
         tokens.truncate(2);
-        check_right(owner, issued.right)
+        check_right(self.cluster.service, owner, issued.right)
     }
 
     async fn check_user(&self, owner: &Owner) -> Result<()> {
         if owner.is_user && !self.is_user(&owner.principal).await? {
+            let Service { job, change_owner, .. } = self.cluster.service;
             return Err(Error::fatal(format!(
-                "the connector's owner {} was deleted; submit its config again as another user",
+                "the {job}'s owner {} was deleted; {change_owner}",
                 owner.principal
             )));
         }
@@ -172,26 +174,28 @@ impl Owners {
 
     pub(super) async fn is_user(&self, principal: &Principal) -> Result<bool> {
         self.cluster.is_user(principal).await.map_err(|error| {
-            let message = format!("the worker cannot check whether {principal} exists: {error}");
+            let process = self.cluster.service.process;
+            let message = format!("the {process} cannot check whether {principal} exists: {error}");
             if error.is_unreachable() { Error::retriable(message) } else { Error::fatal(message) }
         })
     }
 
     async fn issue(&self, owner: &Principal) -> Result<Issued> {
+        let Service { process, sasl_key, without_tokens, .. } = self.cluster.service;
         let cannot = |advice: &str| {
             Error::fatal(format!(
-                "the worker cannot get a delegation token for {owner}: {advice}. {OPT_OUT}"
+                "the {process} cannot get a delegation token for {owner}: {advice}{without_tokens}"
             ))
         };
         let failed = |error: ClientError| match (error.wire(), error.authentication()) {
             (Some(WireError::DelegationTokenAuthDisabled), _) => {
                 cannot("set delegation.token.secret.key on every broker")
             }
-            (Some(WireError::DelegationTokenAuthorizationFailed), _) => {
-                cannot(&format!("allow the worker's principal CREATE_TOKENS on the user {owner}"))
-            }
+            (Some(WireError::DelegationTokenAuthorizationFailed), _) => cannot(&format!(
+                "allow the {process}'s principal CREATE_TOKENS on the user {owner}"
+            )),
             (Some(WireError::DelegationTokenRequestNotAllowed), _) => {
-                cannot("the worker must log in with a password or a certificate")
+                cannot(&format!("the {process} must log in with a password or a certificate"))
             }
             (_, Some(AuthenticationError::MechanismNotEnabled { .. })) => {
                 cannot("enable SCRAM-SHA-256 or SCRAM-SHA-512 on the brokers' listener")
@@ -199,9 +203,7 @@ impl Owners {
             _ => Error::retriable(format!("cannot get a delegation token for {owner}: {error}")),
         };
         if self.cluster.sasl_bootstrap.is_none() {
-            return Err(cannot(
-                "name a listener with SCRAM in ottla.connect.sasl.bootstrap.servers",
-            ));
+            return Err(cannot(&format!("name a listener with SCRAM in {sasl_key}")));
         }
         // A requester that is no renewer cannot expire the token.
         let renewers = Vec::from_iter(self.cluster.principal().await.map_err(failed)?.cloned());
@@ -274,11 +276,12 @@ async fn accepted(client: &Client, target: Target) -> Result<Right, ClientError>
     }
 }
 
-fn check_right(owner: &Owner, right: Right) -> Result<()> {
-    if right < Right::Alter {
+fn check_right(service: &Service, owner: &Owner, right: Right) -> Result<()> {
+    if right < service.owner_right {
+        let (Service { job, change_owner, .. }, operation) = (service, service.owner_right.name());
         return Err(Error::fatal(format!(
-            "the connector's owner {} does not have ALTER on the cluster; grant it and restart \
-             the connector with its tasks, or submit its config again as another user",
+            "the {job}'s owner {} does not have {operation} on the cluster; grant it and restart \
+             the {job} with its tasks, or {change_owner}",
             owner.principal
         )));
     }
@@ -298,7 +301,8 @@ impl Clients for Lease {
         let mut revocation = self.revocation.subscribe();
         Box::pin(async move {
             let error = revocation.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
-            error.unwrap_or_else(|| Error::retriable("the worker is stopping"))
+            let process = self.cluster.service.process;
+            error.unwrap_or_else(|| Error::retriable(format!("the {process} is stopping")))
         })
     }
 }

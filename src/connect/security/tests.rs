@@ -2,7 +2,7 @@
 
 use ottla_core::{base::TokioClock, security::Principal};
 
-use super::{owners::Owner, *};
+use super::{access::Mode, *};
 use crate::api::{Preparer as _, StoredConfig};
 
 pub(super) const KEY: &str = "ottla.connect.secret.key=0123456789abcdef0123456789abcdef";
@@ -16,7 +16,7 @@ pub(super) fn security(entries: &[&str]) -> Security {
     let environment = Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
     let security = Security::new(&Settings::of(entries).unwrap(), Arc::default(), environment);
     let security = security.unwrap();
-    security.mode.send_replace(Mode::Unsecured);
+    security.access.mode.send_replace(Mode::Unsecured);
     security
 }
 
@@ -82,7 +82,7 @@ fn a_mask_keeps_the_secret_only_for_the_same_destination() {
 #[tokio::test]
 async fn a_config_that_was_changed_in_the_topic_does_not_run() {
     let security = security(&[KEY, AS_WORKER]);
-    security.mode.send_replace(Mode::Secured);
+    security.access.mode.send_replace(Mode::Secured);
     let genuine = stored(&security, Some("alice"));
     assert!(security.prepare("c", &genuine).await.is_ok());
     let (mut moved, mut stolen, mut unsigned) = (genuine.clone(), genuine.clone(), genuine.clone());
@@ -101,7 +101,7 @@ async fn a_connector_without_an_owner_stops_when_the_cluster_becomes_secured() {
     let security = security(&[KEY]);
     let stored = stored(&security, None);
     let prepared = security.prepare("c", &stored).await.unwrap();
-    security.mode.send_replace(Mode::Secured);
+    security.access.mode.send_replace(Mode::Secured);
     assert!(prepared.clients.revoked().await.to_string().contains("has no owner"));
     assert!(failure(&security, "c", &stored).await.contains("has no owner"));
 }
@@ -116,7 +116,7 @@ async fn the_api_is_open_only_if_the_cluster_is_known_to_be_unsecured() {
         (&[KEY], Mode::Secured, Some(Policy::Authenticated)),
     ] {
         let security = security(entries);
-        security.mode.send_replace(mode);
+        security.access.mode.send_replace(mode);
         assert_eq!(security.policy(Right::Describe).await.ok(), expected);
     }
 }

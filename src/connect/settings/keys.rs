@@ -164,8 +164,14 @@ pub(super) fn definition() -> ConfigDef {
 /// The keys with their defaults, for `--help`.
 #[must_use]
 pub fn help() -> String {
+    describe(&definition(), &FAMILIES)
+}
+
+/// Formats keys for `--help`. `families` has the names and descriptions of further keys.
+#[must_use]
+pub fn describe(definition: &ConfigDef, families: &[(&str, &str)]) -> String {
     let (mut text, mut group) = (String::new(), "");
-    for key in definition().keys {
+    for key in &definition.keys {
         if std::mem::replace(&mut group, key.group) != key.group {
             let _ = writeln!(text, "\n{group} keys:");
         }
@@ -180,7 +186,7 @@ pub fn help() -> String {
         text.push('\n');
     }
     text.push_str("\nOther keys:\n");
-    for (names, doc) in FAMILIES {
+    for (names, doc) in families {
         let _ = writeln!(text, "  {names}\n      {doc}");
     }
     text.trim_start().to_owned()

@@ -6,11 +6,11 @@ use ottla_core::base::host_port;
 
 /// An entry of `listeners`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Listener {
-    pub(crate) is_https: bool,
+pub struct Listener {
+    pub is_https: bool,
     /// Without brackets. An omitted host is `0.0.0.0`.
-    pub(crate) host: String,
-    pub(crate) port: u16,
+    pub host: String,
+    pub port: u16,
 }
 
 impl Listener {
@@ -29,15 +29,18 @@ impl Listener {
         is_host(host).then_some(Self { is_https, host: host.to_owned(), port: port.parse().ok()? })
     }
 
-    pub(crate) fn is_wildcard(&self) -> bool {
+    #[must_use]
+    pub fn is_wildcard(&self) -> bool {
         self.host.parse().is_ok_and(|address: IpAddr| address.is_unspecified())
     }
 
-    pub(crate) fn is_loopback(&self) -> bool {
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
     }
 
-    pub(crate) fn authority(&self) -> String {
+    #[must_use]
+    pub fn authority(&self) -> String {
         host_port(&self.host, self.port)
     }
 }

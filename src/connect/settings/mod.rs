@@ -24,8 +24,10 @@ use ottla_core::{
     security::{Properties, Secret},
 };
 
-pub use self::keys::help;
-pub(crate) use self::listener::Listener;
+pub use self::{
+    keys::{describe, help},
+    listener::Listener,
+};
 use crate::{
     api::{Config, RawConfig, Sandbox, with_prefix},
     distributed,
@@ -84,18 +86,7 @@ impl Settings {
         variables: BTreeMap<String, String>,
         overrides: &[String],
     ) -> Result<Self, SettingsError> {
-        let mut raw = RawConfig::new();
-        if let Some(path) = file {
-            let read = properties::read(path)
-                .map_err(|cause| SettingsError::File { path: path.to_owned(), cause })?;
-            raw.extend(read.iter().map(|(key, value)| (key.to_owned(), value.to_owned())));
-        }
-        raw.extend(variables.iter().filter_map(|(name, it)| Some((key_of(name)?, it.clone()))));
-        for (entry, position) in overrides.iter().zip(1..) {
-            let pair = entry.split_once('=').filter(|(key, _)| !key.trim().is_empty());
-            let (key, value) = pair.ok_or(SettingsError::Override { position })?;
-            raw.insert(key.trim().to_owned(), value.to_owned());
-        }
+        let mut raw = read(file, &variables, key_of, overrides)?;
         let providers = Providers::new(&raw, variables)?;
         providers.resolve_own(&mut raw)?;
 
@@ -142,11 +133,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Whether the worker authenticates to the cluster, with SASL or a client certificate.
     pub(crate) fn authenticates(&self) -> bool {
-        let is_set = |key: &&str| self.config.raw().get(*key).is_some_and(|it| !it.is_empty());
-        let security = &self.client_security;
-        security.uses_sasl() || (security.uses_tls() && CERTIFICATE_KEYS.iter().any(is_set))
+        authenticates(&self.config, &self.client_security)
     }
 
     pub(crate) fn group_id(&self) -> &str {
@@ -158,20 +146,14 @@ impl Settings {
     }
 
     pub(crate) fn bootstrap(&self) -> Vec<String> {
-        self.addresses("bootstrap.servers")
+        addresses(&self.config, "bootstrap.servers")
     }
 
     /// The listener on which callers and tokens log in, if there is one.
     pub(crate) fn sasl_bootstrap(&self) -> Option<Vec<String>> {
-        let listed = self.addresses("ottla.connect.sasl.bootstrap.servers");
+        let listed = addresses(&self.config, "ottla.connect.sasl.bootstrap.servers");
         let own = || self.client_security.uses_sasl().then(|| self.bootstrap());
         if listed.is_empty() { own() } else { Some(listed) }
-    }
-
-    /// Like Kafka's clients, it ignores a protocol in front of an address.
-    fn addresses(&self, key: &str) -> Vec<String> {
-        let bare = |it: &str| it.split_once("://").map_or(it, |(_, address)| address).to_owned();
-        self.config.list(key).into_iter().map(bare).collect()
     }
 
     pub(crate) fn runs_as_worker(&self) -> bool {
@@ -215,11 +197,8 @@ impl Settings {
         names.into_iter().map(str::to_owned).chain([host_name()]).collect()
     }
 
-    /// The `ssl.*` keys of HTTPS. As in Kafka, one key with the prefix hides all without it.
     pub(crate) fn https(&self) -> Properties {
-        let own = with_prefix(self.config.raw(), "listeners.https.");
-        let all = if own.is_empty() { self.config.raw() } else { &own };
-        all.iter().filter(|(key, _)| key.starts_with("ssl.")).collect()
+        https(&self.config)
     }
 
     /// The TLS settings for requests to other workers, which all advertise the same protocol.
@@ -287,6 +266,50 @@ impl Settings {
     }
 }
 
+/// Merges a properties file, the variables that `key_of` maps to a key, and `KEY=VALUE` overrides.
+pub fn read(
+    file: Option<&Path>,
+    variables: &BTreeMap<String, String>,
+    key_of: fn(&str) -> Option<String>,
+    overrides: &[String],
+) -> Result<RawConfig, SettingsError> {
+    let mut raw = RawConfig::new();
+    if let Some(path) = file {
+        let read = properties::read(path)
+            .map_err(|cause| SettingsError::File { path: path.to_owned(), cause })?;
+        raw.extend(read.iter().map(|(key, value)| (key.to_owned(), value.to_owned())));
+    }
+    raw.extend(variables.iter().filter_map(|(name, it)| Some((key_of(name)?, it.clone()))));
+    for (entry, position) in overrides.iter().zip(1..) {
+        let pair = entry.split_once('=').filter(|(key, _)| !key.trim().is_empty());
+        let (key, value) = pair.ok_or(SettingsError::Override { position })?;
+        raw.insert(key.trim().to_owned(), value.to_owned());
+    }
+    Ok(raw)
+}
+
+/// Whether a client authenticates to the cluster, with SASL or a client certificate.
+#[must_use]
+pub fn authenticates(config: &Config, security: &ClientSecurity) -> bool {
+    let is_set = |key: &&str| config.raw().get(*key).is_some_and(|it| !it.is_empty());
+    security.uses_sasl() || (security.uses_tls() && CERTIFICATE_KEYS.iter().any(is_set))
+}
+
+/// A list of brokers. Like Kafka's clients, it ignores a protocol in front of an address.
+#[must_use]
+pub fn addresses(config: &Config, key: &str) -> Vec<String> {
+    let bare = |it: &str| it.split_once("://").map_or(it, |(_, address)| address).to_owned();
+    config.list(key).into_iter().map(bare).collect()
+}
+
+/// The `ssl.*` keys of HTTPS. As in Kafka, one key with the prefix hides all without it.
+#[must_use]
+pub fn https(config: &Config) -> Properties {
+    let own = with_prefix(config.raw(), "listeners.https.");
+    let all = if own.is_empty() { config.raw() } else { &own };
+    all.iter().filter(|(key, _)| key.starts_with("ssl.")).collect()
+}
+
 /// The key that a variable sets. `_` is a dot, `__` an underscore and `___` a dash.
 fn key_of(variable: &str) -> Option<String> {
     let name = variable.strip_prefix(VARIABLE_PREFIX)?;
@@ -299,7 +322,8 @@ fn key_of(variable: &str) -> Option<String> {
     Some(if keys::definition().key(&own).is_some() { own } else { key })
 }
 
-fn listeners(config: &Config) -> Result<Vec<Listener>, SettingsError> {
+/// Parses the key `listeners`.
+pub fn listeners(config: &Config) -> Result<Vec<Listener>, SettingsError> {
     let parsed: Option<Vec<_>> =
         config.list("listeners").into_iter().map(Listener::parse).collect();
     parsed.filter(|listeners| !listeners.is_empty()).ok_or_else(|| {
@@ -310,7 +334,8 @@ fn listeners(config: &Config) -> Result<Vec<Listener>, SettingsError> {
     })
 }
 
-fn secret(config: &Config, key: &'static str) -> Result<Option<Secret>, SettingsError> {
+/// Reads a secret key from `key`, or from the file that `key.file` names.
+pub fn secret(config: &Config, key: &'static str) -> Result<Option<Secret>, SettingsError> {
     let secret = match (config.get(key), config.get(&format!("{key}.file"))) {
         (None, None) => return Ok(None),
         (Some(_), Some(_)) => return Err(invalid(key, "and its .file are both set; remove one")),
@@ -330,7 +355,8 @@ fn secret(config: &Config, key: &'static str) -> Result<Option<Secret>, Settings
     Ok(Some(secret))
 }
 
-fn host_name() -> String {
+#[must_use]
+pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 

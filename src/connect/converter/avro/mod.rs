@@ -19,7 +19,7 @@ use crate::api::{Result, Schema, SchemaRef, Value};
 
 const NAMESPACE: &str = "io.confluent.connect.avro";
 /// The name of the struct that stands for a union. It has one field for each member.
-pub(super) const UNION: &str = "io.confluent.connect.avro.Union";
+pub const UNION: &str = "io.confluent.connect.avro.Union";
 /// The parameter with an enum's name, and the prefix of those with its symbols.
 const ENUM: &str = "io.confluent.connect.avro.Enum";
 /// The record that stands for an entry of a map whose keys are not strings.

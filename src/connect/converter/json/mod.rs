@@ -15,6 +15,6 @@ pub use write::{DecimalFormat, Style, write, write_string, write_value};
 pub(super) use write::{Writer, has_object_form};
 
 /// The name of the struct that stands for a JSON Schema union. It has one field for each member.
-pub(super) const UNION: &str = "io.confluent.connect.json.OneOf";
+pub const UNION: &str = "io.confluent.connect.json.OneOf";
 /// The name of a string that holds the JSON text of a value whose JSON Schema has no fixed type.
-pub(super) const UNTYPED: &str = "ottla.connect.data.Json";
+pub const UNTYPED: &str = "ottla.connect.data.Json";

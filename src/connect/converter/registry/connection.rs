@@ -38,7 +38,9 @@ const RESPONSE_BYTES: usize = 16 << 20;
 const TOKEN_SECONDS_MAX: u64 = 3600;
 const TOKEN_SECONDS_DEFAULT: u64 = 60;
 
-pub(super) fn definition() -> ConfigDef {
+/// The keys of a connection.
+#[must_use]
+pub fn definition() -> ConfigDef {
     let text = |name, doc| Key::new(name, KeyType::String, doc);
     let secret = |name, doc| Key::new(name, KeyType::Password, doc);
     let timeout = "The timeout of a request to the registry, with its immediate retries.";
@@ -94,7 +96,7 @@ pub(super) fn definition() -> ConfigDef {
 }
 
 /// Creates a client without I/O on the network.
-pub(super) fn client(config: &Config, sandbox: &Sandbox) -> Result<RegistryClient> {
+pub fn client(config: &Config, sandbox: &Sandbox) -> Result<RegistryClient> {
     let urls = config.list(URL).into_iter().map(|url| checked_url(sandbox, URL, url));
     let urls = urls.collect::<Result<Vec<_>>>()?;
     if urls.is_empty() {

@@ -1,7 +1,7 @@
 //! What the Avro, Protobuf and JSON Schema converters share: Confluent's wire format, subjects,
 //! and the caches that limit requests to the Schema Registry to one for each schema and topic.
 
-mod connection;
+pub mod connection;
 mod projection;
 mod settings;
 
@@ -190,6 +190,21 @@ impl<M: Mapping> Converter for RegistryConverter<M> {
             })
         })
     }
+
+    fn derive_schema(&self, schema: &Schema) -> Result<String> {
+        self.registry.derive(Some(schema)).map(|derived| derived.text)
+    }
+
+    fn registered_schema<'a>(
+        &'a mut self,
+        id: i32,
+        like: Option<&'a Schema>,
+    ) -> BoxFuture<'a, Result<Option<SchemaRef>>> {
+        Box::pin(async move {
+            let indexes = M::select(&*self.registry.parsed(id).await?, like);
+            Ok(self.registry.codec(id, indexes).await?.schema().cloned())
+        })
+    }
 }
 
 struct Registry<M> {
@@ -337,7 +352,8 @@ fn has_rules(definition: &Definition) -> bool {
 }
 
 /// Only an error that concerns one schema is a data error, because a task may skip such records.
-fn classify(error: &RegistryError) -> Error {
+#[must_use]
+pub fn classify(error: &RegistryError) -> Error {
     const SUBJECT_VERSION_OR_SCHEMA_NOT_FOUND: std::ops::RangeInclusive<u32> = 40401..=40403;
     const INCOMPATIBLE: [u32; 2] = [409, 40901];
     const INVALID_OR_TOO_LARGE: [u32; 2] = [42201, 42209];

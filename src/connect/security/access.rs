@@ -1,0 +1,195 @@
+//! A service's access to the cluster, as itself and as its users. The SQL server shares it.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use ottla_client::{Client, ClientError, ClientSecurity, WireError};
+use ottla_core::security::Principal;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tracing::info;
+
+use super::{
+    callers::Callers,
+    cluster::{Cluster, Right},
+    owners::{Owner, Owners},
+};
+use crate::api::{Clients, Error, Result};
+
+/// How long a request waits for the first contact with the cluster.
+const FIRST_CONTACT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// What differs between services: the right of an owner, and the terms in messages.
+#[derive(Debug)]
+pub struct Service {
+    /// The right on the cluster that an owner must keep.
+    pub owner_right: Right,
+    /// Such as `worker`.
+    pub process: &'static str,
+    /// What runs as an owner, such as `connector`.
+    pub job: &'static str,
+    /// The key that names a SASL listener.
+    pub sasl_key: &'static str,
+    pub health_path: &'static str,
+    /// How a job receives another owner.
+    pub change_owner: &'static str,
+    /// Appended to the reason why no delegation token is available.
+    pub without_tokens: &'static str,
+}
+
+/// How a service reaches the cluster.
+#[derive(Clone)]
+pub struct AccessSettings {
+    pub service: &'static Service,
+    pub bootstrap: Vec<String>,
+    /// The listener on which callers and tokens log in.
+    pub sasl_bootstrap: Option<Vec<String>>,
+    pub client_id: String,
+    pub security: ClientSecurity,
+    /// Whether `security` has SASL credentials or a client certificate.
+    pub authenticates: bool,
+    /// How long a login and a right are cached.
+    pub interval: Duration,
+    pub token_lifetime: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Unknown,
+    Unsecured,
+    Secured,
+}
+
+/// Authenticates callers, as a `Guard`, and creates clients with their rights.
+pub struct ClusterAccess {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) mode: watch::Sender<Mode>,
+    pub(super) callers: Callers,
+    pub(super) owners: Arc<Owners>,
+    pub(super) interval: Duration,
+}
+
+impl ClusterAccess {
+    /// Connects to nothing yet. Fails if a bootstrap address is malformed.
+    pub fn new(settings: AccessSettings) -> Result<Self, ClientError> {
+        let AccessSettings { authenticates, interval, token_lifetime, .. } = settings;
+        let cluster = Arc::new(Cluster::new(settings)?);
+        Ok(Self {
+            owners: Owners::new(Arc::clone(&cluster), interval, token_lifetime),
+            cluster,
+            mode: watch::Sender::new(if authenticates { Mode::Secured } else { Mode::Unknown }),
+            callers: Callers::new(),
+            interval,
+        })
+    }
+
+    /// A new client with the service's own rights.
+    pub fn own_client(&self, client_id: &str) -> Result<Client, ClientError> {
+        self.cluster.worker_client(client_id)
+    }
+
+    /// Creates clients with the service's own rights. With `if_secured`, that error revokes them
+    /// when the cluster becomes secured.
+    pub fn own_clients(&self, if_secured: Option<Error>) -> Arc<dyn Clients> {
+        let revocation = if_secured.map(|error| (self.mode.subscribe(), error));
+        Arc::new(OwnClients { cluster: Arc::clone(&self.cluster), revocation })
+    }
+
+    /// Creates clients with the owner's rights. Fails if the owner lacks the service's right.
+    pub async fn owner_clients(&self, owner: &Owner) -> Result<Arc<dyn Clients>> {
+        if self.is_own(&owner.principal).await? {
+            return Ok(self.own_clients(None));
+        }
+        Ok(self.owners.lease(owner).await?)
+    }
+
+    /// The owner of what `caller` creates. The result is cached like a login.
+    pub async fn owner(&self, caller: &Principal) -> Result<Owner> {
+        let cached = self.callers.users.lock().get(caller, self.interval);
+        let is_user = match cached {
+            Some(is_user) => is_user,
+            None => {
+                let is_user = !self.is_own(caller).await? && self.owners.is_user(caller).await?;
+                self.callers.users.lock().insert(caller.clone(), is_user);
+                is_user
+            }
+        };
+        Ok(Owner { principal: caller.clone(), is_user })
+    }
+
+    pub(super) async fn is_own(&self, principal: &Principal) -> Result<bool> {
+        Ok(self.cluster.principal().await.map_err(Error::retriable)? == Some(principal))
+    }
+
+    /// Contacts the cluster with a short deadline, and returns its ID.
+    pub async fn cluster_id(&self) -> Result<Option<Arc<str>>, ClientError> {
+        self.cluster.worker.refresh(&[], false).await?;
+        Ok(self.cluster.worker.view().cluster_id.clone())
+    }
+
+    /// Fails with a retriable error while that is unknown.
+    pub async fn is_secured(&self) -> Result<bool> {
+        let mut mode = self.mode.subscribe();
+        let Service { process, health_path, .. } = self.cluster.service;
+        match timeout(FIRST_CONTACT, mode.wait_for(|mode| *mode != Mode::Unknown)).await {
+            Ok(Ok(mode)) => Ok(*mode == Mode::Secured),
+            _ => Err(Error::retriable(format!(
+                "the {process} has not reached the cluster yet; see {health_path}"
+            ))),
+        }
+    }
+
+    /// Tracks whether the cluster has an authorizer, which a rolling restart can add. Once one broker
+    /// has reported one, the cluster counts as secured until the process restarts.
+    pub async fn watch_cluster(&self) -> Infallible {
+        while *self.mode.borrow() != Mode::Secured {
+            let has_authorizer = match self.cluster.acls().await {
+                Ok(acls) => acls.is_some(),
+                Err(error) if error.wire() == Some(WireError::ClusterAuthorizationFailed) => true,
+                Err(_) => {
+                    let is_first = *self.mode.borrow() == Mode::Unknown;
+                    sleep(if is_first { RETRY_PAUSE } else { self.interval }).await;
+                    continue;
+                }
+            };
+            if has_authorizer {
+                info!("the cluster has an authorizer, so the REST API requires authentication");
+                self.mode.send_replace(Mode::Secured);
+                break;
+            }
+            self.mode.send_replace(Mode::Unsecured);
+            sleep(self.interval).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Expires the owners' delegation tokens. Call it after their clients have stopped.
+    pub async fn shutdown(&self) {
+        self.owners.shutdown().await;
+    }
+}
+
+struct OwnClients {
+    cluster: Arc<Cluster>,
+    revocation: Option<(watch::Receiver<Mode>, Error)>,
+}
+
+impl Clients for OwnClients {
+    fn client<'a>(&'a self, client_id: &'a str) -> BoxFuture<'a, Result<Client>> {
+        Box::pin(async { self.cluster.worker_client(client_id).map_err(Error::fatal) })
+    }
+
+    fn revoked(&self) -> BoxFuture<'_, Error> {
+        Box::pin(async {
+            if let Some((mut mode, error)) = self.revocation.clone()
+                && mode.wait_for(|mode| *mode == Mode::Secured).await.is_ok()
+            {
+                return error;
+            }
+            std::future::pending().await
+        })
+    }
+}
