@@ -19,6 +19,9 @@ pub struct Options {
     /// PROPERTIES` lists them. The engine validates and applies those that a request may override
     /// (`ksql.streams.*`, also without the prefix, the default formats and the output topic prefix).
     pub properties: BTreeMap<String, String>,
+    /// `ottla.sql.secret.key`, then the previous key, if any. The first signs commands, so that a
+    /// client that may write to the command topic cannot run a query as another user.
+    pub secret_keys: Vec<Vec<u8>>,
     /// Of the command topic. The default is the broker's.
     pub replication_factor: Option<i16>,
     /// How long a right is cached, and how often a running query's rights are checked.
