@@ -1,8 +1,35 @@
 //! Turns a query into stages of operators.
+//!
+//! `names` first qualifies every column, so that equal expressions compare as equal. `continuous`
+//! then applies the clauses in order to a `Flow`, which is the stage under construction.
+//!
+//! Every server plans a persistent query again from its text. A plan's stages, state IDs and stored
+//! columns are therefore a stored format: for a query that was accepted once, they must not change.
 
-use std::{ops::RangeInclusive, sync::Arc};
+mod aggregation;
+mod continuous;
+mod dates;
+mod flow;
+mod guard;
+mod join_analysis;
+mod joins;
+mod names;
+mod pull;
+mod select;
+#[cfg(test)]
+mod tests;
+mod upgrade;
 
-use crate::model::{Catalog, Error, Result, Row, Source, ast::Query, plan::Topology};
+use std::{fmt::Display, ops::RangeInclusive, sync::Arc};
+
+use crate::{
+    model::{
+        Catalog, Error, Result, Row, Source,
+        ast::{Expr, Query},
+        plan::Topology,
+    },
+    syntax,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -28,27 +55,45 @@ pub struct PullPlan {
     pub limit: Option<u64>,
 }
 
-fn pending<T>() -> Result<T> {
-    Err(Error::statement("the planner is not implemented"))
-}
-
 /// Plans a continuous query. The same query and sources always give the same plan.
-pub fn plan(_query: &Query, _catalog: &Catalog, _purpose: Purpose) -> Result<Topology> {
-    pending()
+pub fn plan(query: &Query, catalog: &Catalog, purpose: Purpose) -> Result<Topology> {
+    planning(query, || Ok(continuous::plan(query, catalog, purpose)?.topology))
 }
 
 /// Plans a query without `EMIT`. Returns `None` if it is an ad-hoc query.
-pub fn pull(_query: &Query, _catalog: &Catalog) -> Result<Option<PullPlan>> {
-    pending()
+pub fn pull(query: &Query, catalog: &Catalog) -> Result<Option<PullPlan>> {
+    planning(query, || Ok(pull::plan(query, catalog)?.map(|(plan, _)| plan)))
 }
 
 /// The plan as text, for `EXPLAIN`. For a client's query without `EMIT`, it is the pull plan.
-pub fn explain(_query: &Query, _catalog: &Catalog, _purpose: Purpose) -> Result<String> {
-    pending()
+pub fn explain(query: &Query, catalog: &Catalog, purpose: Purpose) -> Result<String> {
+    planning(query, || {
+        if purpose == Purpose::Persistent || query.emit.is_some() {
+            return Ok(continuous::plan(query, catalog, purpose)?.text);
+        }
+        let text = pull::plan(query, catalog)?.map(|(_, text)| text);
+        Ok(text.unwrap_or_else(|| "Ad-hoc query\n".to_owned()))
+    })
 }
 
 /// Checks that the persistent query `new` can continue from the state, offsets and output of `old`.
 /// Each query comes with the sources that it is planned against.
-pub fn check_upgrade(_old: (&Query, &Catalog), _new: (&Query, &Catalog)) -> Result<()> {
-    pending()
+pub fn check_upgrade(old: (&Query, &Catalog), new: (&Query, &Catalog)) -> Result<()> {
+    planning(new.0, || {
+        let plan = |(query, catalog)| continuous::plan(query, catalog, Purpose::Persistent);
+        upgrade::check(&plan(old)?, &plan(new)?)
+    })
+}
+
+/// Runs `work` with enough stack for the deepest expression, and gives every error a position.
+fn planning<T>(query: &Query, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    stacker::maybe_grow(4 << 20, 8 << 20, work).map_err(|error| error.at(query.position))
+}
+
+fn error_at(expr: &Expr, message: impl Display) -> Error {
+    Error::statement(message).at(syntax::position(expr))
+}
+
+fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }

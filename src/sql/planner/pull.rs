@@ -1,0 +1,202 @@
+//! Plans pull queries.
+//!
+//! The keys and window bounds only narrow what is read. The whole `WHERE` is still applied to those
+//! rows, so the analysis may return too many candidates, but never too few.
+
+use std::{collections::BTreeSet, ops::RangeInclusive};
+
+use sqlparser::ast::BinaryOperator as Op;
+
+use super::{
+    PullPlan, Purpose, continuous,
+    flow::{Builder, Flow, Key},
+    names::{Names, WINDOW_BOUNDS, as_column, calls, references},
+    select,
+};
+use crate::{
+    aggregates, encoding,
+    expression::{self, Scope},
+    functions,
+    model::{
+        Catalog, Column, Error, Result, Row, SourceKind, SqlType, Value,
+        ast::{Expr, Query, SelectItem},
+    },
+};
+
+/// With more candidate keys than this, the query scans.
+const LOOKUPS: usize = 10_000;
+
+const UNBOUNDED: RangeInclusive<i64> = i64::MIN..=i64::MAX;
+
+/// A value for some of the key columns.
+type PartialKey = Vec<Option<Value>>;
+
+/// Returns the plan and its text.
+pub(super) fn plan(query: &Query, catalog: &Catalog) -> Result<Option<(PullPlan, String)>> {
+    let has_within = query.joins.iter().any(|join| join.within.is_some());
+    let clauses = [
+        ("WINDOW", query.window.is_some()),
+        ("WITHIN", has_within),
+        ("PARTITION BY", !query.partition_by.is_empty()),
+    ];
+    if let Some((clause, _)) = clauses.iter().find(|(_, is_used)| *is_used) {
+        let message = format!("{clause} is supported only in continuous queries; add EMIT CHANGES");
+        return Err(Error::statement(message));
+    }
+    let selected = query.items.iter().filter_map(|item| match item {
+        SelectItem::Wildcard(_) => None,
+        SelectItem::Fields(expr) | SelectItem::Expression(expr, _) => Some(expr),
+    });
+    let is_pull = catalog.sources.contains_key(&query.from.source.text)
+        && query.joins.is_empty()
+        && query.group_by.is_empty()
+        && query.having.is_none()
+        && calls(selected.clone(), expression::is_aggregate).is_empty();
+    if !is_pull {
+        return Ok(None);
+    }
+    match build(query, catalog) {
+        // DataFusion may have the function, and it may be an aggregate there.
+        Err(_) if !calls(selected.chain(&query.filter), is_foreign).is_empty() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn is_foreign(name: &str) -> bool {
+    functions::kind(name).is_none()
+        && !aggregates::descriptions().iter().any(|function| function.name == name)
+}
+
+fn build(query: &Query, catalog: &Catalog) -> Result<(PullPlan, String)> {
+    let names = Names::new(query, catalog)?;
+    let aliased = &names.sources[0];
+    let source = aliased.source.clone();
+    let filter = query.filter.as_ref().map(|expr| names.condition(expr, 1, "WHERE")).transpose()?;
+    let items = select::items(query, &names, None, Purpose::Push)?;
+
+    // The rows of a table arrive as a stream, which drops what does not match.
+    let mut builder = Builder::default();
+    let mut flow = Flow::read(aliased, SourceKind::Stream, &mut builder);
+    if let Some(condition) = &filter {
+        let scope = flow.scope();
+        flow = flow.filter(condition, &scope, "WHERE")?;
+    }
+    let selected = items.iter().map(|item| &item.expr);
+    flow = flow.explode(&calls(selected, expression::is_table_function))?;
+    let (scope, keys) = (flow.scope(), Key::of_source(aliased));
+    let planned = continuous::project(flow, &items, &keys, &scope, &names, Purpose::Push, builder)?;
+
+    let is_table = source.kind == SourceKind::Table;
+    let keys = filter.as_ref().filter(|_| is_table).and_then(|expr| lookups(expr, &source.keys));
+    let [window_start_ms, window_end_ms] =
+        WINDOW_BOUNDS.map(|name| filter.as_ref().map_or(UNBOUNDED, |expr| range(expr, name)));
+    let mut text = match &keys {
+        Some(keys) if keys.len() == 1 => "Look up 1 key".to_owned(),
+        Some(keys) => format!("Look up {} keys", keys.len()),
+        None => "Scan".to_owned(),
+    };
+    for (name, range) in WINDOW_BOUNDS.iter().zip([&window_start_ms, &window_end_ms]) {
+        text.extend((*range.start() > i64::MIN).then(|| format!(", {name} >= {}", range.start())));
+        text.extend((*range.end() < i64::MAX).then(|| format!(", {name} <= {}", range.end())));
+    }
+    text.push('\n');
+    text.extend(planned.text.split_inclusive('\n').skip(1));
+    let (topology, limit) = (planned.topology, query.limit);
+    Ok((PullPlan { source, keys, window_start_ms, window_end_ms, topology, limit }, text))
+}
+
+/// The distinct keys that can satisfy `condition`, if it fixes every key column.
+fn lookups(condition: &Expr, columns: &[Column]) -> Option<Vec<Row>> {
+    let keys = candidates(condition, columns)?.into_iter().map(|key| key.into_iter().collect());
+    let mut keys: Vec<Row> = keys.collect::<Option<_>>()?;
+    let mut seen = BTreeSet::new();
+    keys.retain(|key| !key.iter().any(Value::is_null) && seen.insert(encoding::encode_key(key)));
+    Some(keys)
+}
+
+/// Every matching row has one of these partial keys. `None` means that any key can match.
+fn candidates(condition: &Expr, columns: &[Column]) -> Option<Vec<PartialKey>> {
+    let one_of = |column: &Expr, values: &[Expr]| -> Option<Vec<PartialKey>> {
+        let (_, name) = as_column(column)?;
+        let index = columns.iter().position(|key| key.name == name)?;
+        let key = |value| {
+            let mut key = vec![None; columns.len()];
+            key[index] = Some(constant(value, &columns[index].sql_type)?);
+            Some(key)
+        };
+        if values.len() > LOOKUPS { None } else { values.iter().map(key).collect() }
+    };
+    match condition {
+        Expr::InList { expr, list, negated: false } => one_of(expr, list),
+        Expr::BinaryOp { left, op: Op::Eq, right } => one_of(left, std::slice::from_ref(right))
+            .or_else(|| one_of(right, std::slice::from_ref(left))),
+        Expr::BinaryOp { left, op: Op::Or, right } => {
+            let mut keys = candidates(left, columns)?;
+            keys.extend(candidates(right, columns)?);
+            (keys.len() <= LOOKUPS).then_some(keys)
+        }
+        Expr::BinaryOp { left, op: Op::And, right } => {
+            match (candidates(left, columns), candidates(right, columns)) {
+                (Some(left), Some(right)) if left.len() * right.len() <= LOOKUPS => {
+                    let both = |a: &PartialKey, b: &PartialKey| -> PartialKey {
+                        a.iter().zip(b).map(|(a, b)| a.as_ref().or(b.as_ref()).cloned()).collect()
+                    };
+                    Some(left.iter().flat_map(|a| right.iter().map(|b| both(a, b))).collect())
+                }
+                (left, right) => left.or(right),
+            }
+        }
+        _ => None,
+    }
+}
+
+/// The value of an expression without columns.
+fn constant(expr: &Expr, sql_type: &SqlType) -> Option<Value> {
+    if !references([expr], &[]).is_empty() {
+        return None;
+    }
+    // Many large integers or decimals equal the same DOUBLE.
+    let is_double = Scope::default().compile(expr).ok()?.sql_type() == Some(&SqlType::Double);
+    if is_double && !matches!(sql_type, SqlType::Double | SqlType::Integer) {
+        return None;
+    }
+    expression::constant(expr, sql_type).ok()
+}
+
+/// The values of the `BIGINT` column `name` that can satisfy `condition`.
+fn range(condition: &Expr, name: &str) -> RangeInclusive<i64> {
+    let is_column = |expr: &Expr| as_column(expr).is_some_and(|(_, own)| own == name);
+    let bound = |expr: &Expr| {
+        let compiled = Scope::default().compile(expr).ok()?;
+        let is_whole = matches!(compiled.sql_type()?, SqlType::Integer | SqlType::Bigint);
+        match expression::constant(expr, &SqlType::Bigint) {
+            Ok(Value::Bigint(value)) if is_whole => Some(value),
+            _ => None,
+        }
+    };
+    match condition {
+        Expr::BinaryOp { left, op: op @ (Op::And | Op::Or), right } => {
+            let ((a, b), (c, d)) =
+                (range(left, name).into_inner(), range(right, name).into_inner());
+            if *op == Op::And { a.max(c)..=b.min(d) } else { a.min(c)..=b.max(d) }
+        }
+        Expr::Between { expr, negated: false, low, high } if is_column(expr) => {
+            bound(low).unwrap_or(i64::MIN)..=bound(high).unwrap_or(i64::MAX)
+        }
+        Expr::BinaryOp { left, op, right } if is_column(left) || is_column(right) => {
+            let is_flipped = !is_column(left);
+            let Some(value) = bound(if is_flipped { left } else { right }) else {
+                return UNBOUNDED;
+            };
+            match (op, is_flipped) {
+                (Op::Eq, _) => value..=value,
+                (Op::Lt, false) | (Op::Gt, true) => i64::MIN..=value.saturating_sub(1),
+                (Op::LtEq, false) | (Op::GtEq, true) => i64::MIN..=value,
+                (Op::Gt, false) | (Op::Lt, true) => value.saturating_add(1)..=i64::MAX,
+                (Op::GtEq, false) | (Op::LtEq, true) => value..=i64::MAX,
+                _ => UNBOUNDED,
+            }
+        }
+        _ => UNBOUNDED,
+    }
+}
