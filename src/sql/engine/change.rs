@@ -1,0 +1,310 @@
+//! Turns statements into commands. This file has `DROP`, the types and the control of queries.
+
+use std::{sync::Arc, time::Duration};
+
+use ottla_core::security::{Operation, random_bytes};
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use super::{
+    CommandStatus, Session, Shared, User,
+    command::{Action, Command, VERSION},
+    command_topic::Appended,
+    session::Origin,
+    state::{State, noun, unknown_query},
+    topics, within,
+};
+use crate::model::{
+    Error, Result, Source, SourceKind,
+    ast::{Control, Create, Name, Statement},
+};
+
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a statement waits until this server's runtime follows its command.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a statement is decided again because another server wrote first.
+const ATTEMPTS: u32 = 20;
+
+/// What a statement does, given a state.
+pub(super) struct Decision {
+    pub(super) id: String,
+    pub(super) message: String,
+    /// `None` if there is nothing to do.
+    pub(super) action: Option<Action>,
+}
+
+impl Decision {
+    /// `kind`, `name` and `verb` are the parts of the command's ID.
+    pub(super) fn new(kind: &str, name: &str, verb: &str, message: String) -> Self {
+        Self { id: format!("{kind}/`{name}`/{verb}"), message, action: None }
+    }
+
+    pub(super) fn with(self, action: Action) -> Self {
+        Self { action: Some(action), ..self }
+    }
+}
+
+impl Shared {
+    /// Appends the command that follows `state`, and waits until this server has read it.
+    pub(super) async fn commit(
+        &self,
+        state: &State,
+        user: &User,
+        decision: Decision,
+    ) -> Result<Result<CommandStatus, Error>> {
+        let Decision { id, message, action } = decision;
+        let Some(action) = action else {
+            return Ok(Ok(unwritten(state, id, message)));
+        };
+        state.check(&action)?;
+        let (sequence, user) = (state.next_sequence, user.clone());
+        let command = Command { version: VERSION, sequence, user, id, message, action };
+        match self.commands.append(&command, self.options.clock.wall_ms()).await? {
+            Appended::Conflict(cause) => Ok(Err(cause)),
+            Appended::Committed => {
+                info!(user = %command.user, command = command.id, sequence, "wrote a command");
+                let mut states = self.commands.subscribe();
+                let read = states.wait_for(|state| state.next_sequence > sequence);
+                drop(timeout(RECONCILE_TIMEOUT, read).await);
+                Ok(Ok(command.status()))
+            }
+        }
+    }
+}
+
+fn unwritten(state: &State, id: String, message: String) -> CommandStatus {
+    let sequence = state.next_sequence.saturating_sub(1);
+    CommandStatus { id, message, query_id: None, sequence, is_skipped: true }
+}
+
+impl Session {
+    /// Runs a statement that changes the catalog or a query.
+    pub(super) async fn change(
+        &self,
+        statement: &Statement,
+        origin: Origin<'_>,
+    ) -> Result<CommandStatus> {
+        if let Statement::Control { action, query: Some(id) } = statement
+            && let Some(status) = self.control_transient(*action, id).await?
+        {
+            return Ok(status);
+        }
+        let lock = async { Ok(self.shared.deciding.lock().await) };
+        let _deciding = within(QUEUE_TIMEOUT, "waiting for other statements", lock).await?;
+        let mut attempt = 1;
+        let (state, status) = loop {
+            let state = self.shared.commands.latest().await?;
+            let decision = self.decide(&state, statement, origin).await?;
+            match self.shared.commit(&state, &self.access.user, decision).await? {
+                Ok(status) => break (state, status),
+                Err(cause) if attempt == ATTEMPTS => return Err(cause),
+                Err(_) => attempt += 1,
+            }
+            // A random pause keeps two servers from fencing each other again.
+            let [random] = random_bytes();
+            sleep(Duration::from_millis(u64::from(u32::from(random) * attempt / 4))).await;
+        };
+        if status.is_skipped {
+            return Ok(status);
+        }
+        let mut reconciled = self.shared.reconciled.subscribe();
+        let followed = reconciled.wait_for(|count| *count > status.sequence);
+        drop(timeout(RECONCILE_TIMEOUT, followed).await);
+        if let Statement::Drop { name, deletes_topic: true, .. } = statement {
+            let source = state.source(name)?;
+            let deleted = self.delete_topic(source).await;
+            deleted.map_err(|error| error.context(format!("{} was dropped", source.name)))?;
+        }
+        Ok(status)
+    }
+
+    /// Returns the decision for a `CREATE` that must not go ahead because its name is taken.
+    pub(super) async fn check_name(
+        &self,
+        state: &State,
+        create: &Create,
+    ) -> Result<Option<Decision>> {
+        let name = &create.name.text;
+        let Some(existing) = state.catalog.sources.get(name) else { return Ok(None) };
+        let exists = format!("a {} named {name} already exists", noun(existing.kind));
+        if create.if_not_exists {
+            return Ok(Some(Decision::new(noun(create.kind), name, "create", sentence(&exists))));
+        }
+        if !create.or_replace {
+            let message = format!("{exists}; drop it, or use CREATE OR REPLACE");
+            return Err(Error::statement(message).at(create.name.position));
+        }
+        self.require_creator(state, existing).await.map(|()| None)
+    }
+
+    /// Checks that the user may change `source`.
+    pub(super) async fn require_creator(&self, state: &State, source: &Source) -> Result<()> {
+        let anonymous = User::anonymous();
+        let creator = state.source_owners.get(&source.name).unwrap_or(&anonymous);
+        let object = format!("{} {}", noun(source.kind), source.name);
+        self.access.require_manager(creator, &object).await
+    }
+
+    /// Rejects a topic that the service keeps its own state in.
+    pub(super) fn check_not_internal(&self, topic: &str) -> Result<()> {
+        if topic == self.shared.commands.name()
+            || topic.starts_with(&self.shared.options.runtime.group(""))
+        {
+            let message = format!("topic '{topic}' belongs to the SQL service; use another topic");
+            return Err(Error::statement(message));
+        }
+        Ok(())
+    }
+
+    async fn decide(
+        &self,
+        state: &State,
+        statement: &Statement,
+        origin: Origin<'_>,
+    ) -> Result<Decision> {
+        match statement {
+            Statement::CreateSource(source) => self.declare(state, source, origin).await,
+            Statement::AlterSource { kind, name, added } => {
+                self.alter(state, source_of_kind(state, *kind, name)?, added).await
+            }
+            Statement::CreateAsSelect { create, query } => {
+                self.derive(state, create, query, origin).await
+            }
+            Statement::InsertInto { target, properties, query } => {
+                self.insert_into(state, target, properties, query, origin).await
+            }
+            Statement::Drop { kind, name, if_exists: true, .. }
+                if !state.catalog.sources.contains_key(&name.text) =>
+            {
+                let message = format!("Source `{}` does not exist.", name.text);
+                Ok(Decision::new(noun(*kind), &name.text, "drop", message))
+            }
+            Statement::Drop { kind, name, deletes_topic, .. } => {
+                self.drop_source(state, source_of_kind(state, *kind, name)?, *deletes_topic).await
+            }
+            Statement::CreateType { name, sql_type, if_not_exists } => {
+                let (name, sql_type) = (name.text.clone(), sql_type.clone());
+                let decision = |message| Decision::new("type", &name, "create", message);
+                Ok(if *if_not_exists && state.catalog.types.contains_key(&name) {
+                    decision(format!("Type {name} already exists."))
+                } else {
+                    decision(format!("Type {name} was registered as {sql_type}."))
+                        .with(Action::CreateType { name, sql_type })
+                })
+            }
+            Statement::DropType { name, if_exists } => {
+                let name = &name.text;
+                let decision = |message| Decision::new("type", name, "drop", message);
+                match state.type_owners.get(name) {
+                    None if *if_exists => {
+                        return Ok(decision(format!("Type {name} does not exist.")));
+                    }
+                    None => {}
+                    Some(it) => self.access.require_manager(it, &format!("type {name}")).await?,
+                }
+                Ok(decision(format!("Type {name} was dropped."))
+                    .with(Action::DropType(name.clone())))
+            }
+            Statement::Control { action, query } => {
+                self.control(state, *action, query.as_ref()).await
+            }
+            _ => Err(Error::statement("the statement cannot run on this endpoint")),
+        }
+    }
+
+    async fn drop_source(
+        &self,
+        state: &State,
+        source: &Source,
+        deletes_topic: bool,
+    ) -> Result<Decision> {
+        let Source { name, topic, .. } = source;
+        self.require_creator(state, source).await?;
+        if deletes_topic {
+            self.check_not_internal(topic)?;
+            let mut sources = state.catalog.sources.values();
+            let obstacle = if source.is_read_only {
+                Some(format!("{name} is a read-only SOURCE"))
+            } else {
+                let other = sources.find(|other| other.topic == *topic && other.name != *name);
+                other.map(|other| format!("{} also uses it", other.name))
+            };
+            if let Some(obstacle) = obstacle {
+                return Err(Error::statement(format!(
+                    "cannot delete topic '{topic}', because {obstacle}; omit DELETE TOPIC"
+                )));
+            }
+            if self.access.topic(topic).await?.is_some() {
+                self.access.require(Operation::Delete, topic).await?;
+            }
+        }
+        let message = format!("Source `{name}` (topic: {topic}) was dropped.");
+        Ok(Decision::new(noun(source.kind), name, "drop", message).with(Action::Drop(name.clone())))
+    }
+
+    /// On a secured cluster, only the topic's deletion proves the right to delete its subjects.
+    async fn delete_topic(&self, source: &Source) -> Result<()> {
+        if topics::delete(&self.access, &source.topic).await? || !self.access.is_secured {
+            self.shared.options.registry.delete_subjects(source).await?;
+        }
+        Ok(())
+    }
+
+    async fn control(&self, state: &State, action: Control, id: Option<&Name>) -> Result<Decision> {
+        let mut ids = Vec::new();
+        if let Some(Name { text, position }) = id {
+            let id = text.to_ascii_uppercase();
+            let query = state.queries.get(&id).ok_or_else(|| unknown_query(text).at(*position))?;
+            self.access.require_manager(&query.owner, &format!("query {id}")).await?;
+            ids.push(id);
+        } else {
+            let is_administrator = self.access.is_administrator().await?;
+            let own = (state.queries.iter()).filter(|(_, it)| {
+                is_administrator || it.owner.principal == self.access.user.principal
+            });
+            ids.extend(own.map(|(id, _)| id.clone()));
+        }
+        let (kind, done, action): (_, _, fn(_) -> _) = match action {
+            Control::Terminate => ("terminate", "terminated", Action::Terminate),
+            Control::Pause => ("pause", "paused", Action::Pause),
+            Control::Resume => ("resume", "resumed", Action::Resume),
+        };
+        let (name, message) = match (id, ids.as_slice()) {
+            (Some(_), [id]) => (id.as_str(), format!("Query {done}.")),
+            (_, [_]) => ("ALL", format!("1 query {done}.")),
+            _ => ("ALL", format!("{} queries {done}.", ids.len())),
+        };
+        let id = format!("{kind}/{name}/execute");
+        Ok(Decision { id, message, action: (!ids.is_empty()).then(|| action(ids)) })
+    }
+
+    /// Returns `None` unless `id` is a push query of this server.
+    async fn control_transient(&self, action: Control, id: &Name) -> Result<Option<CommandStatus>> {
+        let Some(query) = self.shared.transients.find(&id.text) else { return Ok(None) };
+        if action != Control::Terminate {
+            let message = "only a persistent query can be paused or resumed; use TERMINATE";
+            return Err(Error::statement(message).at(id.position));
+        }
+        self.close_query(&query.id).await?;
+        let (id, message) = (format!("terminate/{}/execute", query.id), "Query terminated.".into());
+        let status = unwritten(&self.shared.commands.state(), id, message);
+        Ok(Some(CommandStatus { is_skipped: false, ..status }))
+    }
+}
+
+fn source_of_kind<'a>(state: &'a State, kind: SourceKind, name: &Name) -> Result<&'a Arc<Source>> {
+    let source = state.source(name)?;
+    if source.kind != kind {
+        let (actual, stated) = (noun(source.kind), noun(kind));
+        let keyword = actual.to_ascii_uppercase();
+        let message = format!("{} is a {actual}, not a {stated}; write {keyword}", source.name);
+        return Err(Error::statement(message).at(name.position));
+    }
+    Ok(source)
+}
+
+/// `text` with a capital and a full stop.
+pub(super) fn sentence(text: &str) -> String {
+    let (first, rest) = text.split_at_checked(1).unwrap_or_default();
+    format!("{}{rest}.", first.to_ascii_uppercase())
+}

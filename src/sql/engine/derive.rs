@@ -1,0 +1,373 @@
+//! `CREATE … AS SELECT` and `INSERT INTO`: the statements that start a persistent query.
+
+use std::{sync::Arc, time::Duration};
+
+use ottla_client::NewTopic;
+use ottla_core::security::Operation;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Session,
+    change::Decision,
+    client_error,
+    command::{Action, Definition},
+    declare::{check_source, wrap},
+    reconciler,
+    session::Origin,
+    state::{State, noun},
+    topics::{self, Layout},
+    with::{With, column_list, plain, prefix},
+};
+use crate::{
+    format::Part,
+    model::{
+        Catalog, Column, Error, Format, FormatKind, Result, Source, SourceKind,
+        ast::{self, Create, Name, Query},
+        plan::ResultShape,
+    },
+    planner::{self, Purpose},
+    runtime::Start,
+};
+
+/// How long a query ID that is used again waits for the removal of its predecessor.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
+const CLEANUP_POLL: Duration = Duration::from_millis(200);
+
+/// The sources of a query, with the current partition counts of their topics.
+pub(super) struct Inputs {
+    pub(super) catalog: Catalog,
+    /// The source after `FROM`, which gives a sink its defaults.
+    first: Arc<Source>,
+    layout: Layout,
+}
+
+impl Inputs {
+    pub(super) fn topics(&self) -> Vec<String> {
+        self.catalog.sources.values().map(|source| source.topic.clone()).collect()
+    }
+}
+
+/// The names of the sources that `query` reads.
+pub(super) fn relations(query: &Query) -> impl Iterator<Item = &Name> {
+    let joined = query.joins.iter().map(|join| &join.relation);
+    [&query.from].into_iter().chain(joined).map(|relation| &relation.source)
+}
+
+/// `name` as a part of a query's ID, which becomes a part of topic and directory names.
+pub(super) fn id_part(name: &str) -> String {
+    let legal = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
+    name.chars().take(100).map(legal).collect()
+}
+
+impl Session {
+    /// Resolves the sources of a continuous query, and checks that the user may read them.
+    pub(super) async fn inputs(&self, state: &State, query: &Query) -> Result<Inputs> {
+        let (first, layout) = self.input(state, &query.from.source).await?;
+        let mut catalog = Catalog { types: state.catalog.types.clone(), ..Catalog::default() };
+        catalog.sources.insert(first.name.clone(), Arc::clone(&first));
+        for name in relations(query) {
+            if !catalog.sources.contains_key(&name.text) {
+                catalog.sources.insert(name.text.clone(), self.input(state, name).await?.0);
+            }
+        }
+        Ok(Inputs { catalog, first, layout })
+    }
+
+    pub(super) async fn derive(
+        &self,
+        state: &State,
+        create: &Create,
+        query: &Query,
+        origin: Origin<'_>,
+    ) -> Result<Decision> {
+        let with = With::of_derivation(&create.properties)?;
+        if let Some(decision) = self.check_name(state, create).await? {
+            return Ok(decision);
+        }
+        let inputs = self.inputs(state, query).await?;
+        let result = planner::plan(query, &inputs.catalog, Purpose::Persistent)?.result;
+        let mut sink = self.sink(state, create, &with, &inputs, result, origin).await?;
+        let new_topic = match self.access.topic(&sink.topic).await? {
+            Some(layout) => {
+                topics::check_existing(&self.access, &sink.topic, &layout, &with).await?;
+                sink.partitions = layout.partitions();
+                None
+            }
+            None => Some(self.sink_topic(&sink, &with, &inputs).await?),
+        };
+        let replaced = state.creating_query(&sink.name).map(|query| &*query.definition);
+        let id = match (replaced, sink.kind) {
+            (Some(old), _) => old.id.clone(),
+            (None, SourceKind::Stream) => {
+                format!("CSAS_{}_{}", id_part(&sink.name), state.next_sequence)
+            }
+            (None, SourceKind::Table) => {
+                format!("CTAS_{}_{}", id_part(&sink.name), state.next_sequence)
+            }
+        };
+        let mut definition = self.definition(id, &inputs, sink, origin);
+        state.check(&Action::Derive(definition.clone()))?;
+        match replaced {
+            Some(old) => {
+                planner::check_upgrade((&old.query()?, &old.catalog()), (query, &inputs.catalog))?;
+            }
+            None => self.check_capacity(state)?,
+        }
+        if let Some(topic) = &new_topic {
+            topics::create(&self.access, topic).await?;
+        }
+        self.access.require(Operation::Write, &definition.sink.topic).await?;
+        self.shared.options.registry.register(&definition.sink, true).await?;
+        let planned = reconciler::plan(&self.shared, &definition, &self.access.user, true)?;
+        let runtime = &self.shared.options.runtime;
+        definition.start = match replaced {
+            Some(old) => runtime.prepare_replacement(&planned).await.map(|()| old.start.clone())?,
+            None => runtime.prepare(&planned).await?,
+        };
+        let message = format!("Created query with ID {}", definition.id);
+        let decision = Decision::new(noun(create.kind), &create.name.text, "create", message);
+        Ok(decision.with(Action::Derive(definition)))
+    }
+
+    pub(super) async fn insert_into(
+        &self,
+        state: &State,
+        target: &Name,
+        properties: &ast::Properties,
+        query: &Query,
+        origin: Origin<'_>,
+    ) -> Result<Decision> {
+        let stated_id = With::of_insert(properties)?.query_id()?;
+        let mut sink = Source::clone(self.writable_source(state, target).await?);
+        sink.partitions = self.access.existing_topic(&sink.topic).await?.partitions();
+        let inputs = self.inputs(state, query).await?;
+        let result = planner::plan(query, &inputs.catalog, Purpose::Persistent)?.result;
+        check_insert(&sink, &result).map_err(|error| error.at(target.position))?;
+        let id = stated_id.unwrap_or_else(|| format!("INSERTQUERY_{}", state.next_sequence));
+        let mut definition = self.definition(id, &inputs, sink, origin);
+        state.check(&Action::Insert(definition.clone()))?;
+        self.check_capacity(state)?;
+        if state.terminated.contains(&definition.id) {
+            self.await_cleanup(&definition.id).await?;
+        }
+        let planned = reconciler::plan(&self.shared, &definition, &self.access.user, true)?;
+        definition.start = self.shared.options.runtime.prepare(&planned).await?;
+        let message = format!("Created query with ID {}", definition.id);
+        Ok(Decision::new("stream", &target.text, "create", message)
+            .with(Action::Insert(definition)))
+    }
+
+    async fn input(&self, state: &State, name: &Name) -> Result<(Arc<Source>, Layout)> {
+        let source = state.source(name)?;
+        let described = async {
+            let layout = self.access.existing_topic(&source.topic).await?;
+            self.access.require(Operation::Read, &source.topic).await.map(|()| layout)
+        };
+        let layout = described.await.map_err(|error| error.at(name.position))?;
+        Ok((Arc::new(Source { partitions: layout.partitions(), ..Source::clone(source) }), layout))
+    }
+
+    /// The source that the query's result becomes, as if its topic were new.
+    async fn sink(
+        &self,
+        state: &State,
+        create: &Create,
+        with: &With<'_>,
+        inputs: &Inputs,
+        result: ResultShape,
+        origin: Origin<'_>,
+    ) -> Result<Source> {
+        let name = &create.name;
+        check_kind(create, &result)?;
+        let properties = self.properties();
+        let topic = match (with.topic()?, state.catalog.sources.get(&name.text)) {
+            (Some(topic), _) => topic.to_owned(),
+            (None, Some(replaced)) => replaced.topic.clone(),
+            (None, None) => format!("{}{}", properties.topic_prefix(), name.text),
+        };
+        topics::check_name(&topic)
+            .map_err(|error| error.context("set KAFKA_TOPIC").at(name.position))?;
+        self.check_not_internal(&topic)?;
+        let first = &inputs.first;
+        let inherited_key = match first.key_format.kind {
+            FormatKind::None if !result.keys.is_empty() => plain(properties.key_format()),
+            _ => first.key_format.clone(),
+        };
+        let mut sink = Source {
+            name: name.text.clone(),
+            kind: create.kind,
+            topic,
+            partitions: with.partitions()?.unwrap_or(first.partitions),
+            keys: result.keys,
+            values: result.values,
+            headers: Vec::new(),
+            key_format: sink_format(with, Part::Key, &inherited_key)?,
+            value_format: sink_format(with, Part::Value, &first.value_format)?,
+            window: result.window,
+            timestamp: with.timestamp()?,
+            is_read_only: false,
+            statement: origin.text.to_owned(),
+        };
+        let Source { topic, keys, values, key_format, value_format, .. } = &mut sink;
+        for (part, columns, format) in
+            [(Part::Key, keys, key_format), (Part::Value, values, value_format)]
+        {
+            wrap(format, part, columns.len(), with, &properties)?;
+            if format.schema_id.is_some() {
+                let key = format!("{}_SCHEMA_ID", prefix(part));
+                let schema = self.infer(topic, part, format).await?;
+                let schema = schema.ok_or_else(|| with.invalid(&key, "names no schema"))?;
+                format.is_unwrapped = schema.is_unwrapped;
+                check_schema(columns, &schema.columns, schema.is_unwrapped)
+                    .map_err(|error| error.at(with.position(&key)))?;
+            }
+        }
+        check_source(&sink, with).map(|()| sink)
+    }
+
+    async fn sink_topic(
+        &self,
+        sink: &Source,
+        with: &With<'_>,
+        inputs: &Inputs,
+    ) -> Result<NewTopic> {
+        let retention_ms = match (with.retention_ms()?, sink.window, sink.kind) {
+            (Some(stated), ..) => Some(stated),
+            (None, Some(window), _) if window.retention_ms.is_some() => window.retention_ms,
+            (None, _, SourceKind::Stream) => {
+                let inherited = topics::retention_ms(&self.access, &inputs.first.topic).await;
+                inherited.and_then(|(ms, is_set)| is_set.then_some(ms))
+            }
+            (None, _, SourceKind::Table) => None,
+        };
+        let replicas = with.replicas()?.or_else(|| inputs.layout.replication_factor());
+        Ok(topics::new_topic(sink, replicas, retention_ms))
+    }
+
+    fn definition(
+        &self,
+        id: String,
+        inputs: &Inputs,
+        sink: Source,
+        origin: Origin<'_>,
+    ) -> Definition {
+        // The statements of the sources are not needed for planning, and can be large.
+        let input =
+            |source: &Arc<Source>| Source { statement: String::new(), ..Source::clone(source) };
+        let text = origin.text.to_uppercase();
+        let mut types = origin.types.clone();
+        types.retain(|name, _| text.contains(&name.to_uppercase()) || name.contains(['`', '"']));
+        Definition {
+            id,
+            statement: origin.text.to_owned(),
+            sources: inputs.catalog.sources.values().map(input).collect(),
+            types,
+            sink,
+            properties: self.properties().values().clone(),
+            start: Start::default(),
+        }
+    }
+
+    fn check_capacity(&self, state: &State) -> Result<()> {
+        let limit = self.shared.options.max_persistent_queries;
+        if state.queries.len() >= limit {
+            return Err(Error::statement(format!(
+                "the service already has {limit} persistent queries; terminate one, or raise \
+                 ksql.query.persistent.active.limit"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Waits until a terminated query's group and internal topics are gone, so that a new query with
+    /// its ID cannot continue from them.
+    async fn await_cleanup(&self, id: &str) -> Result<()> {
+        let (client, group) = (&self.shared.client, self.shared.options.runtime.group(id));
+        let (deadline, topic_prefix) = (Instant::now() + CLEANUP_TIMEOUT, format!("{group}-"));
+        loop {
+            let groups = client.list_groups().await.map_err(|error| client_error(&error))?;
+            let topics = topics::describe(client, None).await?;
+            if groups.iter().all(|it| it.group != group)
+                && !topics.keys().any(|name| name.starts_with(&topic_prefix))
+            {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(Error::retriable(format!(
+                    "the group and topics of the terminated query {id} are still being deleted; \
+                     try again, or use another QUERY_ID"
+                )));
+            }
+            sleep(CLEANUP_POLL).await;
+        }
+    }
+}
+
+pub(super) fn check_kind(create: &Create, result: &ResultShape) -> Result<()> {
+    if result.kind == create.kind {
+        return Ok(());
+    }
+    let (kind, keyword) = (noun(result.kind), noun(result.kind).to_ascii_uppercase());
+    let message = format!("the query's result is a {kind}; use CREATE {keyword} … AS SELECT");
+    Err(Error::statement(message).at(create.name.position))
+}
+
+/// The stated format, or else the source's with its delimiter.
+fn sink_format(with: &With<'_>, part: Part, inherited: &Format) -> Result<Format> {
+    let kind = with.format_kind(part)?.unwrap_or(inherited.kind);
+    let delimiter = inherited.delimiter.filter(|_| kind == inherited.kind);
+    with.format_options(part, Format { delimiter, ..plain(kind) })
+}
+
+/// Checks that the result's columns are the first fields of the schema that it is written with.
+fn check_schema(columns: &[Column], schema: &[Column], is_unwrapped: bool) -> Result<()> {
+    let fits = |(column, field): (&Column, &Column)| {
+        column.sql_type == field.sql_type && (is_unwrapped || column.name == field.name)
+    };
+    if columns.len() <= schema.len() && columns.iter().zip(schema).all(fits) {
+        return Ok(());
+    }
+    Err(Error::statement(format!(
+        "the query's columns {} are not the first fields of the schema {}; select them with the \
+         same names, types and order",
+        column_list(columns),
+        column_list(schema)
+    )))
+}
+
+/// Checks that a query's result can be appended to `sink`. Columns match by position.
+pub(super) fn check_insert(sink: &Source, result: &ResultShape) -> Result<()> {
+    let name = &sink.name;
+    let fail = |cause: String| Err(Error::statement(format!("cannot insert into {name}: {cause}")));
+    if sink.kind == SourceKind::Table {
+        return fail("it is a table, and INSERT INTO … SELECT only writes to streams".into());
+    }
+    if result.kind == SourceKind::Table {
+        return fail("the query's result is a table; use CREATE TABLE … AS SELECT".into());
+    }
+    if !sink.headers.is_empty() {
+        return fail("it has header columns; declare a stream without them on its topic".into());
+    }
+    if sink.window.map(|it| it.kind) != result.window.map(|it| it.kind) {
+        return fail("its keys have another window than the query's".into());
+    }
+    for (part, expected, actual) in
+        [("key", &sink.keys, &result.keys), ("value", &sink.values, &result.values)]
+    {
+        // A name that the sink has at another position is almost certainly a mistake in the order.
+        let fits = |(expected_here, column): (&Column, &Column)| {
+            expected_here.sql_type == column.sql_type
+                && (expected_here.name == column.name
+                    || expected.iter().all(|other| other.name != column.name))
+        };
+        if expected.len() != actual.len() || !expected.iter().zip(actual).all(fits) {
+            return fail(format!(
+                "its {part} columns are {}, but the query's are {}; select the same types in the \
+                 same order",
+                column_list(expected),
+                column_list(actual)
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! Runs the statements of one request, with its user, properties and variables.
+
+use std::{sync::Arc, time::Duration};
+
+use ottla_core::security::Operation;
+
+use super::{CommandStatus, Outcome, Shared, access::Access, properties::Properties, within};
+use crate::{
+    model::{Error, Position, Result, ast::Statement},
+    syntax::{self, Parsed, Piece, Types, Variables},
+};
+
+/// How long a request waits for the command that it names.
+const SEQUENCE_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_VARIABLES: usize = 1000;
+/// The size of all variables together. A `DEFINE` can repeat the value of an earlier one.
+const VARIABLE_BYTES: usize = 4 << 20;
+/// The statements of one request that return a result.
+const MAX_RESULTS: usize = 1000;
+
+/// A user with property overrides and variables. `SET` and `DEFINE` last as long as it does.
+pub struct Session {
+    pub(super) shared: Arc<Shared>,
+    pub(super) access: Arc<Access>,
+    pub(super) overrides: Properties,
+    pub(super) variables: Variables,
+}
+
+#[derive(Debug)]
+pub struct Executed {
+    pub statement: String,
+    pub outcome: Outcome,
+}
+
+/// The first statement of a request that failed.
+#[derive(Debug)]
+pub struct Failed {
+    pub error: Error,
+    pub statement: String,
+    /// Whether it failed only because it is a query, which needs [`Session::query`].
+    pub is_query: bool,
+    /// The earlier statements, which stay in effect.
+    pub executed: Vec<Executed>,
+}
+
+/// The text that a statement was parsed from.
+#[derive(Clone, Copy)]
+pub(super) struct Origin<'a> {
+    /// With variables substituted.
+    pub(super) text: &'a str,
+    pub(super) position: Position,
+    pub(super) types: &'a Types,
+}
+
+impl Failed {
+    pub(super) fn new(error: Error, statement: &str) -> Self {
+        Self { error, statement: statement.to_owned(), is_query: false, executed: Vec::new() }
+    }
+
+    pub(super) fn at(error: Error, piece: &Piece) -> Self {
+        Self::new(error.at(piece.position), &piece.text)
+    }
+}
+
+pub(super) const fn is_query(statement: &Statement) -> bool {
+    matches!(statement, Statement::Query(_) | Statement::AdHoc | Statement::Print { .. })
+}
+
+impl Session {
+    pub(super) fn new(shared: Arc<Shared>, access: Arc<Access>) -> Self {
+        Self { shared, access, overrides: Properties::default(), variables: Variables::new() }
+    }
+
+    pub fn set_property(&mut self, key: &str, value: Option<&str>) -> Result<()> {
+        match value {
+            Some(value) => self.overrides.set_override(key, value, &self.shared.defaults),
+            None => self.overrides.unset(key),
+        }
+    }
+
+    pub fn define(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+        define(&mut self.variables, name, value)
+    }
+
+    /// Waits until this server has carried out the command with this sequence number.
+    pub async fn wait_for(&self, sequence: u64) -> Result<()> {
+        let mut reconciled = self.shared.reconciled.subscribe();
+        let reached = async { Ok(reconciled.wait_for(|count| *count > sequence).await.is_ok()) };
+        let action = format!("waiting for command {sequence}");
+        within(SEQUENCE_TIMEOUT, &action, reached).await.map(drop)
+    }
+
+    /// Runs statements in order, until one fails. After a syntax error, none has run. Do not cancel
+    /// it, because a statement may have several effects.
+    pub async fn execute(&mut self, text: &str) -> Result<Vec<Executed>, Failed> {
+        let pieces = syntax::split(text).map_err(|error| Failed::new(error, text))?;
+        let state = self.shared.commands.recent().await;
+        self.check_syntax(&pieces, state.catalog.types.clone())?;
+        let mut executed = Vec::new();
+        for piece in &pieces {
+            match self.execute_one(piece).await {
+                Ok(Executed { outcome: Outcome::Done, .. }) => {}
+                Ok(result) => executed.push(result),
+                Err(error) => return Err(Failed { executed, ..Failed::at(error, piece) }),
+            }
+        }
+        Ok(executed)
+    }
+
+    /// The latest commands, oldest first: the user's own, or all for an administrator.
+    pub async fn commands(&self) -> Result<Vec<CommandStatus>> {
+        let state = self.shared.commands.recent().await;
+        let sees_all = self.access.is_administrator().await?;
+        let visible = (state.history.iter())
+            .filter(|entry| sees_all || entry.0.principal == self.access.user.principal);
+        Ok(visible.map(|entry| entry.1.clone()).collect())
+    }
+
+    /// Checks the right to read the metrics, which name the queries of all users.
+    pub async fn require_monitor(&self) -> Result<()> {
+        if self.access.may_on_cluster(Operation::Describe).await? {
+            return Ok(());
+        }
+        Err(Error::forbidden(format!("{} needs DESCRIBE on the cluster", self.access.user)))
+    }
+
+    /// The server's properties with the session's overrides.
+    pub(super) fn properties(&self) -> Properties {
+        self.shared.defaults.overlaid(&self.overrides)
+    }
+
+    /// Parses every statement with the variables and types that the earlier ones would define.
+    fn check_syntax(&self, pieces: &[Piece], mut types: Types) -> Result<(), Failed> {
+        let (mut variables, mut results) = (self.variables.clone(), 0);
+        for piece in pieces {
+            let failed = |error| Failed::at(error, piece);
+            let Parsed { statement, .. } =
+                syntax::parse(piece, &variables, &types).map_err(failed)?;
+            match statement {
+                Statement::Define { name, value } => {
+                    define(&mut variables, &name, value.as_deref()).map_err(failed)?;
+                    continue;
+                }
+                Statement::Set { .. } | Statement::InsertValues { .. } => continue,
+                Statement::CreateType { name, sql_type, .. } => {
+                    types.entry(name.text).or_insert(sql_type);
+                }
+                Statement::DropType { name, .. } => drop(types.remove(&name.text)),
+                _ if is_query(&statement) => {
+                    let message =
+                        "SELECT and PRINT return rows; send each to /query-stream or /query";
+                    return Err(Failed { is_query: true, ..failed(Error::statement(message)) });
+                }
+                _ => {}
+            }
+            results += 1;
+            if results > MAX_RESULTS {
+                let message = format!("a request can have {MAX_RESULTS} statements; split it");
+                return Err(failed(Error::statement(message)));
+            }
+        }
+        Ok(())
+    }
+
+    async fn execute_one(&mut self, piece: &Piece) -> Result<Executed> {
+        let state = self.shared.commands.state();
+        let types = &state.catalog.types;
+        let Parsed { statement, text } = syntax::parse(piece, &self.variables, types)?;
+        let origin = Origin { text: &text, position: piece.position, types };
+        let outcome = match &statement {
+            Statement::Set { key, value } => {
+                self.set_property(key, value.as_deref()).map(|()| Outcome::Done)
+            }
+            Statement::Define { name, value } => {
+                self.define(name, value.as_deref()).map(|()| Outcome::Done)
+            }
+            Statement::InsertValues { target, columns, rows } => {
+                self.insert_values(&state, target, columns, rows).await.map(|()| Outcome::Done)
+            }
+            Statement::Show { what, is_extended } => self.show(&state, *what, *is_extended).await,
+            Statement::Describe { name, is_extended } => {
+                self.describe(&state, name, *is_extended).await
+            }
+            Statement::DescribeAll { kind, is_extended } => {
+                self.describe_all(&state, *kind, *is_extended).await
+            }
+            Statement::DescribeFunction(name) => super::describe::function(name),
+            Statement::ExplainQuery(id) => self.explain_query(&state, id).await,
+            Statement::Explain(explained, text) => {
+                self.explain(&state, explained, Origin { text, ..origin }).await
+            }
+            _ => self.change(&statement, origin).await.map(Outcome::Command),
+        }?;
+        Ok(Executed { statement: text, outcome })
+    }
+}
+
+fn define(variables: &mut Variables, name: &str, value: Option<&str>) -> Result<()> {
+    variables.retain(|known, _| !known.eq_ignore_ascii_case(name));
+    let Some(value) = value else { return Ok(()) };
+    let bytes: usize = variables.values().map(String::len).sum();
+    if variables.len() >= MAX_VARIABLES || bytes + value.len() > VARIABLE_BYTES {
+        return Err(Error::statement(format!(
+            "a request can define {MAX_VARIABLES} variables with {VARIABLE_BYTES} bytes together; \
+             UNDEFINE some"
+        )));
+    }
+    variables.insert(name.to_owned(), value.to_owned());
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! `/ksql`, and the routes that report on commands and queries.
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::{Path, State},
+    http::{HeaderMap, StatusCode},
+};
+use ottla_core::http::{AuditNote, Caller};
+use serde_json::{Map, Value, json};
+
+use super::{
+    App, entities,
+    error::{ApiError, Reply},
+    request::{self, Statements},
+};
+use crate::engine::{Executed, Outcome};
+
+pub(super) async fn execute(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Extension(note): Extension<AuditNote>,
+    headers: HeaderMap,
+    body: Body,
+) -> Reply {
+    let (text, mut session) = request::read::<Statements>(body).await?.open(&app, &caller).await?;
+    // A disconnect must not stop a statement between its effects.
+    let Ok(result) = tokio::spawn(async move { session.execute(&text).await }).await else {
+        return Ok(super::panicked());
+    };
+    note.set(changes(result.as_ref().unwrap_or_else(|failed| &failed.executed)));
+    Ok(request::json(&headers, &result?.iter().filter_map(entities::entity).collect()))
+}
+
+/// The IDs of the commands. A statement's text can hold a user's data.
+fn changes(executed: &[Executed]) -> String {
+    let ids = executed.iter().filter_map(|executed| match &executed.outcome {
+        Outcome::Command(status) if !status.is_skipped => Some(status.id.as_str()),
+        _ => None,
+    });
+    Vec::from_iter(ids).join(" ")
+}
+
+pub(super) async fn statuses(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Reply {
+    let commands = app.engine.session(&caller.principal).await?.commands().await?;
+    let statuses: Map<_, _> = commands.into_iter().map(|it| (it.id, "SUCCESS".into())).collect();
+    Ok(request::json(&headers, &json!({ "commandStatuses": statuses })))
+}
+
+/// A name in the ID may be given with or without its backquotes.
+pub(super) async fn status(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+) -> Reply {
+    let commands = app.engine.session(&caller.principal).await?.commands().await?;
+    let found = commands.iter().rfind(|it| it.id == id || it.id.replace('`', "") == id);
+    let status = found.ok_or_else(|| {
+        let message = format!("there is no recent command {id}; GET /status lists them");
+        ApiError::new(StatusCode::NOT_FOUND, message)
+    })?;
+    Ok(request::json(&headers, &entities::command_status(status)))
+}
+
+pub(super) async fn queries(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Reply {
+    let queries = app.engine.session(&caller.principal).await?.queries().await?;
+    let queries: Value = queries.iter().map(entities::query_summary).collect();
+    Ok(request::json(&headers, &json!({ "queries": queries })))
+}
+
+pub(super) async fn is_valid_property(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(key): Path<String>,
+    headers: HeaderMap,
+) -> Reply {
+    let mut session = app.engine.session(&caller.principal).await?;
+    session.set_property(&key, None).map_err(ApiError::bad_request)?;
+    Ok(request::json(&headers, &true.into()))
+}
