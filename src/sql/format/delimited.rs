@@ -1,0 +1,92 @@
+//! The DELIMITED format: one line of CSV, with the quoting of RFC 4180.
+
+use std::borrow::Cow;
+
+use super::scalar;
+use crate::model::{Column, Error, Result, SqlType, Value};
+
+pub(super) const COMMA: char = ',';
+
+/// Fills `out` with the columns that are `needed`. An empty field is null.
+pub(super) fn read(
+    bytes: &[u8],
+    delimiter: char,
+    columns: &[Column],
+    needed: &[bool],
+    out: &mut [Value],
+) -> Result<()> {
+    let text = str::from_utf8(bytes).map_err(|_| Error::data("it is not UTF-8"))?;
+    let (mut rest, mut count) = (Some(text.trim_end_matches(['\r', '\n'])), 0);
+    while let Some(text) = rest {
+        let field;
+        (field, rest) = split(text, delimiter)?;
+        if needed.get(count) == Some(&true) {
+            let Column { name, sql_type } = &columns[count];
+            let field = if *sql_type == SqlType::String { &*field } else { field.trim_ascii() };
+            if !field.is_empty() {
+                out[count] = scalar::parse(sql_type, field, false).ok_or_else(|| {
+                    scalar::mismatch(sql_type).context(format_args!("field {name}"))
+                })?;
+            }
+        }
+        count += 1;
+    }
+    if count != columns.len() {
+        return Err(Error::data(format!("it has {count} fields instead of {}", columns.len())));
+    }
+    Ok(())
+}
+
+/// Returns the first field, and the text after its delimiter if it has one.
+fn split(text: &str, delimiter: char) -> Result<(Cow<'_, str>, Option<&str>)> {
+    let Some(quoted) = text.strip_prefix('"') else {
+        return Ok(match text.split_once(delimiter) {
+            Some((field, rest)) => (field.into(), Some(rest)),
+            None => (text.into(), None),
+        });
+    };
+    let mut end = 0;
+    loop {
+        end += quoted[end..].find('"').ok_or_else(|| Error::data("a quote is not closed"))?;
+        if !quoted[end + 1..].starts_with('"') {
+            break;
+        }
+        end += 2;
+    }
+    let field = &quoted[..end];
+    let field = if field.contains('"') { field.replace("\"\"", "\"").into() } else { field.into() };
+    let rest = quoted[end + 1..].trim_start_matches(|it| it == ' ' && it != delimiter);
+    match rest.strip_prefix(delimiter) {
+        None if !rest.is_empty() => Err(Error::data("a quoted field is followed by other text")),
+        rest => Ok((field, rest)),
+    }
+}
+
+pub(super) fn write(out: &mut Vec<u8>, delimiter: char, values: &[Value]) {
+    let mut buffer = [0; 4];
+    let delimiter = delimiter.encode_utf8(&mut buffer).as_bytes();
+    for (index, value) in values.iter().enumerate() {
+        if index > 0 {
+            out.extend_from_slice(delimiter);
+        }
+        let start = out.len();
+        scalar::write(out, value);
+        if !value.is_null() && needs_quotes(&out[start..], delimiter, index == 0) {
+            let field = out.split_off(start);
+            out.push(b'"');
+            for byte in field {
+                out.extend(std::iter::repeat_n(byte, if byte == b'"' { 2 } else { 1 }));
+            }
+            out.push(b'"');
+        }
+    }
+}
+
+/// The minimal quoting of Apache Commons CSV, so that a key has the bytes that ksqlDB gives it.
+fn needs_quotes(field: &[u8], delimiter: &[u8], is_first: bool) -> bool {
+    let (Some(first), Some(last)) = (field.first(), field.last()) else { return is_first };
+    *first <= b'#'
+        || *last <= b' '
+        || field.iter().any(|byte| matches!(byte, b'"' | b'\r' | b'\n'))
+        || field.windows(delimiter.len()).any(|part| part[0] == delimiter[0] && part == delimiter)
+}

@@ -1,0 +1,109 @@
+//! Writes values as JSON.
+
+use ottla_connect::converter::json::write_string;
+
+use crate::{
+    format::scalar,
+    model::{Column, SqlType, Value},
+};
+
+/// Appends one value for the REST API. A decimal keeps all its digits.
+pub fn write(out: &mut Vec<u8>, sql_type: &SqlType, value: &Value) {
+    append::<true>(out, sql_type, value);
+}
+
+/// Appends a row for the REST API, as an array.
+pub fn write_row(out: &mut Vec<u8>, columns: &[Column], row: &[Value]) {
+    list(out, *b"[]", columns.iter().zip(row), |out, (column, value)| {
+        write(out, &column.sql_type, value);
+    });
+}
+
+/// Writes the keys or the values of records.
+pub(in crate::format) enum Writer {
+    Bare(SqlType),
+    /// Each column's quoted name with its colon, and its type.
+    Object(Vec<(Vec<u8>, SqlType)>),
+}
+
+impl Writer {
+    pub(in crate::format) fn object(columns: &[Column]) -> Self {
+        let member = |column: &Column| {
+            let mut name = Vec::new();
+            write_string(&mut name, &column.name);
+            name.push(b':');
+            (name, column.sql_type.clone())
+        };
+        Self::Object(columns.iter().map(member).collect())
+    }
+
+    pub(in crate::format) fn write(&self, out: &mut Vec<u8>, values: &[Value]) {
+        match self {
+            Self::Bare(sql_type) => values.iter().for_each(|it| append::<false>(out, sql_type, it)),
+            Self::Object(members) => {
+                list(out, *b"{}", members.iter().zip(values), |out, ((name, sql_type), value)| {
+                    out.extend_from_slice(name);
+                    append::<false>(out, sql_type, value);
+                });
+            }
+        }
+    }
+}
+
+fn append<const ISO: bool>(out: &mut Vec<u8>, sql_type: &SqlType, value: &Value) {
+    match (value, sql_type) {
+        (Value::String(text), _) => write_string(out, text),
+        (Value::Array(items), SqlType::Array(element)) => {
+            list(out, *b"[]", items, |out, item| append::<ISO>(out, element, item));
+        }
+        (Value::Map(entries), SqlType::Map(key_type, value_type)) => {
+            list(out, *b"{}", entries, |out, (key, value)| {
+                let start = out.len();
+                append::<ISO>(out, key_type, key);
+                if out[start] != b'"' {
+                    let text = out.split_off(start);
+                    write_string(out, &String::from_utf8_lossy(&text));
+                }
+                out.push(b':');
+                append::<ISO>(out, value_type, value);
+            });
+        }
+        (Value::Struct(values), SqlType::Struct(fields)) => {
+            list(out, *b"{}", fields.iter().zip(values), |out, (field, value)| {
+                write_string(out, &field.name);
+                out.push(b':');
+                append::<ISO>(out, &field.sql_type, value);
+            });
+        }
+        (Value::Null | Value::Array(_) | Value::Map(_) | Value::Struct(_), _) => {
+            out.extend_from_slice(b"null");
+        }
+        (Value::Bytes(_), _) => quoted(out, value),
+        (Value::Double(number), _) if !number.is_finite() => quoted(out, value),
+        (Value::Date(_) | Value::Time(_) | Value::Timestamp(_), _) if ISO => quoted(out, value),
+        _ => scalar::write(out, value),
+    }
+}
+
+/// For values whose text needs no escapes.
+fn quoted(out: &mut Vec<u8>, value: &Value) {
+    out.push(b'"');
+    scalar::write_iso(out, value);
+    out.push(b'"');
+}
+
+fn list<T>(
+    out: &mut Vec<u8>,
+    [open, close]: [u8; 2],
+    items: impl IntoIterator<Item = T>,
+    mut write: impl FnMut(&mut Vec<u8>, T),
+) {
+    out.push(open);
+    for (index, item) in items.into_iter().enumerate() {
+        if index > 0 {
+            out.push(b',');
+        }
+        write(out, item);
+    }
+    out.push(close);
+}

@@ -1,0 +1,241 @@
+//! The formats with a Schema Registry: their subjects, and their converters.
+//!
+//! A subject is named after its topic, as `orders-key` or `orders-value`.
+
+mod read;
+mod schema;
+mod write;
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use ottla_connect::{
+    api::{self, Catalog, Converter, Environment, Sandbox},
+    converter::{
+        self,
+        registry::{classify, connection},
+    },
+};
+use ottla_core::base::SystemClock;
+use ottla_registry::{
+    client::{RegistryClient, RegistryError, SubjectVersion, VersionName},
+    format::Format as SchemaType,
+};
+
+pub(super) use self::{read::Reader, write::Writer};
+use super::{Part, name_of};
+use crate::model::{Column, Error, ErrorKind, Format, FormatKind, Result, Source, SqlType, limits};
+
+/// The columns of a registered schema.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Inferred {
+    pub schema_id: i32,
+    pub columns: Vec<Column>,
+    /// The value of [`Format::is_unwrapped`].
+    pub is_unwrapped: bool,
+}
+
+/// The Schema Registry. The default has none, and rejects the formats that need one.
+#[derive(Clone, Default)]
+pub struct Registry(Option<Arc<Connection>>);
+
+struct Connection {
+    /// Contains credentials.
+    settings: BTreeMap<String, String>,
+    environment: Environment,
+    client: RegistryClient,
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Registry").field("is_configured", &self.is_configured()).finish()
+    }
+}
+
+impl Registry {
+    /// `settings` has a converter's keys, such as `schema.registry.url`. Connects to nothing yet.
+    pub fn new(settings: BTreeMap<String, String>) -> Result<Self> {
+        // Only the operator names files here, so they need no confinement.
+        let sandbox = Sandbox { directories: vec!["/".into()], ..Sandbox::default() };
+        let config = connection::definition().parse(settings.clone()).map_err(converted)?;
+        let client = connection::client(&config, &sandbox).map_err(converted)?;
+        let environment = Environment { sandbox: sandbox.into(), clock: Arc::new(SystemClock) };
+        Ok(Self(Some(Arc::new(Connection { settings, environment, client }))))
+    }
+
+    #[must_use]
+    pub const fn is_configured(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The columns of `format.schema_id`, or else of the latest version of the topic's subject.
+    /// `None` if the subject does not exist. `format.is_unwrapped` asks for one column, `ROWKEY` or
+    /// `ROWVAL`, even if the schema is a record. A schema that is no record always gives that.
+    ///
+    /// Names are in upper case, unless the format has a schema ID.
+    pub async fn infer(
+        &self,
+        topic: &str,
+        part: Part,
+        format: &Format,
+    ) -> Result<Option<Inferred>> {
+        let connection = self.connection(format.kind)?;
+        let schema_id = match format.schema_id {
+            Some(id) => id,
+            None => match connection.latest(topic, part).await? {
+                Some(latest) => latest.id,
+                None => return Ok(None),
+            },
+        };
+        let failed = |error: Error| {
+            let name = name_of(format.kind);
+            in_statement(error).context(format_args!(
+                "cannot infer the {part} columns of topic {topic} from schema {schema_id} as {name}"
+            ))
+        };
+        let mut converter = connection.converter(format.kind, part, &[])?;
+        let schema =
+            schema::registered(&mut *converter, schema_id, format).await.map_err(failed)?;
+        let sql_type =
+            schema.map_or(SqlType::String, |it| schema::sql_type(&it, format.schema_id.is_none()));
+        let (columns, is_unwrapped) = match sql_type {
+            SqlType::Struct(fields) if !format.is_unwrapped => (fields, false),
+            other => (
+                vec![Column::new(if part == Part::Key { "ROWKEY" } else { "ROWVAL" }, other)],
+                true,
+            ),
+        };
+        if columns.len() > limits::COLUMNS {
+            let message = format!("it has more than {} fields; list the columns", limits::COLUMNS);
+            return Err(failed(Error::statement(message)));
+        }
+        Ok(Some(Inferred { schema_id, columns, is_unwrapped }))
+    }
+
+    /// The format of the latest version of the topic's subject, if there is a registry and a subject.
+    pub async fn format_of(&self, topic: &str, part: Part) -> Result<Option<FormatKind>> {
+        let Some(connection) = &self.0 else { return Ok(None) };
+        let latest = connection.latest(topic, part).await?;
+        let mut kinds = [FormatKind::Avro, FormatKind::Protobuf, FormatKind::JsonSr].into_iter();
+        Ok(latest.and_then(|it| kinds.find(|kind| schema_type(*kind) == it.definition.schema_type)))
+    }
+
+    /// Registers the schemas that a source's records are written with, and fails if one is
+    /// incompatible. Without `replaces`, as for `CREATE STREAM`, a subject that exists is left alone.
+    /// It does nothing for a format without a registry.
+    pub async fn register(&self, source: &Source, replaces: bool) -> Result<()> {
+        for part in registered_parts(source) {
+            let registered =
+                write::register(self.connection(part.of(source).0.kind)?, source, part, replaces);
+            registered.await.map_err(|error| {
+                let subject = subject(&source.topic, part);
+                in_statement(error)
+                    .context(format_args!("cannot register a schema in subject {subject}"))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Soft-deletes the subjects of a source's registry formats, for `DROP … DELETE TOPIC`.
+    pub async fn delete_subjects(&self, source: &Source) -> Result<()> {
+        for part in registered_parts(source) {
+            let client = &self.connection(part.of(source).0.kind)?.client;
+            let subject = subject(&source.topic, part);
+            found(client.delete(&subject, None, false).await)
+                .map_err(|error| error.context(format_args!("cannot delete subject {subject}")))?;
+        }
+        Ok(())
+    }
+
+    /// A converter that only reads.
+    pub(super) fn reader(&self, kind: FormatKind, part: Part) -> Result<Box<dyn Converter>> {
+        self.connection(kind)?.converter(kind, part, &[])
+    }
+
+    fn connection(&self, kind: FormatKind) -> Result<&Arc<Connection>> {
+        self.0.as_ref().ok_or_else(|| {
+            Error::statement(format!(
+                "format {} needs a Schema Registry; start the server with ksql.schema.registry.url",
+                name_of(kind)
+            ))
+        })
+    }
+}
+
+impl Connection {
+    async fn latest(&self, topic: &str, part: Part) -> Result<Option<SubjectVersion>> {
+        let subject = subject(topic, part);
+        found(self.client.version(&subject, VersionName::Latest, false).await)
+            .map_err(|error| error.context(format_args!("cannot read subject {subject}")))
+    }
+
+    /// A converter that never registers a schema.
+    fn converter(
+        &self,
+        kind: FormatKind,
+        part: Part,
+        more: &[(&str, &str)],
+    ) -> Result<Box<dyn Converter>> {
+        let (class, own) = match kind {
+            FormatKind::Avro => ("Avro", None),
+            // As in ksqlDB, a null primitive is written as its type's default.
+            FormatKind::Protobuf => ("Protobuf", Some(("optional.for.nullables", "false"))),
+            FormatKind::JsonSr => ("JsonSchema", Some(("decimal.format", "NUMERIC"))),
+            _ => return Err(Error::statement(format!("format {} has no schemas", name_of(kind)))),
+        };
+        let common = [("auto.register.schemas", "false"), ("ignore.default.for.nullables", "true")];
+        let mut settings = self.settings.clone();
+        let added = common.iter().chain(&own).chain(more);
+        settings.extend(added.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+        let mut catalog = Catalog::default();
+        converter::register(&mut catalog);
+        let plugin = catalog.converter(class).expect("Connect has a converter for each format");
+        let config = (plugin.definition)().parse(settings).map_err(converted)?;
+        let part = if part == Part::Key { api::Part::Key } else { api::Part::Value };
+        (plugin.create)(&config, part, &self.environment).map_err(converted)
+    }
+}
+
+fn registered_parts(source: &Source) -> Vec<Part> {
+    let is_registered = |part: &Part| {
+        let (format, columns) = part.of(source);
+        format.kind.uses_registry() && !columns.is_empty()
+    };
+    [Part::Key, Part::Value].into_iter().filter(is_registered).collect()
+}
+
+fn subject(topic: &str, part: Part) -> String {
+    format!("{topic}-{part}")
+}
+
+const fn schema_type(kind: FormatKind) -> SchemaType {
+    match kind {
+        FormatKind::Protobuf => SchemaType::Protobuf,
+        FormatKind::JsonSr => SchemaType::Json,
+        _ => SchemaType::Avro,
+    }
+}
+
+/// `None` if the subject, the version or the schema does not exist.
+fn found<T>(result: Result<T, RegistryError>) -> Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.code(), Some(40401..=40403)) => Ok(None),
+        result => result.map(Some).map_err(|error| converted(classify(&error))),
+    }
+}
+
+fn converted(error: api::Error) -> Error {
+    match error {
+        api::Error::Data(message) => Error::data(message),
+        api::Error::Retriable(message) => Error::retriable(message),
+        api::Error::Fatal(message) => Error::fatal(message),
+    }
+}
+
+/// A schema that does not fit is the fault of a statement, not of a record.
+fn in_statement(error: Error) -> Error {
+    if error.kind == ErrorKind::Data {
+        Error { kind: ErrorKind::Statement, ..error }
+    } else {
+        error
+    }
+}

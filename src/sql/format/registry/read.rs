@@ -1,0 +1,188 @@
+//! Reads AVRO, PROTOBUF and JSON_SR. Each record has its own schema, which is mapped to the columns.
+
+use bytes::Bytes;
+use ottla_connect::{
+    api::{self, Converter, Schema, SchemaCache, SchemaRef, Type, logical},
+    converter::json::{self as connect_json, DecimalFormat, Style},
+};
+
+use super::{Registry, converted, schema};
+use crate::{
+    format::{Budget, Part, bare_column, json, map_of, scalar},
+    model::{Error, Result, Source, SqlType, Value},
+};
+
+pub(in crate::format) struct Reader {
+    converter: Box<dyn Converter>,
+    topic: String,
+    sql_type: SqlType,
+    is_bare: bool,
+    /// For each column. Empty if all are needed.
+    needed: Vec<bool>,
+    plans: SchemaCache<Plan>,
+    schemaless: Plan,
+}
+
+impl Reader {
+    pub(in crate::format) fn new(registry: &Registry, source: &Source, part: Part) -> Result<Self> {
+        let ((format, columns), sql_type) = (part.of(source), schema::type_of(source, part));
+        Ok(Self {
+            converter: registry.reader(format.kind, part)?,
+            topic: source.topic.clone(),
+            is_bare: bare_column(format, columns).is_some(),
+            needed: Vec::new(),
+            plans: SchemaCache::default(),
+            schemaless: Plan::Coerce(None, json::Reader::bare(&sql_type).into()),
+            sql_type,
+        })
+    }
+
+    pub(in crate::format) fn mask(&mut self, needed: &[bool]) {
+        if !self.is_bare {
+            (self.needed, self.plans) = (needed.to_vec(), SchemaCache::default());
+        }
+    }
+
+    /// Fills `out`, which has a null for each column. Returns false if the record is null.
+    pub(in crate::format) async fn read(
+        &mut self,
+        bytes: Bytes,
+        out: &mut [Value],
+    ) -> Result<bool> {
+        let mut budget = Budget::for_payload(bytes.len());
+        let data = self.converter.deserialize(&self.topic, Some(bytes)).await.map_err(converted)?;
+        let plan = match &data.schema {
+            Some(schema) => {
+                let create = || Ok(Plan::new(&self.sql_type, schema, &self.needed));
+                self.plans.get_or_try_insert(schema, create).map_err(converted)?
+            }
+            None => &mut self.schemaless,
+        };
+        match plan.apply(&data.value, &mut budget)? {
+            Value::Null => return Ok(false),
+            Value::Struct(values) if !self.is_bare => {
+                out.iter_mut().zip(values).for_each(|(slot, value)| *slot = value);
+            }
+            value => out[0] = value,
+        }
+        Ok(true)
+    }
+}
+
+/// How the values of one schema become values of one type.
+enum Plan {
+    /// A primitive that keeps its representation, or is widened.
+    Same(SqlType),
+    Array(Box<Self>),
+    Map(Box<Self>, Box<Self>),
+    /// For each column: its name, and its field's position and plan if it has a field.
+    Struct(Vec<Option<(String, usize, Self)>>),
+    /// The one member that is not null.
+    Union(Vec<Self>),
+    /// A string with JSON text.
+    Untyped(Box<json::Reader>),
+    /// Any other pair follows the rules of the JSON format.
+    Coerce(Option<SchemaRef>, Box<json::Reader>),
+    Mismatch(Error),
+}
+
+impl Plan {
+    fn new(target: &SqlType, source: &SchemaRef, needed: &[bool]) -> Self {
+        let inner = |target: &SqlType, source: &SchemaRef| Self::new(target, source, &[]);
+        let is_time =
+            |it: &SqlType| matches!(it, SqlType::Date | SqlType::Time | SqlType::Timestamp);
+        let reader = || Box::new(json::Reader::bare(target));
+        match (target, &source.kind) {
+            (SqlType::Struct(columns), Type::Struct(fields)) => {
+                let matches = schema::match_fields(columns, fields).into_iter().zip(columns);
+                let plans = matches.enumerate().map(|(position, (index, column))| {
+                    let index = index.filter(|_| needed.get(position) != Some(&false))?;
+                    Some((
+                        column.name.clone(),
+                        index,
+                        inner(&column.sql_type, &fields[index].schema),
+                    ))
+                });
+                Self::Struct(plans.collect())
+            }
+            (_, Type::Struct(members)) if schema::is_union(source) => {
+                Self::Union(members.iter().map(|member| inner(target, &member.schema)).collect())
+            }
+            (SqlType::Array(target), Type::Array(source)) => {
+                Self::Array(inner(target, source).into())
+            }
+            (SqlType::Map(key_type, value_type), Type::Map { key, value }) => {
+                Self::Map(inner(key_type, key).into(), inner(value_type, value).into())
+            }
+            _ if source.is_named(connect_json::UNTYPED) => Self::Untyped(reader()),
+            _ => match (target, schema::sql_type(source, false)) {
+                (_, own) if is_time(target) && is_time(&own) && own != *target => {
+                    Self::Mismatch(Error::data(format!("it is a {own} instead of a {target}")))
+                }
+                (_, own) if own == *target && !is_decimal(source) => Self::Same(own),
+                _ => Self::Coerce(Some(source.clone()), reader()),
+            },
+        }
+    }
+
+    fn apply(&mut self, value: &api::Value, budget: &mut Budget) -> Result<Value> {
+        Ok(match (self, value) {
+            (_, api::Value::Null) => Value::Null,
+            (Self::Same(_), api::Value::Boolean(flag)) => Value::Boolean(*flag),
+            (Self::Same(_), api::Value::Float32(number)) => Value::Double((*number).into()),
+            (Self::Same(_), api::Value::Float64(number)) => Value::Double(*number),
+            (Self::Same(_), api::Value::String(text)) => Value::String(text.clone()),
+            (Self::Same(_), api::Value::Bytes(bytes)) => Value::Bytes(bytes[..].into()),
+            (Self::Same(sql_type), _) => (value.as_i64())
+                .and_then(|number| scalar::from_integer(sql_type, number))
+                .ok_or_else(|| scalar::mismatch(sql_type))?,
+            (Self::Array(plan), api::Value::Array(items)) => Value::Array(
+                items.iter().map(|item| plan.apply(item, budget)).collect::<Result<_>>()?,
+            ),
+            (Self::Map(keys, values), api::Value::Map(entries)) => {
+                let entries = (entries.iter()).map(|(key, value)| {
+                    Ok((keys.apply(key, budget)?, values.apply(value, budget)?))
+                });
+                map_of(entries.collect::<Result<_>>()?)
+            }
+            (Self::Struct(plans), api::Value::Struct(values)) => {
+                budget.spend(plans.len())?;
+                let fields = plans.iter_mut().map(|plan| {
+                    let Some((name, index, plan)) = plan else { return Ok(Value::Null) };
+                    let value = plan.apply(values.get(*index).unwrap_or(&api::Value::Null), budget);
+                    value.map_err(|error| error.context(format_args!("field {name}")))
+                });
+                Value::Struct(fields.collect::<Result<_>>()?)
+            }
+            (Self::Union(plans), api::Value::Struct(members)) => {
+                match plans.iter_mut().zip(members).find(|(_, member)| !member.is_null()) {
+                    Some((plan, member)) => plan.apply(member, budget)?,
+                    None => Value::Null,
+                }
+            }
+            (Self::Untyped(reader), api::Value::String(text)) => {
+                read_json(reader, text.as_bytes(), budget)?
+            }
+            (Self::Coerce(schema, reader), _) => {
+                let style =
+                    Style { decimals: DecimalFormat::Numeric, replace_null_with_default: false };
+                let mut text = Vec::new();
+                connect_json::write(&mut text, schema.as_deref(), value, style)
+                    .map_err(converted)?;
+                read_json(reader, &text, budget)?
+            }
+            (Self::Mismatch(error), _) => return Err(error.clone()),
+            _ => return Err(Error::data("it does not match its own schema")),
+        })
+    }
+}
+
+fn is_decimal(schema: &Schema) -> bool {
+    schema.kind == Type::Bytes && schema.is_named(logical::DECIMAL)
+}
+
+fn read_json(reader: &mut json::Reader, text: &[u8], budget: &mut Budget) -> Result<Value> {
+    let mut value = [Value::Null];
+    reader.read_within(text, budget, &mut value)?;
+    Ok(std::mem::take(&mut value[0]))
+}

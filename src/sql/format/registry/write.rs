@@ -1,0 +1,183 @@
+//! Writes AVRO, PROTOBUF and JSON_SR, and registers their schemas.
+//!
+//! A writer uses the first of these: the format's schema ID; the derived schema, if the subject has
+//! it; the subject's latest version, if that can hold the columns; the derived schema, which it then
+//! registers. So a key has the same schema ID, and partition, as that of another producer.
+
+use std::sync::Arc;
+
+use bigdecimal::num_bigint::BigInt;
+use ottla_connect::{
+    api::{self, Converter, Data, Schema, SchemaRef},
+    converter::registry::classify,
+};
+use ottla_registry::client::Definition;
+
+use super::{Connection, Registry, converted, found, schema, schema_type, subject};
+use crate::{
+    format::{Part, bare_column},
+    model::{Error, ErrorKind, Result, Source, Value},
+};
+
+pub(in crate::format) struct Writer {
+    connection: Arc<Connection>,
+    source: Arc<Source>,
+    part: Part,
+    /// Known after the first record.
+    target: Option<(Box<dyn Converter>, SchemaRef)>,
+}
+
+impl Writer {
+    pub(in crate::format) fn new(
+        registry: &Registry,
+        source: &Arc<Source>,
+        part: Part,
+    ) -> Result<Self> {
+        let connection = Arc::clone(registry.connection(part.of(source).0.kind)?);
+        Ok(Self { connection, source: Arc::clone(source), part, target: None })
+    }
+
+    /// Without `registers`, a subject that has no suitable schema is a data error.
+    pub(in crate::format) async fn write(
+        &mut self,
+        out: &mut Vec<u8>,
+        values: &[Value],
+        registers: bool,
+    ) -> Result<()> {
+        let (converter, schema) = match &mut self.target {
+            Some(target) => target,
+            None => {
+                let subject = Subject::new(&self.connection, &self.source, self.part);
+                let target = Box::pin(async { subject?.target(registers).await }).await;
+                // It would reject every record, so the query must stop instead.
+                self.target.insert(target.map_err(|error| match error.kind {
+                    ErrorKind::Data if registers => Error::fatal(error.message),
+                    _ => error,
+                })?)
+            }
+        };
+        let (format, columns) = self.part.of(&self.source);
+        let value = match (bare_column(format, columns), values) {
+            (Some(_), [value]) => connect_value(value),
+            _ => api::Value::Struct(values.iter().map(connect_value).collect()),
+        };
+        let data = Data::new(schema.clone(), value);
+        let bytes = converter.serialize(&self.source.topic, &data).await.map_err(converted)?;
+        out.extend_from_slice(&bytes.unwrap_or_default());
+        Ok(())
+    }
+}
+
+/// See [`Registry::register`].
+pub(super) async fn register(
+    connection: &Connection,
+    source: &Source,
+    part: Part,
+    replaces: bool,
+) -> Result<()> {
+    let mut subject = Subject::new(connection, source, part)?;
+    let latest = connection.latest(&source.topic, part).await?;
+    if latest.is_some() && !replaces {
+        return Ok(());
+    }
+    if let Some(id) = part.of(source).0.schema_id {
+        subject.aligned(id).await?;
+        let definition = connection.client.schema("", id).await;
+        return subject.register(&definition.map_err(|error| converted(classify(&error)))?).await;
+    }
+    let definition = subject.definition()?;
+    match (subject.register(&definition).await, latest) {
+        (Err(error), Some(latest)) if error.kind == ErrorKind::Data => {
+            subject.aligned(latest.id).await.map(drop).map_err(|_| error)
+        }
+        (result, _) => result,
+    }
+}
+
+/// The subject of a source's key or value.
+struct Subject<'a> {
+    connection: &'a Connection,
+    source: &'a Source,
+    part: Part,
+    name: String,
+    converter: Box<dyn Converter>,
+}
+
+impl<'a> Subject<'a> {
+    fn new(connection: &'a Connection, source: &'a Source, part: Part) -> Result<Self> {
+        let converter = connection.converter(part.of(source).0.kind, part, &[])?;
+        Ok(Self { connection, source, part, name: subject(&source.topic, part), converter })
+    }
+
+    /// The derived schema.
+    fn definition(&self) -> Result<Definition> {
+        let schema = self.converter.derive_schema(&schema::derive(self.source, self.part));
+        let schema_type = schema_type(self.part.of(self.source).0.kind);
+        Ok(Definition { schema_type, schema: schema.map_err(converted)?, ..Definition::default() })
+    }
+
+    async fn register(&mut self, definition: &Definition) -> Result<()> {
+        let id = self.connection.client.register(&self.name, definition, false).await;
+        id.map(drop).map_err(|error| converted(classify(&error)))
+    }
+
+    async fn aligned(&mut self, id: i32) -> Result<Schema> {
+        let format = self.part.of(self.source).0;
+        let aligned = match schema::registered(&mut *self.converter, id, format).await {
+            Ok(Some(target)) => schema::aligned(&schema::type_of(self.source, self.part), &target),
+            Ok(None) => Ok(schema::derive(self.source, self.part)),
+            Err(error) => Err(error),
+        };
+        aligned.map_err(|error| error.context(format_args!("cannot write with schema {id}")))
+    }
+
+    async fn target(mut self, registers: bool) -> Result<(Box<dyn Converter>, SchemaRef)> {
+        let (connection, source, part) = (self.connection, self.source, self.part);
+        let format = part.of(source).0;
+        let with_id = |id: i32, schema: Schema| {
+            let settings =
+                [("use.schema.id", &*id.to_string()), ("id.compatibility.strict", "false")];
+            Ok((connection.converter(format.kind, part, &settings)?, schema.into()))
+        };
+        if let Some(id) = format.schema_id {
+            return with_id(id, self.aligned(id).await?);
+        }
+        let definition = self.definition()?;
+        if found(connection.client.look_up(&self.name, &definition, false).await)?.is_none() {
+            if let Some(latest) = connection.latest(&source.topic, part).await? {
+                match self.aligned(latest.id).await {
+                    Ok(schema) => return with_id(latest.id, schema),
+                    Err(error) if error.kind == ErrorKind::Data => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            if !registers {
+                return Err(Error::data(format!("subject {} has no schema for it", self.name)));
+            }
+            self.register(&definition).await?;
+        }
+        Ok((self.converter, schema::derive(source, part).into()))
+    }
+}
+
+fn connect_value(value: &Value) -> api::Value {
+    match value {
+        Value::Null => api::Value::Null,
+        Value::Boolean(flag) => api::Value::Boolean(*flag),
+        Value::Integer(number) | Value::Date(number) | Value::Time(number) => {
+            api::Value::Int32(*number)
+        }
+        Value::Bigint(number) | Value::Timestamp(number) => api::Value::Int64(*number),
+        Value::Double(number) => api::Value::Float64(*number),
+        Value::Decimal { unscaled, .. } => {
+            api::Value::Bytes(BigInt::from(*unscaled).to_signed_bytes_be().into())
+        }
+        Value::String(text) => api::Value::String(Arc::clone(text)),
+        Value::Bytes(bytes) => api::Value::Bytes(bytes.to_vec().into()),
+        Value::Array(items) => api::Value::Array(items.iter().map(connect_value).collect()),
+        Value::Map(entries) => api::Value::Map(
+            entries.iter().map(|(key, value)| (connect_value(key), connect_value(value))).collect(),
+        ),
+        Value::Struct(values) => api::Value::Struct(values.iter().map(connect_value).collect()),
+    }
+}

@@ -1,0 +1,410 @@
+//! The formats without a registry.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::executor::block_on;
+use ottla_client::{ConsumedRecord, Header, Record, partition_for_key};
+use proptest::prelude::*;
+
+use super::*;
+use crate::model::{
+    Event, HeaderColumn, SourceKind, SqlType, TimestampColumn, Window, WindowKind, Windowing,
+};
+use FormatKind::{Delimited, Json, Kafka};
+
+pub(super) const MONEY: SqlType = SqlType::Decimal { precision: 6, scale: 2 };
+
+pub(super) fn columns(columns: &[(&str, SqlType)]) -> Vec<Column> {
+    columns.iter().map(|(name, sql_type)| Column::new(*name, sql_type.clone())).collect()
+}
+
+pub(super) fn source(key: (FormatKind, Vec<Column>), value: (FormatKind, Vec<Column>)) -> Source {
+    let format = |kind, part, columns: &[Column]| Format {
+        kind,
+        is_unwrapped: is_unwrapped(kind, part, columns.len(), None).unwrap(),
+        delimiter: None,
+        schema_id: None,
+        schema_name: None,
+    };
+    Source {
+        name: "PAGE_VIEWS".into(),
+        kind: SourceKind::Stream,
+        topic: "t".into(),
+        partitions: 1,
+        key_format: format(key.0, Part::Key, &key.1),
+        value_format: format(value.0, Part::Value, &value.1),
+        keys: key.1,
+        values: value.1,
+        headers: Vec::new(),
+        window: None,
+        timestamp: None,
+        is_read_only: false,
+        statement: String::new(),
+    }
+}
+
+fn keyless(kind: FormatKind, values: &[(&str, SqlType)]) -> Source {
+    source((Kafka, Vec::new()), (kind, columns(values)))
+}
+
+pub(super) fn consumed(record: Record) -> ConsumedRecord {
+    let Record { key, value, headers, timestamp_ms } = record;
+    ConsumedRecord { offset: 7, timestamp_ms, key, value, headers }
+}
+
+fn with_value(value: impl AsRef<[u8]>) -> Record {
+    Record {
+        value: Some(Bytes::copy_from_slice(value.as_ref())),
+        timestamp_ms: 5,
+        ..Record::default()
+    }
+}
+
+fn decoder(source: &Source) -> Decoder {
+    Decoder::new(source.clone().into(), &Registry::default()).unwrap()
+}
+
+fn decode(decoder: &mut Decoder, record: Record) -> Result<Event, String> {
+    let mut out = Vec::new();
+    block_on(decoder.decode(3, &[consumed(record)], &mut out)).unwrap();
+    out.remove(0).map_err(|rejected| {
+        assert_eq!(rejected.origin, Some(("t".into(), 3, 7)));
+        rejected.error.message
+    })
+}
+
+fn encode(source: &Source, event: &Event) -> Result<Record, String> {
+    let (mut out, source) = (Vec::new(), Arc::new(source.clone()));
+    let mut encoder = Encoder::new(source, &Registry::default()).unwrap();
+    block_on(encoder.encode(std::slice::from_ref(event), &mut out)).unwrap();
+    out.remove(0).map_err(|rejected| rejected.error.message)
+}
+
+pub(super) fn text(columns: &[Column], row: &[Value]) -> String {
+    let mut out = Vec::new();
+    json::write_row(&mut out, columns, row);
+    String::from_utf8(out).unwrap()
+}
+
+/// The value columns as the REST API shows them, or the cause of the rejection.
+fn read(decoder: &mut Decoder, source: &Source, value: impl AsRef<[u8]>) -> String {
+    match decode(decoder, with_value(value)) {
+        Ok(event) => event.row.map_or("tombstone".into(), |row| text(&source.values, &row)),
+        Err(message) => message.split_once(": ").unwrap().1.to_owned(),
+    }
+}
+
+/// A column of every type, with a row as `/inserts-stream` takes it.
+pub(super) fn every_type() -> (Vec<Column>, Vec<Value>) {
+    use SqlType::*;
+    let inner = Struct(columns(&[("N", Integer), ("L", Array(String.into()))]));
+    let all = columns(&[
+        ("B", Boolean),
+        ("I", Integer),
+        ("L", Bigint),
+        ("F", Double),
+        ("M", MONEY),
+        ("S", String),
+        ("Y", Bytes),
+        ("D", Date),
+        ("T", Time),
+        ("TS", Timestamp),
+        ("A", Array(inner.clone().into())),
+        ("P", Map(String.into(), inner.clone().into())),
+        ("R", inner),
+    ]);
+    let row = r#"{"b":true,"i":-1,"l":9007199254740993,"f":1e10,"m":-0.5,"s":"é,\"","y":"AP8=",
+        "d":"1969-12-31","t":"01:02:03.004","ts":"2020-01-02T03:04:05+01:00",
+        "a":[{"n":1,"l":["x"]}],"p":{"k":{"n":2,"l":[]}},"`R`":{"n":3,"l":["y","z"]}}"#;
+    let row = json::read_row(row.as_bytes(), &all).unwrap();
+    (all, row)
+}
+
+#[test]
+fn every_type_has_ksqldbs_text() {
+    let (all, row) = every_type();
+    assert_eq!(
+        text(&all, &row),
+        r#"[true,-1,9007199254740993,1.0E10,-0.50,"é,\"","AP8=","1969-12-31","01:02:03.004","2020-01-02T02:04:05.000",[{"N":1,"L":["x"]}],{"k":{"N":2,"L":[]}},{"N":3,"L":["y","z"]}]"#
+    );
+    let json = r#"{"B":true,"I":-1,"L":9007199254740993,"F":1.0E10,"M":-0.50,"S":"é,\"","Y":"AP8=","D":-1,"T":3723004,"TS":1577930645000,"A":[{"N":1,"L":["x"]}],"P":{"k":{"N":2,"L":[]}},"R":{"N":3,"L":["y","z"]}}"#;
+    let delimited = r#"true,-1,9007199254740993,1.0E10,-0.50,"é,""",AP8=,-1,3723004,1577930645000"#;
+    for (kind, width, expected) in [(Json, 13, json), (Delimited, 10, delimited)] {
+        let source = source((kind, all[..2].to_vec()), (kind, all[..width].to_vec()));
+        let event =
+            Event { key: row[..2].to_vec(), row: Some(row[..width].to_vec()), ..Event::default() };
+        let record = encode(&source, &event).unwrap();
+        assert_eq!(
+            record.key.as_ref().unwrap(),
+            if kind == Json { r#"{"B":true,"I":-1}"# } else { "true,-1" }
+        );
+        assert_eq!(record.value.as_ref().unwrap(), expected);
+        let decoded = decode(&mut decoder(&source), record).unwrap();
+        assert_eq!((decoded.key, &decoded.row.unwrap()[2..][..width]), (event.key, &row[..width]));
+    }
+    for (object, error) in [
+        (r#"{"x":1}"#, "no column or field is named x"),
+        (r#"{"`i`":1}"#, "no column or field is named `i`"),
+        (r#"{"i":1.5}"#, "field I: it is not a valid INTEGER"),
+        (r#"{"s":1}"#, "field S: it is not a valid STRING"),
+        ("null", "it is not a JSON object"),
+    ] {
+        assert_eq!(json::read_row(object.as_bytes(), &all).unwrap_err().message, error);
+    }
+}
+
+#[test]
+fn json_values_are_coerced_or_rejected_without_their_contents() {
+    use SqlType::*;
+    let map = Map(String.into(), Integer.into());
+    for (sql_type, value, expected) in [
+        (Integer, r#""12""#, "[12]"),
+        (Integer, "-1.9", "[-1]"),
+        (Integer, "2147483648", "it is not a valid INTEGER"),
+        (Bigint, "1.5e3", "[1500]"),
+        (Bigint, "1e999999999", "it is not a valid BIGINT"),
+        (Bigint, r#""secret""#, "it is not a valid BIGINT"),
+        (Double, r#""NaN""#, r#"["NaN"]"#),
+        (Double, "0.001", "[0.001]"),
+        (Double, "true", "it is not a valid DOUBLE"),
+        (Boolean, "1", "it is not a valid BOOLEAN"),
+        (MONEY, "1234.560", "[1234.56]"),
+        (MONEY, "0e999999999", "[0.00]"),
+        (MONEY, "1.234", "it does not fit DECIMAL(6, 2)"),
+        (MONEY, "10000", "it does not fit DECIMAL(6, 2)"),
+        (String, "1.10", r#"["1.10"]"#),
+        (String, r#"{ "a" : [1, "\" \\"] }"#, r#"["{\"a\":[1,\"\\\" \\\\\"]}"]"#),
+        (String, r#""\u00e9\n""#, r#"["é\n"]"#),
+        (Bytes, "1234", "it is not a valid BYTES"),
+        (Time, "86400000", "it is not a valid TIME"),
+        (Timestamp, "9223372036854775807", r#"["9223372036854775807"]"#),
+        (Array(Integer.into()), r#""secret""#, "it is not a valid ARRAY"),
+        (Array(Integer.into()), "[1,null]", "[[1,null]]"),
+        (map.clone(), r#"{"a":1,"b":2,"a":3}"#, r#"[{"a":3,"b":2}]"#),
+        (map, "[]", "it is not a valid MAP"),
+        (Integer, "null", "tombstone"),
+    ] {
+        let mut source = keyless(Json, &[("V", sql_type)]);
+        source.value_format.is_unwrapped = true;
+        assert_eq!(read(&mut decoder(&source), &source, value), expected, "{value}");
+    }
+}
+
+#[test]
+fn json_members_match_by_name_and_nesting_is_bounded() {
+    let wide: Vec<_> = (0..1000).map(|n| Column::new(n.to_string(), SqlType::Integer)).collect();
+    let wide = SqlType::Array(SqlType::Struct(wide).into());
+    let source = keyless(Json, &[("ID", SqlType::Integer), ("low", SqlType::Integer), ("W", wide)]);
+    let mut reader = decoder(&source);
+    for (value, expected) in [
+        (r#"{"id":1,"LOW":2,"other":[{}]}"#, "[1,null,null]"),
+        (r#"{"low":2,"\u0069d":1}"#, "[1,2,null]"),
+        (r#"{"ID":1,"id":2}"#, "[1,null,null]"),
+        (r#"{"id":2,"ID":1}"#, "[1,null,null]"),
+        ("\0\0\0\0\x01{\"id\":4}", "[4,null,null]"),
+        (r#"{"w":[{"7":"secret"}]}"#, "field W: field 7: it is not a valid INTEGER"),
+        (r#""secret""#, "it is not a JSON object"),
+        (r#"{"id":1} x"#, "it is not valid JSON at line 1, column 10"),
+        ("null", "tombstone"),
+        (&format!(r#"{{"x":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000)), "[null,null,null]"),
+        (
+            &format!(r#"{{"w":[{}{{}}]}}"#, "{},".repeat(100)),
+            "field W: it expands to too many struct fields",
+        ),
+    ] {
+        assert_eq!(read(&mut reader, &source, value), expected);
+    }
+    let mut masked = reader.with_mask(&[false, true, false]);
+    assert_eq!(read(&mut masked, &source, r#"{"id":"x","low":2,"w":[]}"#), "[null,2,null]");
+}
+
+#[test]
+fn delimited_follows_rfc_4180() {
+    let mut source = keyless(Delimited, &[("S", SqlType::String), ("N", SqlType::Integer)]);
+    for (value, expected) in [
+        ("a b, 1\r\n", r#"["a b",1]"#),
+        (",", "[null,null]"),
+        ("\"a\"\",\nb\" ,\"2\"", r#"["a\",\nb",2]"#),
+        ("a", "it has 1 fields instead of 2"),
+        ("a,1,", "it has 3 fields instead of 2"),
+        ("\"a\"\"", "a quote is not closed"),
+        ("\"a\"b,1", "a quoted field is followed by other text"),
+        ("a,1.5", "field N: it is not a valid INTEGER"),
+    ] {
+        assert_eq!(read(&mut decoder(&source), &source, value), expected);
+    }
+    source.value_format.delimiter = Some('¦');
+    for (first, expected) in [("a,b", "a,b¦"), ("a¦", "\"a¦\"¦"), ("", "\"\"¦"), ("#", "\"#\"¦")]
+    {
+        let event = Event { row: Some(vec![first.into(), Value::Null]), ..Event::default() };
+        assert_eq!(encode(&source, &event).unwrap().value.unwrap(), expected);
+    }
+}
+
+#[test]
+fn keys_have_the_bytes_and_windows_of_kafka_streams() {
+    let window = Window { start_ms: 1, end_ms: 3 };
+    let time = |ms: i64| ms.to_be_bytes().to_vec();
+    for (sql_type, key, bytes) in [
+        (SqlType::Integer, Value::Integer(-2), vec![255, 255, 255, 254]),
+        (SqlType::Bigint, Value::Bigint(2), time(2)),
+        (SqlType::Double, Value::Double(1.0), vec![0x3f, 0xf0, 0, 0, 0, 0, 0, 0]),
+        (SqlType::String, "".into(), Vec::new()),
+    ] {
+        for (kind, suffix) in [
+            (WindowKind::Tumbling { size_ms: 2 }, time(1)),
+            (WindowKind::Session { gap_ms: 0 }, [time(3), time(1)].concat()),
+        ] {
+            let key_column = columns(&[("K", sql_type.clone())]);
+            let mut source =
+                source((Kafka, key_column), (Kafka, columns(&[("V", SqlType::String)])));
+            source.window = Some(Windowing { kind, grace_ms: None, retention_ms: None });
+            let tombstone =
+                Event { key: vec![key.clone()], window: Some(window), ..Event::default() };
+            let record = encode(&source, &tombstone).unwrap();
+            assert_eq!(record.key.as_ref().unwrap(), &[bytes.clone(), suffix].concat());
+            let encoder = Encoder::new(source.clone().into(), &Registry::default()).unwrap();
+            assert_eq!(encoder.partition(&record, 97), Some(partition_for_key(&bytes, 97)));
+            assert_eq!(decode(&mut decoder(&source), record.clone()), Ok(tombstone));
+            let row = decode(&mut decoder(&source), Record { key: record.key, ..with_value("v") });
+            assert_eq!(
+                text(&source.row_columns()[1..], &row.unwrap().row.unwrap()[1..]),
+                r#"["v",5,3,7,1,3]"#
+            );
+            let short = Record { key: Some("abc".into()), ..Record::default() };
+            assert!(decode(&mut decoder(&source), short).unwrap_err().contains("too short"));
+            let nulls =
+                Event { key: vec![Value::Null], row: Some(vec![Value::Null]), ..Event::default() };
+            assert_eq!(encode(&source, &nulls), Ok(Record::default()));
+        }
+    }
+}
+
+#[test]
+fn headers_and_the_timestamp_column_fill_the_row() {
+    let mut source = keyless(Json, &[("AT", SqlType::String)]);
+    let pattern = Some("yyyy-MM-dd HH:mm:ssX".to_owned());
+    source.timestamp = Some(TimestampColumn { name: "AT".into(), pattern });
+    let entry = SqlType::Struct(columns(&[("KEY", SqlType::String), ("VALUE", SqlType::Bytes)]));
+    source.headers = vec![
+        HeaderColumn { column: Column::new("ALL", SqlType::Array(entry.into())), header: None },
+        HeaderColumn { column: Column::new("H", SqlType::Bytes), header: Some("h".into()) },
+    ];
+    let header =
+        |value: Option<&'static str>| Header { name: "h".into(), value: value.map(Into::into) };
+    let headers = vec![header(None), header(Some("b"))];
+    let record = Record { headers, ..with_value(r#"{"at":"1970-01-01 01:00:02+01"}"#) };
+    let mut reader = decoder(&source).with_mask(&[false]);
+    let event = decode(&mut reader, record).unwrap();
+    assert_eq!(
+        text(&source.row_columns(), event.row.as_ref().unwrap()),
+        r#"["1970-01-01 01:00:02+01",[{"KEY":"h","VALUE":null},{"KEY":"h","VALUE":"Yg=="}],"Yg==",2000,3,7]"#
+    );
+    for (value, reason) in [
+        ("{}", "is null"),
+        (r#"{"at":"secret"}"#, "does not match its TIMESTAMP_FORMAT"),
+        (r#"{"at":"1969-01-01 00:00:00Z"}"#, "is before 1970"),
+    ] {
+        assert_eq!(
+            decode(&mut reader, with_value(value)),
+            Err(format!("the TIMESTAMP column AT {reason}"))
+        );
+    }
+    assert_eq!(decode(&mut reader, with_value("null")).unwrap().timestamp_ms, 5);
+    let event = Event { row: Some(event.row.unwrap()[..1].to_vec()), ..Event::default() };
+    assert_eq!(encode(&source, &event).unwrap().timestamp_ms, 2000);
+    assert!(check_source(&source).unwrap_err().message.contains("read the same header"));
+    source.headers.pop();
+    assert_eq!(check_source(&source), Ok(()));
+}
+
+#[test]
+fn a_format_rejects_the_columns_that_it_cannot_hold() {
+    let map =
+        |key: SqlType| SqlType::Array(SqlType::Map(key.into(), SqlType::Integer.into()).into());
+    for (kind, part, types, error) in [
+        (Kafka, Part::Key, vec![SqlType::Integer; 2], "only one column"),
+        (Kafka, Part::Value, vec![SqlType::Boolean], "no serializer"),
+        (Delimited, Part::Value, vec![map(SqlType::String)], "no nested types"),
+        (Json, Part::Key, vec![map(SqlType::String)], "cannot contain a map"),
+        (Json, Part::Value, vec![map(SqlType::Integer)], "must be strings"),
+        (FormatKind::None, Part::Key, vec![SqlType::Integer], "allows no key column"),
+        (FormatKind::None, Part::Value, vec![], "only for keys"),
+    ] {
+        let columns: Vec<_> = types.into_iter().map(|it| Column::new("C", it)).collect();
+        let message =
+            check_columns(&keyless(kind, &[]).value_format, part, &columns).unwrap_err().message;
+        assert!(message.contains(error), "{message}");
+    }
+    let unwraps = |kind, columns, wraps| is_unwrapped(kind, Part::Value, columns, wraps).ok();
+    assert_eq!(
+        [None, Some(true), Some(false)].map(|it| unwraps(Json, 1, it)),
+        [Some(false), Some(false), Some(true)]
+    );
+    assert_eq!([unwraps(Json, 2, Some(false)), unwraps(Kafka, 1, Some(true))], [None; 2]);
+    let avro = keyless(FormatKind::Avro, &[("V", SqlType::String)]);
+    let error = Decoder::new(avro.into(), &Registry::default()).err().unwrap();
+    assert!(error.message.contains("ksql.schema.registry.url"));
+}
+
+#[test]
+fn columns_are_inferred_from_samples() {
+    let infer = |samples: &[&str]| {
+        json::infer(samples.iter().map(|it| it.as_bytes()))
+            .map(|it| SqlType::Struct(it).to_string())
+    };
+    let samples = [
+        r#"{"z":1,"n":1,"c":1,"o":{"a":[]},"u":null}"#,
+        r#"{"n":1.5,"c":{},"o":{"a":[true]}}"#,
+        "{",
+    ];
+    assert_eq!(
+        infer(&samples).unwrap(),
+        "STRUCT<`z` BIGINT, `n` DOUBLE, `c` STRING, `o` STRUCT<`a` ARRAY<BOOLEAN>>, `u` STRING>"
+    );
+    assert_eq!([infer(&[]), infer(&[r#"{"a":1}"#, "1", "x"])], [None, None]);
+    let deep = format!(r#"{{"a":{}{}}}"#, "[".repeat(10_000), "]".repeat(10_000));
+    assert_eq!(infer(&[&deep]).unwrap().matches("ARRAY").count(), 16);
+}
+
+#[test]
+fn the_printer_narrows_its_guess() {
+    let print = |records: &[&[u8]]| {
+        let mut printer = Printer::new("t", Part::Key, &Registry::default());
+        let mut print =
+            |bytes: &&[u8]| block_on(printer.print(Some(&Bytes::copy_from_slice(bytes))));
+        let texts: Vec<_> = records.iter().map(&mut print).collect();
+        format!("{}: {}", printer.formats(), texts.join(" "))
+    };
+    assert_eq!(print(&[b"{}"]), "JSON or KAFKA_STRING: {}");
+    assert_eq!(print(&[b"abcd", b"\0\0\0\x01", b"abcd"]), "KAFKA_INT: abcd 1 1633837924");
+    assert_eq!(
+        print(&[b"k\0\0\0\0\0\0\0\x09"]),
+        "HOPPING(KAFKA_STRING) or TUMBLING(KAFKA_STRING): [k@9/-]"
+    );
+    assert_eq!(print(&[b"\xff", b"a"]), r"unknown, or a mix of formats: \xff a");
+}
+
+proptest! {
+    #[test]
+    fn values_round_trip_and_no_input_panics(
+        string in "[ -~\r\né😀]{1,12}",
+        double in any::<f64>(),
+        unscaled in 1 - 10_i128.pow(38)..10_i128.pow(38),
+        scale in 0..=38_u8,
+        noise in r#"[-0-9e.,:"\\{}\[\]sfm é]{0,24}"#,
+    ) {
+        let decimal = SqlType::Decimal { precision: 38, scale };
+        let row = vec![string.as_str().into(), Value::Double(double), Value::Decimal { unscaled, scale }];
+        for kind in [Json, Delimited] {
+            let source = keyless(kind, &[("S", SqlType::String), ("F", SqlType::Double), ("M", decimal.clone())]);
+            let record = encode(&source, &Event { row: Some(row.clone()), ..Event::default() }).unwrap();
+            let mut reader = decoder(&source);
+            prop_assert_eq!(&decode(&mut reader, record).unwrap().row.unwrap()[..3], &row[..]);
+            for value in [noise.clone(), format!(r#"{{"m":"{noise}"}}"#), format!(",,{noise}")] {
+                let _ = decode(&mut reader, with_value(value));
+            }
+        }
+    }
+}
