@@ -31,16 +31,14 @@ impl Keys {
 }
 
 /// The current key, and the previous one during a rotation.
-pub struct Keyring(Vec<Keys>);
+pub(super) struct Keyring(Vec<Keys>);
 
 impl Keyring {
-    #[must_use]
-    pub fn new(current: Option<&Secret>, previous: Option<&Secret>) -> Self {
+    pub(super) fn new(current: Option<&Secret>, previous: Option<&Secret>) -> Self {
         Self(current.into_iter().chain(previous).map(Keys::derive).collect())
     }
 
-    #[must_use]
-    pub fn has_key(&self) -> bool {
+    pub(super) fn has_key(&self) -> bool {
         !self.0.is_empty()
     }
 
@@ -70,12 +68,11 @@ impl Keyring {
     }
 
     /// Signs a message. Its first part names its purpose.
-    pub fn sign(&self, parts: &[impl AsRef<[u8]>]) -> Option<String> {
+    pub(super) fn sign(&self, parts: &[impl AsRef<[u8]>]) -> Option<String> {
         Some(BASE64.encode(hmac::sign(&self.0.first()?.signing, &join(parts))))
     }
 
-    #[must_use]
-    pub fn verify(&self, parts: &[impl AsRef<[u8]>], signature: &str) -> bool {
+    pub(super) fn verify(&self, parts: &[impl AsRef<[u8]>], signature: &str) -> bool {
         let (message, signature) = (join(parts), BASE64.decode(signature).unwrap_or_default());
         self.0.iter().any(|keys| hmac::verify(&keys.signing, &message, &signature).is_ok())
     }

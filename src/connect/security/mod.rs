@@ -23,10 +23,10 @@ use std::sync::Arc;
 
 use ottla_client::{Client, ClientError};
 
+use self::keyring::Keyring;
 pub use self::{
     access::{AccessSettings, ClusterAccess, Service},
     cluster::Right,
-    keyring::Keyring,
     owners::Owner,
 };
 pub(crate) use self::{
