@@ -2,60 +2,161 @@
 //!
 //! A [`Scope`] describes a row. [`Scope::compile`] turns a parsed expression into an [`Expression`]
 //! over that row, and [`projection`] combines those for an operator.
+//!
+//! Every operand is cast to its exact type here, so DataFusion's own coercion never applies. If
+//! ksqlDB's result differs from that of DataFusion's operator, the operator is a DataFusion function
+//! in `kernels`. No error from evaluation contains a value, because the processing log receives it.
 
+mod arithmetic;
 pub mod arrow;
+mod cast;
+mod coercion;
+mod comparison;
+mod compiler;
+mod constructors;
+mod evaluation;
+mod higher_order;
+mod kernels;
+mod lambda;
+pub(crate) mod order;
 mod scope;
+mod short_circuit;
+#[cfg(test)]
+pub(crate) mod tests;
+pub mod text;
+mod tree;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-pub use scope::Scope;
+use datafusion::{common::ScalarValue, logical_expr::Expr as Logical};
 
-use crate::model::{Error, Projection, Result, SqlType, TableFunctions, Value, ast::Expr};
+pub use self::{coercion::common_type, scope::Scope, tree::calls};
+pub(crate) use self::{
+    coercion::{is_numeric, is_ordered, type_name},
+    evaluation::{Evaluator, cause},
+    lambda::descriptions as lambda_descriptions,
+};
+use self::{compiler::Compiler, constructors::Conversion};
+use crate::{
+    functions::{self, Kind},
+    model::{Error, Position, Projection, Result, SqlType, TableFunctions, Value, ast::Expr},
+    syntax,
+};
+
+/// The most characters of an expression's text that an error repeats.
+const LABEL_LENGTH: usize = 120;
 
 /// A type-checked scalar expression over the rows of a [`Scope`].
 #[derive(Debug, Clone)]
 pub struct Expression {
+    term: Term,
+    /// The types of the scope's columns.
+    row: Arc<Vec<SqlType>>,
+    /// The start of its text, for errors.
+    label: String,
+}
+
+/// A type-checked sub-expression.
+#[derive(Debug, Clone)]
+struct Term {
+    logical: Logical,
+    /// `None` only for an untyped `NULL`.
     sql_type: Option<SqlType>,
+    /// The value of a literal, to which more coercions apply.
+    literal: Option<Value>,
+    position: Option<Position>,
+}
+
+impl Term {
+    const fn new(logical: Logical, sql_type: SqlType) -> Self {
+        Self { logical, sql_type: Some(sql_type), literal: None, position: None }
+    }
+
+    const fn null() -> Self {
+        let logical = Logical::Literal(ScalarValue::Null, None);
+        Self { logical, sql_type: None, literal: Some(Value::Null), position: None }
+    }
+
+    fn literal(value: Value, sql_type: SqlType) -> Result<Self> {
+        let logical = Logical::Literal(arrow::scalar(&sql_type, &value)?, None);
+        Ok(Self { literal: Some(value), ..Self::new(logical, sql_type) })
+    }
+
+    fn type_name(&self) -> String {
+        type_name(self.sql_type.as_ref())
+    }
+
+    fn error(&self, message: impl std::fmt::Display) -> Error {
+        Error::statement(message).at(self.position)
+    }
+
+    fn known_type(&self) -> Result<SqlType> {
+        self.sql_type.clone().ok_or_else(|| {
+            self.error("the type of NULL is unknown here; write CAST(NULL AS <type>)")
+        })
+    }
 }
 
 impl Expression {
     /// `None` is the type of a bare `NULL`.
     #[must_use]
     pub const fn sql_type(&self) -> Option<&SqlType> {
-        self.sql_type.as_ref()
+        self.term.sql_type.as_ref()
     }
 
     /// The type of a result column. An untyped `NULL` is an error that suggests a cast.
     pub fn column_type(&self) -> Result<SqlType> {
-        Err(Error::statement(""))
+        self.term.known_type()
     }
 
     /// The position in the row, if the expression is only a column.
     #[must_use]
     pub fn as_column(&self) -> Option<usize> {
-        None
+        let Logical::Column(column) = &self.term.logical else { return None };
+        column.name.parse().ok()
+    }
+
+    /// The value, if the expression is only a literal.
+    #[must_use]
+    pub const fn as_literal(&self) -> Option<&Value> {
+        self.term.literal.as_ref()
     }
 
     /// The positions that the expression reads.
     #[must_use]
     pub fn columns(&self) -> BTreeSet<usize> {
-        BTreeSet::new()
+        let columns = self.term.logical.column_refs();
+        columns.into_iter().filter_map(|column| column.name.parse().ok()).collect()
     }
 
     /// Applies an implicit coercion, such as from `INTEGER` to `BIGINT`, or fails.
     pub fn coerce(self, target: &SqlType) -> Result<Self> {
-        Err(Error::statement(target))
+        Ok(Self { term: self.term.coerce(target)?, ..self })
     }
 
-    /// The first of the expressions that is not null, as for the key of a full outer join.
+    /// The first of the expressions that is not null, as for the key of a full outer join. They
+    /// must come from one scope.
     pub fn coalesce(expressions: Vec<Self>) -> Result<Self> {
-        Err(Error::statement(expressions.len()))
+        let row = expressions.iter().map(|each| &each.row).max_by_key(|row| row.len());
+        let row = row.cloned().unwrap_or_default();
+        let label = expressions.first().map(|first| first.label.clone()).unwrap_or_default();
+        let terms = expressions.into_iter().map(|each| each.term).collect();
+        let (terms, sql_type) = coercion::unify(terms, "the keys")?;
+        Ok(Self { term: kernels::coalesce(terms, sql_type), row, label })
     }
+}
+
+fn label(expr: &Expr) -> String {
+    let mut text = syntax::text(expr);
+    if let Some((end, _)) = text.char_indices().nth(LABEL_LENGTH) {
+        text.replace_range(end.., "...");
+    }
+    text
 }
 
 /// Evaluates the expressions in order. Those that are only columns do not use Arrow.
 pub fn projection(expressions: Vec<Expression>) -> Result<Arc<dyn Projection>> {
-    Err(Error::statement(expressions.len()))
+    Ok(Arc::new(Evaluator::new(expressions)?))
 }
 
 /// Compiles calls for which [`is_table_function`] holds, and returns the type of each.
@@ -63,30 +164,55 @@ pub fn table_functions(
     scope: &Scope,
     calls: &[&Expr],
 ) -> Result<(Arc<dyn TableFunctions>, Vec<SqlType>)> {
-    Err(Error::statement(scope.width() + calls.len()))
+    let (mut arrays, mut types) = (Vec::new(), Vec::new());
+    for call in calls {
+        let (term, row_type) = Compiler::new(scope).table_function(call)?;
+        arrays.push(scope.expression(term, label(call)));
+        types.push(row_type);
+    }
+    Ok((Arc::new(evaluation::Exploder(Evaluator::new(arrays)?)), types))
 }
 
 /// Evaluates an expression without columns, and coerces it as `INSERT VALUES` does: a number fits
 /// any numeric type that holds it, and a string fits the time types.
 pub fn constant(expr: &Expr, target: &SqlType) -> Result<Value> {
-    Err(Error::statement(format!("{expr}{target}")))
+    let scope = Scope::default();
+    let term = Compiler::new(&scope).converted(expr, target, Conversion::Assignment)?;
+    let evaluator = Evaluator::new(vec![scope.expression(term, label(expr))])?;
+    let mut errors = Vec::new();
+    let value = evaluator.evaluate(&[&Vec::new()], &mut errors).into_iter().flatten().next();
+    match errors.pop() {
+        Some(error) => Err(Error::statement(error.message).at(syntax::position(expr))),
+        None => Ok(value.unwrap_or_default()),
+    }
 }
 
 /// Whether the upper-case `name` is an aggregate function.
 #[must_use]
 pub fn is_aggregate(name: &str) -> bool {
-    name.is_empty()
+    matches!(
+        name,
+        "AVG"
+            | "COLLECT_LIST"
+            | "COLLECT_SET"
+            | "CORRELATION"
+            | "COUNT"
+            | "COUNT_DISTINCT"
+            | "EARLIEST_BY_OFFSET"
+            | "HISTOGRAM"
+            | "LATEST_BY_OFFSET"
+            | "MAX"
+            | "MIN"
+            | "STDDEV_SAMP"
+            | "STDDEV_SAMPLE"
+            | "SUM"
+            | "TOPK"
+            | "TOPKDISTINCT"
+    )
 }
 
 /// Whether the upper-case `name` is a table function.
 #[must_use]
 pub fn is_table_function(name: &str) -> bool {
-    name.is_empty()
-}
-
-/// The outermost calls in `expr` whose names match, from left to right. For example,
-/// `calls(expr, is_aggregate)`.
-#[must_use]
-pub fn calls(expr: &Expr, matches: fn(&str) -> bool) -> Vec<Expr> {
-    vec![expr.clone(); usize::from(matches(""))]
+    functions::kind(name) == Some(Kind::Table)
 }

@@ -1,0 +1,166 @@
+//! `ARRAY[...]`, `MAP(...)` and `STRUCT(...)`, also with a type that the context gives.
+
+use std::collections::BTreeSet;
+
+use sqlparser::ast::{DictionaryField, MapEntry};
+
+use super::{
+    Term, cast,
+    coercion::{self, unify},
+    compiler::Compiler,
+    kernels,
+};
+use crate::{
+    model::{Error, Field, Result, SqlType, Value, ast::Expr},
+    syntax::{self, quote},
+};
+
+/// The most types inside one constructed type. Each lambda in a chain could double them.
+const TYPE_SIZE: usize = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Conversion {
+    Cast,
+    /// As `INSERT VALUES` does: no value may change or be dropped.
+    Assignment,
+}
+
+impl Compiler<'_> {
+    pub(super) fn array(&mut self, elements: &[Expr]) -> Result<Term> {
+        let (elements, element_type) = unify(self.compile_all(elements)?, "the elements of ARRAY")?;
+        Ok(kernels::array(elements, element_type))
+    }
+
+    pub(super) fn map(&mut self, entries: &[MapEntry]) -> Result<Term> {
+        let keys = self.compile_all(entries.iter().map(|entry| &*entry.key))?;
+        let values = self.compile_all(entries.iter().map(|entry| &*entry.value))?;
+        map(unify(keys, "the keys of MAP")?, unify(values, "the values of MAP")?)
+    }
+
+    pub(super) fn structure(&mut self, fields: &[DictionaryField]) -> Result<Term> {
+        check_distinct(fields)?;
+        let members = self.compile_all(fields.iter().map(|field| &*field.value))?;
+        let fields = (fields.iter().zip(&members))
+            .map(|(field, member)| Ok(Field::new(&field.key.value, member.known_type()?)))
+            .collect::<Result<_>>()?;
+        Ok(kernels::structure(members, bounded(SqlType::Struct(fields))?))
+    }
+
+    /// Compiles `expr` as a `target`. A constructor passes the types on to its operands, so it may
+    /// be empty or hold only nulls.
+    pub(super) fn converted(
+        &mut self,
+        expr: &Expr,
+        target: &SqlType,
+        conversion: Conversion,
+    ) -> Result<Term> {
+        match (expr, target) {
+            _ if self.column(expr)?.is_some() => convert(self.compile(expr)?, target, conversion),
+            (Expr::Array(array), SqlType::Array(_)) if array.elem.is_empty() => {
+                Term::literal(Value::Array(Vec::new()), target.clone())
+            }
+            (Expr::Array(array), SqlType::Array(element)) => {
+                let (elements, element) = self.all_converted(&array.elem, element, conversion)?;
+                Ok(kernels::array(elements, element))
+            }
+            (Expr::Map(map), SqlType::Map(..)) if map.entries.is_empty() => {
+                Term::literal(Value::Map(Vec::new()), target.clone())
+            }
+            (Expr::Map(literal), SqlType::Map(key, value)) => {
+                let keys = literal.entries.iter().map(|entry| &*entry.key);
+                let values = literal.entries.iter().map(|entry| &*entry.value);
+                let keys = self.all_converted(keys, key, conversion)?;
+                map(keys, self.all_converted(values, value, conversion)?)
+            }
+            (Expr::Dictionary(given), SqlType::Struct(fields)) => {
+                check_distinct(given)?;
+                let mut members = (fields.iter())
+                    .map(|field| Term::null().convert(&field.sql_type))
+                    .collect::<Result<Vec<_>>>()?;
+                for DictionaryField { key, value } in given {
+                    if let Some(at) = fields.iter().position(|field| field.name == key.value) {
+                        members[at] = self.converted(value, &fields[at].sql_type, conversion)?;
+                    } else if conversion == Conversion::Assignment {
+                        let message = format!("{target} has no field {}", quote(&key.value));
+                        return Err(Error::statement(message).at(syntax::position(value)));
+                    } else {
+                        self.compile(value)?;
+                    }
+                }
+                Ok(kernels::structure(members, target.clone()))
+            }
+            _ => convert(self.compile(expr)?, target, conversion),
+        }
+    }
+
+    fn all_converted<'e>(
+        &mut self,
+        exprs: impl IntoIterator<Item = &'e Expr>,
+        target: &SqlType,
+        conversion: Conversion,
+    ) -> Result<(Vec<Term>, SqlType)> {
+        let terms = exprs.into_iter().map(|expr| self.converted(expr, target, conversion));
+        Ok((terms.collect::<Result<_>>()?, target.clone()))
+    }
+}
+
+fn convert(term: Term, target: &SqlType, conversion: Conversion) -> Result<Term> {
+    match (term.sql_type.clone(), conversion) {
+        (Some(actual), Conversion::Cast) if !cast::is_allowed(&actual, target) => {
+            let hint = match (&actual, target) {
+                (SqlType::Bytes, _) => "; use FROM_BYTES",
+                (_, SqlType::Bytes) => "; use TO_BYTES",
+                (SqlType::Bigint, SqlType::Timestamp) => "; use FROM_UNIXTIME",
+                (SqlType::Timestamp, SqlType::Bigint) => "; use UNIX_TIMESTAMP",
+                _ => "",
+            };
+            Err(term.error(format!("cannot cast {actual} to {target}{hint}")))
+        }
+        (_, Conversion::Cast) => term.convert(target),
+        (Some(actual), _)
+            if term.literal.is_none()
+                && actual != *target
+                && cast::is_assignable(&actual, target) =>
+        {
+            let to = target.clone();
+            let exactly = move |value| cast::exactly(value, &actual, &to);
+            Ok(kernels::map_values("assign", term, target.clone(), exactly))
+        }
+        _ => term.coerce(target),
+    }
+}
+
+fn map(keys: (Vec<Term>, SqlType), values: (Vec<Term>, SqlType)) -> Result<Term> {
+    let sql_type = map_type(keys.1.clone(), values.1.clone())?;
+    Ok(kernels::map(kernels::array(keys.0, keys.1), kernels::array(values.0, values.1), sql_type))
+}
+
+pub(super) fn map_type(key: SqlType, value: SqlType) -> Result<SqlType> {
+    if coercion::contains(&key, &mut |each| matches!(each, SqlType::Map(..))) {
+        return Err(Error::statement("the key of a MAP cannot be or contain a MAP"));
+    }
+    bounded(SqlType::Map(Box::new(key), Box::new(value)))
+}
+
+fn bounded(sql_type: SqlType) -> Result<SqlType> {
+    let mut size = 0;
+    let is_too_large = coercion::contains(&sql_type, &mut |_| {
+        size += 1;
+        size > TYPE_SIZE
+    });
+    if is_too_large {
+        return Err(Error::statement(format!("the type has more than {TYPE_SIZE} nested types")));
+    }
+    Ok(sql_type)
+}
+
+fn check_distinct(fields: &[DictionaryField]) -> Result<()> {
+    let mut names = BTreeSet::new();
+    match fields.iter().find(|field| !names.insert(&field.key.value)) {
+        Some(field) => {
+            let message = format!("STRUCT has two fields named {}", quote(&field.key.value));
+            Err(Error::statement(message).at(syntax::position(&field.value)))
+        }
+        None => Ok(()),
+    }
+}
