@@ -300,7 +300,7 @@ pub fn values(array: &dyn Array) -> Result<Vec<Value>> {
 }
 
 /// Arrow's cast, in which a value that does not fit is an error.
-pub(super) fn convert(array: &dyn Array, target: &DataType) -> Result<ArrayRef> {
+pub(crate) fn convert(array: &dyn Array, target: &DataType) -> Result<ArrayRef> {
     let options = CastOptions { safe: false, ..CastOptions::default() };
     cast_with_options(array, target, &options).map_err(|_| {
         Error::data(format!("a value of type {} does not fit into {target}", array.data_type()))

@@ -17,12 +17,12 @@ pub(super) const fn is_temporal(sql_type: &SqlType) -> bool {
     matches!(sql_type, SqlType::Date | SqlType::Time | SqlType::Timestamp)
 }
 
-pub(super) const fn is_nested(sql_type: &SqlType) -> bool {
+pub(crate) const fn is_nested(sql_type: &SqlType) -> bool {
     matches!(sql_type, SqlType::Array(_) | SqlType::Map(..) | SqlType::Struct(_))
 }
 
 /// Whether `<` applies.
-pub(crate) const fn is_ordered(sql_type: &SqlType) -> bool {
+pub(super) const fn is_ordered(sql_type: &SqlType) -> bool {
     !is_nested(sql_type) && !matches!(sql_type, SqlType::Boolean)
 }
 
@@ -35,10 +35,6 @@ pub(super) fn contains(sql_type: &SqlType, matches: &mut impl FnMut(&SqlType) ->
             SqlType::Struct(fields) => fields.iter().any(|each| contains(&each.sql_type, matches)),
             _ => false,
         }
-}
-
-pub(crate) fn type_name(sql_type: Option<&SqlType>) -> String {
-    sql_type.map_or_else(|| "NULL".to_owned(), ToString::to_string)
 }
 
 /// The digits before and after the decimal point, for an exact numeric type.

@@ -11,7 +11,7 @@ use sqlparser::ast::{
 
 use super::{
     Scope, Term, arithmetic, coercion, comparison, constructors::Conversion, is_aggregate,
-    is_table_function, kernels, label, lambda, scope::similar, text, tree,
+    is_table_function, kernels, label, lambda, scope::similar, text, AGGREGATES,
 };
 use crate::{
     functions,
@@ -67,7 +67,6 @@ impl<'a> Compiler<'a> {
 
     fn node(&mut self, expr: &Expr) -> Result<Term> {
         match expr {
-            Expr::Nested(inner) => self.compile(inner),
             Expr::Value(value) => literal(&value.value),
             Expr::Identifier(name) => (self.variables.iter().rev())
                 .find(|(variable, _)| *variable == name.value)
@@ -89,16 +88,12 @@ impl<'a> Compiler<'a> {
             Expr::IsNotDistinctFrom(left, right) => {
                 self.comparison(left, Operator::IsNotDistinctFrom, right)
             }
-            Expr::Between { expr, negated, low, high } => {
-                let operands =
-                    vec![self.compile(expr)?, self.against(low, expr)?, self.against(high, expr)?];
+            Expr::Between { negated, .. } => {
+                let operands = self.compile_all(syntax::children(expr))?;
                 Ok(negate(*negated, comparison::between(operands)?))
             }
-            Expr::InList { expr, list, negated } => {
-                let mut operands = vec![self.compile(expr)?];
-                for item in list {
-                    operands.push(self.against(item, expr)?);
-                }
+            Expr::InList { negated, .. } => {
+                let operands = self.compile_all(syntax::children(expr))?;
                 Ok(negate(*negated, comparison::is_in(operands)?))
             }
             Expr::Like { negated, any: false, expr, pattern, escape_char } => {
@@ -163,21 +158,7 @@ impl<'a> Compiler<'a> {
     }
 
     fn comparison(&mut self, left: &Expr, operator: Operator, right: &Expr) -> Result<Term> {
-        comparison::compare(self.against(left, right)?, operator, self.against(right, left)?)
-    }
-
-    /// Compiles what `other` is compared with. Against a pseudo-column that holds a time, a string
-    /// literal may be a timestamp.
-    fn against(&mut self, expr: &Expr, other: &Expr) -> Result<Term> {
-        let term = self.compile(expr)?;
-        if let Some((_, "ROWTIME" | "WINDOWSTART" | "WINDOWEND")) = tree::name(other)
-            && let Some(Value::String(literal)) = &term.literal
-            && self.compile(other)?.sql_type == Some(SqlType::Bigint)
-        {
-            let millis = text::parse_timestamp(literal).map_err(|e| term.error(e.message))?;
-            return Term::literal(Value::Bigint(millis), SqlType::Bigint);
-        }
-        Ok(term)
+        comparison::compare(self.compile(left)?, operator, self.compile(right)?)
     }
 
     fn case(
@@ -267,6 +248,10 @@ impl<'a> Compiler<'a> {
                 "table function {name} is not allowed here; use it in the SELECT list, outside \
                  lambdas and other table functions"
             )));
+        }
+        if functions::kind(name).is_none() {
+            let lambdas = lambda::Function::ALL.map(lambda::Function::name);
+            return Err(functions::unknown(name, AGGREGATES.into_iter().chain(lambdas)));
         }
         call(name, self.compile_all(arguments)?)
     }

@@ -24,7 +24,7 @@ pub(super) enum Function {
 }
 
 impl Function {
-    const ALL: [Self; 3] = [Self::Filter, Self::Reduce, Self::Transform];
+    pub(super) const ALL: [Self; 3] = [Self::Filter, Self::Reduce, Self::Transform];
 
     pub(super) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|function| function.name() == name)

@@ -32,8 +32,9 @@ use datafusion::{common::ScalarValue, logical_expr::Expr as Logical};
 
 pub use self::{coercion::common_type, scope::Scope, tree::calls};
 pub(crate) use self::{
-    coercion::{is_numeric, is_ordered, type_name},
+    coercion::{is_nested, is_numeric},
     evaluation::{Evaluator, cause},
+    kernels::external,
     lambda::descriptions as lambda_descriptions,
 };
 use self::{compiler::Compiler, constructors::Conversion};
@@ -42,6 +43,9 @@ use crate::{
     model::{Error, Position, Projection, Result, SqlType, TableFunctions, Value, ast::Expr},
     syntax,
 };
+
+/// The functions that the `aggregates` module implements.
+pub(crate) const AGGREGATES: [&str; 16] = ["AVG", "COLLECT_LIST", "COLLECT_SET", "CORRELATION", "COUNT", "COUNT_DISTINCT", "EARLIEST_BY_OFFSET", "HISTOGRAM", "LATEST_BY_OFFSET", "MAX", "MIN", "STDDEV_SAMP", "STDDEV_SAMPLE", "SUM", "TOPK", "TOPKDISTINCT"];
 
 /// The most characters of an expression's text that an error repeats.
 const LABEL_LENGTH: usize = 120;
@@ -83,7 +87,7 @@ impl Term {
     }
 
     fn type_name(&self) -> String {
-        type_name(self.sql_type.as_ref())
+        self.sql_type.as_ref().map_or_else(|| "NULL".to_owned(), ToString::to_string)
     }
 
     fn error(&self, message: impl std::fmt::Display) -> Error {
@@ -190,25 +194,7 @@ pub fn constant(expr: &Expr, target: &SqlType) -> Result<Value> {
 /// Whether the upper-case `name` is an aggregate function.
 #[must_use]
 pub fn is_aggregate(name: &str) -> bool {
-    matches!(
-        name,
-        "AVG"
-            | "COLLECT_LIST"
-            | "COLLECT_SET"
-            | "CORRELATION"
-            | "COUNT"
-            | "COUNT_DISTINCT"
-            | "EARLIEST_BY_OFFSET"
-            | "HISTOGRAM"
-            | "LATEST_BY_OFFSET"
-            | "MAX"
-            | "MIN"
-            | "STDDEV_SAMP"
-            | "STDDEV_SAMPLE"
-            | "SUM"
-            | "TOPK"
-            | "TOPKDISTINCT"
-    )
+    AGGREGATES.contains(&name)
 }
 
 /// Whether the upper-case `name` is a table function.

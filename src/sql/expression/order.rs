@@ -37,7 +37,7 @@ fn first_difference<'a>(pairs: impl Iterator<Item = (&'a Value, &'a Value)>) -> 
 }
 
 /// A map's entries in the order of their keys.
-pub(crate) fn sorted(entries: &[(Value, Value)]) -> Vec<&(Value, Value)> {
+fn sorted(entries: &[(Value, Value)]) -> Vec<&(Value, Value)> {
     let mut entries: Vec<_> = entries.iter().collect();
     entries.sort_unstable_by(|left, right| compare(&left.0, &right.0));
     entries

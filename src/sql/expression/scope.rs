@@ -199,7 +199,7 @@ impl Scope {
         }
         let outer = variables.len();
         variables.extend(tree::parameters(expr));
-        for child in tree::children(expr) {
+        for child in syntax::children(expr) {
             self.collect_columns(child, variables, positions)?;
         }
         variables.truncate(outer);

@@ -1,0 +1,101 @@
+//! `COUNT` and `SUM`.
+//!
+//! Unlike DataFusion's, a sum starts at zero, keeps an `INTEGER` type and detects decimal overflow.
+
+use super::state::{Input, State, corrupt};
+use crate::model::{Error, Result, SqlType, Value, limits::DECIMAL_PRECISION};
+
+#[derive(Debug, Default)]
+pub(super) struct Count(i64);
+
+impl Count {
+    /// Without an argument, every row counts.
+    fn weight(input: &Input, row: usize) -> i64 {
+        input.columns.first().is_none_or(|column| !column[row].is_null()).into()
+    }
+}
+
+impl State for Count {
+    fn add(&mut self, input: &Input, row: usize) -> Result<()> {
+        self.0 = self.0.wrapping_add(Self::weight(input, row));
+        Ok(())
+    }
+
+    fn retract(&mut self, input: &Input, row: usize) -> Result<()> {
+        self.0 = self.0.wrapping_sub(Self::weight(input, row));
+        Ok(())
+    }
+
+    fn merge(&mut self, snapshot: &Value) -> Result<()> {
+        let Value::Bigint(count) = snapshot else { return Err(corrupt()) };
+        self.0 = self.0.wrapping_add(*count);
+        Ok(())
+    }
+
+    fn result(&mut self) -> Result<Value> {
+        Ok(Value::Bigint(self.0))
+    }
+}
+
+/// A decimal sum becomes null permanently when it overflows.
+#[derive(Debug)]
+pub(super) struct Sum(Value);
+
+impl Sum {
+    pub(super) const fn new(sql_type: &SqlType) -> Self {
+        Self(match sql_type {
+            SqlType::Integer => Value::Integer(0),
+            SqlType::Bigint => Value::Bigint(0),
+            SqlType::Decimal { scale, .. } => Value::Decimal { unscaled: 0, scale: *scale },
+            _ => Value::Double(0.0),
+        })
+    }
+
+    /// `sign` is 1 or -1.
+    fn apply(&mut self, value: &Value, sign: i8) -> Result<()> {
+        const DECIMAL_BOUND: u128 = 10_u128.pow(DECIMAL_PRECISION as u32);
+        match (&mut self.0, value) {
+            (Value::Null, _) | (_, Value::Null) => {}
+            (Value::Integer(sum), Value::Integer(number)) => {
+                *sum = sum.wrapping_add(number.wrapping_mul(sign.into()));
+            }
+            (Value::Bigint(sum), Value::Bigint(number)) => {
+                *sum = sum.wrapping_add(number.wrapping_mul(sign.into()));
+            }
+            (Value::Double(sum), Value::Double(number)) => *sum += number * f64::from(sign),
+            (Value::Decimal { unscaled: sum, .. }, Value::Decimal { unscaled, .. }) => {
+                *sum = sum.saturating_add(unscaled.saturating_mul(sign.into()));
+                if sum.unsigned_abs() >= DECIMAL_BOUND {
+                    self.0 = Value::Null;
+                    return Err(Error::data(format!(
+                        "a SUM has more than {DECIMAL_PRECISION} digits, and is null from now on; \
+                         cast its argument to DOUBLE"
+                    )));
+                }
+            }
+            _ => return Err(corrupt()),
+        }
+        Ok(())
+    }
+}
+
+impl State for Sum {
+    fn add(&mut self, input: &Input, row: usize) -> Result<()> {
+        self.apply(input.value(row), 1)
+    }
+
+    fn retract(&mut self, input: &Input, row: usize) -> Result<()> {
+        self.apply(input.value(row), -1)
+    }
+
+    fn merge(&mut self, snapshot: &Value) -> Result<()> {
+        if snapshot.is_null() {
+            self.0 = Value::Null;
+        }
+        self.apply(snapshot, 1)
+    }
+
+    fn result(&mut self) -> Result<Value> {
+        Ok(self.0.clone())
+    }
+}
