@@ -4,10 +4,24 @@
 //! reads no clock. Its results depend on the order of its input, but not on how the input is divided
 //! into batches, or on restarts.
 
+mod aggregate;
+mod cache;
+mod coalesce;
 #[cfg(test)]
 mod driver;
+mod foreign_key;
+mod join;
 mod memory_store;
+mod pipeline;
+mod session;
+mod state;
+mod stateless;
+mod stream_join;
+mod table;
 mod task;
+#[cfg(test)]
+mod tests;
+mod timeline;
 
 #[cfg(test)]
 pub(crate) use driver::Driver;

@@ -1,0 +1,58 @@
+//! Holds a table's updates, and emits only the last one of each key.
+
+use std::mem;
+
+use super::{
+    cache::{Cache, event_size},
+    pipeline::{Batch, Context, Operator},
+    state::Identity,
+};
+use crate::model::{Event, Result};
+
+/// Its input must have `Event::old`.
+pub(super) struct Coalesce {
+    updates: Cache<Event>,
+    emits_old: bool,
+    key: Vec<u8>,
+}
+
+impl Coalesce {
+    pub(super) fn new(cache_bytes: usize, emits_old: bool) -> Self {
+        Self { updates: Cache::new(cache_bytes), emits_old, key: Vec::new() }
+    }
+}
+
+impl Operator for Coalesce {
+    fn process(&mut self, batch: Batch, context: &mut Context<'_>) -> Result<()> {
+        for (_, mut event) in batch {
+            self.key.clear();
+            Identity::WholeWindow.write(&event, &mut self.key);
+            let index = if let Some(index) = self.updates.find(&self.key) {
+                event.old = self.updates.value(index).old.take();
+                index
+            } else {
+                self.updates.insert(&self.key, Event::default())
+            };
+            self.updates.update(index, event_size(&event));
+            *self.updates.value(index) = event;
+            if self.updates.is_full() {
+                self.flush(context)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self, context: &mut Context<'_>) -> Result<()> {
+        self.updates.write_back(|_, event| {
+            let mut event = mem::take(event);
+            // A row that was created and deleted in the cache was never emitted.
+            if event.row.is_none() && event.old.is_none() {
+                return Ok(());
+            }
+            event.old.take_if(|_| !self.emits_old);
+            context.emit(event)
+        })?;
+        self.updates.clear();
+        Ok(())
+    }
+}
