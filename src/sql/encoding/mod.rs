@@ -91,7 +91,8 @@ pub fn write_event(event: &Event, out: &mut Vec<u8>) {
 pub fn decode_event(bytes: &[u8]) -> Result<Event> {
     let mut reader = Reader::versioned(bytes)?;
     let flags = reader.byte()?;
-    let mut event = Event { timestamp_ms: reader.signed()?, key: reader.row()?, ..Event::default() };
+    let mut event =
+        Event { timestamp_ms: reader.signed()?, key: reader.row()?, ..Event::default() };
     if flags & HAS_WINDOW != 0 {
         event.window = Some(Window { start_ms: reader.signed()?, end_ms: reader.signed()? });
     }

@@ -122,7 +122,8 @@ pub enum Node {
     /// Both sides are tables with the same key. The join stores both, and fills `Event::old`.
     TableJoin(Join),
     /// The first half of a foreign-key join, on the left table, whose changes must have `old`. It
-    /// emits subscriptions that are keyed by the foreign key.
+    /// emits subscriptions that are keyed by the foreign key. Their shuffle must send all null keys
+    /// to one partition.
     ForeignKeySubscribe {
         input: Box<Self>,
         foreign_key: Arc<dyn Projection>,
@@ -131,7 +132,8 @@ pub enum Node {
     /// Joins shuffled subscriptions (left) to the right table. It emits responses that are keyed by
     /// the left table's key.
     ForeignKeyJoin(Join),
-    /// Turns shuffled responses into the changes of the joined table, and drops stale ones.
+    /// Turns shuffled responses into the changes of the joined table, and drops stale ones. It
+    /// fills `Event::old`.
     ForeignKeyResolve {
         input: Box<Self>,
         state: StateId,

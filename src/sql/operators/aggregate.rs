@@ -132,7 +132,11 @@ impl TimeWindows {
             WindowKind::Hopping { size_ms, advance_ms } => (size_ms, advance_ms),
             WindowKind::Session { .. } => return None,
         };
-        Some(Self { size_ms, advance_ms: advance_ms.max(1), grace_ms: grace_ms(&windowing, size_ms) })
+        Some(Self {
+            size_ms,
+            advance_ms: advance_ms.max(1),
+            grace_ms: grace_ms(&windowing, size_ms),
+        })
     }
 
     const fn window(self, start_ms: i64) -> Window {
@@ -236,8 +240,10 @@ impl Aggregate {
         if let Some(index) = self.groups.find(&self.key) {
             return Ok((index, false));
         }
-        let stored = if start_ms > self.last_stored_start_ms { None } else { store.get(&self.key)? };
-        let group = stored.as_ref().map_or_else(|| self.calls.create(), |s| self.calls.restore(s))?;
+        let stored =
+            if start_ms > self.last_stored_start_ms { None } else { store.get(&self.key)? };
+        let group =
+            stored.as_ref().map_or_else(|| self.calls.create(), |s| self.calls.restore(s))?;
         Ok((self.groups.insert(&self.key, Cached { group, old: None }), stored.is_none()))
     }
 

@@ -53,7 +53,8 @@ impl Driver {
 
     fn run(&mut self, events: &[(&str, Event)], flushes: bool) -> Vec<Event> {
         let mut outputs: Vec<Vec<Event>> = Vec::new();
-        for ((stage, task), store) in self.stages.iter().zip(&mut self.tasks).zip(&mut self.stores) {
+        for ((stage, task), store) in self.stages.iter().zip(&mut self.tasks).zip(&mut self.stores)
+        {
             let mut batch = Vec::new();
             for (index, input) in stage.inputs.iter().enumerate() {
                 let Input::Shuffle { stage, .. } = input else { continue };

@@ -74,7 +74,12 @@ impl Subscription {
             return Err(malformed());
         };
         let action = Action::ALL.into_iter().find(|action| *action as i32 == number);
-        Ok(Self { action: action.ok_or_else(malformed)?, version, left_key, left_row: nested(left_row) })
+        Ok(Self {
+            action: action.ok_or_else(malformed)?,
+            version,
+            left_key,
+            left_row: nested(left_row),
+        })
     }
 }
 
@@ -99,8 +104,12 @@ impl Response {
     }
 
     fn parse(row: Option<Row>) -> Result<Self> {
-        let [Value::Bigint(version), Value::Boolean(confirms_move), Value::Boolean(has_result), row] =
-            fields(row)?
+        let [
+            Value::Bigint(version),
+            Value::Boolean(confirms_move),
+            Value::Boolean(has_result),
+            row,
+        ] = fields(row)?
         else {
             return Err(malformed());
         };

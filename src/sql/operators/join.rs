@@ -57,7 +57,6 @@ impl Shape {
             let width = self.left_width + self.right_width;
             let mut row = left.unwrap_or_default();
             row.reserve_exact(width.saturating_sub(row.len()));
-            // A row that was stored before CREATE OR REPLACE added a column is narrower.
             row.resize(self.left_width, Value::Null);
             row.extend(right.unwrap_or_default());
             row.resize(width, Value::Null);

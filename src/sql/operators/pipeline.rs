@@ -53,6 +53,12 @@ impl Pipeline {
         Self { input, kind, operators: Vec::new() }
     }
 
+    /// Reads the input as a stream. A subscription with a null foreign key still needs a response.
+    pub(super) const fn keeping_null_keys(mut self) -> Self {
+        self.kind = SourceKind::Stream;
+        self
+    }
+
     pub(super) fn then(mut self, operator: impl Operator + 'static) -> Self {
         self.operators.push(Box::new(operator));
         self

@@ -218,8 +218,10 @@ impl Sessions {
         let mut latest = std::mem::take(self.latest.value(index));
         if latest.session.is_none() {
             let last = (Direction::Backward, 1);
-            latest.session =
-                self.stored.find(&self.key, retained_from_ms, last, &self.calls, context.store)?.pop();
+            latest.session = self
+                .stored
+                .find(&self.key, retained_from_ms, last, &self.calls, context.store)?
+                .pop();
             latest.stored_as = latest.session.as_ref().map(|session| session.window);
         }
 
@@ -259,7 +261,8 @@ impl Sessions {
     ) -> Result<()> {
         // Sessions are more than a gap apart, so a record reaches at most two.
         let first_two = (Direction::Forward, 2);
-        let mut reached = self.stored.find(&self.key, from_ms, first_two, &self.calls, context.store)?;
+        let mut reached =
+            self.stored.find(&self.key, from_ms, first_two, &self.calls, context.store)?;
         let to_ms = event.timestamp_ms.saturating_add(self.gap_ms);
         reached.retain(|session| session.window.start_ms <= to_ms);
         let end_ms = reached.last().map_or(i64::MIN, |session| session.window.end_ms);
@@ -299,11 +302,19 @@ impl Sessions {
                     replaced = old;
                 } else {
                     let timestamp_ms = old_window.end_ms;
-                    context.emit(Event { key: key.clone(), window, row: None, old, timestamp_ms })?;
+                    context.emit(Event {
+                        key: key.clone(),
+                        window,
+                        row: None,
+                        old,
+                        timestamp_ms,
+                    })?;
                 }
             }
             match &mut merged {
-                Some(merged) => _ = context.tolerate(merged.state.merge(&group.state.snapshot()?))?,
+                Some(merged) => {
+                    _ = context.tolerate(merged.state.merge(&group.state.snapshot()?))?
+                }
                 None => merged = Some(group),
             }
         }

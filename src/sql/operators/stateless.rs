@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use super::pipeline::{Batch, Context, Operator};
 use crate::encoding::encode_key;
-use crate::model::{
-    Error, Event, Projection, Result, Row, SourceKind, TableFunctions, Value,
-};
+use crate::model::{Error, Event, Projection, Result, Row, SourceKind, TableFunctions, Value};
 
 pub(super) fn rows(batch: &Batch) -> Vec<&Row> {
     batch.iter().filter_map(|(_, event)| event.row.as_ref()).collect()
@@ -53,7 +51,8 @@ pub(super) struct Filter {
 
 impl Operator for Filter {
     fn process(&mut self, mut batch: Batch, context: &mut Context<'_>) -> Result<()> {
-        let passes = |result: Option<Row>| matches!(result.as_deref(), Some([Value::Boolean(true)]));
+        let passes =
+            |result: Option<Row>| matches!(result.as_deref(), Some([Value::Boolean(true)]));
         let mut results = Evaluated::new(&*self.predicate, &batch, context);
         batch.retain_mut(|(_, event)| {
             let (new, old) = results.next(event);

@@ -202,7 +202,8 @@ impl StreamJoin {
             for side in [Side::Right, Side::Left] {
                 let (queue, bound_ms) = (&mut closed[side as usize], self.open_from_ms(side));
                 if queue.is_empty() {
-                    let page = self.unmatched[side as usize].next_before(bound_ms, context.store)?;
+                    let page =
+                        self.unmatched[side as usize].next_before(bound_ms, context.store)?;
                     *queue = page.unwrap_or_default().into();
                 }
                 if let Some((key, _)) = queue.front() {
@@ -240,7 +241,9 @@ impl StreamJoin {
         let right = times(Side::Right, i64::MIN, Direction::Forward, 2)?;
         let (later, other_side, other_from_ms) = match (left.first(), right.first()) {
             (None, None) => return Ok(None),
-            (Some(_), None) => return Ok(times(Side::Left, i64::MIN, Direction::Backward, 1)?.pop()),
+            (Some(_), None) => {
+                return Ok(times(Side::Left, i64::MIN, Direction::Backward, 1)?.pop());
+            }
             (None, Some(_)) => {
                 return Ok(times(Side::Right, i64::MIN, Direction::Backward, 1)?.pop());
             }

@@ -110,7 +110,9 @@ impl Task {
         output: &mut dyn Output,
     ) -> Result<()> {
         if let Some((input, _)) = events.iter().find(|(input, _)| *input >= self.inputs.len()) {
-            return Err(Error::fatal(format_args!("a stage has no input {input}; report this bug")));
+            return Err(Error::fatal(format_args!(
+                "a stage has no input {input}; report this bug"
+            )));
         }
         if let [only] = &mut self.inputs[..] {
             events.iter_mut().enumerate().for_each(|(sequence, event)| event.0 = sequence);
@@ -203,10 +205,8 @@ impl Builder {
                 self.build(input, false).then(rekey)
             }
             Node::Aggregate(aggregation) => self.aggregate(aggregation, coalesces),
-            Node::StreamJoin { join, before_ms, after_ms, grace_ms } => self.join(
-                join,
-                StreamJoin::new(join, *before_ms, *after_ms, *grace_ms, self.identity),
-            ),
+            Node::StreamJoin { join, before_ms, after_ms, grace_ms } => self
+                .join(join, StreamJoin::new(join, *before_ms, *after_ms, *grace_ms, self.identity)),
             Node::StreamTableJoin(join) => {
                 self.join(join, StreamTableJoin::new(join, self.identity, self.cache_bytes))
             }
@@ -215,7 +215,7 @@ impl Builder {
                 .build(input, false)
                 .then(foreign_key::Subscribe::new(*state, foreign_key.clone())),
             Node::ForeignKeyJoin(join) => {
-                self.join(join, foreign_key::Respond::new(join, self.identity))
+                self.join(join, foreign_key::Respond::new(join, self.identity)).keeping_null_keys()
             }
             Node::ForeignKeyResolve { input, state } => {
                 table(self.build(input, false).then(foreign_key::Resolve::new(*state)))

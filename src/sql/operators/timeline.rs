@@ -63,7 +63,8 @@ impl Timeline {
         if self.earliest_ms >= bound_ms {
             return Ok(None);
         }
-        let page = store.scan(&self.cursor[..]..&self.key(bound_ms)[..], Direction::Forward, PAGE)?;
+        let page =
+            store.scan(&self.cursor[..]..&self.key(bound_ms)[..], Direction::Forward, PAGE)?;
         if let Some((last, _)) = page.get(PAGE - 1) {
             self.earliest_ms = Self::time_of(last)?;
             self.cursor = successor(last);
