@@ -5,7 +5,7 @@ use std::mem;
 use super::{
     cache::{Cache, event_size},
     pipeline::{Batch, Context, Operator},
-    state::Identity,
+    state::write_identity,
 };
 use crate::model::{Event, Result};
 
@@ -26,7 +26,7 @@ impl Operator for Coalesce {
     fn process(&mut self, batch: Batch, context: &mut Context<'_>) -> Result<()> {
         for (_, mut event) in batch {
             self.key.clear();
-            Identity::WholeWindow.write(&event, &mut self.key);
+            write_identity(&event, &mut self.key);
             let index = if let Some(index) = self.updates.find(&self.key) {
                 event.old = self.updates.value(index).old.take();
                 index

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::{
     join::{Matcher, Shape, Side},
     pipeline::{Batch, Context, Operator, is_null_key},
-    state::{self, Counters, Identity, Pages, Prefix, Space, prefix_end},
+    state::{self, Counters, Pages, Prefix, Space, prefix_end},
     stateless::{Evaluated, is_same_key},
     table::Table,
 };
@@ -187,10 +187,10 @@ pub(super) struct Respond {
 }
 
 impl Respond {
-    pub(super) const fn new(join: &Join, identity: Identity) -> Self {
+    pub(super) const fn new(join: &Join) -> Self {
         Self {
             shape: Shape::of(join),
-            table: Table::new(join.state, Space::RightRows, identity),
+            table: Table::new(join.state, Space::RightRows),
             subscriptions: Prefix::new(join.state, Space::Subscriptions),
         }
     }

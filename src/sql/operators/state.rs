@@ -7,10 +7,7 @@ use bytes::Bytes;
 
 use crate::{
     encoding::{self, Reader},
-    model::{
-        Direction, Entry, Event, Result, Row, Store, Value, WindowKind,
-        plan::{Input, Partitioning, Stage, StateId},
-    },
+    model::{Direction, Entry, Event, Result, Row, Store, Value, plan::StateId},
 };
 
 /// The entries that one scan reads.
@@ -94,35 +91,12 @@ impl Stamped {
     }
 }
 
-/// The part of a window that belongs to a key. Kafka serializes only the start of a time window, so
-/// windows of different sizes match if they start together.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Identity {
-    WindowStart,
-    WholeWindow,
-}
-
-impl Identity {
-    pub(super) fn of(stage: &Stage) -> Self {
-        let has_time_windows = stage.inputs.iter().any(|input| match input {
-            Input::Source(source)
-            | Input::Shuffle { partitioning: Partitioning::Like(source), .. } => source
-                .window
-                .is_some_and(|window| !matches!(window.kind, WindowKind::Session { .. })),
-            Input::Shuffle { .. } => false,
-        });
-        if has_time_windows { Self::WindowStart } else { Self::WholeWindow }
-    }
-
-    /// Appends the event's key and window.
-    pub(super) fn write(self, event: &Event, out: &mut Vec<u8>) {
-        encoding::write_key(&event.key, out);
-        if let Some(window) = event.window {
-            encoding::write_ordered(window.start_ms, out);
-            if matches!(self, Self::WholeWindow) {
-                encoding::write_ordered(window.end_ms, out);
-            }
-        }
+/// Appends what identifies an event's row: its key and its window.
+pub(super) fn write_identity(event: &Event, out: &mut Vec<u8>) {
+    encoding::write_key(&event.key, out);
+    if let Some(window) = event.window {
+        encoding::write_ordered(window.start_ms, out);
+        encoding::write_ordered(window.end_ms, out);
     }
 }
 

@@ -9,9 +9,7 @@ use std::collections::VecDeque;
 use super::{
     join::{Matcher, Shape, Side},
     pipeline::{Context, is_null_key},
-    state::{
-        self, Counters, DEFAULT_LIFETIME_MS, Identity, NO_TIME, Pages, Prefix, Space, prefix_end,
-    },
+    state::{self, Counters, DEFAULT_LIFETIME_MS, NO_TIME, Pages, Prefix, Space, prefix_end},
     timeline::Timeline,
 };
 use crate::{
@@ -32,7 +30,6 @@ const SEQUENCE: usize = 4;
 
 pub(super) struct StreamJoin {
     shape: Shape,
-    identity: Identity,
     /// For each side, how much later than its rows their matches may be.
     reach_ms: [i64; 2],
     grace_ms: i64,
@@ -47,13 +44,7 @@ pub(super) struct StreamJoin {
 }
 
 impl StreamJoin {
-    pub(super) fn new(
-        join: &Join,
-        before_ms: i64,
-        after_ms: i64,
-        grace_ms: Option<i64>,
-        identity: Identity,
-    ) -> Self {
+    pub(super) fn new(join: &Join, before_ms: i64, after_ms: i64, grace_ms: Option<i64>) -> Self {
         let size_ms = before_ms.saturating_add(after_ms);
         let holds_unmatched = grace_ms.is_some();
         let grace_ms = grace_ms.unwrap_or(DEFAULT_LIFETIME_MS.saturating_sub(size_ms).max(0));
@@ -61,7 +52,6 @@ impl StreamJoin {
         let timeline = |space| Timeline::new(Prefix::new(join.state, space));
         Self {
             shape: Shape::of(join),
-            identity,
             reach_ms: [after_ms, before_ms],
             grace_ms,
             holds_unmatched,
@@ -273,7 +263,7 @@ impl Matcher for StreamJoin {
         }
 
         self.event_key.clear();
-        self.identity.write(&event, &mut self.event_key);
+        state::write_identity(&event, &mut self.event_key);
         let is_unmatched = !self.emit_matches(side, &event, context)? && is_outer;
         // As in Kafka Streams, the grace period does not delay a row that arrives after its window.
         let is_held = is_unmatched

@@ -4,7 +4,7 @@ use super::{
     cache::{Cache, row_size},
     join::{Matcher, Shape, Side},
     pipeline::{Batch, Context, Operator, is_null_key},
-    state::{Identity, Prefix, Space, Stamped},
+    state::{Prefix, Space, Stamped, write_identity},
 };
 use crate::model::{
     Event, Result, Row, Store,
@@ -14,13 +14,12 @@ use crate::model::{
 /// The latest row of each key.
 pub(super) struct Table {
     prefix: Prefix,
-    identity: Identity,
     key: Vec<u8>,
 }
 
 impl Table {
-    pub(super) const fn new(state: StateId, space: Space, identity: Identity) -> Self {
-        Self { prefix: Prefix::new(state, space), identity, key: Vec::new() }
+    pub(super) const fn new(state: StateId, space: Space) -> Self {
+        Self { prefix: Prefix::new(state, space), key: Vec::new() }
     }
 
     /// Returns the row with the event's key.
@@ -46,7 +45,7 @@ impl Table {
 
     fn key(&mut self, event: &Event) -> &[u8] {
         self.prefix.start(&mut self.key);
-        self.identity.write(event, &mut self.key);
+        write_identity(event, &mut self.key);
         &self.key
     }
 }
@@ -54,8 +53,8 @@ impl Table {
 pub(super) struct Materialize(Table);
 
 impl Materialize {
-    pub(super) const fn new(state: StateId, identity: Identity) -> Self {
-        Self(Table::new(state, Space::Rows, identity))
+    pub(super) const fn new(state: StateId) -> Self {
+        Self(Table::new(state, Space::Rows))
     }
 }
 
@@ -80,10 +79,10 @@ pub(super) struct StreamTableJoin {
 }
 
 impl StreamTableJoin {
-    pub(super) fn new(join: &Join, identity: Identity, cache_bytes: usize) -> Self {
+    pub(super) fn new(join: &Join, cache_bytes: usize) -> Self {
         Self {
             shape: Shape::of(join),
-            table: Table::new(join.state, Space::RightRows, identity),
+            table: Table::new(join.state, Space::RightRows),
             lookups: Cache::new(cache_bytes),
         }
     }
@@ -131,8 +130,8 @@ pub(super) struct TableJoin {
 }
 
 impl TableJoin {
-    pub(super) fn new(join: &Join, identity: Identity) -> Self {
-        let tables = [Space::Rows, Space::RightRows].map(|s| Table::new(join.state, s, identity));
+    pub(super) fn new(join: &Join) -> Self {
+        let tables = [Space::Rows, Space::RightRows].map(|s| Table::new(join.state, s));
         Self { shape: Shape::of(join), tables }
     }
 }

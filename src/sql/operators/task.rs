@@ -9,7 +9,6 @@ use super::{
     join::{Matcher, Merge},
     pipeline::{Batch, Pipeline, Sink},
     session::Sessions,
-    state::Identity,
     stateless::{Explode, Filter, Project, Rekey},
     stream_join::StreamJoin,
     table::{Materialize, StreamTableJoin, TableJoin},
@@ -94,10 +93,7 @@ impl Task {
     pub fn new(stage: Arc<Stage>, options: Options) -> Self {
         let coalesces = options.cache_bytes > 0;
         let memory_bytes = if coalesces { options.cache_bytes } else { options.live_state_bytes };
-        let builder = Builder {
-            identity: Identity::of(&stage),
-            cache_bytes: memory_bytes / count_caches(&stage.root).max(1),
-        };
+        let builder = Builder { cache_bytes: memory_bytes / count_caches(&stage.root).max(1) };
         let inputs = vec![Vec::new(); stage.inputs.len()];
         Self { pipeline: builder.build(&stage.root, coalesces), inputs }
     }
@@ -174,7 +170,6 @@ const fn session_gap_ms(aggregation: &Aggregation) -> Option<i64> {
 }
 
 struct Builder {
-    identity: Identity,
     /// The limit of each cache.
     cache_bytes: usize,
 }
@@ -187,7 +182,7 @@ impl Builder {
         match node {
             Node::Input { input, kind } => Pipeline::new(*input, *kind),
             Node::Materialize { input, state } => {
-                table(self.build(input, false).then(Materialize::new(*state, self.identity)))
+                table(self.build(input, false).then(Materialize::new(*state)))
             }
             Node::Filter { input, kind, predicate } => {
                 let filter = Filter { kind: *kind, predicate: predicate.clone() };
@@ -205,17 +200,18 @@ impl Builder {
                 self.build(input, false).then(rekey)
             }
             Node::Aggregate(aggregation) => self.aggregate(aggregation, coalesces),
-            Node::StreamJoin { join, before_ms, after_ms, grace_ms } => self
-                .join(join, StreamJoin::new(join, *before_ms, *after_ms, *grace_ms, self.identity)),
-            Node::StreamTableJoin(join) => {
-                self.join(join, StreamTableJoin::new(join, self.identity, self.cache_bytes))
+            Node::StreamJoin { join, before_ms, after_ms, grace_ms } => {
+                self.join(join, StreamJoin::new(join, *before_ms, *after_ms, *grace_ms))
             }
-            Node::TableJoin(join) => table(self.join(join, TableJoin::new(join, self.identity))),
+            Node::StreamTableJoin(join) => {
+                self.join(join, StreamTableJoin::new(join, self.cache_bytes))
+            }
+            Node::TableJoin(join) => table(self.join(join, TableJoin::new(join))),
             Node::ForeignKeySubscribe { input, foreign_key, state } => self
                 .build(input, false)
                 .then(foreign_key::Subscribe::new(*state, foreign_key.clone())),
             Node::ForeignKeyJoin(join) => {
-                self.join(join, foreign_key::Respond::new(join, self.identity)).keeping_null_keys()
+                self.join(join, foreign_key::Respond::new(join)).keeping_null_keys()
             }
             Node::ForeignKeyResolve { input, state } => {
                 table(self.build(input, false).then(foreign_key::Resolve::new(*state)))

@@ -4,13 +4,13 @@ use std::{fmt::Write as _, sync::Arc};
 
 use super::{
     cases::{Case, plan},
-    fixtures::{aggregation, describe, event, join, source, stage, stream, text, topology},
+    fixtures::{aggregation, describe, event, source, stage, stream, text, topology},
 };
 use crate::{
     encoding,
     model::{
         Error, Event, RejectedAt, Row, TableFunctions, Value, Window, WindowKind, Windowing,
-        plan::{Input, JoinKind, Node},
+        plan::Node,
     },
     operators::{Collected, Driver, MemoryStore, Options, Task},
 };
@@ -121,25 +121,15 @@ fn explode_appends_each_result() {
 }
 
 #[test]
-fn time_windows_join_on_their_start_and_sessions_on_both_bounds() {
-    for (kind, matches) in
-        [(WindowKind::Tumbling { size_ms: 10 }, 2), (WindowKind::Session { gap_ms: 0 }, 1)]
-    {
-        let mut inputs = ["L", "R"].map(source);
-        for input in &mut inputs {
-            let Input::Source(source) = input else { continue };
-            Arc::make_mut(source).window =
-                Some(Windowing { kind, grace_ms: None, retention_ms: None });
-        }
-        let join = join(JoinKind::Inner, stream(0), stream(1));
-        let root = Node::StreamJoin { join, before_ms: 5, after_ms: 5, grace_ms: None };
-        let records = [("R", 0, 10), ("R", 0, 20), ("R", 5, 10), ("L", 0, 10)].map(
-            |(source, start_ms, end_ms)| {
-                (source, Event { window: Some(Window { start_ms, end_ms }), ..event("a x 1") })
-            },
-        );
-        let topology = topology(vec![stage(inputs.into(), root)]);
-        assert_eq!(Driver::new(&topology, Options::default()).send_batch(&records).len(), matches);
+fn windowed_keys_match_only_in_the_same_window() {
+    let records = [("R", 0, 10), ("R", 0, 20), ("R", 5, 10), ("L", 0, 10)];
+    let records = records.map(|(source, start_ms, end_ms)| {
+        let window = Some(Window { start_ms, end_ms });
+        (source, Event { window, ..event(&format!("a {start_ms}..{end_ms} 1")) })
+    });
+    for topology in ["streams Inner 5 5 -", "stream-table Inner", "tables Inner"] {
+        let results = Driver::new(&plan(topology), Options::default()).send_batch(&records);
+        assert_eq!(results.iter().map(describe).collect::<Vec<_>>(), ["a 0..10 0..10|0..10 1"]);
     }
 }
 
