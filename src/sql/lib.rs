@@ -16,4 +16,7 @@ pub mod operators;
 pub mod planner;
 pub mod rest;
 pub mod runtime;
+pub mod security;
+pub mod server;
+pub mod settings;
 pub mod syntax;

@@ -1,1 +1,86 @@
-fn main() {}
+//! The `ottla-sql` binary.
+//!
+//! Unlike a node, it does not abort on a panic: a panic fails only its query or request.
+
+use std::{
+    env,
+    io::{self, Write as _},
+    path::PathBuf,
+    process::ExitCode,
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use clap::Parser;
+use metrics_exporter_prometheus::PrometheusBuilder;
+use ottla_connect::{logging::Loggers, process::stop_requested};
+use ottla_sql::{
+    server::Server,
+    settings::{self, Settings},
+};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// How long the exit waits for blocked threads, such as a DNS lookup.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Planning recurses over a statement. Only the pages that a thread uses take memory.
+const STACK_BYTES: usize = 16 << 20;
+
+/// Runs a SQL server with ksqlDB's dialect and REST API.
+///
+/// Settings come from FILE, then from variables, then from --set. A variable is a key in upper case
+/// with underscores, after OTTLA_SQL_: OTTLA_SQL_KSQL_SERVICE_ID sets ksql.service.id, and
+/// OTTLA_SQL_SECRET_KEY sets ottla.sql.secret.key.
+#[derive(Parser)]
+#[command(name = "ottla-sql", version, after_long_help = settings::help())]
+struct Arguments {
+    /// A ksqlDB server's properties file
+    file: Option<PathBuf>,
+    /// Set a key; --help lists them
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<String>,
+    /// The filter of the log on standard error, such as warn or info,ottla_sql::runtime=debug
+    #[arg(long, env = "OTTLA_LOG", value_name = "FILTER", default_value = "info")]
+    log_level: String,
+    /// Stop when standard input closes, so that the server never outlives its parent
+    #[arg(long)]
+    exit_with_stdin: bool,
+}
+
+fn main() -> ExitCode {
+    match run(&Arguments::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let _ = writeln!(io::stderr(), "error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    Loggers::install(&arguments.log_level).context("invalid --log-level")?;
+    let variables = (env::vars_os())
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let settings = Settings::load(arguments.file.as_deref(), &variables.collect(), &arguments.set)?;
+    // Connections and state stores exceed the usual soft limit. If this fails, that limit stays.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let metrics = PrometheusBuilder::new().install_recorder()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .thread_stack_size(STACK_BYTES)
+        .build();
+    let runtime = runtime.context("cannot start the server's threads")?;
+    let result = runtime.block_on(async {
+        let stop = stop_requested(arguments.exit_with_stdin)?;
+        let server = Server::bind(settings, metrics).await?;
+        let url = server.url();
+        // A closed standard output does not stop the server.
+        let on_ready = || drop(writeln!(io::stdout(), "ottla-sql listening on {url}"));
+        anyhow::Ok(server.run(on_ready, stop).await?)
+    });
+    runtime.shutdown_timeout(EXIT_TIMEOUT);
+    result
+}

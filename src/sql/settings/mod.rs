@@ -1,0 +1,184 @@
+//! The server's settings, from a properties file, `OTTLA_SQL_*` variables and `--set`.
+//!
+//! A later source overrides an earlier one. No error or warning quotes a secret.
+
+mod keys;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::{collections::BTreeMap, path::Path, time::Duration};
+
+use ottla_client::ClientSecurity;
+use ottla_connect::{
+    api::{Config, KeyType, with_prefix},
+    security::{AccessSettings, Service},
+    settings::{self as shared, Listener, SettingsError},
+};
+use ottla_core::security::Secret;
+
+pub use self::keys::help;
+use crate::{format::Registry, runtime::Resources};
+
+pub(crate) const ALLOWED_HOSTS: &str = "ottla.sql.rest.allowed.hosts";
+pub(crate) const SASL_BOOTSTRAP: &str = "ottla.sql.sasl.bootstrap.servers";
+const SECRET_KEY: &str = "ottla.sql.secret.key";
+const PREVIOUS_KEY: &str = "ottla.sql.secret.previous.key";
+const STREAMS: &str = "ksql.streams.";
+/// The other names of keys, which ksqlDB also accepts.
+const ALIASES: [(&str, &str); 2] = [
+    ("state.dir", "ksql.streams.state.dir"),
+    ("ksql.streams.bootstrap.servers", "bootstrap.servers"),
+];
+
+/// The validated settings of a server.
+pub struct Settings {
+    pub(crate) config: Config,
+    /// About keys that are unknown or have no effect.
+    pub(crate) warnings: Vec<String>,
+    pub(crate) listeners: Vec<Listener>,
+    pub(crate) registry: Registry,
+    /// The current key, then the previous one.
+    pub(crate) secret_keys: Vec<Secret>,
+    client_security: ClientSecurity,
+}
+
+impl Settings {
+    /// Reads and validates the settings, and loads the files that they name. Blocks.
+    pub fn load(
+        file: Option<&Path>,
+        variables: &BTreeMap<String, String>,
+        overrides: &[String],
+    ) -> Result<Self, SettingsError> {
+        let mut raw = shared::read(file, variables, key_of, overrides)?;
+        for (alias, key) in ALIASES {
+            if let Some(value) = raw.remove(alias)
+                && raw.insert(key.to_owned(), value.clone()).is_some_and(|other| other != value)
+            {
+                return Err(SettingsError::Invalid {
+                    key,
+                    reason: format!("and {alias} differ; remove one"),
+                });
+            }
+        }
+        let validation = keys::definition().validate(&raw);
+        let messages = validation.errors.into_iter().map(|problem| problem.message).collect();
+        let config = keys::definition().parse(raw).map_err(|_| SettingsError::Keys { messages })?;
+        let client_security = ClientSecurity::from_settings(config.raw())?;
+        let (current, previous) =
+            (shared::secret(&config, SECRET_KEY)?, shared::secret(&config, PREVIOUS_KEY)?);
+        if current.is_none()
+            && (previous.is_some() || shared::authenticates(&config, &client_security))
+        {
+            let reason = "must be set on a secured cluster, and with a previous key. Give every \
+                          server the same one, such as the output of `openssl rand -base64 32`";
+            return Err(SettingsError::Invalid { key: SECRET_KEY, reason: reason.into() });
+        }
+        Ok(Self {
+            warnings: validation.warnings.into_iter().map(|problem| problem.message).collect(),
+            listeners: shared::listeners(&config)?,
+            registry: registry(&config)?,
+            secret_keys: current.into_iter().chain(previous).collect(),
+            client_security,
+            config,
+        })
+    }
+
+    pub(crate) fn access(&self, service: &'static Service) -> AccessSettings {
+        let (config, security) = (&self.config, &self.client_security);
+        let bootstrap = shared::addresses(config, "bootstrap.servers");
+        let listed = Some(shared::addresses(config, SASL_BOOTSTRAP)).filter(|it| !it.is_empty());
+        AccessSettings {
+            service,
+            sasl_bootstrap: listed.or_else(|| security.uses_sasl().then(|| bootstrap.clone())),
+            bootstrap,
+            client_id: "ottla-sql".to_owned(),
+            security: security.clone(),
+            authenticates: self.authenticates(),
+            interval: self.authorization_interval(),
+            token_lifetime: config.millis("ottla.sql.token.lifetime.ms"),
+        }
+    }
+
+    pub(crate) fn authenticates(&self) -> bool {
+        shared::authenticates(&self.config, &self.client_security)
+    }
+
+    pub(crate) fn authorization_interval(&self) -> Duration {
+        self.config.millis("ottla.sql.authorization.interval.ms")
+    }
+
+    pub(crate) fn service_id(&self) -> String {
+        self.config.text("ksql.service.id").to_owned()
+    }
+
+    /// Of the command topic and the processing log.
+    pub(crate) fn replication_factor(&self) -> Option<i16> {
+        self.config.text("ksql.internal.topic.replicas").parse().ok()
+    }
+
+    /// The host names under which an unsecured REST API is served, besides IP addresses.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        let mut names = self.config.list(ALLOWED_HOSTS);
+        names.push("localhost");
+        names.extend(self.listeners.iter().map(|listener| listener.host.as_str()));
+        names.into_iter().map(str::to_owned).chain([shared::host_name()]).collect()
+    }
+
+    pub(crate) fn resources(&self) -> Resources {
+        let config = &self.config;
+        let threads = config.text("ottla.sql.threads").parse();
+        Resources {
+            threads: threads.unwrap_or_else(|_| Resources::default().threads),
+            block_cache_bytes: config.count("ottla.sql.state.cache.bytes"),
+            write_buffer_bytes: config.count("ottla.sql.state.write.buffer.bytes"),
+            uncommitted_bytes: config.count("ottla.sql.state.uncommitted.bytes"),
+        }
+    }
+
+    /// The settings that every user may see. Only known keys qualify, because any other may hold a
+    /// secret.
+    pub(crate) fn properties(&self) -> BTreeMap<String, String> {
+        let known = keys::definition().keys.into_iter();
+        let public =
+            known.filter(|key| key.kind != KeyType::Password && !key.name.ends_with(".file"));
+        let short = keys::QUERY_KEYS.map(|(name, _)| name.trim_start_matches(STREAMS));
+        let others = short.into_iter().chain(keys::QUERY_ALIASES);
+        let others = others.flat_map(|name| [name.to_owned(), format!("{STREAMS}{name}")]);
+        let others = others.filter_map(|name| {
+            let value = self.config.raw().get(&name).filter(|it| !it.trim().is_empty())?.clone();
+            Some((name, value))
+        });
+        let value = |name: &str| Some((name.to_owned(), self.config.get(name)?.to_owned()));
+        public.filter_map(|key| value(key.name)).chain(others).collect()
+    }
+}
+
+/// The key that a variable sets. `_` is a dot, `__` an underscore and `___` a dash.
+fn key_of(variable: &str) -> Option<String> {
+    let name = variable.strip_prefix("OTTLA_SQL_")?;
+    // The variables of the scripts and the shell, and those that Kubernetes sets for a service.
+    if ["BIN", "URL"].contains(&name) || name.starts_with("PORT") || name.starts_with("SERVICE_") {
+        return None;
+    }
+    let key = name.to_lowercase().replace('_', ".").replace("...", "-").replace("..", "_");
+    let own = format!("ottla.sql.{key}");
+    Some(if keys::definition().key(&own).is_some() { own } else { key })
+}
+
+fn registry(config: &Config) -> Result<Registry, SettingsError> {
+    const URL: &str = "ksql.schema.registry.url";
+    if config.get(URL).is_none() {
+        return Ok(Registry::default());
+    }
+    let converter_key =
+        |(key, value): (String, String)| match key == "url" || key.starts_with("ssl.") {
+            true => (format!("schema.registry.{key}"), value),
+            false => (key, value),
+        };
+    let settings =
+        with_prefix(config.raw(), "ksql.schema.registry.").into_iter().map(converter_key);
+    Registry::new(settings.collect()).map_err(|error| SettingsError::Invalid {
+        key: URL,
+        reason: format!("or another ksql.schema.registry.* key is invalid: {error}"),
+    })
+}
