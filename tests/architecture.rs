@@ -103,6 +103,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("console", &[]),
     (LINK_SERVICE, &[]),
     ("connect", &[]),
+    ("sql", &[]),
     (
         "tasks",
         &[
@@ -313,7 +314,8 @@ fn modules_import_only_what_the_table_allows() {
         for import in imports(&source.text) {
             // In a crate of its own, `crate::` names its submodules or those of core.
             let is_own = import == module
-                || ["client", "registry", "console", "connect", LINK_SERVICE].contains(&module);
+                || ["client", "registry", "console", "connect", "sql", LINK_SERVICE]
+                    .contains(&module);
             // An item at the crate root, such as a macro, is not a module.
             if is_own || !table.contains_key(import.as_str()) {
                 continue;
@@ -346,6 +348,7 @@ fn crates_depend_only_on_core_and_client() {
             "core" => &[],
             "client" | "broker" => &["ottla-core"],
             "connect" => &["ottla-core", "ottla-client", "ottla-registry"],
+            "sql" => &["ottla-core", "ottla-client", "ottla-registry", "ottla-connect"],
             _ => &["ottla-core", "ottla-client"],
         };
         let dependencies = manifest["dependencies"].as_table().unwrap().keys();
@@ -375,15 +378,40 @@ fn dependency_tree(root: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn only_the_connector_worker_builds_arrow_and_parquet() {
+fn the_node_builds_neither_arrow_nor_parquet_nor_datafusion() {
     let is_heavy = |name: &String| {
-        name == "ottla-connect" || name == "parquet" || name.split('-').next() == Some("arrow")
+        ["ottla-connect", "ottla-sql"].contains(&name.as_str())
+            || matches!(name.split('-').next(), Some("arrow" | "parquet" | "datafusion"))
     };
     for root in ["ottla", "chaos", "raft-tests"] {
         let heavy: Vec<_> = dependency_tree(root).into_iter().filter(is_heavy).collect();
         assert!(heavy.is_empty(), "{root} depends on {heavy:?}");
     }
-    assert!(dependency_tree("ottla-connect").contains("parquet"));
+    let connect = dependency_tree("ottla-connect");
+    assert!(connect.contains("parquet") && !connect.contains("datafusion"));
+    assert!(dependency_tree("ottla-sql").contains("datafusion"));
+}
+
+#[test]
+fn the_keyed_half_of_sql_does_not_use_datafusion() {
+    const KEYED: [&str; 6] =
+        ["model", "encoding", "date_pattern", "format", "operators", "runtime"];
+    let mut seen = BTreeSet::new();
+    for source in sources() {
+        let is_in = |module: &&str| source.path.starts_with(Path::new("sql").join(module));
+        let Some(module) = KEYED.into_iter().find(is_in) else { continue };
+        seen.insert(module);
+        let path = source.path.display();
+        assert!(!source.text.contains("datafusion"), "src/{path} uses DataFusion");
+        // Tests may plan their queries from SQL.
+        let is_server_test = source.path.iter().any(|it| it == "servers" || it == "servers.rs");
+        if !source.is_test() && !is_server_test {
+            for import in imports(&source.text) {
+                assert!(KEYED.contains(&import.as_str()), "src/{path} imports {import}");
+            }
+        }
+    }
+    assert_eq!(seen, KEYED.into());
 }
 
 #[test]
