@@ -1,17 +1,162 @@
 //! The patterns of `java.time.format.DateTimeFormatter`, for functions and `TIMESTAMP_FORMAT`.
+//!
+//! The locale is US English: a week starts on Sunday, and week 1 contains 1 January. Connect's
+//! patterns follow `SimpleDateFormat` instead, whose letters and parsing rules differ.
+//!
+//! No error quotes the parsed text, because errors go to the processing log.
 
-use crate::model::Result;
+mod format;
+mod parse;
+#[cfg(test)]
+mod tests;
+mod zone;
+
+use std::{iter::Peekable, str::Chars};
+
+use jiff::{
+    SignedDuration,
+    civil::{DateTime, date},
+    tz::TimeZone,
+};
+
+pub use self::{
+    format::Fields,
+    zone::{instant_millis, time_zone},
+};
+use crate::model::{Error, Result};
+
+pub const MILLIS_PER_DAY: i64 = 86_400_000;
+const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
+const MAX_PATTERN_BYTES: usize = 256;
+#[rustfmt::skip]
+const MONTHS: [&str; 12] = [
+    "January", "February", "March", "April", "May", "June", "July", "August", "September",
+    "October", "November", "December",
+];
+const DAYS: [&str; 7] =
+    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
 #[derive(Debug, Clone)]
-pub struct DatePattern;
+enum Item {
+    Literal(char),
+    /// A letter and its number of repetitions.
+    Number(char, usize),
+    Text(char, usize),
+    Zone(char, usize),
+    Optional(Vec<Self>),
+}
+
+#[derive(Debug, Clone)]
+pub struct DatePattern(Vec<Item>);
 
 impl DatePattern {
     pub fn new(pattern: &str) -> Result<Self> {
-        todo!()
+        let items = if pattern.len() > MAX_PATTERN_BYTES {
+            Err(format!("it is longer than {MAX_PATTERN_BYTES} bytes"))
+        } else {
+            items(&mut pattern.chars().peekable(), false)
+        };
+        items.map(Self).map_err(|cause| Error::statement(format!("invalid date pattern: {cause}")))
     }
 
     /// Returns milliseconds since the epoch. Text without a zone or an offset is in UTC.
     pub fn parse_millis(&self, text: &str) -> Result<i64> {
-        todo!()
+        self.parse_in(text, &TimeZone::UTC)
     }
+
+    /// Returns milliseconds since the epoch. Text without a zone or an offset is in `zone`.
+    pub fn parse_in(&self, text: &str, zone: &TimeZone) -> Result<i64> {
+        let (local, parsed_zone) = parse::parse(&self.0, text)?;
+        instant_millis(local, parsed_zone.as_ref().unwrap_or(zone))
+    }
+
+    /// Returns the date and time as written, in milliseconds since the epoch. It ignores any zone.
+    pub fn parse_local(&self, text: &str) -> Result<i64> {
+        Ok(local_millis(parse::parse(&self.0, text)?.0))
+    }
+
+    /// Formats an instant. A letter that is not among `fields` fails, unless it is optional.
+    pub fn format(&self, millis: i64, zone: &TimeZone, fields: Fields) -> Result<String> {
+        format::format(&self.0, millis, zone, fields)
+    }
+}
+
+/// The date and time in UTC of `millis` since the epoch.
+pub fn civil_time(millis: i64) -> Result<DateTime> {
+    EPOCH.checked_add(SignedDuration::from_millis(millis)).map_err(|_| out_of_range())
+}
+
+/// Reverses [`civil_time`], and rounds down to a millisecond.
+#[must_use]
+pub fn local_millis(time: DateTime) -> i64 {
+    time.duration_since(EPOCH).as_nanos().div_euclid(1_000_000) as i64
+}
+
+fn out_of_range() -> Error {
+    Error::data("the time is outside the years -9999 to 9999; check its unit")
+}
+
+fn items(input: &mut Peekable<Chars<'_>>, is_optional: bool) -> Result<Vec<Item>, String> {
+    let mut parsed = Vec::new();
+    while let Some(next) = input.next() {
+        match next {
+            '\'' if input.next_if_eq(&'\'').is_some() => parsed.push(Item::Literal('\'')),
+            '\'' => loop {
+                let quoted = input.next().ok_or("a quote is not closed")?;
+                if quoted == '\'' && input.next_if_eq(&'\'').is_none() {
+                    break;
+                }
+                parsed.push(Item::Literal(quoted));
+            },
+            '[' => parsed.push(Item::Optional(items(input, true)?)),
+            ']' if is_optional => break,
+            ']' => return Err("] has no matching [".to_owned()),
+            '{' | '}' | '#' => return Err(format!("{next} is reserved; quote it")),
+            _ if next.is_ascii_alphabetic() => {
+                let count = 1 + std::iter::from_fn(|| input.next_if_eq(&next)).count();
+                parsed.push(field(next, count)?);
+            }
+            _ => parsed.push(Item::Literal(next)),
+        }
+    }
+    Ok(parsed)
+}
+
+fn field(letter: char, count: usize) -> Result<Item, String> {
+    Ok(match (letter, count) {
+        ('u' | 'y' | 'Y' | 'A' | 'n' | 'N', ..=18)
+        | ('S', ..=9)
+        | ('D', ..=3)
+        | ('M' | 'L' | 'Q' | 'q' | 'e' | 'd' | 'w' | 'h' | 'H' | 'k' | 'K' | 'm' | 's', ..=2)
+        | ('c' | 'W' | 'F', 1) => Item::Number(letter, count),
+        ('M' | 'L' | 'Q' | 'q' | 'e' | 'c', 3..=5) | ('G' | 'E', ..=5) | ('a', 1) => {
+            Item::Text(letter, count)
+        }
+        ('V', 2) | ('z', ..=3) | ('O', 1 | 4) | ('X' | 'x' | 'Z', ..=5) => {
+            Item::Zone(letter, count)
+        }
+        _ => {
+            let letters = letter.to_string().repeat(count);
+            return Err(format!("{letters} is not a supported field; quote literal text"));
+        }
+    })
+}
+
+/// The names of a text field's values, in order.
+fn names(letter: char, count: usize) -> Vec<&'static str> {
+    let full: &[&str] = match (letter, count) {
+        ('M' | 'L', _) => &MONTHS,
+        ('E' | 'e' | 'c', _) => &DAYS,
+        ('G', 4 | 5) => &["Before Christ", "Anno Domini"],
+        ('G', _) => &["BC", "AD"],
+        ('a', _) => &["AM", "PM"],
+        (_, 3) => &["Q1", "Q2", "Q3", "Q4"],
+        _ => &["1st quarter", "2nd quarter", "3rd quarter", "4th quarter"],
+    };
+    let length = match count {
+        4 => usize::MAX,
+        5 => 1,
+        _ => 3,
+    };
+    full.iter().map(|name| name.get(..length).unwrap_or(name)).collect()
 }

@@ -1,10 +1,55 @@
 //! ksqlDB's scalar and table functions, as DataFusion functions.
+//!
+//! Each category is a table of names, signatures and bodies. A body is DataFusion's own function if
+//! the semantics are the same, and otherwise a function of [`Value`]s that `adapter` applies to each
+//! row. Errors never quote an argument, because they go to the processing log.
+
+mod adapter;
+mod arguments;
+mod bytes;
+mod collections;
+mod json;
+mod nulls;
+mod numeric;
+mod order;
+mod patterns;
+mod signature;
+mod strings;
+#[cfg(test)]
+mod tests;
+mod time;
+mod urls;
 
 use std::sync::Arc;
 
 use datafusion::logical_expr::ScalarUDF;
 
-use crate::model::{Result, SqlType};
+use self::{
+    adapter::Adapter,
+    arguments::{Arguments, Outcome},
+    signature::Signature,
+};
+use crate::{
+    date_pattern::{DatePattern, time_zone},
+    model::{Error, Result, SqlType, Value},
+};
+
+const TABLE: &str = "TABLE";
+const CATEGORIES: &[(&str, &[Function])] = &[
+    ("MATHEMATICAL", numeric::FUNCTIONS),
+    ("ARRAY", collections::ARRAY_FUNCTIONS),
+    ("MAP", collections::MAP_FUNCTIONS),
+    ("STRING", strings::FUNCTIONS),
+    ("STRING", bytes::FUNCTIONS),
+    ("REGULAR EXPRESSION", patterns::FUNCTIONS),
+    ("JSON", json::FUNCTIONS),
+    ("CONDITIONAL", nulls::FUNCTIONS),
+    ("DATE / TIME", time::FUNCTIONS),
+    ("URL", urls::FUNCTIONS),
+    (TABLE, collections::TABLE_FUNCTIONS),
+];
+/// The least Jaro-Winkler similarity of a suggested name.
+const SIMILARITY: f64 = 0.82;
 
 /// A function, specialized for the argument types of one call.
 #[derive(Debug, Clone)]
@@ -34,7 +79,7 @@ pub struct Description {
     pub variants: Vec<Variant>,
 }
 
-/// One overload. `T`, `K` and `V` stand for any type.
+/// One overload. `T`, `K` and `V` stand for any type, and `P` for one that is not nested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Variant {
     /// The name and type of each parameter.
@@ -44,33 +89,159 @@ pub struct Variant {
     pub result: String,
 }
 
+type RowFunction = fn(&mut Arguments<'_>) -> Outcome;
+
+#[derive(Clone, Copy)]
+enum Body {
+    Native(fn() -> Arc<ScalarUDF>),
+    Pure(RowFunction),
+    /// The result may differ between calls with the same arguments.
+    Volatile(RowFunction),
+    /// Returns its only argument.
+    Identity,
+}
+
+struct Function {
+    name: &'static str,
+    /// In the notation of [`Signature::parse`].
+    signatures: &'static str,
+    summary: &'static str,
+    body: Body,
+}
+
+impl Function {
+    const fn new(
+        name: &'static str,
+        signatures: &'static str,
+        summary: &'static str,
+        body: Body,
+    ) -> Self {
+        Self { name, signatures, summary, body }
+    }
+
+    fn overloads(&self) -> Vec<Signature> {
+        Signature::parse(self.signatures)
+    }
+}
+
+const fn pure(
+    name: &'static str,
+    signatures: &'static str,
+    summary: &'static str,
+    body: RowFunction,
+) -> Function {
+    Function::new(name, signatures, summary, Body::Pure(body))
+}
+
+/// Every function, with its category.
+fn all() -> impl Iterator<Item = (&'static str, &'static Function)> {
+    CATEGORIES.iter().flat_map(|&(category, table)| table.iter().map(move |it| (category, it)))
+}
+
+fn find(name: &str) -> Option<(&'static str, &'static Function)> {
+    all().find(|(_, function)| function.name == name)
+}
+
+fn kind_of(category: &str) -> Kind {
+    if category == TABLE { Kind::Table } else { Kind::Scalar }
+}
+
 /// Selects the overload of a scalar or table function. `name` is upper case, and `None` is the type
 /// of an untyped `NULL`. The caller adds the position to an error.
 pub fn resolve(name: &str, arguments: &[Option<SqlType>]) -> Result<Call> {
-    todo!()
+    let (category, function) = find(name).ok_or_else(|| unknown(name, []))?;
+    let overloads = function.overloads();
+    let matches = overloads.iter().filter_map(|overload| overload.bind(arguments));
+    let Some(best) = matches.min_by_key(|bound| bound.cost) else {
+        let name_of = |it: &Option<SqlType>| it.as_ref().map_or("NULL".into(), SqlType::to_string);
+        let given: Vec<String> = arguments.iter().map(name_of).collect();
+        let accepted: Vec<String> = overloads.iter().map(|it| format!("{name}({it})")).collect();
+        return Err(Error::statement(format!(
+            "function {name} does not accept ({}); cast the arguments to one of: {}",
+            given.join(", "),
+            accepted.join(", "),
+        )));
+    };
+    let returned = match kind_of(category) {
+        Kind::Scalar => best.result.clone(),
+        Kind::Table => SqlType::Array(Box::new(best.result.clone())),
+    };
+    let function = match function.body {
+        Body::Native(native) => native(),
+        _ => Arc::new(Adapter::new(function, best.arguments.clone(), returned).into()),
+    };
+    Ok(Call { function, arguments: best.arguments, result: best.result })
+}
+
+/// The error for an unknown function. It suggests a similar name, of this module or of `others`.
+pub fn unknown(name: &str, others: impl IntoIterator<Item = &'static str>) -> Error {
+    let names = all().map(|(_, function)| function.name).chain(others);
+    let scored = names.map(|known| (strsim::jaro_winkler(name, known), known));
+    let advice = match scored.max_by(|left, right| left.0.total_cmp(&right.0)) {
+        Some((SIMILARITY.., known)) => format!("did you mean {known}?"),
+        _ => "SHOW FUNCTIONS lists all functions".to_owned(),
+    };
+    Error::statement(format!("unknown function {name}; {advice}"))
 }
 
 /// The kind of the function `name`, if this module has it.
 #[must_use]
 pub fn kind(name: &str) -> Option<Kind> {
-    todo!()
+    find(name).map(|(category, _)| kind_of(category))
+}
+
+/// The names of the scalar functions.
+pub fn scalar_names() -> impl Iterator<Item = &'static str> {
+    all().filter(|(category, _)| *category != TABLE).map(|(_, function)| function.name)
+}
+
+/// Whether the result of `name` may differ between calls with the same arguments.
+#[must_use]
+pub fn is_volatile(name: &str) -> bool {
+    find(name).is_some_and(|(_, function)| matches!(function.body, Body::Volatile(_)))
 }
 
 /// Whether the first argument of `name` is an interval unit, as in `DATEADD(DAYS, 1, d)`. The caller
 /// passes that identifier as a `STRING` literal.
 #[must_use]
 pub fn takes_unit(name: &str) -> bool {
-    todo!()
+    find(name).is_some_and(|(_, function)| function.signatures.starts_with("unit UNIT"))
 }
 
 /// Rejects constant arguments that would fail for every row, such as an unknown interval unit or a
 /// malformed pattern. `constants` has `None` for each argument that is not a literal.
-pub fn check_constants(name: &str, constants: &[Option<crate::model::Value>]) -> Result<()> {
-    todo!()
+pub fn check_constants(name: &str, constants: &[Option<Value>]) -> Result<()> {
+    let overloads = find(name).map(|(_, function)| function.overloads()).unwrap_or_default();
+    let Some(overload) = overloads.iter().find(|it| it.names().count() == constants.len()) else {
+        return Ok(());
+    };
+    for (parameter, constant) in overload.names().zip(constants) {
+        let Some(Value::String(text)) = constant else { continue };
+        let checked = match parameter {
+            "unit" => time::unit_millis(text).map(drop),
+            "regex" => patterns::compile(text).map(drop),
+            "pattern" => DatePattern::new(text).map(drop),
+            "path" => json::path(text).map(drop),
+            "zone" | "from_zone" | "to_zone" => time_zone(text).map(drop),
+            "encoding" | "from_encoding" | "to_encoding" => bytes::encoding(text).map(drop),
+            _ => Ok(()),
+        };
+        checked.map_err(|error| Error::statement(error).context(name))?;
+    }
+    Ok(())
 }
 
 /// Every function of this module, sorted by name.
 #[must_use]
 pub fn descriptions() -> Vec<Description> {
-    todo!()
+    let describe = |(category, function): (&'static str, &Function)| Description {
+        name: function.name,
+        kind: kind_of(category),
+        category,
+        summary: function.summary,
+        variants: function.overloads().iter().map(Signature::variant).collect(),
+    };
+    let mut descriptions: Vec<_> = all().map(describe).collect();
+    descriptions.sort_by_key(|description| description.name);
+    descriptions
 }
