@@ -195,12 +195,6 @@ pub fn scalar_names() -> impl Iterator<Item = &'static str> {
     all().filter(|(category, _)| *category != TABLE).map(|(_, function)| function.name)
 }
 
-/// Whether the result of `name` may differ between calls with the same arguments.
-#[must_use]
-pub fn is_volatile(name: &str) -> bool {
-    find(name).is_some_and(|(_, function)| matches!(function.body, Body::Volatile(_)))
-}
-
 /// Whether the first argument of `name` is an interval unit, as in `DATEADD(DAYS, 1, d)`. The caller
 /// passes that identifier as a `STRING` literal.
 #[must_use]
