@@ -9,6 +9,26 @@ pub use sqlparser::ast::Expr;
 
 use super::{Position, SourceKind, SqlType, Windowing, plan::JoinKind};
 
+/// The names of the aggregate functions.
+pub const AGGREGATES: [&str; 16] = [
+    "AVG",
+    "COLLECT_LIST",
+    "COLLECT_SET",
+    "CORRELATION",
+    "COUNT",
+    "COUNT_DISTINCT",
+    "EARLIEST_BY_OFFSET",
+    "HISTOGRAM",
+    "LATEST_BY_OFFSET",
+    "MAX",
+    "MIN",
+    "STDDEV_SAMP",
+    "STDDEV_SAMPLE",
+    "SUM",
+    "TOPK",
+    "TOPKDISTINCT",
+];
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Name {
     pub text: String,

@@ -19,15 +19,18 @@ use super::{
     parser::{Parser, check_distinct},
     tree::children,
 };
-use crate::model::{Error, Position, Result, ast::Name, limits::DEPTH};
+use crate::model::{
+    Error, Position, Result,
+    ast::{AGGREGATES, Name},
+    limits::DEPTH,
+};
 
 /// The functions whose first argument is a unit of time.
 pub(super) const INTERVAL_FUNCTIONS: [&str; 6] =
     ["DATEADD", "DATESUB", "TIMEADD", "TIMESUB", "TIMESTAMPADD", "TIMESTAMPSUB"];
 
 /// Operators and suffixes of other dialects: their first words, and the error.
-const UNSUPPORTED: [(&str, &str); 9] = [
-    ("AT TIME ZONE", "AT TIME ZONE is not supported; use CONVERT_TZ"),
+const UNSUPPORTED: [(&str, &str); 8] = [
     ("ILIKE", "ILIKE is not supported; use LIKE with LCASE"),
     ("NOT ILIKE", "ILIKE is not supported; use LIKE with LCASE"),
     ("SIMILAR TO", "SIMILAR TO is not supported; use LIKE or REGEXP_EXTRACT"),
@@ -102,6 +105,22 @@ fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
     Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
+fn call(name: Name, args: Vec<Expr>) -> Expr {
+    let args =
+        args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect();
+    let list = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
+    Expr::Function(Function {
+        name: ObjectName::from(vec![ident(name)]),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(list),
+        within_group: Vec::new(),
+        filter: None,
+        null_treatment: None,
+        over: None,
+    })
+}
+
 fn depth(expr: &Expr) -> usize {
     1 + children(expr).into_iter().map(depth).max().unwrap_or(0)
 }
@@ -150,6 +169,7 @@ impl Parser<'_> {
                     let right = self.operand(Level::of(&op).tighter())?;
                     binary(left, op, right)
                 }
+                None if self.is_at("AT TIME ZONE") => self.at_time_zone(left)?,
                 None if level <= Level::Comparison && self.is_at_predicate() => {
                     self.predicate(left)?
                 }
@@ -157,6 +177,15 @@ impl Parser<'_> {
             };
             left = self.node(expr)?;
         }
+    }
+
+    /// `t AT TIME ZONE z` is `CONVERT_TZ(t, 'UTC', z)`.
+    fn at_time_zone(&mut self, timestamp: Expr) -> Result<Expr> {
+        let position = self.position();
+        self.expect("AT TIME ZONE")?;
+        let (zone, utc) = (self.suffixed()?, Value::SingleQuotedString("UTC".to_owned()));
+        let name = Name { text: "CONVERT_TZ".to_owned(), position };
+        Ok(call(name, vec![timestamp, literal(utc, position), zone]))
     }
 
     fn binary_operator(&self) -> Option<BinaryOperator> {
@@ -421,31 +450,23 @@ impl Parser<'_> {
             ));
         }
         if self.is_symbol(0, "*") && self.is_symbol(1, ")") {
-            if name.text != "COUNT" {
-                return Err(self.error("only COUNT accepts * as its argument"));
+            if !AGGREGATES.contains(&name.text.as_str()) {
+                return Err(self.error("only an aggregate function accepts * as its argument"));
             }
             self.index += 1;
         }
         let mut takes_unit = INTERVAL_FUNCTIONS.contains(&name.text.as_str());
-        let args = self.list_until(")", |parser| {
-            let argument =
-                if std::mem::take(&mut takes_unit) { parser.unit() } else { parser.argument() };
-            Ok(FunctionArg::Unnamed(FunctionArgExpr::Expr(argument?)))
+        let mut args = self.list_until(")", |parser| {
+            if std::mem::take(&mut takes_unit) { parser.unit() } else { parser.argument() }
         })?;
+        // In ksqlDB, `AVG(*)` and `AVG()` are `AVG(ROWTIME)`.
+        if args.is_empty() && name.text != "COUNT" && AGGREGATES.contains(&name.text.as_str()) {
+            args.push(Expr::Identifier(Ident::with_span(span(name.position), "ROWTIME")));
+        }
         if self.is_at("FILTER") && self.is_symbol(1, "(") {
             return Err(self.error("FILTER is not supported in continuous queries; use CASE"));
         }
-        let list = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
-        Ok(Expr::Function(Function {
-            name: ObjectName::from(vec![ident(name)]),
-            uses_odbc_syntax: false,
-            parameters: FunctionArguments::None,
-            args: FunctionArguments::List(list),
-            within_group: Vec::new(),
-            filter: None,
-            null_treatment: None,
-            over: None,
-        }))
+        Ok(call(name, args))
     }
 
     fn unit(&mut self) -> Result<Expr> {
