@@ -27,7 +27,8 @@ impl Collect {
             return;
         }
         if let Some(sorted) = &mut self.sorted {
-            match sorted.binary_search_by(|index| compare(&self.values[usize::from(*index)], value)) {
+            match sorted.binary_search_by(|index| compare(&self.values[usize::from(*index)], value))
+            {
                 Ok(_) => return,
                 Err(at) => sorted.insert(at, self.values.len() as u16),
             }

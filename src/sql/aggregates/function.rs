@@ -9,9 +9,9 @@ use super::{
     totals::{Count, Sum},
 };
 use crate::{
-    expression::{AGGREGATES, arrow, is_nested, is_numeric},
+    expression::{arrow, is_nested, is_numeric},
     functions::{self, Description, Variant},
-    model::{Error, Field, Result, SqlType, Value, limits},
+    model::{Error, Field, Result, SqlType, Value, ast::AGGREGATES, limits},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +38,19 @@ pub(super) struct Call {
 
 impl Call {
     /// `literals` has the value of each argument that is a literal.
-    pub(super) fn resolve(name: &str, types: &[SqlType], literals: &[Option<Value>]) -> Result<Self> {
+    pub(super) fn resolve(
+        name: &str,
+        types: &[SqlType],
+        literals: &[Option<Value>],
+    ) -> Result<Self> {
         use SqlType::{Bigint, Boolean, Decimal, Double, Integer};
         let array = |element: &SqlType| SqlType::Array(Box::new(element.clone()));
-        let plain = |kind, count: usize, result| Self { kind, inputs: types[..count].into(), result };
-        let moments = |statistic| {
-            Self { kind: Kind::Moments(statistic), inputs: vec![Double; types.len()], result: Double }
+        let plain =
+            |kind, count: usize, result| Self { kind, inputs: types[..count].into(), result };
+        let moments = |statistic| Self {
+            kind: Kind::Moments(statistic),
+            inputs: vec![Double; types.len()],
+            result: Double,
         };
         let are_numbers = types.iter().all(is_numeric);
         Ok(match (name, types) {
@@ -136,7 +143,8 @@ fn ranked(key: &SqlType, others: &[SqlType]) -> SqlType {
     if others.is_empty() {
         return key.clone();
     }
-    let others = others.iter().enumerate().map(|(at, own)| Field::new(format!("col{at}"), own.clone()));
+    let others =
+        others.iter().enumerate().map(|(at, own)| Field::new(format!("col{at}"), own.clone()));
     SqlType::Struct([Field::new("sort_col", key.clone())].into_iter().chain(others).collect())
 }
 
@@ -154,7 +162,8 @@ fn count(name: &str, literal: Option<&Option<Value>>) -> Result<usize> {
 fn mismatch(name: &str, types: &[SqlType]) -> Error {
     let given: Vec<_> = types.iter().map(ToString::to_string).collect();
     let overloads = documentation(name).1.iter();
-    let accepted: Vec<_> = overloads.map(|(parameters, _)| format!("{name}({parameters})")).collect();
+    let accepted: Vec<_> =
+        overloads.map(|(parameters, _)| format!("{name}({parameters})")).collect();
     Error::statement(format!(
         "function {name} does not accept ({}); write {}",
         given.join(", "),
@@ -174,7 +183,9 @@ fn documentation(name: &str) -> (&'static str, &'static [(&'static str, &'static
         "AVG" => ("The mean of the values.", &[("value DOUBLE", "DOUBLE")]),
         "COLLECT_LIST" => ("The first 1,000 values.", &[("value T", "ARRAY<T>")]),
         "COLLECT_SET" => ("The first 1,000 distinct values.", &[("value T", "ARRAY<T>")]),
-        "CORRELATION" => ("Pearson's correlation coefficient.", &[("x DOUBLE, y DOUBLE", "DOUBLE")]),
+        "CORRELATION" => {
+            ("Pearson's correlation coefficient.", &[("x DOUBLE, y DOUBLE", "DOUBLE")])
+        }
         "COUNT" => (
             "The number of rows, or of values that are not null.",
             &[("", "BIGINT"), ("value T", "BIGINT")],
@@ -228,7 +239,13 @@ pub(super) fn descriptions() -> Vec<Description> {
         let (summary, overloads) = documentation(name);
         let variants = overloads.iter().map(variant).collect();
         // `expression::is_aggregate` distinguishes these from scalar functions.
-        Description { name, kind: functions::Kind::Scalar, category: "AGGREGATE", summary, variants }
+        Description {
+            name,
+            kind: functions::Kind::Scalar,
+            category: "AGGREGATE",
+            summary,
+            variants,
+        }
     };
     AGGREGATES.map(describe).into()
 }

@@ -63,7 +63,8 @@ pub fn compile(
 ) -> Result<(Arc<dyn Aggregates>, Vec<SqlType>)> {
     let (mut resolved, mut arguments) = (Vec::new(), Vec::new());
     for expr in calls {
-        let (call, own) = compile_call(scope, expr, input).map_err(|e| e.at(syntax::position(expr)))?;
+        let (call, own) =
+            compile_call(scope, expr, input).map_err(|e| e.at(syntax::position(expr)))?;
         resolved.push(call);
         arguments.extend(own);
     }
@@ -82,13 +83,8 @@ pub fn descriptions() -> Vec<Description> {
 
 fn compile_call(scope: &Scope, expr: &Expr, input: SourceKind) -> Result<(Call, Vec<Expression>)> {
     let (name, arguments) = syntax::call(expr).unwrap_or_default();
-    let mut arguments: Vec<_> =
+    let arguments: Vec<_> =
         arguments.into_iter().map(|each| scope.compile(each)).collect::<Result<_>>()?;
-    if arguments.is_empty() && name != "COUNT" {
-        let rowtime = scope.find(None, "ROWTIME");
-        let context = |error: Error| error.context(format!("{name}(*) stands for {name}(ROWTIME)"));
-        arguments.push(scope.column(rowtime.map_err(context)?));
-    }
     let types: Vec<_> = arguments.iter().map(Expression::column_type).collect::<Result<_>>()?;
     let literals: Vec<_> = arguments.iter().map(|each| each.as_literal().cloned()).collect();
     let call = Call::resolve(name, &types, &literals)?;
@@ -152,8 +148,10 @@ impl Group {
         change: impl Fn(&mut dyn State, &Input) -> Result<()>,
     ) -> Result<()> {
         let inputs = arguments.downcast_ref::<Vec<Input>>();
-        let inputs = inputs.ok_or_else(|| Error::fatal("the arguments are of another aggregation"))?;
-        let results = self.0.iter_mut().zip(inputs).map(|(state, input)| change(&mut **state, input));
+        let inputs =
+            inputs.ok_or_else(|| Error::fatal("the arguments are of another aggregation"))?;
+        let results =
+            self.0.iter_mut().zip(inputs).map(|(state, input)| change(&mut **state, input));
         results.reduce(Result::and).unwrap_or(Ok(()))
     }
 }

@@ -75,8 +75,11 @@ impl State for Moments {
 
     fn merge(&mut self, snapshot: &Value) -> Result<()> {
         let Value::Struct(members) = snapshot else { return Err(corrupt()) };
-        let [Value::Bigint(count @ 0..), moments @ ..] = &members[..] else { return Err(corrupt()) };
-        let mut state: Vec<ArrayRef> = vec![Arc::new(UInt64Array::from(vec![count.cast_unsigned()]))];
+        let [Value::Bigint(count @ 0..), moments @ ..] = &members[..] else {
+            return Err(corrupt());
+        };
+        let mut state: Vec<ArrayRef> =
+            vec![Arc::new(UInt64Array::from(vec![count.cast_unsigned()]))];
         for moment in moments {
             let Value::Double(number) = moment else { return Err(corrupt()) };
             state.push(Arc::new(Float64Array::from(vec![*number])));

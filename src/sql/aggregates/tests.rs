@@ -1,1 +1,197 @@
-//! Tests.
+//! Golden tests of the aggregate functions, and tests of their snapshots and bounds.
+
+use std::ops::Range;
+
+use datafusion::prelude::{SessionConfig, SessionContext};
+
+use super::*;
+use crate::{
+    expression::{
+        arrow,
+        tests::{check_golden, parse, row, scope, show},
+    },
+    model::{ErrorKind, ast::AGGREGATES},
+};
+
+struct Fixture {
+    aggregates: Arc<dyn Aggregates>,
+    types: Vec<SqlType>,
+    arguments: AggregateArguments,
+}
+
+impl Fixture {
+    fn new(scope: &Scope, calls: &[&str], input: SourceKind, rows: &[Row]) -> Result<Self> {
+        let calls: Vec<_> = calls.iter().map(|sql| parse(sql)).collect();
+        let (aggregates, types) = compile(scope, &Vec::from_iter(&calls), input)?;
+        let arguments = aggregates.arguments(&Vec::from_iter(rows), &mut Vec::new())?;
+        Ok(Self { aggregates, types, arguments })
+    }
+
+    fn group(&self, rows: Range<usize>) -> Box<dyn AggregateState> {
+        let mut group = self.aggregates.create().unwrap();
+        rows.for_each(|row| group.add(&self.arguments, row).unwrap());
+        group
+    }
+
+    /// The first result. A double is rounded, because the order of operations affects it.
+    fn show(&self, group: &mut dyn AggregateState) -> String {
+        let value = match group.results().unwrap().remove(0) {
+            Value::Double(number) => Value::Double((number * 1e9).round() / 1e9),
+            other => other,
+        };
+        show(&value, &self.types[0])
+    }
+}
+
+fn sample() -> (Scope, Vec<Row>) {
+    let scope = scope(&["I INT", "D DOUBLE", "N DECIMAL(2, 1)", "S STRING", "ROWTIME BIGINT"]);
+    let rows = [
+        "3, 1.5, 9.9, 'b', 10",
+        "1, 0.5, 0.5, 'a', 20",
+        "NULL, NULL, NULL, NULL, 30",
+        "3, 2, 0.1, 'c', 40",
+        "5, 3, 9.9, 'b', 50",
+    ];
+    let rows = rows.map(|constants| row(&scope, constants)).into();
+    (scope, rows)
+}
+
+#[test]
+fn aggregates_follow_the_golden_file_after_restores_and_merges() {
+    let (scope, rows) = sample();
+    check_golden(include_str!("testdata/aggregates.txt"), |sql| {
+        let stream = Fixture::new(&scope, &[sql], SourceKind::Stream, &rows)?;
+        let whole = stream.show(&mut *stream.group(0..5));
+        for split in 0..=5 {
+            let mut first = stream.group(0..split);
+            let mut restored = stream.aggregates.restore(&first.snapshot()?)?;
+            (split..5).try_for_each(|row| restored.add(&stream.arguments, row))?;
+            assert_eq!(stream.show(&mut *restored), whole, "{sql} restored at {split}");
+            first.merge(&stream.group(split..5).snapshot()?)?;
+            assert_eq!(stream.show(&mut *first), whole, "{sql} merged at {split}");
+        }
+        let empty = stream.show(&mut *stream.group(0..0));
+        let outcome = format!("{}: {empty} | {whole}", stream.types[0]);
+        let table = match Fixture::new(&scope, &[sql], SourceKind::Table, &rows) {
+            Ok(table) => table,
+            Err(error) => {
+                let name = sql.split('(').next().unwrap();
+                assert!(error.message.starts_with(&format!("{name} cannot aggregate a table")));
+                return Ok(outcome);
+            }
+        };
+        let mut group = table.group(0..5);
+        [0, 3].into_iter().try_for_each(|row| group.retract(&table.arguments, row))?;
+        let retracted = table.show(&mut *group);
+        [1, 2, 4].into_iter().try_for_each(|row| group.retract(&table.arguments, row))?;
+        assert_eq!(table.show(&mut *group), empty, "{sql} with every row retracted");
+        Ok(format!("{outcome} | {retracted}"))
+    });
+}
+
+#[test]
+fn the_snapshot_layout_is_stable() {
+    let (scope, rows) = sample();
+    let expected = [
+        ("COUNT(*)", "Bigint(2)"),
+        ("SUM(N)", "Decimal { unscaled: 104, scale: 1 }"),
+        ("MAX(S)", r#"String("b")"#),
+        ("AVG(I)", "Struct([Bigint(2), Double(4.0)])"),
+        ("STDDEV_SAMP(I)", "Struct([Bigint(2), Double(2.0), Double(2.0)])"),
+        (
+            "CORRELATION(I, D)",
+            "Struct([Bigint(2), Double(2.0), Double(2.0), Double(1.0), Double(0.5), Double(1.0)])",
+        ),
+        ("COLLECT_LIST(I)", "Array([Integer(3), Integer(1)])"),
+        ("COLLECT_SET(I)", "Array([Integer(3), Integer(1)])"),
+        ("HISTOGRAM(S)", r#"Map([(String("a"), Bigint(1)), (String("b"), Bigint(1))])"#),
+        ("TOPK(I, S, 1)", r#"Array([Struct([Integer(3), String("b")])])"#),
+        ("LATEST_BY_OFFSET(I)", "Array([Struct([Bigint(8), Integer(1)])])"),
+        ("COUNT_DISTINCT(1)", "Bytes([0])"),
+    ];
+    let calls = expected.map(|(sql, _)| sql);
+    let mut fixture = Fixture::new(&scope, &calls, SourceKind::Stream, &rows).unwrap();
+    for input in fixture.arguments.downcast_mut::<Vec<Input>>().unwrap() {
+        input.first_sequence = 7;
+    }
+    let snapshot = fixture.group(0..2).snapshot().unwrap();
+    assert_eq!(snapshot[0], Value::Integer(1));
+    let actual: Vec<_> = snapshot[1..].iter().map(|value| format!("{value:?}")).collect();
+    assert_eq!(actual, expected.map(|(_, text)| text));
+
+    for position in 0..snapshot.len() {
+        let mut damaged = snapshot.clone();
+        damaged[position] = Value::Boolean(true);
+        for snapshot in [damaged, snapshot[..position].to_vec()] {
+            let error = fixture.aggregates.restore(&snapshot).err().unwrap();
+            assert_eq!(error.kind, ErrorKind::Fatal);
+        }
+    }
+}
+
+#[test]
+fn merged_sessions_keep_the_order_of_offsets() {
+    let (scope, rows) = sample();
+    for (sql, expected) in [("EARLIEST_BY_OFFSET(S, 2)", "[b, a]"), ("LATEST_BY_OFFSET(I)", "5")] {
+        let fixture = Fixture::new(&scope, &[sql], SourceKind::Stream, &rows).unwrap();
+        let mut earlier_session = fixture.group(3..5);
+        earlier_session.merge(&fixture.group(0..3).snapshot().unwrap()).unwrap();
+        assert_eq!(fixture.show(&mut *earlier_session), expected);
+    }
+}
+
+#[test]
+fn states_are_bounded() {
+    const ROWS: usize = 30_000;
+    let rows: Vec<Row> = (0..ROWS).map(|n| vec![n.to_string().as_str().into()]).collect();
+    let calls = ["COUNT_DISTINCT(S)", "COLLECT_LIST(S)", "COLLECT_SET(S)", "HISTOGRAM(S)"];
+    let fixture = Fixture::new(&scope(&["S STRING"]), &calls, SourceKind::Stream, &rows).unwrap();
+    let mut exact = fixture.group(0..distinct::EXACT);
+    assert_eq!(exact.results().unwrap()[0], Value::Bigint(2048));
+
+    let mut group = fixture.group(0..ROWS);
+    let results = group.results().unwrap();
+    let [Value::Bigint(estimate), Value::Array(list), Value::Array(set), Value::Map(counts)] =
+        &results[..]
+    else {
+        panic!("{results:?}");
+    };
+    assert!(estimate.abs_diff(ROWS as i64) < 600, "{estimate}");
+    assert_eq!([list.len(), set.len(), counts.len()], [1000; 3]);
+    assert!((100_000..200_000).contains(&group.size()), "{}", group.size());
+    exact.merge(&group.snapshot().unwrap()).unwrap();
+    assert_eq!(exact.results().unwrap()[..3], results[..3]);
+}
+
+#[test]
+fn an_overflow_affects_only_its_own_sum() {
+    let scope = scope(&["N DECIMAL(38, 0)"]);
+    let rows = [row(&scope, &"9".repeat(38))];
+    let fixture = Fixture::new(&scope, &["SUM(N)", "COUNT(N)"], SourceKind::Table, &rows).unwrap();
+    let mut group = fixture.group(0..1);
+    assert_eq!(group.add(&fixture.arguments, 0).unwrap_err().kind, ErrorKind::Data);
+    let mut group = fixture.aggregates.restore(&group.snapshot().unwrap()).unwrap();
+    group.add(&fixture.arguments, 0).unwrap();
+    assert_eq!(group.results().unwrap(), [Value::Null, Value::Bigint(3)]);
+}
+
+#[test]
+fn every_function_is_described() {
+    let descriptions = descriptions();
+    assert_eq!(descriptions.len(), AGGREGATES.len() + 3);
+    assert!(descriptions.iter().all(|each| !each.summary.is_empty() && !each.variants.is_empty()));
+}
+
+#[tokio::test]
+async fn datafusion_runs_the_udafs() {
+    let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(2));
+    udafs().into_iter().for_each(|udaf| context.register_udaf(udaf));
+    let sql = "SELECT topk(n, s, 1), histogram(s), count_distinct(n), stddev_sample(n) \
+               FROM (VALUES (1, 'a', 0), (3, 'b', 0), (2, 'a', 0)) AS t (n, s, k) GROUP BY k";
+    let batches = context.sql(sql).await.unwrap().collect().await.unwrap();
+    let batch = batches.iter().find(|batch| batch.num_rows() == 1).unwrap();
+    let shown = batch.columns().iter().map(|column| {
+        show(&arrow::values(column).unwrap()[0], &arrow::sql_type(column.data_type()).unwrap())
+    });
+    assert_eq!(Vec::from_iter(shown), ["[Struct{sort_col=3,col0=b}]", "{a=2, b=1}", "3", "1.0"]);
+}

@@ -51,7 +51,8 @@ impl Udaf {
     fn resolve(&self, types: &[DataType], literals: &[Option<Value>]) -> Result<Call> {
         let name = self.name.to_uppercase();
         let sql_type = |each| {
-            let unsupported = || Error::statement(format!("function {name} does not accept {each}"));
+            let unsupported =
+                || Error::statement(format!("function {name} does not accept {each}"));
             arrow::sql_type(each).ok_or_else(unsupported)
         };
         let types: model::Result<Vec<_>> = types.iter().map(sql_type).collect();
@@ -106,7 +107,9 @@ impl Adapter {
         let mut columns = Vec::new();
         for (array, sql_type) in arrays.iter().zip(&self.call.inputs) {
             columns.push(match sql_type {
-                model::SqlType::Double => arrow::values(&arrow::convert(array, &DataType::Float64)?)?,
+                model::SqlType::Double => {
+                    arrow::values(&arrow::convert(array, &DataType::Float64)?)?
+                }
                 _ => arrow::values(array)?,
             });
         }

@@ -111,7 +111,8 @@ fn decimal(operands: [(Term, (u8, u8)); 2], operator: Operator) -> Result<Term> 
     };
     let mut arguments = Vec::new();
     for (operand, (whole, scale)) in operands {
-        arguments.push(operand.convert(&SqlType::Decimal { precision: whole + scale, scale })?.logical);
+        arguments
+            .push(operand.convert(&SqlType::Decimal { precision: whole + scale, scale })?.logical);
     }
     let is_division = matches!(operator, Operator::Divide | Operator::Modulo);
     Ok(kernels::on_arrays("decimal", arguments, result.clone(), move |arrays| {

@@ -234,7 +234,8 @@ fn struct_array(fields: &[Field], values: &[&Value]) -> Result<ArrayRef> {
         columns.push(array(&field.sql_type, members)?);
     }
     let nulls = nulls(values, |value| matches!(value, Value::Struct(_)));
-    let array = StructArray::try_new_with_length(struct_fields(fields), columns, nulls, values.len());
+    let array =
+        StructArray::try_new_with_length(struct_fields(fields), columns, nulls, values.len());
     Ok(Arc::new(array.map_err(Error::data)?))
 }
 

@@ -171,7 +171,9 @@ pub(super) fn unify(terms: Vec<Term>, what: &str) -> Result<(Vec<Term>, SqlType)
             && (common != SqlType::String || term.literal.is_none())
         {
             common = common_type(&common, actual).ok_or_else(|| {
-                term.error(format!("{what} need a common type, but {common} and {actual} have none"))
+                term.error(format!(
+                    "{what} need a common type, but {common} and {actual} have none"
+                ))
             })?;
         }
         read.push(term);

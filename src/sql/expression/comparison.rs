@@ -100,10 +100,15 @@ fn with_backslashes(pattern: &str, escape: Option<char>) -> Result<Value> {
 /// Coerces operands to one type, and returns it.
 fn comparable(operands: Vec<Term>, needs_order: bool) -> Result<(Vec<Logical>, SqlType)> {
     let mut types = operands.iter().filter_map(|operand| operand.sql_type.as_ref());
-    let mut common = types.find(|each| **each != SqlType::String).unwrap_or(&SqlType::String).clone();
+    let mut common =
+        types.find(|each| **each != SqlType::String).unwrap_or(&SqlType::String).clone();
     let mut read = Vec::with_capacity(operands.len());
     for operand in operands {
-        let like = if common == SqlType::Date && has_time(&operand) { &SqlType::Timestamp } else { &common };
+        let like = if common == SqlType::Date && has_time(&operand) {
+            &SqlType::Timestamp
+        } else {
+            &common
+        };
         let operand = operand.read_as(like)?;
         common = match (&common, &operand.sql_type) {
             (_, None) => common,

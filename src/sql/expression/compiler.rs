@@ -11,11 +11,14 @@ use sqlparser::ast::{
 
 use super::{
     Scope, Term, arithmetic, coercion, comparison, constructors::Conversion, is_aggregate,
-    is_table_function, kernels, label, lambda, scope::similar, text, AGGREGATES,
+    is_table_function, kernels, label, lambda, scope::similar, text,
 };
 use crate::{
     functions,
-    model::{Error, Result, SqlType, Value, ast::Expr},
+    model::{
+        Error, Result, SqlType, Value,
+        ast::{AGGREGATES, Expr},
+    },
     syntax::{self, quote},
 };
 
@@ -35,10 +38,11 @@ impl<'a> Compiler<'a> {
 
     pub(super) fn compile(&mut self, expr: &Expr) -> Result<Term> {
         let position = syntax::position(expr);
-        let term = stacker::maybe_grow(STACK_RED_ZONE, STACK_GROWTH, || match self.column(expr)? {
-            Some(column) => Ok(column),
-            None => self.node(expr),
-        });
+        let term =
+            stacker::maybe_grow(STACK_RED_ZONE, STACK_GROWTH, || match self.column(expr)? {
+                Some(column) => Ok(column),
+                None => self.node(expr),
+            });
         Ok(Term { position, ..term.map_err(|error| error.at(position))? })
     }
 
@@ -73,7 +77,8 @@ impl<'a> Compiler<'a> {
                 .map(|(_, term)| term.clone())
                 .ok_or_else(|| unsupported(expr)),
             Expr::UnaryOp { op: UnaryOperator::Not, expr } => {
-                let operand = self.compile(expr)?.expect(&SqlType::Boolean, "the operand of NOT")?;
+                let operand =
+                    self.compile(expr)?.expect(&SqlType::Boolean, "the operand of NOT")?;
                 Ok(negate(true, operand))
             }
             Expr::UnaryOp { op: op @ (UnaryOperator::Minus | UnaryOperator::Plus), expr } => {
@@ -105,14 +110,9 @@ impl<'a> Compiler<'a> {
                 self.case(operand.as_deref(), conditions, else_result.as_deref())
             }
             Expr::Cast { expr, data_type, .. } => {
-                let term = self.converted(expr, &syntax::cast_type(data_type)?, Conversion::Cast)?;
+                let term =
+                    self.converted(expr, &syntax::cast_type(data_type)?, Conversion::Cast)?;
                 Ok(Term { literal: None, ..term })
-            }
-            Expr::AtTimeZone { timestamp, time_zone } => {
-                let timestamp = self.compile(timestamp)?.coerce(&SqlType::Timestamp)?;
-                let zone = self.compile(time_zone)?.expect(&SqlType::String, "a time zone")?;
-                let utc = Term::literal("UTC".into(), SqlType::String)?;
-                call("CONVERT_TZ", vec![timestamp, utc, zone])
             }
             Expr::CompoundFieldAccess { root, access_chain } => match &access_chain[..] {
                 [AccessExpr::Subscript(Subscript::Index { index })] => self.subscript(root, index),
@@ -178,7 +178,8 @@ impl<'a> Compiler<'a> {
         let mut conditions = conditions.into_iter().map(Box::new);
         let operand = operand.and_then(|_| conditions.next());
 
-        let results = self.compile_all(branches.iter().map(|each| &each.result).chain(otherwise))?;
+        let results =
+            self.compile_all(branches.iter().map(|each| &each.result).chain(otherwise))?;
         // A mix such as `THEN 'a' ELSE 1` is more likely a bug than a request for a string.
         let results = results.into_iter().map(|term| Term { literal: None, ..term }).collect();
         let (results, sql_type) = coercion::unify(results, "the results of CASE")?;

@@ -149,7 +149,9 @@ impl Computed {
             }
             let context = PhysicalPlanningContext::default();
             DFSchema::try_from(Arc::clone(&schema))
-                .and_then(|schema| create_physical_expr(&term.logical, &schema, &PROPERTIES, &context))
+                .and_then(|schema| {
+                    create_physical_expr(&term.logical, &schema, &PROPERTIES, &context)
+                })
                 .and_then(short_circuit::apply)
                 .map_err(|error| Error::statement(error.strip_backtrace()))
         });
@@ -220,8 +222,9 @@ fn nesting(expr: &Logical) -> usize {
 /// Runs DataFusion with enough stack, and turns its panic into an error. The panic's message is
 /// dropped, because it may contain a value.
 fn contained<T>(run: impl FnOnce() -> Result<T>) -> Result<T> {
-    contain_panic(|| stacker::maybe_grow(STACK_RED_ZONE, STACK_GROWTH, run))
-        .unwrap_or_else(|_| Err(Error::data("an internal error occurred; please report it as a bug")))
+    contain_panic(|| stacker::maybe_grow(STACK_RED_ZONE, STACK_GROWTH, run)).unwrap_or_else(|_| {
+        Err(Error::data("an internal error occurred; please report it as a bug"))
+    })
 }
 
 /// Why an evaluation failed. Arrow's messages are replaced, because they contain values.

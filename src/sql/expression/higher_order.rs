@@ -128,7 +128,8 @@ impl Collections {
             true => offsets[row] as u32..offsets[row + 1] as u32,
             false => 0..0,
         };
-        let indices = UInt32Array::from_iter_values((0..array.len()).flat_map(range).collect::<Vec<_>>());
+        let indices =
+            UInt32Array::from_iter_values((0..array.len()).flat_map(range).collect::<Vec<_>>());
         let is_compact = indices.len() == items[0].len();
         Ok(Self {
             offsets: OffsetBuffer::from_lengths((0..array.len()).map(|row| range(row).len())),
@@ -177,7 +178,11 @@ impl Collections {
         while !rows.is_empty() {
             let items = rows.iter().map(|row| (self.offsets[*row as usize] + step) as u32);
             let mut parameters = vec![states.slice(0, rows.len())];
-            parameters.extend(take_arrays(&self.items, &UInt32Array::from_iter_values(items), None)?);
+            parameters.extend(take_arrays(
+                &self.items,
+                &UInt32Array::from_iter_values(items),
+                None,
+            )?);
             states = evaluate(lambda, &parameters, &UInt32Array::from(rows.clone()), 1)?;
             step += 1;
             let remaining = rows.partition_point(|row| length(*row) > step);
@@ -221,7 +226,8 @@ fn evaluate(
     let remaining = REMAINING_VISITS.get().checked_sub(rows.len().max(VISITS_PER_CALL));
     REMAINING_VISITS.set(remaining.ok_or_else(|| failure("the lambdas visit too many elements"))?);
     let getters: Vec<_> = parameters.iter().map(|each| move || Ok(Arc::clone(each))).collect();
-    let getters: Vec<_> = getters.iter().map(|each| each as &dyn Fn() -> Result<ArrayRef>).collect();
+    let getters: Vec<_> =
+        getters.iter().map(|each| each as &dyn Fn() -> Result<ArrayRef>).collect();
     let result = lambda.evaluate(&getters, |captured| {
         kernels::check_copies(captured, repeats).map_err(external)?;
         Ok(take_arrays(captured, rows, None)?)

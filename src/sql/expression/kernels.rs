@@ -104,7 +104,8 @@ pub(super) fn on_columns(
         0 => Signature::nullary(Volatility::Immutable),
         count => Signature::any(count, Volatility::Immutable),
     };
-    let kernel = Kernel { name, signature, result: arrow::data_type(&result), body: Box::new(body) };
+    let kernel =
+        Kernel { name, signature, result: arrow::data_type(&result), body: Box::new(body) };
     Term::new(ScalarUDF::new_from_impl(kernel).call(arguments), result)
 }
 
@@ -187,12 +188,13 @@ pub(super) fn field(structure: Term, index: usize, result: SqlType) -> Term {
 pub(super) fn element(array: Term, index: Term, result: SqlType) -> Term {
     on_arrays(SUBSCRIPT, logical(vec![array, index]), result, |arrays| {
         let list = arrays[0].as_list::<i32>();
-        let indices = arrays[1].as_primitive::<Int64Type>().iter().enumerate().map(|(row, index)| {
-            let index = index.filter(|_| list.is_valid(row))?;
-            let [start, end] = [row, row + 1].map(|at| i64::from(list.offsets()[at]));
-            let at = if index < 0 { end + index } else { start.checked_add(index - 1)? };
-            (start..end).contains(&at).then_some(at as usize)
-        });
+        let indices =
+            arrays[1].as_primitive::<Int64Type>().iter().enumerate().map(|(row, index)| {
+                let index = index.filter(|_| list.is_valid(row))?;
+                let [start, end] = [row, row + 1].map(|at| i64::from(list.offsets()[at]));
+                let at = if index < 0 { end + index } else { start.checked_add(index - 1)? };
+                (start..end).contains(&at).then_some(at as usize)
+            });
         gather(list.values(), indices)
     })
 }

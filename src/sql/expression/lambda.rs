@@ -40,7 +40,9 @@ impl Function {
 
     fn misuse(self) -> Error {
         Error::statement(match self {
-            Self::Filter => "write FILTER(array, x => condition) or FILTER(map, (k, v) => condition)",
+            Self::Filter => {
+                "write FILTER(array, x => condition) or FILTER(map, (k, v) => condition)"
+            }
             Self::Reduce => {
                 "write REDUCE(array, state, (s, x) => state) or \
                  REDUCE(map, state, (s, k, v) => state)"

@@ -40,12 +40,12 @@ pub(crate) use self::{
 use self::{compiler::Compiler, constructors::Conversion};
 use crate::{
     functions::{self, Kind},
-    model::{Error, Position, Projection, Result, SqlType, TableFunctions, Value, ast::Expr},
+    model::{
+        Error, Position, Projection, Result, SqlType, TableFunctions, Value,
+        ast::{AGGREGATES, Expr},
+    },
     syntax,
 };
-
-/// The functions that the `aggregates` module implements.
-pub(crate) const AGGREGATES: [&str; 16] = ["AVG", "COLLECT_LIST", "COLLECT_SET", "CORRELATION", "COUNT", "COUNT_DISTINCT", "EARLIEST_BY_OFFSET", "HISTOGRAM", "LATEST_BY_OFFSET", "MAX", "MIN", "STDDEV_SAMP", "STDDEV_SAMPLE", "SUM", "TOPK", "TOPKDISTINCT"];
 
 /// The most characters of an expression's text that an error repeats.
 const LABEL_LENGTH: usize = 120;

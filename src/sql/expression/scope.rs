@@ -9,7 +9,7 @@ use std::{
 use datafusion::{common::Column as LogicalColumn, logical_expr::Expr as Logical};
 use sqlparser::ast::{Ident, visit_expressions_mut};
 
-use super::{Expression, Term, compiler::Compiler, is_aggregate, label, tree};
+use super::{Expression, Term, compiler::Compiler, label, tree};
 use crate::{
     model::{Column, Error, Result, SqlType, ast::Expr},
     syntax::{self, quote},
@@ -189,14 +189,6 @@ impl Scope {
             positions.insert(position);
             return Ok(());
         }
-        // `AVG(*)` is `AVG(ROWTIME)`.
-        if let Some((name, arguments)) = syntax::call(expr)
-            && arguments.is_empty()
-            && is_aggregate(name)
-            && name != "COUNT"
-        {
-            positions.extend(self.find(None, "ROWTIME").ok());
-        }
         let outer = variables.len();
         variables.extend(tree::parameters(expr));
         for child in syntax::children(expr) {
@@ -284,7 +276,9 @@ pub(super) fn similar<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> O
     let wanted = name.to_uppercase();
     names
         .filter(|other| *other != name && other.len().max(name.len()) <= LONGEST)
-        .map(|other| (strsim::normalized_damerau_levenshtein(&wanted, &other.to_uppercase()), other))
+        .map(|other| {
+            (strsim::normalized_damerau_levenshtein(&wanted, &other.to_uppercase()), other)
+        })
         .filter(|(similarity, _)| *similarity >= SUGGESTION_SIMILARITY)
         .max_by(|left, right| left.0.total_cmp(&right.0))
         .map(|(_, other)| other)

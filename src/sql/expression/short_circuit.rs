@@ -41,7 +41,9 @@ pub(super) fn apply(expr: Physical) -> Result<Physical> {
 fn can_fail(expr: &Physical) -> bool {
     let is_division = |each: &BinaryExpr| matches!(each.op(), Operator::Divide | Operator::Modulo);
     expr.downcast_ref::<BinaryExpr>().is_some_and(is_division)
-        || expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|f| !kernels::is_infallible(f.name()))
+        || expr
+            .downcast_ref::<ScalarFunctionExpr>()
+            .is_some_and(|f| !kernels::is_infallible(f.name()))
         || expr.is::<HigherOrderFunctionExpr>()
 }
 

@@ -4,18 +4,13 @@
 
 use std::sync::LazyLock;
 
-use jiff::{
-    Timestamp,
-    civil::DateTime,
-    tz::Offset,
-};
+use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use regex::{Captures, Regex};
 
 use super::cast::{DAY_MS, does_not_fit};
 use crate::model::{Error, Result, SqlType, Value, limits};
 
-const TIME: &str =
-    r"(?<hour>[0-9]{2})(?::(?<minute>[0-9]{2})(?::(?<second>[0-9]{2})(?:\.(?<fraction>[0-9]{1,9}))?)?)?";
+const TIME: &str = r"(?<hour>[0-9]{2})(?::(?<minute>[0-9]{2})(?::(?<second>[0-9]{2})(?:\.(?<fraction>[0-9]{1,9}))?)?)?";
 const DATE: &str = "(?<year>[0-9]{4})(?:-(?<month>[0-9]{2})(?:-(?<day>[0-9]{2}))?)?";
 const ZONE: &str = r"Z|(?<sign>[+-])(?<zone_hour>[0-9]{2})(?::?(?<zone_minute>[0-5][0-9]))?";
 
@@ -36,7 +31,9 @@ pub fn format(value: &Value, sql_type: &SqlType) -> Result<String> {
         (Value::Decimal { unscaled, scale }, _) => format_decimal(*unscaled, *scale),
         (Value::String(text), _) => text.to_string(),
         (Value::Date(days), _) => civil(i64::from(*days) * DAY_MS)?.date().to_string(),
-        (Value::Time(millis), _) if millis % 1000 == 0 => civil((*millis).into())?.time().to_string(),
+        (Value::Time(millis), _) if millis % 1000 == 0 => {
+            civil((*millis).into())?.time().to_string()
+        }
         (Value::Time(millis), _) => format!("{:.3}", civil((*millis).into())?.time()),
         (Value::Timestamp(millis), _) => format!("{:.3}", civil(*millis)?),
         (Value::Array(items), SqlType::Array(element)) => {
@@ -133,7 +130,8 @@ fn timestamp(text: &str) -> Option<i64> {
     let parts = TIMESTAMP_PATTERN.as_ref()?.captures(text)?;
     let (month, day) = (part(&parts, "month", 1) as i8, part(&parts, "day", 1) as i8);
     let date = jiff::civil::Date::new(part(&parts, "year", 0) as i16, month, day).ok()?;
-    let midnight = i64::try_from(date.duration_since(jiff::civil::date(1970, 1, 1)).as_millis()).ok()?;
+    let midnight =
+        i64::try_from(date.duration_since(jiff::civil::date(1970, 1, 1)).as_millis()).ok()?;
     let offset_minutes = part(&parts, "zone_hour", 0) * 60 + part(&parts, "zone_minute", 0);
     let sign = if parts.name("sign").is_some_and(|sign| sign.as_str() == "-") { -1 } else { 1 };
     let time = time_of_day(&parts).filter(|_| offset_minutes <= 18 * 60)?;
@@ -166,7 +164,8 @@ pub(super) fn parse_number(text: &str) -> Result<(Value, SqlType)> {
     let digits = Digits::parse(text).ok_or_else(|| Error::statement("the text is not a number"))?;
     if text.contains(['e', 'E']) {
         let number = text.parse().ok().filter(|number: &f64| number.is_finite());
-        let number = number.ok_or_else(|| Error::statement("the number is too large for DOUBLE"))?;
+        let number =
+            number.ok_or_else(|| Error::statement("the number is too large for DOUBLE"))?;
         return Ok((Value::Double(number), SqlType::Double));
     }
     if let Ok(number) = text.parse() {
@@ -225,7 +224,10 @@ impl<'a> Digits<'a> {
         }
         let rounds_up = kept >= 0 && digits.next().is_some_and(|digit| digit >= 5);
         let unscaled = unscaled.checked_add(rounds_up.into())?;
-        (unscaled < 10_i128.checked_pow(precision.into())?)
-            .then_some(if self.is_negative { -unscaled } else { unscaled })
+        (unscaled < 10_i128.checked_pow(precision.into())?).then_some(if self.is_negative {
+            -unscaled
+        } else {
+            unscaled
+        })
     }
 }
