@@ -111,14 +111,7 @@ impl Session {
             }
             add_column(&mut source, definition)?;
         }
-        if source.value_format.is_unwrapped {
-            // A format without records, such as DELIMITED, writes one column as it writes several.
-            let (kind, count) = (source.value_format.kind, source.values.len());
-            if format::is_unwrapped(kind, Part::Value, 1, None)? {
-                source.value_format.is_unwrapped =
-                    format::is_unwrapped(kind, Part::Value, count, None)?;
-            }
-        }
+        source.value_format.is_unwrapped = false;
         check_source(&source, &With::of_declaration(&Default::default())?)?;
         let action = Action::Declare(source.clone());
         state.check(&action)?;

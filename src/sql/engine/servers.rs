@@ -325,7 +325,7 @@ async fn persistent_queries_are_started_replaced_paused_and_terminated() {
         ! CSAS_LARGE_3, CTAS_TOTALS_2, NEGATED
         TERMINATE negated; PAUSE CTAS_TOTALS_2;
         CREATE OR REPLACE STREAM large WITH (VALUE_FORMAT='JSON') AS SELECT * FROM orders;
-        ! its value format cannot change
+        ! its value format and wrapping cannot change
         CREATE OR REPLACE STREAM large WITH (VALUE_FORMAT='PROTOBUF') AS SELECT *, n * 2 AS twice FROM orders;
         = Created query with ID CSAS_LARGE_3
         INSERT INTO orders VALUES ('a', 2);

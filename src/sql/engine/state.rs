@@ -17,7 +17,7 @@ use super::{
     CommandStatus, User,
     command::{Action, Command, Definition},
 };
-use crate::model::{Catalog, Error, Result, Source, SourceKind, ast::Name};
+use crate::model::{Catalog, Error, FormatKind, Result, Source, SourceKind, ast::Name};
 
 /// The number of commands whose status can be requested.
 const HISTORY: usize = 1000;
@@ -246,6 +246,10 @@ impl State {
         let mut new_value_format = new.value_format.clone();
         // A schema with more columns has another ID.
         new_value_format.schema_id = old.value_format.schema_id;
+        if new_value_format.kind == FormatKind::Delimited {
+            // It writes one column as it writes several.
+            new_value_format.is_unwrapped = old.value_format.is_unwrapped;
+        }
         let obstacles = [
             (old.is_read_only || new.is_read_only, "a SOURCE stream or table cannot be changed"),
             (old.kind != new.kind, "a stream and a table cannot replace each other"),
@@ -254,7 +258,7 @@ impl State {
             (!new.values.starts_with(&old.values), "value columns can only be added at the end"),
             (!new.headers.starts_with(&old.headers), "header columns can only be added at the end"),
             (old.key_format != new.key_format, "its key format cannot change"),
-            (old.value_format != new_value_format, "its value format cannot change"),
+            (old.value_format != new_value_format, "its value format and wrapping cannot change"),
             (window(old) != window(new), "its window cannot change"),
             (old.timestamp != new.timestamp, "its timestamp column cannot change"),
         ];

@@ -1,7 +1,8 @@
 //! The routes over HTTP, against a cluster.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use ottla_connect::process::Socket;
 use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Policy, Server, Streaming},
     security::Principal,
@@ -95,10 +96,10 @@ async fn the_routes_have_ksqldbs_shapes() {
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let api = Api { address: listener.local_addr().unwrap().to_string(), client };
     let options = Options { engine: server.engine.clone(), metrics: Arc::new(String::new) };
-    let streaming = Streaming { open_bodies: OPEN_BODIES, ..Streaming::default() };
+    let streaming =
+        Streaming { streams: 8, stall_timeout: Duration::from_secs(60), open_bodies: OPEN_BODIES };
     let routes = routes(Arc::new(Open), options);
-    tokio::spawn(Server::default().serve_streaming(
-        listener,
+    tokio::spawn(Server::default().serve_streaming(Socket(listener),
         routes,
         streaming,
         std::future::pending(),
