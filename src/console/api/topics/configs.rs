@@ -13,12 +13,14 @@ use tokio::time::timeout;
 use super::{changes::Changed, metadata::check_name};
 use crate::{
     ApiError,
-    call::{Call, Input, Segment},
+    call::{Call, Input, Segment, confirm},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The keys in one request.
 const KEYS_MAX: usize = 256;
+/// The keys whose change can delete records.
+const DELETES_RECORDS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 
 #[derive(Debug, Default, Serialize)]
 struct Key {
@@ -127,15 +129,19 @@ pub(super) fn without_units(
 pub(super) struct Changes {
     set: BTreeMap<String, String>,
     reset: Vec<String>,
+    confirm: Option<String>,
 }
 
 pub(super) async fn change(
     call: Call,
     Segment(name): Segment<String>,
-    Input(Changes { set, reset }): Input<Changes>,
+    Input(Changes { set, reset, confirm: confirmation }): Input<Changes>,
 ) -> Result<Json<Changed>, ApiError> {
     check_name(&name)?;
     check_count(set.len() + reset.len())?;
+    if set.keys().chain(&reset).any(|key| DELETES_RECORDS.contains(&key.as_str())) {
+        confirm(&name, confirmation.as_deref())?;
+    }
     let set = without_units(set)?.into_iter().map(|(key, value)| ConfigChange::Set(key, value));
     let changes: Vec<_> = set.chain(reset.into_iter().map(ConfigChange::Unset)).collect();
     if changes.is_empty() {

@@ -39,14 +39,17 @@ test("a topic is created, configured, grown and deleted", async ({ page, cluster
   await checkAccessibility(page);
   await button(page, "Edit retention.ms").click();
   await dialog.getByLabel("Value").fill("1GiB");
-  await button(dialog, "Save").click();
+  await confirm(page, name, "Save");
   await expect(dialog.getByRole("alert")).toContainText("retention.ms must be");
   await checkAccessibility(page);
   await dialog.getByLabel("Value").fill("12h");
   await button(dialog, "Save").click();
   await expect(retention.getByRole("cell").nth(1)).toHaveText("12 h");
   await button(page, "Reset retention.ms").click();
-  await button(dialog, "Reset").click();
+  const unconfirmed = { data: { reset: ["retention.ms"] } };
+  const response = await page.request.put(cluster.api(`/topics/${name}/configs`), unconfirmed);
+  expect(await response.text()).toContain("cannot be undone");
+  await confirm(page, name, "Reset");
   await expect(retention.getByRole("cell").nth(1)).toHaveText("7 d");
 
   await page.getByRole("link", { name: "Partitions", exact: true }).click();

@@ -70,24 +70,16 @@ interface ChangeDialogProps {
 /** Asks for the topic's name if the change can delete records. */
 function ChangeDialog(props: ChangeDialogProps): VNode {
   const { topic, configName, onSubmit, children, ...dialog } = props;
-  const deletesRecords = DELETES_RECORDS.includes(configName);
-  const body = (
-    <>
-      {children}
-      {deletesRecords && (
-        <Notice tone="warning">
-          The brokers permanently delete the records that the new value does not retain.
-        </Notice>
-      )}
-    </>
-  );
-  return deletesRecords && topic.records !== 0 ? (
+  return DELETES_RECORDS.includes(configName) ? (
     <ConfirmDialog {...dialog} name={topic.name} onConfirm={onSubmit}>
-      {body}
+      {children}
+      <Notice tone="warning">
+        The brokers permanently delete the records that the new value does not retain.
+      </Notice>
     </ConfirmDialog>
   ) : (
     <FormDialog {...dialog} onSubmit={onSubmit}>
-      {body}
+      {children}
     </FormDialog>
   );
 }
@@ -96,7 +88,7 @@ function EditDialog({ topic, config, onChange, onClose }: ChangeProps): VNode {
   const { name, choices } = config;
   const [value, setValue] = useState(config.value ?? choices[0] ?? "");
   const save = async (): Promise<void> => {
-    const body = { set: { [name]: value.trim() } };
+    const body = { set: { [name]: value.trim() }, confirm: topic.name };
     await request("PUT", topicPath(topic.name, "/configs"), { body });
     toast(`Set ${name}.`);
     onChange();
@@ -130,7 +122,8 @@ function EditDialog({ topic, config, onChange, onClose }: ChangeProps): VNode {
 function ResetDialog({ topic, config, onChange, onClose }: ChangeProps): VNode {
   const { name } = config;
   const reset = async (): Promise<void> => {
-    await request("PUT", topicPath(topic.name, "/configs"), { body: { reset: [name] } });
+    const body = { reset: [name], confirm: topic.name };
+    await request("PUT", topicPath(topic.name, "/configs"), { body });
     toast(`Reset ${name}.`);
     onChange();
   };
@@ -232,11 +225,6 @@ export function Configuration({ topic, onChange }: { topic: Topic; onChange: () 
     list.reload();
     onChange();
   };
-  const edit = (next: Editing): void => {
-    // The dialog depends on the topic's current number of records.
-    onChange();
-    setEditing(next);
-  };
   const Change = editing?.isReset ? ResetDialog : EditDialog;
   return (
     <>
@@ -253,7 +241,7 @@ export function Configuration({ topic, onChange }: { topic: Topic; onChange: () 
           <Card flush>
             <Table
               label="Configs"
-              columns={columns(edit)}
+              columns={columns(setEditing)}
               rows={shown(configs)}
               rowKey={(config) => config.name}
               empty={<Empty title="No config matches">Change the search or the filter.</Empty>}
