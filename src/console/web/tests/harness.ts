@@ -200,6 +200,7 @@ async function saveScreenshots(page: Page, directory: string): Promise<void> {
       await page.screenshot({
         path: join(directory, `${name}-${width}-${theme}.png`),
         caret: "initial",
+        fullPage: (await page.getByRole("dialog").count()) === 0,
       });
     }
   }

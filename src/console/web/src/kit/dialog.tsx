@@ -32,14 +32,14 @@ function Frame({ title, wide, onClose, children }: DialogProps): VNode {
   );
 }
 
-/** Shows something, with a Close button after `actions`. */
+/** Shows something, with a Close button before `actions`. */
 export function Dialog(props: DialogProps & { actions?: ComponentChildren }): VNode {
   return (
     <Frame {...props}>
       <div class="dialog-body stack">{props.children}</div>
       <footer>
-        {props.actions}
         <Button onClick={props.onClose}>Close</Button>
+        {props.actions}
       </footer>
     </Frame>
   );

@@ -17,10 +17,10 @@ function Tile({ node }: { node: ClusterNode }): VNode {
           <NodeLink id={node.id} />
         </strong>
         <span class="spacer" />
-        <RoleBadge node={node} />
         <StateBadge node={node} />
       </div>
       <span class="muted truncate">{node.address}</span>
+      <RoleBadge node={node} />
       <dl>
         {[
           ["Replicas", count(node.replicas)],
@@ -114,6 +114,9 @@ export function Ring({ nodes, lags }: { nodes: ClusterNode[]; lags: Lag[] }): VN
   const lagging = sorted.filter(isLagging);
   const labelled = lagging.slice(-LABELS_MAX);
   let summary = "All followers are within 1 s of their leaders.";
+  if (nodes.some((node) => condition(node).tone === "error")) {
+    summary = "Replication to and from nodes that are down has stopped.";
+  }
   if (lags.length === 0) summary = "No node reports replication.";
   const worst = lagging.at(-1);
   if (worst) {

@@ -97,7 +97,12 @@ function CancelDialog({ target, onChange, onClose }: CancelProps): VNode {
   };
   const subject = target === "all" ? "all reassignments" : `the reassignment of ${moveKey(target)}`;
   return (
-    <FormDialog title={`Cancel ${subject}`} action="Roll back" onClose={onClose} onSubmit={cancel}>
+    <FormDialog
+      title={`Roll back ${subject}`}
+      action="Roll back"
+      onClose={onClose}
+      onSubmit={cancel}
+    >
       <p>
         Each partition keeps its original replicas, and the partial copies are deleted. The balancer
         or a drain may start its own moves again.

@@ -74,7 +74,10 @@ function Result({ problems, isStale }: { problems: Problem[]; isStale: boolean }
         <Notice tone={tone} title={`The config has ${plural(own.length, tone)}.`}>
           {own.map(({ name, message }, index) => (
             <p key={index}>
-              <code>{name}</code>: {sentence(message)}
+              <code>{name}</code>
+              {message.startsWith(`${name} `)
+                ? sentence(message.slice(name.length))
+                : `: ${sentence(message)}`}
             </p>
           ))}
         </Notice>
