@@ -9,7 +9,7 @@ use base64::{
 use jiff::{Timestamp, civil, tz::Offset};
 use ottla_connect::converter::text::float64;
 
-use crate::model::{Error, Result, SqlType, Value};
+use crate::model::{Error, SqlType, Value};
 
 const DAY_MS: i64 = 86_400_000;
 const BASE64: GeneralPurpose = GeneralPurpose::new(

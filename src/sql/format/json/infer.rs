@@ -18,9 +18,10 @@ const FIELDS_MAX: usize = 200;
 
 /// The columns of sampled JSON objects, under their exact names, for ad-hoc queries. `None` if
 /// most samples are not objects. A field with conflicting types is a `STRING`.
-pub fn infer<'a>(samples: impl IntoIterator<Item = &'a [u8]>) -> Option<Vec<Column>> {
+pub fn infer(samples: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Vec<Column>> {
     let (mut shape, mut objects, mut others) = (Shape::Unknown, 0_usize, 0);
-    for sample in samples.into_iter().map(super::payload) {
+    for sample in samples {
+        let sample = super::payload(sample.as_ref());
         let is_object = |text: &&str| {
             text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok()
         };
