@@ -1,1 +1,247 @@
-//! Tests of the planner.
+//! Tests of the planner: its plans, its errors, and what the operators compute from its plans.
+
+use super::*;
+use crate::{
+    expression,
+    model::{
+        Column, Event, Format, FormatKind, SourceKind, Value, Window, WindowKind, Windowing,
+        ast::{ColumnRole, Statement},
+        limits::{DEPTH, JOINED_SOURCES},
+    },
+    operators::{Driver, Options},
+    syntax::{Types, Variables, golden},
+};
+
+const HOUR_MS: i64 = 3_600_000;
+
+const SOURCES: &str = "
+    CREATE STREAM orders (id INT KEY, buyer STRING, amount INT, tags ARRAY<STRING>);
+    CREATE STREAM payments (id INT KEY, paid INT);
+    CREATE STREAM avro_keys (id INT KEY, label STRING) WITH (key_format = 'AVRO');
+    CREATE STREAM ksql_cols (id INT KEY, ksql_col_0 INT, name STRING, address STRUCT<city STRING>);
+    CREATE TABLE json_keys (id INT PRIMARY KEY, label STRING) WITH (key_format = 'JSON');
+    CREATE TABLE users (id STRING PRIMARY KEY, name STRING, region STRING, address STRUCT<city STRING, zip INT>);
+    CREATE TABLE scores (id STRING PRIMARY KEY, score INT);
+    CREATE TABLE titles (id STRING PRIMARY KEY, title STRING);
+    CREATE TABLE regions (id STRING PRIMARY KEY, title STRING) WITH (partitions = 1);
+    CREATE TABLE pairs (a INT PRIMARY KEY, b BIGINT PRIMARY KEY, v INT) WITH (key_format = 'JSON');
+    CREATE TABLE hourly (id STRING PRIMARY KEY, n INT) WITH (window_type = 'TUMBLING');
+    CREATE TABLE hourly_too (id STRING PRIMARY KEY, n INT) WITH (window_type = 'TUMBLING');
+    CREATE TABLE sessions (id STRING PRIMARY KEY, n INT) WITH (window_type = 'SESSION');";
+
+fn statements(sql: &str) -> Vec<Statement> {
+    let pieces = syntax::split(sql).unwrap();
+    let parse = |piece| syntax::parse(piece, &Variables::new(), &Types::new()).unwrap().statement;
+    pieces.iter().map(parse).collect()
+}
+
+fn catalog(sql: &str) -> Catalog {
+    let mut catalog = Catalog::default();
+    for statement in statements(sql) {
+        let Statement::CreateSource(source) = statement else { panic!("{statement:?}") };
+        let property = |key| source.create.properties.get(key).map(|(_, value)| value.as_str());
+        let columns = |is_value| {
+            let columns =
+                source.columns.iter().filter(|c| (c.role == ColumnRole::Value) == is_value);
+            columns.map(|c| Column::new(&c.name.text, c.sql_type.clone())).collect()
+        };
+        let format = |name| Format {
+            kind: match name {
+                Some("AVRO") => FormatKind::Avro,
+                Some(_) => FormatKind::Json,
+                None => FormatKind::Kafka,
+            },
+            is_unwrapped: true,
+            delimiter: None,
+            schema_id: None,
+            schema_name: None,
+        };
+        let window = property("WINDOW_TYPE").map(|name| match name {
+            "SESSION" => WindowKind::Session { gap_ms: 0 },
+            _ => WindowKind::Tumbling { size_ms: HOUR_MS },
+        });
+        let name = source.create.name.text.clone();
+        let source = Source {
+            name: name.clone(),
+            kind: source.create.kind,
+            topic: name.to_lowercase(),
+            partitions: property("PARTITIONS").map_or(4, |count| count.parse().unwrap()),
+            keys: columns(false),
+            values: columns(true),
+            headers: Vec::new(),
+            key_format: format(property("KEY_FORMAT")),
+            value_format: format(Some("JSON")),
+            window: window.map(|kind| Windowing { kind, grace_ms: None, retention_ms: None }),
+            timestamp: None,
+            is_read_only: false,
+            statement: String::new(),
+        };
+        catalog.sources.insert(name, Arc::new(source));
+    }
+    catalog
+}
+
+fn queries(sql: &str) -> Vec<(Query, Purpose)> {
+    let query = |statement| match statement {
+        Statement::Query(query) => (*query, Purpose::Push),
+        Statement::CreateAsSelect { query, .. } => (*query, Purpose::Persistent),
+        other => panic!("{other:?}"),
+    };
+    statements(sql).into_iter().map(query).collect()
+}
+
+/// `None` is an ad-hoc query.
+fn topology(query: &Query, catalog: &Catalog, purpose: Purpose) -> Result<Option<Topology>> {
+    if purpose == Purpose::Push && query.emit.is_none() {
+        return Ok(pull(query, catalog)?.map(|plan| plan.topology));
+    }
+    plan(query, catalog, purpose).map(Some)
+}
+
+fn describe(sql: &str, catalog: &Catalog) -> Result<String> {
+    let (query, purpose) = queries(sql).remove(0);
+    let mut text = explain(&query, catalog, purpose)?;
+    if let Some(Topology { result, .. }) = topology(&query, catalog, purpose)? {
+        let columns =
+            |all: &[Column]| list(all.iter().map(|c| format!("{} {}", c.name, c.sql_type)));
+        let noun = if result.kind == SourceKind::Table { "table" } else { "stream" };
+        let windowed = if result.window.is_some() { "windowed " } else { "" };
+        text += &format!(
+            "{windowed}{noun} ({}) = ({})",
+            columns(&result.keys),
+            columns(&result.values)
+        );
+    }
+    Ok(text)
+}
+
+#[test]
+fn plans_and_errors() {
+    let catalog = catalog(SOURCES);
+    for file in ["planner/testdata/plans.txt", "planner/testdata/errors.txt"] {
+        golden::check(file, |sql| {
+            describe(sql, &catalog).unwrap_or_else(|error| error.to_string())
+        });
+    }
+}
+
+#[test]
+fn upgrades() {
+    let catalog = catalog(SOURCES);
+    golden::check("planner/testdata/upgrades.txt", |sql| {
+        let queries = queries(sql);
+        let result = check_upgrade((&queries[0].0, &catalog), (&queries[1].0, &catalog));
+        result.map_or_else(|error| error.message, |()| "compatible".to_owned())
+    });
+}
+
+/// Parses `SOURCE @timestamp key = values`. A tombstone has no `= values`.
+fn event<'a>(line: &'a str, catalog: &Catalog) -> (&'a str, Event) {
+    let (name, rest) = line.split_once(" @").unwrap();
+    let (timestamp, rest) = rest.split_once(' ').unwrap();
+    let (source, timestamp_ms) = (&catalog.sources[name], timestamp.parse().unwrap());
+    let literals = format!("ARRAY[{}]", rest.replacen(" = ", ", ", 1));
+    let literals = syntax::parse_expression(&literals, &Types::new()).unwrap();
+    let values = syntax::children(&literals).into_iter().zip(source.columns());
+    let mut row: Row = values
+        .map(|(expr, column)| expression::constant(expr, &column.sql_type).unwrap())
+        .collect();
+    let key = row[..source.keys.len()].to_vec();
+    row.extend([Value::Bigint(timestamp_ms), Value::Integer(0), Value::Bigint(0)]);
+    let start_ms = timestamp_ms / HOUR_MS * HOUR_MS;
+    let window = source.window.map(|_| Window { start_ms, end_ms: start_ms + HOUR_MS });
+    row.extend(
+        window.iter().flat_map(|window| [window.start_ms, window.end_ms]).map(Value::Bigint),
+    );
+    (name, Event { key, window, row: rest.contains(" = ").then_some(row), old: None, timestamp_ms })
+}
+
+fn show(row: &[Value]) -> String {
+    list(row.iter().map(|value| match value {
+        Value::Null => "NULL".to_owned(),
+        Value::Integer(number) => number.to_string(),
+        Value::Bigint(number) => number.to_string(),
+        Value::String(text) => format!("'{text}'"),
+        Value::Array(elements) => format!("[{}]", show(elements)),
+        other => format!("{other:?}"),
+    }))
+}
+
+/// A case is a query followed by records. A second query replaces the first and keeps its state.
+/// Each output starts with the timestamp of the record that caused it.
+#[test]
+fn results() {
+    let catalog = catalog(SOURCES);
+    golden::check("planner/testdata/results.txt", |case| {
+        let mut running: Option<Driver> = None;
+        let mut output = String::new();
+        for line in case.lines().filter(|line| !line.starts_with("--")) {
+            if line.ends_with(';') {
+                let (query, purpose) = queries(line).remove(0);
+                let topology = topology(&query, &catalog, purpose).unwrap().unwrap();
+                let mut driver = Driver::new(&topology, Options::default());
+                if let Some(mut replaced) = running {
+                    assert_eq!(replaced.flush(), []);
+                    driver.stores = replaced.stores;
+                }
+                running = Some(driver);
+                continue;
+            }
+            let (source, event) = event(line, &catalog);
+            let (driver, cause) = (running.as_mut().unwrap(), event.timestamp_ms);
+            for Event { key, window, row, .. } in driver.send(source, event) {
+                output += &format!("@{cause} ({})", show(&key));
+                output.extend(window.map(|w| format!(" in {}..{}", w.start_ms, w.end_ms)));
+                output += &row
+                    .map_or_else(|| " deleted\n".to_owned(), |row| format!(" = {}\n", show(&row)));
+            }
+            output.extend(
+                driver.rejected.drain(..).map(|entry| format!("@{cause} logs {}\n", entry.error)),
+            );
+        }
+        output
+    });
+}
+
+#[test]
+fn pull_keys_have_the_key_columns_types() {
+    let (query, _) = queries("SELECT * FROM pairs WHERE b IN (3, 4) AND a = 1 LIMIT 7").remove(0);
+    let plan = pull(&query, &catalog(SOURCES)).unwrap().unwrap();
+    let keys = [3, 4].map(|b| vec![Value::Integer(1), Value::Bigint(b)]);
+    assert_eq!((plan.keys, plan.limit), (Some(keys.to_vec()), Some(7)));
+}
+
+#[test]
+fn date_strings() {
+    let cases = [
+        ("1970", Some(0)),
+        ("1970-02", Some(31 * 24 * HOUR_MS)),
+        ("1970-01-01T01", Some(HOUR_MS)),
+        ("1970-01-01 00:00:01.5Z", Some(1_500)),
+        ("1970-01-01T00:00:00.0000", Some(0)),
+        ("1970-01-01T00:00-0330", Some(HOUR_MS * 7 / 2)),
+        ("1970-01-01T00:00+01:00", Some(-HOUR_MS)),
+        ("1970-02-30", None),
+        ("1970-01-01T00:00:00:00", None),
+        ("1970-01-01T00+é", None),
+        ("", None),
+    ];
+    for (text, expected) in cases {
+        assert_eq!(dates::parse(text), expected, "{text}");
+    }
+}
+
+#[test]
+fn the_largest_queries_plan_on_a_small_stack() {
+    let check = || {
+        let tables =
+            (0..JOINED_SOURCES).map(|n| format!("CREATE TABLE t{n} (id INT PRIMARY KEY, v INT);"));
+        let catalog = catalog(&tables.collect::<String>());
+        let joins = (1..JOINED_SOURCES).map(|n| format!(" JOIN t{n} ON t{}.v = t{n}.id", n - 1));
+        let deepest = format!("t0.v{}", " + 1".repeat(DEPTH - 1));
+        let sql = format!("SELECT {deepest} FROM t0{} EMIT CHANGES", joins.collect::<String>());
+        let topology = plan(&queries(&sql)[0].0, &catalog, Purpose::Push).unwrap();
+        assert_eq!(topology.stages.len(), 2 * JOINED_SOURCES - 1);
+    };
+    std::thread::Builder::new().stack_size(512 << 10).spawn(check).unwrap().join().unwrap();
+}

@@ -29,6 +29,8 @@
 //! Use [`text`] in messages, because `Expr`'s own `Display` prints another dialect.
 
 mod expressions;
+#[cfg(test)]
+pub(crate) mod golden;
 mod lexer;
 mod parser;
 mod print;
