@@ -28,7 +28,7 @@ pub(super) struct Grouping<'a> {
 
 /// Aggregates `flow`, which has `keys`. Returns the result with the scope of its rows and its keys.
 pub(super) fn build(
-    flow: Flow,
+    mut flow: Flow,
     keys: &[Key],
     grouping: &Grouping<'_>,
     builder: &mut Builder,
@@ -40,19 +40,15 @@ pub(super) fn build(
     let is_grouped = keys.len() == by.len()
         && keys.iter().zip(by).all(|(key, expr)| key.equals.contains(expr))
         && !by.is_empty();
-    let placement = flow.placement.clone().filter(|_| is_grouped);
-
-    let computed: Vec<Expr> = (flow.slots.iter())
-        .filter_map(|slot| match &slot.content {
-            Content::Computed(call) => Some((**call).clone()),
+    if !is_grouped || flow.placement.is_none() {
+        let computed = flow.slots.iter().filter_map(|slot| match &slot.content {
+            Content::Computed(call) => Some(&**call),
             _ => None,
-        })
-        .collect();
-    let mut flow = flow.rekey(by, true)?;
-    if placement.is_none() {
-        let needed = references(calls.iter().copied(), &Vec::from_iter(&computed));
+        });
+        let needed = references(calls.iter().copied(), &Vec::from_iter(computed));
         let partitions = if by.is_empty() { 1 } else { flow.partitions };
-        flow = flow.narrow(&needed, None)?.shuffle(Partitioning::Internal, partitions, builder);
+        flow = flow.rekey(by, true)?.narrow(&needed, None)?;
+        flow = flow.shuffle(Partitioning::Internal, partitions, builder);
     }
 
     let input_kind = flow.kind;
@@ -81,10 +77,7 @@ pub(super) fn build(
     let mut scope = Scope::grouped(&input_scope);
     for (expr, key) in by.iter().zip(&group_keys) {
         let position = scope.push_unnamed(key.sql_type.clone());
-        // A literal stays one, because some functions require a constant.
-        if !matches!(expr, Expr::Value(_)) {
-            scope.bind(expr, position);
-        }
+        scope.bind(expr, position);
     }
     for (call, sql_type) in calls.iter().zip(types) {
         let position = scope.push_unnamed(sql_type);

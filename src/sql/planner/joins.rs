@@ -130,11 +130,9 @@ fn foreign_key_join(
     });
 
     let state = builder.state("the results of a foreign-key join".to_owned());
-    let mut flow = responses
+    Ok(responses
         .shuffle(Partitioning::Internal, left_partitions, builder)
-        .then("Drop stale responses".to_owned(), |input| Node::ForeignKeyResolve { input, state });
-    flow.has_old = false;
-    Ok(flow)
+        .then("Drop stale responses".to_owned(), |input| Node::ForeignKeyResolve { input, state }))
 }
 
 /// Whether both partitionings send equal keys of one type to the same partition.
