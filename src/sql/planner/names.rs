@@ -55,7 +55,7 @@ impl Names {
         let joined = query.joins.iter().map(|join| &join.relation);
         for Relation { source: name, alias } in std::iter::once(&query.from).chain(joined) {
             let Some(source) = catalog.sources.get(&name.text) else {
-                let advice = suggestion(&name.text, catalog.sources.keys())
+                let advice = suggestion(&name.text, &mut catalog.sources.keys())
                     .unwrap_or_else(|| "declare it with CREATE STREAM or CREATE TABLE".to_owned());
                 let message = format!("{} does not exist; {advice}", quote(&name.text));
                 return Err(Error::statement(message).at(name.position));
@@ -166,8 +166,8 @@ impl Names {
                  and HAVING of a query with WINDOW, outside aggregate functions"
             ),
             [] => {
-                let columns = candidates.iter().flat_map(|source| &source.columns);
-                let advice = suggestion(name, columns)
+                let mut columns = candidates.iter().flat_map(|source| &source.columns);
+                let advice = suggestion(name, &mut columns)
                     .unwrap_or_else(|| "DESCRIBE lists the columns".to_owned());
                 let sources = list(candidates.iter().map(|source| quote(&source.source.name)));
                 format!("column {} does not exist in {sources}; {advice}", quote(name))
@@ -194,7 +194,7 @@ fn find_source<'a>(sources: &'a [Aliased], name: &str) -> Result<&'a Aliased> {
     })
 }
 
-fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a String>) -> Option<String> {
+fn suggestion(name: &str, known: &mut dyn Iterator<Item = &String>) -> Option<String> {
     let name = name.to_uppercase();
     // The distance takes quadratic time.
     let known = known.filter(|other| name.len() <= 100 && other.len() <= 100);
@@ -265,7 +265,7 @@ pub(super) fn as_column(expr: &Expr) -> Option<(Option<&str>, &str)> {
 /// The names that resolved expressions read, outside the subexpressions that are `computed`.
 pub(super) fn references<'a>(
     expressions: impl IntoIterator<Item = &'a Expr>,
-    computed: &[&Expr],
+    computed: &[&'a Expr],
 ) -> BTreeSet<Reference> {
     let mut found = BTreeSet::new();
     let mut pending: Vec<&Expr> = expressions.into_iter().collect();

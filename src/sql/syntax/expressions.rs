@@ -433,7 +433,7 @@ impl Parser<'_> {
             parser.expect_symbol(":=")?;
             Ok((name, Box::new(parser.expression()?)))
         })?;
-        check_distinct("field", fields.iter().map(|(name, _)| name))?;
+        check_distinct("field", &mut fields.iter().map(|(name, _)| name))?;
         let fields =
             fields.into_iter().map(|(name, value)| DictionaryField { key: ident(name), value });
         Ok(Expr::Dictionary(fields.collect()))
@@ -482,7 +482,7 @@ impl Parser<'_> {
         let has_parentheses = self.eat_symbol("(");
         let names = self.list(|parser| parser.name("a parameter"))?;
         self.index += 1 + usize::from(has_parentheses);
-        check_distinct("parameter", names.iter())?;
+        check_distinct("parameter", &mut names.iter())?;
         let params = names
             .into_iter()
             .map(|name| LambdaFunctionParameter { name: ident(name), data_type: None });

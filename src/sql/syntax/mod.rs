@@ -22,7 +22,8 @@
 //! | `MAP(k := v)` | `Map` |
 //! | `STRUCT(a := 1)` | `Dictionary` |
 //! | `f(a, b)` | `Function` with a one-part name in upper case and a `List` of `Unnamed` expressions; see [`call`] |
-//! | `COUNT(*)` | `Function` with an empty `List`, like `COUNT()` |
+//! | `COUNT(*)` | `Function` with an empty `List`, like `COUNT()`; another aggregate gets the argument `ROWTIME` |
+//! | `t AT TIME ZONE z` | the call `CONVERT_TZ(t, 'UTC', z)` |
 //! | `x => e`, `(k, v) => e` | `Lambda`, only as an argument; the body refers to a parameter by `Identifier` |
 //! | `DATEADD(DAY, 1, d)` | the unit of `DATEADD`, `TIMESUB` and so on is a plural `SingleQuotedString`, such as `'DAYS'` |
 //!

@@ -230,7 +230,7 @@ impl<'a> Parser<'a> {
 }
 
 /// Rejects the second use of a name.
-pub(super) fn check_distinct<'a>(what: &str, names: impl Iterator<Item = &'a Name>) -> Result<()> {
+pub(super) fn check_distinct(what: &str, names: &mut dyn Iterator<Item = &Name>) -> Result<()> {
     let mut seen = std::collections::BTreeSet::new();
     for name in names {
         if !seen.insert(&name.text) {

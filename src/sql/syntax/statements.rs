@@ -133,7 +133,7 @@ impl Parser<'_> {
         if self.eat_symbol("(") {
             columns = self.columns(Self::column_definition)?;
             self.close(")")?;
-            check_distinct("column", columns.iter().map(|column| &column.name))?;
+            check_distinct("column", &mut columns.iter().map(|column| &column.name))?;
         }
         let properties = self.properties()?;
         let create = Create { kind, name, or_replace, if_not_exists, properties };
@@ -196,7 +196,7 @@ impl Parser<'_> {
         self.expect_symbol("(")?;
         let entries = self.list(Self::property)?;
         self.close(")")?;
-        check_distinct("property", entries.iter().map(|(key, _)| key))?;
+        check_distinct("property", &mut entries.iter().map(|(key, _)| key))?;
         Ok(entries.into_iter().map(|(key, value)| (key.text, (key.position, value))).collect())
     }
 
@@ -234,7 +234,7 @@ impl Parser<'_> {
         if self.eat_symbol("(") {
             columns = self.columns(|parser| parser.name("a column name"))?;
             self.close(")")?;
-            check_distinct("column", columns.iter())?;
+            check_distinct("column", &mut columns.iter())?;
         }
         if self.is_at("SELECT") {
             return Err(self.error(
@@ -276,7 +276,7 @@ impl Parser<'_> {
             }
             Ok(column)
         })?;
-        check_distinct("column", added.iter().map(|column| &column.name))?;
+        check_distinct("column", &mut added.iter().map(|column| &column.name))?;
         Ok(Statement::AlterSource { kind, name, added })
     }
 

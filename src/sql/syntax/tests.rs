@@ -42,8 +42,8 @@ fn debug(value: &dyn std::fmt::Debug) -> String {
     NOISE.with(|noise| noise.replace_all(&format!("{value:?}"), "$1").into_owned())
 }
 
-fn texts<'a>(expressions: impl IntoIterator<Item = &'a Expr>) -> String {
-    expressions.into_iter().map(text).collect::<Vec<_>>().join(", ")
+fn texts(expressions: &[Expr]) -> String {
+    expressions.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
 fn show_query(query: &Query) -> String {
@@ -62,10 +62,10 @@ fn show_query(query: &Query) -> String {
     }
     lines.extend(query.window.iter().map(|window| debug(window)));
     let clauses = [
-        ("where", texts(&query.filter)),
+        ("where", texts(query.filter.as_slice())),
         ("group by", texts(&query.group_by)),
         ("partition by", texts(&query.partition_by)),
-        ("having", texts(&query.having)),
+        ("having", texts(query.having.as_slice())),
     ];
     let clauses = clauses.iter().filter(|(_, text)| !text.is_empty());
     lines.extend(clauses.map(|(name, text)| format!("{name} {text}")));
@@ -81,7 +81,7 @@ fn show(statement: &Statement) -> String {
             debug(&(target, properties)) + "\n" + &show_query(query)
         }
         Statement::InsertValues { target, columns, rows } => {
-            debug(&(target, columns, Vec::from_iter(rows.iter().map(texts))))
+            debug(&(target, columns, Vec::from_iter(rows.iter().map(|row| texts(row)))))
         }
         Statement::Explain(inner, text) => format!("explain {text}\n{}", show(inner)),
         other => debug(other),

@@ -125,7 +125,7 @@ impl Parser<'_> {
         let fields = self.list_until(">", |parser| {
             Ok((parser.any_name("a field name")?, parser.nested_type(enclosing + 1)?))
         })?;
-        check_distinct("field", fields.iter().map(|(name, _)| name))?;
+        check_distinct("field", &mut fields.iter().map(|(name, _)| name))?;
         let fields = fields.into_iter().map(|(name, sql_type)| Field::new(name.text, sql_type));
         Ok(SqlType::Struct(fields.collect()))
     }
