@@ -99,7 +99,7 @@ impl Group {
     }
 }
 
-/// Drops the events whose group is null, as SQL's `GROUP BY` does in ksqlDB.
+/// Drops and logs the events that have a null in their key, as ksqlDB's `GROUP BY` does.
 pub(super) fn drop_null_keys(batch: &mut Batch, context: &mut Context<'_>) {
     batch.retain(|(_, event)| {
         let has_null = event.key.iter().any(Value::is_null);
@@ -260,7 +260,13 @@ impl Aggregate {
         let (index, is_new) = self.find(start_ms, context.store)?;
         let is_held = self.emits == Emits::OnWriteBack && self.groups.is_dirty(index);
         let Cached { group, old } = self.groups.value(index);
-        if self.emits_old && !is_new && !is_held {
+        if is_new {
+            group.timestamp_ms = event.timestamp_ms;
+        }
+        // Without a cache, Kafka Streams reports the empty aggregate as a new window's old row. So
+        // HAVING emits a tombstone if the empty aggregate passes and the first result does not.
+        let has_old = !is_new || (window.is_some() && self.emits == Emits::EveryUpdate);
+        if self.emits_old && has_old && !is_held {
             *old = group.row(&event.key, window, context)?;
         }
         if let (Some((arguments, row)), false) = (change.retracted, is_new) {

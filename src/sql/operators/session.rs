@@ -313,7 +313,7 @@ impl Sessions {
             }
             match &mut merged {
                 Some(merged) => {
-                    _ = context.tolerate(merged.state.merge(&group.state.snapshot()?))?
+                    _ = context.tolerate(merged.state.merge(&group.state.snapshot()?))?;
                 }
                 None => merged = Some(group),
             }

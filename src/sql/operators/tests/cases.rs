@@ -114,7 +114,7 @@ fn random_topology(
     let within = format!("{kind} {before_ms} {after_ms} {grace}");
     let advance_ms = rng.random_range(1..=length) * unit_ms;
     match seed % 16 {
-        0 if seed % 32 == 0 => ("group".to_owned(), "L", ""),
+        0 if seed.is_multiple_of(32) => ("group".to_owned(), "L", ""),
         0 => ("regroup".to_owned(), "", "L"),
         1 => (format!("hopping {length_ms} {length_ms} {grace} {emit}"), "L", ""),
         2 | 3 => (format!("hopping {length_ms} {advance_ms} {grace} {emit}"), "L", ""),

@@ -48,7 +48,9 @@ fn final_table(case: &Case, changes: &[Event]) -> BTreeMap<(String, Option<Windo
             None => table.remove(&key),
         };
         // A session can start again in the millisecond in which it expires.
-        if !(case.topology.starts_with("session") && change.old.is_none()) {
+        let is_restarted_session = case.topology.starts_with("session") && change.old.is_none();
+        let is_new_window = old.is_none() && change.old == Some(vec!["".into()]);
+        if !is_restarted_session && !is_new_window {
             assert_eq!(change.old, old, "{change:?} in {case}");
         }
     }
