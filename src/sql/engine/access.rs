@@ -144,14 +144,10 @@ impl Access {
     }
 
     /// Those of `names` that the user may describe, whether they exist or not.
-    pub(super) async fn visible<'a>(
-        &self,
-        names: impl IntoIterator<Item = &'a str>,
-    ) -> Result<Visible> {
+    pub(super) async fn visible(&self, mut names: Vec<&str>) -> Result<Visible> {
         if !self.is_secured {
             return Ok(Visible(None));
         }
-        let mut names = Vec::from_iter(names);
         names.sort_unstable();
         names.dedup();
         Ok(Visible(Some(self.describe(&names).await?)))

@@ -73,7 +73,7 @@ impl Session {
         let client = ottla_connect::api::Clients::client(&grant, "ottla-sql-adhoc").await;
         let mut catalog = state.catalog.clone();
         let topics = state.catalog.sources.values().map(|source| source.topic.as_str());
-        let visible = self.access.visible(topics).await?;
+        let visible = self.access.visible(topics.collect()).await?;
         catalog.sources.retain(|_, source| visible.contains(&source.topic));
         let id = format!("query_{}", random_id());
         let (runtime, logged_id) = (options.runtime.clone(), id.clone());
