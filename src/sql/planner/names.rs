@@ -118,7 +118,7 @@ impl Names {
         Ok(expr)
     }
 
-    fn rewrite(&self, expr: &mut Expr, mut context: Context<'_>) -> Result<()> {
+    fn rewrite(&self, expr: &mut Expr, context: Context<'_>) -> Result<()> {
         if let Some((qualifier, name)) = as_column(expr) {
             let position = syntax::position(expr);
             let alias = self.qualifier(qualifier, name, context).map_err(|e| e.at(position))?;
@@ -126,6 +126,7 @@ impl Names {
             return Ok(());
         }
         let parameters: Vec<String>;
+        let mut context = context;
         if let Expr::Lambda(lambda) = expr {
             let own = lambda.params.iter().map(|parameter| parameter.name.value.clone());
             parameters = context.parameters.iter().cloned().chain(own).collect();
