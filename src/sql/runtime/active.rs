@@ -1,0 +1,231 @@
+//! The restored tasks of one generation: it runs them, seals their writes and applies them.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use ottla_client::{Client, Partition};
+use tokio::time::Instant;
+
+use super::{
+    PersistentQuery, TaskId,
+    compute::{Background, Compute, Worker},
+    database::Keyspace,
+    fetcher::{self, Arrivals, Assignment},
+    layout::Layout,
+    metadata::Topic,
+    output::{Route, SinkLimits, TopicOutput},
+    protocol::Checkpoint,
+    provision::INTERNAL_BATCH_BYTES,
+    shuffle::{self, Partitioner},
+    store::TaskStore,
+    supervisor::Context,
+    task::{self, Origin, Runner},
+    writer::{EndOffsets, Outbox},
+};
+use crate::{
+    format::{Decoder, Encoder},
+    model::{Error, Result, plan::Input},
+};
+
+struct Task {
+    partition: i32,
+    runner: Runner<TopicOutput>,
+    changelog: Option<(Topic, Checkpoint)>,
+    /// Whether it takes part in the commit that is in flight.
+    is_sealed: bool,
+}
+
+impl Task {
+    fn seal(&mut self, now_ms: i64, worker: &mut Worker) -> Result<()> {
+        self.runner.flush(worker)?;
+        self.is_sealed = true;
+        let Runner { store, destination, .. } = &mut self.runner;
+        let Some((store, (topic, _))) = store.as_mut().zip(self.changelog.as_ref()) else {
+            return Ok(());
+        };
+        let records = store.seal().map(|(key, value)| (self.partition, Some(key), value, now_ms));
+        worker.wait(destination.outbox.append(topic, INTERNAL_BATCH_BYTES, records))
+    }
+
+    fn apply(&mut self, end_offsets: &EndOffsets, complete_at_ms: i64) -> Result<()> {
+        self.is_sealed = false;
+        let Some((store, (topic, checkpoint))) =
+            self.runner.store.as_mut().zip(self.changelog.as_mut())
+        else {
+            return Ok(());
+        };
+        let end_offset = end_offsets.get(&topic.partition(self.partition));
+        checkpoint.offset = checkpoint.offset.max(end_offset.copied().unwrap_or(0));
+        checkpoint.complete_at_ms = checkpoint.complete_at_ms.max(complete_at_ms);
+        store.apply(Some(checkpoint))
+    }
+}
+
+/// What a commit contains besides its records.
+#[derive(Default)]
+pub(super) struct Sealed {
+    pub(super) offsets: BTreeMap<Partition, i64>,
+    pub(super) consumed: u64,
+    pub(super) produced: u64,
+    pub(super) at_ms: i64,
+}
+
+/// What a run of a query keeps across generations.
+pub(super) struct Environment<'a> {
+    pub(super) context: &'a Context,
+    pub(super) query: &'a PersistentQuery,
+    pub(super) layout: &'a Layout,
+    pub(super) limits: SinkLimits,
+    pub(super) owner: &'a Client,
+    pub(super) outbox: Arc<Outbox>,
+}
+
+impl Environment<'_> {
+    fn output(&self, task: TaskId) -> Result<TopicOutput> {
+        let (shared, topic) = (&self.context.shared, self.layout.stages[task.stage].output.clone());
+        let route = match shuffle::consumer(&self.query.topology, task.stage) {
+            Some((.., partitioning)) => Route::Repartition(Partitioner::new(
+                partitioning,
+                topic.partitions,
+                task.partition,
+                &shared.registry,
+            )?),
+            None => Route::Sink {
+                encoder: Box::new(Encoder::new(Arc::clone(&self.query.sink), &shared.registry)?),
+                limits: self.limits,
+                default_partition: task.partition % topic.partitions.max(1),
+            },
+        };
+        let (outbox, clock) = (Arc::clone(&self.outbox), Arc::clone(&shared.clock));
+        Ok(TopicOutput { route, topic, outbox, clock, produced: 0 })
+    }
+}
+
+pub(super) struct ActiveTasks {
+    compute: Compute,
+    tasks: Vec<Task>,
+    pub(super) arrivals: Arc<Arrivals>,
+    _fetchers: [Background; 2],
+}
+
+impl ActiveTasks {
+    /// `offsets` has an entry for every input partition of `ids`.
+    pub(super) fn start(
+        environment: &Environment<'_>,
+        ids: &[TaskId],
+        offsets: &BTreeMap<Partition, i64>,
+        mut stores: BTreeMap<TaskId, (Keyspace, Checkpoint)>,
+    ) -> Result<Self> {
+        let Environment { context, query, layout, owner, .. } = environment;
+        let (shared, stages) = (&context.shared, &query.topology.stages);
+        let (mut sources, mut repartitions) = (Vec::new(), Vec::new());
+        for &TaskId { stage, partition } in ids {
+            for (input, topic) in stages[stage].inputs.iter().zip(&layout.stages[stage].inputs) {
+                let is_source = matches!(input, Input::Source(_));
+                let assignments = if is_source { &mut sources } else { &mut repartitions };
+                assignments.push(Assignment {
+                    topic: topic.clone(),
+                    partition,
+                    offset: offsets[&topic.partition(partition)],
+                    end_offset: None,
+                    skips_deleted: is_source,
+                });
+            }
+        }
+        let arrivals = Arc::new(Arrivals::default());
+        let group = &context.names.group;
+        let (source_fetcher, sources) =
+            fetcher::spawn(super::fork(owner, group)?, sources, &arrivals);
+        let (fetcher, repartitions) =
+            fetcher::spawn(shared.client(group)?, repartitions, &arrivals);
+        let (mut sources, mut repartitions) = (sources.into_iter(), repartitions.into_iter());
+        let (stateful, mut tasks) = (stores.len(), Vec::new());
+        for &id in ids {
+            let stage = &stages[id.stage];
+            let mut origins = Vec::new();
+            for input in &stage.inputs {
+                let origin = match input {
+                    Input::Source(source) => {
+                        let decoder = Box::new(Decoder::new(Arc::clone(source), &shared.registry)?);
+                        sources.next().map(|reader| Origin::Source(reader, decoder))
+                    }
+                    Input::Shuffle { .. } => repartitions.next().map(Origin::Repartition),
+                };
+                origins.push(origin.ok_or_else(|| Error::fatal("an input has no reader"))?);
+            }
+            let (keyspace, checkpoint) = stores.remove(&id).unzip();
+            let parts = task::Parts {
+                origins,
+                store: keyspace.map(TaskStore::durable),
+                destination: environment.output(id)?,
+                log: Arc::clone(&context.log),
+            };
+            tasks.push(Task {
+                partition: id.partition,
+                runner: Runner::new(stage, parts, &query.settings, stateful),
+                changelog: layout.stages[id.stage].changelog.clone().zip(checkpoint),
+                is_sealed: false,
+            });
+        }
+        let compute = shared.compute.clone();
+        Ok(Self { compute, tasks, arrivals, _fetchers: [source_fetcher, fetcher] })
+    }
+
+    /// Gives each ready task a time slice, and returns whether there was one.
+    pub(super) async fn process(&mut self, uncommitted_limit: usize) -> Result<bool> {
+        let now = Instant::now();
+        let ready =
+            self.tasks.iter_mut().map(|task| usize::from(task.runner.is_ready(now))).sum::<usize>();
+        let allowance = uncommitted_limit.saturating_sub(self.uncommitted_bytes()) / ready.max(1);
+        let slice = task::time_slice(ready);
+        let step = move |task: &mut Task, worker: &mut Worker| {
+            let limit = task.runner.uncommitted_bytes().saturating_add(allowance.max(1));
+            task.runner.step(slice, limit, worker)
+        };
+        self.compute.for_each(&mut self.tasks, |task| task.runner.is_ready(now), step).await
+    }
+
+    /// Hands all uncommitted results and state to the outbox.
+    pub(super) async fn seal(&mut self, now_ms: i64) -> Result<Sealed> {
+        let seal = move |task: &mut Task, worker: &mut Worker| task.seal(now_ms, worker);
+        self.compute.for_each(&mut self.tasks, |task| task.runner.is_dirty, seal).await?;
+        let mut sealed = Sealed { at_ms: now_ms, ..Sealed::default() };
+        for Task { runner, .. } in self.tasks.iter_mut().filter(|task| task.is_sealed) {
+            // All of a task's offsets are pending until the commit ends, which blocks a new owner.
+            sealed.offsets.extend(runner.positions());
+            sealed.consumed += std::mem::take(&mut runner.consumed);
+            sealed.produced += std::mem::take(&mut runner.destination.produced);
+        }
+        Ok(sealed)
+    }
+
+    /// Writes the state of a committed transaction to RocksDB.
+    pub(super) async fn apply(&mut self, sealed: &Sealed, end_offsets: EndOffsets) -> Result<()> {
+        self.tasks.iter_mut().for_each(|task| task.is_sealed &= task.changelog.is_some());
+        let (end_offsets, at_ms) = (Arc::new(end_offsets), sealed.at_ms);
+        let apply = move |task: &mut Task, _: &mut Worker| task.apply(&end_offsets, at_ms);
+        self.compute.for_each(&mut self.tasks, |task| task.is_sealed, apply).await.map(drop)
+    }
+
+    /// Renews the checkpoints of idle tasks, which this member owned at `confirmed_ms`.
+    pub(super) async fn close(mut self, confirmed_ms: i64) -> Result<()> {
+        assert!(self.tasks.iter().all(|task| !task.is_sealed && !task.runner.is_dirty));
+        let renew =
+            move |task: &mut Task, _: &mut Worker| task.apply(&EndOffsets::new(), confirmed_ms);
+        self.compute
+            .for_each(&mut self.tasks, |task| task.changelog.is_some(), renew)
+            .await
+            .map(drop)
+    }
+
+    pub(super) fn uncommitted_bytes(&self) -> usize {
+        self.tasks.iter().map(|task| task.runner.uncommitted_bytes()).sum()
+    }
+
+    pub(super) fn lag(&self) -> u64 {
+        self.tasks.iter().map(|task| task.runner.lag()).sum()
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        self.tasks.iter().filter_map(|task| task.runner.wake_at()).min()
+    }
+}

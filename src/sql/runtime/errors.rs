@@ -1,0 +1,57 @@
+//! Classifies the errors of the Kafka client.
+
+use ottla_client::{ClientError, TransactionError, WireError};
+use ottla_connect::api;
+
+use crate::model::{Error, ErrorKind};
+
+pub(super) fn client(error: &ClientError) -> Error {
+    use WireError as E;
+    let kind = match error.wire() {
+        Some(
+            E::TopicAuthorizationFailed
+            | E::GroupAuthorizationFailed
+            | E::TransactionalIdAuthorizationFailed
+            | E::ClusterAuthorizationFailed,
+        ) => ErrorKind::Forbidden,
+        Some(
+            E::IllegalGeneration
+            | E::UnknownMemberId
+            | E::RebalanceInProgress
+            | E::ProducerFenced
+            | E::InvalidProducerEpoch
+            | E::InvalidProducerIdMapping
+            | E::InvalidTxnState
+            | E::TransactionAbortable,
+        ) => ErrorKind::Retriable,
+        _ if error.authentication().is_some() => ErrorKind::Forbidden,
+        _ if error.is_retriable() || error.is_unreachable() => ErrorKind::Retriable,
+        _ => ErrorKind::Fatal,
+    };
+    Error::new(kind, error)
+}
+
+pub(super) fn transaction(error: &TransactionError) -> Error {
+    let kind = match error.cause() {
+        Some(cause) if !error.may_have_committed() => client(cause).kind,
+        _ => ErrorKind::Retriable,
+    };
+    Error::new(kind, error)
+}
+
+/// The error of an owner's `Clients`.
+pub(super) fn owner(error: &api::Error) -> Error {
+    let kind = if error.is_retriable() { ErrorKind::Retriable } else { ErrorKind::Forbidden };
+    Error::new(kind, error)
+}
+
+/// Names the operation that a client error interrupted.
+pub(super) trait During<T> {
+    fn during(self, operation: &str) -> Result<T, Error>;
+}
+
+impl<T> During<T> for Result<T, ClientError> {
+    fn during(self, operation: &str) -> Result<T, Error> {
+        self.map_err(|error| client(&error).context(format_args!("cannot {operation}")))
+    }
+}

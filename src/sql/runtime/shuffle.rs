@@ -1,0 +1,79 @@
+//! Chooses the task of the next stage that receives an event.
+
+use ottla_client::partition_for_key;
+
+use super::{compute::Worker, processing_log::Logger};
+use crate::{
+    encoding,
+    format::{Encoder, Registry},
+    model::{
+        ErrorKind, Event, Rejected, RejectedAt, Result, Value,
+        plan::{Input, Partitioning, Topology},
+    },
+};
+
+/// The stage and the input that read the results of `stage`. `None` for the last stage.
+pub(super) fn consumer(topology: &Topology, stage: usize) -> Option<(usize, usize, &Partitioning)> {
+    topology.stages.iter().enumerate().find_map(|(consumer, candidate)| {
+        candidate.inputs.iter().enumerate().find_map(|(index, input)| match input {
+            Input::Shuffle { stage: from, partitioning } if *from == stage => {
+                Some((consumer, index, partitioning))
+            }
+            _ => None,
+        })
+    })
+}
+
+pub(super) struct Partitioner {
+    /// Encodes keys as a source's producers do. Without it, the internal encoding applies.
+    encoder: Option<Box<Encoder>>,
+    partitions: i32,
+    /// Where null keys go. It depends on the sending task, which spreads them and keeps their order.
+    default: i32,
+    key: Vec<u8>,
+}
+
+impl Partitioner {
+    pub(super) fn new(
+        partitioning: &Partitioning,
+        partitions: i32,
+        sender: i32,
+        registry: &Registry,
+    ) -> Result<Self> {
+        let encoder = match partitioning {
+            Partitioning::Internal => None,
+            Partitioning::Like(source) => Some(Box::new(Encoder::new(source.clone(), registry)?)),
+        };
+        Ok(Self { encoder, partitions, default: sender % partitions.max(1), key: Vec::new() })
+    }
+
+    /// `None` if the key cannot be encoded, which is logged.
+    pub(super) fn partition(
+        &mut self,
+        event: &Event,
+        log: &Logger,
+        worker: &mut Worker,
+    ) -> Result<Option<i32>> {
+        if self.partitions == 1 {
+            return Ok(Some(0));
+        }
+        let Some(encoder) = &mut self.encoder else {
+            self.key.clear();
+            encoding::write_key(&event.key, &mut self.key);
+            return Ok(Some(partition_for_key(&self.key, self.partitions)));
+        };
+        if event.key.iter().all(Value::is_null) {
+            return Ok(Some(self.default));
+        }
+        match worker.wait(encoder.encode_key(&event.key)) {
+            Ok(key) => {
+                Ok(Some(key.map_or(self.default, |it| partition_for_key(&it, self.partitions))))
+            }
+            Err(error) if error.kind == ErrorKind::Data => {
+                log.reject(&Rejected { at: RejectedAt::Serialization, error, origin: None });
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
