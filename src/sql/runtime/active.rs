@@ -54,8 +54,7 @@ impl Task {
             return Ok(());
         };
         let end_offset = end_offsets.get(&topic.partition(self.partition));
-        checkpoint.offset = checkpoint.offset.max(end_offset.copied().unwrap_or(0));
-        checkpoint.complete_at_ms = checkpoint.complete_at_ms.max(complete_at_ms);
+        checkpoint.advance(end_offset.copied(), complete_at_ms);
         store.apply(Some(checkpoint))
     }
 }
@@ -86,7 +85,6 @@ impl Environment<'_> {
             Some((.., partitioning)) => Route::Repartition(Partitioner::new(
                 partitioning,
                 topic.partitions,
-                task.partition,
                 &shared.registry,
             )?),
             None => Route::Sink {

@@ -41,7 +41,8 @@ pub(super) fn transaction(error: &TransactionError) -> Error {
 
 /// The error of an owner's `Clients`.
 pub(super) fn owner(error: &api::Error) -> Error {
-    let kind = if error.is_retriable() { ErrorKind::Retriable } else { ErrorKind::Forbidden };
+    let is_retriable = matches!(error, api::Error::Retriable(_));
+    let kind = if is_retriable { ErrorKind::Retriable } else { ErrorKind::Forbidden };
     Error::new(kind, error)
 }
 

@@ -23,7 +23,11 @@ mod push;
 mod query;
 mod restore;
 mod run;
+#[cfg(test)]
+mod servers;
 mod shuffle;
+#[cfg(test)]
+mod simulation;
 mod status;
 mod store;
 mod supervisor;

@@ -52,6 +52,12 @@ impl Checkpoint {
             && age_ms < TOMBSTONE_RETENTION_MS.unsigned_abs() / 2
     }
 
+    /// Records a time at which the task's owner had all its state, and the end of its last write.
+    pub(super) fn advance(&mut self, end_offset: Option<i64>, complete_at_ms: i64) {
+        self.offset = self.offset.max(end_offset.unwrap_or(0));
+        self.complete_at_ms = self.complete_at_ms.max(complete_at_ms);
+    }
+
     /// Records that the store was replayed up to `offset`. Returns whether that restores it.
     pub(super) fn replay_to(&mut self, offset: i64, log: &Changelog) -> bool {
         self.offset = offset;

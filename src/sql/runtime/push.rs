@@ -174,8 +174,7 @@ fn build(
             }
             let destination = match consumer {
                 Some((.., partitioning)) => {
-                    let partitioner =
-                        Partitioner::new(partitioning, receivers, partition, &shared.registry)?;
+                    let partitioner = Partitioner::new(partitioning, receivers, &shared.registry)?;
                     Results::Shuffle(partitioner, Arc::clone(&mailboxes))
                 }
                 None => Results::Client(output.clone()),

@@ -28,8 +28,6 @@ pub(super) struct Partitioner {
     /// Encodes keys as a source's producers do. Without it, the internal encoding applies.
     encoder: Option<Box<Encoder>>,
     partitions: i32,
-    /// Where null keys go. It depends on the sending task, which spreads them and keeps their order.
-    default: i32,
     key: Vec<u8>,
 }
 
@@ -37,14 +35,14 @@ impl Partitioner {
     pub(super) fn new(
         partitioning: &Partitioning,
         partitions: i32,
-        sender: i32,
+
         registry: &Registry,
     ) -> Result<Self> {
         let encoder = match partitioning {
             Partitioning::Internal => None,
             Partitioning::Like(source) => Some(Box::new(Encoder::new(source.clone(), registry)?)),
         };
-        Ok(Self { encoder, partitions, default: sender % partitions.max(1), key: Vec::new() })
+        Ok(Self { encoder, partitions, key: Vec::new() })
     }
 
     /// `None` if the key cannot be encoded, which is logged.
@@ -62,13 +60,12 @@ impl Partitioner {
             encoding::write_key(&event.key, &mut self.key);
             return Ok(Some(partition_for_key(&self.key, self.partitions)));
         };
+        // A foreign-key join requires all null keys in one partition.
         if event.key.iter().all(Value::is_null) {
-            return Ok(Some(self.default));
+            return Ok(Some(0));
         }
         match worker.wait(encoder.encode_key(&event.key)) {
-            Ok(key) => {
-                Ok(Some(key.map_or(self.default, |it| partition_for_key(&it, self.partitions))))
-            }
+            Ok(key) => Ok(Some(key.map_or(0, |it| partition_for_key(&it, self.partitions)))),
             Err(error) if error.kind == ErrorKind::Data => {
                 log.reject(&Rejected { at: RejectedAt::Serialization, error, origin: None });
                 Ok(None)
