@@ -19,8 +19,7 @@ pub(super) struct Claims {
 
 impl Claims {
     /// A subscription in version 0 of the consumer protocol, with the claims as its user data.
-    pub(super) fn encode<'a>(&self, topics: impl Iterator<Item = &'a str>) -> Bytes {
-        let topics: Vec<&str> = topics.collect();
+    pub(super) fn encode(&self, topics: &[&str]) -> Bytes {
         let mut out = vec![0, 0];
         out.put_u32(topics.len() as u32);
         for topic in topics {
@@ -119,7 +118,7 @@ mod tests {
     fn the_bytes_of_a_subscription_are_stable() {
         let claims =
             Claims { stored: [TaskId { stage: 1, partition: 2 }].into(), owned: [].into() };
-        let bytes = claims.encode(["t"].into_iter());
+        let bytes = claims.encode(&["t"]);
         assert_eq!(
             bytes,
             &b"\0\0\0\0\0\x01\0\x01t\0\0\0\x11\x01\0\0\0\0\0\0\0\x01\0\0\0\x01\0\0\0\x02"[..]

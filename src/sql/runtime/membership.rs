@@ -103,7 +103,8 @@ impl Membership {
     ) -> Result<Vec<TaskId>> {
         self.suspend();
         let topics = layout.stages.iter().flat_map(|stage| &stage.inputs).map(|topic| &*topic.name);
-        let subscription = Claims { owned: self.owned.clone(), stored }.encode(topics);
+        let subscription =
+            Claims { owned: self.owned.clone(), stored }.encode(&topics.collect::<Vec<_>>());
         let deadline = self.client.deadline() + REBALANCE_TIMEOUT;
         let mut retry = Retry::new(&self.client, deadline);
         let assignment = loop {

@@ -368,12 +368,15 @@ impl<D: Destination> operators::Output for Output<'_, D> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Head::*, *};
+    use super::{
+        Head::{CaughtUp, Lagging},
+        *,
+    };
 
     #[test]
     fn inputs_are_merged_by_timestamp_and_a_lagging_one_is_awaited() {
-        let stream = |timestamp_ms| Event { timestamp_ms, is_table: false };
-        let table = |timestamp_ms| Event { timestamp_ms, is_table: true };
+        let stream = |timestamp_ms| Head::Event { timestamp_ms, is_table: false };
+        let table = |timestamp_ms| Head::Event { timestamp_ms, is_table: true };
         let start = Instant::now();
         // For each `max.task.idle.ms`, a sequence of times, heads and choices.
         let cases = [

@@ -2,7 +2,7 @@
 
 mod fixture;
 
-use std::sync::atomic::Ordering;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use futures::StreamExt as _;
 use ottla_client::{Record, TransactionConfig, TransactionalProducer};
