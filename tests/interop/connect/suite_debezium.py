@@ -2,7 +2,7 @@
 
 import sys
 
-from servers import Nodes
+from nodes import Nodes
 from support import run_suite
 from workers import JvmWorker, group_settings, task_owner
 from workload import Workload

@@ -11,7 +11,8 @@ from contextlib import ExitStack
 
 from checks import Failed, expect, expect_true
 from database import Database
-from servers import Nodes, Postgres
+from nodes import Nodes
+from servers import Postgres
 from storage import ENDPOINT, Directory
 from support import expect_same, run_suite, wait_for
 from topics import scan

@@ -1,4 +1,4 @@
-"""Waiting, child processes and reporting for the connector tests."""
+"""Waiting, child processes and reporting for the tests of ottla-connect and ottla-sql."""
 
 import os
 import random
@@ -15,7 +15,7 @@ from checks import Failed, chosen, outcome
 
 T = TypeVar("T")
 Json = Any
-WORK = Path(os.environ["CONNECT_DIR"])
+WORK = Path(os.environ["SUITE_DIR"])
 
 
 class Skipped(Exception):
@@ -63,7 +63,7 @@ def spawn(command: Iterable[str], log: Path) -> subprocess.Popen[bytes]:
         return subprocess.Popen(list(command), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
 
 
-def run_suite(checks: Sequence[Callable[[], None]], concurrency: int = 1) -> int:
+def run_suite(checks: Sequence[Callable[[], None]], concurrency: int = 1, label: str = "connect") -> int:
     """Runs checks, whose docstrings are their names, prints the counts and returns the exit status."""
     passed = failed = skipped = 0
 
@@ -72,17 +72,17 @@ def run_suite(checks: Sequence[Callable[[], None]], concurrency: int = 1) -> int
         try:
             check()
         except Skipped as reason:
-            print(f"skip connect: {check.__doc__}: {reason}", flush=True)
+            print(f"skip {label}: {check.__doc__}: {reason}", flush=True)
             return reason
         except Exception as error:  # noqa: BLE001 - reported, so that the other checks still run
-            return outcome("connect", check.__doc__, error)
-        return outcome("connect", f"{check.__doc__} ({time.monotonic() - started:.0f} s)", None)
+            return outcome(label, check.__doc__, error)
+        return outcome(label, f"{check.__doc__} ({time.monotonic() - started:.0f} s)", None)
 
     with ThreadPoolExecutor(concurrency) as pool:
         for error in pool.map(run, chosen(checks)):
             passed += error is None
             skipped += isinstance(error, Skipped)
             failed += error is not None and not isinstance(error, Skipped)
-    print(f"connect: {passed} passed, {failed} failed, {skipped} skipped", flush=True)
+    print(f"{label}: {passed} passed, {failed} failed, {skipped} skipped", flush=True)
     sys.stderr.flush()
     return 1 if failed else 0
