@@ -1,0 +1,138 @@
+"""One server and one node: ksqlDB's clients, bad input, limits and the tutorial."""
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import tutorial
+from checks import expect, expect_true
+from ksqldb import KSQLdbClient
+from server import EARLIEST, Server, service_settings
+from support import WORK, run_suite, wait_for
+from topics import create_topic, parse, produce, read
+
+SERVER = Server(service_settings({"ksql.schema.registry.url": os.environ["REGISTRY_URLS"]}))
+
+
+def npm_client() -> None:
+    """the npm package ksqldb-client creates, inserts, lists, pushes and pulls"""
+    command = ["node", str(Path(__file__).with_name("client.js")), str(SERVER.port)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
+    expect(done.returncode, 0, f"the exit status ({done.stderr})")
+
+
+def python_client() -> None:
+    """the Python package ksqldb creates, inserts, pushes and pulls"""
+    client = KSQLdbClient(SERVER.url)
+    expect_true(any(one["name"] == "ksql.service.id" for one in client.get_properties()), "no ksql.service.id")
+    client.ksql(
+        "CREATE STREAM prices (item STRING KEY, price DECIMAL(6, 2), tags ARRAY<STRING>) "
+        "WITH (KAFKA_TOPIC='prices', VALUE_FORMAT='AVRO', PARTITIONS=1);"
+        "CREATE TABLE latest AS SELECT item, LATEST_BY_OFFSET(price) AS price FROM prices GROUP BY item;"
+    )
+    acks = client.inserts_stream("prices", [{"item": "tea", "price": price, "tags": ["hot"]} for price in (1.5, 2.25)])
+    expect(acks, [{"status": "ok", "seq": seq} for seq in (0, 1)], "acknowledgements")
+
+    async def push() -> list:
+        lines = []
+        async for line in client.query_async("SELECT * FROM prices EMIT CHANGES;", EARLIEST, timeout=120):
+            lines.append(line)
+            if len(lines) == 3:
+                expect_true(client.close_query(lines[0]["queryId"]), "the query was not closed")
+        return lines
+
+    header, *rows = asyncio.run(push())
+    expect(header["columnTypes"], ["STRING", "DECIMAL(6, 2)", "ARRAY<STRING>"], "column types")
+    expect(rows, [["tea", 1.5, ["hot"]], ["tea", 2.25, ["hot"]]], "pushed rows")
+    pull = "SELECT * FROM latest WHERE item = 'tea';"
+    wait_for("the latest price", lambda: client.query_sync(pull, timeout=120)[1:] == [["tea", 2.25]])
+
+
+def flights() -> None:
+    """the tutorial's results over a sample of the flights equal DuckDB's"""
+    tutorial.run(SERVER, every=50, seconds=180)
+
+
+def bad_records() -> None:
+    """a record that does not decode goes to the processing log, and the query continues"""
+    produce(create_topic("mixed"), [b'{"n": 1}', b'{"n": "confidential"}', b"\xff{", b'{"n": 2}'])
+    SERVER.execute(
+        "CREATE STREAM mixed (n INT) WITH (KAFKA_TOPIC='mixed', VALUE_FORMAT='JSON');"
+        "CREATE STREAM doubled AS SELECT n * 2 AS n FROM mixed;"
+    )
+    expect([parse(record.value()) for record in read("DOUBLED", 2)], [{"N": 2}, {"N": 4}], "results")
+    entries = json.dumps(SERVER.rows("SELECT message FROM ksql_processing_log EMIT CHANGES LIMIT 2;"))
+    expect_true("mixed" in entries and "confidential" not in entries, f"the log has {entries}")
+
+
+def bad_statements() -> None:
+    """errors have a position, limits hold, and SQL reaches no file"""
+    SERVER.execute("CREATE STREAM s (n INT) WITH (KAFKA_TOPIC='numbers', VALUE_FORMAT='JSON', PARTITIONS=1);")
+    for sql, position, cause in [
+        ("SELECT n\nFROM s WHERE EMIT CHANGES;", (2, 19), "CHANGES"),
+        ("SELECT\n  UCASE(n) FROM s EMIT CHANGES;", (2, 3), "INTEGER"),
+        ("SELECT n FROM s ORDER BY n EMIT CHANGES;", (1, 17), "ORDER BY"),
+        ("SELECT m, COUNT(*) FROM s GROUP BY m;", (1, 8), "m"),
+    ]:
+        error = SERVER.error(sql)
+        expect((error["line"], error["column"]), position, f"the position in {error['message']}")
+        expect_true(cause.lower() in error["message"].lower(), f"{error['message']} does not name {cause}")
+    secret, copy = WORK / "secret.csv", WORK / "copy.csv"
+    secret.write_text("a\nconfidential\n")
+    for sql in [
+        f"SELECT * FROM '{secret}' ORDER BY 1;",
+        f"SELECT * FROM read_csv('{secret}');",
+        f"CREATE EXTERNAL TABLE e STORED AS CSV LOCATION '{secret}';",
+        f"COPY (SELECT 1) TO '{copy}';",
+        f"EXPLAIN ANALYZE COPY (SELECT 1) TO '{copy}';",
+        f"SELECT {'(' * 20_000}1{')' * 20_000};",
+        f"SELECT {'n + ' * 100_000}n FROM s EMIT CHANGES;",
+        f"SELECT {'1 + ' * 100_000}1 ORDER BY 1;",
+        f"SELECT '{'x' * (2 << 20)}';",
+        "SELECT REPEAT('x', 2000000000);",
+    ]:
+        for path in ("/ksql", "/query-stream"):
+            expect_true("confidential" not in SERVER.error(sql, path)["message"], f"{sql[:80]} read the file")
+    expect_true(not copy.exists(), "COPY wrote a file")
+
+
+def slow_client() -> None:
+    """a push query stops while its client does not read, and ends when the client disconnects"""
+    total = 400
+    produce(create_topic("large"), [b"x" * 200_000] * total)
+    SERVER.execute("CREATE STREAM large (text STRING) WITH (KAFKA_TOPIC='large', VALUE_FORMAT='KAFKA');")
+
+    def sent() -> list[int]:
+        return [one["records"] for one in SERVER.queries() if "FROM large" in one["statement"]]
+
+    def settled() -> list[int] | None:
+        before = sent()
+        time.sleep(2)
+        return before if before == sent() and any(before) else None
+
+    body = {"sql": "SELECT * FROM large EMIT CHANGES;", "properties": EARLIEST}
+    with SERVER.http.stream("POST", "/query-stream", json=body) as response:
+        (count,) = wait_for("the query waits", settled)
+        expect_true(count < total / 2, f"the server buffered {count} rows")
+        lines = response.iter_lines()
+        expect(sum(len(next(lines)) > 200_000 for _ in range(total + 1)), total, "complete rows")
+    wait_for("the query ends", lambda: not sent())
+
+
+def restart() -> None:
+    """the catalog and the queries survive a controlled shutdown"""
+    before = sorted(one["id"] for one in SERVER.queries())
+    SERVER.stop()
+    SERVER.start()
+    expect(sorted(one["id"] for one in SERVER.queries()), before, "queries")
+    SERVER.stop()
+
+
+if __name__ == "__main__":
+    with SERVER:
+        checks = [npm_client, python_client, flights, bad_records, bad_statements, slow_client, restart]
+        sys.exit(run_suite(checks, label="sql"))

@@ -1,0 +1,118 @@
+"""ottla-sql against a node with TLS, SCRAM and ACLs. The server has only the documented rights."""
+
+import os
+import subprocess
+import sys
+
+from checks import BOOTSTRAP, expect, expect_true, unique
+from server import Server, service_settings
+from support import WORK, run_suite, wait_for
+
+NODE = WORK / "ottla"
+SERVICE = "secure_"
+PASSWORD = unique("password")
+ALICE, BOB = ("alice", PASSWORD), ("bob", PASSWORD)
+
+
+def ottla(command: str, stdin: str = "") -> None:
+    connection = ["--bootstrap-server", BOOTSTRAP, "--command-config", str(NODE / "client.properties")]
+    arguments = [os.environ["OTTLA_BIN"], *command.split(), *connection]
+    done = subprocess.run(arguments, input=stdin, capture_output=True, text=True, check=False)
+    expect(done.returncode, 0, f"the exit status of ottla {command} ({done.stderr})")
+
+
+def allow(user: str, operation: str, resources: str) -> None:
+    ottla(f"acl add {user} --operation {operation} {resources}")
+
+
+for name in ("sql", "alice", "bob"):
+    ottla(f"user create {name}", PASSWORD)
+
+allow("sql", "describe", "--cluster")
+allow("sql", "create-tokens", "--user-principal User:alice --user-principal User:bob")
+for prefix in (f"_ottla-sql-{SERVICE}", f"_confluent-ksql-{SERVICE}"):
+    allow("sql", "all", f"--topic {prefix} --group {prefix} --transactional-id {prefix} --prefixed")
+for right in ("create", "write"):
+    allow("sql", right, f"--topic {SERVICE}ksql_processing_log")
+for name in ("alice", "bob"):
+    allow(name, "all", f"--topic {name}. --prefixed")
+
+SETTINGS = {
+    "ksql.service.id": SERVICE,
+    "security.protocol": "SASL_SSL",
+    "ssl.truststore.type": "PEM",
+    "ssl.truststore.location": str(NODE / "tls/ca.crt"),
+    "sasl.mechanism": "SCRAM-SHA-256",
+    "sasl.username": "sql",
+    "sasl.password": PASSWORD,
+    "ottla.sql.secret.key": unique("key") * 3,
+    "ottla.sql.authorization.interval.ms": "500",
+}
+SERVER = Server(service_settings(SETTINGS), ALICE)
+
+
+def logins() -> None:
+    """a request needs a valid login"""
+    expect(SERVER.http.post("/ksql", json={"ksql": "SHOW STREAMS;"}).status_code, 401, "without a login")
+    expect(SERVER.post("/ksql", "SHOW STREAMS;", login=("alice", "wrong")).status_code, 401, "with a wrong password")
+
+
+def own_topics() -> None:
+    """a user runs every kind of query on their own topics"""
+    SERVER.execute(
+        "CREATE STREAM pay (name STRING, amount INT) WITH (KAFKA_TOPIC='alice.pay', VALUE_FORMAT='JSON', PARTITIONS=2);"
+        "CREATE TABLE totals WITH (KAFKA_TOPIC='alice.totals') AS SELECT name, SUM(amount) AS n FROM pay GROUP BY name;"
+        "INSERT INTO pay VALUES ('a', 5);"
+    )
+    wait_for("the total", lambda: SERVER.rows("SELECT * FROM totals;") == [["a", 5]])
+    expect(SERVER.rows("SELECT amount FROM pay EMIT CHANGES LIMIT 1;"), [[5]], "pushed rows")
+    expect(SERVER.rows('SELECT SUM(amount) FROM "alice.pay";'), [[5]], "ad-hoc rows")
+
+
+def other_users() -> None:
+    """another user can neither read, write, list nor stop them"""
+    (query,) = SERVER.queries()
+    SERVER.execute(
+        "CREATE STREAM own (name STRING, amount INT) WITH (KAFKA_TOPIC='bob.own', VALUE_FORMAT='JSON', PARTITIONS=2);",
+        login=BOB,
+    )
+    for sql in [
+        "SELECT * FROM pay EMIT CHANGES;",
+        "SELECT * FROM pay;",
+        "SELECT * FROM totals WHERE name = 'a';",
+        "SELECT COUNT(*) FROM totals;",
+        'SELECT * FROM "alice.pay" ORDER BY 1;',
+        f'SELECT COUNT(*) FROM "_ottla-sql-{SERVICE}-commands";',
+        "PRINT 'alice.pay' FROM BEGINNING;",
+    ]:
+        SERVER.error(sql, login=BOB)
+    for sql in [
+        "INSERT INTO pay VALUES ('b', 1);",
+        "INSERT INTO pay SELECT * FROM own;",
+        "CREATE STREAM stolen WITH (KAFKA_TOPIC='bob.stolen') AS SELECT * FROM pay;",
+        "CREATE STREAM forged WITH (KAFKA_TOPIC='alice.forged') AS SELECT * FROM own;",
+        "CREATE STREAM alias (amount INT) WITH (KAFKA_TOPIC='alice.pay', VALUE_FORMAT='JSON');",
+        f"TERMINATE {query['id']};",
+        "DROP TABLE totals;",
+    ]:
+        expect(SERVER.error(sql, "/ksql", BOB)["error_code"], 40301, f"the error of {sql}")
+    listings = str(SERVER.execute("SHOW STREAMS; SHOW TABLES; SHOW TOPICS; SHOW QUERIES; SHOW PROPERTIES;", login=BOB))
+    expect_true("alice" not in listings and PASSWORD not in listings, f"the listings are {listings}")
+
+
+def revocation() -> None:
+    """a persistent query stops while its creator lacks a right, and then continues exactly"""
+    deny = "alice --deny --operation read --topic alice.pay"
+    ottla(f"acl add {deny}")
+    wait_for("the query fails", lambda: SERVER.queries()[0]["state"] == "ERROR")
+    SERVER.execute("INSERT INTO pay VALUES ('a', 2);")
+    expect(SERVER.rows("SELECT * FROM totals;"), [["a", 5]], "the total while the query is stopped")
+    ottla(f"acl remove {deny}")
+    wait_for("the new total", lambda: SERVER.rows("SELECT * FROM totals;") == [["a", 7]])
+    SERVER.stop()
+    expect_true(PASSWORD not in SERVER.log.read_text(), "the log has a password")
+
+
+if __name__ == "__main__":
+    with SERVER:
+        sys.exit(run_suite([logins, own_topics, other_users, revocation], label="sql"))
