@@ -263,9 +263,9 @@ impl Aggregate {
         if is_new {
             group.timestamp_ms = event.timestamp_ms;
         }
-        // Without a cache, Kafka Streams reports the empty aggregate as a new window's old row. So
-        // HAVING emits a tombstone if the empty aggregate passes and the first result does not.
-        let has_old = !is_new || (window.is_some() && self.emits == Emits::EveryUpdate);
+        // Without a cache, Kafka Streams reports the empty aggregate as the old row of a stream's
+        // new group. So HAVING emits a tombstone if that passes and the first result does not.
+        let has_old = !is_new || (!self.retracts && self.emits == Emits::EveryUpdate);
         if self.emits_old && has_old && !is_held {
             *old = group.row(&event.key, window, context)?;
         }

@@ -29,6 +29,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "0 a 0..10 +1 3, 1 b 5..15 +2 11, 1 b 10..20 +2 11, 2 a 0..10 +1+3 6, 2 a 5..15 +3 6, \
          3 b 5..15 +2+4 12, 3 b 10..20 +2+4 12, 4 a 5..15 +3+5 6",
     ),
+    ("group", "L a 7 1, L a 7 2", "0 a - deleted 1"),
     ("hopping 10 10 0 - changes", "L a 7 1, L a 7 2", "0 a 0..10 deleted 1"),
     (
         "hopping 10 10 - - changes",

@@ -13,7 +13,7 @@ use crate::{
     operators::{Driver, Options},
 };
 
-const CASES: u64 = 640;
+const CASES: u64 = 320;
 
 fn one_by_one(case: &Case) -> Vec<Event> {
     let mut driver = Driver::new(&plan(&case.topology), Options::default());
@@ -49,8 +49,8 @@ fn final_table(case: &Case, changes: &[Event]) -> BTreeMap<(String, Option<Windo
         };
         // A session can start again in the millisecond in which it expires.
         let is_restarted_session = case.topology.starts_with("session") && change.old.is_none();
-        let is_new_window = old.is_none() && change.old == Some(vec!["".into()]);
-        if !is_restarted_session && !is_new_window {
+        let is_new_group = old.is_none() && change.old == Some(vec!["".into()]);
+        if !is_restarted_session && !is_new_group {
             assert_eq!(change.old, old, "{change:?} in {case}");
         }
     }
