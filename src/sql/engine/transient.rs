@@ -10,7 +10,7 @@ use std::{
 
 use futures::{
     FutureExt as _, StreamExt as _,
-    future::BoxFuture,
+    future::{BoxFuture, OptionFuture},
     stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
@@ -137,7 +137,7 @@ impl Transients {
         let (closable, stopped) = (listing.clone(), self.stopped());
         let interrupted = async move {
             tokio::select! {
-                Some(()) = async { Some(closable?.closed.notified().await) } => {
+                Some(()) = OptionFuture::from(closable.as_ref().map(|it| it.closed.notified())) => {
                     Ok(Batch::End(Ending::Complete))
                 }
                 error = grant.lost() => Err(error),

@@ -99,7 +99,8 @@ async fn the_routes_have_ksqldbs_shapes() {
     let streaming =
         Streaming { streams: 8, stall_timeout: Duration::from_secs(60), open_bodies: OPEN_BODIES };
     let routes = routes(Arc::new(Open), options);
-    tokio::spawn(Server::default().serve_streaming(Socket(listener),
+    tokio::spawn(Server::default().serve_streaming(
+        Socket(listener),
         routes,
         streaming,
         std::future::pending(),
