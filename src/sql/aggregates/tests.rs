@@ -107,7 +107,7 @@ fn the_snapshot_layout_is_stable() {
         ("HISTOGRAM(S)", r#"Map([(String("a"), Bigint(1)), (String("b"), Bigint(1))])"#),
         ("TOPK(I, S, 1)", r#"Array([Struct([Integer(3), String("b")])])"#),
         ("LATEST_BY_OFFSET(I)", "Array([Struct([Bigint(8), Integer(1)])])"),
-        ("COUNT_DISTINCT(1)", "Bytes([0])"),
+        ("COUNT_DISTINCT(1)", "Bytes([0, 124, 249, 196, 19, 98, 178, 94, 172])"),
     ];
     let calls = expected.map(|(sql, _)| sql);
     let mut fixture = Fixture::new(&scope, &calls, SourceKind::Stream, &rows).unwrap();

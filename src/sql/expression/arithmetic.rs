@@ -8,7 +8,7 @@ use std::sync::Arc;
 use datafusion::{
     arrow::{
         array::AsArray,
-        compute::try_binary,
+        compute::{kernels::concat_elements::concat_elements_utf8, try_binary},
         datatypes::{Decimal128Type, i256},
         error::ArrowError,
     },
@@ -43,7 +43,7 @@ pub(super) fn binary(left: Term, operator: Operator, right: Term) -> Result<Term
     match common {
         Some(SqlType::String) if is_concatenation || operator == Operator::Plus => {
             let (left, right) = (left.convert(&SqlType::String)?, right.convert(&SqlType::String)?);
-            Ok(bounded(binary_expr(left.logical, Operator::StringConcat, right.logical)))
+            Ok(concatenate(left, right))
         }
         Some(SqlType::Decimal { .. }) if !is_concatenation => {
             let (left_digits, right_digits) =
@@ -67,14 +67,16 @@ pub(super) fn binary(left: Term, operator: Operator, right: Term) -> Result<Term
     }
 }
 
-/// Fails on a string that is too long. In `REDUCE`, a concatenation can double with each element.
-fn bounded(string: Logical) -> Term {
-    kernels::on_arrays("bounded", vec![string], SqlType::String, |arrays| {
+/// Checks the lengths before it allocates. In `REDUCE`, a string can double with each element.
+fn concatenate(left: Term, right: Term) -> Term {
+    kernels::on_arrays("concat", vec![left.logical, right.logical], SqlType::String, |arrays| {
+        let [left, right] = [0, 1].map(|index| arrays[index].as_string::<i32>());
         let most = limits::GENERATED_LENGTH;
-        if arrays[0].as_string::<i32>().iter().flatten().any(|text| text.len() > most) {
+        let mut pairs = left.iter().zip(right).filter_map(|(left, right)| left.zip(right));
+        if pairs.any(|(left, right)| left.len() + right.len() > most) {
             return Err(Error::data(format!("the concatenation is longer than {most} bytes")));
         }
-        Ok(Arc::clone(&arrays[0]))
+        Ok(Arc::new(concat_elements_utf8(left, right).map_err(Error::data)?))
     })
 }
 

@@ -128,9 +128,9 @@ pub fn sql_type(data_type: &DataType) -> Option<SqlType> {
 
 /// Builds an array of [`data_type`]. A value of another type becomes null, and a map entry with a
 /// null key is dropped.
-pub fn array<'a>(
+pub fn array<'a, I: IntoIterator<Item = &'a Value>>(
     sql_type: &SqlType,
-    values: impl IntoIterator<Item = &'a Value>,
+    values: I,
 ) -> Result<ArrayRef> {
     let values = values.into_iter();
     macro_rules! primitive {
@@ -315,7 +315,7 @@ fn primitives<T: ArrowPrimitiveType>(
     array.as_primitive::<T>().iter().map(|native| native.map_or(Value::Null, &wrap)).collect()
 }
 
-fn strings<'a>(texts: impl Iterator<Item = Option<&'a str>>) -> Vec<Value> {
+fn strings<'a, I: Iterator<Item = Option<&'a str>>>(texts: I) -> Vec<Value> {
     texts.map(|text| text.map_or(Value::Null, Value::from)).collect()
 }
 

@@ -46,9 +46,9 @@ impl<'a> Compiler<'a> {
         Ok(Term { position, ..term.map_err(|error| error.at(position))? })
     }
 
-    pub(super) fn compile_all<'e>(
+    pub(super) fn compile_all<'e, I: IntoIterator<Item = &'e Expr>>(
         &mut self,
-        exprs: impl IntoIterator<Item = &'e Expr>,
+        exprs: I,
     ) -> Result<Vec<Term>> {
         exprs.into_iter().map(|expr| self.compile(expr)).collect()
     }

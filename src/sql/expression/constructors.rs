@@ -93,9 +93,9 @@ impl Compiler<'_> {
         }
     }
 
-    fn all_converted<'e>(
+    fn all_converted<'e, I: IntoIterator<Item = &'e Expr>>(
         &mut self,
-        exprs: impl IntoIterator<Item = &'e Expr>,
+        exprs: I,
         target: &SqlType,
         conversion: Conversion,
     ) -> Result<(Vec<Term>, SqlType)> {

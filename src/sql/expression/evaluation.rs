@@ -16,7 +16,7 @@ use datafusion::{
         error::ArrowError,
     },
     common::{
-        DFSchema,
+        DFSchema, ScalarValue,
         tree_node::{TreeNode, TreeNodeRecursion},
     },
     error::DataFusionError,
@@ -28,7 +28,7 @@ use datafusion::{
 };
 use ottla_core::base::contain_panic;
 
-use super::{Expression, arrow, higher_order, short_circuit};
+use super::{Expression, arrow, higher_order, kernels, short_circuit};
 use crate::model::{Error, Projection, Result, Row, SqlType, TableFunctions, Value};
 
 /// How deeply `CASE` and lambdas may nest. DataFusion's planning time doubles with each level.
@@ -67,6 +67,8 @@ struct Computed {
     /// The position in the row and the type of each field of `schema`.
     columns: Vec<(usize, SqlType)>,
     schema: SchemaRef,
+    /// DataFusion may repeat a literal for each row, so large ones limit the size of a batch.
+    max_rows: usize,
     label: String,
 }
 
@@ -158,25 +160,26 @@ impl Computed {
         let label = expression.label.clone();
         let physical =
             physical.map_err(|e| term.error(format!("cannot compile {label}: {}", e.message)))?;
-        Ok(Self { physical, columns, schema, label })
+        let max_rows = (kernels::COPIED_BYTES / literal_bytes(&term.logical).max(1)).max(1);
+        Ok(Self { physical, columns, schema, max_rows, label })
     }
 
     fn evaluate(&self, rows: &[&Row], arrays: &mut Arrays, errors: &mut Vec<Error>) -> Vec<Value> {
         if rows.is_empty() {
             return Vec::new();
         }
-        match contained(|| self.try_evaluate(rows, arrays)) {
-            Ok(values) => values,
-            Err(error) if rows.len() == 1 => {
-                errors.push(error.context(format_args!("cannot evaluate {}", self.label)));
-                vec![Value::Null]
-            }
-            Err(_) => {
-                let size = if rows.len() <= SMALL_BATCH { 1 } else { rows.len().div_ceil(2) };
-                let parts = rows.chunks(size);
-                parts.flat_map(|part| self.evaluate(part, &mut Arrays::new(), errors)).collect()
+        if rows.len() <= self.max_rows {
+            match contained(|| self.try_evaluate(rows, arrays)) {
+                Ok(values) => return values,
+                Err(error) if rows.len() == 1 => {
+                    errors.push(error.context(format_args!("cannot evaluate {}", self.label)));
+                    return vec![Value::Null];
+                }
+                Err(_) => {}
             }
         }
+        let size = if rows.len() <= SMALL_BATCH { 1 } else { rows.len().div_ceil(2) };
+        rows.chunks(size).flat_map(|part| self.evaluate(part, &mut Arrays::new(), errors)).collect()
     }
 
     fn try_evaluate(&self, rows: &[&Row], arrays: &mut Arrays) -> Result<Vec<Value>> {
@@ -208,6 +211,18 @@ impl fmt::Debug for Computed {
 
 fn at(row: &Row, position: usize) -> &Value {
     row.get(position).unwrap_or(&NULL)
+}
+
+/// The length of all string literals.
+fn literal_bytes(expr: &Logical) -> usize {
+    let mut bytes = 0;
+    let _ = expr.apply(|each| {
+        if let Logical::Literal(ScalarValue::Utf8(Some(text)), _) = each {
+            bytes += text.len();
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    bytes
 }
 
 fn nesting(expr: &Logical) -> usize {

@@ -29,7 +29,7 @@ const FIELD: &str = "field";
 const SUBSCRIPT: &str = "subscript";
 
 /// The most memory that one operator may fill by copying values. A batch that needs more is split.
-const COPIED_BYTES: usize = 64 << 20;
+pub(super) const COPIED_BYTES: usize = 64 << 20;
 
 type Body = dyn Fn(&[ColumnarValue], usize) -> Result<ArrayRef> + Send + Sync;
 

@@ -43,7 +43,7 @@ fn sorted(entries: &[(Value, Value)]) -> Vec<&(Value, Value)> {
     entries
 }
 
-pub(super) fn has_duplicates<'a>(values: impl Iterator<Item = &'a Value>) -> bool {
+pub(super) fn has_duplicates<'a, I: Iterator<Item = &'a Value>>(values: I) -> bool {
     let mut values: Vec<_> = values.collect();
     values.sort_unstable_by(|left, right| compare(left, right));
     values.windows(2).any(|pair| compare(pair[0], pair[1]).is_eq())

@@ -137,6 +137,14 @@ fn a_failure_nulls_only_its_own_expression_and_row() {
 }
 
 #[test]
+fn a_large_literal_splits_the_batch_without_errors() {
+    let sql = format!("CASE WHEN I < 0 THEN '{}' ELSE 'y' END", "x".repeat(1 << 17));
+    let rows = vec![vec![Value::Integer(1)]; 1000];
+    let scope = scope(&["I INT"]);
+    assert_eq!(evaluate(&scope, &[&sql], &rows), Ok((vec![vec!["y".into()]; 1000], vec![])));
+}
+
+#[test]
 fn a_panic_fails_only_its_row() {
     let scope = scope(&["I INT"]);
     let term = kernels::map_values("panic", scope.term(0), SqlType::Integer, |value| {
