@@ -7,7 +7,7 @@ use std::{cell::Cell, sync::Arc};
 
 use datafusion::{
     arrow::{
-        array::{Array, ArrayRef, AsArray, BooleanArray, ListArray, UInt32Array},
+        array::{Array, ArrayRef, AsArray, BooleanArray, ListArray, UInt32Array, new_empty_array},
         buffer::{NullBuffer, OffsetBuffer},
         compute::{filter, interleave, take_arrays},
         datatypes::{DataType, FieldRef},
@@ -99,7 +99,17 @@ impl HigherOrderUDFImpl for Invocation {
             }
         }
         let collections = Collections::new(&values[0])?;
+        // Without items, a lambda must not run: a constant in it could fail.
+        let is_empty = collections.items[0].is_empty();
         Ok(ColumnarValue::Array(match self.function {
+            Function::Filter if is_empty => values.swap_remove(0),
+            Function::Transform if is_empty => {
+                let items = call.arg_fields.iter().filter_map(|field| match field {
+                    ValueOrLambda::Lambda(result) => Some(new_empty_array(result.data_type())),
+                    ValueOrLambda::Value(_) => None,
+                });
+                Collections { items: items.collect(), ..collections }.finish()?
+            }
             Function::Filter => collections.filter(lambdas[0])?,
             Function::Reduce => collections.reduce(&values[1], lambdas[0])?,
             Function::Transform => collections.transform(&lambdas)?,
