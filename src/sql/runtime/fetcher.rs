@@ -86,7 +86,14 @@ pub(super) fn spawn(
             chunk_end: assignment.offset,
             end_offset: assignment.end_offset.unwrap_or(i64::MAX),
         });
-        feeds.push(Feed { assignment, partition, queue, failing_since: None, is_blocked: false });
+        feeds.push(Feed {
+            assignment,
+            partition,
+            queue,
+            failing_since: None,
+            fatal_since: None,
+            is_blocked: false,
+        });
     }
     let fetcher = Fetcher {
         partition_bytes: (FETCH_BYTES / feeds.len().max(1)).clamp(32 << 10, 1 << 20),
@@ -216,6 +223,8 @@ struct Feed {
     partition: Partition,
     queue: Arc<Mutex<Queue>>,
     failing_since: Option<Instant>,
+    /// Since when every error has been a permanent one.
+    fatal_since: Option<Instant>,
     /// Whether it waits for the next metadata refresh.
     is_blocked: bool,
 }
@@ -289,7 +298,7 @@ impl Fetcher {
                 }
             }
             Err(error) if error.is_retriable() => {
-                tracing::debug!(%error, "cannot refresh metadata")
+                tracing::debug!(%error, "cannot refresh metadata");
             }
             Err(error) => return Err(error).during("read the metadata of the query's inputs"),
         }
@@ -392,7 +401,12 @@ impl Fetcher {
                 match WireError::try_from_code(data.error_code) {
                     None => received.push((index, epoch, data)),
                     Some(WireError::OffsetOutOfRange) => {
-                        self.skip_deleted(index, node, epoch).await?
+                        self.skip_deleted(index, node, epoch).await?;
+                    }
+                    // A broker that has just started may not know the topic. The metadata decides.
+                    Some(WireError::UnknownTopicOrPartition | WireError::UnknownTopicId) => {
+                        let message = format!("broker {node} does not know partition {partition}");
+                        self.fail(index, Error::retriable(message))?;
                     }
                     Some(error) => self.fail(index, metadata::topic_error(&name, error))?,
                 }
@@ -426,7 +440,7 @@ impl Fetcher {
             );
             return self.fail(index, Error::fatal(message));
         }
-        tracing::warn!(%partition, from = offset, to = start, "skipping records that were deleted before the query read them");
+        tracing::warn!(%partition, offset, start, "skipping records that retention has deleted");
         feed.enqueue(node, epoch, PartitionData::default(), start);
         Ok(())
     }
@@ -435,13 +449,14 @@ impl Fetcher {
     /// missing topic gets a short time, because a broker's metadata can lag.
     fn fail(&mut self, index: usize, error: Error) -> Result<()> {
         let (feed, now) = (&mut self.feeds[index], Instant::now());
-        let timeout = match error.kind {
-            ErrorKind::Retriable => self.client.config().operation_timeout,
-            ErrorKind::Fatal => metadata::PROPAGATION_TIMEOUT,
-            _ => Duration::ZERO,
-        };
         let failing_for = now - *feed.failing_since.get_or_insert(now);
-        if failing_for >= timeout {
+        feed.fatal_since =
+            feed.fatal_since.or(Some(now)).filter(|_| error.kind == ErrorKind::Fatal);
+        let gives_up = match error.kind {
+            ErrorKind::Retriable => failing_for >= self.client.config().operation_timeout,
+            _ => feed.fatal_since.is_none_or(|since| now - since >= metadata::PROPAGATION_TIMEOUT),
+        };
+        if gives_up {
             return Err(error);
         }
         tracing::debug!(%error, partition = %feed.partition, "retrying the fetch");
@@ -456,7 +471,7 @@ impl Fetcher {
 
 impl Feed {
     fn push(&mut self, node: i32, epoch: i32, data: PartitionData) {
-        self.failing_since = None;
+        (self.failing_since, self.fatal_since) = (None, None);
         let last = ottla_client::batches(data.records.clone().unwrap_or_default()).last();
         let end = last.map(|last| last.last_offset.saturating_add(1));
         if let Some(end) = end.filter(|end| *end > self.assignment.offset) {

@@ -118,7 +118,7 @@ impl Membership {
             };
             match error.wire() {
                 Some(WireError::UnknownMemberId) if Instant::now() < deadline => {
-                    self.member.clear()
+                    self.member.clear();
                 }
                 Some(WireError::RebalanceInProgress | WireError::IllegalGeneration)
                     if Instant::now() < deadline => {}

@@ -192,3 +192,21 @@ pub(super) async fn topic_offsets(
     let partitions: Vec<Partition> = topic.all_partitions().collect();
     Ok(offsets(client, partitions, spec, true).await?.into_values().collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_right_that_the_broker_does_not_report_is_missing() {
+        let has = |operations, right| {
+            let found =
+                MetadataResponseTopic::default().with_topic_authorized_operations(operations);
+            topic("t", Some(right), Some(&found)).map(drop).map_err(|error| error.kind)
+        };
+        let (read_and_describe, not_reported) = (0b1_0000_1000, i32::MIN);
+        assert_eq!(has(read_and_describe, Right::Read), Ok(()));
+        assert_eq!(has(read_and_describe, Right::Write), Err(ErrorKind::Forbidden));
+        assert_eq!(has(not_reported, Right::Write), Err(ErrorKind::Forbidden));
+    }
+}

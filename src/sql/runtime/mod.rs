@@ -1,4 +1,4 @@
-//! Runs queries: persistent ones through consumer groups and transactions, and transient ones locally.
+//! Runs persistent queries through consumer groups and transactions, and transient ones locally.
 //!
 //! `protocol` decides when a persistent query restores, commits and rejoins, and `run` performs its
 //! steps. Every kind of query reads through `fetcher`, and processes records in `task` on the

@@ -150,7 +150,7 @@ pub struct QueryStatus {
     pub failures: Vec<Failure>,
     pub tasks: Vec<TaskId>,
     pub counters: Counters,
-    /// The records that this server's tasks have not processed yet.
+    /// The records that this server's tasks have not processed yet. A pause freezes it.
     pub lag: u64,
 }
 

@@ -336,7 +336,7 @@ impl Server {
         let transaction = &mut world.transactions[current];
         match self.requests.pop_front().unwrap() {
             Request::Output(task, offset, result) => {
-                transaction.outputs.push((task, offset, result))
+                transaction.outputs.push((task, offset, result));
             }
             Request::Write(task, changes) => {
                 let log = &mut world.changelogs[task];

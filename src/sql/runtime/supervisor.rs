@@ -1,4 +1,4 @@
-//! Keeps a persistent query running on this server: it restarts it after a failure or a replacement.
+//! Keeps a persistent query running on this server, across failures and replacements.
 
 use std::{sync::Arc, time::Duration};
 

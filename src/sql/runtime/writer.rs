@@ -203,7 +203,7 @@ async fn write(
         }
         match message {
             Message::Batch(partition, batch) => {
-                producer.send_batch(partition, batch).await.map_err(failed)?
+                producer.send_batch(partition, batch).await.map_err(failed)?;
             }
             Message::Commit(offsets, member) => {
                 // The producer has the server's rights, so every commit checks the owner's.

@@ -167,7 +167,7 @@ async fn a_query_starts_at_its_statement_and_is_paused_replaced_and_revoked() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a broker"]
-async fn a_record_that_the_sink_would_reject_is_logged() {
+async fn deleted_records_and_those_that_the_sink_would_reject_are_skipped() {
     let service = Service::new();
     let stream = service.source("in", Stream, SqlType::String, 1).await;
     let sink = service.source("out", Stream, SqlType::String, 1).await;
@@ -180,8 +180,11 @@ async fn a_record_that_the_sink_would_reject_is_logged() {
         .await;
     let (server, query) =
         (service.server("a").await, service.persistent(select(&stream, 1), &sink));
-    server.start(query.clone(), server.prepare(&query).await.unwrap(), false);
-    assert_eq!(service.consume(&sink.topic, 300).await.len(), 300);
+    let start = server.prepare(&query).await.unwrap();
+    let first_five = [(ottla_client::Partition::new(&*stream.topic, 0), 5)].into();
+    assert!(service.client.delete_records(&first_five).await.values().all(|it| it.is_ok()));
+    server.start(query, start, false);
+    assert_eq!(service.consume(&sink.topic, 295).await.len(), 295);
     assert_eq!(status(&server).counters.rejected, 1);
     server.terminate("Q").await;
 }
