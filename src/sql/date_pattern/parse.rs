@@ -191,7 +191,8 @@ impl Parser<'_> {
 
     /// A whole day for 24:00.
     fn nanos_of_day(&self) -> Option<i64> {
-        let within = |letter, most: i64| Some(self.get(letter).unwrap_or(0)).filter(|it| *it <= most);
+        let within =
+            |letter, most: i64| Some(self.get(letter).unwrap_or(0)).filter(|it| *it <= most);
         if self.get('N').is_some() {
             return within('N', NANOS_PER_DAY - 1);
         }

@@ -54,7 +54,7 @@ fn text_parses_or_is_rejected() {
         ("yyyy-MM-dd ss.SSSSSS", "1969-12-31 01.000999", "1969-12-31T00:00:01"),
         ("yyyy-MM-dd", "2021-1-05", "at index 5"),
         ("yyyy-MM-dd", "2021-01-05x", "at index 10"),
-        ("HH z", "12 ZULU", "at index 3"),
+        ("HH z", "12 ZONE", "at index 3"),
         ("yyyy-MM-dd", "2021-13-05", "not a valid date"),
         ("yyyy-MM-dd", "2021-01-32", "not a valid date"),
         ("yyyy-DDD", "2021-366", "not a valid date"),

@@ -34,7 +34,11 @@ pub(super) struct Adapter {
 }
 
 impl Adapter {
-    pub(super) fn new(function: &'static Function, arguments: Vec<SqlType>, result: SqlType) -> Self {
+    pub(super) fn new(
+        function: &'static Function,
+        arguments: Vec<SqlType>,
+        result: SqlType,
+    ) -> Self {
         let volatility = match function.body {
             Body::Volatile(_) => Volatility::Volatile,
             _ => Volatility::Immutable,

@@ -75,7 +75,8 @@ impl Encoding {
                     _ => text.to_owned(),
                 };
                 let digit = |byte: Option<&u8>| char::from(*byte?).to_digit(16);
-                let byte = |pair: &[u8]| Some((digit(pair.first())? * 16 + digit(pair.get(1))?) as u8);
+                let byte =
+                    |pair: &[u8]| Some((digit(pair.first())? * 16 + digit(pair.get(1))?) as u8);
                 let bytes: Option<_> = digits.as_bytes().chunks(2).map(byte).collect();
                 bytes.map_or_else(|| fail("the text is not pairs of hexadecimal digits"), Ok)
             }

@@ -74,7 +74,7 @@ pub(super) const TABLE_FUNCTIONS: &[Function] = &[
     Function::new("EXPLODE", "array ARRAY<T> -> T", "One row for each element.", Body::Identity),
 ];
 
-fn array_of<'a>(items: impl IntoIterator<Item = &'a Value>) -> Value {
+fn array_of<'a, I: IntoIterator<Item = &'a Value>>(items: I) -> Value {
     Value::Array(items.into_iter().cloned().collect())
 }
 
@@ -91,7 +91,7 @@ pub(super) fn map_of<'a>(pairs: impl Iterator<Item = (&'a Value, &'a Value)>) ->
     Value::Map(entries)
 }
 
-fn distinct<'a>(items: impl IntoIterator<Item = &'a Value>) -> Value {
+fn distinct<'a, I: IntoIterator<Item = &'a Value>>(items: I) -> Value {
     let mut seen = BTreeSet::new();
     array_of(items.into_iter().filter(|item| seen.insert(Ordered(item))))
 }

@@ -3,7 +3,6 @@
 use std::{borrow::Cow, fmt};
 
 use base64::Engine as _;
-use bigdecimal::BigDecimal;
 use indexmap::IndexMap;
 use serde::{
     Deserializer as _,
@@ -19,6 +18,7 @@ use super::{
 };
 use crate::{
     date_pattern::{MILLIS_PER_DAY, civil_time},
+    expression::text::{format_decimal, format_double},
     model::{Error, Result, SqlType, Value, limits},
 };
 
@@ -69,7 +69,8 @@ pub(super) fn path(text: &str) -> Result<Vec<Step>> {
     let invalid = || Error::data("invalid JSON path; use the form $.field[0]");
     let (mut steps, mut rest) = (Vec::new(), text.strip_prefix('$').ok_or_else(invalid)?);
     while !rest.is_empty() {
-        let (next, after) = step(rest).filter(|_| steps.len() < limits::DEPTH).ok_or_else(invalid)?;
+        let (next, after) =
+            step(rest).filter(|_| steps.len() < limits::DEPTH).ok_or_else(invalid)?;
         steps.push(next);
         rest = after;
     }
@@ -144,7 +145,9 @@ fn contains(a: &mut Arguments<'_>) -> Outcome {
     let wanted = &a.values[1];
     let text = plain_text(wanted)?;
     let matches = |item: &&RawValue| match wanted {
-        Value::Null | Value::Boolean(_) | Value::Integer(_) | Value::Bigint(_) => item.get() == text,
+        Value::Null | Value::Boolean(_) | Value::Integer(_) | Value::Bigint(_) => {
+            item.get() == text
+        }
         Value::Double(_) | Value::Decimal { .. } => {
             let number = |text: &str| text.parse::<f64>().unwrap_or(f64::NAN);
             item.get().contains(['.', 'e', 'E']) && number(item.get()) == number(&text)
@@ -155,7 +158,8 @@ fn contains(a: &mut Arguments<'_>) -> Outcome {
 }
 
 fn concat(a: &mut Arguments<'_>) -> Outcome {
-    let documents: Vec<_> = (0..a.values.len()).map(|at| document(a, at)).collect::<Outcome<_>>()?;
+    let documents: Vec<_> =
+        (0..a.values.len()).map(|at| document(a, at)).collect::<Outcome<_>>()?;
     check_length(documents.iter().map(|json| json.get().len()).sum())?;
     let objects: Outcome<Vec<_>> = documents.iter().map(|json| fields(json)).collect();
     Ok(string(if let Ok(objects) = objects {
@@ -206,7 +210,9 @@ fn write(out: &mut String, sql_type: &SqlType, value: &Value) -> Outcome<()> {
             }
             out.push('}');
         }
-        (_, Value::Double(number)) if !number.is_finite() => out.push_str(&quote(&double(*number))),
+        (_, Value::Double(number)) if !number.is_finite() => {
+            out.push_str(&quote(&format_double(*number)))
+        }
         (_, Value::Null)
         | (SqlType::Boolean | SqlType::Integer | SqlType::Bigint, _)
         | (SqlType::Double | SqlType::Decimal { .. }, _) => out.push_str(&plain_text(value)?),
@@ -232,10 +238,8 @@ pub(super) fn plain_text(value: &Value) -> Outcome<Cow<'_, str>> {
         Value::Boolean(flag) => flag.to_string(),
         Value::Integer(number) => number.to_string(),
         Value::Bigint(number) => number.to_string(),
-        Value::Double(number) => double(number),
-        Value::Decimal { unscaled, scale } => {
-            BigDecimal::new(unscaled.into(), scale.into()).to_plain_string()
-        }
+        Value::Double(number) => format_double(number),
+        Value::Decimal { unscaled, scale } => format_decimal(unscaled, scale),
         Value::Bytes(ref bytes) => BASE64.encode(bytes),
         Value::Date(days) => civil_time(i64::from(days) * MILLIS_PER_DAY)?.date().to_string(),
         Value::Time(millis) => time(millis.into())?,
@@ -244,16 +248,4 @@ pub(super) fn plain_text(value: &Value) -> Outcome<Cow<'_, str>> {
             return fail("a map key that is an ARRAY, a MAP or a STRUCT has no JSON form");
         }
     }))
-}
-
-/// Java's `Double.toString`.
-fn double(number: f64) -> String {
-    if !number.is_finite() {
-        return number.to_string().replace("inf", "Infinity");
-    }
-    if number == 0.0 || (1e-3..1e7).contains(&number.abs()) {
-        return format!("{number:?}");
-    }
-    let text = format!("{number:E}");
-    if text.contains('.') { text } else { text.replace('E', ".0E") }
 }

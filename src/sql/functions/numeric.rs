@@ -22,7 +22,11 @@ const EARTH_RADIUS_MILES: f64 = 3959.0;
 /// No `DOUBLE` has a digit beyond these places.
 const PLACES: RangeInclusive<i64> = -400..=400;
 
-const fn native(name: &'static str, summary: &'static str, udf: fn() -> Arc<ScalarUDF>) -> Function {
+const fn native(
+    name: &'static str,
+    summary: &'static str,
+    udf: fn() -> Arc<ScalarUDF>,
+) -> Function {
     Function::new(name, UNARY, summary, Body::Native(udf))
 }
 
@@ -90,7 +94,8 @@ fn log(a: &mut Arguments<'_>) -> Outcome {
 
 fn random(_: &mut Arguments<'_>) -> Outcome {
     let bytes = ring::rand::generate(&SystemRandom::new());
-    let bits = u64::from_le_bytes(bytes.or_else(|_| fail("the system has no randomness"))?.expose());
+    let bits =
+        u64::from_le_bytes(bytes.or_else(|_| fail("the system has no randomness"))?.expose());
     Ok(Value::Double((bits >> 11) as f64 / (1_u64 << 53) as f64))
 }
 

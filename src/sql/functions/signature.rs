@@ -156,7 +156,9 @@ impl Type {
         match (self, argument) {
             (Self::Exact(exact), _) => (common(exact, argument)? == *exact).then_some(()),
             (Self::Unit, SqlType::String) => Some(()),
-            (Self::Variable("P"), SqlType::Array(_) | SqlType::Map(..) | SqlType::Struct(_)) => None,
+            (Self::Variable("P"), SqlType::Array(_) | SqlType::Map(..) | SqlType::Struct(_)) => {
+                None
+            }
             (Self::Variable(name), _) => {
                 let argument = if *name == DECIMAL { &as_decimal(argument)? } else { argument };
                 let bound = common(bindings.get(name).unwrap_or(argument), argument)?;
@@ -192,7 +194,9 @@ impl Type {
             Self::Map(key, value) => {
                 SqlType::Map(Box::new(key.apply(bindings)), Box::new(value.apply(bindings)))
             }
-            Self::Entry => SqlType::Struct(["K", "V"].map(|it| Field::new(it, variable(it))).into()),
+            Self::Entry => {
+                SqlType::Struct(["K", "V"].map(|it| Field::new(it, variable(it))).into())
+            }
         }
     }
 }
@@ -223,7 +227,8 @@ const fn numeric_rank(sql_type: &SqlType) -> Option<u32> {
 }
 
 fn as_decimal(sql_type: &SqlType) -> Option<SqlType> {
-    decimal_digits(sql_type).map(|(whole, scale)| SqlType::Decimal { precision: whole + scale, scale })
+    decimal_digits(sql_type)
+        .map(|(whole, scale)| SqlType::Decimal { precision: whole + scale, scale })
 }
 
 /// The digits before and after the point.

@@ -159,7 +159,9 @@ fn pad(a: &mut Arguments<'_>, is_left: bool) -> Outcome {
 fn mask_part(a: &mut Arguments<'_>, is_left: bool, masks_part: bool) -> Outcome {
     let length = a.text(0)?.chars().count();
     let count = usize::try_from(a.integer(1)?).or_else(|_| fail("the count is negative"))?;
-    mask(a, 2, |index| (if is_left { index < count } else { index + count >= length }) == masks_part)
+    mask(a, 2, |index| {
+        (if is_left { index < count } else { index + count >= length }) == masks_part
+    })
 }
 
 /// The four replacements start at argument `first`. A null one leaves its characters unmasked.
@@ -199,7 +201,11 @@ fn split(a: &mut Arguments<'_>) -> Outcome {
     };
     let (text, delimiter) = (as_text(units.bytes), as_text(delimiter));
     let value = |part: &str| {
-        if units.is_text { part.into() } else { Value::Bytes(part.chars().map(|it| it as u8).collect()) }
+        if units.is_text {
+            part.into()
+        } else {
+            Value::Bytes(part.chars().map(|it| it as u8).collect())
+        }
     };
     let parts: Vec<&str> = match (&*text, &*delimiter) {
         ("", _) => vec![""],

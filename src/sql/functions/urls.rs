@@ -44,7 +44,9 @@ fn split(text: &str, separator: char) -> (&str, Option<&str>) {
 impl<'a> Url<'a> {
     fn of(a: &Arguments<'a>) -> Outcome<Self> {
         let text = a.text(0)?;
-        if text.contains(|it: char| it.is_whitespace() || it.is_control() || "\"<>\\^`{|}".contains(it)) {
+        if text.contains(|it: char| {
+            it.is_whitespace() || it.is_control() || "\"<>\\^`{|}".contains(it)
+        }) {
             return fail("the URL has a character that must be percent-encoded");
         }
         let (rest, fragment) = split(text, '#');
