@@ -1,13 +1,52 @@
-//! Ad-hoc queries: full SQL over topics, streams and tables, answered once by DataFusion.
+//! Ad-hoc queries: full SQL over topics, streams and tables, which DataFusion runs once.
+//!
+//! Each query has a DataFusion session of its own, with only the tables that it names. The session
+//! has no object store, file format or spill directory, so SQL cannot reach files or the network.
+//!
+//! | module | job |
+//! |---|---|
+//! | `parse` | accepts only a query of bounded size, and lists its names |
+//! | `tables`, `names` | find each table and its columns, and decide how each name is spelled |
+//! | `rewrite` | translates the statement to what DataFusion's planner expects |
+//! | `scan`, `bounds`, `reader` | read a table, within the bounds that its filters give |
+//! | `session`, `ksql_function`, `memory`, `contain` | set up DataFusion and limit what it can do |
 
-use std::sync::Arc;
+mod bounds;
+mod contain;
+mod errors;
+mod ksql_function;
+mod memory;
+mod names;
+mod parse;
+mod reader;
+mod rewrite;
+mod scan;
+#[cfg(test)]
+mod servers;
+mod session;
+mod tables;
+#[cfg(test)]
+mod tests;
 
-use futures::stream::BoxStream;
+use std::{collections::BTreeSet, sync::Arc};
+
+use datafusion::{
+    arrow::{array::RecordBatch, compute::cast, datatypes::DataType},
+    common::DFSchema,
+    logical_expr::LogicalPlan,
+    physical_plan::execute_stream,
+};
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
 use ottla_client::Client;
 
+use self::{contain::contained, errors::from_datafusion, memory::Budget, names::Names};
 use crate::{
+    expression::arrow,
     format::Registry,
-    model::{Catalog, Column, Position, Rejected, Result, Row},
+    model::{Catalog, Column, Error, Position, Rejected, Result, Row, SqlType, limits},
 };
 
 #[derive(Debug, Clone, Copy)]
@@ -47,5 +86,85 @@ pub struct Response {
 
 /// Plans the query. The result of `EXPLAIN` has the `STRING` columns `PLAN_TYPE` and `PLAN`.
 pub async fn query(request: Request) -> Result<Response> {
-    todo!()
+    let start = request.position;
+    let planned = contained(Box::pin(plan(request))).await.flatten();
+    planned.map_err(|error| error.at(start))
+}
+
+async fn plan(request: Request) -> Result<Response> {
+    let (mut statement, outline) = parse::parse(&request.text, request.position)?;
+    let mut tables = tables::open(&request, &outline).await?;
+    let names = Names::new(&mut tables, &outline);
+    rewrite::rewrite(&mut statement, &names, &tables)?;
+    let budget = Budget::new(request.limits.memory_bytes, outline.growing_calls);
+    let session = session::Session::new(request.limits, budget, tables).map_err(from_datafusion)?;
+    let logical = session.logical_plan(statement).await.map_err(from_datafusion)?;
+    let mut columns = result_columns(logical.schema())?;
+    if matches!(logical, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
+        columns.iter_mut().for_each(|column| column.name.make_ascii_uppercase());
+    }
+    let (physical, context) = session.physical_plan(&logical).await.map_err(from_datafusion)?;
+    // The optimizer's type coercion can change a column's type.
+    for (column, field) in columns.iter_mut().zip(physical.schema().fields()) {
+        column.sql_type = result_type(field.data_type());
+    }
+    let batches = execute_stream(physical, context).map_err(from_datafusion)?;
+    let rows = stream::try_unfold(batches, |mut batches| async move {
+        let next = contained(Box::pin(async {
+            while let Some(batch) = batches.next().await {
+                let batch = batch.map_err(from_datafusion)?;
+                if batch.num_rows() > 0 {
+                    return rows(&batch).map(Some);
+                }
+            }
+            Ok(None)
+        }));
+        Ok(next.await??.map(|rows| (rows, batches)))
+    });
+    Ok(Response { columns, rows: rows.boxed() })
+}
+
+/// A type that the dialect lacks, such as an interval, is returned as text.
+fn result_type(data_type: &DataType) -> SqlType {
+    arrow::sql_type(data_type).unwrap_or(SqlType::String)
+}
+
+/// As in a join of ksqlDB, columns with the same name get their table's name as a prefix.
+fn result_columns(schema: &DFSchema) -> Result<Vec<Column>> {
+    const LIMIT: usize = limits::COLUMNS;
+    if schema.fields().len() > LIMIT {
+        return Err(Error::statement(format!("the result has over {LIMIT} columns; select fewer")));
+    }
+    // DataFusion names the field of a struct `table.column[field]`.
+    let own_name = |name: &'_ str| match name.strip_suffix(']').and_then(|it| it.rsplit_once('[')) {
+        Some((path, field)) if path.contains('.') => field.to_owned(),
+        _ => name.to_owned(),
+    };
+    let names: Vec<String> = schema.fields().iter().map(|field| own_name(field.name())).collect();
+    let (mut columns, mut taken) = (Vec::new(), BTreeSet::new());
+    for ((table, field), name) in schema.iter().zip(&names) {
+        let is_shared = names.iter().filter(|other| *other == name).count() > 1;
+        let table = table.filter(|_| is_shared);
+        let base = table.map_or_else(|| name.clone(), |table| format!("{}_{name}", table.table()));
+        let (mut name, mut suffix) = (base.clone(), 0);
+        while !taken.insert(name.clone()) {
+            suffix += 1;
+            name = format!("{base}_{suffix}");
+        }
+        columns.push(Column::new(name, result_type(field.data_type())));
+    }
+    Ok(columns)
+}
+
+fn rows(batch: &RecordBatch) -> Result<Vec<Row>> {
+    let mut rows: Vec<Row> =
+        (0..batch.num_rows()).map(|_| Row::with_capacity(batch.num_columns())).collect();
+    for column in batch.columns() {
+        let values = match arrow::sql_type(column.data_type()) {
+            Some(_) => arrow::values(column)?,
+            None => arrow::values(&cast(column, &DataType::Utf8).map_err(Error::statement)?)?,
+        };
+        rows.iter_mut().zip(values).for_each(|(row, value)| row.push(value));
+    }
+    Ok(rows)
 }

@@ -1,0 +1,268 @@
+//! Parses the text, accepts only a query of bounded size, and lists the names in it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+};
+
+use sqlparser::{
+    ast::{
+        BinaryOperator, Expr, Ident, Query, Select, Statement, TableFactor, Visit as _, Visitor,
+    },
+    dialect::GenericDialect,
+    keywords::Keyword,
+    parser::{Parser, ParserError},
+    tokenizer::{Location, Token, TokenWithSpan, Tokenizer},
+};
+
+use super::{errors::position, memory};
+use crate::model::{Error, Position, Result, limits};
+
+const MAX_TOKENS: usize = 100_000;
+/// The `SELECT`s and tables of a query. Each use of a common table expression counts its contents.
+const MAX_RELATIONS: usize = 128;
+/// `CUBE` creates a grouping for each subset of its columns.
+const MAX_CUBE_COLUMNS: usize = 12;
+
+/// What a statement refers to. Folded names are upper case.
+#[derive(Debug, Default)]
+pub(super) struct Outline {
+    /// Includes the uses of common table expressions.
+    pub(super) relations: Vec<Ident>,
+    /// The relations in each common table expression, by folded name.
+    pub(super) ctes: BTreeMap<String, usize>,
+    pub(super) folded: BTreeSet<String>,
+    pub(super) quoted: BTreeSet<String>,
+    pub(super) has_table_function: bool,
+    /// The calls and operators whose result can be larger than their arguments.
+    pub(super) growing_calls: usize,
+}
+
+/// Spans in the result are positions in the request, in which `text` begins at `start`.
+pub(super) fn parse(text: &str, start: Position) -> Result<(Statement, Outline)> {
+    let tokens = tokenize(text, start)?;
+    check_tokens(&tokens)?;
+    let parser = Parser::new(&GenericDialect).with_recursion_limit(2 * limits::DEPTH);
+    let statements = parser.with_tokens_with_locations(tokens).parse_statements();
+    let Ok([statement]) = <[Statement; 1]>::try_from(statements.map_err(syntax_error)?) else {
+        return Err(Error::statement("an ad-hoc query is one statement; send each separately"));
+    };
+    let mut checker = Checker::default();
+    let query = match &statement {
+        Statement::Explain { statement, .. } => statement,
+        other => other,
+    };
+    if let ControlFlow::Break(error) = query.visit(&mut checker) {
+        return Err(error);
+    }
+    Ok((statement, checker.outline))
+}
+
+fn tokenize(text: &str, start: Position) -> Result<Vec<TokenWithSpan>> {
+    let shift = |at: Location| {
+        let column = at.column + if at.line == 1 { start.column - 1 } else { 0 };
+        Location::new(at.line + start.line - 1, column)
+    };
+    let mut tokens =
+        Tokenizer::new(&GenericDialect, text).tokenize_with_location().map_err(|it| {
+            let Location { line, column } = shift(it.location);
+            Error::statement(format!("syntax error: {}", it.message)).at(Position { line, column })
+        })?;
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
+    for token in &mut tokens {
+        (token.span.start, token.span.end) = (shift(token.span.start), shift(token.span.end));
+        // ksqlDB's `a->b` is DataFusion's `a.b`.
+        if token.token == Token::Arrow {
+            token.token = Token::Period;
+        }
+    }
+    Ok(tokens)
+}
+
+/// Bounds the chains that the parser builds in a loop, which its recursion limit does not see.
+fn check_tokens(tokens: &[TokenWithSpan]) -> Result<()> {
+    let keyword = |token: &TokenWithSpan| match &token.token {
+        Token::Word(word) => word.keyword,
+        _ => Keyword::NoKeyword,
+    };
+    let is_prefix = |token: &&TokenWithSpan| {
+        matches!(keyword(token), Keyword::EXPLAIN | Keyword::ANALYZE | Keyword::VERBOSE)
+    };
+    if let Some(first) = tokens.iter().find(|token| !is_prefix(token))
+        && !matches!(keyword(first), Keyword::SELECT | Keyword::WITH | Keyword::VALUES)
+        && first.token != Token::LParen
+    {
+        return Err(not_a_query(&first.token.to_string()).at(position(first.span)));
+    }
+    if tokens.len() > MAX_TOKENS {
+        return Err(too_large(format_args!("{MAX_TOKENS} tokens")));
+    }
+    let (mut operators, mut dimensions) = (0, 0);
+    for token in tokens {
+        use Keyword::{EXCEPT, INTERSECT, MINUS, PIVOT, UNION, UNPIVOT};
+        operators += usize::from(matches!(
+            keyword(token),
+            UNION | EXCEPT | INTERSECT | MINUS | PIVOT | UNPIVOT
+        ));
+        dimensions = match token.token {
+            Token::LBracket => dimensions + 1,
+            Token::RBracket | Token::Number(..) => dimensions,
+            _ => 0,
+        };
+        let error = match token.token {
+            Token::VerticalBarRightAngleBracket => unsupported("the pipe operator"),
+            _ if operators > MAX_RELATIONS => too_large(format_args!("{MAX_RELATIONS} SELECTs")),
+            _ if dimensions > limits::DEPTH => too_deep(),
+            _ => continue,
+        };
+        return Err(error.at(position(token.span)));
+    }
+    Ok(())
+}
+
+/// sqlparser has an error's position only in its message.
+fn syntax_error(error: ParserError) -> Error {
+    let (ParserError::ParserError(message) | ParserError::TokenizerError(message)) = error else {
+        return too_deep();
+    };
+    let located = message.rsplit_once(" at Line: ").and_then(|(cause, location)| {
+        let (line, column) = location.split_once(", Column: ")?;
+        Some((cause, Some(Position { line: line.parse().ok()?, column: column.parse().ok()? })))
+    });
+    let (cause, position) = located.unwrap_or((&message, None));
+    Error::statement(format!("syntax error: {cause}")).at(position)
+}
+
+fn not_a_query(word: &str) -> Error {
+    let word = word.to_uppercase();
+    Error::statement(format!("{word} is not supported in an ad-hoc query, which can only SELECT"))
+}
+
+fn unsupported(what: &str) -> Error {
+    Error::statement(format!("{what} is not supported in an ad-hoc query"))
+}
+
+fn too_large(limit: std::fmt::Arguments<'_>) -> Error {
+    Error::statement(format!("the query has more than {limit}; split it"))
+}
+
+fn too_deep() -> Error {
+    too_large(format_args!("{} levels of nesting", limits::DEPTH))
+}
+
+#[derive(Default)]
+struct Checker {
+    outline: Outline,
+    depth: usize,
+    /// The relations so far in each enclosing query.
+    relations: Vec<usize>,
+    /// The folded name of each common table expression, by the address of its query.
+    cte_names: BTreeMap<usize, String>,
+}
+
+impl Checker {
+    fn count(&mut self, relations: usize) -> ControlFlow<Error> {
+        let Some(total) = self.relations.last_mut() else { return ControlFlow::Continue(()) };
+        *total += relations;
+        reject_if(*total > MAX_RELATIONS, || {
+            too_large(format_args!("{MAX_RELATIONS} SELECTs and tables"))
+        })
+    }
+}
+
+fn reject_if(condition: bool, error: impl FnOnce() -> Error) -> ControlFlow<Error> {
+    if condition { ControlFlow::Break(error()) } else { ControlFlow::Continue(()) }
+}
+
+fn address(query: &Query) -> usize {
+    std::ptr::from_ref(query).addr()
+}
+
+impl Visitor for Checker {
+    type Break = Error;
+
+    fn pre_visit_statement(&mut self, statement: &Statement) -> ControlFlow<Error> {
+        reject_if(!matches!(statement, Statement::Query(_)), || {
+            not_a_query(statement.to_string().split(' ').next().unwrap_or_default())
+        })
+    }
+
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<Error> {
+        self.relations.push(0);
+        for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
+            self.cte_names.insert(address(&cte.query), cte.alias.name.value.to_uppercase());
+        }
+        reject_if(self.cte_names.len() > MAX_RELATIONS, || {
+            too_large(format_args!("{MAX_RELATIONS} common table expressions"))
+        })
+    }
+
+    fn post_visit_query(&mut self, query: &Query) -> ControlFlow<Error> {
+        let relations = self.relations.pop().unwrap_or_default();
+        let Some(name) = self.cte_names.get(&address(query)) else { return self.count(relations) };
+        let known = self.outline.ctes.entry(name.clone()).or_default();
+        *known = relations.max(*known);
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<Error> {
+        let at = position(select.select_token.0.span);
+        reject_if(select.into.is_some(), || unsupported("SELECT INTO").at(at))?;
+        self.count(1)
+    }
+
+    fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<Error> {
+        let TableFactor::Table { name, args, .. } = factor else { return self.count(1) };
+        let parts: Vec<&Ident> = name.0.iter().filter_map(|part| part.as_ident()).collect();
+        let at = parts.first().and_then(|first| position(first.span));
+        let [table] = parts[..] else {
+            let message = format!("table {name} has a qualifier; write a topic's name as `{name}`");
+            return ControlFlow::Break(Error::statement(message).at(at));
+        };
+        reject_if(table.quote_style == Some('\''), || unsupported("a file path or a URL").at(at))?;
+        if args.is_some() {
+            self.outline.has_table_function = true;
+            let is_series = matches!(&*table.value.to_lowercase(), "generate_series" | "range");
+            reject_if(!is_series, || unsupported(&format!("table function {table}")).at(at))?;
+            return self.count(1);
+        }
+        self.outline.relations.push(table.clone());
+        self.count(self.outline.ctes.get(&table.value.to_uppercase()).map_or(1, |it| it + 1))
+    }
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Error> {
+        self.depth += 1;
+        let chain = match expr {
+            Expr::CompoundFieldAccess { access_chain, .. } => access_chain.len(),
+            Expr::CompoundIdentifier(parts) => parts.len(),
+            _ => 0,
+        };
+        reject_if(self.depth + chain > limits::DEPTH, too_deep)?;
+        match expr {
+            Expr::Cube(columns) => reject_if(columns.len() > MAX_CUBE_COLUMNS, || {
+                too_large(format_args!("{MAX_CUBE_COLUMNS} columns in a CUBE"))
+            })?,
+            Expr::Function(function) if memory::is_growing(&function.name.to_string()) => {
+                self.outline.growing_calls += 1;
+            }
+            Expr::BinaryOp { op: BinaryOperator::StringConcat, .. } | Expr::Array(_) => {
+                self.outline.growing_calls += 1;
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<Error> {
+        self.depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_ident(&mut self, ident: &Ident) -> ControlFlow<Error> {
+        self.outline.folded.insert(ident.value.to_uppercase());
+        if ident.quote_style.is_some() {
+            self.outline.quoted.insert(ident.value.clone());
+        }
+        ControlFlow::Continue(())
+    }
+}

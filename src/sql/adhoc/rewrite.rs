@@ -1,0 +1,268 @@
+//! Translates a statement from ksqlDB's conventions to what DataFusion's planner expects.
+
+use std::{collections::BTreeSet, ops::ControlFlow};
+
+use sqlparser::ast::{
+    BinaryOperator, DuplicateTreatment, ExcludeSelectItem, Expr, Function, FunctionArg,
+    FunctionArgExpr, FunctionArguments, Ident, JoinConstraint, JoinOperator, ObjectName,
+    ObjectNamePart, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, Statement,
+    TableFactor, Value, VisitMut as _, VisitorMut, WildcardAdditionalOptions,
+};
+
+use super::{errors::position, names::Names, tables::Table};
+use crate::{
+    expression::text::parse_timestamp,
+    functions,
+    model::{Error, Result},
+};
+
+/// The `BIGINT` columns that can be compared with a date string.
+const TIME_COLUMNS: [&str; 3] = ["ROWTIME", "WINDOWSTART", "WINDOWEND"];
+/// DataFusion repeats a literal for each row of a batch, outside the memory pool.
+const MAX_LITERAL_BYTES: usize = 16 << 10;
+
+pub(super) fn rewrite(statement: &mut Statement, names: &Names, tables: &[Table]) -> Result<()> {
+    let statement = match statement {
+        Statement::Explain { statement, .. } => &mut **statement,
+        other => other,
+    };
+    if let Statement::Query(query) = statement {
+        name_columns(&mut query.body);
+    }
+    let mut rewriter = Rewriter { names, tables, ctes: BTreeSet::new() };
+    statement.visit(&mut rewriter).break_value().map_or(Ok(()), Err)
+}
+
+/// Gives ksqlDB's generated names to the result's expressions.
+fn name_columns(body: &mut SetExpr) {
+    match body {
+        SetExpr::Query(query) => name_columns(&mut query.body),
+        SetExpr::SetOperation { left, .. } => name_columns(left),
+        SetExpr::Select(select) => {
+            let mut count = 0;
+            for item in &mut select.projection {
+                if let SelectItem::UnnamedExpr(expr) = item
+                    && !matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+                {
+                    let alias = Ident::new(format!("KSQL_COL_{count}"));
+                    *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+                    count += 1;
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+struct Rewriter<'a> {
+    names: &'a Names,
+    tables: &'a [Table],
+    ctes: BTreeSet<String>,
+}
+
+impl VisitorMut for Rewriter<'_> {
+    type Break = Error;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Error> {
+        let ctes = query.with.iter().flat_map(|with| &with.cte_tables);
+        self.ctes.extend(ctes.map(|cte| self.names.spelling(&cte.alias.name)));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_ident(&mut self, ident: &mut Ident) -> ControlFlow<Error> {
+        ident.value = self.names.spelling(ident);
+        ident.quote_style = Some('"');
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Error> {
+        if let TableFactor::Table { name, args: Some(_), .. } = factor
+            && let Some(name) = only_part(name)
+        {
+            set_function_name(name, &name.value.to_lowercase());
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<Error> {
+        self.hide_pseudo_columns(select);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
+        use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+        let result = match expr {
+            Expr::Function(function) => rewrite_call(function),
+            Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq, right } => {
+                convert_dates(vec![left, right])
+            }
+            Expr::Between { expr, low, high, .. } => convert_dates(vec![expr, low, high]),
+            Expr::InList { expr, list, .. } => {
+                convert_dates([&mut **expr].into_iter().chain(list).collect())
+            }
+            Expr::Value(literal) if literal.to_string().len() > MAX_LITERAL_BYTES => {
+                let message = format!("a literal is longer than {MAX_LITERAL_BYTES} bytes");
+                Err(Error::statement(message).at(position(literal.span)))
+            }
+            _ => Ok(()),
+        };
+        result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+}
+
+impl Rewriter<'_> {
+    /// Excludes from each wildcard the pseudo-columns that the query uses elsewhere.
+    fn hide_pseudo_columns(&self, select: &mut Select) {
+        let joins = || select.from.iter().flat_map(|from| &from.joins);
+        let factors = select.from.iter().flat_map(|from| {
+            [&from.relation].into_iter().chain(from.joins.iter().map(|join| &join.relation))
+        });
+        let relations: Vec<_> = factors.map(|factor| self.relation(factor)).collect();
+        if relations.iter().flatten().all(|(_, hidden)| hidden.is_empty()) {
+            return;
+        }
+        // An exclusion needs a qualifier if there are several tables.
+        let can_qualify = relations.iter().all(Option::is_some)
+            && joins().all(|join| keeps_all_columns(&join.join_operator));
+        let mut items = Vec::new();
+        for mut item in std::mem::take(&mut select.projection) {
+            match (&mut item, &relations[..]) {
+                (SelectItem::Wildcard(options), [Some((_, hidden))]) => exclude(options, hidden),
+                (SelectItem::Wildcard(options), _)
+                    if can_qualify && options.to_string().is_empty() =>
+                {
+                    for (name, hidden) in relations.iter().flatten() {
+                        let mut options = options.clone();
+                        exclude(&mut options, hidden);
+                        let table = SelectItemQualifiedWildcardKind::ObjectName(quoted(name));
+                        items.push(SelectItem::QualifiedWildcard(table, options));
+                    }
+                    continue;
+                }
+                (
+                    SelectItem::QualifiedWildcard(
+                        SelectItemQualifiedWildcardKind::ObjectName(table),
+                        options,
+                    ),
+                    _,
+                ) => {
+                    let named = relations.iter().flatten().find(|(name, _)| quoted(name) == *table);
+                    exclude(options, named.map_or(&[], |(_, hidden)| hidden));
+                }
+                _ => {}
+            }
+            items.push(item);
+        }
+        select.projection = items;
+    }
+
+    /// The qualifier of a table's columns, and its pseudo-columns.
+    fn relation(&self, factor: &TableFactor) -> Option<(String, Vec<String>)> {
+        let (name, alias) = match factor {
+            TableFactor::Table { name, alias, args: None, .. } => {
+                (Some(&name.0.first()?.as_ident()?.value), alias)
+            }
+            TableFactor::Table { alias, .. } | TableFactor::Derived { alias, .. } => (None, alias),
+            _ => return None,
+        };
+        let is_renamed = alias.as_ref().is_some_and(|alias| !alias.columns.is_empty());
+        let table = self.tables.iter().find(|table| Some(&table.name) == name);
+        let table = table.filter(|table| !is_renamed && !self.ctes.contains(&table.name));
+        let hidden = table.map_or(&[][..], |table| &table.columns[table.visible..]);
+        let qualifier = alias.as_ref().map(|alias| &alias.name.value).or(name)?;
+        Some((qualifier.clone(), hidden.iter().map(|column| column.name.clone()).collect()))
+    }
+}
+
+const fn keeps_all_columns(join: &JoinOperator) -> bool {
+    use JoinOperator::{CrossJoin, FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
+    let (Join(on) | Inner(on) | Left(on) | LeftOuter(on) | Right(on) | RightOuter(on)
+    | FullOuter(on) | CrossJoin(on)) = join
+    else {
+        return false;
+    };
+    matches!(on, JoinConstraint::On(_) | JoinConstraint::None)
+}
+
+fn quoted(name: &str) -> ObjectName {
+    ObjectName::from(vec![Ident::with_quote('"', name)])
+}
+
+fn exclude(options: &mut WildcardAdditionalOptions, hidden: &[String]) {
+    let mut names = match options.opt_exclude.take() {
+        Some(ExcludeSelectItem::Single(name)) => vec![name],
+        Some(ExcludeSelectItem::Multiple(names)) => names,
+        None => Vec::new(),
+    };
+    for name in hidden.iter().map(|name| quoted(name)) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    options.opt_exclude = (!names.is_empty()).then_some(ExcludeSelectItem::Multiple(names));
+}
+
+fn only_part(name: &mut ObjectName) -> Option<&mut Ident> {
+    if let [ObjectNamePart::Identifier(ident)] = &mut name.0[..] { Some(ident) } else { None }
+}
+
+fn set_function_name(ident: &mut Ident, name: &str) {
+    *ident = Ident::with_span(ident.span, name);
+}
+
+fn rewrite_call(function: &mut Function) -> Result<()> {
+    let Some(ident) = only_part(&mut function.name) else { return Ok(()) };
+    let (written, at) = (ident.value.to_uppercase(), position(ident.span));
+    let lower = written.to_lowercase();
+    let (name, is_distinct) = match &*written {
+        "COLLECT_LIST" => ("array_agg", false),
+        "COLLECT_SET" => ("array_agg", true),
+        "CORRELATION" => ("corr", false),
+        "COUNT_DISTINCT" => ("count", true),
+        "EXPLODE" => ("unnest", false),
+        _ => (&*lower, false),
+    };
+    set_function_name(ident, name);
+    // Each row would hold a copy of its whole frame, outside the memory pool.
+    if function.over.is_some() && matches!(name, "array_agg" | "string_agg") {
+        let message = format!("{written} is not supported with OVER; use GROUP BY");
+        return Err(Error::statement(message).at(at));
+    }
+    let FunctionArguments::List(list) = &mut function.args else { return Ok(()) };
+    if is_distinct {
+        list.duplicate_treatment = Some(DuplicateTreatment::Distinct);
+    }
+    if let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(first))) = list.args.first_mut()
+        && let Expr::Identifier(unit) = first
+        && functions::takes_unit(&written)
+    {
+        *first = Expr::Value(Value::SingleQuotedString(unit.value.clone()).with_span(unit.span));
+    }
+    Ok(())
+}
+
+/// If one operand of a comparison is a time column, replaces the strings with milliseconds.
+fn convert_dates(operands: Vec<&mut Expr>) -> Result<()> {
+    let is_time = |operand: &&mut Expr| {
+        let column = match &**operand {
+            Expr::Identifier(column) => Some(column),
+            Expr::CompoundIdentifier(parts) if parts.len() == 2 => parts.last(),
+            _ => None,
+        };
+        column.is_some_and(|column| TIME_COLUMNS.contains(&&*column.value))
+    };
+    if !operands.iter().any(is_time) {
+        return Ok(());
+    }
+    for operand in operands {
+        let Expr::Value(literal) = operand else { continue };
+        let Value::SingleQuotedString(text) = &literal.value else { continue };
+        let millis = parse_timestamp(text).map_err(|_| {
+            let form = "yyyy-MM-ddTHH:mm:ss.SSS or a prefix of it, with an optional offset";
+            let error = Error::statement(format!("the string is not a timestamp; write {form}"));
+            error.at(position(literal.span))
+        })?;
+        literal.value = Value::Number(millis.to_string(), false);
+    }
+    Ok(())
+}

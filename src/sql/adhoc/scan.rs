@@ -1,0 +1,344 @@
+//! Presents a table to DataFusion, and decodes its records to batches of the projected columns.
+
+use std::{collections::VecDeque, fmt, sync::Arc};
+
+use async_trait::async_trait;
+use datafusion::{
+    arrow::{
+        array::{RecordBatch, RecordBatchOptions},
+        datatypes::{Schema, SchemaRef},
+    },
+    catalog::{Session, TableProvider},
+    error::Result as FusionResult,
+    execution::{
+        SendableRecordBatchStream, TaskContext,
+        memory_pool::{MemoryConsumer, MemoryReservation},
+    },
+    logical_expr::{Expr, TableProviderFilterPushDown, TableType},
+    physical_plan::{
+        ExecutionPlan,
+        stream::RecordBatchStreamAdapter,
+        streaming::{PartitionStream, StreamingTableExec},
+    },
+};
+use futures::stream;
+use indexmap::IndexMap;
+use ottla_client::{ConsumedRecord, OffsetSpec};
+
+use super::{
+    bounds::Bounds,
+    errors::to_datafusion,
+    reader::{BATCH_ROWS, Chunk, Extent, Reader},
+    tables::{Origin, Table, list_offsets},
+};
+use crate::{
+    encoding,
+    expression::arrow,
+    format::Decoder,
+    model::{Event, Result, Row, SourceKind, Value},
+};
+
+/// The memory of a table's key and row in the map, beyond their bytes.
+const ENTRY_BYTES: usize = 96;
+
+pub(super) struct Provider {
+    table: Arc<Table>,
+    schema: SchemaRef,
+    parallelism: usize,
+}
+
+impl Provider {
+    pub(super) fn new(table: Table, parallelism: usize) -> Self {
+        let fields =
+            table.columns.iter().map(|column| arrow::field(&column.name, &column.sql_type));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        Self { table: Arc::new(table), schema, parallelism: parallelism.max(1) }
+    }
+
+    fn bounds(&self, origin: Origin, filters: &[Expr]) -> Bounds {
+        let index = self.table.origins.iter().position(|it| *it == origin);
+        index.map_or_else(Bounds::all, |index| Bounds::of(&self.table.columns[index].name, filters))
+    }
+
+    /// The offsets to read. A table is read to its end, because a later record may replace a row.
+    async fn extents(&self, filters: &[Expr]) -> Result<Vec<Extent>> {
+        let offsets = self.bounds(Origin::Offset, filters).span();
+        let times = self.bounds(Origin::Timestamp, filters).span();
+        let (Some((first, last)), Some((earliest_ms, _))) = (offsets, times) else {
+            return Ok(Vec::new());
+        };
+        let partitions = self.bounds(Origin::Partition, filters);
+        let mut extents = self.table.extents.clone();
+        extents.retain(|(partition, _)| partitions.contains(partition.partition.into()));
+        if earliest_ms > 0 {
+            let partitions: Vec<_> = extents.iter().map(|extent| extent.0.clone()).collect();
+            let spec = OffsetSpec::Timestamp(earliest_ms);
+            let starts = list_offsets(&self.table.client, &partitions, spec).await?;
+            for (partition, range) in &mut extents {
+                range.start = starts.get(partition).map_or(range.end, |it| range.start.max(*it));
+            }
+        }
+        for (_, range) in &mut extents {
+            range.start = range.start.max(first);
+            if self.table.source.kind == SourceKind::Stream {
+                range.end = range.end.min(last.saturating_add(1));
+            }
+        }
+        extents.retain(|(_, range)| !range.is_empty());
+        Ok(extents)
+    }
+}
+
+impl fmt::Debug for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Provider").field(&self.table.name).finish()
+    }
+}
+
+#[async_trait]
+impl TableProvider for Provider {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> FusionResult<Vec<TableProviderFilterPushDown>> {
+        let support = |filter: &&Expr| {
+            let origins = [Origin::Partition, Origin::Offset, Origin::Timestamp];
+            let is_free =
+                |origin| self.bounds(origin, std::slice::from_ref(filter)) == Bounds::all();
+            if origins.into_iter().all(is_free) {
+                TableProviderFilterPushDown::Unsupported
+            } else {
+                TableProviderFilterPushDown::Inexact
+            }
+        };
+        Ok(filters.iter().map(support).collect())
+    }
+
+    async fn scan(
+        &self,
+        _: &dyn Session,
+        projection: Option<&[usize]>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> FusionResult<Arc<dyn ExecutionPlan>> {
+        let all = || (0..self.table.columns.len()).collect();
+        let projection = projection.map_or_else(all, <[usize]>::to_vec);
+        let is_stream = self.table.source.kind == SourceKind::Stream;
+        let bounds = |origin| if is_stream { self.bounds(origin, filters) } else { Bounds::all() };
+        let scan = Arc::new(Scan {
+            table: Arc::clone(&self.table),
+            schema: Arc::new(self.schema.project(&projection)?),
+            projection,
+            offsets: bounds(Origin::Offset),
+            times: bounds(Origin::Timestamp),
+            chunk_records: limit.filter(|_| is_stream).unwrap_or(BATCH_ROWS).clamp(1, BATCH_ROWS),
+        });
+        let extents = self.extents(filters).await.map_err(to_datafusion)?;
+        let count = extents.len().clamp(1, self.parallelism);
+        let shares = (0..count).map(|index| -> Arc<dyn PartitionStream> {
+            let extents = extents.iter().skip(index).step_by(count).cloned().collect();
+            Arc::new(Share { scan: Arc::clone(&scan), extents })
+        });
+        let schema = Arc::clone(&scan.schema);
+        Ok(Arc::new(StreamingTableExec::try_new(schema, shares.collect(), None, [], false, limit)?))
+    }
+}
+
+struct Scan {
+    table: Arc<Table>,
+    projection: Vec<usize>,
+    /// Of the projected columns.
+    schema: SchemaRef,
+    /// Records outside these bounds are not decoded.
+    offsets: Bounds,
+    times: Bounds,
+    chunk_records: usize,
+}
+
+impl Scan {
+    fn origins(&self) -> impl Iterator<Item = Origin> {
+        self.projection.iter().map(|index| self.table.origins[*index])
+    }
+
+    fn decoder(&self) -> Result<Decoder> {
+        let source = &self.table.source;
+        let mut needed = vec![false; source.row_columns().len()];
+        needed[..source.keys.len()].fill(source.kind == SourceKind::Table);
+        for origin in self.origins() {
+            if let Origin::Key(index) | Origin::Row(index) = origin {
+                needed[index] = true;
+            }
+        }
+        Ok(Decoder::new(Arc::clone(source), &self.table.registry)?.with_mask(&needed))
+    }
+
+    /// Moves the projected values out of a decoded record.
+    fn project(&self, partition: i32, record: &ConsumedRecord, event: &mut Event, out: &mut Row) {
+        let take = |row: Option<&mut Row>, index| {
+            row.and_then(|row| row.get_mut(index)).map(std::mem::take).unwrap_or_default()
+        };
+        let header = |header: &ottla_client::Header| {
+            let value = header.value.as_deref().map_or(Value::Null, |it| Value::Bytes(it.into()));
+            Value::Struct(vec![Value::String(Arc::clone(&header.name)), value])
+        };
+        out.extend(self.origins().map(|origin| match origin {
+            Origin::Key(index) => take(Some(&mut event.key), index),
+            Origin::Row(index) => take(event.row.as_mut(), index),
+            Origin::Timestamp => Value::Bigint(record.timestamp_ms),
+            Origin::Partition => Value::Integer(partition),
+            Origin::Offset => Value::Bigint(record.offset),
+            Origin::Headers => Value::Array(record.headers.iter().map(header).collect()),
+        }));
+    }
+
+    /// `cells` has the values of `rows` rows, one row after another.
+    fn batch(&self, cells: &[Value], rows: usize) -> FusionResult<RecordBatch> {
+        let column = |(position, index): (usize, &usize)| {
+            let values = cells.iter().skip(position).step_by(self.projection.len());
+            arrow::array(&self.table.columns[*index].sql_type, values)
+        };
+        let columns: Result<_> = self.projection.iter().enumerate().map(column).collect();
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        let schema = Arc::clone(&self.schema);
+        Ok(RecordBatch::try_new_with_options(schema, columns.map_err(to_datafusion)?, &options)?)
+    }
+}
+
+/// The partitions that one of DataFusion's tasks reads.
+struct Share {
+    scan: Arc<Scan>,
+    extents: Vec<Extent>,
+}
+
+impl fmt::Debug for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.extents.fmt(f)
+    }
+}
+
+impl PartitionStream for Share {
+    fn schema(&self) -> &SchemaRef {
+        &self.scan.schema
+    }
+
+    fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let cursor = self.scan.decoder().map_err(to_datafusion).map(|decoder| Cursor {
+            scan: Arc::clone(&self.scan),
+            reader: Reader::new(&self.scan.table.client, self.extents.clone()),
+            decoder,
+            latest: IndexMap::new(),
+            finished: VecDeque::new(),
+            memory: MemoryConsumer::new("table").register(context.memory_pool()),
+        });
+        let batches = stream::try_unfold(cursor, |cursor| async move {
+            let mut cursor = cursor?;
+            Ok(cursor.next().await?.map(|batch| (batch, Ok(cursor))))
+        });
+        Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.scan.schema), batches))
+    }
+}
+
+struct Cursor {
+    scan: Arc<Scan>,
+    reader: Reader,
+    decoder: Decoder,
+    /// For a table, the encoded row of each key in the current partition.
+    latest: IndexMap<Vec<u8>, Vec<u8>>,
+    /// The rows of a table's partition that was read to its end.
+    finished: VecDeque<Vec<u8>>,
+    /// Covers `latest` and `finished`.
+    memory: MemoryReservation,
+}
+
+impl Cursor {
+    async fn next(&mut self) -> FusionResult<Option<RecordBatch>> {
+        loop {
+            if !self.finished.is_empty() {
+                return self.next_finished().map(Some);
+            }
+            if self.latest.is_empty() {
+                self.memory.free();
+            }
+            let chunk = self.reader.next(self.scan.chunk_records).await.map_err(to_datafusion)?;
+            let Some(chunk) = chunk else { return Ok(None) };
+            if let Some(batch) = self.decode(chunk).await? {
+                return Ok(Some(batch));
+            }
+            // The query must stay cancellable while it skips records.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Returns the rows of a stream, or applies the changes of a table.
+    async fn decode(&mut self, chunk: Chunk) -> FusionResult<Option<RecordBatch>> {
+        let Chunk { partition, mut records, is_last } = chunk;
+        let scan = Arc::clone(&self.scan);
+        records
+            .retain(|it| scan.offsets.contains(it.offset) && scan.times.contains(it.timestamp_ms));
+        let mut events = Vec::with_capacity(records.len());
+        self.decoder.decode(partition, &records, &mut events).await.map_err(to_datafusion)?;
+        let (mut cells, mut rows) = (Vec::with_capacity(records.len() * scan.projection.len()), 0);
+        for (record, event) in records.iter().zip(events) {
+            match event {
+                Err(rejected) => (scan.table.on_rejected)(rejected),
+                Ok(event) if scan.table.source.kind == SourceKind::Table => {
+                    self.apply(partition, record, event)?;
+                }
+                Ok(mut event) if event.row.is_some() || scan.table.is_topic => {
+                    scan.project(partition, record, &mut event, &mut cells);
+                    rows += 1;
+                }
+                Ok(_) => {}
+            }
+        }
+        if is_last {
+            self.finished = std::mem::take(&mut self.latest).into_values().collect();
+        }
+        (rows > 0).then(|| scan.batch(&cells, rows)).transpose()
+    }
+
+    fn apply(
+        &mut self,
+        partition: i32,
+        record: &ConsumedRecord,
+        mut event: Event,
+    ) -> FusionResult<()> {
+        if event.key.iter().all(Value::is_null) {
+            return Ok(());
+        }
+        let mut key = encoding::encode_key(&event.key);
+        if let Some(window) = event.window {
+            key.extend([window.start_ms, window.end_ms].into_iter().flat_map(i64::to_be_bytes));
+        }
+        let size = |row: &Vec<u8>, key_bytes| ENTRY_BYTES + key_bytes + row.capacity();
+        let key_bytes = key.len();
+        let old = if event.row.is_some() {
+            let mut row = Row::new();
+            self.scan.project(partition, record, &mut event, &mut row);
+            let row = encoding::encode_row(&row);
+            self.memory.try_grow(size(&row, key_bytes))?;
+            self.latest.insert(key, row)
+        } else {
+            self.latest.swap_remove(&key)
+        };
+        self.memory.shrink(old.map_or(0, |row| size(&row, key_bytes)));
+        Ok(())
+    }
+
+    fn next_finished(&mut self) -> FusionResult<RecordBatch> {
+        let (rows, mut cells) = (self.finished.len().min(BATCH_ROWS), Vec::new());
+        for row in self.finished.drain(..rows) {
+            self.memory.shrink(ENTRY_BYTES + row.capacity());
+            cells.extend(encoding::decode_row(&row).map_err(to_datafusion)?);
+        }
+        self.scan.batch(&cells, rows)
+    }
+}

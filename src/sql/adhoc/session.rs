@@ -1,0 +1,94 @@
+//! A DataFusion session for one query, without access to files or the network.
+
+use std::sync::Arc;
+
+use datafusion::{
+    common::TableReference,
+    error::Result,
+    execution::{
+        SessionStateBuilder, SessionStateDefaults as Defaults, TaskContext,
+        context::{SQLOptions, SessionContext},
+        disk_manager::{DiskManagerBuilder, DiskManagerMode},
+        memory_pool::GreedyMemoryPool,
+        object_store::ObjectStoreUrl,
+        runtime_env::RuntimeEnvBuilder,
+    },
+    logical_expr::LogicalPlan,
+    physical_plan::ExecutionPlan,
+    prelude::SessionConfig,
+    sql::parser::Statement,
+};
+
+use super::{
+    Limits, contain, ksql_function,
+    memory::{self, Budget},
+    reader::BATCH_ROWS,
+    scan::Provider,
+    tables::Table,
+};
+
+pub(super) struct Session(SessionContext);
+
+impl Session {
+    pub(super) fn new(limits: Limits, budget: Budget, tables: Vec<Table>) -> Result<Self> {
+        contain::contain_tasks();
+        let runtime = RuntimeEnvBuilder::new()
+            .with_memory_pool(Arc::new(GreedyMemoryPool::new(limits.memory_bytes)))
+            .with_disk_manager_builder(
+                DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled),
+            )
+            .build_arc()?;
+        runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
+
+        let mut config = SessionConfig::new()
+            .with_batch_size(BATCH_ROWS)
+            .with_target_partitions(limits.parallelism.max(1))
+            .with_sort_spill_reservation_bytes(0);
+        let parser = &mut config.options_mut().sql_parser;
+        // `rewrite` has decided the spelling of every name.
+        parser.enable_ident_normalization = false;
+        parser.collect_spans = true;
+        // The size of a view array hides how often it refers to a string.
+        parser.map_string_types_to_utf8view = false;
+
+        let mut scalars = Defaults::default_scalar_functions();
+        scalars.extend(ksql_function::missing_from(&scalars));
+        let state = SessionStateBuilder::new()
+            .with_config(config)
+            .with_runtime_env(runtime)
+            .with_expr_planners(Defaults::default_expr_planners())
+            .with_scalar_functions(scalars.into_iter().map(|it| budget.guard(it)).collect())
+            .with_aggregate_functions(Defaults::default_aggregate_functions())
+            .with_window_functions(Defaults::default_window_functions())
+            .with_table_function_list(Defaults::default_table_functions())
+            .with_analyzer_rule(Arc::new(budget))
+            .build();
+        let context = SessionContext::new_with_state(state);
+        for table in tables {
+            let name = TableReference::bare(&*table.name);
+            context.register_table(name, Arc::new(Provider::new(table, limits.parallelism)))?;
+        }
+        Ok(Self(context))
+    }
+
+    pub(super) async fn logical_plan(
+        &self,
+        statement: sqlparser::ast::Statement,
+    ) -> Result<LogicalPlan> {
+        let statement = Statement::Statement(Box::new(statement));
+        let plan = self.0.state().statement_to_plan(statement).await?;
+        // `parse` accepts only queries. This is a second line of defense.
+        let options = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false);
+        options.with_allow_statements(false).verify_plan(&plan)?;
+        Ok(plan)
+    }
+
+    pub(super) async fn physical_plan(
+        &self,
+        plan: &LogicalPlan,
+    ) -> Result<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
+        let state = self.0.state();
+        let (plan, context) = (state.create_physical_plan(plan).await?, state.task_ctx());
+        Ok((memory::account_windows(plan, &context)?, context))
+    }
+}

@@ -1,0 +1,185 @@
+//! Runs queries that read no topic. `servers` has the others.
+
+use std::collections::BTreeMap;
+
+use futures::TryStreamExt as _;
+use ottla_client::{ClientConfig, TcpConnect};
+use parking_lot::Mutex;
+
+use super::*;
+use crate::format::json;
+
+#[derive(Clone)]
+pub(super) struct Fixture {
+    pub(super) client: Client,
+    pub(super) catalog: Catalog,
+    pub(super) registry: Registry,
+    pub(super) limits: Limits,
+    pub(super) rejected: Arc<Mutex<Vec<Rejected>>>,
+}
+
+impl Fixture {
+    pub(super) fn new(bootstrap: String) -> Self {
+        let config = ClientConfig { bootstrap: vec![bootstrap], ..ClientConfig::default() };
+        Self {
+            client: Client::new(config, Arc::new(TcpConnect)).unwrap(),
+            catalog: Catalog { sources: BTreeMap::new(), types: BTreeMap::new() },
+            registry: Registry::default(),
+            limits: Limits { memory_bytes: 8 << 20, parallelism: 2 },
+            rejected: Arc::default(),
+        }
+    }
+
+    /// The query starts at line 3, column 5.
+    pub(super) async fn start(&self, text: &str) -> Result<Response> {
+        let rejected = Arc::clone(&self.rejected);
+        query(Request {
+            text: text.to_owned(),
+            position: Position { line: 3, column: 5 },
+            catalog: self.catalog.clone(),
+            client: self.client.clone(),
+            registry: self.registry.clone(),
+            limits: self.limits,
+            on_rejected: Arc::new(move |entry| rejected.lock().push(entry)),
+        })
+        .await
+    }
+
+    /// The column names, then each row as JSON.
+    pub(super) async fn run(&self, text: &str) -> Result<String> {
+        let Response { columns, rows } = self.start(text).await?;
+        let names: Vec<&str> = columns.iter().map(|column| &*column.name).collect();
+        let mut out = names.join(",").into_bytes();
+        for row in rows.try_concat().await? {
+            out.push(b' ');
+            json::write_row(&mut out, &columns, &row);
+        }
+        Ok(String::from_utf8(out).unwrap())
+    }
+
+    /// An expected error starts with `! `, and is a part of the actual one.
+    pub(super) async fn check(&self, cases: &[(&str, &str)]) {
+        let mut failures = Vec::new();
+        for (text, expected) in cases {
+            match (self.run(text).await, expected.strip_prefix("! ")) {
+                (Ok(actual), None) if actual == *expected => {}
+                (Err(error), Some(cause)) if error.to_string().contains(cause) => {}
+                (actual, _) => {
+                    failures.push(format!("{text:.200}\n  {expected}\n  {actual:.400?}"))
+                }
+            }
+        }
+        assert!(failures.is_empty(), "{}", failures.join("\n"));
+    }
+}
+
+/// The listener stands in for a broker that these queries never contact.
+async fn check(cases: &[(&str, &str)]) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    Fixture::new(listener.local_addr().unwrap().to_string()).check(cases).await;
+}
+
+#[tokio::test]
+async fn names_types_and_functions_follow_ksqldb() {
+    check(&[
+        (
+            "select 1 + 1, 'a' as Name, 2 AS `q`, NULL;",
+            r#"KSQL_COL_0,NAME,q,KSQL_COL_1 [2,"a",2,null]"#,
+        ),
+        (
+            "WITH t(k, v) AS (VALUES ('a', 1), ('b', 2), ('a', 2)) \
+             SELECT K, sum(V) total, COUNT_DISTINCT(v) FROM T GROUP BY k ORDER BY Total DESC",
+            r#"K,TOTAL,KSQL_COL_0 ["a",3,2] ["b",2,1]"#,
+        ),
+        ("SELECT s->a, s.b FROM (SELECT STRUCT(1 AS a, 'x' AS b) AS s) t", r#"A,B [1,"x"]"#),
+        ("SELECT * FROM (SELECT 1 id) a JOIN (SELECT 1 id) b ON a.id = b.ID", "A_ID,B_ID [1,1]"),
+        ("SELECT COLUMN1, Value FROM (VALUES (7)), Generate_Series(1, 1)", "column1,value [7,1]"),
+        ("SELECT EXPLODE(SPLIT('a,b', ',')) p", r#"P ["a"] ["b"]"#),
+        ("SELECT UCASE('a') || MASK_LEFT('abc', 2) a, LEN(NULL) b", r#"A,B ["Axxc",null]"#),
+        ("SELECT DATEADD(DAYS, 1, DATE '2024-02-28') d", r#"D ["2024-02-29"]"#),
+        ("SELECT FORMAT_TIMESTAMP(TIMESTAMP '2024-02-28 01:02:03', 'HH') t", r#"T ["01"]"#),
+        (
+            "SELECT INTERVAL '1' DAY i, [1, 2] || [3] a, repeat('ab', 2) r",
+            r#"I,A,R ["1 days",[1,2,3],"abab"]"#,
+        ),
+        ("SELECT sum(value) OVER () s FROM range(1, 3)", "S [3] [3]"),
+        (
+            "SELECT min(value || 'x') m, max(concat(value, 'y')) n FROM range(1, 3)",
+            r#"M,N ["1x","2y"]"#,
+        ),
+        ("SELECT 1 x WHERE false", "X"),
+        ("SELECT 1 FROM\n  WHERE x y", "! line 4:"),
+        ("SELECT 'open", "! line 3:12: syntax error: Unterminated"),
+        ("SELECT 1,\n nope FROM range(1)", "! line 4:2: No field named"),
+        ("SELECT ucas('a')", "! line 3:12: Invalid function 'ucas'. Did you mean 'ucase'?"),
+        ("SELECT UCASE(1)", "! function UCASE does not accept (BIGINT)"),
+        ("SELECT PARSE_DATE(CAST(value AS STRING), 'MMM') FROM range(1)", "! PARSE_DATE: the text"),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn only_queries_are_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("t.csv");
+    std::fs::write(&file, "a\n1\n").unwrap();
+    let file = file.display();
+    check(&[
+        (&format!("COPY (SELECT 1) TO '{file}.copy'"), "! line 3:5: COPY is not supported"),
+        (&format!("EXPLAIN ANALYZE COPY (SELECT 1) TO '{file}.copy'"), "! COPY is not supported"),
+        (&format!("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '{file}'"), "! CREATE is not"),
+        (&format!("SELECT * FROM '{file}'"), "! a file path or a URL is not supported"),
+        (
+            &format!("SELECT * FROM read_csv('{file}')"),
+            "! table function read_csv is not supported",
+        ),
+        ("SET datafusion.execution.batch_size = 1", "! SET is not supported"),
+        ("WITH a AS (SELECT 1) INSERT INTO t SELECT * FROM a", "! INSERT is not supported"),
+        ("SELECT 1 INTO t", "! SELECT INTO is not supported"),
+        ("SELECT 1; DROP TABLE t", "! one statement"),
+        ("SELECT * FROM information_schema.tables", "! has a qualifier"),
+    ])
+    .await;
+    assert_eq!(directory.path().read_dir().unwrap().count(), 1);
+}
+
+#[tokio::test]
+async fn size_nesting_and_memory_are_bounded() {
+    const MEMORY: &str = "! exceeds its memory limit";
+    let chain = |step: &str, count: usize| {
+        let steps = (1..=count)
+            .map(|n| format!(", t{n} AS ({})", step.replace('@', &format!("t{}", n - 1))));
+        let first = "WITH t0 AS (SELECT CAST(value AS STRING) s, [value] a FROM range(2))";
+        format!("{first}{} SELECT * FROM t{count}", steps.collect::<String>())
+    };
+    check(&[
+        (&format!("SELECT 1{}", "+1".repeat(40_000)), "! 64 levels of nesting"),
+        (&format!("SELECT {}1{}", "(".repeat(9000), ")".repeat(9000)), "! 64 levels of nesting"),
+        (&format!("SELECT CAST(NULL AS INT{})", "[]".repeat(9000)), "! 64 levels of nesting"),
+        (&format!("SELECT value{} x FROM range(1)", "+1".repeat(60)), "X [60]"),
+        (&format!("SELECT 1{}", " UNION SELECT 1".repeat(9000)), "! 128 SELECTs"),
+        (&format!("SELECT 1{}", ",1".repeat(60_000)), "! 100000 tokens"),
+        (&chain("SELECT * FROM @ UNION ALL SELECT * FROM @", 40), "! 128 SELECTs and tables"),
+        (&chain("SELECT s || s s FROM @", 36), MEMORY),
+        (&chain("SELECT a || a a FROM @", 36), MEMORY),
+        ("SELECT repeat('x', 2000000000)", MEMORY),
+        ("SELECT repeat('x', 100000) FROM range(2000)", MEMORY),
+        ("SELECT lpad('x', 2000000000)", MEMORY),
+        ("SELECT array_repeat(NULL, 9000000000)", MEMORY),
+        ("SELECT array_resize([1], 9000000000)", MEMORY),
+        ("SELECT range(9000000000)", MEMORY),
+        ("SELECT replace(repeat('a', 90000), 'a', repeat('b', 90000))", MEMORY),
+        ("SELECT * FROM range(length(repeat('x', 2000000000)))", "! line 3:5: "),
+        ("SELECT max(length(replace(repeat('a', 99) || value, 'z', repeat('b', 99)))) n FROM range(3000)", "N [103]"),
+        ("SELECT value FROM range(9000000000) ORDER BY -value", MEMORY),
+        ("SELECT value, sum(value) OVER () FROM range(9000000000)", MEMORY),
+        ("SELECT array_agg(value) OVER () FROM range(9)", "! ARRAY_AGG is not supported with OVER"),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn a_panic_in_a_query_is_an_error() {
+    let error = contained(Box::pin(async { panic!("broken") })).await.map(|()| ()).unwrap_err();
+    assert!(error.message.contains("broken"), "{error}");
+}
