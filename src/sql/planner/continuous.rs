@@ -90,6 +90,9 @@ pub(super) fn plan(query: &Query, catalog: &Catalog, purpose: Purpose) -> Result
     if let Some(new_key) = &new_key {
         keys = Key::of_clause(new_key, &scope, "PARTITION BY")?;
         flow = flow.rekey(new_key, false)?;
+        builder
+            .stored
+            .push(format!("results keyed by ({})", list(new_key.iter().map(syntax::text))));
     }
     if !aggregates.is_empty() {
         let alias = (!names.is_join()).then(|| names.sources[0].alias.as_str());

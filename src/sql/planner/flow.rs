@@ -153,6 +153,9 @@ impl Builder {
     /// Completes a stage, and returns its index.
     pub(super) fn finish(&mut self, flow: Flow) -> usize {
         let Flow { inputs, partitions, node, lines, .. } = flow;
+        if self.last_state > 0 {
+            self.stored.push(format!("state in {partitions} partitions"));
+        }
         let index = self.stages.len();
         let tasks = if partitions == 1 { "task" } else { "tasks" };
         self.text.push_str(&format!("Stage {index}, {partitions} {tasks}\n"));

@@ -14,7 +14,7 @@ use crate::{
     model::{
         Column, Error, Position, Result, SqlType,
         ast::{Expr, Query, SelectItem},
-        limits::COLUMNS,
+        limits::{COLUMNS, STATEMENT_BYTES},
     },
     syntax::{self, TYPE_DEPTH, quote},
 };
@@ -87,7 +87,7 @@ pub(super) fn items(
             };
             let mut all = Vec::new();
             if sources.len() == names.sources.len() {
-                all.clone_from(&computed_keys);
+                all = std::mem::take(&mut computed_keys);
             }
             let leading = all.len();
             for source in sources {
@@ -241,6 +241,7 @@ pub(super) fn compile(
 
 fn name_all(items: &[Item], scope: &Scope, namer: &mut Namer<'_>) -> Result<Vec<Named>> {
     let mut named = Vec::new();
+    let mut expanded_bytes = 0;
     for Item { expr, naming, position } in items {
         let mut push = |expr, name| named.push(Named { expr, name, position: *position });
         match naming {
@@ -254,6 +255,17 @@ fn name_all(items: &[Item], scope: &Scope, namer: &mut Namer<'_>) -> Result<Vec<
                     return Err(error_at(expr, message));
                 };
                 check_width(fields.len())?;
+                // Each field gets its own copy of the expression.
+                expanded_bytes += syntax::text(expr).len() * fields.len();
+                if expanded_bytes > STATEMENT_BYTES {
+                    return Err(error_at(
+                        expr,
+                        format!(
+                            "with ->* expanded, the query exceeds {STATEMENT_BYTES} bytes; select \
+                             the struct in one query, and its fields in another"
+                        ),
+                    ));
+                }
                 for field in fields {
                     let name = Expr::value(Value::SingleQuotedString(field.name.clone()));
                     let (left, right) = (Box::new(expr.clone()), Box::new(name));

@@ -212,6 +212,27 @@ fn pull_keys_have_the_key_columns_types() {
 }
 
 #[test]
+fn state_cannot_move_to_more_partitions() {
+    let catalogs = [1, 2]
+        .map(|n| catalog(&format!("CREATE STREAM s (k INT KEY, v INT) WITH (partitions = {n})")));
+    let upgrade = |sql| {
+        let (query, _) = queries(sql).remove(0);
+        check_upgrade((&query, &catalogs[0]), (&query, &catalogs[1]))
+    };
+    upgrade("SELECT * FROM s").unwrap();
+    let error = upgrade("SELECT k, SUM(v) FROM s GROUP BY k").unwrap_err();
+    assert!(error.message.contains("needs state in 2 partitions"), "{error}");
+}
+
+#[test]
+fn expanded_fields_are_bounded() {
+    let fields = list((0..400).map(|n| format!("f{n} := id")));
+    let sql = format!("SELECT STRUCT({fields})->* FROM orders EMIT CHANGES");
+    let error = describe(&sql, &catalog(SOURCES)).unwrap_err();
+    assert!(error.message.contains("with ->* expanded"), "{error}");
+}
+
+#[test]
 fn date_strings() {
     let cases = [
         ("1970", Some(0)),

@@ -6,6 +6,9 @@ use super::{
 };
 use crate::model::{Error, Position, Result, ast::Name, limits::COLUMNS};
 
+/// The planner copies an alias once for each column of its source.
+const NAME_BYTES: usize = 1024;
+
 /// The words that are names only in quotes. ksqlDB reserves these and more.
 const RESERVED: [&str; 44] = [
     "ALL", "AND", "AS", "BETWEEN", "BY", "CASE", "CAST", "CREATE", "DESCRIBE", "DISTINCT", "DROP",
@@ -157,8 +160,8 @@ impl<'a> Parser<'a> {
         let (Kind::Word(text) | Kind::Quoted(text)) = &self.peek(0).kind else {
             return Err(self.expected(what));
         };
-        if text.is_empty() {
-            return Err(self.error("a name cannot be empty"));
+        if !(1..=NAME_BYTES).contains(&text.len()) {
+            return Err(self.error(format!("a name must have from 1 to {NAME_BYTES} bytes")));
         }
         let name = Name { text: text.clone(), position: self.position() };
         self.index += 1;

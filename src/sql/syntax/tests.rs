@@ -174,6 +174,8 @@ fn size_and_depth_are_bounded_on_a_small_stack() {
     std::thread::Builder::new().stack_size(512 << 10).spawn(check).unwrap().join().unwrap();
 
     assert!(split(&" ".repeat(STATEMENT_BYTES + 1)).unwrap_err().message.contains("exceeds"));
+    let long_name = format!("DROP STREAM {}", "a".repeat(1025));
+    assert!(parse_all(&long_name).unwrap_err().message.contains("1 to 1024 bytes"));
     let large = Variables::from([("v".to_owned(), "x".repeat(STATEMENT_BYTES / 2))]);
     let piece = Piece { text: "SET 'a' = '${v}${v}${v}'".to_owned(), position: START };
     assert!(parse(&piece, &large, &types()).unwrap_err().message.contains("exceeds"));
