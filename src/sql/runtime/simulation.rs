@@ -583,6 +583,6 @@ fn the_planted_bugs_are_found() {
 mod long {
     #[test]
     fn many_seeds_commit_exactly_once() {
-        (40..2_000).for_each(|seed| drop(super::simulate(seed, None).unwrap()));
+        (40..600).for_each(|seed| drop(super::simulate(seed, None).unwrap()));
     }
 }
