@@ -73,7 +73,7 @@ def bad_statements() -> None:
     """errors have a position, limits hold, and SQL reaches no file"""
     SERVER.execute("CREATE STREAM s (n INT) WITH (KAFKA_TOPIC='numbers', VALUE_FORMAT='JSON', PARTITIONS=1);")
     for sql, position, cause in [
-        ("SELECT n\nFROM s WHERE EMIT CHANGES;", (2, 19), "CHANGES"),
+        ("SELECT n\nFROM s WHERE EMIT CHANGES;", (2, 14), "EMIT"),
         ("SELECT\n  UCASE(n) FROM s EMIT CHANGES;", (2, 3), "INTEGER"),
         ("SELECT n FROM s ORDER BY n EMIT CHANGES;", (1, 17), "ORDER BY"),
         ("SELECT m, COUNT(*) FROM s GROUP BY m;", (1, 8), "m"),

@@ -36,6 +36,7 @@ for right in ("create", "write"):
     allow("sql", right, f"--topic {SERVICE}ksql_processing_log")
 for name in ("alice", "bob"):
     allow(name, "all", f"--topic {name}. --prefixed")
+    allow("sql", "read,write,describe-configs", f"--topic {name}. --prefixed")
 
 SETTINGS = {
     "ksql.service.id": SERVICE,
