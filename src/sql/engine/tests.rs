@@ -213,7 +213,7 @@ fn an_invalid_declaration_is_rejected_by_name() {
             "a duration",
         ),
         ("STREAM s (v INT)", "FORMAT='JSON', WINDOW_TYPE='SESSION'", "S needs a KEY column"),
-        ("STREAM s (v INT, V INT)", "FORMAT='JSON'", "two columns named V"),
+        ("STREAM s (v INT, V INT)", "FORMAT='JSON'", "duplicate column V"),
         ("STREAM s (rowtime BIGINT)", "FORMAT='JSON'", "ROWTIME is a pseudo-column"),
         ("STREAM s (k INT KEY)", "FORMAT='JSON'", "has no value column"),
         ("STREAM s (k INT PRIMARY KEY, v INT)", "FORMAT='JSON'", "write KEY instead"),
