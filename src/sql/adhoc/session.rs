@@ -53,12 +53,14 @@ impl Session {
 
         let mut scalars = Defaults::default_scalar_functions();
         scalars.extend(ksql_function::missing_from(&scalars));
+        let mut aggregates = Defaults::default_aggregate_functions();
+        aggregates.extend(crate::aggregates::udafs().into_iter().map(Arc::new));
         let state = SessionStateBuilder::new()
             .with_config(config)
             .with_runtime_env(runtime)
             .with_expr_planners(Defaults::default_expr_planners())
             .with_scalar_functions(scalars.into_iter().map(|it| budget.guard(it)).collect())
-            .with_aggregate_functions(Defaults::default_aggregate_functions())
+            .with_aggregate_functions(aggregates)
             .with_window_functions(Defaults::default_window_functions())
             .with_table_function_list(Defaults::default_table_functions())
             .with_analyzer_rule(Arc::new(budget))

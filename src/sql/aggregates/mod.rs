@@ -2,7 +2,7 @@
 //!
 //! `AVG`, `MIN`, `MAX`, `STDDEV_SAMP` and `CORRELATION` are DataFusion's accumulators. The others
 //! keep their state as [`Value`]s, so that adding one row needs no Arrow array, and [`udafs`] offers
-//! them to DataFusion. Every state has a bounded number of elements.
+//! some to ad-hoc queries. Every state has a bounded number of elements.
 //!
 //! A snapshot is the version, then one value for each call:
 //!

@@ -186,12 +186,12 @@ fn every_function_is_described() {
 async fn datafusion_runs_the_udafs() {
     let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(2));
     udafs().into_iter().for_each(|udaf| context.register_udaf(udaf));
-    let sql = "SELECT topk(n, s, 1), histogram(s), count_distinct(n), stddev_sample(n) \
+    let sql = "SELECT topk(n, s, 1), histogram(s), topkdistinct(k, 2), stddev_sample(n) \
                FROM (VALUES (1, 'a', 0), (3, 'b', 0), (2, 'a', 0)) AS t (n, s, k) GROUP BY k";
     let batches = context.sql(sql).await.unwrap().collect().await.unwrap();
     let batch = batches.iter().find(|batch| batch.num_rows() == 1).unwrap();
     let shown = batch.columns().iter().map(|column| {
         show(&arrow::values(column).unwrap()[0], &arrow::sql_type(column.data_type()).unwrap())
     });
-    assert_eq!(Vec::from_iter(shown), ["[Struct{sort_col=3,col0=b}]", "{a=2, b=1}", "3", "1.0"]);
+    assert_eq!(Vec::from_iter(shown), ["[Struct{sort_col=3,col0=b}]", "{a=2, b=1}", "[0]", "1.0"]);
 }

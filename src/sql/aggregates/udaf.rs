@@ -23,20 +23,11 @@ use crate::{
     model::{self, Error, Value},
 };
 
-/// The functions for ad-hoc queries, with lower-case names. `EARLIEST_BY_OFFSET` and
-/// `LATEST_BY_OFFSET` are not among them, because such a query reads its rows in no fixed order.
+/// The functions for ad-hoc queries, with lower-case names. The others have unbounded counterparts
+/// in DataFusion, or need an order of rows that such a query lacks.
 #[must_use]
 pub fn udafs() -> Vec<AggregateUDF> {
-    let names = [
-        "collect_list",
-        "collect_set",
-        "correlation",
-        "count_distinct",
-        "histogram",
-        "stddev_sample",
-        "topk",
-        "topkdistinct",
-    ];
+    let names = ["histogram", "stddev_sample", "topk", "topkdistinct"];
     let signature = || Signature::variadic_any(Volatility::Immutable);
     names.map(|name| AggregateUDF::new_from_impl(Udaf { name, signature: signature() })).into()
 }
@@ -78,7 +69,7 @@ impl AggregateUDFImpl for Udaf {
     fn accumulator(&self, arguments: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
         if arguments.is_distinct || !arguments.order_bys.is_empty() {
             let name = self.name.to_uppercase();
-            let message = format!("{name} supports neither DISTINCT nor ORDER BY; use ARRAY_AGG");
+            let message = format!("{name} supports neither DISTINCT nor ORDER BY");
             return Err(DataFusionError::Plan(message));
         }
         let types: Vec<_> = arguments.expr_fields.iter().map(|f| f.data_type().clone()).collect();
