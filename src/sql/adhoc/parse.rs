@@ -27,10 +27,8 @@ const MAX_CUBE_COLUMNS: usize = 12;
 /// What a statement refers to. Folded names are upper case.
 #[derive(Debug, Default)]
 pub(super) struct Outline {
-    /// Includes the uses of common table expressions.
+    /// The streams, tables and topics, once for each use.
     pub(super) relations: Vec<Ident>,
-    /// The relations in each common table expression, by folded name.
-    pub(super) ctes: BTreeMap<String, usize>,
     pub(super) folded: BTreeSet<String>,
     pub(super) quoted: BTreeSet<String>,
     pub(super) has_table_function: bool,
@@ -151,20 +149,28 @@ fn too_deep() -> Error {
 }
 
 #[derive(Default)]
+struct Scope {
+    /// The relations of the query so far.
+    relations: usize,
+    /// The relations in each common table expression that is visible so far, by folded name.
+    ctes: BTreeMap<String, usize>,
+}
+
+#[derive(Default)]
 struct Checker {
     outline: Outline,
     depth: usize,
-    /// The relations so far in each enclosing query.
-    relations: Vec<usize>,
+    /// One for each enclosing query.
+    scopes: Vec<Scope>,
     /// The folded name of each common table expression, by the address of its query.
     cte_names: BTreeMap<usize, String>,
 }
 
 impl Checker {
     fn count(&mut self, relations: usize) -> ControlFlow<Error> {
-        let Some(total) = self.relations.last_mut() else { return ControlFlow::Continue(()) };
-        *total += relations;
-        reject_if(*total > MAX_RELATIONS, || {
+        let Some(scope) = self.scopes.last_mut() else { return ControlFlow::Continue(()) };
+        scope.relations += relations;
+        reject_if(scope.relations > MAX_RELATIONS, || {
             too_large(format_args!("{MAX_RELATIONS} SELECTs and tables"))
         })
     }
@@ -188,20 +194,28 @@ impl Visitor for Checker {
     }
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<Error> {
-        self.relations.push(0);
+        let mut scope = Scope::default();
+        let is_recursive = query.with.as_ref().is_some_and(|with| with.recursive);
         for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
-            self.cte_names.insert(address(&cte.query), cte.alias.name.value.to_uppercase());
+            let name = cte.alias.name.value.to_uppercase();
+            if is_recursive {
+                scope.ctes.insert(name.clone(), 0);
+            }
+            self.cte_names.insert(address(&cte.query), name);
         }
+        self.scopes.push(scope);
         reject_if(self.cte_names.len() > MAX_RELATIONS, || {
             too_large(format_args!("{MAX_RELATIONS} common table expressions"))
         })
     }
 
     fn post_visit_query(&mut self, query: &Query) -> ControlFlow<Error> {
-        let relations = self.relations.pop().unwrap_or_default();
+        let relations = self.scopes.pop().unwrap_or_default().relations;
         let Some(name) = self.cte_names.get(&address(query)) else { return self.count(relations) };
-        let known = self.outline.ctes.entry(name.clone()).or_default();
-        *known = relations.max(*known);
+        if let Some(scope) = self.scopes.last_mut() {
+            let known = scope.ctes.entry(name.clone()).or_default();
+            *known = relations.max(*known);
+        }
         ControlFlow::Continue(())
     }
 
@@ -226,8 +240,13 @@ impl Visitor for Checker {
             reject_if(!is_series, || unsupported(&format!("table function {table}")).at(at))?;
             return self.count(1);
         }
-        self.outline.relations.push(table.clone());
-        self.count(self.outline.ctes.get(&table.value.to_uppercase()).map_or(1, |it| it + 1))
+        // Quoted names that differ only in case share an entry, so the largest one counts.
+        let folded = table.value.to_uppercase();
+        let cte = self.scopes.iter().filter_map(|scope| scope.ctes.get(&folded).copied()).max();
+        if cte.is_none() {
+            self.outline.relations.push(table.clone());
+        }
+        self.count(cte.unwrap_or(0) + 1)
     }
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Error> {

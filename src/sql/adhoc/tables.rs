@@ -59,18 +59,10 @@ pub(super) struct Table {
 pub(super) async fn open(request: &Request, outline: &Outline) -> Result<Vec<Table>> {
     let (mut tables, mut has_topics) = (Vec::<Table>::new(), false);
     for relation in &outline.relations {
-        let opened = async {
-            let name = resolve(request, relation, &mut has_topics).await?;
-            if tables.iter().all(|table| table.name != name) {
-                tables.push(open_one(request, name, outline).await?);
-            }
-            Ok::<_, Error>(())
-        };
-        // A common table expression may hide a table in one part of the query and not in another.
-        if let Err(error) = opened.await
-            && !outline.ctes.contains_key(&relation.value.to_uppercase())
-        {
-            return Err(error.at(position(relation.span)));
+        let locate = |error: Error| error.at(position(relation.span));
+        let name = resolve(request, relation, &mut has_topics).await.map_err(locate)?;
+        if tables.iter().all(|table| table.name != name) {
+            tables.push(open_one(request, name, outline).await.map_err(locate)?);
         }
     }
     Ok(tables)
