@@ -65,7 +65,7 @@ impl Fixture {
                 (Ok(actual), None) if actual == *expected => {}
                 (Err(error), Some(cause)) if error.to_string().contains(cause) => {}
                 (actual, _) => {
-                    failures.push(format!("{text:.200}\n  {expected}\n  {actual:.400?}"))
+                    failures.push(format!("{text:.200}\n  {expected}\n  {actual:.400?}"));
                 }
             }
         }
@@ -183,6 +183,7 @@ async fn size_nesting_and_memory_are_bounded() {
 
 #[tokio::test]
 async fn a_panic_in_a_query_is_an_error() {
-    let error = contained(Box::pin(async { panic!("broken") })).await.map(|()| ()).unwrap_err();
+    let result: Result<()> = contained(Box::pin(async { panic!("broken") })).await;
+    let error = result.unwrap_err();
     assert!(error.message.contains("broken"), "{error}");
 }

@@ -66,7 +66,7 @@ impl<T> Memo<T> {
             return Ok(compiled.clone()?);
         }
         if self.0.len() == CACHED_PATTERNS {
-            self.0.remove(0);
+            drop(self.0.remove(0));
         }
         let compiled = compile(source).map(Arc::new);
         self.0.push((source.into(), compiled.clone()));

@@ -211,7 +211,7 @@ fn write(out: &mut String, sql_type: &SqlType, value: &Value) -> Outcome<()> {
             out.push('}');
         }
         (_, Value::Double(number)) if !number.is_finite() => {
-            out.push_str(&quote(&format_double(*number)))
+            out.push_str(&quote(&format_double(*number)));
         }
         (_, Value::Null)
         | (SqlType::Boolean | SqlType::Integer | SqlType::Bigint, _)

@@ -129,7 +129,7 @@ fn round(a: &mut Arguments<'_>, rounding: Rounding) -> Outcome {
     let mode = match rounding {
         Rounding::Ceiling => RoundingMode::Ceiling,
         Rounding::Floor => RoundingMode::Floor,
-        Rounding::Nearest if exact < BigDecimal::from(0) => RoundingMode::HalfDown,
+        Rounding::Nearest if exact < 0 => RoundingMode::HalfDown,
         Rounding::Nearest => RoundingMode::HalfUp,
         Rounding::TowardZero => RoundingMode::Down,
     };
