@@ -2,6 +2,8 @@
 
 mod listeners;
 mod state_directory;
+#[cfg(test)]
+mod tests;
 
 use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
 
