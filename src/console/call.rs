@@ -16,11 +16,8 @@ use ottla_core::{
 use serde::de::DeserializeOwned;
 
 use crate::{
-    ApiError,
-    api::{HealthCache, Workers},
-    clients::Clients,
-    history::History,
-    tools::Tools,
+    ApiError, api::HealthCache, clients::Clients, history::History, tools::Tools,
+    upstream::Upstream,
 };
 
 /// The state of the routes. It is empty until the node has started.
@@ -33,12 +30,18 @@ pub(crate) struct Shared {
     pub(crate) tools: Tools,
     pub(crate) history: History,
     pub(crate) health: HealthCache,
-    pub(crate) workers: Workers,
+    pub(crate) workers: Upstream,
+    pub(crate) sql_servers: Upstream,
     clients: Clients,
 }
 
 impl Shared {
-    pub(crate) fn new(host: Arc<dyn Host>, tools: Tools, workers: Workers) -> Self {
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        tools: Tools,
+        workers: Upstream,
+        sql_servers: Upstream,
+    ) -> Self {
         let clients = Clients::new(Arc::clone(&host));
         Self {
             host,
@@ -46,6 +49,7 @@ impl Shared {
             history: History::default(),
             health: HealthCache::default(),
             workers,
+            sql_servers,
             clients,
         }
     }

@@ -11,9 +11,11 @@ mod call;
 mod clients;
 mod error;
 mod history;
+pub mod ksql;
 mod outbound;
 mod service;
 pub mod tools;
+mod upstream;
 
 pub use error::ApiError;
 pub use service::Console;

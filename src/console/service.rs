@@ -5,17 +5,17 @@ use std::sync::{Arc, OnceLock};
 use axum::{Router, middleware::from_fn_with_state};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use ottla_core::service::{ConnectSettings, ConsoleSettings, Host, Service};
+use ottla_core::service::{ConsoleSettings, Host, Service, UpstreamSettings};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::{
-    api::{self, Workers},
-    assets,
+    api, assets,
     auth::{Auth, oidc, origin},
     call::{Shared, Slot},
     history,
     tools::Tools,
+    upstream::{self, Upstream},
 };
 
 /// The console of one node. It serves its pages before the node has started.
@@ -23,7 +23,8 @@ use crate::{
 pub struct Console {
     auth: Arc<Auth>,
     tools: Tools,
-    connect: ConnectSettings,
+    connect: UpstreamSettings,
+    sql: UpstreamSettings,
     slot: Slot,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -32,9 +33,9 @@ impl Console {
     #[must_use]
     pub fn new(settings: ConsoleSettings, tools: Tools) -> Arc<Self> {
         let slot = Arc::new(OnceLock::new());
-        let connect = settings.connect.clone();
+        let (connect, sql) = (settings.connect.clone(), settings.sql.clone());
         let auth = Auth::new(settings, Arc::clone(&slot));
-        Arc::new(Self { auth, tools, connect, slot, tasks: Mutex::default() })
+        Arc::new(Self { auth, tools, connect, sql, slot, tasks: Mutex::default() })
     }
 
     /// The routes, which check access themselves. There is no fallback.
@@ -49,9 +50,11 @@ impl Console {
 
     /// Connects the console to its node. Must be called once, within a tokio runtime.
     pub fn attach(&self, host: Arc<dyn Host>) {
-        let workers = Workers::new(self.connect.clone());
-        let shared =
-            self.slot.get_or_init(|| Arc::new(Shared::new(host, self.tools.clone(), workers)));
+        let workers = Upstream::new(upstream::CONNECT, self.connect.clone());
+        let sql_servers = Upstream::new(upstream::SQL, self.sql.clone());
+        let shared = self
+            .slot
+            .get_or_init(|| Arc::new(Shared::new(host, self.tools.clone(), workers, sql_servers)));
         let mut tasks = self.tasks.lock();
         tasks.spawn(history::run(Arc::clone(shared)));
         tasks.spawn(Arc::clone(&self.auth).expire_sessions());

@@ -10,6 +10,7 @@ mod overview;
 mod schemas;
 pub(crate) mod security;
 mod session;
+mod sql;
 mod topics;
 
 use axum::{
@@ -21,7 +22,7 @@ use axum::{
     routing::{MethodFilter, any, on},
 };
 
-pub(crate) use self::{connectors::Workers, overview::HealthCache};
+pub(crate) use self::overview::HealthCache;
 use crate::{ApiError, auth::admission, call::Slot};
 
 pub(crate) const PREFIX: &str = "/api/v1";
@@ -112,6 +113,7 @@ fn routes() -> Api {
         groups::routes,
         schemas::routes,
         connectors::routes,
+        sql::routes,
         links::routes,
         security::routes,
     ];

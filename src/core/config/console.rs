@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     security::Secret,
-    service::{ConnectSettings, ConsoleSettings, OidcSettings},
+    service::{ConsoleSettings, OidcSettings, UpstreamSettings},
 };
 
 const PREFIX: &str = "ottla.console.";
@@ -26,6 +26,8 @@ const SCOPE: &str = "ottla.console.oidc.scope";
 const CA_FILE: &str = "ottla.console.oidc.ca.file";
 const CONNECT_URLS: &str = "ottla.console.connect.urls";
 const CONNECT_CA_FILE: &str = "ottla.console.connect.ca.file";
+const SQL_URLS: &str = "ottla.console.sql.urls";
+const SQL_CA_FILE: &str = "ottla.console.sql.ca.file";
 
 const OIDC_KEYS: [&str; 5] = [ISSUER, CLIENT_ID, CLIENT_SECRET, SCOPE, CA_FILE];
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
@@ -67,7 +69,8 @@ impl NodeConfig {
             session_idle_timeout: duration(IDLE_TIMEOUT),
             session_lifetime: duration(LIFETIME),
             oidc: self.console_oidc(),
-            connect: self.console_connect(),
+            connect: self.console_upstream(CONNECT_URLS, CONNECT_CA_FILE),
+            sql: self.console_upstream(SQL_URLS, SQL_CA_FILE),
         }
     }
 
@@ -100,12 +103,12 @@ impl NodeConfig {
         })
     }
 
-    fn console_connect(&self) -> ConnectSettings {
-        let urls = self.console_value(CONNECT_URLS);
+    fn console_upstream(&self, urls_key: &str, ca_key: &str) -> UpstreamSettings {
+        let urls = self.console_value(urls_key);
         let urls = urls.iter().flat_map(Value::as_list);
-        ConnectSettings {
+        UpstreamSettings {
             urls: urls.map(|url| url.trim_end_matches('/').to_owned()).collect(),
-            ca_file: self.console_text(CONNECT_CA_FILE),
+            ca_file: self.console_text(ca_key),
         }
     }
 
@@ -135,7 +138,7 @@ fn normalize_host(host: &str) -> Option<String> {
 }
 
 /// Whether `text` is an HTTP or HTTPS URL without credentials, a query or a fragment.
-fn is_worker_url(text: &str) -> bool {
+fn is_upstream_url(text: &str) -> bool {
     let is_http = |url: Uri| {
         matches!(url.scheme_str(), Some("http" | "https"))
             && url.host().is_some_and(|host| !host.is_empty())
@@ -159,7 +162,7 @@ pub(super) fn is_unused(file: &dyn Layer, name: &str) -> bool {
     }
 }
 
-/// Rejects malformed host names and worker URLs, and incomplete OIDC settings.
+/// Rejects malformed host names and URLs, and incomplete OIDC settings.
 pub(super) fn check(config: &NodeConfig) -> Result<(), Violation> {
     let violation = |key, problem| Err(Violation::Console { key, problem });
     let hosts = config.configured_console_hosts();
@@ -168,12 +171,17 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), Violation> {
         return violation(ALLOWED_HOSTS, problem);
     }
     // The URL is not quoted, because it may contain a password.
-    if let Some(index) = config.console_connect().urls.iter().position(|url| !is_worker_url(url)) {
-        let problem = format!(
-            "entry {} must be a URL such as https://worker1:8083, without credentials or a query",
-            index + 1
-        );
-        return violation(CONNECT_URLS, problem);
+    for (key, ca_key, example) in
+        [(CONNECT_URLS, CONNECT_CA_FILE, "worker1:8083"), (SQL_URLS, SQL_CA_FILE, "sql1:8088")]
+    {
+        let urls = config.console_upstream(key, ca_key).urls;
+        if let Some(index) = urls.iter().position(|url| !is_upstream_url(url)) {
+            let problem = format!(
+                "entry {} must be a URL such as https://{example}, without credentials or a query",
+                index + 1
+            );
+            return violation(key, problem);
+        }
     }
     let is_set = |key: &&str| config.settings.get(*key).is_some_and(|text| !text.trim().is_empty());
     let Some(present) = OIDC_KEYS.into_iter().find(is_set) else { return Ok(()) };
@@ -236,6 +244,7 @@ mod tests {
             ("ottla.console.allowed.hosts = 'https://example.com'", ALLOWED_HOSTS),
             ("ottla.console.allowed.hosts = '*.example.com'", ALLOWED_HOSTS),
             ("ottla.console.connect.urls = 'worker:8083'", CONNECT_URLS),
+            ("ottla.console.sql.urls = 'http://sql:8088/?a'", SQL_URLS),
             ("ottla.console.connect.urls = 'http://a:1,https://user:pass@b'", CONNECT_URLS),
             ("ottla.console.oidc.issuer = 'https://example.com'", CLIENT_ID),
             ("ottla.console.oidc.client.secret = 'hunter2'", ISSUER),

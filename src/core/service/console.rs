@@ -16,16 +16,17 @@ pub struct ConsoleSettings {
     /// How long a session lasts at most.
     pub session_lifetime: Duration,
     pub oidc: Option<OidcSettings>,
-    pub connect: ConnectSettings,
+    pub connect: UpstreamSettings,
+    pub sql: UpstreamSettings,
 }
 
-/// The Connect cluster that the console manages.
+/// The Connect workers or the SQL servers that the console calls.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct ConnectSettings {
-    /// The workers' REST URLs, without a final slash. Empty if there is no such cluster.
+pub struct UpstreamSettings {
+    /// Their REST URLs, without a final slash. Empty if there are none.
     pub urls: Vec<String>,
-    /// A PEM file with the CAs of the workers, if not the system's.
+    /// A PEM file with their CAs, if not the system's.
     pub ca_file: Option<String>,
 }
 

@@ -12,7 +12,7 @@ mod host;
 mod sample;
 mod validation;
 
-pub use console::{ConnectSettings, ConsoleSettings, OidcSettings};
+pub use console::{ConsoleSettings, OidcSettings, UpstreamSettings};
 pub use host::{Actor, Duplex, Host, HostError, Service, ServiceName};
 pub use sample::{ClusterCounts, CommittedOffset, LatencyCounts, NodeSample, VolumeSpace};
 pub use validation::{

@@ -3,8 +3,6 @@
 //! The node checks the caller's right on the cluster before the worker does, because a JVM worker
 //! may check none.
 
-mod workers;
-
 use std::collections::BTreeMap;
 
 use axum::{
@@ -12,20 +10,15 @@ use axum::{
     extract::FromRequestParts,
     http::{Method, StatusCode, request::Parts},
 };
-use ottla_core::{
-    http::Policy,
-    security::{Operation, Resource},
-};
+use ottla_core::security::{Operation, Resource};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 
-pub(crate) use self::workers::Workers;
-use self::workers::{Request, Sender, bad_gateway, segment};
 use super::Api;
 use crate::{
     ApiError,
-    auth::Visit,
     call::{Call, Input, Params, Segment, Slot, confirm},
+    upstream::{Request, Sender, bad_gateway, segment},
 };
 
 type Reply = Result<Json<Value>, ApiError>;
@@ -67,12 +60,7 @@ impl FromRequestParts<Slot> for Connect {
         let call = Call::from_request_parts(head, slot).await?;
         let operation = if head.method.is_safe() { Operation::Describe } else { Operation::Alter };
         call.require(operation, Resource::CLUSTER)?;
-        let authorization = Visit::from_request_parts(head, slot).await?.authorization();
-        let sender = match (call.shared.host.policy()?, authorization) {
-            (Policy::Open, _) | (Policy::Authorized, None) => Sender::Anonymous,
-            (_, authorization) => Sender::User(authorization),
-        };
-        Ok(Self { call, sender })
+        Ok(Self { call, sender: Sender::from_request_parts(head, slot).await? })
     }
 }
 
@@ -86,7 +74,7 @@ impl Connect {
         let shared = &self.call.shared;
         shared
             .workers
-            .send(shared.host.blocking(), &self.sender, Request { method, path, body })
+            .send(shared.host.blocking(), &self.sender, Request::new(method, path, body))
             .await
     }
 

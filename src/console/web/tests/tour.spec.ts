@@ -11,6 +11,7 @@ const LISTS = [
   "/groups",
   "/transactions",
   "/schemas",
+  "/sql",
   "/connectors",
   "/links",
   ...["users", "acls", "quotas", "tenants", "audit"].map((tab) => `/security/${tab}`),

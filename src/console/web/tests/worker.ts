@@ -1,4 +1,4 @@
-/** A real Connect worker on loopback. Its URL is known before it starts, for the nodes' configs. */
+/** A real Connect worker or SQL server on loopback. Its URL is known before it starts. */
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -6,17 +6,24 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { BINARY, type Cluster, freePorts } from "./cluster";
 
-const WORKER = process.env.OTTLA_CONNECT_BIN ?? join(dirname(BINARY), "ottla-connect");
+type Kind = "connect" | "sql";
+
+function executable(kind: Kind): string {
+  return process.env[`OTTLA_${kind.toUpperCase()}_BIN`] ?? join(dirname(BINARY), `ottla-${kind}`);
+}
 
 export class Worker {
   /** The directory that its file connectors may use. */
   files = "";
   private process?: ChildProcess;
 
-  private constructor(readonly url: string) {}
+  private constructor(
+    readonly url: string,
+    private readonly kind: Kind,
+  ) {}
 
-  static async create(scheme = "http"): Promise<Worker> {
-    return new Worker(`${scheme}://127.0.0.1:${await freePorts(1)}`);
+  static async create(scheme = "http", kind: Kind = "connect"): Promise<Worker> {
+    return new Worker(`${scheme}://127.0.0.1:${await freePorts(1)}`, kind);
   }
 
   /** On a secured cluster, it logs in as the superuser. */
@@ -29,18 +36,26 @@ export class Worker {
       // The last value is a certificate of several lines.
       const [login, authority] = cluster.clientProperties().split(/(?=-----BEGIN)/);
       writeFileSync(file, login + authority.replaceAll("\n", "\\n"));
-      args.push(file, "--set", `ottla.connect.secret.key=${cluster.password.repeat(3)}`);
+      args.push(file, "--set", `ottla.${this.kind}.secret.key=${cluster.password.repeat(3)}`);
     }
+    const defaults = {
+      sql: { "ksql.streams.state.dir": join(cluster.directory, "sql-state") },
+      connect: {
+        "offset.flush.interval.ms": "200",
+        "ottla.connect.allowed.directories": this.files,
+        "ottla.connect.allowed.hosts": "",
+      },
+    };
     const all = {
       "bootstrap.servers": cluster.bootstrap,
       listeners: this.url,
-      "offset.flush.interval.ms": "200",
-      "ottla.connect.allowed.directories": this.files,
-      "ottla.connect.allowed.hosts": "",
+      ...defaults[this.kind],
       ...settings,
     };
     for (const [key, value] of Object.entries(all)) args.push("--set", `${key}=${value}`);
-    const child = (this.process = spawn(WORKER, args, { env: { PATH: process.env.PATH } }));
+    const child = (this.process = spawn(executable(this.kind), args, {
+      env: { PATH: process.env.PATH },
+    }));
     let log = "";
     child.stderr.on("data", (data) => (log += data));
     await new Promise((resolve, reject) => {

@@ -104,6 +104,10 @@ definitions! {
         "Time without user input after which a console session expires";
     "ottla.console.session.lifetime.ms": Int = Some("43200000"), at_least(1000), Low, ReadOnly,
         "Time after login at which a console session expires";
+    "ottla.console.sql.ca.file": String = None, Any, Low, ReadOnly,
+        "PEM file with the CA certificates of the SQL servers; defaults to those of the system";
+    "ottla.console.sql.urls": List = Some(""), Any, Medium, ReadOnly,
+        "REST URLs of the servers of one SQL service, which the console tries in order";
     "ottla.http.listener": String = Some("127.0.0.1:9644"), Any, High, ReadOnly,
         "Listen address for health, readiness and metrics, as HOST:PORT; empty disables it";
     "ottla.http.metrics.anonymous": Boolean = Some("false"), Any, Medium, ReadOnly,

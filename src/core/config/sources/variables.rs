@@ -17,7 +17,7 @@ pub(super) const KAFKA: &str = "KAFKA_";
 const OTTLA: &str = "OTTLA_";
 
 /// The variables of the command line and of the repository's scripts.
-const RESERVED: [&str; 10] = [
+const RESERVED: [&str; 11] = [
     "OTTLA_BIN",
     "OTTLA_BOOTSTRAP",
     "OTTLA_CACHE",
@@ -28,10 +28,11 @@ const RESERVED: [&str; 10] = [
     "OTTLA_PLANTED_BUG",
     "OTTLA_PROFILE",
     "OTTLA_REGISTRY",
+    "OTTLA_SQL",
 ];
 
-/// The prefix of the variables of `ottla-connect`.
-const CONNECT_WORKER: &str = "OTTLA_CONNECT_";
+/// The prefixes of the variables of `ottla-connect` and `ottla-sql`.
+const OTHER_BINARIES: [&str; 2] = ["OTTLA_CONNECT_", "OTTLA_SQL_"];
 
 /// The image's directory for key stores and their passwords.
 const IMAGE_SECRETS: &str = "/etc/kafka/secrets";
@@ -51,7 +52,7 @@ pub fn is_node_variable(name: &OsStr) -> bool {
     name.to_str().is_some_and(|name| {
         (name.starts_with(KAFKA) || name.starts_with(OTTLA))
             && !RESERVED.contains(&name)
-            && !name.starts_with(CONNECT_WORKER)
+            && !OTHER_BINARIES.iter().any(|prefix| name.starts_with(prefix))
     })
 }
 

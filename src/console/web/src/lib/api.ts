@@ -60,11 +60,13 @@ export async function request<T>(
     throw new ApiError(0, `This node did not respond. ${next}`);
   }
   if (response.ok) return (text ? JSON.parse(text) : undefined) as T;
-  if (response.status === 401 && path !== "/session") dispatchEvent(new Event(SESSION_ENDED));
-  throw new ApiError(
-    response.status,
-    errorText(text) ?? `The node returned status ${response.status}.`,
-  );
+  throw rejection(response.status, text, path !== "/session");
+}
+
+/** The error of a failed response. With `needsSession`, status 401 ends the session. */
+export function rejection(status: number, body: string, needsSession = true): ApiError {
+  if (status === 401 && needsSession) dispatchEvent(new Event(SESSION_ENDED));
+  return new ApiError(status, errorText(body) ?? `The node returned status ${status}.`);
 }
 
 function errorText(body: string): string | undefined {

@@ -14,6 +14,7 @@ import { routes as links } from "../pages/links";
 import { routes as overview } from "../pages/overview";
 import { routes as schemas } from "../pages/schemas";
 import { routes as security } from "../pages/security";
+import { routes as sql } from "../pages/sql";
 import { routes as topics } from "../pages/topics";
 import { routes as transactions } from "../pages/transactions";
 import { StatusBanner } from "./status";
@@ -32,6 +33,7 @@ const SECTIONS: Section[] = [
   { label: "Consumer groups", icon: "groups", path: "/groups", routes: groups },
   { label: "Transactions", icon: "transactions", path: "/transactions", routes: transactions },
   { label: "Schemas", icon: "schemas", path: "/schemas", routes: schemas },
+  { label: "SQL", icon: "sql", path: "/sql", routes: sql },
   { label: "Connectors", icon: "connectors", path: "/connectors", routes: connectors },
   { label: "Cluster links", icon: "links", path: "/links", routes: links },
   { label: "Security", icon: "security", path: "/security", routes: security },

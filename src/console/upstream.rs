@@ -1,21 +1,26 @@
-//! The client of the Connect workers' REST API.
+//! The client of the REST APIs of Connect workers and SQL servers.
 //!
 //! Invariants:
 //! - Requests go only to the configured URLs, and carry only the caller's own credentials.
 //! - On a secured cluster, nothing is sent over plain HTTP except to a loopback address.
-//! - A change goes to the next worker only if it cannot have reached the previous one.
+//! - A change goes to the next server only if it cannot have reached the previous one.
 
 use std::time::Duration;
 
-use axum::http::{HeaderValue, Method, StatusCode, header};
-use ottla_core::{base::Blocking, service::ConnectSettings};
-use reqwest::{Client, Url};
+use axum::{
+    extract::FromRequestParts,
+    http::{HeaderValue, Method, StatusCode, header, request::Parts},
+};
+use ottla_core::{base::Blocking, http::Policy, service::UpstreamSettings};
+use reqwest::{Client, RequestBuilder, Response, Url};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::{
     ApiError,
+    auth::Visit,
+    call::Slot,
     outbound::{self, TlsError, is_private, root_cause},
 };
 
@@ -23,87 +28,140 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const READ_TIMEOUT: Duration = Duration::from_secs(6);
 /// Less than the time that a handler may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(27);
-const RESPONSE_BYTES: usize = 8 << 20;
+pub(crate) const RESPONSE_BYTES: usize = 8 << 20;
 /// In-flight requests, which bounds the memory of their responses. A further request waits.
 const REQUESTS: usize = 16;
-/// The longest error message of a worker that is returned.
+/// The longest error message of a server that is returned.
 const MESSAGE_CHARS: usize = 4_000;
+
+/// The names of a service in errors.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Kind {
+    /// One of its processes.
+    name: &'static str,
+    /// Of the keys `urls` and `ca.file`.
+    prefix: &'static str,
+}
+
+pub(crate) const CONNECT: Kind = Kind { name: "Connect worker", prefix: "ottla.console.connect." };
+pub(crate) const SQL: Kind = Kind { name: "SQL server", prefix: "ottla.console.sql." };
 
 /// On whose behalf a request is sent.
 #[derive(Debug)]
-pub(super) enum Sender {
+pub(crate) enum Sender {
     /// The cluster needs no login.
     Anonymous,
     /// With the user's `Authorization` header, unless a client certificate identified the user.
     User(Option<HeaderValue>),
 }
 
-/// It has no `Debug`, because a body may hold secrets.
-pub(super) struct Request<'a> {
-    pub(super) method: Method,
-    /// With its query. Names in it come from [`segment`].
-    pub(super) path: &'a str,
-    pub(super) body: Option<&'a Value>,
+impl FromRequestParts<Slot> for Sender {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Parts, slot: &Slot) -> Result<Self, ApiError> {
+        let visit = Visit::from_request_parts(head, slot).await?;
+        Ok(match (visit.shared.host.policy()?, visit.authorization()) {
+            (Policy::Open, _) | (Policy::Authorized, None) => Self::Anonymous,
+            (_, authorization) => Self::User(authorization),
+        })
+    }
 }
 
-/// The workers of one Connect cluster.
+/// It has no `Debug`, because a body may hold secrets.
+pub(crate) struct Request<'a> {
+    pub(crate) method: Method,
+    /// With its query. Names in it come from [`segment`].
+    pub(crate) path: &'a str,
+    pub(crate) body: Option<&'a Value>,
+    /// Whether it changes nothing, and so may be repeated.
+    pub(crate) is_read: bool,
+    pub(crate) accept: &'static str,
+}
+
+impl<'a> Request<'a> {
+    pub(crate) fn new(method: Method, path: &'a str, body: Option<&'a Value>) -> Self {
+        Self { is_read: method == Method::GET, method, path, body, accept: "application/json" }
+    }
+}
+
+/// The workers of one Connect cluster, or the servers of one SQL service.
 #[derive(Debug)]
-pub(crate) struct Workers {
-    settings: ConnectSettings,
+pub(crate) struct Upstream {
+    kind: Kind,
+    settings: UpstreamSettings,
     client: OnceCell<Client>,
     requests: Semaphore,
 }
 
-/// Why a worker gave no usable response.
+/// Why a server gave no usable response.
 enum Failure {
-    /// The next worker may be tried.
+    /// The next server may be tried.
     Skipped(String),
     Final(ApiError),
 }
 
-impl Workers {
-    pub(crate) fn new(settings: ConnectSettings) -> Self {
-        Self { settings, client: OnceCell::new(), requests: Semaphore::new(REQUESTS) }
+impl Upstream {
+    pub(crate) fn new(kind: Kind, settings: UpstreamSettings) -> Self {
+        Self { kind, settings, client: OnceCell::new(), requests: Semaphore::new(REQUESTS) }
     }
 
-    pub(super) const fn is_configured(&self) -> bool {
+    pub(crate) const fn is_configured(&self) -> bool {
         !self.settings.urls.is_empty()
     }
 
     /// Returns the body of the first response, if it reports success.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         blocking: &Blocking,
         sender: &Sender,
         request: Request<'_>,
     ) -> Result<Vec<u8>, ApiError> {
-        if !self.is_configured() {
-            return Err(ApiError::conflict(
-                "this node knows no Connect worker: set ottla.console.connect.urls",
-            ));
-        }
-        let client = self.client.get_or_try_init(|| self.create_client(blocking)).await;
-        let client = client.map_err(|error| {
-            bad_gateway(format!(
-                "cannot set up TLS for the Connect workers: {error}; check \
-                 ottla.console.connect.ca.file"
-            ))
-        })?;
+        let client = self.client(blocking).await?;
         // The semaphore is never closed.
         let _permit = self.requests.acquire().await;
+        self.first(|url| self.kind.attempt(client, url, sender, &request)).await
+    }
+
+    /// Returns the first response with status 2xx, 400 or 403, and does not read its body. The
+    /// caller sets the deadline.
+    pub(crate) async fn open(
+        &self,
+        blocking: &Blocking,
+        sender: &Sender,
+        request: Request<'_>,
+    ) -> Result<Response, ApiError> {
+        let client = self.client(blocking).await?;
+        self.first(|url| self.kind.open(client, url, sender, &request)).await
+    }
+
+    async fn first<'a, T, F: Future<Output = Result<T, Failure>>>(
+        &'a self,
+        attempt: impl Fn(&'a str) -> F,
+    ) -> Result<T, ApiError> {
         let mut causes = Vec::new();
         for url in &self.settings.urls {
-            match attempt(client, url, sender, &request).await {
-                Ok(body) => return Ok(body),
+            match attempt(url).await {
+                Ok(response) => return Ok(response),
                 Err(Failure::Final(error)) => return Err(error),
                 Err(Failure::Skipped(cause)) => causes.push(format!("{url}: {cause}")),
             }
         }
+        let (Kind { name, prefix }, causes) = (self.kind, causes.join("; "));
         Err(bad_gateway(format!(
-            "no Connect worker is available ({}): start a worker, or correct \
-             ottla.console.connect.urls",
-            causes.join("; ")
+            "no {name} is available ({causes}): start one, or correct {prefix}urls"
         )))
+    }
+
+    async fn client(&self, blocking: &Blocking) -> Result<&Client, ApiError> {
+        let Kind { name, prefix } = self.kind;
+        if !self.is_configured() {
+            return Err(ApiError::conflict(format!("this node knows no {name}: set {prefix}urls")));
+        }
+        self.client.get_or_try_init(|| self.create_client(blocking)).await.map_err(|error| {
+            bad_gateway(format!(
+                "cannot set up TLS for the {name}s: {error}; check {prefix}ca.file"
+            ))
+        })
     }
 
     async fn create_client(&self, blocking: &Blocking) -> Result<Client, TlsError> {
@@ -122,22 +180,112 @@ impl Workers {
     }
 }
 
-async fn attempt(
+impl Kind {
+    async fn attempt(
+        self,
+        client: &Client,
+        server: &str,
+        sender: &Sender,
+        request: &Request<'_>,
+    ) -> Result<Vec<u8>, Failure> {
+        let timeout = if request.is_read { READ_TIMEOUT } else { CHANGE_TIMEOUT };
+        let sent = build(client, server, sender, request)?.timeout(timeout).send().await;
+        let response = sent.map_err(|error| self.failed(server, request, &error))?;
+        self.read(response, server, sender, request).await
+    }
+
+    async fn open(
+        self,
+        client: &Client,
+        server: &str,
+        sender: &Sender,
+        request: &Request<'_>,
+    ) -> Result<Response, Failure> {
+        let sent = build(client, server, sender, request)?.send().await;
+        let response = sent.map_err(|error| self.failed(server, request, &error))?;
+        let status = response.status();
+        if status.is_success() || matches!(status.as_u16(), 400 | 403) {
+            return Ok(response);
+        }
+        let body = self.read(response, server, sender, request).await?;
+        Err(Failure::Final(self.rejection(server, sender, status, &body)))
+    }
+
+    async fn read(
+        self,
+        mut response: Response,
+        server: &str,
+        sender: &Sender,
+        request: &Request<'_>,
+    ) -> Result<Vec<u8>, Failure> {
+        let body = outbound::read(&mut response, RESPONSE_BYTES).await;
+        let body =
+            body.map_err(|error| self.failed(server, request, &error))?.ok_or_else(|| {
+                Failure::Final(bad_gateway(format!(
+                    "the response of the {} {server} exceeds {} MiB: use its REST API directly",
+                    self.name,
+                    RESPONSE_BYTES >> 20
+                )))
+            })?;
+        match response.status() {
+            status if status.is_success() => Ok(body),
+            status @ StatusCode::SERVICE_UNAVAILABLE if request.is_read => {
+                Err(Failure::Skipped(message(&body).unwrap_or_else(|| status.to_string())))
+            }
+            status => Err(Failure::Final(self.rejection(server, sender, status, &body))),
+        }
+    }
+
+    fn failed(self, server: &str, request: &Request<'_>, error: &reqwest::Error) -> Failure {
+        if request.is_read || error.is_connect() {
+            return Failure::Skipped(root_cause(error));
+        }
+        Failure::Final(bad_gateway(format!(
+            "the request to the {} {server} failed ({}): a change may have been applied, so \
+             check the current state",
+            self.name,
+            root_cause(error)
+        )))
+    }
+
+    fn rejection(self, server: &str, sender: &Sender, status: StatusCode, body: &[u8]) -> ApiError {
+        let name = self.name;
+        // The console's own 401 means that the session has ended.
+        if status == StatusCode::UNAUTHORIZED {
+            let step = match sender {
+                Sender::User(Some(_)) => "check that it authenticates users against this cluster",
+                Sender::User(None) => "log in with a password or a token instead of a certificate",
+                Sender::Anonymous => {
+                    "this console has no login to forward, so use the REST API directly"
+                }
+            };
+            let message = format!("the {name} {server} did not authenticate you: {step}");
+            return ApiError::new(StatusCode::FORBIDDEN, message);
+        }
+        match message(body) {
+            Some(message) if status.is_client_error() => ApiError::new(status, message),
+            Some(message) => bad_gateway(format!("the {name} {server} failed: {message}")),
+            None => bad_gateway(format!(
+                "{server} returned {status}: check that it is the URL of a {name}"
+            )),
+        }
+    }
+}
+
+fn build(
     client: &Client,
-    worker: &str,
+    server: &str,
     sender: &Sender,
     request: &Request<'_>,
-) -> Result<Vec<u8>, Failure> {
-    let url = Url::parse(&format!("{worker}{}", request.path));
+) -> Result<RequestBuilder, Failure> {
+    let url = Url::parse(&format!("{server}{}", request.path));
     let url = url.map_err(|error| Failure::Skipped(error.to_string()))?;
     if matches!(sender, Sender::User(_)) && !is_private(&url) {
         let cause = "a secured cluster needs an https URL, because requests carry passwords";
         return Err(Failure::Skipped(cause.to_owned()));
     }
-    let is_read = request.method == Method::GET;
     let mut builder = (client.request(request.method.clone(), url))
-        .timeout(if is_read { READ_TIMEOUT } else { CHANGE_TIMEOUT })
-        .header(header::ACCEPT, "application/json")
+        .header(header::ACCEPT, request.accept)
         .header(header::CONTENT_TYPE, "application/json");
     if let Sender::User(Some(authorization)) = sender {
         builder = builder.header(header::AUTHORIZATION, authorization);
@@ -145,32 +293,10 @@ async fn attempt(
     if let Some(body) = request.body {
         builder = builder.body(body.to_string());
     }
-    let failed = |error: reqwest::Error| match is_read || error.is_connect() {
-        true => Failure::Skipped(root_cause(&error)),
-        false => Failure::Final(bad_gateway(format!(
-            "the request to the worker {worker} failed ({}): a change may have been applied, so \
-             check the current state",
-            root_cause(&error)
-        ))),
-    };
-    let mut response = builder.send().await.map_err(failed)?;
-    let body = outbound::read(&mut response, RESPONSE_BYTES).await.map_err(failed)?;
-    let body = body.ok_or_else(|| {
-        Failure::Final(bad_gateway(format!(
-            "the response of the worker {worker} exceeds {} MiB: use its REST API directly",
-            RESPONSE_BYTES >> 20
-        )))
-    })?;
-    match response.status() {
-        status if status.is_success() => Ok(body),
-        status @ StatusCode::SERVICE_UNAVAILABLE if is_read => {
-            Err(Failure::Skipped(message(&body).unwrap_or_else(|| status.to_string())))
-        }
-        status => Err(Failure::Final(rejection(worker, sender, status, &body))),
-    }
+    Ok(builder)
 }
 
-/// The message in Kafka Connect's error body. No other body is returned to the caller.
+/// The message in Kafka Connect's or ksqlDB's error body. No other body is returned to the caller.
 fn message(body: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct Body {
@@ -180,34 +306,12 @@ fn message(body: &[u8]) -> Option<String> {
     Some(message.chars().take(MESSAGE_CHARS).collect())
 }
 
-fn rejection(worker: &str, sender: &Sender, status: StatusCode, body: &[u8]) -> ApiError {
-    // The console's own 401 means that the session has ended.
-    if status == StatusCode::UNAUTHORIZED {
-        let step = match sender {
-            Sender::User(Some(_)) => "check that it authenticates users against this cluster",
-            Sender::User(None) => "log in with a password or a token instead of a certificate",
-            Sender::Anonymous => {
-                "this console has no login to forward, so use the REST API directly"
-            }
-        };
-        let message = format!("the worker {worker} did not authenticate you: {step}");
-        return ApiError::new(StatusCode::FORBIDDEN, message);
-    }
-    match message(body) {
-        Some(message) if status.is_client_error() => ApiError::new(status, message),
-        Some(message) => bad_gateway(format!("the worker {worker} failed: {message}")),
-        None => bad_gateway(format!(
-            "{worker} returned {status}: check that it is the URL of a Connect worker"
-        )),
-    }
-}
-
-pub(super) fn bad_gateway(message: String) -> ApiError {
+pub(crate) fn bad_gateway(message: String) -> ApiError {
     ApiError::new(StatusCode::BAD_GATEWAY, message)
 }
 
 /// Percent-encodes a name as one segment of a path.
-pub(super) fn segment(name: &str) -> Result<String, ApiError> {
+pub(crate) fn segment(name: &str) -> Result<String, ApiError> {
     // A URL parser resolves these, encoded or not.
     if ["", ".", ".."].contains(&name) {
         return Err(ApiError::bad_request(format!("{name:?} is not a valid name")));
@@ -259,11 +363,11 @@ mod tests {
     }
 
     async fn send(urls: &[&str], sender: Sender, method: Method) -> Result<Vec<u8>, ApiError> {
-        let mut settings = ConnectSettings::default();
+        let mut settings = UpstreamSettings::default();
         settings.urls = urls.iter().map(ToString::to_string).collect();
         let path = format!("/connectors/{}", segment("../a b?\t%\u{e9}").unwrap());
-        let request = Request { method, path: &path, body: None };
-        Workers::new(settings).send(&Blocking::inline(), &sender, request).await
+        let request = Request::new(method, &path, None);
+        Upstream::new(CONNECT, settings).send(&Blocking::inline(), &sender, request).await
     }
 
     fn user() -> Sender {
@@ -290,13 +394,13 @@ mod tests {
         let client = outbound::client(outbound::trust_nothing().unwrap());
         let client = client.resolve("worker.test", address).build().unwrap();
         let url = worker.url.replace("127.0.0.1", "worker.test");
-        let request = Request { method: Method::GET, path: "/", body: None };
+        let request = Request::new(Method::GET, "/", None);
         for sender in [user(), Sender::User(None)] {
-            let result = attempt(&client, &url, &sender, &request).await;
+            let result = CONNECT.attempt(&client, &url, &sender, &request).await;
             assert!(matches!(result, Err(Failure::Skipped(cause)) if cause.contains("https")));
         }
         assert!(worker.heads.lock().is_empty());
-        assert!(attempt(&client, &url, &Sender::Anonymous, &request).await.is_ok());
+        assert!(CONNECT.attempt(&client, &url, &Sender::Anonymous, &request).await.is_ok());
     }
 
     #[tokio::test]

@@ -1,0 +1,74 @@
+//! Tests of the splitter and of the readers of responses.
+
+use serde_json::json;
+
+use super::*;
+
+#[test]
+fn statements_end_at_semicolons_outside_quotes_and_comments() {
+    let text = "-- a;\n; SELECT 'é;''', `b;` /* c; */;\n  SHOW\nTABLES -- d";
+    let statements = split(text);
+    let texts = Vec::from_iter(statements.iter().map(|it| it.text));
+    assert_eq!(texts, ["SELECT 'é;''', `b;` /* c; */;", "SHOW\nTABLES"]);
+    assert_eq!(Position::of(text, statements[1].offset), Position { line: 3, column: 3 });
+    for (offset, _) in text.char_indices() {
+        assert_eq!(Position::of(text, offset).offset(text), offset);
+    }
+    assert_eq!(Position { line: 9, column: 0 }.offset(text), text.len());
+    assert!(["", "a;", "a; -- b", "a; /* b */"].into_iter().all(is_complete));
+    assert!(!["a", "a ';", "a; /* b;", "a -- b;", "a `b``;"].into_iter().any(is_complete));
+}
+
+#[test]
+fn special_statements_are_recognized() {
+    let variables = Variables::from([("V".to_owned(), "x".to_owned())]);
+    let destroy = |name: &str| Action::Destroy(name.to_owned());
+    for (text, expected) in [
+        ("select 'EMIT' from t;", Action::Query { is_live: false }),
+        ("SELECT * FROM t emit changes", Action::Query { is_live: true }),
+        ("set 'k'='it''s';", Action::Set { key: "k".into(), value: Some("it's".into()) }),
+        ("DEFINE a = '${v}${w}'", Action::Define { name: "A".into(), value: Some("x${w}".into()) }),
+        ("DEFINE a = 'b''", Action::Other),
+        ("RUN SCRIPT '${v}.sql';", Action::RunScript("x.sql".into())),
+        ("/* a */ drop stream if exists s delete topic;", destroy("S")),
+        ("DROP TABLE IF EXISTS topic", destroy("TOPIC")),
+        ("DROP TABLE `a``b`;", destroy("a`b")),
+        ("TERMINATE ${v};", destroy("X")),
+        ("CREATE TABLE t AS SELECT 1;", Action::Other),
+    ] {
+        assert_eq!(split(text)[0].action(&variables), expected, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn values_keep_their_digits_and_a_late_error_is_reported() {
+    let body = r#"[{"header":{"queryId":"q","schema":"`A,` DECIMAL(30, 2) KEY, `B` MAP<STRING, INT>"}},
+{"row":{"columns":[12345678901234567890123.10,null],"tombstone":true}},
+{"errorMessage":{"error_code":40001,"message":"line 1:2: no","line":1,"column":2}}]"#;
+    let mut results = Results::new(axum::http::Response::new(body).into());
+    let mut items = Vec::new();
+    while let Some(more) = results.read().await.unwrap() {
+        items.extend(more);
+    }
+    let [Item::Columns(columns), Item::Row { values, is_deleted: true }, Item::Failed(error)] =
+        &items[..]
+    else {
+        panic!("{items:?}");
+    };
+    let columns = Vec::from_iter(columns.iter().map(|it| (&*it.name, &*it.sql_type)));
+    assert_eq!(columns, [("A,", "DECIMAL(30, 2)"), ("B", "MAP<STRING, INT>")]);
+    assert_eq!(text(&values[0]).unwrap(), "12345678901234567890123.10");
+    assert_eq!((text(&values[1]), error.message()), (None, "no"));
+}
+
+#[test]
+fn a_description_lists_nested_types_and_keys() {
+    let tags = json!({ "type": "ARRAY", "memberSchema": { "type": "STRING" } });
+    let source = json!({ "name": "S", "fields": [
+        { "name": "K", "type": "KEY", "schema": { "type": "BIGINT" } },
+        { "name": "V", "schema": { "type": "STRUCT", "fields": [{ "name": "T", "schema": tags }] } },
+    ] });
+    let shown = blocks(&json!({ "@type": "sourceDescription", "sourceDescription": source }));
+    let Block::Table { rows, .. } = &shown[1] else { panic!("{shown:?}") };
+    assert_eq!(*rows, [["K", "BIGINT KEY"], ["V", "STRUCT<T ARRAY<STRING>>"]]);
+}
