@@ -2,7 +2,7 @@
 //! together.
 //!
 //! The nodes are in this process's group, so that a terminal's signal reaches them, unless they must
-//! outlast a Connect worker. Each exits with this process, even if that is killed.
+//! outlast a worker. Each exits with this process, even if that is killed.
 
 use std::{
     collections::BTreeMap,
@@ -24,8 +24,8 @@ use tokio::{
 };
 
 use super::{
-    dev_connect::Worker,
     dev_secure::Secure,
+    dev_worker::Worker,
     failure::Failure,
     operator::{Endpoint, OperatorError},
     private_file,
@@ -71,7 +71,7 @@ struct Running {
 pub(super) struct Options<'a> {
     pub(super) secure: Option<&'a Secure>,
     pub(super) registry_port: RegistryPort,
-    pub(super) worker: Option<&'a Worker>,
+    pub(super) workers: &'a [Worker],
     /// False if an override disables the Schema Registry.
     pub(super) has_registry: bool,
     /// False if an override disables the console.
@@ -85,7 +85,7 @@ pub(super) fn settings(
     node: &DevNode,
     secure: Option<&Secure>,
     registry_port: RegistryPort,
-    worker: Option<&Worker>,
+    workers: &[Worker],
 ) -> Result<BTreeMap<String, String>, Failure> {
     let mut settings = node.settings().map_err(crate::node::ProcessError::from)?;
     registry_port.apply(node.number, &mut settings);
@@ -94,7 +94,7 @@ pub(super) fn settings(
     if let Some(secure) = secure {
         secure.apply(&mut settings);
     }
-    if let Some(worker) = worker {
+    for worker in workers {
         settings.extend(worker.node_settings().clone());
     }
     Ok(settings)
@@ -149,7 +149,7 @@ pub(super) async fn run(
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    if let Some(worker) = options.worker {
+    for worker in options.workers {
         worker.stop();
     }
     stop(running).await
@@ -167,7 +167,7 @@ fn start(node: DevNode, options: &Options<'_>) -> Result<Running, Failure> {
         }
         None => Endpoint::new(&node.http_address(), &ClientSecurity::default())?,
     };
-    let settings = settings(&node, options.secure, options.registry_port, options.worker)?;
+    let settings = settings(&node, options.secure, options.registry_port, options.workers)?;
     let lines = settings.iter().map(|(name, value)| format!("{name:?} = {value:?}\n"));
     let text: String = lines.collect();
     let number = node.number;
@@ -177,7 +177,7 @@ fn start(node: DevNode, options: &Options<'_>) -> Result<Running, Failure> {
     let log = node.directory.join(format!("node-{number}.log"));
     let file = fs::File::create(&log).map_err(at(&log))?;
     let mut command = Command::new(env::current_exe()?);
-    if options.worker.is_some() {
+    if !options.workers.is_empty() {
         command.process_group(0);
     }
     let mut child = command

@@ -12,10 +12,11 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 
 use super::{
+    dev_worker::Worker,
     failure::Failure,
     private_file,
     services::Addresses,
-    settings::{BOOTSTRAP_KEY, CONNECT_KEY, HTTP_KEY, REGISTRY_KEY},
+    settings::{BOOTSTRAP_KEY, HTTP_KEY, REGISTRY_KEY},
 };
 use crate::{
     base::{Clock as _, SystemClock},
@@ -85,12 +86,23 @@ impl Secure {
         self.tls.ca.to_string_lossy().into_owned()
     }
 
-    /// The settings of a Connect worker that logs in as the superuser and serves HTTPS.
+    /// The settings of a worker that logs in as the superuser and serves HTTPS.
     pub(super) fn worker_settings(&self) -> Properties {
         let mut settings = self.java_settings();
         settings.insert("listeners.https.ssl.keystore.location", self.tls.key.to_string_lossy());
         settings.insert("listeners.https.ssl.truststore.location", self.ca_file());
         settings
+    }
+
+    /// The settings with which a SQL server logs in to the Schema Registry as the superuser.
+    pub(super) fn sql_registry_settings(&self) -> Properties {
+        let user_info = format!("{USER}:{}", self.password.expose());
+        Properties::from_iter([
+            ("ksql.schema.registry.basic.auth.credentials.source", "USER_INFO"),
+            ("ksql.schema.registry.basic.auth.user.info", &user_info),
+            ("ksql.schema.registry.ssl.truststore.type", "PEM"),
+            ("ksql.schema.registry.ssl.truststore.location", &self.ca_file()),
+        ])
     }
 
     fn java_settings(&self) -> Properties {
@@ -113,7 +125,7 @@ impl Secure {
         &self,
         addresses: &Addresses,
         http: &str,
-        connect_url: Option<&str>,
+        workers: &[Worker],
     ) -> Result<String, Failure> {
         let servers = &addresses.servers.join(",");
         let (java, kcat) = (self.directory.join(JAVA_FILE), self.directory.join(KCAT_FILE));
@@ -124,8 +136,8 @@ impl Secure {
         if !addresses.registry_urls.is_empty() {
             settings.insert(REGISTRY_KEY, addresses.registry_urls.join(","));
         }
-        if let Some(url) = connect_url {
-            settings.insert(CONNECT_KEY, url);
+        for (key, url) in workers.iter().map(Worker::client_setting) {
+            settings.insert(key, url);
         }
         private_file::write(&java, &format!("{header}{}", properties::format(&settings)))?;
         // kcat rejects Java's keys and has no escapes.

@@ -4,8 +4,8 @@ use std::{error::Error as _, io, path::PathBuf};
 
 use super::{
     admin_error::AdminError, balance::BalanceError, connect::ConnectError, dev::DevError,
-    dev_connect::WorkerError, lines::LineError, link::LinkError, operator::OperatorError,
-    profile_store::ProfileError, schema::SchemaFailure, settings::SettingsFileError,
+    dev_worker::WorkerError, lines::LineError, link::LinkError, operator::OperatorError,
+    profile_store::ProfileError, schema::SchemaFailure, settings::SettingsFileError, sql::SqlError,
     storage_advice, tenant::TenantError, txn::AbortError,
 };
 use crate::{
@@ -135,7 +135,10 @@ pub(super) enum Failure {
     /// A `connect` command failed.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The worker of `dev --connect` did not start.
+    /// A statement of `sql` failed.
+    #[error(transparent)]
+    Sql(#[from] SqlError),
+    /// The worker of `dev --connect` or `dev --sql` did not start.
     #[error(transparent)]
     DevWorker(#[from] WorkerError),
     /// `audit` found no audit topic.
@@ -203,6 +206,7 @@ impl Failure {
             Self::Line(_) => 2,
             Self::Schema(failure) => failure.exit_code(),
             Self::Connect(error) => error.exit_code(),
+            Self::Sql(error) => error.exit_code(),
             Self::Link(error) => error.exit_code(),
             Self::Doctor(verdict) => verdict.exit_code(),
             Self::Incomplete { .. } | Self::DeliveryTimeout(_) => 3,
@@ -441,6 +445,7 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
         Failure::Tenant(error) => error.next_step(),
         Failure::Schema(failure) => failure.next_step()?,
         Failure::Connect(error) => error.next_step()?,
+        Failure::Sql(error) => error.next_step()?,
         Failure::DevWorker(error) => error.next_step(),
         Failure::Line(LineError::Invalid { .. }) => {
             "correct that line; 'ottla schema get' prints the schema"

@@ -34,6 +34,7 @@ const EXAMPLES: &[&str] = &[
     "ottla dev --nodes 3 --dir ./ottla-data",
     "ottla dev --secure",
     "ottla dev --connect",
+    "ottla dev --sql",
     "ottla dev --override num.partitions=6",
     "ottla cluster bootstrap --voters 1,2,3",
     "ottla cluster status --bootstrap-server node1:9092",
@@ -200,6 +201,10 @@ const EXAMPLES: &[&str] = &[
     "ottla connect offsets reset orders --execute",
     "ottla connect plugins",
     "ottla connect plugins FileStreamSource",
+    "ottla sql",
+    "ottla sql --url http://sql1:8088 -e 'SHOW STREAMS;'",
+    "ottla sql -f pipeline.sql --define topic=orders --set auto.offset.reset=earliest",
+    "ottla sql -e 'SELECT * FROM orders EMIT CHANGES LIMIT 10;' --output json",
     "ottla log dump /var/lib/ottla/orders-0 --records",
     "ottla log verify /var/lib/ottla",
     "ottla log verify --cluster --dir .ottla/node-1 --dir .ottla/node-2",
@@ -283,7 +288,12 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> String {
-        let matches = command().try_get_matches_from(line.split(' '));
+        // Every second part is in quotes.
+        let words = line.split('\'').enumerate().flat_map(|(index, part)| match index % 2 {
+            0 => part.split_whitespace().collect(),
+            _ => vec![part],
+        });
+        let matches = command().try_get_matches_from(words);
         let matches = matches.unwrap_or_else(|error| panic!("{line}: {error}"));
         format!("{:?}", Cli::from_arg_matches(&matches).unwrap())
     }

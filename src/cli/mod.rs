@@ -21,8 +21,8 @@ mod control;
 mod delete_records;
 mod describe;
 mod dev;
-mod dev_connect;
 mod dev_secure;
+mod dev_worker;
 mod directories;
 mod doctor;
 mod elect;
@@ -58,10 +58,12 @@ mod reference;
 mod replicas;
 mod schema;
 mod serve;
+mod service_group;
 mod service_url;
 mod services;
 mod settings;
 mod signals;
+mod sql;
 mod storage_advice;
 mod tail;
 mod target;
@@ -216,6 +218,8 @@ enum Command {
     Schema(schema::SchemaArgs),
     /// Create, inspect and control connectors, on ottla-connect or Kafka Connect
     Connect(connect::ConnectArgs),
+    /// Run SQL on an ottla-sql server, in an interactive shell or from a script
+    Sql(sql::SqlArgs),
     /// Produce one record per line of standard input or a file
     Produce(produce::ProduceArgs),
     /// Consume records and print them to standard output
@@ -284,14 +288,19 @@ pub fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            let mut stderr = std::io::stderr().lock();
-            // Nobody is left to tell where standard error is closed.
-            drop(writeln!(stderr, "error: {}", with_causes(&failure)));
-            if let Some(step) = next_step(&failure) {
-                drop(writeln!(stderr, "  next: {step}"));
-            }
+            report(&failure);
             ExitCode::from(failure.exit_code())
         }
+    }
+}
+
+/// Prints a failure and its next step to standard error.
+fn report(failure: &Failure) {
+    let mut stderr = std::io::stderr().lock();
+    // There is nowhere to report a failure to write to standard error.
+    drop(writeln!(stderr, "error: {}", with_causes(failure)));
+    if let Some(step) = next_step(failure) {
+        drop(writeln!(stderr, "  next: {step}"));
     }
 }
 
@@ -345,6 +354,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Command::Audit(args) => audit::run(args, &shared.client()?, &mut out).await,
             Command::Schema(args) => schema::run(args, &shared, &mut out).await,
             Command::Connect(args) => connect::run(args, &shared, &mut out).await,
+            Command::Sql(args) => sql::run(args, &shared, &mut out).await,
             Command::Produce(args) => produce::run(args, &shared, &mut out).await,
             Command::Consume(args) => consume::run(args, &shared, &out).await,
             Command::Log(command) => log::run(command, &mut out),

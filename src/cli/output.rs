@@ -194,3 +194,17 @@ pub(super) fn join<T: ToString>(items: &[T]) -> String {
 pub(super) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
+
+/// Text from a server as one line, with the control characters that a terminal acts on escaped.
+pub(super) fn printable(text: &str) -> String {
+    if !text.contains(char::is_control) {
+        return text.to_owned();
+    }
+    super::acl::cells([text]).concat()
+}
+
+/// The same, but it keeps line breaks and indents each further line.
+pub(super) fn printable_lines(text: &str) -> String {
+    let lines = text.trim_end().lines().map(|line| printable(&line.replace('\t', "  ")));
+    lines.collect::<Vec<_>>().join("\n  ")
+}

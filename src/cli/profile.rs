@@ -31,7 +31,7 @@ const MECHANISMS: &str = "sasl.mechanisms";
 const JAAS: &str = "sasl.jaas.config";
 
 /// A profile keeps the keys that start with one of these.
-const KEPT: [&str; 13] = [
+const KEPT: [&str; 14] = [
     BOOTSTRAP_KEY,
     BROKER_LIST_KEY,
     CLIENT_ID_KEY,
@@ -45,6 +45,7 @@ const KEPT: [&str; 13] = [
     "schema.registry.",
     "basic.auth.",
     "ottla.connect.",
+    "ottla.sql.",
 ];
 
 /// `show` prints only the values of keys that end with one of these, so an unknown key stays hidden.
@@ -190,8 +191,8 @@ fn assemble(args: &Create, shared: &Shared) -> Result<Properties, Failure> {
         if !is_kept(key) {
             return Err(Failure::usage(format!(
                 "a profile cannot hold '{key}'; it takes {BOOTSTRAP_KEY}, {HTTP_KEY}, \
-                 {CLIENT_ID_KEY}, {PROTOCOL}, ssl.*, sasl.*, schema.registry.*, basic.auth.* and \
-                 ottla.connect.*"
+                 {CLIENT_ID_KEY}, {PROTOCOL}, ssl.*, sasl.*, schema.registry.*, basic.auth.*, \
+                 ottla.connect.* and ottla.sql.*"
             )));
         }
         profile.insert(key, value);

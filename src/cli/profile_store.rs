@@ -82,11 +82,7 @@ pub(super) struct ProfileStore {
 
 impl ProfileStore {
     pub(super) fn locate() -> Result<Self, ProfileError> {
-        // The XDG specification ignores a relative path.
-        let absolute =
-            |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let base = absolute("XDG_CONFIG_HOME").or_else(|| Some(absolute("HOME")?.join(".config")));
-        let root = base.ok_or(ProfileError::NoHome)?.join("ottla");
+        let root = user_directory("XDG_CONFIG_HOME", ".config").ok_or(ProfileError::NoHome)?;
         Ok(Self { profiles: root.join("profiles"), default_file: root.join("default-profile") })
     }
 
@@ -150,6 +146,13 @@ impl ProfileStore {
             None => Ok(()),
         }
     }
+}
+
+/// Ottla's directory under the XDG directory that `variable` names, or under its default in `HOME`.
+pub(super) fn user_directory(variable: &str, default: &str) -> Option<PathBuf> {
+    // The XDG specification ignores a relative path.
+    let absolute = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(absolute(variable).or_else(|| Some(absolute("HOME")?.join(default)))?.join("ottla"))
 }
 
 fn at(path: &Path) -> impl FnOnce(std::io::Error) -> Failure {

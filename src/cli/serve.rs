@@ -7,11 +7,11 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use super::{
     dev,
-    dev_connect::{Worker, WorkerArgs},
     dev_secure::Secure,
+    dev_worker::{Worker, WorkerArgs},
     failure::Failure,
     output::warn,
-    services::{Addresses, CONNECT_PREFIX, REGISTRY_LISTENER, RegistryPort, launchers},
+    services::{Addresses, REGISTRY_LISTENER, RegistryPort, launchers},
 };
 use crate::{
     config::{ConsoleMode, Sources, is_node_variable},
@@ -126,23 +126,22 @@ pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
     };
     let secure = command.secure.then(|| Secure::prepare(&args.dir)).transpose()?;
     let registry_port = RegistryPort(command.registry_port);
-    let worker = Worker::prepare(&command.worker, args, registry_port, secure.as_ref())?;
-    let worker = worker.map(Arc::new);
+    let workers = Worker::prepare(&command.worker, args, registry_port, secure.as_ref())?;
+    let workers: Arc<[Worker]> = workers.into();
     let worker_failure = Cell::new(None);
     let ready = |addresses: &Addresses| {
-        if let Some(Err(failure)) = worker.as_ref().map(|it| it.start(addresses, log_level)) {
+        if let Err(failure) = workers.iter().try_for_each(|it| it.start(addresses, log_level)) {
             worker_failure.set(Some(failure));
             // Shuts the nodes down. A process may always signal itself.
             let _ = kill_process(getpid(), Signal::TERM);
             return;
         }
-        let url = worker.as_deref().map(Worker::url);
         // A script may use the files as soon as it reads the announcement.
         let http = node(1).http_address();
         let written =
-            secure.as_ref().map(|secure| secure.write_client_files(addresses, &http, url));
-        if let Some(url) = url {
-            print(&format!("{CONNECT_PREFIX}{url}\n"));
+            secure.as_ref().map(|secure| secure.write_client_files(addresses, &http, &workers));
+        for worker in workers.iter() {
+            print(&worker.announcement());
         }
         print(&addresses.dev_announcement());
         match written {
@@ -154,7 +153,7 @@ pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
     let mut sources = Sources::of_process(None);
     // Variables such as KAFKA_NODE_ID are meant for some other node.
     sources.variables.retain(|name, _| !is_node_variable(name));
-    sources.generated = dev::settings(&node(1), secure.as_ref(), registry_port, worker.as_deref())?;
+    sources.generated = dev::settings(&node(1), secure.as_ref(), registry_port, &workers)?;
     sources.overrides.clone_from(overrides);
     // With several nodes, this reports an invalid override before any of them starts.
     let mut loaded = sources.load().map_err(ProcessError::from)?;
@@ -165,8 +164,9 @@ pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
         loaded.is_standalone = true;
         let ready = |node: &node::Ready| ready(&node.into());
         let mut launchers = launchers(has_default_port);
-        if let Some(worker) = worker.clone() {
-            launchers.before_stop = Some(Box::new(move || worker.stop()));
+        if !workers.is_empty() {
+            let workers = Arc::clone(&workers);
+            launchers.before_stop = Some(Box::new(move || workers.iter().for_each(Worker::stop)));
         }
         node::run_node_with(loaded, log_level, launchers, ready)?;
         return worker_failure.take().map_or(Ok(()), Err);
@@ -178,7 +178,7 @@ pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
     let options = dev::Options {
         secure: secure.as_ref(),
         registry_port,
-        worker: worker.as_deref(),
+        workers: &workers,
         has_registry: registry.is_some(),
         has_console: loaded.config.console_mode() != ConsoleMode::Disabled,
         arguments: overrides.chain(log_level).chain(any_port).collect(),

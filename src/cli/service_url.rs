@@ -9,7 +9,7 @@ use super::{
     DEFAULT_BOOTSTRAP,
     failure::Failure,
     operator::{DEFAULT_HTTP, HTTP_VARIABLE},
-    settings::{CONNECT_KEY, Origin, REGISTRY_KEY, Settings, bootstrap_servers},
+    settings::{CONNECT_KEY, Origin, REGISTRY_KEY, SQL_KEY, Settings, bootstrap_servers},
 };
 use crate::{client::ClientSecurity, security::Properties};
 
@@ -47,6 +47,16 @@ pub(super) const CONNECT: Service = Service {
     default_url: "http://127.0.0.1:8083",
     prefix: "ottla.connect.",
     user_info_key: "ottla.connect.basic.auth.user.info",
+};
+
+pub(super) const SQL: Service = Service {
+    name: "SQL server",
+    option: "--url",
+    variable: "OTTLA_SQL",
+    url_key: SQL_KEY,
+    default_url: "http://127.0.0.1:8088",
+    prefix: "ottla.sql.",
+    user_info_key: "ottla.sql.basic.auth.user.info",
 };
 
 impl Service {

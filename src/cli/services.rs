@@ -15,7 +15,6 @@ use crate::{
 
 pub(super) const READY_PREFIX: &str = "ready: bootstrap servers ";
 pub(super) const REGISTRY_PREFIX: &str = "schema registry: ";
-pub(super) const CONNECT_PREFIX: &str = "connect: ";
 const CONSOLE_PREFIX: &str = "console: ";
 pub(super) const REGISTRY_LISTENER: &str = "ottla.registry.listener";
 const REGISTRY_DEFAULT_PORT: u16 = 8081;

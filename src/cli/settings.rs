@@ -28,6 +28,7 @@ pub(super) const BOOTSTRAP_KEY: &str = "bootstrap.servers";
 pub(super) const BROKER_LIST_KEY: &str = "metadata.broker.list";
 pub(super) const CLIENT_ID_KEY: &str = "client.id";
 pub(super) const CONNECT_KEY: &str = "ottla.connect.url";
+pub(super) const SQL_KEY: &str = "ottla.sql.url";
 pub(super) const HTTP_KEY: &str = "ottla.http.address";
 pub(super) const REGISTRY_KEY: &str = "schema.registry.url";
 

@@ -50,7 +50,7 @@ pub(super) fn plan(matches: &ArgMatches, shared: &Shared) -> Result<Option<Targe
             }
             Ok(None)
         }
-        ["profile" | "schema" | "connect", ..] => Ok(None),
+        ["profile" | "schema" | "connect" | "sql", ..] => Ok(None),
         _ if uses_http(&path) => {
             let settings = shared.settings()?;
             // A node opens its Kafka listeners only after the bootstrap.

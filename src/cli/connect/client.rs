@@ -2,22 +2,20 @@
 //!
 //! A change is repeated only if it certainly had no effect.
 
-use std::{cell::Cell, fmt, str::FromStr, time::Duration};
+use std::{fmt, str::FromStr, time::Duration};
 
 use reqwest::{Method, StatusCode, Url};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::{ConnectError, printable};
-use crate::client::{
-    ClientSecurity, SettingsError,
-    http::{RequestError, ServiceClient},
+use crate::{
+    cli::service_group::{BACKOFF, ServiceGroup},
+    client::{ClientSecurity, SettingsError, http::RequestError},
 };
 
 const RESPONSE_BYTES: usize = 64 << 20;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const BACKOFF: Duration = Duration::from_millis(200);
 
 /// The name of a connector or a plugin, which can be a segment of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,10 +63,7 @@ impl Name {
 }
 
 pub(super) struct ConnectClient {
-    /// Never empty.
-    workers: Vec<(Url, ServiceClient)>,
-    /// The index of the worker in use.
-    current: Cell<usize>,
+    workers: ServiceGroup,
     /// Bounds each request with its retries.
     timeout: Duration,
 }
@@ -79,11 +74,7 @@ impl ConnectClient {
         security: &ClientSecurity,
         timeout: Duration,
     ) -> Result<Self, SettingsError> {
-        let worker = |url: Url| {
-            Ok((url.clone(), ServiceClient::new(url, security, CONNECT_TIMEOUT.min(timeout))?))
-        };
-        let workers = urls.into_iter().map(worker).collect::<Result<_, SettingsError>>()?;
-        Ok(Self { workers, current: Cell::new(0), timeout })
+        Ok(Self { workers: ServiceGroup::new(urls, security, timeout)?, timeout })
     }
 
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ConnectError> {
@@ -111,8 +102,7 @@ impl ConnectClient {
         let is_read = method == Method::GET || path.ends_with("/config/validate");
         let (deadline, mut failed_connections) = (Instant::now() + self.timeout, 0);
         loop {
-            let (url, client) = &self.workers[self.current.get()];
-            let path = format!("{}{path}", url.path().trim_end_matches('/'));
+            let (url, client, path) = self.workers.current(path);
             let request = client.request(method.clone(), &path, body.clone(), RESPONSE_BYTES);
             let response = timeout_at(deadline, request).await;
             let url = url.to_string();
@@ -135,7 +125,7 @@ impl ConnectClient {
                 }
             };
             let may_repeat = match &error {
-                ConnectError::Unreachable { .. } => failed_connections <= 2 * self.workers.len(),
+                ConnectError::Unreachable { .. } => self.workers.may_reconnect(failed_connections),
                 ConnectError::Rejected { status, .. } => {
                     error.is_temporary() && (is_read || *status == StatusCode::CONFLICT)
                 }
@@ -144,8 +134,7 @@ impl ConnectClient {
             if !may_repeat || Instant::now() + BACKOFF >= deadline {
                 return Err(error);
             }
-            self.current.set((self.current.get() + 1) % self.workers.len());
-            sleep(BACKOFF).await;
+            self.workers.advance().await;
         }
     }
 }

@@ -19,7 +19,12 @@ use self::{
     client::{ConnectClient, Name},
     input::Source,
 };
-use super::{Shared, failure::Failure, output::Out, service_url::CONNECT};
+use super::{
+    Shared,
+    failure::Failure,
+    output::{Out, printable, printable_lines},
+    service_url::CONNECT,
+};
 
 #[derive(Debug, Args)]
 pub(super) struct ConnectArgs {
@@ -137,15 +142,4 @@ fn print_result(name: &Name, result: &str, out: &mut Out) -> Result<(), Failure>
         return out.json(&json!({ "name": name.as_str(), "result": result }));
     }
     out.note(&format!("connector {name}: {result}"))
-}
-
-/// Text from a worker as one line, with the control characters that a terminal acts on escaped.
-fn printable(text: &str) -> String {
-    super::acl::cells([text]).concat()
-}
-
-/// The same, but it keeps line breaks and indents each further line.
-fn printable_lines(text: &str) -> String {
-    let lines = text.trim_end().lines().map(|line| printable(&line.replace('\t', "  ")));
-    lines.collect::<Vec<_>>().join("\n  ")
 }

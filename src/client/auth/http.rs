@@ -136,10 +136,24 @@ impl ServiceClient {
         body: Vec<u8>,
         max_bytes: usize,
     ) -> Result<(StatusCode, Vec<u8>), RequestError> {
+        send(self.prepare(method, path, body).await?, max_bytes).await
+    }
+
+    /// The same request with its credentials, for a caller that streams the response.
+    ///
+    /// # Errors
+    /// If no OAuth token is available.
+    #[doc(hidden)]
+    pub async fn prepare(
+        &self,
+        method: reqwest::Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<RequestBuilder, RequestError> {
         let url = format!("{}{path}", self.url.origin().ascii_serialization());
         let request = self.http.request(method, url).body(body);
         let request = request.header(reqwest::header::CONTENT_TYPE, "application/json");
-        let request = match self.credentials.as_deref() {
+        Ok(match self.credentials.as_deref() {
             None => request,
             // The constructor rejects these.
             Some(Credentials::Token(..)) => request,
@@ -152,8 +166,7 @@ impl ServiceClient {
             Some(Credentials::OAuthBearer(oauth)) => {
                 request.bearer_auth(oauth.token().await.map_err(RequestError::Token)?.expose())
             }
-        };
-        send(request, max_bytes).await
+        })
     }
 }
 

@@ -9,6 +9,7 @@ mod offline;
 mod output;
 mod positions;
 mod produce;
+mod sql;
 mod transactions;
 
 use std::{
