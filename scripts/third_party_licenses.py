@@ -22,8 +22,8 @@ CARGO_HOME = Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo")
 # At any depth, because some crates bundle a C or C++ library.
 LICENSE_FILE = re.compile(r"(licen[cs]e|copying|copyright|notice)(?!.*\.(rs|c|h|py|sh)$)", re.IGNORECASE)
 HEADER = """\
-The binaries ottla and ottla-connect include code from the crates below, and from the libraries that
-they bundle. Some of these crates are used only by tests or on other platforms. If a crate offers a
+The binaries ottla, ottla-connect and ottla-sql include code from the crates below, and from the
+libraries that they bundle. Some of these crates are used only by tests or on other platforms. If a crate offers a
 choice of licenses, all of them are reproduced. Each crate's source is published under its name and
 version. The web console in ottla also includes the packages that are marked with (npm).
 """

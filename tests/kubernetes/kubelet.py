@@ -33,7 +33,11 @@ class Kubelet:
         # Every pod that was ever seen, by UID, oldest first.
         self.pods = {}
         programs = {
-            "ottla": {"ottla": os.environ["OTTLA_BIN"], "ottla-connect": os.environ["OTTLA_CONNECT_BIN"]},
+            "ottla": {
+                "ottla": os.environ["OTTLA_BIN"],
+                "ottla-connect": os.environ["OTTLA_CONNECT_BIN"],
+                "ottla-sql": os.environ["OTTLA_SQL_BIN"],
+            },
             "kubectl": {"kubectl": shutil.which("kubectl")},
         }
         self.images = {name: build_image(work / "images" / name, own) for name, own in programs.items()}

@@ -18,6 +18,7 @@ SUITES = {
     "secure": scenarios.secure,
     "single": scenarios.single,
     "connect": scenarios.connect,
+    "sql": scenarios.sql,
 }
 
 
@@ -45,9 +46,10 @@ def main():
     network = Network(work)
     kubelet = Kubelet(ControlPlane(work), network, work)
     requested = sys.argv[2:]
-    names = [name for name in requested if name != "connect" or os.path.isfile(os.environ["OTTLA_CONNECT_BIN"])]
-    if names != requested:
-        print("SKIP kubernetes: connect needs ottla-connect beside OTTLA_BIN, or OTTLA_CONNECT_BIN")
+    missing = [name for name in ("connect", "sql") if not os.path.isfile(os.environ[f"OTTLA_{name.upper()}_BIN"])]
+    names = [name for name in requested if name not in missing]
+    for name in sorted(set(requested) - set(names)):
+        print(f"SKIP kubernetes: {name} needs ottla-{name} beside OTTLA_BIN, or OTTLA_{name.upper()}_BIN")
     errors = [error for name in names for error in run_suite(name, kubelet)]
     passed = errors.count(None)
     print(f"kubernetes: {passed} passed, {len(errors) - passed} failed, {len(requested) - len(names)} skipped")

@@ -270,3 +270,42 @@ def connect(kubelet):
         release.upgrade(connect={"enabled": True, "replicas": 1})
         wait_for("one worker with all tasks", lambda: len(ready_workers()) == 1 and tasks_run_on(ready_workers()))
         expect_true(release.pod(0) is broker, "the broker was restarted")
+
+
+def sql(kubelet):
+    yield "two SQL servers join a cluster with TLS and SASL"
+    values = {
+        "replicas": 1,
+        "quorum": {"bootstrapVoters": 1},
+        "tls": {"enabled": True, "existingSecret": "tls"},
+        "sasl": {"enabled": True},
+        "sql": {"enabled": True},
+    }
+    with Release(kubelet, "sql", values) as release:
+
+        def ready_servers():
+            return [pod for pod in kubelet.pods_of("sql", "ottla-sql-") if pod.ready_at and not pod.deleted.is_set()]
+
+        def run(text):
+            return release.pod(0).container.execute(["ottla", "sql", "--output=json", "--execute", text])
+
+        def total_is(expected):
+            return run("SELECT total FROM totals;").stdout.split() == [f'{{"TOTAL":{expected}}}']
+
+        release.create_tls_secret("ottla-sql.sql.svc.cluster.local")
+        release.upgrade()
+        wait_for("two ready servers", lambda: len(ready_servers()) == 2)
+
+        yield "a persistent query keeps its state when a server is removed"
+        created = run("""
+            SET 'auto.offset.reset' = 'earliest';
+            CREATE STREAM orders (item STRING KEY, amount INT) WITH (KAFKA_TOPIC='orders', VALUE_FORMAT='JSON', PARTITIONS=2);
+            CREATE TABLE totals AS SELECT item, SUM(amount) AS total FROM orders GROUP BY item;
+            INSERT INTO orders VALUES ('tea', 2);
+        """)
+        expect(created.returncode, 0, created.stderr)
+        wait_for("the first total", lambda: total_is(2))
+        release.upgrade(sql={"enabled": True, "replicas": 1})
+        wait_for("one server", lambda: len(ready_servers()) == 1 and total_is(2))
+        expect(run("INSERT INTO orders VALUES ('tea', 3);").returncode, 0, "the status of the insert")
+        wait_for("the second total", lambda: total_is(5))

@@ -27,6 +27,11 @@ FEATURES = {
 
 # The values that do not interact with those features.
 OTHERS = [
+    {"sql": {"enabled": True}},
+    {
+        "sql": {"enabled": True}, "registry": {"enabled": True}, "sasl": {"enabled": True},
+        "tls": TLS | {"clientAuth": "required"}, "extraConfig": {"ottla.registry.tls.enable": True},
+    },
     {"replicas": 1, "quorum": {"bootstrapVoters": 1}, "podDisruptionBudget": {"enabled": False}, "antiAffinity": "hard"},
     {
         "replicas": 12, "quorum": {"bootstrapVoters": 5, "maxVoters": 7}, "fullnameOverride": "k" * 45,
@@ -46,6 +51,10 @@ OTHERS = [
             "extraEnv": [{"name": "OTTLA_LOG", "value": "debug"}], "podLabels": {"team": "true"},
             "extraVolumes": [{"name": "files", "emptyDir": {}}],
             "extraVolumeMounts": [{"name": "files", "mountPath": "/files"}],
+        },
+        "sql": {
+            "enabled": True, "replicas": 1, "stateSize": "1Gi", "extraConfig": {"ksql.service.id": "etl_"},
+            **{key: {"existingSecret": "mine"} for key in ("secretKey", "login")},
         },
         "priorityClassName": "high", "podLabels": {"team": "true"}, "podAnnotations": {"note": 'a: "b"\n{c}'},
     },
@@ -67,6 +76,9 @@ INVALID = [
     ({"connect": {"extraConfig": {"listeners": "http://:1"}}}, "cannot set listeners"),
     ({"connect": {"login": {"password": "x"}}}, "password"),
     ({"connect": {"enabled": True}, "sasl": {"enabled": True, "mechanisms": ["PLAIN"]}}, "need SCRAM"),
+    ({"sql": {"extraConfig": {"listeners": "http://:1"}}}, "cannot set listeners"),
+    ({"sql": {"enabled": True}, "tls": TLS | {"clientAuth": "required"}}, "need SCRAM"),
+    ({"sql": {"enabled": True}, "registry": {"enabled": True}, "tls": TLS}, "without TLS"),
     ({"extraConfig": {"log": {"retention.ms": 1}}}, "extraConfig"),
 ]
 

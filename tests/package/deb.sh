@@ -170,8 +170,9 @@ test_deb() {
   check 'deb: systemd-analyze verify and security' unit_passes_analysis
   check 'deb: one command starts a node on loopback' runs_one_node
   check 'deb: the node is confined, and survives a reload' is_confined
-  check_worker 'deb: the worker is installed with its own user, but not enabled' worker_is_installed_but_disabled
-  check_worker 'deb: the worker runs a connector' worker_runs_a_connector
+  check_services 'deb: the service is installed with its own user, but not enabled' service_is_installed_but_disabled
+  check_service connect 'deb: the worker runs a connector' worker_runs_a_connector
+  check_service sql 'deb: the SQL server runs a query' sql_server_runs_a_query
   check 'deb: the node restarts after a crash' restarts_after_a_crash
   check 'deb: an invalid config is reported and not retried' stays_down_with_a_bad_config
   check 'deb: a log directory under /tmp fails the start' cannot_store_data_in_tmp

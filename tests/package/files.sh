@@ -57,9 +57,9 @@ test_files() {
   check 'scripts/package rejects a binary that is not a self-contained ottla' rejects_unfit_binaries
   check 'a second run writes the same files' is_reproducible
   check 'the binary is stripped, and its libraries are dependencies' holds_a_stripped_binary
-  check_worker 'scripts/package rejects another binary as ottla-connect' rejects_an_unfit_worker
-  check_worker 'both packages have the worker, its unit, its user and its config' packages_have_the_worker
-  check 'OTTLA_BIN alone gives packages without the worker, and a warning' packages_ottla_alone
+  check_services 'scripts/package rejects another binary as a service' rejects_an_unfit_service
+  check_services 'both packages have the service, its unit, its user and its config' packages_have_the_service
+  check 'OTTLA_BIN alone gives packages without the services, and warnings' packages_ottla_alone
   check "the image's build context and Rust version match the workspace" build_context_is_complete
   if apt_install lintian; then
     check 'lintian' passes_lintian

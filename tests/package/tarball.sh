@@ -46,7 +46,8 @@ test_tarball() {
   check 'tarball: manual pages, completions and licenses' has_manuals_and_completions /usr/local
   check 'tarball: three nodes start' start_cluster /usr/local
   check 'tarball: the cluster serves kcat' serves_kcat
-  check_worker 'tarball: the worker is installed as documented' install_worker_from_tarball
-  check_worker 'tarball: the worker runs a connector' worker_runs_a_connector
+  check_services 'tarball: the service is installed as documented' install_service_from_tarball
+  check_service connect 'tarball: the worker runs a connector' worker_runs_a_connector
+  check_service sql 'tarball: the SQL server runs a query' sql_server_runs_a_query
   check 'tarball: the data outlasts removal' tarball_removal_keeps_the_data
 }

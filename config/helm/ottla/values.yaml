@@ -106,11 +106,37 @@ connect:
     existingSecret: ""
   tokenKey:
     # With SASL: a Secret with the key `token.key`, for the brokers' delegation.token.secret.key. If
-    # empty, the chart generates one, unless the top-level extraConfig has that key.
+    # empty, the chart generates one, unless the top-level extraConfig has that key. It also serves `sql`.
     existingSecret: ""
   # An existing account, such as one with a cloud identity for the S3 sink.
   serviceAccountName: ""
   # Any other worker keys, such as `ottla.connect.allowed.hosts`. They override the chart's defaults.
+  extraConfig: {}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  podAnnotations: {}
+  podLabels: {}
+
+# ottla-sql servers, as a Deployment with a Service on port 8088. Enabling them restarts the brokers.
+sql:
+  enabled: false
+  replicas: 2
+  resources:
+    requests:
+      cpu: 500m
+      memory: 512Mi
+    limits:
+      memory: 2Gi
+  # The limit of a pod's local state. A new pod restores its state from the cluster.
+  stateSize: 10Gi
+  secretKey:
+    # A Secret with the key `secret.key`, which signs the catalog. If empty, the chart generates one.
+    existingSecret: ""
+  login:
+    # With SASL: a Secret with the keys `username` and `password`. If empty, servers use the superuser.
+    existingSecret: ""
+  # Any other server keys, such as `ksql.service.id`. They override the chart's defaults.
   extraConfig: {}
   extraEnv: []
   extraVolumes: []

@@ -20,6 +20,7 @@ create_profile() {
     set -- "$@" --user "$SASL_USER" --password-file /etc/ottla/superuser/password --set "sasl.mechanism=$SASL_MECHANISM"
   fi
   if [ -n "${CONNECT_URL:-}" ]; then set -- "$@" --set "ottla.connect.url=$CONNECT_URL"; fi
+  if [ -n "${SQL_URL:-}" ]; then set -- "$@" --set "ottla.sql.url=$SQL_URL"; fi
   ottla profile create cluster --force --use "$@" >/dev/null
 }
 

@@ -46,14 +46,16 @@
   {{- $_ := set $config "ottla.registry.enabled" true -}}
   {{- $_ = set $config "ottla.registry.listener" "0.0.0.0:8081" -}}
 {{- end -}}
-{{- if .Values.connect.enabled -}}
-  {{- $_ := set $config "ottla.console.connect.urls" (include "ottla.connectUrl" .) -}}
-  {{- if .Values.tls.enabled -}}
-    {{- $_ = set $config "ottla.console.connect.ca.file" "/etc/ottla/tls/ca.crt" -}}
+{{- range $kind := list "connect" "sql" -}}
+  {{- if (get $.Values $kind).enabled -}}
+    {{- $_ := set $config (printf "ottla.console.%s.urls" $kind) (include "ottla.workerUrl" (list $ $kind)) -}}
+    {{- if $.Values.tls.enabled -}}
+      {{- $_ = set $config (printf "ottla.console.%s.ca.file" $kind) "/etc/ottla/tls/ca.crt" -}}
+    {{- end -}}
   {{- end -}}
-  {{- if include "ottla.tokenSecretName" . -}}
-    {{- $_ = set $config "delegation.token.secret.key.file" "/etc/ottla/token/token.key" -}}
-  {{- end -}}
+{{- end -}}
+{{- if include "ottla.tokenSecretName" . -}}
+  {{- $_ := set $config "delegation.token.secret.key.file" "/etc/ottla/token/token.key" -}}
 {{- end -}}
 {{- range $key, $value := .Values.extraConfig -}}
   {{- $_ := set $config $key $value -}}

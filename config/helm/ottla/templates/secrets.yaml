@@ -30,8 +30,11 @@ data:
 {{- if and .Values.sasl.enabled (not .Values.sasl.superuser.existingSecret) }}
 {{- include "ottla.generatedSecret" (list . (include "ottla.superuserSecretName" .) "password" (randAlphaNum 32)) }}
 {{- end }}
-{{- if and .Values.connect.enabled (not .Values.connect.secretKey.existingSecret) }}
-{{- include "ottla.generatedSecret" (list . (include "ottla.connectSecretName" .) "secret.key" (randAlphaNum 48)) }}
+{{- range $kind := list "connect" "sql" }}
+{{- $values := get $.Values $kind }}
+{{- if and $values.enabled (not $values.secretKey.existingSecret) }}
+{{- include "ottla.generatedSecret" (list $ (include "ottla.workerSecretName" (list $ $kind)) "secret.key" (randAlphaNum 48)) }}
+{{- end }}
 {{- end }}
 {{- if and (include "ottla.tokenSecretName" .) (not .Values.connect.tokenKey.existingSecret) }}
 {{- include "ottla.generatedSecret" (list . (include "ottla.tokenSecretName" .) "token.key" (randAlphaNum 48)) }}

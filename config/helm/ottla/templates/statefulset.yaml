@@ -84,7 +84,10 @@ spec:
             - {name: CATCH_UP_SECONDS, value: {{ int .Values.startup.catchUpSeconds | quote }}}
             {{- include "ottla.clientEnv" . | nindent 12 }}
             {{- if .Values.connect.enabled }}
-            - {name: CONNECT_URL, value: {{ include "ottla.connectUrl" . | quote }}}
+            - {name: CONNECT_URL, value: {{ include "ottla.workerUrl" (list . "connect") | quote }}}
+            {{- end }}
+            {{- if .Values.sql.enabled }}
+            - {name: SQL_URL, value: {{ include "ottla.workerUrl" (list . "sql") | quote }}}
             {{- end }}
             {{- if .Values.rack.enabled }}
             - {name: RACK_LABEL, value: {{ quote .Values.rack.label }}}

@@ -56,3 +56,13 @@
     {{- fail "connectors log in with delegation tokens, which need SCRAM; add it to sasl.mechanisms, or set ottla.connect.run.as to worker in connect.extraConfig" -}}
   {{- end -}}
 {{- end -}}
+
+{{- with $values.sql -}}
+  {{- if hasKey .extraConfig "listeners" -}}
+    {{- fail "sql.extraConfig cannot set listeners, because the chart's Service and probes depend on it; remove the key" -}}
+  {{- end -}}
+  {{- $hasScram := and $values.sasl.enabled (contains "SCRAM-" (join "," $values.sasl.mechanisms)) -}}
+  {{- if and .enabled (or $values.sasl.enabled (eq $values.tls.clientAuth "required")) (not $hasScram) -}}
+    {{- fail "on a secured cluster, queries log in with delegation tokens, which need SCRAM; set sasl.enabled, and add it to sasl.mechanisms" -}}
+  {{- end -}}
+{{- end -}}
