@@ -48,7 +48,7 @@ def run(server: Server, every: int, seconds: float) -> None:
     environment = os.environ | {
         "PATH": f"{WORK / 'bin'}:{os.environ['PATH']}",
         "OTTLA_BOOTSTRAP": BOOTSTRAP,
-        "OTTLA_SQL_URL": server.url,
+        "OTTLA_SQL": server.url,
     }
     blocks = re.findall(r"^```(sh|sql)\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)[1:]
     # One shell runs all statements, because SET lasts only for its session.
