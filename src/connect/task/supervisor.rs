@@ -14,7 +14,9 @@ use tokio::{
 };
 
 use super::{Runtime, TaskHost, TaskSpec, metrics::Counters, sink, source};
-use crate::api::{Config, ConnectorKind, Error, Prepared, Result, RunState, TaskContext, TaskId};
+use crate::api::{
+    Config, ConnectorKind, Error, Prepared, RawConfig, Result, RunState, TaskContext, TaskId,
+};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
@@ -343,6 +345,17 @@ async fn supervise(
     }
 }
 
+/// The config's signature does not cover a task's own keys, so they must not replace other keys.
+fn with_task_keys(config: &RawConfig, keys: &RawConfig) -> Result<RawConfig> {
+    if let Some(key) = keys.keys().find(|key| !key.starts_with("task.")) {
+        return Err(Error::fatal(format!(
+            "the task's stored config sets {key}, which no worker writes; allow only workers to \
+             write the config topic, and submit the connector's config again"
+        )));
+    }
+    Ok(config.clone().into_iter().chain(keys.clone()).collect())
+}
+
 /// Returns redacted errors.
 async fn run_once(
     runtime: &Runtime,
@@ -353,8 +366,7 @@ async fn run_once(
 ) -> Result<Exit> {
     let prepared = runtime.0.preparer.prepare(&spec.id.connector, &spec.stored).await?;
     let work = contain_panic(async {
-        let mut raw = prepared.config.clone();
-        raw.extend(spec.keys.clone());
+        let raw = with_task_keys(&prepared.config, &spec.keys)?;
         let (kind, config) = runtime.parse(&spec.id.connector, raw)?;
         let run = Arc::new(Run {
             runtime: runtime.clone(),
@@ -377,4 +389,19 @@ async fn run_once(
         result = work => result,
     };
     result.map_err(|error| redact(&prepared, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_adds_only_its_own_keys_to_the_signed_config() {
+        let one = |key: &str, value: &str| RawConfig::from([(key.to_owned(), value.to_owned())]);
+        let config = one("database.hostname", "a");
+        assert_eq!(with_task_keys(&config, &one("task.tables", "[]")).unwrap().len(), 2);
+        for key in ["database.hostname", "database.port", "connector.class"] {
+            assert!(matches!(with_task_keys(&config, &one(key, "b")), Err(Error::Fatal(_))));
+        }
+    }
 }
