@@ -29,6 +29,9 @@ const REFERENCES_MAX: usize = 100;
 const EXPANSION_MAX_BYTES: usize = 4 << 20;
 /// Names that are references even if no such provider is listed, so that the mistake is reported.
 const USUAL_NAMES: [&str; 4] = ["file", "dir", "directory", "env"];
+/// Responses show these values, or the names of keys that are derived from them.
+const LITERAL_KEYS: [&str; 5] =
+    ["name", "connector.class", "transforms", "predicates", "topic.creation.groups"];
 
 /// Why the worker's providers, or a reference in its own settings, cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +142,7 @@ impl Providers {
             for range in self.references(value) {
                 let reference = &value[range.clone()];
                 count += 1;
-                let found = if is_limited && ["name", "connector.class"].contains(&key.as_str()) {
+                let found = if is_limited && LITERAL_KEYS.contains(&key.as_str()) {
                     Err("this key cannot contain a reference".to_owned())
                 } else if count > REFERENCES_MAX || bytes > EXPANSION_MAX_BYTES {
                     Err(format!("a config may have {REFERENCES_MAX} references, to 4 MiB in all"))
@@ -280,6 +283,15 @@ mod tests {
         let mut own = config(&[("sasl.password", "${env:MY_DB_KEY}")]);
         providers.resolve_own(&mut own).unwrap();
         assert_eq!(own["sasl.password"], "no");
+    }
+
+    #[test]
+    fn a_list_of_aliases_cannot_contain_a_reference() {
+        let providers = providers(Path::new("/unused"));
+        for key in ["transforms", "predicates", "topic.creation.groups"] {
+            let resolved = providers.resolve(&config(&[(key, "${env:DB_USER}")]));
+            assert_eq!((&*resolved.config[key], resolved.errors.len()), ("${env:DB_USER}", 1));
+        }
     }
 
     #[test]
