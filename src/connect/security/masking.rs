@@ -60,6 +60,9 @@ static USER_INFO: LazyLock<Regex> = LazyLock::new(|| {
 });
 static PARAMETER: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"[?&;]([\w.-]+)=([^&;]+)").expect("the pattern is valid"));
+/// In a query, a value may contain `;`.
+static QUERY_PARAMETER: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"[?&]([\w.-]+)=([^&]+)").expect("the pattern is valid"));
 
 /// Knows which keys of one connector are secrets.
 pub(super) struct Masker<'a> {
@@ -87,6 +90,7 @@ impl<'a> Masker<'a> {
         } else if blanked.contains("://") || blanked.trim_start().starts_with("jdbc:") {
             let passwords = USER_INFO.captures_iter(&blanked).filter_map(|it| it.get(1));
             let parameters = (PARAMETER.captures_iter(&blanked))
+                .chain(QUERY_PARAMETER.captures_iter(&blanked))
                 .filter(|it| looks_secret(&it[1]) || ["key", "sig"].contains(&&it[1]))
                 .filter_map(|it| it.get(2));
             let mut all: Vec<_> = passwords.chain(parameters).map(|it| it.range()).collect();
@@ -105,7 +109,8 @@ impl<'a> Masker<'a> {
 
     /// Whether the value has the mask in place of a secret.
     pub(super) fn is_masked(&self, key: &str, value: &str) -> bool {
-        self.secrets(key, value).into_iter().any(|range| value[range].trim() == MASK)
+        let is_mask = |secret: &str| secret.split(';').any(|part| part.trim() == MASK);
+        self.secrets(key, value).into_iter().any(|range| is_mask(&value[range]))
     }
 }
 
@@ -238,6 +243,8 @@ mod tests {
                 "jdbc:postgresql:d?user=a&sslpassword=b",
                 "jdbc:postgresql:d?user=a&sslpassword=[hidden]",
             ),
+            ("jdbc:postgresql:d?password=a;b&ssl=1", "jdbc:postgresql:d?password=[hidden]&ssl=1"),
+            ("x://h?user=a;password=b;ssl=1", "x://h?user=a;password=[hidden];ssl=1"),
             ("http://h:80/x?mail=a@b.c", ""),
             ("http://[::1]:80/a@b", ""),
             ("http://${env:U}:${file:/a:b}@h/?token=${env:T}", ""),
