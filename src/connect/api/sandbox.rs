@@ -41,6 +41,8 @@ impl Sandbox {
                 given.parent().and_then(|parent| Path::new(".").join(parent).canonicalize().ok());
             parent.zip(given.file_name()).map(|(parent, name)| parent.join(name))
         };
+        // The TLS loader takes the path as trimmed text, which must not name another file.
+        let real = real.filter(|real| real.to_str().is_some_and(|text| text == text.trim()));
         let real = real.ok_or_else(denied)?;
         let mut roots = self.directories.iter().filter_map(|root| root.canonicalize().ok());
         if roots.any(|root| real.starts_with(root)) { Ok(real) } else { Err(denied()) }
@@ -160,6 +162,7 @@ mod tests {
         {
             assert!(file(&sandbox, path).is_err(), "{path}");
         }
+        assert!(file(&sandbox, "in/link ").is_err());
         assert!(file(&Sandbox::default(), "in/new").is_err() && sandbox.file("").is_err());
     }
 
