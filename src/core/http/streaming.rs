@@ -124,7 +124,7 @@ impl Streaming {
                 }
                 () = &mut close, if !is_closing => {
                     connection.as_mut().graceful_shutdown();
-                    requests.state.lock().idle_since = Instant::now();
+                    requests.close(limits.drain_timeout);
                     is_closing = true;
                 }
                 () = requests.expired(first, idle, self.stall_timeout) => {
@@ -154,18 +154,36 @@ struct State {
     /// By request, the time of a response chunk that the connection has not accepted yet.
     open: BTreeMap<u64, Option<Instant>>,
     idle_since: Instant,
+    /// A request that starts later closes the connection. HTTP/2 accepts requests after GOAWAY
+    /// until the client acknowledges a ping.
+    accepts_until: Option<Instant>,
+    has_late_request: bool,
 }
 
 impl Requests {
     fn new() -> Arc<Self> {
-        let state = State { started: 0, open: BTreeMap::new(), idle_since: Instant::now() };
+        let state = State {
+            started: 0,
+            open: BTreeMap::new(),
+            idle_since: Instant::now(),
+            accepts_until: None,
+            has_late_request: false,
+        };
         Arc::new(Self { state: Mutex::new(state), closing: Notify::new() })
+    }
+
+    /// Gives the client `grace` to stop sending requests.
+    fn close(&self, grace: Duration) {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        state.idle_since = now;
+        state.accepts_until = Some(now + grace);
     }
 
     fn open(self: &Arc<Self>) -> OpenRequest {
         let mut state = self.state.lock();
         let id = state.started;
         state.started += 1;
+        state.has_late_request = state.accepts_until.is_some_and(|until| Instant::now() > until);
         state.open.insert(id, None);
         OpenRequest { requests: Arc::clone(self), id }
     }
@@ -177,6 +195,7 @@ impl Requests {
             let deadline = {
                 let state = self.state.lock();
                 match state.open.values().flatten().min() {
+                    _ if state.has_late_request => return,
                     Some(unread_since) => Some(*unread_since + stall),
                     None if state.started == 0 => Some(state.idle_since + first.min(idle)),
                     None => state.open.is_empty().then(|| state.idle_since + idle),
@@ -232,5 +251,21 @@ impl Body for TrackedBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_late_request_interrupts_a_closing_connection() {
+        let (requests, grace) = (Requests::new(), Duration::from_secs(5));
+        let expires = || timeout(3 * grace, requests.expired(grace, grace, grace));
+        requests.close(grace);
+        let _in_flight = requests.open();
+        assert!(expires().await.is_err());
+        drop(requests.open());
+        assert!(expires().await.is_ok());
     }
 }
