@@ -1,5 +1,5 @@
-//! Bounds the memory that DataFusion's pool does not see: the results of functions, and the input
-//! that a window function buffers.
+//! Bounds the memory that DataFusion's pool does not see: the results of functions, repeated
+//! constants, the input that a window function buffers, and the rows for the client.
 
 use std::{
     hash::{Hash, Hasher},
@@ -9,13 +9,13 @@ use std::{
 
 use datafusion::{
     arrow::{
-        array::{Array, ArrayRef, AsArray as _, Int64Array},
+        array::{Array, ArrayRef, AsArray as _, Int64Array, RecordBatch},
         compute::{cast, concat},
         datatypes::{DataType, FieldRef},
     },
     common::{
         ScalarValue, not_impl_err, resources_err,
-        tree_node::{Transformed, TransformedResult as _, TreeNode as _},
+        tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion},
     },
     config::ConfigOptions,
     error::Result,
@@ -29,10 +29,13 @@ use datafusion::{
         expr_rewriter::NamePreserver,
     },
     optimizer::AnalyzerRule,
-    physical_expr::{PhysicalExpr, ScalarFunctionExpr, expressions::Column},
+    physical_expr::{
+        PhysicalExpr, ScalarFunctionExpr,
+        expressions::{Column, Literal},
+    },
     physical_plan::{
         ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions, filter::FilterExec,
-        windows::WindowAggExec,
+        projection::ProjectionExec, windows::WindowAggExec,
     },
 };
 
@@ -41,6 +44,8 @@ use crate::functions;
 
 /// One call gets at most this fraction of a query's memory.
 const LEAST_SHARES: usize = 8;
+/// The approximate size of the rows that the client receives at a time.
+const SLICE_BYTES: usize = 4 << 20;
 const OPERAND: &str = "operand";
 
 /// How the size of a function's result depends on its arguments.
@@ -358,4 +363,42 @@ pub(super) fn account_windows(
         plan.replace_children(vec![filter], options).map(Transformed::yes)
     };
     plan.transform_up(account).data()
+}
+
+/// Fails if a projection's constants exceed `memory_bytes` when they are repeated for a batch.
+pub(super) fn check_constants(plan: &Arc<dyn ExecutionPlan>, memory_bytes: usize) -> Result<()> {
+    let check = |plan: &Arc<dyn ExecutionPlan>| {
+        let mut bytes = 0;
+        for column in plan.downcast_ref::<ProjectionExec>().map_or(&[][..], ProjectionExec::expr) {
+            if let Some(literal) = column.expr.downcast_ref::<Literal>() {
+                bytes += size(&literal.value().to_array()?).saturating_mul(BATCH_ROWS);
+            }
+            if bytes > memory_bytes {
+                return resources_err!("the constants exceed {memory_bytes} bytes");
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    };
+    plan.apply(check).map(drop)
+}
+
+/// Splits a result into parts that are not empty. Its columns can share one array, which their
+/// conversion to rows copies for each of them.
+pub(super) fn slices(
+    batch: RecordBatch,
+    memory_bytes: usize,
+) -> impl Iterator<Item = Result<RecordBatch>> {
+    let copied = |batch: &RecordBatch| {
+        let cells = batch.num_rows() * batch.num_columns() * size_of::<crate::model::Value>();
+        batch.columns().iter().map(size).fold(cells, usize::saturating_add)
+    };
+    let rows = batch.num_rows();
+    let step = (rows / copied(&batch).div_ceil(SLICE_BYTES).max(1)).max(1);
+    (0..rows).step_by(step).map(move |start| {
+        let slice = batch.slice(start, step.min(rows - start));
+        if copied(&slice) > memory_bytes {
+            return resources_err!("the rows exceed {memory_bytes} bytes");
+        }
+        Ok(slice)
+    })
 }

@@ -37,7 +37,7 @@ use datafusion::{
     physical_plan::execute_stream,
 };
 use futures::{
-    StreamExt as _,
+    StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
 use ottla_client::Client;
@@ -108,16 +108,14 @@ async fn plan(request: Request) -> Result<Response> {
     for (column, field) in columns.iter_mut().zip(physical.schema().fields()) {
         column.sql_type = result_type(field.data_type());
     }
+    let memory_bytes = request.limits.memory_bytes;
+    memory::check_constants(&physical, memory_bytes).map_err(from_datafusion)?;
     let batches = execute_stream(physical, context).map_err(from_datafusion)?;
-    let rows = stream::try_unfold(batches, |mut batches| async move {
+    let batches = batches.map_ok(move |batch| stream::iter(memory::slices(batch, memory_bytes)));
+    let rows = stream::try_unfold(batches.try_flatten().boxed(), |mut batches| async move {
         let next = contained(Box::pin(async {
-            while let Some(batch) = batches.next().await {
-                let batch = batch.map_err(from_datafusion)?;
-                if batch.num_rows() > 0 {
-                    return rows(&batch).map(Some);
-                }
-            }
-            Ok(None)
+            let batch = batches.try_next().await.map_err(from_datafusion)?;
+            batch.as_ref().map(rows).transpose()
         }));
         Ok(next.await??.map(|rows| (rows, batches)))
     });

@@ -187,3 +187,21 @@ async fn a_panic_in_a_query_is_an_error() {
     let error = result.unwrap_err();
     assert!(error.message.contains("broken"), "{error}");
 }
+
+#[tokio::test]
+async fn a_repeated_column_or_constant_does_not_multiply_memory() {
+    const MEMORY: &str = "! exceeds its memory limit";
+    let fixture = Fixture::new("127.0.0.1:1".to_owned());
+    let columns = Vec::from_iter((0..40).map(|index| format!("s c{index}"))).join(", ");
+    let wide = |value: &str, rows: usize| {
+        format!("SELECT {columns} FROM (SELECT {value} s FROM range({rows}) ORDER BY value)")
+    };
+    let constant = format!("SELECT '{}' FROM range(9)", "x".repeat(10_000));
+    let large_row = wide("lpad('x', 240000 + value)", 1);
+    fixture.check(&[(&constant, MEMORY), (&large_row, MEMORY)]).await;
+
+    let response = fixture.start(&wide("lpad('x', 3000 + value)", 100)).await.unwrap();
+    let counts: Vec<usize> = response.rows.map_ok(|rows| rows.len()).try_collect().await.unwrap();
+    assert!(counts.iter().all(|count| (1..40).contains(count)), "{counts:?}");
+    assert_eq!(counts.iter().sum::<usize>(), 100);
+}
