@@ -147,8 +147,8 @@ impl Session {
         let mut definition = self.definition(id, &inputs, sink, origin);
         state.check(&Action::Insert(definition.clone()))?;
         self.check_capacity(state)?;
-        if state.terminated.contains(&definition.id) {
-            self.await_cleanup(&definition.id).await?;
+        if let Some(created_ms) = state.terminated.get(&definition.id) {
+            self.await_cleanup(&definition.id, *created_ms).await?;
         }
         let planned = reconciler::plan(&self.shared, &definition, &self.access.user, true)?;
         definition.start = self.shared.options.runtime.prepare(&planned).await?;
@@ -280,11 +280,15 @@ impl Session {
     }
 
     /// Waits until a terminated query's group and internal topics are gone, so that a new query with
-    /// its ID cannot continue from them.
-    async fn await_cleanup(&self, id: &str) -> Result<()> {
+    /// its ID cannot continue from them. Nothing deletes what an earlier attempt at the statement
+    /// has prepared, so it does not wait for that.
+    async fn await_cleanup(&self, id: &str, created_ms: i64) -> Result<()> {
         let (client, group) = (&self.shared.client, self.shared.options.runtime.group(id));
         let (deadline, topic_prefix) = (Instant::now() + CLEANUP_TIMEOUT, format!("{group}-"));
         loop {
+            if self.shared.options.runtime.is_prepared_after(id, created_ms).await? {
+                return Ok(());
+            }
             let groups = client.list_groups().await.map_err(|error| client_error(&error))?;
             let topics = topics::describe(client, None).await?;
             if groups.iter().all(|it| it.group != group)

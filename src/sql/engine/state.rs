@@ -32,7 +32,8 @@ pub(super) struct State {
     /// The sources that were created with `AS SELECT`.
     pub(super) derived: BTreeSet<String>,
     pub(super) queries: BTreeMap<String, StoredQuery>,
-    pub(super) terminated: BTreeSet<String>,
+    /// The time at which each terminated query was created.
+    pub(super) terminated: BTreeMap<String, i64>,
     /// Stays true after a `DROP`, so that a restart does not declare the stream again.
     pub(super) had_processing_log: bool,
     pub(super) history: VecDeque<Arc<(User, CommandStatus)>>,
@@ -205,8 +206,8 @@ impl State {
 
     fn terminate(&mut self, ids: impl IntoIterator<Item = String>) {
         for id in ids {
-            if self.queries.remove(&id).is_some() {
-                self.terminated.insert(id);
+            if let Some(query) = self.queries.remove(&id) {
+                self.terminated.insert(id, query.definition.start.created_ms());
             }
         }
     }

@@ -177,7 +177,7 @@ fn the_state_keeps_its_invariants() {
 
     state.apply(command(7, Action::Drop("B".into())), true).unwrap();
     assert!(state.queries.is_empty() && state.derived.is_empty());
-    assert_eq!(Vec::from_iter(&state.terminated), ["I", "Q"]);
+    assert_eq!(Vec::from_iter(state.terminated.keys()), ["I", "Q"]);
     assert_eq!(state.check(&Action::Drop("A".into())), Ok(()));
 }
 

@@ -242,6 +242,13 @@ impl Runtime {
         provision::prepare(query, &names, &owner, &server, shared.clock.wall_ms()).await
     }
 
+    /// Whether a query with this ID was prepared after `time_ms`, and has offsets that it has not
+    /// advanced yet.
+    pub async fn is_prepared_after(&self, id: &str, time_ms: i64) -> Result<bool> {
+        let names = self.0.shared.names(id);
+        provision::is_prepared_after(&self.0.shared.client(&names.group)?, &names, time_ms).await
+    }
+
     /// Like [`prepare`](Self::prepare) for `CREATE OR REPLACE`, which keeps the ID and the `Start`.
     pub async fn prepare_replacement(&self, query: &PersistentQuery) -> Result<()> {
         let names = self.0.shared.names(&query.id);

@@ -57,6 +57,10 @@ pub(super) async fn prepare(
             .insert(source.topic.clone(), TopicStart { id: topic.id.to_string(), offsets: found });
     }
     let internal = names.internal_topics(&query.topology);
+    if !internal.is_empty() {
+        // The markers keep the clean-up of an earlier query with this ID away from the new topics.
+        commit_start(server, names, &offsets).await?;
+    }
     let creations = internal.iter().map(|topic| create_empty(server, names, topic, query));
     futures::future::try_join_all(creations).await?;
     let wanted: Vec<_> = internal.iter().map(|topic| (&*topic.name, None)).collect();
@@ -65,9 +69,17 @@ pub(super) async fn prepare(
             offsets.extend(topic.all_partitions().map(|partition| (partition, marked(0))));
         }
     }
-    match server.commit(&names.group, &offsets).await {
+    commit_start(server, names, &offsets).await.map(|()| start)
+}
+
+async fn commit_start(
+    server: &Client,
+    names: &Names,
+    offsets: &BTreeMap<Partition, Committed>,
+) -> Result<()> {
+    match server.commit(&names.group, offsets).await {
         Err(error) if error.wire() == Some(WireError::UnknownMemberId) => Err(in_use(names)),
-        committed => committed.during("store the query's start offsets").map(|()| start),
+        committed => committed.during("store the query's start offsets"),
     }
 }
 
@@ -214,12 +226,24 @@ pub(super) async fn clean_up(
     }
 }
 
-async fn try_clean_up(server: &Client, names: &Names, created_before_ms: i64) -> Result<()> {
+/// Whether the group has a start offset that was stored after `time_ms`.
+pub(super) async fn is_prepared_after(
+    server: &Client,
+    names: &Names,
+    time_ms: i64,
+) -> Result<bool> {
     let offsets = match server.committed(&names.group, None).await {
         Err(error) if error.wire() == Some(WireError::GroupIdNotFound) => BTreeMap::new(),
         offsets => offsets.during("fetch offsets")?,
     };
-    if offsets.values().filter_map(created_ms).any(|created_ms| created_ms > created_before_ms) {
+    Ok(offsets.values().filter_map(created_ms).any(|created_ms| created_ms > time_ms))
+}
+
+async fn try_clean_up(server: &Client, names: &Names, created_before_ms: i64) -> Result<()> {
+    // A new query stores its markers before it creates topics, so this reads them in reverse order.
+    server.refresh_all().await.during("list topics")?;
+    let view = server.view();
+    if is_prepared_after(server, names, created_before_ms).await? {
         return Ok(());
     }
     for (_, deleted) in server.delete_groups(std::slice::from_ref(&names.group)).await {
@@ -228,8 +252,6 @@ async fn try_clean_up(server: &Client, names: &Names, created_before_ms: i64) ->
             deleted => deleted.during("delete the group")?,
         }
     }
-    server.refresh_all().await.during("list topics")?;
-    let view = server.view();
     let topics = view.topics.keys().filter(|topic| names.owns(topic)).map(ToString::to_string);
     delete_topics(server, &topics.collect::<Vec<_>>()).await
 }

@@ -66,6 +66,13 @@ pub struct Start {
     pub(super) topics: BTreeMap<String, TopicStart>,
 }
 
+impl Start {
+    #[must_use]
+    pub const fn created_ms(&self) -> i64 {
+        self.created_ms
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TopicStart {
     /// The topic ID, which reveals a topic that was deleted and created again.
