@@ -24,6 +24,9 @@ use crate::{
     syntax,
 };
 
+/// The records of one `INSERT VALUES`, which stay in memory until all its rows are validated.
+const VALUES_BYTES: usize = 16 << 20;
+
 /// Writes rows to one stream or table.
 pub struct Inserter {
     source: Arc<Source>,
@@ -78,15 +81,24 @@ impl Session {
     ) -> Result<()> {
         let mut inserter = self.inserter(state, target).await?;
         let places = places(&inserter.source, &inserter.columns, names)?;
-        let mut records = Vec::new();
+        let (mut records, mut bytes) = (Vec::new(), 0);
         for expressions in rows {
+            // Encoding rarely waits, and this thread also sends heartbeats.
+            tokio::task::coop::consume_budget().await;
             let position = expressions.first().and_then(syntax::position);
             let row = evaluate(&inserter.columns, &places, expressions);
             let record = match row {
                 Ok(row) => inserter.encode(row).await,
                 Err(error) => Err(error),
             };
-            records.push(record.map_err(|error| error.at(position))?);
+            let record = record.map_err(|error| error.at(position))?;
+            bytes += record.key.iter().chain(&record.value).map(|part| part.len()).sum::<usize>();
+            if bytes > VALUES_BYTES {
+                let message =
+                    format!("the rows take more than {VALUES_BYTES} bytes; split the statement");
+                return Err(Error::statement(message).at(position));
+            }
+            records.push(record);
         }
         let mut pending = Vec::new();
         for record in records {

@@ -1,9 +1,11 @@
 //! `PRINT`: a topic's records as lines of text, with their formats detected.
 
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use ottla_client::{ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Partition};
+use ottla_client::{
+    BatchError, ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Partition, RawBatch,
+};
 use ottla_connect::api::Clients as _;
 
 use super::{
@@ -20,6 +22,8 @@ const POLL: Duration = Duration::from_secs(10);
 struct Printing {
     topic: String,
     consumer: Consumer,
+    /// Fetched, but not yet decompressed. Each batch has its partition and the first offset to print.
+    batches: VecDeque<(i32, i64, RawBatch)>,
     keys: Printer,
     values: Printer,
     /// The formats that were last reported.
@@ -64,6 +68,7 @@ impl Session {
         let printing = Printing {
             topic: topic.clone(),
             consumer,
+            batches: VecDeque::new(),
             keys: Printer::new(topic, Part::Key, registry),
             values: Printer::new(topic, Part::Value, registry),
             formats: Default::default(),
@@ -91,18 +96,30 @@ impl Session {
 }
 
 impl Printing {
+    /// The lines of one batch. A whole fetch can be thousands of times larger when decompressed.
     async fn next(&mut self) -> Result<Vec<ResultRow>> {
-        let polled = self.consumer.poll(POLL).await;
-        let polled = polled.map_err(|error| client_error(&error).context(action(&self.topic)))?;
-        let Some(fetched) = polled else { return Ok(Vec::new()) };
-        let records = fetched.records();
-        let mut lines = Vec::new();
-        for record in records.map_err(|error| Error::fatal(error).context(action(&self.topic)))? {
+        tokio::task::coop::consume_budget().await;
+        let corrupt = |error: BatchError| Error::fatal(error).context(action(&self.topic));
+        if self.batches.is_empty() {
+            let polled = self.consumer.poll(POLL).await;
+            let polled =
+                polled.map_err(|error| client_error(&error).context(action(&self.topic)))?;
+            let Some(fetched) = polled else { return Ok(Vec::new()) };
+            let (partition, from) = (fetched.partition.partition, fetched.from);
+            let batches = fetched.visible_batches().map_err(corrupt)?;
+            self.batches.extend(batches.into_iter().map(|batch| (partition, from, batch)));
+        }
+        let (mut records, mut lines) = (Vec::new(), Vec::new());
+        let Some((partition, from, batch)) = self.batches.pop_front() else {
+            return Ok(Vec::new());
+        };
+        batch.read(&mut records).map_err(corrupt)?;
+        for record in records.into_iter().filter(|record| record.offset >= from) {
             if self.remaining == Some(0) {
                 break;
             }
             if self.seen.is_multiple_of(self.interval) {
-                self.print(fetched.partition.partition, &record, &mut lines).await;
+                self.print(partition, &record, &mut lines).await;
                 self.remaining = self.remaining.map(|count| count - 1);
             }
             self.seen += 1;

@@ -10,7 +10,7 @@ use super::{
     access::Needs,
     connect_error,
     derive::{id_part, relations},
-    session::{Origin, is_query},
+    session::{Origin, count_text, is_query},
     state::State,
     transient::{RowBatches, Supervision, Transient},
 };
@@ -39,8 +39,9 @@ impl Session {
         let Some((last, settings)) = pieces.split_last() else {
             return Err(Failed::new(Error::statement("the request has no query; send one"), text));
         };
+        let mut bytes = 0;
         for piece in settings {
-            self.apply_setting(piece).map_err(|error| Failed::at(error, piece))?;
+            self.apply_setting(piece, &mut bytes).map_err(|error| Failed::at(error, piece))?;
         }
         self.start_query(last, has_tombstones).await.map_err(|error| Failed::at(error, last))
     }
@@ -105,9 +106,11 @@ impl Session {
         }
     }
 
-    fn apply_setting(&mut self, piece: &Piece) -> Result<()> {
+    fn apply_setting(&mut self, piece: &Piece, request_bytes: &mut usize) -> Result<()> {
         let state = self.shared.commands.state();
-        match syntax::parse(piece, &self.variables, &state.catalog.types)?.statement {
+        let parsed = syntax::parse(piece, &self.variables, &state.catalog.types)?;
+        count_text(request_bytes, &parsed.text)?;
+        match parsed.statement {
             Statement::Set { key, value } => self.set_property(&key, value.as_deref()),
             Statement::Define { name, value } => self.define(&name, value.as_deref()),
             _ => Err(Error::statement(

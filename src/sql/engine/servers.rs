@@ -405,3 +405,53 @@ async fn transient_queries_are_limited_closed_and_revoked() {
     assert_eq!(server.run("SHOW QUERIES;").await, "");
     server.stop().await;
 }
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_query_id_is_used_again_after_another_server_terminated_it() {
+    const INSERT: &str = "INSERT INTO copy WITH (QUERY_ID='q') SELECT UCASE(item), n FROM orders \
+                          PARTITION BY UCASE(item);";
+    let first = Server::start().await;
+    let second = Server::join(first.prefix.clone(), "key").await;
+    first.check(ORDERS).await;
+    first.check(&ORDERS.replace("orders", "copy")).await;
+    first.check(INSERT).await;
+    // This fences the first server, which therefore prepares its next query twice.
+    second.check("TERMINATE q;").await;
+    first.check(INSERT).await;
+    first.check("INSERT INTO orders VALUES ('a', 1);\nSELECT * FROM copy;\n~ [\"A\",1]").await;
+    first.check("TERMINATE q;").await;
+    tokio::join!(first.stop(), second.stop());
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_small_request_cannot_expand_without_limit() {
+    let server = Server::start().await;
+    let padding = "x".repeat(400_000);
+    let defines = format!("DEFINE a = '{padding}'; {}", "DEFINE b = '${a}';".repeat(3));
+    let failed = server.session().await.execute(&defines).await.unwrap_err();
+    assert!(failed.error.message.contains("with its variables substituted"));
+    let query = format!("{defines} SELECT 1;");
+    let failed = server.session().await.query(&query, true).await.err().unwrap();
+    assert!(failed.error.message.contains("with its variables substituted"));
+
+    let script = format!(
+        "CREATE STREAM s (/* {padding} */ s BYTES) WITH (KAFKA_TOPIC='$s', FORMAT='KAFKA', \
+             PARTITIONS=1);
+         {}
+         ! the results of the earlier statements exceed
+         INSERT INTO s VALUES {};
+         ! the rows take more than
+         INSERT INTO s VALUES (TO_BYTES('a', 'utf8')); INSERT INTO s VALUES (TO_BYTES('b', 'utf8'));",
+        "DESCRIBE s;".repeat(100),
+        ["(TO_BYTES(LPAD('x', 500000, 'x'), 'utf8'))"; 40].join(", "),
+    );
+    server.check(&script).await;
+    // PRINT decompresses one batch at a time.
+    let mut printed = server.start_query("PRINT '$s' FROM BEGINNING;").await.unwrap();
+    let Batch::Rows(lines) = printed.batches.next().await.unwrap().unwrap() else { panic!() };
+    let text = format!("{lines:?}");
+    assert!(text.contains("value: a,") && !text.contains("value: b,"), "{text}");
+    server.stop().await;
+}

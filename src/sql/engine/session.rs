@@ -1,12 +1,16 @@
 //! Runs the statements of one request, with its user, properties and variables.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    fmt::{self, Write as _},
+    sync::Arc,
+    time::Duration,
+};
 
 use ottla_core::security::Operation;
 
 use super::{CommandStatus, Outcome, Shared, access::Access, properties::Properties, within};
 use crate::{
-    model::{Error, Position, Result, ast::Statement},
+    model::{Error, Position, Result, ast::Statement, limits::STATEMENT_BYTES},
     syntax::{self, Parsed, Piece, Types, Variables},
 };
 
@@ -17,6 +21,8 @@ const MAX_VARIABLES: usize = 1000;
 const VARIABLE_BYTES: usize = 4 << 20;
 /// The statements of one request that return a result.
 const MAX_RESULTS: usize = 1000;
+/// The size of a request's results at which it runs no further statement.
+const RESULT_BYTES: usize = 32 << 20;
 
 /// A user with property overrides and variables. `SET` and `DEFINE` last as long as it does.
 pub struct Session {
@@ -96,8 +102,11 @@ impl Session {
         let pieces = syntax::split(text).map_err(|error| Failed::new(error, text))?;
         let state = self.shared.commands.recent().await;
         self.check_syntax(&pieces, state.catalog.types.clone())?;
-        let mut executed = Vec::new();
+        let (mut executed, mut size) = (Vec::new(), ResultSize::default());
         for piece in &pieces {
+            if let Err(error) = size.check(&executed) {
+                return Err(Failed { executed, ..Failed::at(error, piece) });
+            }
             match self.execute_one(piece).await {
                 Ok(Executed { outcome: Outcome::Done, .. }) => {}
                 Ok(result) => executed.push(result),
@@ -131,11 +140,12 @@ impl Session {
 
     /// Parses every statement with the variables and types that the earlier ones would define.
     fn check_syntax(&self, pieces: &[Piece], mut types: Types) -> Result<(), Failed> {
-        let (mut variables, mut results) = (self.variables.clone(), 0);
+        let (mut variables, mut results, mut bytes) = (self.variables.clone(), 0, 0);
         for piece in pieces {
             let failed = |error| Failed::at(error, piece);
-            let Parsed { statement, .. } =
+            let Parsed { statement, text } =
                 syntax::parse(piece, &variables, &types).map_err(failed)?;
+            count_text(&mut bytes, &text).map_err(failed)?;
             match statement {
                 Statement::Define { name, value } => {
                     define(&mut variables, &name, value.as_deref()).map_err(failed)?;
@@ -193,6 +203,44 @@ impl Session {
         }?;
         Ok(Executed { statement: text, outcome })
     }
+}
+
+/// Estimates the size of a request's results from their debug form, which has every text in them.
+#[derive(Default)]
+struct ResultSize {
+    bytes: usize,
+    counted: usize,
+}
+
+impl ResultSize {
+    fn check(&mut self, executed: &[Executed]) -> Result<()> {
+        let added = &executed[std::mem::replace(&mut self.counted, executed.len())..];
+        added.iter().try_for_each(|result| write!(self, "{result:?}")).map_err(|_| {
+            Error::statement(format!(
+                "the results of the earlier statements exceed {RESULT_BYTES} bytes; send this and \
+                 the later statements in another request"
+            ))
+        })
+    }
+}
+
+impl fmt::Write for ResultSize {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.bytes += text.len();
+        if self.bytes > RESULT_BYTES { Err(fmt::Error) } else { Ok(()) }
+    }
+}
+
+/// Adds a statement, with its variables substituted, to the size of its request.
+pub(super) fn count_text(bytes: &mut usize, text: &str) -> Result<()> {
+    *bytes += text.len();
+    if *bytes > STATEMENT_BYTES {
+        return Err(Error::statement(format!(
+            "with its variables substituted, the SQL text exceeds the limit of {STATEMENT_BYTES} \
+             bytes; send smaller requests"
+        )));
+    }
+    Ok(())
 }
 
 fn define(variables: &mut Variables, name: &str, value: Option<&str>) -> Result<()> {

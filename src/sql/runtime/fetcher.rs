@@ -207,7 +207,11 @@ impl Reader {
                     name: String::from_utf8_lossy(&name).into(),
                     value,
                 });
-                let headers = headers.collect();
+                let headers: Vec<_> = headers.collect();
+                let size = |it: &Header| {
+                    size_of::<Header>() + it.name.len() + it.value.as_ref().map_or(0, |it| it.len())
+                };
+                bytes += headers.iter().map(size).sum::<usize>();
                 let (offset, timestamp_ms) = (record.offset.0, record.timestamp_ms);
                 let (key, value) = (record.key, record.value);
                 self.records.push(ConsumedRecord { offset, timestamp_ms, key, value, headers });
