@@ -292,6 +292,32 @@ async fn sources_are_declared_written_read_and_dropped() {
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
+async fn joins_wait_for_the_backlog_of_repartitioned_tables() {
+    let server = Server::start().await;
+    let rows = |count, row: fn(i32) -> String| Vec::from_iter((0..count).map(row)).join(",");
+    let items = rows(600, |id| format!("(1, {id}, {})", id % 3));
+    let makers = rows(3, |id| format!("(1, {id}, 'm{id}')"));
+    let sales = rows(30, |id| format!("(2, {id}, {})", 599 - id));
+    // A table with an Avro key is always repartitioned. The first join reads the stream directly.
+    let script = format!(
+        r#"
+        CREATE TABLE items (id INT PRIMARY KEY, maker INT) WITH (KAFKA_TOPIC='$items', PARTITIONS=3, FORMAT='AVRO');
+        CREATE TABLE makers (id INT PRIMARY KEY, name STRING) WITH (KAFKA_TOPIC='$makers', PARTITIONS=3, FORMAT='AVRO');
+        CREATE STREAM sales (id INT KEY, item INT) WITH (KAFKA_TOPIC='$sales', PARTITIONS=3, FORMAT='JSON');
+        INSERT INTO items (ROWTIME, id, maker) VALUES {items};
+        INSERT INTO makers (ROWTIME, id, name) VALUES {makers};
+        INSERT INTO sales (ROWTIME, id, item) VALUES {sales};
+        CREATE TABLE sold AS SELECT name, COUNT(*) AS n FROM sales s JOIN items i ON s.id = i.id JOIN makers m ON i.maker = m.id GROUP BY name;
+        SELECT * FROM sold WHERE name IN ('m0', 'm1', 'm2');
+        ~ ["m0",10] ["m1",10] ["m2",10]
+        "#
+    );
+    server.check(&script).await;
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
 async fn persistent_queries_are_started_replaced_paused_and_terminated() {
     let server = Server::start().await;
     server.check(ORDERS).await;

@@ -1,12 +1,16 @@
 //! The restored tasks of one generation: it runs them, seals their writes and applies them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
 
 use ottla_client::{Client, Partition};
 use tokio::time::Instant;
 
 use super::{
     PersistentQuery, TaskId,
+    backlog::Backlog,
     compute::{Background, Compute, Worker},
     database::Keyspace,
     fetcher::{self, Arrivals, Assignment},
@@ -102,7 +106,8 @@ pub(super) struct ActiveTasks {
     compute: Compute,
     tasks: Vec<Task>,
     pub(super) arrivals: Arc<Arrivals>,
-    _fetchers: [Background; 2],
+    /// The fetchers, and the watchers of backlogs.
+    _background: Vec<Background>,
 }
 
 impl ActiveTasks {
@@ -137,8 +142,10 @@ impl ActiveTasks {
             fetcher::spawn(shared.client(group)?, repartitions, &arrivals);
         let (mut sources, mut repartitions) = (sources.into_iter(), repartitions.into_iter());
         let (stateful, mut tasks) = (stores.len(), Vec::new());
+        let (mut background, mut backlogs) = (vec![source_fetcher, fetcher], BTreeMap::new());
         for &id in ids {
             let stage = &stages[id.stage];
+            let waits = query.settings.max_task_idle.is_some() && task::joins_a_stream(stage);
             let mut origins = Vec::new();
             for input in &stage.inputs {
                 let origin = match input {
@@ -146,7 +153,15 @@ impl ActiveTasks {
                         let decoder = Box::new(Decoder::new(Arc::clone(source), &shared.registry)?);
                         sources.next().map(|reader| Origin::Source(reader, decoder))
                     }
-                    Input::Shuffle { .. } => repartitions.next().map(Origin::Repartition),
+                    Input::Shuffle { stage: from, .. } => {
+                        if waits && let Entry::Vacant(entry) = backlogs.entry(*from) {
+                            let (backlog, watcher) = Backlog::watch(environment, *from, &arrivals)?;
+                            entry.insert(backlog);
+                            background.push(watcher);
+                        }
+                        let backlog = backlogs.get(from).cloned();
+                        repartitions.next().map(|reader| Origin::Repartition(reader, backlog))
+                    }
                 };
                 origins.push(origin.ok_or_else(|| Error::fatal("an input has no reader"))?);
             }
@@ -165,7 +180,7 @@ impl ActiveTasks {
             });
         }
         let compute = shared.compute.clone();
-        Ok(Self { compute, tasks, arrivals, _fetchers: [source_fetcher, fetcher] })
+        Ok(Self { compute, tasks, arrivals, _background: background })
     }
 
     /// Gives each ready task a time slice, and returns whether there was one.

@@ -48,6 +48,10 @@ impl Arrivals {
         self.changed.notified().await;
     }
 
+    pub(super) fn notify(&self) {
+        self.changed.notify_one();
+    }
+
     pub(super) fn check(&self) -> Result<()> {
         self.error.lock().clone().map_or(Ok(()), Err)
     }

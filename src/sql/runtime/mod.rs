@@ -6,6 +6,7 @@
 
 mod active;
 mod assignor;
+mod backlog;
 mod compute;
 mod database;
 mod errors;

@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    QuerySettings, compute::Worker, fetcher::Reader, processing_log::Logger, store::TaskStore,
+    QuerySettings, backlog::Backlog, compute::Worker, fetcher::Reader, processing_log::Logger,
+    store::TaskStore,
 };
 use crate::{
     encoding,
@@ -43,7 +44,8 @@ pub(super) struct Mailbox {
 
 pub(super) enum Origin {
     Source(Reader, Box<Decoder>),
-    Repartition(Reader),
+    /// With a backlog, it lags until it has read that.
+    Repartition(Reader, Option<Backlog>),
     Memory(Arc<Mutex<Mailbox>>),
 }
 
@@ -58,14 +60,14 @@ struct Input {
 impl Input {
     const fn reader(&self) -> Option<&Reader> {
         match &self.origin {
-            Origin::Source(reader, _) | Origin::Repartition(reader) => Some(reader),
+            Origin::Source(reader, _) | Origin::Repartition(reader, _) => Some(reader),
             Origin::Memory(_) => None,
         }
     }
 
     fn has_undecoded(&self) -> bool {
         match &self.origin {
-            Origin::Source(reader, _) | Origin::Repartition(reader) => reader.has_data(),
+            Origin::Source(reader, _) | Origin::Repartition(reader, _) => reader.has_data(),
             Origin::Memory(mailbox) => !mailbox.lock().events.is_empty(),
         }
     }
@@ -75,7 +77,12 @@ impl Input {
             return Head::Event { timestamp_ms: event.timestamp_ms, is_table: self.is_table };
         }
         let is_lagging = match &self.origin {
-            Origin::Source(reader, _) | Origin::Repartition(reader) => reader.lag() != Some(0),
+            Origin::Repartition(reader, Some(backlog))
+                if backlog.remains(&reader.partition, reader.position()) =>
+            {
+                true
+            }
+            Origin::Source(reader, _) | Origin::Repartition(reader, _) => reader.lag() != Some(0),
             Origin::Memory(mailbox) => mailbox.lock().is_lagging,
         };
         if is_lagging || self.has_undecoded() { Head::Lagging } else { Head::CaughtUp }
@@ -100,7 +107,7 @@ impl Input {
                     }
                 }
             }
-            Origin::Repartition(reader) => {
+            Origin::Repartition(reader, _) => {
                 for record in reader.read(limit)? {
                     let event =
                         encoding::decode_event(record.value.as_deref().unwrap_or_default())?;
@@ -172,6 +179,11 @@ fn is_table(node: &Node, index: usize) -> bool {
         | Node::TableJoin(join)
         | Node::ForeignKeyJoin(join) => is_table(&join.left, index) || is_table(&join.right, index),
     }
+}
+
+/// Whether the stage's final results depend on the order in which it reads its inputs.
+pub(super) fn joins_a_stream(stage: &Stage) -> bool {
+    stage.inputs.len() > 1 && (0..stage.inputs.len()).any(|index| !is_table(&stage.root, index))
 }
 
 /// How long each of `ready` tasks runs, so that one round does not delay a commit much.
