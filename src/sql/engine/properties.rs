@@ -49,6 +49,15 @@ const KEYS: &[(&str, Kind)] = &[
     (TABLE_SCAN, BOOLEAN),
     // Scripts for ksqlDB set these. They cannot change a result here, so they have no effect.
     ("ksql.streams.num.stream.threads", Kind::Number(1, 1024)),
+    ("ksql.query.pull.max.allowed.offset.lag", Kind::Number(0, i64::MAX)),
+    ("ksql.query.pull.stream.enabled", BOOLEAN),
+    ("ksql.query.push.v2.enabled", BOOLEAN),
+    ("ksql.suppress.enabled", BOOLEAN),
+    ("ksql.streams.max.poll.records", Kind::Number(1, i64::MAX)),
+    (
+        "ksql.streams.producer.compression.type",
+        Kind::Choice(&["none", "gzip", "snappy", "lz4", "zstd"]),
+    ),
     (
         "ksql.streams.processing.guarantee",
         Kind::Choice(&["at_least_once", "exactly_once", "exactly_once_v2"]),

@@ -251,6 +251,8 @@ fn a_request_overrides_only_the_safe_properties() {
         ("ksql.streams.statestore.cache.max.bytes", "0", ""),
         ("max.task.idle.ms", "-1", ""),
         ("processing.guarantee", "at_least_once", ""),
+        ("ksql.suppress.enabled", "true", ""),
+        ("ksql.streams.producer.compression.type", "lz4", ""),
         ("bootstrap.servers", "b:1", "cannot set the property 'bootstrap.servers'"),
         ("ksql.streams.bootstrap.servers", "b:1", "cannot set"),
         ("ksql.streams.state.dir", "/", "cannot set"),
