@@ -220,6 +220,14 @@ fn rewrite_call(function: &mut Function) -> Result<()> {
         "CORRELATION" => ("corr", false),
         "COUNT_DISTINCT" => ("count", true),
         "EXPLODE" => ("unnest", false),
+        "EARLIEST_BY_OFFSET" | "LATEST_BY_OFFSET" => {
+            let other = if written == "LATEST_BY_OFFSET" { "LAST_VALUE" } else { "FIRST_VALUE" };
+            let message = format!(
+                "{written} is supported only in continuous queries; add EMIT CHANGES, or write \
+                 {other}(x ORDER BY ROWOFFSET)"
+            );
+            return Err(Error::statement(message).at(at));
+        }
         _ => (&*lower, false),
     };
     set_function_name(ident, name);
