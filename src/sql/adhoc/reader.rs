@@ -8,7 +8,10 @@ use ottla_client::{
 use tokio::time::Instant;
 
 use super::errors::from_client;
-use crate::model::{Error, Result};
+use crate::{
+    format::read_records,
+    model::{Error, Result},
+};
 
 /// The records of one chunk, and the rows of one of DataFusion's batches.
 pub(super) const BATCH_ROWS: usize = 2048;
@@ -70,8 +73,7 @@ impl Reader {
                 bytes += size(&record);
                 records.push(record);
             } else if let Some(batch) = self.batches.pop_front() {
-                let mut read = Vec::new();
-                batch.read(&mut read).map_err(|error| corrupt(&partition, &error))?;
+                let mut read = read_records(&batch).map_err(|error| corrupt(&partition, &error))?;
                 read.retain(|record| range.contains(&record.offset));
                 self.records = read.into();
             } else {

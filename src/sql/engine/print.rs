@@ -13,7 +13,7 @@ use super::{
     query::random_id, session::Origin, topics, transient::Supervision,
 };
 use crate::{
-    format::{Part, Printer},
+    format::{Part, Printer, read_records},
     model::{Column, Error, Result, SqlType, ast::Name},
 };
 
@@ -109,11 +109,11 @@ impl Printing {
             let batches = fetched.visible_batches().map_err(corrupt)?;
             self.batches.extend(batches.into_iter().map(|batch| (partition, from, batch)));
         }
-        let (mut records, mut lines) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
         let Some((partition, from, batch)) = self.batches.pop_front() else {
             return Ok(Vec::new());
         };
-        batch.read(&mut records).map_err(corrupt)?;
+        let records = read_records(&batch).map_err(corrupt)?;
         for record in records.into_iter().filter(|record| record.offset >= from) {
             if self.remaining == Some(0) {
                 break;

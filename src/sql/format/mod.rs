@@ -10,6 +10,7 @@ mod encoder;
 pub mod json;
 mod kafka;
 mod printer;
+mod records;
 mod registry;
 mod scalar;
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub use self::{
     decoder::Decoder,
     encoder::Encoder,
     printer::Printer,
+    records::read_records,
     registry::{Inferred, Registry},
 };
 use crate::model::{Column, Error, Format, FormatKind, Result, Source, Value};

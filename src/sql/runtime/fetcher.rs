@@ -26,7 +26,10 @@ use super::{
     errors::{self, During as _},
     metadata::{self, Topic},
 };
-use crate::model::{Error, ErrorKind, Result};
+use crate::{
+    format::read_records,
+    model::{Error, ErrorKind, Result},
+};
 
 /// The size of one fetch, which its partitions share.
 const FETCH_BYTES: usize = 4 << 20;
@@ -199,26 +202,18 @@ impl Reader {
             && let Some(batch) = self.batches.pop_front()
         {
             let unread = self.position..self.end_offset;
-            for record in
-                batch.raw_records()?.into_iter().filter(|it| unread.contains(&it.offset.0))
+            for record in read_records(&batch)?.into_iter().filter(|it| unread.contains(&it.offset))
             {
                 bytes += [&record.key, &record.value]
                     .into_iter()
                     .flatten()
                     .map(|it| it.len())
                     .sum::<usize>();
-                let headers = record.headers.iter().map(|(name, value)| Header {
-                    name: String::from_utf8_lossy(&name).into(),
-                    value,
-                });
-                let headers: Vec<_> = headers.collect();
                 let size = |it: &Header| {
                     size_of::<Header>() + it.name.len() + it.value.as_ref().map_or(0, |it| it.len())
                 };
-                bytes += headers.iter().map(size).sum::<usize>();
-                let (offset, timestamp_ms) = (record.offset.0, record.timestamp_ms);
-                let (key, value) = (record.key, record.value);
-                self.records.push(ConsumedRecord { offset, timestamp_ms, key, value, headers });
+                bytes += record.headers.iter().map(size).sum::<usize>();
+                self.records.push(record);
             }
         }
         Ok(())
