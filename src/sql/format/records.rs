@@ -26,7 +26,7 @@ mod tests {
     fn a_header_name_need_not_be_text() {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.push(&NewRecord { headers: &[(b"a\xff", None)], ..NewRecord::default() });
-        let batch = ottla_client::batches(builder.build().unwrap().into_bytes()).next().unwrap();
+        let batch = ottla_client::batches(builder.build().unwrap().bytes().clone()).next().unwrap();
         assert!(batch.read(&mut Vec::new()).is_err());
         assert_eq!(&*read_records(&batch).unwrap()[0].headers[0].name, "a\u{fffd}");
     }
