@@ -248,7 +248,7 @@ fn date_strings() {
         ("", None),
     ];
     for (text, expected) in cases {
-        assert_eq!(crate::expression::text::parse_timestamp(text).ok(), expected, "{text}");
+        assert_eq!(expression::text::parse_timestamp(text).ok(), expected, "{text}");
     }
 }
 
