@@ -287,13 +287,16 @@ mod tests {
 
     use super::*;
 
-    fn parse(line: &str) -> String {
+    fn words(line: &str) -> impl Iterator<Item = &str> {
         // Every second part is in quotes.
-        let words = line.split('\'').enumerate().flat_map(|(index, part)| match index % 2 {
+        line.split('\'').enumerate().flat_map(|(index, part)| match index % 2 {
             0 => part.split_whitespace().collect(),
             _ => vec![part],
-        });
-        let matches = command().try_get_matches_from(words);
+        })
+    }
+
+    fn parse(line: &str) -> String {
+        let matches = command().try_get_matches_from(words(line));
         let matches = matches.unwrap_or_else(|error| panic!("{line}: {error}"));
         format!("{:?}", Cli::from_arg_matches(&matches).unwrap())
     }
@@ -354,7 +357,7 @@ mod tests {
                 format!("{first} {second} {globals}{tail}"),
                 format!("{example} {globals}"),
             ] {
-                let plain = Cli::try_parse_from(line.split(' ')).unwrap();
+                let plain = Cli::try_parse_from(words(&line)).unwrap();
                 assert_eq!(plain.shared.timeout.as_secs(), 7, "{line}");
                 assert_eq!(parse(&line), format!("{plain:?}"), "{line}");
             }
