@@ -1,7 +1,5 @@
 //! Runs tasks against the cluster at `OTTLA_TEST_BOOTSTRAP`.
 
-use std::sync::atomic::{AtomicU32, Ordering};
-
 use ottla_client::{
     ConsumedRecord, Consumer, ConsumerConfig, GroupConfig, Partition, Producer, ProducerConfig,
     Record, Resource,
@@ -29,10 +27,9 @@ struct Fixture {
 impl Fixture {
     /// `@` in `keys` stands for the name.
     fn new(keys: &str) -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
         let bootstrap = [std::env::var("OTTLA_TEST_BOOTSTRAP").expect("OTTLA_TEST_BOOTSTRAP")];
-        let (now_ms, probe) = (testing::environment().clock.wall_ms(), Probe::default());
-        let name = format!("task{now_ms}n{}x", NEXT.fetch_add(1, Ordering::Relaxed));
+        let probe = Probe::default();
+        let name = format!("task{}x", uuid::Uuid::new_v4().simple());
         let mut fixture = Self {
             client: testing::client(&bootstrap),
             runtime: testing::runtime(&bootstrap, &name, &probe),
