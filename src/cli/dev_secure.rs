@@ -100,7 +100,6 @@ impl Secure {
         Properties::from_iter([
             ("ksql.schema.registry.basic.auth.credentials.source", "USER_INFO"),
             ("ksql.schema.registry.basic.auth.user.info", &user_info),
-            ("ksql.schema.registry.ssl.truststore.type", "PEM"),
             ("ksql.schema.registry.ssl.truststore.location", &self.ca_file()),
         ])
     }
