@@ -295,6 +295,7 @@ def sql(kubelet):
         release.create_tls_secret("ottla-sql.sql.svc.cluster.local")
         release.upgrade()
         wait_for("two ready servers", lambda: len(ready_servers()) == 2)
+        wait_for("the Service's DNS name", lambda: run("SHOW STREAMS;").returncode == 0)
 
         yield "a persistent query keeps its state when a server is removed"
         created = run("""
