@@ -27,6 +27,8 @@ mod scan;
 #[cfg(test)]
 mod servers;
 mod session;
+#[cfg(test)]
+mod standard;
 mod tables;
 #[cfg(test)]
 mod tests;

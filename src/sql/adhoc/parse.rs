@@ -38,8 +38,9 @@ pub(super) struct Outline {
 
 /// Spans in the result are positions in the request, in which `text` begins at `start`.
 pub(super) fn parse(text: &str, start: Position) -> Result<(Statement, Outline)> {
-    let tokens = tokenize(text, start)?;
+    let mut tokens = tokenize(text, start)?;
     check_tokens(&tokens)?;
+    release_keywords(&mut tokens);
     let parser = Parser::new(&GenericDialect).with_recursion_limit(2 * limits::DEPTH);
     let statements = parser.with_tokens_with_locations(tokens).parse_statements();
     let Ok([statement]) = <[Statement; 1]>::try_from(statements.map_err(syntax_error)?) else {
@@ -75,6 +76,29 @@ fn tokenize(text: &str, start: Position) -> Result<Vec<TokenWithSpan>> {
         }
     }
     Ok(tokens)
+}
+
+/// Turns keywords of other dialects into names, where no supported query has them as keywords.
+fn release_keywords(tokens: &mut [TokenWithSpan]) {
+    use Keyword as K;
+    for index in 1..tokens.len() {
+        let follows_comma = tokens[index - 1].token == Token::Comma;
+        let next = tokens.get(index + 1).map(|next| &next.token);
+        let precedes_count = matches!(next, Some(Token::Number(..) | Token::LParen));
+        let Token::Word(word) = &mut tokens[index].token else { continue };
+        let is_name = match word.keyword {
+            K::CURRENT_CATALOG | K::CURRENT_USER | K::SESSION_USER | K::USER => true,
+            K::LOCALTIME | K::LOCALTIMESTAMP | K::RETURNING => true,
+            K::TOP => !precedes_count,
+            // The parser would take the comma for a trailing one, and end the list.
+            K::ANALYZE | K::CLUSTER | K::DISTRIBUTE | K::END | K::EXCLUDE => follows_comma,
+            K::EXPLAIN | K::MINUS | K::SORT | K::VIEW => follows_comma,
+            _ => false,
+        };
+        if is_name {
+            word.keyword = K::NoKeyword;
+        }
+    }
 }
 
 /// Bounds the chains that the parser builds in a loop, which its recursion limit does not see.

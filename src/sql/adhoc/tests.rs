@@ -78,7 +78,7 @@ impl Fixture {
 }
 
 /// The listener stands in for a broker that these queries never contact.
-async fn check(cases: &[(&str, &str)]) {
+pub(super) async fn check(cases: &[(&str, &str)]) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     Fixture::new(listener.local_addr().unwrap().to_string()).check(cases).await;
 }
