@@ -8,12 +8,14 @@
 //! | `parse` | accepts only a query of bounded size, and lists its names |
 //! | `tables`, `names` | find each table and its columns, and decide how each name is spelled |
 //! | `rewrite` | translates the statement to what DataFusion's planner expects |
+//! | `clauses` | rejects what that planner would answer wrongly |
 //! | `scan`, `bounds`, `reader` | read a table, within the bounds that its filters give |
 //! | `session`, `ksql_function`, `contain` | set up DataFusion and limit what it can do |
 //! | `threads` | runs it apart from the server's other work |
 //! | `expansion`, `memory`, `transit` | bound its plans, the results of its functions, and its batches |
 
 mod bounds;
+mod clauses;
 mod contain;
 mod errors;
 mod expansion;
@@ -119,6 +121,7 @@ async fn plan(request: Request) -> Result<Planned> {
     let mut tables = tables::open(&request, &outline).await?;
     let names = Names::new(&mut tables, &outline);
     rewrite::rewrite(&mut statement, &names, &tables)?;
+    clauses::check(&statement)?;
     let budget = Budget::new(request.limits.memory_bytes, outline.growing_calls);
     let session = session::Session::new(request.limits, budget, tables).map_err(from_datafusion)?;
     let logical = session.logical_plan(statement).await.map_err(from_datafusion)?;

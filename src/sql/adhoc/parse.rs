@@ -41,12 +41,8 @@ pub(super) fn parse(text: &str, start: Position) -> Result<(Statement, Outline)>
     let mut tokens = tokenize(text, start)?;
     check_tokens(&tokens)?;
     release_keywords(&mut tokens);
-    let parser = Parser::new(&GenericDialect).with_recursion_limit(2 * limits::DEPTH);
-    let statements = parser.with_tokens_with_locations(tokens).parse_statements();
-    let Ok([statement]) = <[Statement; 1]>::try_from(statements.map_err(syntax_error)?) else {
-        return Err(Error::statement("an ad-hoc query is one statement; send each separately"));
-    };
     let mut checker = Checker::default();
+    let statement = only_statement(tokens)?;
     let query = match &statement {
         Statement::Explain { statement, .. } => statement,
         other => other,
@@ -99,6 +95,24 @@ fn release_keywords(tokens: &mut [TokenWithSpan]) {
             word.keyword = K::NoKeyword;
         }
     }
+}
+
+/// `Parser::parse_statements` would stop at a stray `END` and ignore the rest.
+fn only_statement(tokens: Vec<TokenWithSpan>) -> Result<Statement> {
+    let parser = Parser::new(&GenericDialect).with_recursion_limit(2 * limits::DEPTH);
+    let mut parser = parser.with_tokens_with_locations(tokens);
+    let statement = parser.parse_statement().map_err(syntax_error)?;
+    let mut has_ended = false;
+    while parser.consume_token(&Token::SemiColon) {
+        has_ended = true;
+    }
+    let TokenWithSpan { token, span } = parser.peek_token();
+    let message = match token {
+        Token::EOF => return Ok(statement),
+        _ if has_ended => "an ad-hoc query is one statement; send each separately".to_owned(),
+        _ => format!("syntax error: expected the end of the query, but found {token}"),
+    };
+    Err(Error::statement(message).at(position(span)))
 }
 
 /// Bounds the chains that the parser builds in a loop, which its recursion limit does not see.

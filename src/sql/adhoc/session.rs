@@ -13,7 +13,7 @@ use datafusion::{
         object_store::ObjectStoreUrl,
         runtime_env::RuntimeEnvBuilder,
     },
-    logical_expr::LogicalPlan,
+    logical_expr::{AggregateUDF, LogicalPlan},
     physical_plan::ExecutionPlan,
     prelude::SessionConfig,
     sql::parser::Statement,
@@ -23,6 +23,12 @@ use super::{
     Limits, contain, expansion::TypeCheck, ksql_function, memory::Budget, reader::BATCH_ROWS,
     scan::Provider, tables::Table,
 };
+
+pub(super) fn aggregates() -> Vec<Arc<AggregateUDF>> {
+    let mut aggregates = Defaults::default_aggregate_functions();
+    aggregates.extend(crate::aggregates::udafs().into_iter().map(Arc::new));
+    aggregates
+}
 
 pub(super) struct Session(SessionContext);
 
@@ -47,18 +53,18 @@ impl Session {
         parser.collect_spans = true;
         // The size of a view array hides how often it refers to a string.
         parser.map_string_types_to_utf8view = false;
+        // An outer `LIMIT` can rely on the order of a subquery.
+        parser.enable_subquery_sort_elimination = false;
 
         let mut scalars = Defaults::default_scalar_functions();
         scalars.extend(ksql_function::missing_from(&scalars));
-        let mut aggregates = Defaults::default_aggregate_functions();
-        aggregates.extend(crate::aggregates::udafs().into_iter().map(Arc::new));
         let state = SessionStateBuilder::new()
             .with_config(config)
             .with_runtime_env(runtime)
             .with_expr_planners(Defaults::default_expr_planners())
             .with_relation_planners(vec![Arc::new(TypeCheck::default())])
             .with_scalar_functions(scalars.into_iter().map(|it| budget.guard(it)).collect())
-            .with_aggregate_functions(aggregates)
+            .with_aggregate_functions(aggregates())
             .with_window_functions(Defaults::default_window_functions())
             .with_table_function_list(Defaults::default_table_functions())
             .with_analyzer_rule(Arc::new(budget))

@@ -19,7 +19,7 @@ const UNITS: [(&str, i64); 5] = [
 /// About 2,700 years, so that sums of durations and timestamps cannot overflow.
 const LONGEST_DAYS: i64 = 1_000_000;
 
-/// Clauses that only ad-hoc queries have.
+/// Clauses that continuous queries lack.
 const UNSUPPORTED: [&str; 11] = [
     "ORDER BY",
     "UNION",
@@ -99,13 +99,14 @@ impl Parser<'_> {
     }
 
     fn reject_unsupported_clause(&self) -> Result<()> {
-        match UNSUPPORTED.iter().find(|clause| self.is_at(clause)) {
-            Some(clause) => Err(self.error(format!(
-                "{clause} is not supported in continuous queries; only a SELECT without EMIT can \
-                 use it"
-            ))),
-            None => Ok(()),
-        }
+        let Some(&clause) = UNSUPPORTED.iter().find(|clause| self.is_at(clause)) else {
+            return Ok(());
+        };
+        let advice = match clause {
+            "FETCH" | "TABLESAMPLE" => "use LIMIT",
+            _ => "only a SELECT without EMIT can use it",
+        };
+        Err(self.error(format!("{clause} is not supported in continuous queries; {advice}")))
     }
 
     fn select_item(&mut self) -> Result<SelectItem> {
