@@ -8,7 +8,7 @@
 //! | `parse` | accepts only a query of bounded size, and lists its names |
 //! | `tables`, `names` | find each table and its columns, and decide how each name is spelled |
 //! | `rewrite` | translates the statement to what DataFusion's planner expects |
-//! | `clauses` | rejects what that planner would answer wrongly |
+//! | `clauses`, `using` | reject or plan what that planner would answer wrongly |
 //! | `scan`, `bounds`, `reader` | read a table, within the bounds that its filters give |
 //! | `session`, `ksql_function`, `contain` | set up DataFusion and limit what it can do |
 //! | `threads` | runs it apart from the server's other work |
@@ -36,6 +36,7 @@ mod tables;
 mod tests;
 mod threads;
 mod transit;
+mod using;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -53,7 +54,7 @@ use futures::{
 use ottla_client::Client;
 use tokio::runtime::Handle;
 
-use self::{errors::from_datafusion, memory::Budget, names::Names};
+use self::{errors::from_datafusion, memory::Budget, names::Names, using::UsingPlanner};
 use crate::{
     expression::arrow,
     format::Registry,
@@ -123,7 +124,9 @@ async fn plan(request: Request) -> Result<Planned> {
     rewrite::rewrite(&mut statement, &names, &tables)?;
     clauses::check(&statement)?;
     let budget = Budget::new(request.limits.memory_bytes, outline.growing_calls);
-    let session = session::Session::new(request.limits, budget, tables).map_err(from_datafusion)?;
+    let using = UsingPlanner { qualified: outline.qualified };
+    let session =
+        session::Session::new(request.limits, budget, using, tables).map_err(from_datafusion)?;
     let logical = session.logical_plan(statement).await.map_err(from_datafusion)?;
     expansion::check_plan(&logical)?;
     let mut columns = result_columns(logical.schema())?;

@@ -31,6 +31,8 @@ pub(super) struct Outline {
     pub(super) relations: Vec<Ident>,
     pub(super) folded: BTreeSet<String>,
     pub(super) quoted: BTreeSet<String>,
+    /// The folded parts of each `a.b` and `a.*`.
+    pub(super) qualified: BTreeSet<(String, String)>,
     pub(super) has_table_function: bool,
     /// The calls and operators whose result can be larger than their arguments.
     pub(super) growing_calls: usize,
@@ -42,6 +44,7 @@ pub(super) fn parse(text: &str, start: Position) -> Result<(Statement, Outline)>
     check_tokens(&tokens)?;
     release_keywords(&mut tokens);
     let mut checker = Checker::default();
+    checker.outline.qualified = qualified_names(&tokens);
     let statement = only_statement(tokens)?;
     let query = match &statement {
         Statement::Explain { statement, .. } => statement,
@@ -95,6 +98,16 @@ fn release_keywords(tokens: &mut [TokenWithSpan]) {
             word.keyword = K::NoKeyword;
         }
     }
+}
+
+fn qualified_names(tokens: &[TokenWithSpan]) -> BTreeSet<(String, String)> {
+    let folded = |token: &TokenWithSpan| match &token.token {
+        Token::Word(word) => Some(word.value.to_uppercase()),
+        Token::Mul => Some("*".to_owned()),
+        _ => None,
+    };
+    let dotted = tokens.windows(3).filter(|window| window[1].token == Token::Period);
+    dotted.filter_map(|window| folded(&window[0]).zip(folded(&window[2]))).collect()
 }
 
 /// `Parser::parse_statements` would stop at a stray `END` and ignore the rest.

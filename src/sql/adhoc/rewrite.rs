@@ -14,7 +14,7 @@ use sqlparser::ast::{
     TableFactor, Value, VisitMut as _, VisitorMut, WildcardAdditionalOptions,
 };
 
-use super::{errors::position, names::Names, tables::Table};
+use super::{errors::position, names::Names, tables::Table, using};
 use crate::{
     expression::text::parse_timestamp,
     functions,
@@ -96,11 +96,15 @@ impl VisitorMut for Rewriter<'_> {
         {
             set_function_name(name, &name.value.to_lowercase());
         }
+        if let TableFactor::NestedJoin { table_with_joins, .. } = factor {
+            using::nest(table_with_joins);
+        }
         ControlFlow::Continue(())
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<Error> {
         self.hide_pseudo_columns(select);
+        select.from.iter_mut().for_each(using::nest);
         ControlFlow::Continue(())
     }
 

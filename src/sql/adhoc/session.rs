@@ -21,7 +21,7 @@ use datafusion::{
 
 use super::{
     Limits, contain, expansion::TypeCheck, ksql_function, memory::Budget, reader::BATCH_ROWS,
-    scan::Provider, tables::Table,
+    scan::Provider, tables::Table, using::UsingPlanner,
 };
 
 pub(super) fn aggregates() -> Vec<Arc<AggregateUDF>> {
@@ -33,7 +33,12 @@ pub(super) fn aggregates() -> Vec<Arc<AggregateUDF>> {
 pub(super) struct Session(SessionContext);
 
 impl Session {
-    pub(super) fn new(limits: Limits, budget: Budget, tables: Vec<Table>) -> Result<Self> {
+    pub(super) fn new(
+        limits: Limits,
+        budget: Budget,
+        using: UsingPlanner,
+        tables: Vec<Table>,
+    ) -> Result<Self> {
         contain::contain_tasks();
         let runtime = RuntimeEnvBuilder::new()
             .with_memory_pool(Arc::new(GreedyMemoryPool::new(limits.memory_bytes)))
@@ -62,7 +67,7 @@ impl Session {
             .with_config(config)
             .with_runtime_env(runtime)
             .with_expr_planners(Defaults::default_expr_planners())
-            .with_relation_planners(vec![Arc::new(TypeCheck::default())])
+            .with_relation_planners(vec![Arc::new(TypeCheck::default()), Arc::new(using)])
             .with_scalar_functions(scalars.into_iter().map(|it| budget.guard(it)).collect())
             .with_aggregate_functions(aggregates())
             .with_window_functions(Defaults::default_window_functions())

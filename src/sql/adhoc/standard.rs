@@ -88,3 +88,55 @@ async fn no_part_of_a_query_is_ignored() {
     ])
     .await;
 }
+
+#[tokio::test]
+async fn using_and_natural_merge_their_columns() {
+    check_tables(&[
+        ("SELECT * FROM b JOIN a USING (k)", "K,Y,X [2,200,20]"),
+        ("SELECT * FROM b LEFT JOIN a USING (k) ORDER BY k", "K,Y,X [2,200,20] [3,300,null]"),
+        ("SELECT * FROM a RIGHT JOIN b USING (k) ORDER BY k", "K,X,Y [2,20,200] [3,null,300]"),
+        ("SELECT k FROM a NATURAL FULL JOIN b ORDER BY k", "K [1] [2] [3]"),
+        ("SELECT y FROM a FULL JOIN b USING (k) WHERE k = 3", "Y [300]"),
+        (
+            "SELECT k, count(*) n FROM a RIGHT JOIN b USING (k) GROUP BY k ORDER BY k",
+            "K,N [2,1] [3,1]",
+        ),
+        (
+            "SELECT * FROM a FULL JOIN b USING (k) FULL JOIN c USING (k) ORDER BY k",
+            "K,X,Y,Z [1,10,null,null] [2,20,200,null] [3,null,300,7] [4,null,null,8]",
+        ),
+        ("SELECT k FROM (a FULL JOIN b USING (k)) t JOIN c USING (k)", "K [3]"),
+        ("SELECT k FROM c JOIN (a FULL JOIN b USING (k)) USING (k)", "K [3]"),
+        ("SELECT k FROM a FULL JOIN (SELECT 1.5 k) t USING (k) ORDER BY k", "K [1.0] [1.5] [2.0]"),
+        ("SELECT * FROM a JOIN (SELECT 20 x, 2 k, 0 n) t USING (x, k)", "X,K,N [20,2,0]"),
+        ("SELECT count(*) n FROM a NATURAL JOIN (SELECT y FROM b) t", "N [4]"),
+        ("SELECT * FROM a LEFT ANTI JOIN b USING (k)", "K,X [1,10]"),
+        ("SELECT * FROM a RIGHT SEMI JOIN b USING (k)", "K,Y [2,200]"),
+        (
+            "SELECT * FROM a JOIN LATERAL (SELECT * FROM b WHERE y = x * 10) t USING (k)",
+            "K,X,Y [2,20,200]",
+        ),
+        (
+            "SELECT * FROM a JOIN b ON x * 10 = y WHERE EXISTS (SELECT 1 FROM a JOIN b USING (k))",
+            "A_K,X,B_K,Y [2,20,2,200]",
+        ),
+        // A qualified name is that table's own column.
+        ("SELECT k, b.k own FROM a JOIN b USING (k)", "K,OWN [2,2]"),
+        ("SELECT a.k FROM a LEFT JOIN b USING (k) WHERE b.k IS NULL", "K [1]"),
+        ("SELECT a.k FROM a FULL JOIN b USING (k) ORDER BY y", "K [2] [null] [1]"),
+        ("SELECT a.* FROM a RIGHT JOIN b USING (k) ORDER BY y", "K,X [2,20] [null,null]"),
+        ("SELECT k FROM a FULL JOIN b USING (k) WHERE a.k IS NULL", "! Ambiguous"),
+        ("SELECT * FROM a JOIN b USING (x)", "! X must be a column of each side of the join"),
+        ("SELECT * FROM a CROSS JOIN b JOIN c USING (k)", "! has several columns K"),
+        ("SELECT * FROM a JOIN b USING (k, k)", "! USING lists K twice"),
+        ("SELECT * FROM a JOIN b USING (a.k)", "! USING needs names without a qualifier"),
+        (
+            "SELECT * FROM (SELECT 1 rowtime) s NATURAL JOIN (SELECT 1 rowtime) t",
+            "! would compare ROWTIME",
+        ),
+        ("SELECT * FROM a ASOF JOIN b MATCH_CONDITION (x < y) USING (k)", "! ASOF JOIN with USING"),
+    ])
+    .await;
+    let joins: String = (0..120).map(|n| format!(" JOIN range(3) t{n} USING (value)")).collect();
+    check(&[(&format!("SELECT count(*) n FROM range(2) t{joins}"), "N [2]")]).await;
+}
