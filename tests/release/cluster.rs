@@ -167,19 +167,7 @@ impl Cluster {
 
     /// Sends a request such as `GET /healthz` to `node`. Returns the status and the body.
     pub(crate) fn http(&self, node: u16, route: &str, body: &str) -> Result<(u16, String), String> {
-        let exchange = || {
-            let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.ports.http + node - 1))?;
-            stream.set_read_timeout(Some(HANG_GUARD))?;
-            let headers =
-                format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
-            stream.write_all(format!("{route} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes())?;
-            let mut response = String::new();
-            stream.read_to_string(&mut response).map(|_| response)
-        };
-        let response = exchange().map_err(|error| format!("{route} failed: {error}"))?;
-        let (head, body) = response.split_once("\r\n\r\n").expect("an HTTP response");
-        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-        Ok((status.expect("an HTTP status"), body.to_owned()))
+        http(self.ports.http + node - 1, route, "application/json", body)
     }
 
     #[expect(clippy::print_stderr, reason = "the test runner shows it for failed tests")]
@@ -203,6 +191,27 @@ impl Drop for Cluster {
         let status = self.process.wait().expect("wait for the process");
         assert!(status.success() || thread::panicking(), "the shutdown failed with {status}");
     }
+}
+
+/// Sends a request to a loopback port. Returns the status and the body.
+pub(crate) fn http(
+    port: u16,
+    route: &str,
+    content_type: &str,
+    body: &str,
+) -> Result<(u16, String), String> {
+    let exchange = || {
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+        stream.set_read_timeout(Some(HANG_GUARD))?;
+        let headers = format!("Content-Type: {content_type}\r\nContent-Length: {}", body.len());
+        stream.write_all(format!("{route} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes())?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).map(|_| response)
+    };
+    let response = exchange().map_err(|error| format!("{route} failed: {error}"))?;
+    let (head, body) = response.split_once("\r\n\r\n").expect("an HTTP response");
+    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
+    Ok((status.expect("an HTTP status"), body.to_owned()))
 }
 
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
