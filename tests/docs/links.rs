@@ -1,4 +1,4 @@
-//! Every relative link and anchor in the documentation resolves.
+//! Every relative link and anchor in the documentation resolves, and the index is complete.
 
 use std::{
     collections::BTreeSet,
@@ -77,6 +77,18 @@ fn every_relative_link_resolves() {
         }
     }
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let docs = in_repository("docs");
+    let index = docs.join("README.md");
+    let targets = link_targets(&Page::read(&index).prose);
+    let listed: BTreeSet<PathBuf> = targets.iter().map(|target| docs.join(target)).collect();
+    let mut pages = Vec::new();
+    collect_pages(&docs, &mut pages);
+    pages.retain(|page| *page != index && !listed.contains(page));
+    assert!(pages.is_empty(), "add these pages to docs/README.md: {pages:?}");
 }
 
 #[test]
