@@ -125,7 +125,7 @@ impl Cluster {
             let status = self.process.try_wait().expect("poll the process");
             assert_eq!(status, None, "{} exited during startup", self.binary.display());
             let stdout = fs::read_to_string(self.dir.join("stdout")).expect("read the output");
-            let is_ready = stdout.starts_with("ready: bootstrap servers ");
+            let is_ready = stdout.contains("ready: bootstrap servers ");
             is_ready.then_some(()).ok_or_else(|| "the cluster did not become ready".to_owned())
         });
     }
