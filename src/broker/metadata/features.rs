@@ -18,7 +18,8 @@ use crate::metadata::{
 pub const METADATA_VERSION: &str = "ottla.metadata.version";
 /// The level that every release reads.
 pub const METADATA_VERSION_MIN: i32 = 1;
-/// The newest level that this release reads.
+/// The newest level that this release reads. Levels up to 3 are released and closed: a new record,
+/// field or file format needs level 4.
 pub const METADATA_VERSION_MAX: i32 = 3;
 /// The first level with ACLs, users, delegation tokens and quotas, and at which requests to the
 /// controller carry the client's principal.
