@@ -65,7 +65,8 @@ def scaling(kubelet):
 
         yield "racks, memory bounds and extraConfig apply"
         expect(release.nodes("rack"), dict(enumerate(ZONES)), "racks")
-        expect(broker_config(release, "queued.max.request.bytes"), str(64 << 20), "an eighth of the memory limit")
+        expect(broker_config(release, "queued.max.request.bytes"), str(100 << 20), "lowered for the memory limit")
+        expect(broker_config(release, "socket.request.max.bytes"), str(100 << 20), "not lowered")
         expect(broker_config(release, "log.retention.bytes"), str(1 << 40), "a large number")
 
         yield "growing to 5 adds brokers and voters, and restarts no pod"

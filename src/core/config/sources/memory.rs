@@ -37,15 +37,20 @@ pub(super) fn cgroup_limit(root: &Path) -> Option<u64> {
     machine.is_none_or(|machine| limit < machine).then_some(limit)
 }
 
-/// Gives an eighth of `limit` to the largest request, an eighth to all other requests and a
+/// Gives an eighth of `limit` to in-flight requests, but at least the size of the largest one, and a
 /// sixteenth to the cleaner. The defaults fit from 2 GiB.
 pub(super) fn lower_defaults(draft: &mut Draft, limit: u64) {
     const LARGEST_REQUEST: &str = "socket.request.max.bytes";
+    const ALL_REQUESTS: &str = "queued.max.request.bytes";
     let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-    let least = number(draft, "message.max.bytes").saturating_mul(2);
-    lower(draft, LARGEST_REQUEST, least.max(limit / 8));
+    // Clients depend on the size of the largest request. It is lowered only if the operator has set
+    // a total that cannot hold it, a configuration that release 0.2.0 accepts.
+    if (1..number(draft, LARGEST_REQUEST)).contains(&number(draft, ALL_REQUESTS)) {
+        let least = number(draft, "message.max.bytes").saturating_mul(2);
+        lower(draft, LARGEST_REQUEST, least.max(limit / 8));
+    }
     let least = number(draft, LARGEST_REQUEST);
-    lower(draft, "queued.max.request.bytes", least.max(limit / 8));
+    lower(draft, ALL_REQUESTS, least.max(limit / 8));
     let least = number(draft, "log.cleaner.threads").saturating_mul(MIB);
     lower(draft, "log.cleaner.dedupe.buffer.size", least.max(limit / 16));
 }

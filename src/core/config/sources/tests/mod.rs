@@ -313,10 +313,12 @@ fn default_memory_bounds_follow_the_limit() {
     };
     assert_eq!(bounds_mib(8_192, &[]), [100, 256, 128]);
     assert_eq!(bounds_mib(1_024, &[]), [100, 128, 64]);
-    assert_eq!(bounds_mib(256, &[]), [32, 32, 16]);
-    assert_eq!(bounds_mib(1, &[]), [8, 8, 8]);
-    assert_eq!(bounds_mib(256, &[("socket.request.max.bytes", "100MiB")]), [100, 100, 16]);
-    assert_eq!(bounds_mib(256, &[("queued.max.request.bytes", "1GiB")]), [32, 1_024, 16]);
+    assert_eq!(bounds_mib(256, &[]), [100, 100, 16]);
+    assert_eq!(bounds_mib(1, &[]), [100, 100, 8]);
+    assert_eq!(bounds_mib(256, &[("socket.request.max.bytes", "10MiB")]), [10, 32, 16]);
+    assert_eq!(bounds_mib(256, &[("queued.max.request.bytes", "1GiB")]), [100, 1_024, 16]);
+    assert_eq!(bounds_mib(256, &[("queued.max.request.bytes", "-1")]), [100, -1, 16]);
+    assert_eq!(bounds_mib(256, &[("queued.max.request.bytes", "50MiB")]), [32, 50, 16]);
     let large = [("message.max.bytes", "30MiB"), ("log.cleaner.threads", "20")];
-    assert_eq!(bounds_mib(256, &large), [60, 60, 20]);
+    assert_eq!(bounds_mib(256, &large), [100, 100, 20]);
 }
