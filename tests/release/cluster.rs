@@ -203,7 +203,10 @@ pub(crate) fn http(
     let exchange = || {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
         stream.set_read_timeout(Some(HANG_GUARD))?;
-        let headers = format!("Content-Type: {content_type}\r\nContent-Length: {}", body.len());
+        let headers = format!(
+            "Host: 127.0.0.1:{port}\r\nContent-Type: {content_type}\r\nContent-Length: {}",
+            body.len()
+        );
         stream.write_all(format!("{route} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes())?;
         let mut response = String::new();
         stream.read_to_string(&mut response).map(|_| response)
