@@ -15,8 +15,8 @@ from topics import CLIENT, create_topic
 class Nodes:
     """The Ottla nodes, indexed from 0. They run for the length of the `with` block."""
 
-    def __init__(self) -> None:
-        self.commands = [line.split() for line in os.environ["NODE_COMMAND_LINES"].splitlines()]
+    def __init__(self, commands: list[list[str]] | None = None) -> None:
+        self.commands = commands or [line.split() for line in os.environ["NODE_COMMAND_LINES"].splitlines()]
         self.processes = [self.spawn(index) for index in range(len(self.commands))]
 
     def __enter__(self) -> Self:
@@ -34,6 +34,11 @@ class Nodes:
     def kill(self, index: int) -> None:
         self.processes[index].kill()
         self.processes[index].wait()
+
+    def stop(self, index: int) -> None:
+        """Requests a controlled shutdown and waits for it."""
+        self.processes[index].terminate()
+        expect(self.processes[index].wait(120), 0, f"the exit status of node {index + 1}")
 
     def restart(self, index: int) -> None:
         self.processes[index] = self.spawn(index)

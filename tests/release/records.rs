@@ -1,5 +1,4 @@
-//! The stored form of the records that no fixture contains, because they need an authorizer or a
-//! second cluster.
+//! The stored form of the security and link records, byte for byte.
 
 use ottla::metadata::MetadataImage;
 

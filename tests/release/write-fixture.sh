@@ -33,16 +33,8 @@ fail() {
 
 # Producer state expires after at most 24 days and committed offsets after 7, and no dynamic config
 # can prevent that. The nodes therefore run with a wall clock that is 100 years ahead.
-cc -shared -fPIC -o future.so -x c - <<'EOF'
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-int clock_gettime(clockid_t clock, struct timespec *now) {
-    int result = syscall(SYS_clock_gettime, clock, now);
-    if (result == 0 && clock == CLOCK_REALTIME) now->tv_sec += 100L * 365 * 24 * 3600;
-    return result;
-}
-EOF
+cc -shared -fPIC -o future.so "$ROOT/tests/release/relocate.c"
+export CLOCK_SHIFT_S=$((100 * 365 * 24 * 3600))
 
 # The metadata stores these ports, and a restored node dials them until it finds its peers through
 # the seeds. Stay below the range of the tests and the kernel's ephemeral range.

@@ -18,8 +18,8 @@ JDBC_SINK = "io.debezium.connector.jdbc.JdbcSinkConnector"
 class Database:
     """A new database. Its name is also the default slot name and topic prefix."""
 
-    def __init__(self, prefix: str = "db") -> None:
-        self.name = unique(prefix).replace("-", "_")
+    def __init__(self, prefix: str = "db", name: str = "") -> None:
+        self.name = name or unique(prefix).replace("-", "_")
         with psycopg.connect(**SERVER, dbname="postgres", autocommit=True) as connection:
             connection.execute(f"CREATE DATABASE {self.name}")
 

@@ -20,11 +20,11 @@ FORMATS = {
 class Directory:
     """A new prefix in the bucket `test`, with objects of one format."""
 
-    def __init__(self, extension: str) -> None:
+    def __init__(self, extension: str, name: str = "") -> None:
         if not ENDPOINT:
             raise Skipped("needs micromamba to install SeaweedFS")
         self.extension = extension
-        self.name = unique("sink")
+        self.name = name or unique("sink")
         self.key, self.secret = os.environ["OTTLA_TEST_S3_KEY"], os.environ["OTTLA_TEST_S3_SECRET"]
         self.store = fs.S3FileSystem(
             endpoint_override=ENDPOINT, access_key=self.key, secret_key=self.secret, region="us-east-1"

@@ -70,6 +70,7 @@ class Worker:
         self.id = f"127.0.0.1:{self.port}"
         self.settings = settings
         self.login = login
+        self.binary: str | None = None
         self.log = WORK / f"worker-{self.kind}-{self.port}.log"
         self.properties = self.log.with_suffix(".properties")
         lines = self.all_settings() | {"listeners": f"http://{self.id}"}
@@ -80,7 +81,7 @@ class Worker:
         return self.settings
 
     def command(self) -> list[str]:
-        return [os.environ["OTTLA_CONNECT_BIN"], str(self.properties)]
+        return [self.binary or os.environ["OTTLA_CONNECT_BIN"], str(self.properties)]
 
     def __enter__(self) -> Self:
         return self.start()

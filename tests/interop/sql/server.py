@@ -33,6 +33,7 @@ class Server:
         self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.login = login
+        self.binary = os.environ["OTTLA_SQL_BIN"]
         self.log = WORK / f"sql-{self.port}.log"
         self.state = WORK / f"state-{self.port}"
         self.properties = self.log.with_suffix(".properties")
@@ -49,7 +50,7 @@ class Server:
         self.kill()
 
     def start(self) -> None:
-        self.process = spawn([os.environ["OTTLA_SQL_BIN"], str(self.properties)], self.log)
+        self.process = spawn([self.binary, str(self.properties)], self.log)
 
         def probe() -> bool:
             if self.process.poll() is not None:

@@ -1,0 +1,94 @@
+"""Clients that run throughout a rolling upgrade. Each is a generator that yields after a unit of work."""
+
+import itertools
+import json
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+from checks import expect
+from confluent_kafka import Consumer, KafkaException, Producer
+from topics import CLIENT, parse
+
+PARTITIONS = 3
+
+
+class Client(threading.Thread):
+    """Runs a generator until `finish`, and collects the numbers that it yields."""
+
+    def __init__(self, steps: Iterator[list[int]]) -> None:
+        super().__init__(daemon=True)
+        self.steps = steps
+        self.numbers: list[int] = []
+        self.error: Exception | None = None
+        self.stopping = threading.Event()
+        self.start()
+
+    def run(self) -> None:
+        try:
+            while not self.stopping.wait(0.02):
+                self.numbers += next(self.steps)
+        except Exception as error:  # noqa: BLE001 - `count` raises it in the main thread
+            self.error = error
+
+    def count(self) -> int:
+        if self.error:
+            raise RuntimeError(f"a client failed: {self.error}") from self.error
+        return len(self.numbers)
+
+    def finish(self) -> list[int]:
+        self.stopping.set()
+        self.join()
+        return self.numbers[: self.count()]
+
+
+def write_batch(producer: Producer, topic: str, batch: int) -> list[int]:
+    """Writes the next numbers to every partition, and returns them once all are acknowledged."""
+    size, errors = 2 * PARTITIONS, []
+    numbers = list(range(batch * size, (batch + 1) * size))
+    for number in numbers:
+        value = json.dumps({"n": number})
+        producer.produce(topic, value, partition=number % PARTITIONS, on_delivery=lambda error, _: errors.append(error))
+    producer.flush()
+    expect(errors, [None] * size, f"writing to {topic}")
+    return numbers
+
+
+def idempotent_writer(topic: str) -> Iterator[list[int]]:
+    producer = Producer(CLIENT | {"enable.idempotence": True})
+    for batch in itertools.count():
+        yield write_batch(producer, topic, batch)
+
+
+def transactional_writer(topic: str) -> Iterator[list[int]]:
+    """Aborts every third transaction, and yields the numbers of the others."""
+    producer = Producer(CLIENT | {"transactional.id": topic, "transaction.timeout.ms": 300_000})
+    producer.init_transactions()
+    for batch in itertools.count():
+        producer.begin_transaction()
+        numbers = write_batch(producer, topic, batch)
+        if batch % 3 == 0:
+            producer.abort_transaction()
+        else:
+            producer.commit_transaction()
+            yield numbers
+
+
+def group_reader(topic: str, protocol: str) -> Iterator[list[int]]:
+    """Reads as the only member of the group `protocol`, which commits automatically."""
+    settings = {"group.id": protocol, "group.protocol": protocol, "auto.offset.reset": "earliest"}
+    consumer = Consumer(CLIENT | settings | {"auto.commit.interval.ms": 200})
+    consumer.subscribe([topic])
+    while True:
+        records = consumer.consume(1000, 0.1)
+        for error in (record.error() for record in records):
+            if error and error.fatal():
+                raise KafkaException(error)
+        yield [parse(record.value())["n"] for record in records if not record.error()]
+
+
+def file_writer(path: Path) -> Iterator[list[int]]:
+    with path.open("a") as file:
+        for number in itertools.count():
+            print(json.dumps({"n": number}), file=file, flush=True)
+            yield [number]
