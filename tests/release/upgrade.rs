@@ -1,7 +1,7 @@
 //! Follows "Secure a running cluster" in `docs/security.md` while clients write.
 //!
-//! The cluster starts from the data of release e26cc3e. If `OTTLA_RELEASED_BIN` names that
-//! release's binary, it also starts on that binary.
+//! The cluster starts from the data of release e26cc3e, at metadata level 2, on the released
+//! binary that `OTTLA_RELEASED_BIN` names.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,7 @@ use std::{
     fs::{self, File},
     io::Write as _,
     net::{Ipv4Addr, TcpStream},
-    path::{Path, PathBuf},
+    path::Path,
     process::{Child, Command, Stdio},
     sync::mpsc::{self, RecvTimeoutError},
     thread::{self, JoinHandle},
@@ -19,7 +19,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
-    cluster::{Cluster, Ports, current_binary, eventually, run_json},
+    cluster::{Cluster, Ports, current_binary, eventually, run, run_json},
     data::unpack_fixture,
 };
 
@@ -119,75 +119,79 @@ fn write_credentials(dir: &Path, plain: &Ports, secure: &Ports) {
     }
 }
 
-mod long {
-    use super::*;
-
-    #[test]
-    fn a_released_cluster_is_upgraded_and_secured_without_a_failed_write() {
-        let directory = unpack_fixture("e26cc3e-3-nodes");
-        let (dir, current) = (directory.path(), current_binary());
-        let released = env::var_os("OTTLA_RELEASED_BIN").map_or_else(current_binary, PathBuf::from);
-        let (plain, secure) = (Cluster::start(&released, dir, 3).stop(), Ports::reserve());
-        write_credentials(dir, &plain, &secure);
-        let ottla = |user: &str, command: &str| {
-            run_json(&current, dir, &format!("{command} --command-config {user}.properties"))
-        };
-        let plaintext = |node| format!("PLAINTEXT://127.0.0.1:{}", plain.kafka + node - 1);
-        let sasl_ssl = |node| format!("SASL_SSL://127.0.0.1:{}", secure.kafka + node - 1);
-        let unsecured = |node| format!("listeners = '{}'", plaintext(node));
-        let secured = |listeners: String, super_users: &str| {
-            format!(
-                "listeners = '{listeners}'\nsuper.users = '{super_users}'\n\
+#[test]
+#[ignore = "needs OTTLA_RELEASED_BIN"]
+fn a_released_cluster_is_upgraded_and_secured_without_a_failed_write() {
+    let directory = unpack_fixture("e26cc3e-3-nodes");
+    let (dir, current) = (directory.path(), current_binary());
+    let released = env::var_os("OTTLA_RELEASED_BIN").expect("OTTLA_RELEASED_BIN is not set");
+    let released = fs::canonicalize(released).expect("find OTTLA_RELEASED_BIN");
+    let version = |binary| String::from_utf8(run(binary, dir, "--version").stdout).unwrap();
+    assert_ne!(
+        version(&released),
+        version(&current),
+        "OTTLA_RELEASED_BIN is not an earlier release"
+    );
+    let (plain, secure) = (Cluster::start(&released, dir, 3).stop(), Ports::reserve());
+    write_credentials(dir, &plain, &secure);
+    let ottla = |user: &str, command: &str| {
+        run_json(&current, dir, &format!("{command} --command-config {user}.properties"))
+    };
+    let plaintext = |node| format!("PLAINTEXT://127.0.0.1:{}", plain.kafka + node - 1);
+    let sasl_ssl = |node| format!("SASL_SSL://127.0.0.1:{}", secure.kafka + node - 1);
+    let unsecured = |node| format!("listeners = '{}'", plaintext(node));
+    let secured = |listeners: String, super_users: &str| {
+        format!(
+            "listeners = '{listeners}'\nsuper.users = '{super_users}'\n\
                  ssl.keystore.location = 'node.pem'\nsasl.enabled.mechanisms = 'SCRAM-SHA-512'\n\
                  authorizer.class.name = 'org.apache.kafka.metadata.authorizer.StandardAuthorizer'"
-            )
-        };
+        )
+    };
 
-        let mut servers = NODES.map(|n| Some(Server::start(&released, dir, n, &unsecured(n))));
-        for (server, node) in servers.iter_mut().flatten().zip(NODES) {
-            server.wait_until_ready(dir, node);
-        }
-        let mut rolling_restart = |user: &str, settings: &dyn Fn(u16) -> String| {
-            for (server, node) in servers.iter_mut().zip(NODES) {
-                eventually(|| {
-                    let lagging = ottla(user, "topic describe --under-replicated-partitions")?;
-                    let is_in_sync = lagging[0].as_array().unwrap().is_empty();
-                    is_in_sync.then_some(()).ok_or_else(|| format!("{lagging:?}"))
-                });
-                *server = None;
-                let started = server.insert(Server::start(&current, dir, node, &settings(node)));
-                started.wait_until_ready(dir, node);
-            }
-        };
-        eventually(|| ottla("anonymous", "topic create orders --partitions 3"));
-        let anonymous = Writer::start(dir, "anonymous");
-
-        rolling_restart("anonymous", &unsecured);
-        eventually(|| ottla("anonymous", "feature upgrade ottla.metadata.version=3"));
-        ottla("anonymous", "user create admin --password-file admin.password").unwrap();
-
-        let both = |node| format!("{},{}", plaintext(node), sasl_ssl(node));
-        rolling_restart("anonymous", &|node| secured(both(node), "User:admin;User:ANONYMOUS"));
-        ottla("admin", "user create shop --password-file shop.password").unwrap();
-        ottla("admin", "acl add shop --producer --topic orders").unwrap();
-        for node in NODES {
-            let command = format!("topic list -b 127.0.0.1:{}", secure.kafka + node - 1);
-            eventually(|| {
-                let topics = format!("{:?}", ottla("shop", &command)?);
-                topics.contains("orders").then_some(()).ok_or(topics)
-            });
-        }
-        let shop = Writer::start(dir, "shop");
-        let mut written = anonymous.finish();
-
-        rolling_restart("admin", &|node| secured(sasl_ssl(node), "User:admin"));
-        written.extend(shop.finish());
-
-        let records = ottla("admin", "consume orders --from-beginning --until-end").unwrap();
-        let values = records.iter().map(|record| record["value"].as_str().unwrap().to_owned());
-        assert_eq!(records.len(), written.len());
-        assert_eq!(values.collect::<BTreeSet<_>>(), BTreeSet::from_iter(written));
-        assert!(ottla("shop", "topic delete orders").unwrap_err().contains("Authorization"));
-        assert!(TcpStream::connect((Ipv4Addr::LOCALHOST, plain.kafka)).is_err());
+    let mut servers = NODES.map(|n| Some(Server::start(&released, dir, n, &unsecured(n))));
+    for (server, node) in servers.iter_mut().flatten().zip(NODES) {
+        server.wait_until_ready(dir, node);
     }
+    let mut rolling_restart = |user: &str, settings: &dyn Fn(u16) -> String| {
+        for (server, node) in servers.iter_mut().zip(NODES) {
+            eventually(|| {
+                let lagging = ottla(user, "topic describe --under-replicated-partitions")?;
+                let is_in_sync = lagging[0].as_array().unwrap().is_empty();
+                is_in_sync.then_some(()).ok_or_else(|| format!("{lagging:?}"))
+            });
+            *server = None;
+            let started = server.insert(Server::start(&current, dir, node, &settings(node)));
+            started.wait_until_ready(dir, node);
+        }
+    };
+    eventually(|| ottla("anonymous", "topic create orders --partitions 3"));
+    let anonymous = Writer::start(dir, "anonymous");
+
+    rolling_restart("anonymous", &unsecured);
+    eventually(|| ottla("anonymous", "feature upgrade ottla.metadata.version=3"));
+    ottla("anonymous", "user create admin --password-file admin.password").unwrap();
+
+    let both = |node| format!("{},{}", plaintext(node), sasl_ssl(node));
+    rolling_restart("anonymous", &|node| secured(both(node), "User:admin;User:ANONYMOUS"));
+    ottla("admin", "user create shop --password-file shop.password").unwrap();
+    ottla("admin", "acl add shop --producer --topic orders").unwrap();
+    for node in NODES {
+        let command = format!("topic list -b 127.0.0.1:{}", secure.kafka + node - 1);
+        eventually(|| {
+            let topics = format!("{:?}", ottla("shop", &command)?);
+            topics.contains("orders").then_some(()).ok_or(topics)
+        });
+    }
+    let shop = Writer::start(dir, "shop");
+    let mut written = anonymous.finish();
+
+    rolling_restart("admin", &|node| secured(sasl_ssl(node), "User:admin"));
+    written.extend(shop.finish());
+
+    let records = ottla("admin", "consume orders --from-beginning --until-end").unwrap();
+    let values = records.iter().map(|record| record["value"].as_str().unwrap().to_owned());
+    assert_eq!(records.len(), written.len());
+    assert_eq!(values.collect::<BTreeSet<_>>(), BTreeSet::from_iter(written));
+    assert!(ottla("shop", "topic delete orders").unwrap_err().contains("Authorization"));
+    assert!(TcpStream::connect((Ipv4Addr::LOCALHOST, plain.kafka)).is_err());
 }
