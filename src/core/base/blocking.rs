@@ -5,6 +5,7 @@
 //! a crash can come between a write and its sync.
 
 use std::{
+    any::Any,
     collections::VecDeque,
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -18,7 +19,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
-    task::block_in_place,
+    task::{JoinHandle, block_in_place},
     time,
 };
 
@@ -39,7 +40,10 @@ const ASIDE: i32 = 5;
 /// The jobs that may wait in a pool created by [`Blocking::sibling`].
 const SIBLING_QUEUE: usize = 1_024;
 
+// Jobs and results are boxed before they reach `tokio::spawn`, which compiles its task machinery
+// again for each type.
 type Job = Box<dyn FnOnce() + Send>;
+type AnyResult = Box<dyn Any + Send>;
 
 /// The pool has stopped, or the job's result can no longer be had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -167,6 +171,18 @@ impl Simulated {
     fn delay(&self) -> Duration {
         self.rng.lock().random_range(Duration::ZERO..=self.slowest)
     }
+
+    /// Runs `job` in its own task, which continues if the caller stops waiting.
+    fn start(&self, job: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
+        let further = *self.further.0.lock();
+        let (before, after) = (self.delay() + further, self.delay());
+        tokio::spawn(async move {
+            time::sleep(before).await;
+            let result = job();
+            time::sleep(after).await;
+            result
+        })
+    }
 }
 
 impl Blocking {
@@ -211,13 +227,9 @@ impl Blocking {
     #[doc(hidden)]
     pub fn spawn_next(&self, job: impl FnOnce() + Send + 'static) {
         match &self.0 {
-            Kind::Inline => drop(tokio::spawn(async move { job() })),
+            Kind::Inline => spawn_task(None, Box::new(job)),
             Kind::Simulated(disk) => {
-                let delay = disk.delay() + *disk.further.0.lock();
-                tokio::spawn(async move {
-                    time::sleep(delay).await;
-                    job();
-                });
+                spawn_task(Some(disk.delay() + *disk.further.0.lock()), Box::new(job));
             }
             Kind::Threads(pool) => {
                 let runtime = Handle::current();
@@ -264,16 +276,9 @@ impl Blocking {
         match &self.0 {
             Kind::Inline => Ok(job()),
             Kind::Simulated(disk) => {
-                let further = *disk.further.0.lock();
-                let (before, after) = (disk.delay() + further, disk.delay());
-                // A task of its own: who asked may stop waiting, the job runs all the same.
-                let job = tokio::spawn(async move {
-                    time::sleep(before).await;
-                    let result = job();
-                    time::sleep(after).await;
-                    result
-                });
-                job.await.map_err(|_| BlockingStopped)
+                let task = disk.start(Box::new(move || Box::new(job())));
+                let result = task.await.map_err(|_| BlockingStopped)?;
+                Ok(*result.downcast().expect("the task returns the result of this job"))
             }
             Kind::Threads(pool) => {
                 let (done, result) = oneshot::channel();
@@ -308,6 +313,15 @@ impl Blocking {
         }
         result.await.map_err(|_| BlockingStopped)
     }
+}
+
+fn spawn_task(delay: Option<Duration>, job: Job) {
+    tokio::spawn(async move {
+        if let Some(delay) = delay {
+            time::sleep(delay).await;
+        }
+        job();
+    });
 }
 
 /// Lowers the scheduling priority of the calling thread permanently.
