@@ -9,7 +9,7 @@ WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo fetch --locked \
- && CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --locked -p ottla -p ottla-connect -p ottla-sql --bins \
+ && cargo build --release --locked -p ottla -p ottla-connect -p ottla-sql --bins \
  && install -D --strip target/release/ottla /out/ottla \
  && install -D --strip target/release/ottla-connect /out/ottla-connect \
  && install -D --strip target/release/ottla-sql /out/ottla-sql \
