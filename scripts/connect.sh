@@ -116,7 +116,7 @@ s3_put() {
 need_kafka_connect() {
   local runtime=$CACHE/connect-$KAFKA_VERSION debezium=$CACHE/debezium-$DEBEZIUM_VERSION \
     files=$CACHE/connect-file-$CONNECT_FILE_VERSION
-  have_java && maven_fetch "$runtime" "org.apache.kafka:connect-runtime:$KAFKA_VERSION" org.slf4j:slf4j-simple:1.7.36 &&
+  need_java && maven_fetch "$runtime" "org.apache.kafka:connect-runtime:$KAFKA_VERSION" org.slf4j:slf4j-simple:1.7.36 &&
     maven_fetch "$debezium" "io.debezium:debezium-connector-postgres:$DEBEZIUM_VERSION" &&
     maven_fetch "$files" "org.apache.kafka:connect-file:$CONNECT_FILE_VERSION" || return 1
   export KAFKA_CONNECT_CLASSPATH="$runtime/*:$debezium/*:$files/connect-file-$CONNECT_FILE_VERSION.jar"

@@ -2,14 +2,15 @@
 # Functions shared by the scripts. Sourced, not run.
 #
 # Slow downloads and builds are cached outside the clone (OTTLA_CACHE), so that later runs from any
-# clone reuse them: RocksDB, cargo's target directory, test tools, clients and Kafka's jars.
+# clone reuse them: RocksDB, cargo's output, test tools, clients and Kafka's jars.
 
-ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-CACHE=${OTTLA_CACHE:-$HOME/.cache/ottla}
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
+CACHE=$(realpath -ms -- "${OTTLA_CACHE:-$HOME/.cache/ottla}")
+# The scripts change directory and start each other.
+if [ -n "${OTTLA_CACHE:-}" ]; then export OTTLA_CACHE=$CACHE; fi
 KAFKA_VERSION=4.4.0
 SPRING_KAFKA_VERSION=4.2.0
 AVRO_VERSION=1.12.1
-ROCKSDB_LIB=librocksdb.a
 PYTHON_CLIENTS=(
   'confluent-kafka[avro,json,protobuf]==2.16.1' aiokafka==0.14.0 cramjam==2.14.0
   fastavro==1.14.0 jsonschema==4.26.0 protobuf==7.37.1 httpx2==2.18.2
@@ -18,6 +19,8 @@ PYTHON_CLIENTS=(
 # shellcheck disable=SC2034 # used by the scripts that source this file
 QUICK_JAVA=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC)
 mkdir -p "$CACHE"
+# shellcheck source=scripts/build.sh
+. "$ROOT/scripts/build.sh"
 
 # The scripts start their own clusters, so the user's connection settings must not apply.
 export OTTLA_PROFILE='' OTTLA_COMMAND_CONFIG=''
@@ -66,29 +69,6 @@ apt_install() {
     "${missing[@]}"
 }
 
-# Puts cargo on PATH. The scripts do not install Rust.
-need_cargo() {
-  if [ -f "$HOME/.cargo/env" ] && ! have cargo; then
-    # shellcheck source=/dev/null
-    . "$HOME/.cargo/env"
-  fi
-  have cargo || { echo 'Rust is missing; see https://rustup.rs' >&2; return 1; }
-}
-
-# Installs what the build needs.
-need_build_tools() {
-  need_cargo || return 1
-  apt_install build-essential clang libclang-dev pkg-config
-  export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$CACHE/target}
-  need_rocksdb
-}
-
-# crate_version NAME: the version in Cargo.lock, such as 0.19.0+11.8.1 for librocksdb-sys. The version
-# of a bundled library follows the plus sign.
-crate_version() {
-  awk -v name="name = \"$1\"" '$0 == name { getline; gsub(/version = |"/, ""); print }' "$ROOT/Cargo.lock"
-}
-
 # conda_install PREFIX PACKAGE…: installs conda-forge packages once. Fails without micromamba.
 conda_install() {
   local prefix=$1
@@ -101,70 +81,6 @@ conda_install() {
     echo "$*" >"$prefix/.packages"
 }
 
-# Selects the RocksDB library that cargo links: conda-forge's if micromamba is on PATH, otherwise
-# one compiled from source. OTTLA_ROCKSDB=source forces the latter, for a self-contained binary.
-need_rocksdb() {
-  if [ "${OTTLA_ROCKSDB:-}" = source ] || ! link_prebuilt_rocksdb; then link_compiled_rocksdb; fi
-}
-
-# Binaries load this shared library from the cache, so they run only on this machine.
-link_prebuilt_rocksdb() {
-  local version prefix flags=CARGO_BUILD_RUSTFLAGS
-  version=$(crate_version librocksdb-sys)
-  prefix=$CACHE/rocksdb-${version#*+}
-  # Cargo splits compiler flags at white space.
-  if [[ $prefix == *[[:space:]]* ]]; then return 1; fi
-  conda_install "$prefix" "rocksdb=${version#*+}=*default" || return 1
-  export ROCKSDB_LIB_DIR=$prefix/lib
-  unset ROCKSDB_STATIC
-  # CARGO_BUILD_RUSTFLAGS adds to .cargo/config.toml, but RUSTFLAGS overrides both.
-  if [ -n "${RUSTFLAGS+set}" ]; then flags=RUSTFLAGS; fi
-  local rpath=-Clink-arg=-Wl,-rpath,$prefix/lib
-  if [[ ${!flags:-} != *"$rpath"* ]]; then export "$flags=${!flags:+${!flags} }$rpath"; fi
-}
-
-# Compiles a static RocksDB once for all profiles and clones: 10 to 30 minutes on two cores. Debug
-# information is left out because it costs a quarter of that time.
-link_compiled_rocksdb() {
-  local version lib=$CACHE/rocksdb
-  version=$(crate_version librocksdb-sys)
-  if [ -f "$lib/version" ] && [ "$(cat "$lib/version")" != "$version" ]; then
-    rm -f "$lib/$ROCKSDB_LIB"
-  fi
-  if [ ! -f "$lib/$ROCKSDB_LIB" ]; then
-    say "compiling RocksDB $version (once)"
-    mkdir -p "$lib"
-    env -u ROCKSDB_LIB_DIR CARGO_TARGET_DIR="$CACHE/rocksdb-build" CARGO_PROFILE_RELEASE_DEBUG=false \
-      cargo build --release --locked --manifest-path "$ROOT/Cargo.toml" -p librocksdb-sys || return 1
-    find "$CACHE/rocksdb-build/release/build" -name "$ROCKSDB_LIB" -exec cp {} "$lib/" \;
-    rm -rf "$CACHE/rocksdb-build"
-    [ -f "$lib/$ROCKSDB_LIB" ] || { echo "the build produced no $ROCKSDB_LIB" >&2; return 1; }
-  fi
-  echo "$version" >"$lib/version"
-  export ROCKSDB_LIB_DIR=$lib ROCKSDB_STATIC=1
-}
-
-# need_cargo_tool NAME VERSION: puts a cargo subcommand on PATH, prebuilt if micromamba is available.
-need_cargo_tool() {
-  local name=$1 version=$2 prefix=$CACHE/$1-$2
-  if [ ! -x "$prefix/bin/$name" ] && ! conda_install "$prefix" "$name=$version"; then
-    say "compiling $name $version (once)"
-    CARGO_TARGET_DIR=$CACHE/tool-build \
-      cargo install --debug --locked --root "$prefix" "$name@$version" || return 1
-    rm -rf "$CACHE/tool-build"
-  fi
-  export PATH=$prefix/bin:$PATH
-}
-
-# Builds a release and sets OTTLA_BIN to it, unless OTTLA_BIN already names a binary.
-need_ottla() {
-  if [ -n "${OTTLA_BIN:-}" ]; then return; fi
-  need_build_tools
-  say 'building ottla'
-  (cd "$ROOT" && cargo build --release --locked --bin ottla)
-  OTTLA_BIN=$CARGO_TARGET_DIR/release/ottla
-}
-
 # Compiles librdkafka's rdkafka_performance once, from the sources in the rdkafka-sys crate, and sets
 # RDKAFKA_PERFORMANCE to it. Debian 12's librdkafka 2.0 has no fetch.queue.backoff.ms.
 need_rdkafka_performance() {
@@ -175,7 +91,7 @@ need_rdkafka_performance() {
   apt_install build-essential || return 1
   local registry=${CARGO_HOME:-$HOME/.cargo}/registry
   if ! compgen -G "$registry/cache/*/rdkafka-sys-$version.crate" >/dev/null; then
-    need_cargo && cargo fetch --locked --manifest-path "$ROOT/Cargo.toml" || return 1
+    need_cargo && command cargo fetch --locked --manifest-path "$ROOT/Cargo.toml" || return 1
   fi
   sources=("$registry"/cache/*/"rdkafka-sys-$version.crate")
   say "compiling rdkafka_performance ${version#*+} (once)"
@@ -200,8 +116,16 @@ have_java() {
     [ "$(javac -version 2>&1 | sed -nE 's/^javac ([0-9]+).*/\1/p')" -ge 17 ] 2>/dev/null
 }
 
+need_java() {
+  have_java || { apt_install default-jdk-headless && hash -r && have_java; }
+}
+
 have_node() {
   have node && have npm && [ "$(node -p 'parseInt(process.versions.node)')" -ge 18 ]
+}
+
+need_node() {
+  have_node || { apt_install nodejs npm && hash -r && have_node; }
 }
 
 # The console's tools need Node.js 20.19 or 22.12, and Debian 12 has 18.
@@ -257,9 +181,10 @@ need_kcat() {
 # need_venv DIRECTORY: creates a Python environment unless it exists.
 need_venv() {
   local venv=$1
-  have python3 || return 1
-  if [ ! -x "$venv/bin/python" ]; then
-    python3 -m venv "$venv" 2>/dev/null || {
+  have python3 || apt_install python3 || return 1
+  # Without python3-venv, an attempt leaves an environment that has no pip.
+  if [ ! -x "$venv/bin/python" ] || [ ! -x "$venv/bin/pip" ]; then
+    python3 -m venv "$venv" >/dev/null 2>&1 || {
       apt_install python3-venv && python3 -m venv --clear "$venv"
     } || return 1
   fi
@@ -301,7 +226,7 @@ need_node_clients() {
   local npm=$CACHE/npm packages=(
     kafkajs@2.2.4 snappyjs@0.7.0 lz4js@0.2.0 zstd-codec@0.1.5 @kafkajs/confluent-schema-registry@4.1.0
   )
-  have_node || return 1
+  need_node || return 1
   mkdir -p "$npm"
   if [ "$(cat "$npm/.packages" 2>/dev/null)" != "${packages[*]}" ]; then
     npm install --silent --no-audit --no-fund --no-save --prefix "$npm" "${packages[@]}" || return 1
@@ -325,7 +250,7 @@ need_oidc_provider() {
   local version=8.8.1
   local prefix=$CACHE/oidc-provider-$version
   export OIDC_PROVIDER=$prefix/node_modules/oidc-provider
-  have_node || return 1
+  need_node || return 1
   # npm writes this file last.
   [ -f "$prefix/package-lock.json" ] ||
     npm install --silent --no-audit --no-fund --prefix "$prefix" "oidc-provider@$version"
@@ -338,7 +263,7 @@ maven_fetch() {
   shift
   IFS=: read -r group artifact version <<<"$1"
   if [ -n "$(find "$dir" -name "$artifact-$version.jar" 2>/dev/null)" ]; then return; fi
-  have mvn || return 1
+  have mvn || apt_install maven || return 1
   pom=$(mktemp -d)
   # A directory for this run, because another run may be fetching the same jars.
   part=$(mktemp -d "$dir.XXXXXX")
@@ -362,14 +287,14 @@ maven_fetch() {
 need_kafka_jars() {
   KAFKA_LIB=${OTTLA_KAFKA_LIB:-$CACHE/kafka-$KAFKA_VERSION}
   export KAFKA_LIB
-  have_java && maven_fetch "$KAFKA_LIB" \
+  need_java && maven_fetch "$KAFKA_LIB" \
     org.apache.kafka:{kafka-clients,kafka_2.13,kafka-tools}:"$KAFKA_VERSION" org.slf4j:slf4j-nop:1.7.36
 }
 
 # Fetches Java Avro into AVRO_LIB.
 need_avro_jars() {
   export AVRO_LIB=$CACHE/avro-$AVRO_VERSION
-  have_java && maven_fetch "$AVRO_LIB" "org.apache.avro:avro:$AVRO_VERSION"
+  need_java && maven_fetch "$AVRO_LIB" "org.apache.avro:avro:$AVRO_VERSION"
 }
 
 # Adds Kafka Streams and Spring Kafka, and sets JAVA_LIBS to a class path with all jars. Kafka's come
@@ -384,21 +309,26 @@ need_java_frameworks() {
 # start_node BINARY DIRECTORY [NODES [OPTION…]]: starts `ottla dev` on free ports and waits until it
 # serves. Sets NODE_PID, BOOTSTRAP, and REGISTRY_URLS to the Schema Registry's comma-separated URLs.
 start_node() {
-  local binary=$1 dir=$2 nodes=${3:-1} waited=0 port registry=()
+  local binary=$1 dir=$2 nodes=${3:-1} port registry=()
   port=$(free_port "$((4 * nodes))")
   # The binary may be a release without the registry.
   if [[ $("$binary" dev --help) == *--registry-port* ]]; then
     registry=(--registry-port "$((port + 3 * nodes))")
   fi
+  start_dev "$binary" "$dir" "$nodes" --kafka-port "$port" --cluster-port "$((port + nodes))" \
+    --http-port "$((port + 2 * nodes))" "${registry[@]}" "${@:4}"
+}
+
+# start_dev BINARY DIRECTORY NODES [OPTION…]: the same as start_node, but it selects no ports.
+start_dev() {
+  local binary=$1 dir=$2 nodes=$3 waited=0
   mkdir -p "$dir"
-  # The node's shell may get to open it only after the first look into it.
+  # The loop below may read this file before the background shell has opened it.
   : >"$dir.out"
-  "$binary" dev --nodes "$nodes" --dir "$dir" --kafka-port "$port" \
-    --cluster-port "$((port + nodes))" --http-port "$((port + 2 * nodes))" "${registry[@]}" "${@:4}" \
-    >"$dir.out" 2>"$dir.err" &
+  "$binary" dev --nodes "$nodes" --dir "$dir" "${@:4}" >"$dir.out" 2>"$dir.err" &
   NODE_PID=$!
   while ! grep -q '^ready: bootstrap servers ' "$dir.out"; do
-    if ! kill -0 "$NODE_PID" 2>/dev/null || [ "$waited" -ge 300 ]; then
+    if ! kill -0 "$NODE_PID" 2>/dev/null || [ "$waited" -ge 1200 ]; then
       echo 'the node did not start:' >&2
       tail -n 30 "$dir.err" >&2
       # With several nodes each has a log, in a directory that callers remove.

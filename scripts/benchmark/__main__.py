@@ -49,7 +49,7 @@ def sizes(text: str) -> list[int]:
 def parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="scripts/compare",
-        description="Benchmarks Ottla against Apache Kafka with stock clients. See docs/testing.md.",
+        description="Benchmarks Ottla against Apache Kafka with stock clients. See docs/benchmark-methods.md.",
         epilog="rows: " + ", ".join(row.name + " (only if named)" * row.opt_in for row in ROWS),
     )
     add = parser.add_argument

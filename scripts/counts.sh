@@ -1,0 +1,38 @@
+# shellcheck shell=bash
+# Counts the checks of scripts/test. Sourced, with `work` set to a temporary directory.
+
+: "${work:?}"
+passed=0 failed=0 skipped=0
+
+fail() {
+  echo "FAIL $*"
+  failed=$((failed + 1))
+}
+
+# check COMMAND…: runs a command and counts it as one check.
+check() {
+  if "$@"; then passed=$((passed + 1)); else fail "$@"; fi
+}
+
+# counted NAME COMMAND…: runs a script and adds the counts of its line "NAME: N passed, …".
+counted() {
+  local name=$1 status=0 counts
+  shift
+  "$@" 2>&1 | tee "$work/output" || status=$?
+  read -ra counts < <(sed -nE \
+    "s/^$name: ([0-9]+) passed, ([0-9]+) failed, ([0-9]+) skipped\$/\1 \2 \3/p" "$work/output") ||
+    counts=(0 0 0)
+  passed=$((passed + counts[0])) failed=$((failed + counts[1])) skipped=$((skipped + counts[2]))
+  if [ "$status" != 0 ] && [ "${counts[1]}" = 0 ]; then
+    fail "$name exited with status $status"
+  elif [ "${counts[*]}" = '0 0 0' ]; then
+    fail "$name ran no test"
+  fi
+}
+
+# run_step NAME: calls step_NAME, which must run a check or report one as skipped.
+run_step() {
+  local before="$passed $failed $skipped"
+  "step_$1" || fail "step $1"
+  if [ "$passed $failed $skipped" = "$before" ]; then fail "step $1 ran no test"; fi
+}
