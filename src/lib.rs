@@ -12,3 +12,8 @@ pub use ottla_broker::{
 pub use ottla_client as client;
 pub use ottla_core::{base, config, protocol};
 use ottla_core::{security, service};
+
+// Compiles the manual's Rust example.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/producing-and-consuming.md")]
+struct Manual;

@@ -145,11 +145,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "needs root and TUN"]
     async fn networks_side_by_side_have_addresses_of_their_own() {
         let links = Arc::default();
-        let one = Namespaces::new(1, &links, 1).await;
-        let other = Namespaces::new(1, &links, 1).await;
-        let (Ok(one), Ok(other)) = (one, other) else { return };
+        let one = Namespaces::new(1, &links, 1).await.unwrap();
+        let other = Namespaces::new(1, &links, 1).await.unwrap();
         assert_ne!(one.place(1).host, other.place(1).host);
     }
 }
