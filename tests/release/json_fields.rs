@@ -12,7 +12,7 @@ use crate::{
     snapshot::{Snapshot, binary},
 };
 
-struct Fields(Snapshot);
+pub(crate) struct Fields(pub(crate) Snapshot);
 
 impl Fields {
     fn insert(&mut self, source: &str, path: &str, value: &Value) {
@@ -33,11 +33,21 @@ impl Fields {
 
     /// Polls `output` until it has shown every released field of `source`. Some fields appear only
     /// after metadata has propagated.
-    fn collect(&mut self, source: &str, output: impl Fn() -> Result<Vec<Value>, String>) {
+    pub(crate) fn collect(
+        &mut self,
+        source: &str,
+        output: impl Fn() -> Result<Vec<Value>, String>,
+    ) -> Vec<Value> {
+        // A repeated change may fail, and its error must not hide the missing fields.
+        let mut missing = String::new();
         eventually(|| {
-            output()?.iter().for_each(|document| self.insert(source, "", document));
-            self.0.check(&format!("{source}: "))
-        });
+            let documents = output().map_err(|error| format!("{error}\n{missing}"))?;
+            for document in &documents {
+                self.insert(source, "", document);
+            }
+            self.0.check(&format!("{source}: ")).inspect_err(|error| missing.clone_from(error))?;
+            Ok(documents)
+        })
     }
 
     fn command(&mut self, cluster: &Cluster, command: &str, arguments: &str) {

@@ -6,9 +6,11 @@ mod cluster;
 mod commands;
 mod data;
 mod json_fields;
+mod record_schema;
 mod records;
-#[rustfmt::skip]
-mod rust_paths;
+mod routes;
+mod scenario;
+mod servers;
 mod snapshot;
 mod surface;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::{
 
 use crate::cluster::current_binary;
 
-/// Path of a released binary. If it is set, tests that observe a running cluster run that binary and
+/// Path of a released `ottla`, beside its two servers. If it is set, the tests run those binaries and
 /// add what they find to their snapshots.
 const RECORD: &str = "OTTLA_RECORD_SURFACE";
 
@@ -37,7 +37,7 @@ impl Snapshot {
     }
 
     /// Checks each entry of the snapshot `name` with `exists`.
-    pub(crate) fn check_each(name: &str, exists: impl Fn(&str) -> bool) {
+    pub(crate) fn check_each(name: &str, mut exists: impl FnMut(&str) -> bool) {
         let mut snapshot = Self::load(name);
         snapshot.found = snapshot.released.iter().filter(|entry| exists(entry)).cloned().collect();
         snapshot.finish();

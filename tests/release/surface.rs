@@ -1,6 +1,6 @@
-//! Released config keys, Kafka API versions, HTTP routes and metrics must still exist.
+//! Released config keys, Kafka API versions, operator routes, metrics and test steps must exist.
 
-use std::{fs, process::Command, thread, time::Duration};
+use std::{fs, path::Path, process::Command, thread, time::Duration};
 
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
 use ottla::{
@@ -10,7 +10,7 @@ use ottla::{
 use tempfile::TempDir;
 
 use crate::{
-    cluster::{Cluster, block_on, current_binary, eventually},
+    cluster::{Cluster, block_on, eventually},
     snapshot::{Snapshot, binary, is_recording},
 };
 
@@ -27,6 +27,19 @@ fn config_keys_are_defined() {
         };
         definition(scope, key).is_some()
     });
+}
+
+/// No command lists these keys and variables, so this test searches the source for their names.
+#[test]
+fn unlisted_config_keys_are_in_the_source() {
+    let output = Command::new("grep")
+        .args(["--recursive", "--include=*.rs", "--exclude=tests.rs", "--exclude-dir=tests"])
+        .args(["--no-filename", "--only-matching", "--extended-regexp", r#""[A-Za-z0-9_.*]+""#])
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/src"))
+        .env("LC_ALL", "C")
+        .output();
+    let strings = String::from_utf8(output.unwrap().stdout).unwrap();
+    Snapshot::check_each("config-keys-unlisted.txt", |key| strings.contains(&format!("\"{key}\"")));
 }
 
 /// An entry is an API and one of its versions.
@@ -80,31 +93,52 @@ fn metrics_are_exported() {
     eventually(|| {
         for node in 1..=3 {
             let (_, text) = cluster.http(node, "GET /metrics", "")?;
-            text.lines().for_each(|line| insert_metric(&mut snapshot, line));
+            for entry in metric_entries(&text) {
+                snapshot.insert(entry);
+            }
         }
         snapshot.check("")
     });
     snapshot.finish();
 }
 
-fn insert_metric(snapshot: &mut Snapshot, line: &str) {
-    if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
-        snapshot.insert(name_and_type.to_owned());
-    } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
-        for (label, _) in labels.split("\",").filter_map(|pair| pair.split_once('=')) {
-            snapshot.insert(format!("{name} {{{label}}}"));
+pub(crate) fn metric_entries(text: &str) -> Vec<String> {
+    let mut entries = Vec::new();
+    for line in text.lines() {
+        if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
+            entries.push(name_and_type.to_owned());
+        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#'))
+        {
+            for (label, _) in labels.split("\",").filter_map(|pair| pair.split_once('=')) {
+                entries.push(format!("{name} {{{label}}}"));
+            }
         }
     }
+    entries
 }
 
-/// Some metrics are only exported after a rare event, so this test searches the binary for names.
 #[test]
 fn metric_names_are_in_the_binary() {
+    check_metric_names(&binary(), "metric-names.txt");
+}
+
+/// Some metrics are only exported after a rare event, so this searches the binary for names.
+pub(crate) fn check_metric_names(binary: &Path, snapshot: &str) {
     let output = Command::new("grep")
         .args(["--text", "--only-matching", "--extended-regexp", "(ottla|process)_[a-z_]+"])
-        .arg(current_binary())
+        .arg(binary)
         .env("LC_ALL", "C")
         .output();
-    let strings = String::from_utf8(output.unwrap().stdout).unwrap();
-    Snapshot::check_each("metric-names.txt", |name| strings.contains(name));
+    let strings = String::from_utf8(output.expect("run grep").stdout).expect("ASCII");
+    Snapshot::check_each(snapshot, |name| strings.contains(name));
+}
+
+#[test]
+fn test_steps_are_defined() {
+    let script = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/test")).unwrap();
+    let lists = script.split("_STEPS=(").skip(1).filter_map(|rest| rest.split_once(')'));
+    let steps: Vec<_> = lists.flat_map(|(list, _)| list.split_whitespace()).collect();
+    Snapshot::check_each("test-steps.txt", |step| {
+        steps.contains(&step) && script.contains(&format!("\nstep_{step}() "))
+    });
 }
