@@ -33,6 +33,11 @@ impl Server {
     fn start(binary: &Path, dir: &Path, node: u16, settings: &str) -> Self {
         let written = fs::read_to_string(dir.join(format!("node-{node}.toml"))).unwrap();
         let kept = written.lines().filter(|line| !line.starts_with("\"listeners\""));
+        // `ottla dev` gives the registry a default port, which a concurrent test may take.
+        let kept = kept.map(|line| match line.split_once(" = ") {
+            Some(("\"ottla.registry.listener\"", _)) => "'ottla.registry.listener' = '127.0.0.1:0'",
+            _ => line,
+        });
         let config = format!("server-{node}.toml");
         fs::write(dir.join(&config), kept.chain([settings]).collect::<Vec<_>>().join("\n"))
             .unwrap();

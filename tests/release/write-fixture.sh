@@ -156,7 +156,7 @@ expected_contents() {
     if has_transactions; then
         expect . consume transactional --from-beginning --until-end --read-committed
         expect . consume transactional --from-beginning --until-end
-        expect . txn list
+        expect 'map(del(.coordinator))' txn list
         expect 'map({group, kind})' group list
         expect 'map({partitions: [.partitions[] | {topic, committed}]})' group describe copier
     fi
