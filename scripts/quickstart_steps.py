@@ -13,6 +13,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 NODES = 3
 TIMEOUT_S = 120
+# Only warnings and errors from librdkafka.
+QUIET = {"log_level": 4}
 
 
 def default_ports_are_free() -> bool:
@@ -31,7 +33,7 @@ def default_ports_are_free() -> bool:
 
 def create(servers: str, topic: str) -> None:
     """Creates the topic, in place of the one of an earlier run."""
-    admin = AdminClient({"bootstrap.servers": servers})
+    admin = AdminClient({"bootstrap.servers": servers, **QUIET})
     try:
         admin.delete_topics([topic])[topic].result(TIMEOUT_S)
         print(f'deleted the existing topic "{topic}"')
@@ -55,6 +57,7 @@ def consume(servers: str, topic: str, group: str, wanted: int) -> None:
     """Prints each record's key and value, and commits the offsets."""
     consumer = Consumer(
         {"bootstrap.servers": servers, "group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        | QUIET
     )
     started = last = time.monotonic()
     consumer.subscribe([topic])
