@@ -22,6 +22,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 NOT_SOURCES = {".git", "node_modules", "__pycache__"}
+# Without git, only these top-level directories and those of crates are copied.
+SOURCE_DIRECTORIES = {".cargo", ".ci", ".config", "benches", "config", "docs", "scripts", "src", "tests"}
 # Cargo and nextest write here, at the top level.
 OUTPUT = "target"
 
@@ -52,23 +54,24 @@ def top_directories(names: set[str]) -> set[str]:
 
 def sources(checkout: Path) -> set[str]:
     """Lists the files to copy. An untracked top-level directory holds data, unless it is a crate."""
-    directories = {path.name for path in checkout.iterdir()} - {OUTPUT}
+    crates = {path.name for path in checkout.iterdir() if os.path.exists(path / "Cargo.toml")}
     if not (checkout / ".git").exists():
-        return set(walk(checkout, directories - {".ottla", "chaos-reports", "data"}))
+        return set(walk(checkout, SOURCE_DIRECTORIES | crates))
     tracked = git_files(checkout, "--cached")
-    crates = {name for name in directories if os.path.exists(checkout / name / "Cargo.toml")}
     untracked = git_files(checkout, "--others", "--exclude-standard")
     data = top_directories(untracked) - top_directories(tracked) - crates
     return tracked | {name for name in untracked if name.partition("/")[0] not in data}
 
 
 def copy_file(source: Path, target: Path) -> None:
-    """Copies the content and the executable bit. The target gets the current time."""
+    """Copies the content and the mode. The target gets the current time."""
     if target.is_dir():
         shutil.rmtree(target)
     target.parent.mkdir(parents=True, exist_ok=True)
+    # Before the content, which may be private. The owner must be able to write it again.
+    target.touch(0o600)
+    target.chmod(source.stat().st_mode & 0o777 | 0o200)
     shutil.copyfile(source, target)
-    target.chmod(target.stat().st_mode & ~0o111 | source.stat().st_mode & 0o111)
 
 
 def remove_file(root: Path, name: str) -> None:

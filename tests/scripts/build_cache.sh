@@ -91,6 +91,16 @@ written_files() {
   prints b 'one 1'
 }
 
+private_files() {
+  local clone
+  create_clones
+  rm -rf b/.git
+  for clone in a b; do
+    mkdir "$clone/nodes" && (umask 077 && echo "$clone" | tee "$clone"/{nodes,src}/key)
+    in_clone "$clone" 'in_source_copy test ! -e nodes; in_source_copy stat -c %a src/key' | has '^600$'
+  done
+}
+
 concurrent_clones() {
   local holder waiter
   create_clones
@@ -120,5 +130,6 @@ test_build_cache() {
   check 'removed, moved and untracked files count' moved_files
   check "plain cargo in the user's target directory does not affect the cache" shared_target_directory
   check 'files that a command writes reach the checkout, but replace no edit' written_files
+  check 'data directories are not copied, and private files stay private' private_files
   check "a clone waits while another one's script runs" concurrent_clones
 }
