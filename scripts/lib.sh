@@ -319,18 +319,19 @@ start_node() {
     --http-port "$((port + 2 * nodes))" "${registry[@]}" "${@:4}"
 }
 
-# start_dev BINARY DIRECTORY NODES [OPTION…]: the same as start_node, but it selects no ports.
+# start_dev BINARY DIRECTORY NODES [OPTION…]: the same as start_node, but it selects no ports. The
+# output goes to DIRECTORY.out and DIRECTORY.err, unless DEV_OUTPUT names another prefix.
 start_dev() {
-  local binary=$1 dir=$2 nodes=$3 waited=0
+  local binary=$1 dir=$2 nodes=$3 output=${DEV_OUTPUT:-$2} waited=0
   mkdir -p "$dir"
   # The loop below may read this file before the background shell has opened it.
-  : >"$dir.out"
-  "$binary" dev --nodes "$nodes" --dir "$dir" "${@:4}" >"$dir.out" 2>"$dir.err" &
+  : >"$output.out"
+  "$binary" dev --nodes "$nodes" --dir "$dir" "${@:4}" >"$output.out" 2>"$output.err" &
   NODE_PID=$!
-  while ! grep -q '^ready: bootstrap servers ' "$dir.out"; do
+  while ! grep -q '^ready: bootstrap servers ' "$output.out"; do
     if ! kill -0 "$NODE_PID" 2>/dev/null || [ "$waited" -ge 1200 ]; then
       echo 'the node did not start:' >&2
-      tail -n 30 "$dir.err" >&2
+      tail -n 30 "$output.err" >&2
       # With several nodes each has a log, in a directory that callers remove.
       tail -n 5 "$dir"/node-*.log >&2 2>/dev/null || true
       return 1
@@ -338,9 +339,9 @@ start_dev() {
     waited=$((waited + 1))
     sleep 0.1
   done
-  BOOTSTRAP=$(sed -n 's/^ready: bootstrap servers //p' "$dir.out" | head -n 1)
-  REGISTRY_URLS=$(sed -n 's/^schema registry: //p' "$dir.out" | head -n 1)
-  CONSOLE_URLS=$(sed -n 's/^console: //p' "$dir.out" | head -n 1)
+  BOOTSTRAP=$(sed -n 's/^ready: bootstrap servers //p' "$output.out" | head -n 1)
+  REGISTRY_URLS=$(sed -n 's/^schema registry: //p' "$output.out" | head -n 1)
+  CONSOLE_URLS=$(sed -n 's/^console: //p' "$output.out" | head -n 1)
   export BOOTSTRAP REGISTRY_URLS CONSOLE_URLS
 }
 

@@ -31,26 +31,18 @@ def default_ports_are_free() -> bool:
     return True
 
 
-def create(servers: str, topic: str) -> None:
-    """Creates the topic, in place of the one of an earlier run."""
+def create(servers: str, name: str) -> str:
+    """Creates a topic and returns its name, which gets a number if `name` is taken."""
     admin = AdminClient({"bootstrap.servers": servers, **QUIET})
-    try:
-        admin.delete_topics([topic])[topic].result(TIMEOUT_S)
-        print(f'deleted the existing topic "{topic}"')
-    except KafkaException as error:
-        if error.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
-            raise
-    new = NewTopic(topic, 3, NODES if len(servers.split(",")) >= NODES else 1)
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
+    brokers = len(admin.list_topics(timeout=TIMEOUT_S).brokers)
+    for topic in name, *(f"{name}-{number}" for number in range(2, 1_000)):
         try:
-            admin.create_topics([new])[topic].result(TIMEOUT_S)
-            return
+            admin.create_topics([NewTopic(topic, 3, min(brokers, NODES))])[topic].result(TIMEOUT_S)
+            return topic
         except KafkaException as error:
-            # The deletion may still be in progress.
-            if error.args[0].code() != KafkaError.TOPIC_ALREADY_EXISTS or time.monotonic() > deadline:
+            if error.args[0].code() != KafkaError.TOPIC_ALREADY_EXISTS:
                 raise
-            time.sleep(0.1)
+    sys.exit(f"error: the topics {name} to {topic} all exist; delete one")
 
 
 def consume(servers: str, topic: str, group: str, wanted: int) -> None:
@@ -83,7 +75,7 @@ def main() -> None:
         case ["default-ports-are-free"]:
             sys.exit(not default_ports_are_free())
         case ["create", topic]:
-            create(os.environ["BOOTSTRAP"], topic)
+            print(create(os.environ["BOOTSTRAP"], topic))
         case ["consume", topic, group, count]:
             consume(os.environ["BOOTSTRAP"], topic, group, int(count))
         case _:
