@@ -22,6 +22,7 @@ mod audit_log;
 mod authentication;
 mod authorizer;
 mod broker;
+mod budget;
 mod cluster_secret;
 mod console;
 mod consumer_group;
@@ -64,6 +65,8 @@ pub use audit_log::{AuditConfig, AuditDestination};
 #[doc(hidden)]
 pub use authentication::{Superuser, SuperuserError, read_password};
 pub use broker::BrokerConfig;
+#[doc(hidden)]
+pub use budget::BudgetConfig;
 #[doc(hidden)]
 pub use cluster_secret::{ClusterSecret, ClusterSecretError, ClusterSecrets};
 #[doc(hidden)]

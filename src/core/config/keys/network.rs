@@ -40,7 +40,7 @@ definitions! {
         "Threads that read requests and write responses, per listener";
     "queued.max.request.bytes": Long = Some("268435456"), Any, Medium, ReadOnly,
         "Maximum memory for in-flight requests; -1 for no limit",
-        differs "256 MiB instead of no limit, and less under a cgroup memory limit below 2 GiB";
+        differs "256 MiB instead of no limit, and less under a memory limit below 2 GiB";
     "queued.max.requests": Int = Some("500"), at_least(1), High, ReadOnly,
         "Number of queued requests at which the node stops reading new ones";
     "request.timeout.ms": Int = Some("30000"), Any, High, ReadOnly,

@@ -52,6 +52,28 @@ definitions! {
     "ottla.broker.unfence.backoff.max.ms": Int = Some("30000"), at_least(0), Low, ReadOnly,
         "Longest time the controller keeps a repeatedly fenced broker fenced; 0 disables flap \
          damping";
+    "ottla.budget.groups.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for groups, their members, subscriptions and assignments; defaults to \
+         1/16 of ottla.memory.limit.bytes";
+    "ottla.budget.metadata.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for ACLs, users, quotas, configs and delegation tokens; defaults to 1/32 \
+         of ottla.memory.limit.bytes";
+    "ottla.budget.offsets.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for committed offsets; defaults to 1/8 of ottla.memory.limit.bytes";
+    "ottla.budget.open.transactions.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for the partition lists and pending offsets of open transactions; \
+         defaults to 1/32 of ottla.memory.limit.bytes";
+    "ottla.budget.partitions.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for topics, partitions and replicas; defaults to 1/4 of \
+         ottla.memory.limit.bytes";
+    "ottla.budget.producers.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for the state of idempotent and transactional producers in its \
+         partitions; defaults to 1/8 of ottla.memory.limit.bytes";
+    "ottla.budget.telemetry.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for client instances and the metrics that they push; defaults to 1/32 of \
+         ottla.memory.limit.bytes, and at most 128 MiB";
+    "ottla.budget.transactional.ids.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for transactional ids; defaults to 1/16 of ottla.memory.limit.bytes";
     "ottla.cluster.advertised.listener": String = None, Any, High, ReadOnly,
         "Address advertised to other nodes, as HOST:PORT; defaults to ottla.cluster.listener, with \
          the canonical host name in place of a wildcard address";
@@ -139,6 +161,9 @@ definitions! {
          scrub off";
     "ottla.log.scrub.interval.ms": Long = Some("86400000"), at_least(100), Low, ClusterWide,
         "Minimum time between the starts of two scrubs of a log directory";
+    "ottla.memory.limit.bytes": Long = None, at_least(1), Medium, ReadOnly,
+        "Memory that the default budgets and buffer sizes are shares of; defaults to the lowest of \
+         the cgroup limit, the process's data and address space limits, and the machine's memory";
     "ottla.quorum.election.timeout.ms": Int = Some("500"), Between(300, 4_000), Medium, ReadOnly,
         "Time without contact with the quorum leader after which a voter starts an election; each \
          wait is drawn between this value and twice this value";

@@ -1,6 +1,8 @@
-//! Lowers the default memory bounds to fit the memory limit of the process's cgroup.
+//! Finds the process's memory limit, and lowers the default memory bounds to fit it.
 
 use std::{fs, path::Path};
+
+use rustix::process::{Resource, getrlimit};
 
 use super::{Draft, Origin};
 use crate::config::{BrokerLayers, Value};
@@ -9,9 +11,25 @@ const MIB: i64 = 1 << 20;
 /// No bound is lowered below this.
 const FLOOR: i64 = 8 * MIB;
 
-/// The lowest limit of this process's cgroup and its ancestors, in bytes, if that is below the
-/// machine's memory. `root` is the root of the file system.
-pub(super) fn cgroup_limit(root: &Path) -> Option<u64> {
+const LIMIT: &str = "ottla.memory.limit.bytes";
+
+/// The lowest of the process's resource limits, its cgroup's limit and the machine's memory, in bytes.
+pub(super) fn process_limit() -> Option<u64> {
+    let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
+    limits.into_iter().chain([system_limit(Path::new("/"))]).flatten().min()
+}
+
+/// The lower of the cgroup's limit and the machine's memory. `root` is the root of the file system.
+pub(super) fn system_limit(root: &Path) -> Option<u64> {
+    let machine = fs::read_to_string(root.join("proc/meminfo")).ok().and_then(|text| {
+        let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+        total.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+    });
+    cgroup_limit(root).into_iter().chain(machine).min()
+}
+
+/// The lowest limit of this process's cgroup and its ancestors.
+fn cgroup_limit(root: &Path) -> Option<u64> {
     let read = |path: &Path| fs::read_to_string(path).ok();
     let groups = read(&root.join("proc/self/cgroup"))?;
     let limit_of = |line: &str| {
@@ -29,20 +47,25 @@ pub(super) fn cgroup_limit(root: &Path) -> Option<u64> {
         // Version 2 writes "max" for no limit.
         groups.filter_map(|one| read(&mount.join(one).join(file))?.trim().parse::<u64>().ok()).min()
     };
-    let limit = groups.lines().filter_map(limit_of).min()?;
-    let machine = read(&root.join("proc/meminfo")).and_then(|text| {
-        let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-        total.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
-    });
-    machine.is_none_or(|machine| limit < machine).then_some(limit)
+    groups.lines().filter_map(limit_of).min()
+}
+
+/// Records the `detected` limit unless one is configured, and lowers the defaults to fit.
+pub(super) fn apply_limit(draft: &mut Draft, detected: Option<u64>) {
+    if let Some(bytes) = detected {
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX).max(1);
+        draft.set_default(LIMIT, bytes.to_string(), Origin::MemoryLimit);
+    }
+    if let limit @ 1.. = number(draft, LIMIT) {
+        lower_defaults(draft, limit);
+    }
 }
 
 /// Gives an eighth of `limit` to in-flight requests, but at least the size of the largest one, and a
 /// sixteenth to the cleaner. The defaults fit from 2 GiB.
-pub(super) fn lower_defaults(draft: &mut Draft, limit: u64) {
+fn lower_defaults(draft: &mut Draft, limit: i64) {
     const LARGEST_REQUEST: &str = "socket.request.max.bytes";
     const ALL_REQUESTS: &str = "queued.max.request.bytes";
-    let limit = i64::try_from(limit).unwrap_or(i64::MAX);
     // Clients depend on the size of the largest request. It is lowered only if the operator has set
     // a total that cannot hold it, a configuration that release 0.2.0 accepts.
     if (1..number(draft, LARGEST_REQUEST)).contains(&number(draft, ALL_REQUESTS)) {

@@ -59,7 +59,7 @@ pub struct Sources {
     pub variables: BTreeMap<OsString, OsString>,
     /// The `--override` options, in order.
     pub overrides: Vec<(String, String)>,
-    /// The cgroup's memory limit in bytes, if it is below the machine's memory.
+    /// The memory that the process may use, in bytes, if that is known.
     pub memory_limit: Option<u64>,
 }
 
@@ -79,7 +79,7 @@ pub enum Origin {
     Override,
     /// A default that follows from another key.
     Derived(&'static str),
-    /// A default that follows from the cgroup's memory limit.
+    /// A default that follows from the memory limit.
     MemoryLimit,
 }
 
@@ -119,7 +119,7 @@ impl fmt::Display for Origin {
             Self::Variable(name) => write!(f, "variable {}", name.escape_debug()),
             Self::Override => f.write_str("--override"),
             Self::Derived(key) => write!(f, "derived from {key}"),
-            Self::MemoryLimit => f.write_str("derived from the cgroup memory limit"),
+            Self::MemoryLimit => f.write_str("derived from the memory limit"),
         }
     }
 }
@@ -167,7 +167,7 @@ impl Sources {
         Self {
             file: file.map(Path::to_owned),
             variables: std::env::vars_os().collect(),
-            memory_limit: memory::cgroup_limit(Path::new("/")),
+            memory_limit: memory::process_limit(),
             ..Self::default()
         }
     }
@@ -194,9 +194,7 @@ impl Sources {
         if draft.errors.is_empty() {
             kraft::translate(&mut draft);
         }
-        if let Some(limit) = self.memory_limit {
-            memory::lower_defaults(&mut draft, limit);
-        }
+        memory::apply_limit(&mut draft, self.memory_limit);
         draft.finish(self.file.as_deref())
     }
 }

@@ -275,7 +275,7 @@ fn a_password_can_come_from_a_file() {
 }
 
 #[test]
-fn the_cgroup_limit_is_the_lowest_on_the_path_to_the_root() {
+fn the_memory_limit_is_the_lowest_of_the_cgroups_and_the_machine() {
     const GIB: &str = "1073741824\n";
     let limit = |groups: &str, files: Pairs<'_>| {
         let root = TempDir::new().unwrap();
@@ -289,16 +289,16 @@ fn the_cgroup_limit_is_the_lowest_on_the_path_to_the_root() {
         for (path, text) in files {
             write(&format!("sys/fs/cgroup/{path}"), text);
         }
-        memory::cgroup_limit(root.path())
+        memory::system_limit(root.path())
     };
     let (v1, v1_file) = ("5:cpu:/x\n4:memory:/docker/a\n0::/\n", "memory/memory.limit_in_bytes");
     assert_eq!(limit("0::/\n", &[("memory.max", GIB)]), Some(1 << 30));
     let nested = [("a/b/memory.max", "max\n"), ("a/memory.max", GIB), ("memory.max", "2147483648")];
     assert_eq!(limit("0::/a/b\n", &nested), Some(1 << 30));
     assert_eq!(limit(v1, &[(v1_file, GIB)]), Some(1 << 30));
-    assert_eq!(limit(v1, &[(v1_file, "9223372036854771712\n")]), None);
-    assert_eq!(limit("0::/\n", &[("memory.max", "max\n")]), None);
-    assert_eq!(limit("", &[]), None);
+    assert_eq!(limit(v1, &[(v1_file, "9223372036854771712\n")]), Some(4 << 30));
+    assert_eq!(limit("0::/\n", &[("memory.max", "max\n")]), Some(4 << 30));
+    assert_eq!(limit("", &[]), Some(4 << 30));
 }
 
 #[test]
@@ -314,6 +314,7 @@ fn default_memory_bounds_follow_the_limit() {
     assert_eq!(bounds_mib(8_192, &[]), [100, 256, 128]);
     assert_eq!(bounds_mib(1_024, &[]), [100, 128, 64]);
     assert_eq!(bounds_mib(256, &[]), [100, 100, 16]);
+    assert_eq!(bounds_mib(8_192, &[("ottla.memory.limit.bytes", "1GiB")]), [100, 128, 64]);
     assert_eq!(bounds_mib(1, &[]), [100, 100, 8]);
     assert_eq!(bounds_mib(256, &[("socket.request.max.bytes", "10MiB")]), [10, 32, 16]);
     assert_eq!(bounds_mib(256, &[("queued.max.request.bytes", "1GiB")]), [100, 1_024, 16]);
