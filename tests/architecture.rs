@@ -31,21 +31,25 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("config", &["base", "protocol", "security", "service"]),
     ("cert", &["base", "config"]),
     ("transport", &["base", "cert", "config"]),
-    ("metadata", &["base", "protocol", "link", "security", "service", "config"]),
+    ("budget", &["base", "protocol", "security", "config"]),
+    ("metadata", &["budget", "base", "protocol", "link", "security", "service", "config"]),
     ("quorum", &["base", "config", "metadata"]),
     ("quota", &["security", "config"]),
     (
         "controller",
         &[
-            "base", "protocol", "link", "security", "service", "config", "metadata", "quorum",
-            "quota",
+            "budget", "base", "protocol", "link", "security", "service", "config", "metadata",
+            "quorum", "quota",
         ],
     ),
     ("cluster", &["base", "config", "metadata", "quorum", "controller", "transport"]),
-    ("log", &["base", "protocol", "link", "config"]),
-    ("coordinator", &["base", "protocol", "metadata"]),
-    ("group", &["base", "protocol", "link", "config", "metadata", "coordinator"]),
-    ("transaction", &["base", "protocol", "coordinator"]),
+    ("log", &["security", "budget", "base", "protocol", "link", "config"]),
+    ("coordinator", &["security", "base", "protocol", "metadata"]),
+    (
+        "group",
+        &["security", "budget", "base", "protocol", "link", "config", "metadata", "coordinator"],
+    ),
+    ("transaction", &["security", "budget", "metadata", "base", "protocol", "coordinator"]),
     (
         "replication",
         &["base", "protocol", "link", "config", "transport", "metadata", "log", "coordinator"],
@@ -53,6 +57,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "txn_channel",
         &[
+            "security",
+            "budget",
             "base",
             "protocol",
             "config",
@@ -70,10 +76,14 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("audit", &["base", "security", "config", "metadata"]),
     ("auth", &["base", "security", "tls", "kerberos", "config", "metadata"]),
     ("observability", &["base", "security", "http", "config", "net"]),
-    ("telemetry", &["base", "protocol", "config", "metadata", "observability"]),
+    (
+        "telemetry",
+        &["security", "budget", "base", "protocol", "config", "metadata", "observability"],
+    ),
     (
         "api",
         &[
+            "budget",
             "service",
             "transaction",
             "txn_channel",
@@ -107,6 +117,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "tasks",
         &[
+            "budget",
             "txn_channel",
             "base",
             "protocol",
@@ -130,6 +141,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "budget",
             "service",
             "txn_channel",
             "tasks",

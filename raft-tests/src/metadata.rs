@@ -140,7 +140,9 @@ fn cluster_id() -> ClusterId {
 }
 
 fn config() -> Config {
-    Config::defaults(NodeId(1), cluster_id())
+    // The default memory budget does not hold a million partitions on ten brokers.
+    let file = [("ottla.memory.limit.bytes".to_owned(), (64u64 << 30).to_string())];
+    Config { file: file.into(), ..Config::defaults(NodeId(1), cluster_id()) }
 }
 
 fn open(path: &Path) -> anyhow::Result<RocksStore> {

@@ -6,6 +6,7 @@
 pub mod api;
 mod audit;
 mod auth;
+mod budget;
 #[cfg(test)]
 mod captured_logs;
 pub mod cert;

@@ -250,6 +250,8 @@ pub async fn run(
     mut progress: impl FnMut(String),
 ) -> Result<Report, QuorumError> {
     let mut nodes = Nodes::prepare(&config.binary, &config.directory, LEARNER)?;
+    // Millions of configs exceed the default budget of a small machine.
+    nodes.set("ottla.budget.metadata.bytes", "16GiB");
     for node in VOTERS {
         nodes.start(node, &VOTERS)?;
     }

@@ -46,7 +46,7 @@ pub(super) async fn heartbeat(
         Ok(heartbeat) => heartbeat,
         Err(rejection) => return rejection.into_response(),
     };
-    match context.groups.call(&group, Request::ConsumerHeartbeat(heartbeat)).await {
+    match context.groups_of_caller().call(&group, Request::ConsumerHeartbeat(heartbeat)).await {
         Ok(Response::ConsumerHeartbeat(response)) => response,
         Ok(other) => unreachable!("a ConsumerGroupHeartbeat got the response {other:?}"),
         Err(failure) => ConsumerGroupHeartbeatResponse::default().with_error_code(failure.code()),

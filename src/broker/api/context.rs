@@ -15,6 +15,7 @@ use super::{
     liveness::OutOfReach,
     node_report::Host,
     probes::Probes,
+    producer_budget::RemoteProducers,
     producers::ProducerIds,
     throttler::Throttler,
     traffic::Traffic,
@@ -24,11 +25,12 @@ use crate::{
     audit::Audit,
     auth::{Authenticator, Tokens},
     base::{Clock, NodeId},
+    budget::{self, Budgets, Kind},
     cluster::{
         Cluster, Controllers, LeaderError,
         view::{DynamicConfig, Published, RecentlyFenced},
     },
-    config::{BrokerConfig, NodeConfig, TelemetryConfig},
+    config::{BrokerConfig, BudgetConfig, NodeConfig, TelemetryConfig},
     controller::{ControllerRequest, Request, Requester},
     group::Groups,
     metadata::{MetadataImage, features},
@@ -95,6 +97,7 @@ pub struct Shared {
     pub(crate) tokens: Option<Tokens>,
     pub(super) fetch_sessions: FetchSessions,
     pub(super) producer_ids: ProducerIds,
+    pub(super) remote_producers: RemoteProducers,
     pub(super) recently_fenced: RecentlyFenced,
     pub(super) out_of_reach: OutOfReach,
     pub(super) probes: Probes,
@@ -126,7 +129,10 @@ impl Context {
     pub fn new(parts: ContextParts) -> Self {
         let config = DynamicConfig::new(Arc::clone(&parts.node), &parts.published.image());
         let (authenticator, audit) = Default::default();
-        Self::with_state(parts, config, RecentlyFenced::default(), authenticator, audit)
+        let (fenced, budgets) = (RecentlyFenced::default(), Budgets::default());
+        let limits = BudgetConfig::resolve(parts.node.layers(&(), &()));
+        budgets.of(Kind::Telemetry).set_limit(Kind::Telemetry.limit(&limits));
+        Self::with_state(parts, config, fenced, authenticator, audit, &budgets)
     }
 
     /// Creates a context that reads state which the metadata publisher keeps up to date.
@@ -136,12 +142,16 @@ impl Context {
         recently_fenced: RecentlyFenced,
         authenticator: Authenticator,
         audit: Audit,
+        budgets: &Budgets,
     ) -> Self {
         let slots = config.current().max_incremental_fetch_session_cache_slots;
+        let memory = budget::memory_limit(&BudgetConfig::resolve(parts.node.layers(&(), &())));
+        // At about 150 bytes each, both limits together take at most a twentieth of the memory.
+        let partitions = usize::try_from(memory / 4096).unwrap_or(usize::MAX).min(1_000_000);
         let limits = Limits {
             slots: usize::try_from(slots).unwrap_or(0),
-            partitions: 1_000_000,
-            connection_partitions: 250_000,
+            partitions,
+            connection_partitions: partitions / 4,
             eviction_ms: 120_000,
         };
         let fetch_sessions = FetchSessions::new(limits, parts.seed);
@@ -152,7 +162,7 @@ impl Context {
             record_validator: OnceLock::new(),
             link_commands: LinkCommands::default(),
             // Another seed, so that instance ids are independent of fetch session ids.
-            telemetry: Arc::new(Telemetry::new(&telemetry, !parts.seed)),
+            telemetry: Arc::new(Telemetry::new(&telemetry, budgets, !parts.seed)),
             throttler: Throttler::new(&parts.node),
             traffic: Traffic::new(),
             authorizer: parts.node.authorizer(),
@@ -166,6 +176,7 @@ impl Context {
             host: OnceLock::new(),
             fetch_sessions,
             producer_ids,
+            remote_producers: RemoteProducers::new(budgets.of(Kind::Producers)),
             recently_fenced,
             out_of_reach: OutOfReach::default(),
             probes: Probes::default(),

@@ -1,6 +1,7 @@
 //! From what went wrong inside to what a client is told: the one place where it is decided.
 
 use crate::{
+    budget::Exceeded,
     log::{self, LogError},
     protocol::ResponseError,
     replication::{AppendError, FetchError},
@@ -23,6 +24,12 @@ impl WireError {
 impl From<ResponseError> for WireError {
     fn from(code: ResponseError) -> Self {
         Self { code, message: None }
+    }
+}
+
+impl From<Exceeded> for WireError {
+    fn from(error: Exceeded) -> Self {
+        Self::new(Exceeded::CODE, error.to_string())
     }
 }
 

@@ -39,28 +39,28 @@ pub(super) async fn join_group(
 ) -> JoinGroupResponse {
     let host = format!("/{}", context.caller.address.ip());
     let client = Client { id: context.client_id.to_string(), host };
-    groups::join_group(&context.groups, request, context.version, client).await
+    groups::join_group(&context.groups_of_caller(), request, context.version, client).await
 }
 
 pub(super) async fn sync_group(
     context: &RequestContext,
     request: SyncGroupRequest,
 ) -> SyncGroupResponse {
-    groups::sync_group(&context.groups, request).await
+    groups::sync_group(&context.groups_of_caller(), request).await
 }
 
 pub(super) async fn heartbeat(
     context: &RequestContext,
     request: HeartbeatRequest,
 ) -> HeartbeatResponse {
-    groups::heartbeat(&context.groups, request).await
+    groups::heartbeat(&context.groups_of_caller(), request).await
 }
 
 pub(super) async fn leave_group(
     context: &RequestContext,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
-    groups::leave_group(&context.groups, request, context.version).await
+    groups::leave_group(&context.groups_of_caller(), request, context.version).await
 }
 
 pub(super) async fn offset_commit(
@@ -78,7 +78,8 @@ pub(super) async fn offset_commit(
     set_from_link(&mut request.unknown_tagged_fields, is_link);
     let rejected = is_link.then(|| mirrors::keep_read_only(&image, &mut request, version));
     let mut response =
-        groups::offset_commit(&context.groups, request, version, &ImageTopics(&image)).await;
+        groups::offset_commit(&context.groups_of_caller(), request, version, &ImageTopics(&image))
+            .await;
     response.topics.extend(rejected.into_iter().flat_map(|rejected| rejected.topics));
     response
 }

@@ -52,6 +52,7 @@ mod operator;
 mod probes;
 mod produce;
 mod produce_transaction;
+mod producer_budget;
 mod producers;
 mod quorum;
 mod quotas;

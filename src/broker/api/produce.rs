@@ -141,6 +141,11 @@ pub(super) async fn start(
                         schema_validation::check(context, &topic.name, rules, &replica, &batch);
                     Box::pin(check).await.map_err(|error| validator.limit_record_errors(error))?;
                 }
+                if batch.header().has_producer() {
+                    let (principal, clock) = (&context.caller.principal, &*context.clock);
+                    let admitted = replica.log().admit_batch(batch.header(), principal, clock);
+                    admitted.map_err(WireError::from)?;
+                }
                 record_count += u64::from(batch.count().unsigned_abs());
                 byte_count += batch.bytes().len() as u64;
                 let producer = batch.producer_id();

@@ -9,6 +9,7 @@ use super::{
 use crate::{
     config::SecurityProtocol,
     controller::{ControllerRequest, Requester},
+    group::Groups,
     net::Origin,
     protocol::Key,
     replication::Carrier,
@@ -59,6 +60,11 @@ impl RequestContext {
     /// The name of the listener, which selects the endpoints in a response.
     pub(super) fn listener(&self) -> &str {
         &self.caller.listener
+    }
+
+    /// The group coordinator, which charges what a request creates to the caller.
+    pub(super) fn groups_of_caller(&self) -> Groups {
+        self.groups.on_behalf_of(self.caller.principal.clone())
     }
 
     /// Releases the request's buffer, for a context that is kept until the response is sent.

@@ -33,7 +33,7 @@ pub(super) async fn push(
 
 fn client(context: &RequestContext) -> Client<'_> {
     Client {
-        principal: context.caller.principal.as_str(),
+        principal: &context.caller.principal,
         id: &context.client_id,
         address: context.caller.address,
         software: &context.caller.software,

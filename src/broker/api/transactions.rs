@@ -39,16 +39,27 @@ impl Context {
 
 /// Applies `operation` on this node's coordinator, which gets a new producer id if it needs one.
 pub(super) async fn change(
-    context: &Context,
+    context: &RequestContext,
     id: &str,
     operation: Operation,
 ) -> Result<Producer, ResponseError> {
     let channel = context.transactions().map_err(|error| error.code)?;
-    if let Some(producer) = channel.change(id, operation.clone(), None).await? {
+    if let Operation::Add { producer, partitions, .. } = &operation {
+        for (topic, indexes) in partitions {
+            indexes
+                .iter()
+                .try_for_each(|index| context.admit_marker(producer.id, topic, *index))?;
+        }
+    }
+    let sender = Some(&context.caller.principal);
+    if let Some(producer) = channel.change(sender, id, operation.clone(), None).await? {
         return Ok(producer);
     }
     let unused_id = context.producer_ids.next(context).await.map_err(|error| error.code)?;
-    channel.change(id, operation, Some(unused_id)).await?.ok_or(ResponseError::UnknownServerError)
+    channel
+        .change(sender, id, operation, Some(unused_id))
+        .await?
+        .ok_or(ResponseError::UnknownServerError)
 }
 
 /// The error for a client that may not know PRODUCER_FENCED (KIP-588).
@@ -165,6 +176,7 @@ async fn register(
         && let Ok(channel) = context.transactions()
     {
         let registration = Registration {
+            principal: Some(context.caller.principal.as_str()),
             transactional_id: id,
             producer_id: producer.id,
             producer_epoch: producer.epoch,

@@ -132,14 +132,17 @@ async fn commit(
     let (producer_id, producer_epoch) =
         (ProducerId(request.producer_id.0), ProducerEpoch(request.producer_epoch));
     let shard = context.groups.partition_for(&request.group_id)?;
+    let groups = context.groups_of_caller();
     let call = |ticket| {
         let request = Arc::clone(&offsets);
         let commit = TransactionalCommit { request, producer_id, producer_epoch, ticket };
-        context.groups.call_partition(shard, Request::CommitInTransaction(commit))
+        groups.call_partition(shard, Request::CommitInTransaction(commit))
     };
     let mut response = call(None).await?;
     if let Response::VerifyTransaction(ticket) = response {
+        context.admit_marker(producer_id, OFFSETS_TOPIC, shard.0)?;
         let registration = Registration {
+            principal: Some(context.caller.principal.as_str()),
             transactional_id: &request.transactional_id,
             producer_id,
             producer_epoch,

@@ -44,7 +44,7 @@ pub(crate) fn require_acl_records(image: &MetadataImage) -> Result<(), Refusal> 
 }
 
 pub(super) fn create(view: &View<'_>, request: &CreateAclsRequest) -> Decision<CreateAclsResponse> {
-    let mut draft = Draft::new(view.image);
+    let mut draft = Draft::within_budgets(view);
     let results = request.creations.iter().map(|creation| {
         let created =
             require_acl_records(view.image).and_then(|()| create_one(&mut draft, creation));

@@ -4,7 +4,7 @@
 use kafka_protocol::{ResponseError, protocol::StrBytes};
 
 use crate::{
-    controller::Decision,
+    controller::{Decision, View, budget::Limits},
     metadata::{Batch, MetadataDelta, MetadataImage, Record},
 };
 
@@ -51,6 +51,8 @@ pub(super) struct Draft {
     batches: Vec<Batch>,
     open: Vec<Record>,
     open_bytes: usize,
+    /// Set if the records come from a client.
+    limits: Option<Limits>,
 }
 
 impl Draft {
@@ -61,7 +63,13 @@ impl Draft {
             batches: Vec::new(),
             open: Vec::new(),
             open_bytes: 0,
+            limits: None,
         }
+    }
+
+    /// A draft whose [`Self::add`] rejects the records that exceed a memory budget.
+    pub(super) fn within_budgets(view: &View<'_>) -> Self {
+        Self { limits: Some(Limits::of(view)), ..Self::new(view.image) }
     }
 
     /// The image with all that was added.
@@ -78,7 +86,7 @@ impl Draft {
     /// Adds the records of one element, which stay together.
     ///
     /// # Errors
-    /// POLICY_VIOLATION where they fit no entry, or the request takes too many.
+    /// POLICY_VIOLATION if they fit no entry or exceed a budget, or if the request takes too many.
     pub(super) fn add(&mut self, records: Vec<Record>) -> Result<(), Refusal> {
         if records.is_empty() {
             return Ok(());
@@ -89,6 +97,9 @@ impl Draft {
         if size_bytes > ENTRY_MAX_BYTES || (full && self.batches.len() + 1 >= ENTRIES_MAX) {
             let message = "Unable to perform excessively large batch operation.";
             return Err(Refusal::new(ResponseError::PolicyViolation, message));
+        }
+        if let Some(limits) = self.limits {
+            limits.admit(self.image(), &batch.records)?;
         }
         self.push(batch, size_bytes);
         Ok(())

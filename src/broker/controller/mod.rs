@@ -25,6 +25,7 @@ mod acls;
 mod away;
 pub mod balance;
 mod brokers;
+mod budget;
 mod configs;
 mod damping;
 mod directories;
@@ -63,6 +64,7 @@ use rand::Rng;
 
 use crate::{
     base::{ClusterId, NodeId},
+    budget::Budgets,
     config::{BrokerConfig, BrokerLayers, TopicLayers, Value},
     metadata::{Batch, ConfigResource, LogReports, MetadataImage, Release},
     quota::{Buckets, MutationQuota},
@@ -136,6 +138,7 @@ pub struct Controller {
     sizes: Sizes,
     /// The usage of `controller_mutation_rate` quotas.
     mutations: Buckets,
+    budgets: Budgets,
 }
 
 impl Controller {
@@ -153,6 +156,7 @@ impl Controller {
             upkeep,
             sizes,
             mutations: Buckets::default(),
+            budgets: Budgets::default(),
         };
         controller.grant_leases(image, now_ms);
         controller
@@ -235,7 +239,9 @@ impl Controller {
             Request::DeleteAcls(r) => acls::delete(&view, &r).map(Response::DeleteAcls),
             Request::Forwarded(Forwarded { requester, request }) => {
                 tracing::debug!(?requester, kind = ?request.kind(), "deciding a client's request");
-                self.decide_within_quota(image, &requester, *request, now_ms, rng)
+                let decision = self.decide_within_quota(image, &requester, *request, now_ms, rng);
+                self.report_rejection(&requester.principal, &decision.response);
+                decision
             }
             Request::AlterUserScramCredentials(r) => {
                 users::alter(&view, &r).map(Response::AlterUserScramCredentials)

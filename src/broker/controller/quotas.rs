@@ -55,7 +55,7 @@ pub(super) fn alter(
     for entity in entities.iter().flatten() {
         *counts.entry(entity).or_default() += 1;
     }
-    let mut draft = Draft::new(view.image);
+    let mut draft = Draft::within_budgets(view);
     let results = request.entries.iter().zip(&entities).map(|(entry, entity)| {
         let altered = require_quota_records(view.image).and_then(|()| {
             let entity = entity.as_ref().map_err(invalid)?;

@@ -65,6 +65,9 @@ pub struct DelegationTokenResponse {
     pub(crate) error_code: i32,
     #[prost(int64, tag = "2")]
     pub(crate) expiry_timestamp_ms: i64,
+    /// Whether the error comes from the memory budget.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_over_budget: bool,
 }
 
 pub(super) fn change(
@@ -72,12 +75,18 @@ pub(super) fn change(
     request: DelegationTokenRequest,
 ) -> Decision<DelegationTokenResponse> {
     let DelegationTokenRequest { now_ms, change } = request;
-    let mut draft = Draft::new(view.image);
+    let mut draft = Draft::within_budgets(view);
+    let mut is_over_budget = false;
     let expiry = match change {
         _ if view.image.metadata_version() < features::SECURITY => {
             Err(ResponseError::UnsupportedVersion)
         }
-        Some(TokenChange::Create(token)) => create(&mut draft, token),
+        Some(TokenChange::Create(token)) => check_new(view.image, &token).and_then(|()| {
+            let expiry_ms = token.expiry_timestamp_ms;
+            let added = draft.add(vec![token.into()]);
+            is_over_budget = added.is_err();
+            added.map(|()| expiry_ms).map_err(|refusal| refusal.error)
+        }),
         Some(TokenChange::SetExpiry(change)) => set_expiry(view.image, &mut draft, &change, now_ms),
         Some(TokenChange::RemoveExpired(())) => {
             let tokens = view.image.delegation_tokens().values();
@@ -91,11 +100,12 @@ pub(super) fn change(
     draft.decide(DelegationTokenResponse {
         error_code: expiry.err().map_or(0, |error| error.code().into()),
         expiry_timestamp_ms: expiry.unwrap_or(0),
+        is_over_budget,
     })
 }
 
-fn create(draft: &mut Draft, token: DelegationTokenRecord) -> Result<i64, ResponseError> {
-    let tokens = draft.image().delegation_tokens();
+fn check_new(image: &MetadataImage, token: &DelegationTokenRecord) -> Result<(), ResponseError> {
+    let tokens = image.delegation_tokens();
     if tokens.contains_key(token.token_id.as_str()) {
         return Err(ResponseError::DuplicateResource);
     }
@@ -105,9 +115,7 @@ fn create(draft: &mut Draft, token: DelegationTokenRecord) -> Result<i64, Respon
     if is_full || token.renewers.len() > RENEWERS_MAX || token.encoded_len() > TOKEN_MAX_BYTES {
         return Err(ResponseError::PolicyViolation);
     }
-    let expiry_ms = token.expiry_timestamp_ms;
-    draft.add_alone(token);
-    Ok(expiry_ms)
+    Ok(())
 }
 
 fn set_expiry(

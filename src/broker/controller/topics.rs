@@ -66,7 +66,7 @@ pub(super) fn create(
     quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Decision<CreateTopicsResponse> {
-    let mut draft = Draft::new(view.image);
+    let mut draft = Draft::within_budgets(view);
     let mut usage = PartitionUsage::default();
     let mut results = Vec::with_capacity(request.topics.len());
     for (topic, is_named_once) in each_once(&request.topics, |topic| topic.name.as_str()) {
@@ -506,7 +506,7 @@ pub(super) fn create_partitions(
     quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Decision<CreatePartitionsResponse> {
-    let mut draft = Draft::new(view.image);
+    let mut draft = Draft::within_budgets(view);
     let mut usage = PartitionUsage::default();
     let mut results = Vec::with_capacity(request.topics.len());
     for (topic, is_named_once) in each_once(&request.topics, |topic| topic.name.as_str()) {

@@ -60,7 +60,7 @@ pub(super) fn alter(
         };
         changes.entry(user).and_modify(repeated).or_insert(change);
     }
-    let mut draft = Draft::new(view.image);
+    let mut draft = Draft::within_budgets(view);
     let results = changes.into_iter().map(|(user, change)| {
         let (code, message) = wire(&change.and_then(|record| draft.add(vec![record.into()])));
         AlterUserScramCredentialsResult::default()

@@ -15,6 +15,7 @@
 //! - If the outcome of an append is unknown, the shard is reloaded from the log.
 
 mod batches;
+mod load;
 mod log;
 mod pipeline;
 mod runtime;

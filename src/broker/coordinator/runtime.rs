@@ -15,10 +15,11 @@ use tokio::{
     time::Instant,
 };
 
-use super::{BoxFuture, Failure, Outbox, Shard, ShardLog, task};
+use super::{BoxFuture, Failure, Outbox, Shard, ShardLog, load::Loads, task};
 use crate::{
     base::{Clock, LeaderEpoch, PartitionIndex},
     metadata::MetadataImage,
+    security::Principal,
 };
 
 /// Bounds of a runtime.
@@ -28,7 +29,7 @@ pub struct Settings {
     pub queue: usize,
     /// Bytes decided and not yet committed at which a shard refuses requests that can be put off.
     pub max_pending_bytes: usize,
-    /// How much of the log is read at a time (`offsets.load.buffer.size`).
+    /// How much all loading shards together read at a time (`offsets.load.buffer.size`).
     pub load_bytes: usize,
     /// Between attempts to load a shard again after its log failed.
     pub load_retry_backoff: Duration,
@@ -48,6 +49,7 @@ impl Default for Settings {
 /// One request on its way to a shard.
 pub(super) struct Command<S: Shard> {
     pub(super) request: S::Request,
+    pub(super) sender: Option<Principal>,
     pub(super) reply: oneshot::Sender<Result<S::Response, Failure>>,
 }
 
@@ -97,6 +99,7 @@ struct Inner<S: Shard> {
     /// Of the internal topic; 0 while it does not exist.
     partition_count: AtomicI32,
     settings: Settings,
+    loads: Arc<Loads>,
     clock: Arc<dyn Clock>,
     started: Instant,
     shards: parking_lot::Mutex<BTreeMap<PartitionIndex, Entry<S>>>,
@@ -154,6 +157,7 @@ impl<S: Shard> Runtime<S> {
             metadata: watch::Sender::new(None),
             partition_count: AtomicI32::new(0),
             settings,
+            loads: Arc::new(Loads::new(settings.load_bytes)),
             clock,
             started: Instant::now(),
             shards: parking_lot::Mutex::default(),
@@ -205,6 +209,7 @@ impl<S: Shard> Runtime<S> {
             queue,
             stage,
             settings: inner.settings,
+            loads: Arc::clone(&inner.loads),
             clock: Arc::clone(&inner.clock),
             started: inner.started,
             metadata: inner.metadata.subscribe(),
@@ -243,10 +248,21 @@ impl<S: Shard> Runtime<S> {
         request: S::Request,
         wait: Duration,
     ) -> Result<S::Response, Failure> {
+        self.call_as(None, partition, request, wait).await
+    }
+
+    /// Like [`Self::call`]. The state that the request creates is charged to `sender`.
+    pub(crate) async fn call_as(
+        &self,
+        sender: Option<Principal>,
+        partition: PartitionIndex,
+        request: S::Request,
+        wait: Duration,
+    ) -> Result<S::Response, Failure> {
         let commands = self.commands(partition)?;
         let answer = async {
             let (reply, answer) = oneshot::channel();
-            let command = Command { request, reply };
+            let command = Command { request, sender, reply };
             commands.send(command).await.map_err(|_| Failure::NotCoordinator)?;
             // The queue must close with the leadership, whoever waits for an answer.
             drop(commands);

@@ -11,6 +11,7 @@ use crate::{
     base::{ProducerEpoch, ProducerId},
     metadata::MetadataImage,
     protocol::batch::Marker,
+    security::Principal,
 };
 
 /// What a caller is told instead of a response: Kafka's error code for it.
@@ -100,6 +101,11 @@ pub trait Shard: Send + Sized + 'static {
     /// Whether whoever asks may as well ask again later: where much waits for the log, which may be
     /// for long, room is kept for the others.
     fn can_be_put_off(request: &Self::Request) -> bool;
+
+    /// Names the client that sent the request of the next call to [`handle`](Self::handle). It is
+    /// not called for a node's own requests.
+    #[doc(hidden)]
+    fn set_sender(&mut self, _principal: Principal) {}
 
     /// Answers `token` now or later, exactly once over its life.
     fn handle(&mut self, token: Token, request: Self::Request, now: Now, out: &mut Effects<Self>);

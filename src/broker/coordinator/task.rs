@@ -7,10 +7,11 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, sleep_until},
 };
-use tracing::{error, info, warn};
+use tracing::{error, warn};
 
 use super::{
-    AppendError, BoxFuture, Failure, Now, Pipeline, ReadError, Shard, ShardLog, Token, batches,
+    AppendError, BoxFuture, Failure, Now, Pipeline, ReadError, Shard, ShardLog, Token,
+    load::Loads,
     runtime::{Command, Settings, SharedStage, Stage, StartEffect},
 };
 use crate::{
@@ -27,6 +28,7 @@ pub(super) struct Task<S: Shard> {
     pub(super) queue: mpsc::Receiver<Command<S>>,
     pub(super) stage: Arc<SharedStage>,
     pub(super) settings: Settings,
+    pub(super) loads: Arc<Loads>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) started: Instant,
     pub(super) metadata: watch::Receiver<Option<Arc<MetadataImage>>>,
@@ -48,7 +50,7 @@ impl<S: Shard> Task<S> {
         let partition = self.partition;
         let mut has_failed = false;
         loop {
-            let loading = load(make(), &*self.log, &self.settings, partition);
+            let loading = self.loads.load(make(), &*self.log, partition);
             // Biased, so that a shard dropped meanwhile does not start.
             let loaded = tokio::select! {
                 biased;
@@ -156,7 +158,7 @@ impl<S: Shard> Task<S> {
         let now = self.now();
         let mut next = Some(first);
         for left in (0..REQUESTS_PER_TURN).rev() {
-            let Some(Command { request, reply }) = next else { return };
+            let Some(Command { request, sender, reply }) = next else { return };
             if self.metadata.has_changed().unwrap_or(false) {
                 self.apply_metadata(pipeline);
             }
@@ -165,6 +167,9 @@ impl<S: Shard> Task<S> {
                 drop(reply.send(Err(Failure::CoordinatorNotAvailable)));
             } else {
                 let token = waiting.admit(reply);
+                if let Some(principal) = sender {
+                    pipeline.shard_mut().set_sender(principal);
+                }
                 pipeline.request(token, request, now);
                 waiting.answer(pipeline.take_replies());
             }
@@ -230,44 +235,4 @@ async fn until(started: Instant, deadline: Option<Duration>) {
         Some(deadline) => sleep_until(started + deadline).await,
         None => std::future::pending().await,
     }
-}
-
-/// Replays the log into `shard`.
-async fn load<S: Shard>(
-    mut shard: S,
-    log: &dyn ShardLog,
-    settings: &Settings,
-    partition: PartitionIndex,
-) -> Result<S, ReadError> {
-    let extent = log.extent().await?;
-    let started = Instant::now();
-    let mut next = extent.start;
-    let (mut records, mut skipped) = (0u64, 0u64);
-    while next < extent.end {
-        let bytes = log.read(next, settings.load_bytes).await?;
-        if bytes.is_empty() {
-            break;
-        }
-        let counts = batches::replay(bytes, next, &mut shard)?;
-        records += counts.records;
-        skipped += counts.skipped;
-        // Batches move the offset on, or the read would be the same for ever.
-        if counts.next <= next {
-            return Err(ReadError::Storage);
-        }
-        next = counts.next;
-        // A long replay must not keep its thread from everyone else.
-        tokio::task::yield_now().await;
-    }
-    if skipped > 0 {
-        error!(%partition, skipped, "a coordinator shard contains unrecognized records");
-        if !S::SKIPS_UNKNOWN_RECORDS {
-            return Err(ReadError::Storage);
-        }
-    }
-    let elapsed = started.elapsed();
-    if records > 0 {
-        info!(%partition, records, ?elapsed, "loaded a coordinator shard");
-    }
-    Ok(shard)
 }

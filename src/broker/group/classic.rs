@@ -86,6 +86,8 @@ pub(super) struct Group {
     pub(super) initial_rebalance: Option<InitialRebalance>,
     /// What its consumers subscribe to, where that is known.
     pub(super) subscribed_topics: Option<BTreeSet<Str>>,
+    /// The sum of [`Member::bytes`].
+    pub(super) member_bytes: u64,
     /// How many members support each protocol.
     support: BTreeMap<Str, usize>,
     /// How many members await their JoinGroup's answer.
@@ -109,6 +111,7 @@ impl Group {
             pending_syncs: BTreeSet::new(),
             initial_rebalance: None,
             subscribed_topics: None,
+            member_bytes: 0,
             support: BTreeMap::new(),
             awaiting_join: 0,
         }
@@ -137,8 +140,13 @@ impl Group {
 
     /// The record of the group as it is, with `assignment` for each member.
     pub(super) fn record(&self, assignment: impl Fn(&Member) -> Bytes) -> Change {
+        Change::Group { group: self.id.clone(), metadata: Some(self.metadata(assignment)) }
+    }
+
+    /// The value of [`Self::record`].
+    pub(super) fn metadata(&self, assignment: impl Fn(&Member) -> Bytes) -> GroupMetadata {
         let members = self.members.values();
-        let metadata = GroupMetadata {
+        GroupMetadata {
             protocol_type: self.protocol_type.clone().unwrap_or_else(|| Str::from("")),
             generation: self.generation,
             protocol: self.protocol.clone(),
@@ -147,8 +155,7 @@ impl Group {
             members: members
                 .map(|member| member.record(self.protocol.as_ref(), assignment(member)))
                 .collect(),
-        };
-        Change::Group { group: self.id.clone(), metadata: Some(metadata) }
+        }
     }
 
     // Looking at members.
@@ -268,6 +275,7 @@ impl Group {
         }
         self.pending_joins.remove(&member.id);
         self.count_protocols(&member.protocols);
+        self.member_bytes += member.bytes();
         self.awaiting_join += usize::from(member.awaiting_join.is_some());
         let before = self.members.insert(member.id.clone(), member);
         assert!(before.is_none(), "a member joins once");
@@ -287,6 +295,7 @@ impl Group {
         }
         self.awaiting_join -= usize::from(member.awaiting_join.is_some());
         self.discount_protocols(&member.protocols);
+        self.member_bytes -= member.bytes();
         if let Some(instance) = &member.instance {
             self.static_members.remove(instance);
         }
@@ -312,7 +321,9 @@ impl Group {
         if self.is_leader(old) {
             self.leader = Some(new.clone());
         }
+        self.member_bytes -= member.bytes();
         member.id = new.clone();
+        self.member_bytes += member.bytes();
         member.is_new = false;
         self.members.insert(new.clone(), member);
     }
@@ -320,7 +331,9 @@ impl Group {
     /// A member joins again with what it supports now.
     pub(super) fn update(&mut self, id: &str, update: Update, cx: &mut Cx<'_>) {
         let member = self.members.get_mut(id).expect("the caller has looked it up");
+        self.member_bytes -= member.bytes();
         let before = std::mem::replace(&mut member.protocols, update.protocols);
+        self.member_bytes += member.bytes();
         member.rebalance_timeout_ms = update.rebalance_timeout_ms;
         member.session_timeout_ms = update.session_timeout_ms;
         let waited = std::mem::replace(&mut member.awaiting_join, update.token);

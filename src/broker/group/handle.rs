@@ -9,6 +9,7 @@ use super::{CommittedOffsets, Config, GroupShard, Request, Response};
 use crate::{
     base::{LeaderEpoch, PartitionIndex},
     coordinator::{Failure, Runtime, ShardLog},
+    security::Principal,
 };
 
 /// How long a SyncGroup, or a JoinGroup beyond its rebalance timeout, may wait for its group: far
@@ -23,13 +24,19 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Groups {
     runtime: Runtime<GroupShard>,
     config: Arc<Config>,
+    sender: Option<Principal>,
 }
 
 impl Groups {
     /// A coordinator over the shards of `runtime`.
     #[must_use]
     pub fn new(runtime: Runtime<GroupShard>, config: Arc<Config>) -> Self {
-        Self { runtime, config }
+        Self { runtime, config, sender: None }
+    }
+
+    /// A handle whose requests are charged to `principal`.
+    pub(crate) fn on_behalf_of(&self, principal: Principal) -> Self {
+        Self { sender: Some(principal), ..self.clone() }
     }
 
     pub(crate) const fn runtime(&self) -> &Runtime<GroupShard> {
@@ -101,7 +108,7 @@ impl Groups {
         request: Request,
     ) -> Result<Response, Failure> {
         let wait = self.wait_for(&request);
-        self.runtime.call(partition, request, wait).await
+        self.runtime.call_as(self.sender.clone(), partition, request, wait).await
     }
 
     /// The topics that have committed or pending offsets in `partition`. Waits for its shard to load.

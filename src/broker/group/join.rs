@@ -45,7 +45,7 @@ pub(super) struct Join {
 #[derive(Debug)]
 pub(super) struct Replacement {
     token: Token,
-    group: Str,
+    pub(super) group: Str,
     version: i16,
     old: Str,
     new: Str,
@@ -129,15 +129,26 @@ impl GroupShard {
         }
         let join = Join::new(token, version, request, client);
         let id = own(&request.group_id);
-        match self.decided.consumers.get(&id).map(|group| group.is_empty()) {
-            Some(false) => {
-                let result = self.join_consumer_group(&id, join, now, out);
-                let failed = |error| error_response(&request.member_id, error);
-                return out.reply(token, Response::Join(result.unwrap_or_else(failed)));
+        if self.decided.consumers.get(&id).is_some_and(|group| !group.is_empty()) {
+            let result = self.join_consumer_group(&id, join, now, out);
+            let failed = |error| error_response(&request.member_id, error);
+            return out.reply(token, Response::Join(result.unwrap_or_else(failed)));
+        }
+        if let Err(error) = self.accounts.admit_join(&id, self.groups.get(&id), &join) {
+            let (groups, mut cx) = self.split(now, out);
+            cx.join_error(token, &join.member, error.into());
+            // A rebalance would wait for a pending member until its session expires.
+            if let Some(group) = groups.get_mut(&id)
+                && group.pending_joins.contains(&join.member)
+            {
+                group.remove(&join.member, &mut cx);
+                group.maybe_complete_join(&mut cx);
             }
-            // An empty group takes the protocol of its next member.
-            Some(true) if join.member.is_empty() => self.delete_consumer_group(&id, out),
-            _ => {}
+            return;
+        }
+        if join.member.is_empty() {
+            // An empty consumer group takes the protocol of its next member.
+            self.delete_consumer_group(&id, out);
         }
         let (groups, mut cx) = self.split(now, out);
         if !groups.contains_key(&id) {

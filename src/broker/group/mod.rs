@@ -18,6 +18,7 @@
 //! KIP-496 (OffsetDelete), KIP-814 (static leader skips the assignment).
 
 mod assignor;
+mod budget;
 mod classic;
 mod committed;
 mod consumer;
@@ -33,6 +34,7 @@ mod offsets;
 mod pending;
 mod records;
 mod shard;
+mod size;
 mod state;
 mod subscription;
 mod sync;

@@ -24,12 +24,14 @@ use super::{
     mirrors::{Mirror, is_from_link},
     own,
     shard::{Checkpoint, Cx, GroupShard},
+    size,
     state::{Change, CommittedOffset, OffsetTopic, State},
     topics::TopicIds,
     wire,
 };
 use crate::{
     base::{ProducerEpoch, ProducerId},
+    budget::Owner,
     coordinator::{Effects, Now, Source, Token},
 };
 
@@ -76,6 +78,22 @@ impl GroupShard {
             None => validate_commit_without_group(request, committer),
         };
         let valid = of_consumer_group.unwrap_or(valid).and_then(|()| validate_names(request));
+        let valid = valid.and_then(|()| Ok(cx.admit_pending(request, committer)?));
+        let growth = |topic: &str, partition: &OffsetCommitRequestPartition| {
+            let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
+            let former = cx.state.offset(&id, topic, partition.partition_index);
+            let held = former.map_or(0, |former| size::offset(topic, &former.metadata));
+            size::offset(topic, metadata).saturating_sub(held)
+        };
+        let admitted = valid.and_then(|()| {
+            let growths = request.topics.iter().flat_map(|topic| {
+                let partitions = topic.partitions.iter();
+                let partitions =
+                    partitions.filter(|it| validate_metadata(it, max_metadata).is_ok());
+                partitions.map(|partition| growth(&topic.name, partition))
+            });
+            Ok(cx.admit_offsets(&id, growths.sum())?)
+        });
         let mut changes = vec![];
         let mut response = OffsetCommitResponse::default();
         for topic in &request.topics {
@@ -84,9 +102,16 @@ impl GroupShard {
             let partitions = topic.partitions.iter().map(|partition| {
                 let index = partition.partition_index;
                 let result = valid
-                    .and_then(|topic| validate_metadata(partition, max_metadata).map(|()| topic));
+                    .and_then(|topic| validate_metadata(partition, max_metadata).map(|()| topic))
+                    // An offset that needs no more memory is committed even if the others are not.
+                    .and_then(|topic| match admitted {
+                        Err(error) if growth(&name, partition) > 0 => Err(error),
+                        _ => Ok(topic),
+                    });
                 if let Ok(topic) = result {
-                    let new = committed_offset(topic, partition, request.retention_time_ms, now);
+                    let (retention_ms, owner) =
+                        (request.retention_time_ms, cx.accounts.sender.owner);
+                    let new = committed_offset(topic, partition, retention_ms, owner, now);
                     let previous = || {
                         cx.state.offset(&id, &name, index).filter(|it| !topics.is_stale(&name, it))
                     };
@@ -310,7 +335,9 @@ fn validate_metadata(
     max_length: usize,
 ) -> Result<(), ResponseError> {
     let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
-    if metadata.len() > MAX_NAME_BYTES || metadata.encode_utf16().count() > max_length {
+    // A text has no more code units than bytes.
+    let is_too_long = metadata.len() > max_length && metadata.encode_utf16().count() > max_length;
+    if metadata.len() > MAX_NAME_BYTES || is_too_long {
         return Err(ResponseError::OffsetMetadataTooLarge);
     }
     Ok(())
@@ -320,6 +347,7 @@ fn committed_offset(
     topic: OffsetTopic,
     partition: &OffsetCommitRequestPartition,
     retention_time_ms: i64,
+    owner: Owner,
     now: Now,
 ) -> CommittedOffset {
     CommittedOffset {
@@ -332,6 +360,7 @@ fn committed_offset(
             .then(|| now.wall_ms.saturating_add(retention_time_ms)),
         topic,
         mirror: None,
+        owner,
     }
 }
 

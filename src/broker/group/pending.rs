@@ -5,10 +5,13 @@
 
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdMap;
 
-use super::{Str, state::CommittedOffset};
-use crate::base::{ProducerEpoch, ProducerId};
+use super::{Str, size, state::CommittedOffset};
+use crate::{
+    base::{ProducerEpoch, ProducerId},
+    budget::{Owner, Usage},
+};
 
 /// A group, a topic and a partition.
 pub(super) type OffsetKey = (Str, Str, i32);
@@ -25,7 +28,8 @@ struct PendingCommit {
 struct Transaction {
     epoch: ProducerEpoch,
     /// May include keys whose pending commit was deleted.
-    keys: OrdSet<OffsetKey>,
+    /// Each is charged until the transaction ends.
+    keys: OrdMap<OffsetKey, (Owner, u64)>,
 }
 
 /// By partition, in log order.
@@ -38,6 +42,7 @@ pub(super) struct PendingOffsets {
     commits: OrdMap<Str, OrdMap<Str, Commits>>,
     /// The producers that have written offsets since their last marker.
     transactions: OrdMap<ProducerId, Transaction>,
+    pub(super) usage: Usage,
 }
 
 impl PendingOffsets {
@@ -84,7 +89,8 @@ impl PendingOffsets {
     ) {
         let transaction = self.transactions.entry(producer).or_default();
         transaction.epoch = epoch;
-        transaction.keys.insert(key.clone());
+        let charge = (offset.owner, size::pending_offset(&key.0, &key.1, &offset.metadata));
+        self.usage.replace(transaction.keys.insert(key.clone(), charge), Some(charge));
         let (group, topic, partition) = key;
         let partitions = self.commits.entry(group).or_default().entry(topic).or_default();
         let commits = partitions.entry(partition).or_default();
@@ -110,7 +116,8 @@ impl PendingOffsets {
     ) -> Vec<(OffsetKey, Option<Arc<CommittedOffset>>)> {
         let Some(transaction) = self.transactions.remove(&producer) else { return vec![] };
         let mut ended = vec![];
-        for key in transaction.keys {
+        for (key, charge) in transaction.keys {
+            self.usage.replace(Some(charge), None);
             self.update(&key.0, &key.1, key.2, |commits| {
                 let Some(at) = commits.iter().position(|of| of.producer == producer) else {
                     return;

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     base::TopicId,
+    budget::Owner,
     coordinator::{Record, ReplayError},
 };
 
@@ -30,6 +31,7 @@ const TOPIC_ID_TAG: u32 = 0;
 // Differs from Kafka, which skips these tags, and stores no topic ID with an expiry time.
 const EXPIRY_TAG: u32 = 10_000;
 const MIRROR_TAG: u32 = 10_001;
+const OWNER_TAG: u32 = 10_002;
 
 impl Change {
     /// The record that says this.
@@ -91,7 +93,7 @@ fn encode_offset(offset: &CommittedOffset) -> Bytes {
 }
 
 fn encode_flexible_offset(offset: &CommittedOffset, topic: TopicId) -> Bytes {
-    let mut value = BytesMut::with_capacity(48 + offset.metadata.len());
+    let mut value = BytesMut::with_capacity(64 + offset.metadata.len());
     value.put_i16(FIRST_FLEXIBLE_VALUE);
     value.put_i64(offset.offset);
     value.put_i32(offset.leader_epoch);
@@ -99,7 +101,9 @@ fn encode_flexible_offset(offset: &CommittedOffset, topic: TopicId) -> Bytes {
     value.put_slice(offset.metadata.as_bytes());
     value.put_i64(offset.commit_timestamp_ms);
     let expires = offset.expire_timestamp_ms;
-    value.put_u8(1 + u8::from(expires.is_some()) + u8::from(offset.mirror.is_some()));
+    let owner = offset.owner.stored();
+    let optional = [expires.is_some(), offset.mirror.is_some(), owner.is_some()];
+    value.put_u8(1 + optional.into_iter().map(u8::from).sum::<u8>());
     let mut put_field = |tag: u32, field: &[u8]| {
         put_varint(&mut value, tag as usize);
         put_varint(&mut value, field.len());
@@ -115,6 +119,9 @@ fn encode_flexible_offset(offset: &CommittedOffset, topic: TopicId) -> Bytes {
             &[&leader_epoch.to_be_bytes()[..], &copied_offset.to_be_bytes()].concat(),
         );
     }
+    if let Some(owner) = owner {
+        put_field(OWNER_TAG, &owner);
+    }
     value.freeze()
 }
 
@@ -126,11 +133,12 @@ fn decode_offset(bytes: Bytes) -> Result<CommittedOffset, ReplayError> {
     let commit_timestamp_ms = value.i64()?;
     let expires = if version == 1 { Some(value.i64()?) } else { None };
     let mut expire_timestamp_ms = expires.filter(|at| *at != -1);
-    let (mut topic_id, mut mirror) = (TopicId::NONE, None);
+    let (mut topic_id, mut mirror, mut owner) = (TopicId::NONE, None, Owner::UNKNOWN);
     value.each_tagged_field(|tag, mut field| {
         match tag {
             TOPIC_ID_TAG => topic_id = field.topic_id()?,
             EXPIRY_TAG => expire_timestamp_ms = Some(field.i64()?),
+            OWNER_TAG => owner = Owner(field.i64()?.cast_unsigned()),
             MIRROR_TAG => {
                 mirror =
                     Some(MirrorCommit { leader_epoch: field.i32()?, copied_offset: field.i64()? });
@@ -152,6 +160,7 @@ fn decode_offset(bytes: Bytes) -> Result<CommittedOffset, ReplayError> {
         expire_timestamp_ms,
         topic,
         mirror,
+        owner,
     })
 }
 

@@ -7,6 +7,7 @@ use rand::{Rng, rngs::StdRng};
 
 use super::{
     Config, Request, Response, Str,
+    budget::Accounts,
     classic::Group,
     committed::CommittedOffsets,
     consumer::{Environment, Settings},
@@ -20,8 +21,10 @@ use super::{
 };
 use crate::{
     base::{ProducerId, TopicId},
+    budget::{Budgets, Sender},
     coordinator::{Effects, Failure, Now, Record, ReplayError, Shard, Source, Token},
     metadata::MetadataImage,
+    security::Principal,
 };
 
 /// How much of a client's id begins the ids of its members.
@@ -40,6 +43,7 @@ pub struct GroupShard {
     pub(super) decided: State,
     /// What those make up that are committed.
     pub(super) committed: State,
+    pub(super) accounts: Accounts,
     pub(super) recent_markers: RecentMarkers,
     pub(super) timers: Timers,
     /// When offsets are looked through for expired ones; `None` until the log is loaded.
@@ -70,6 +74,7 @@ pub(super) struct Cx<'a> {
     pub(super) config: &'a Config,
     pub(super) timers: &'a mut Timers,
     pub(super) state: &'a mut State,
+    pub(super) accounts: &'a Accounts,
     rng: &'a mut StdRng,
     pub(super) now: Now,
     pub(super) out: &'a mut Effects<GroupShard>,
@@ -117,6 +122,7 @@ impl GroupShard {
             groups: BTreeMap::new(),
             decided: State::default(),
             committed: State::default(),
+            accounts: Accounts::new(&Budgets::default()),
             recent_markers: RecentMarkers::default(),
             timers: Timers::default(),
             next_expiry: None,
@@ -143,8 +149,8 @@ impl GroupShard {
         now: Now,
         out: &'a mut Effects<Self>,
     ) -> (&'a mut BTreeMap<Str, Group>, Cx<'a>) {
-        let Self { config, rng, groups, decided: state, timers, .. } = self;
-        (groups, Cx { config, timers, state, rng, now, out })
+        let Self { config, rng, groups, decided: state, timers, accounts, .. } = self;
+        (groups, Cx { config, timers, state, accounts, rng, now, out })
     }
 
     /// Builds the classic group `id` from the decided records, if they define one.
@@ -238,6 +244,7 @@ impl Shard for GroupShard {
                 self.install_group(group, now, out);
             }
         }
+        self.charge_all();
         self.next_expiry = Some(now.monotonic + self.config.offsets_retention_check_interval);
     }
 
@@ -255,7 +262,12 @@ impl Shard for GroupShard {
         )
     }
 
+    fn set_sender(&mut self, principal: Principal) {
+        self.accounts.sender = Sender::new(principal);
+    }
+
     fn handle(&mut self, token: Token, request: Request, now: Now, out: &mut Effects<Self>) {
+        let charged_group = request.charged_group();
         match request {
             Request::Join { request, version, client } => {
                 self.join(token, &request, version, client, now, out);
@@ -291,11 +303,17 @@ impl Shard for GroupShard {
                 out.reply_now(token, Response::Committed(committed));
             }
         }
+        if let Some(id) = charged_group {
+            self.charge_group(&id);
+        }
+        self.charge_offsets();
+        self.accounts.sender = Sender::default();
     }
 
     fn expire(&mut self, now: Now, out: &mut Effects<Self>) {
         while let Some(timer) = self.timers.pop_due(now.monotonic) {
             self.timer_expired(&timer, now, out);
+            self.charge_group(&timer.group);
         }
         if self.next_expiry.is_some_and(|at| at <= now.monotonic) {
             self.next_expiry = Some(now.monotonic + self.config.offsets_retention_check_interval);
@@ -304,6 +322,7 @@ impl Shard for GroupShard {
         if self.next_backfill.take_if(|at| *at <= now.monotonic).is_some() {
             self.backfill_topic_ids(now, out);
         }
+        self.charge_offsets();
     }
 
     fn next_deadline(&self) -> Option<Duration> {
@@ -322,6 +341,11 @@ impl Shard for GroupShard {
         now: Now,
         out: &mut Effects<Self>,
     ) {
+        let group = match &continuation.0 {
+            Step::Assigned(assignment) => assignment.group.clone(),
+            Step::Replaced(replacement) => replacement.group.clone(),
+            Step::Downgraded(id) => id.clone(),
+        };
         match continuation.0 {
             Step::Assigned(assignment) => self.assigned(assignment, result, now, out),
             Step::Replaced(replacement) => self.replaced(replacement, result, now, out),
@@ -331,6 +355,7 @@ impl Shard for GroupShard {
                 }
             }
         }
+        self.charge_group(&group);
     }
 
     fn checkpoint(&self) -> Checkpoint {
@@ -362,6 +387,7 @@ impl Shard for GroupShard {
             self.install_group(group, now, out);
         }
         self.restore_consumer_groups(&refused.consumers, now);
+        self.charge_all();
     }
 
     fn unload(&mut self, out: &mut Effects<Self>) {

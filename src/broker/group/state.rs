@@ -8,8 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 
-use super::{Str, consumer::ConsumerGroups, pending::PendingOffsets};
-use crate::base::{ProducerEpoch, ProducerId, TopicId};
+use super::{Str, consumer::ConsumerGroups, pending::PendingOffsets, size};
+use crate::{
+    base::{ProducerEpoch, ProducerId, TopicId},
+    budget::{Owner, Usage},
+};
 
 /// A member as the log has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,6 +73,14 @@ pub(super) struct CommittedOffset {
     pub(super) topic: OffsetTopic,
     /// Set only with a stored topic ID.
     pub(super) mirror: Option<MirrorCommit>,
+    /// The principal that committed it. The record stores it only with a topic ID.
+    pub(super) owner: Owner,
+}
+
+impl CommittedOffset {
+    fn charge(&self, topic: &str) -> (Owner, u64) {
+        (self.owner, size::offset(topic, &self.metadata))
+    }
 }
 
 /// What a record says.
@@ -90,6 +101,8 @@ pub(super) struct State {
     pub(super) consumers: ConsumerGroups,
     /// By group, topic and partition. Holds no empty map.
     pub(super) offsets: OrdMap<Str, Topics>,
+    /// The memory of `offsets`.
+    pub(super) usage: Usage,
     pub(super) pending: PendingOffsets,
 }
 
@@ -190,6 +203,12 @@ impl State {
         committed.into_iter().chain(self.pending.offsets(group, topic, partition))
     }
 
+    /// The owner of the group's first committed offset.
+    pub(super) fn owner_of_offsets(&self, group: &str) -> Owner {
+        let first = self.offsets.get(group).and_then(|topics| topics.get_min()?.1.get_min());
+        first.map_or(Owner::UNKNOWN, |(_, offset)| offset.owner)
+    }
+
     /// Whether any record is about the group.
     pub(super) fn names(&self, group: &str) -> bool {
         self.groups.contains_key(group) || self.consumers.contains(group) || self.has_offsets(group)
@@ -197,13 +216,16 @@ impl State {
 
     fn insert(&mut self, group: &Str, topic: &Str, partition: i32, offset: Arc<CommittedOffset>) {
         let topics = self.offsets.entry(group.clone()).or_default();
-        topics.entry(topic.clone()).or_default().insert(partition, offset);
+        let charge = offset.charge(topic);
+        let former = topics.entry(topic.clone()).or_default().insert(partition, offset);
+        self.usage.replace(former.map(|former| former.charge(topic)), Some(charge));
     }
 
     fn remove(&mut self, group: &Str, topic: &Str, partition: i32) {
         let Some(topics) = self.offsets.get_mut(group) else { return };
         let Some(partitions) = topics.get_mut(topic) else { return };
-        partitions.remove(&partition);
+        let former = partitions.remove(&partition);
+        self.usage.replace(former.map(|former| former.charge(topic)), None);
         if partitions.is_empty() {
             topics.remove(topic);
         }

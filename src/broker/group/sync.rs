@@ -21,7 +21,7 @@ use crate::{
 /// A generation's assignment, until it is committed.
 #[derive(Debug)]
 pub(super) struct Assignment {
-    group: Str,
+    pub(super) group: Str,
     generation: i32,
     by_member: HashMap<Str, Bytes>,
 }
@@ -137,9 +137,13 @@ impl Group {
                 Some((id.clone(), Bytes::copy_from_slice(&of.assignment)))
             })
             .collect();
-        let record: Change =
-            self.record(|member| by_member.get(&member.id).cloned().unwrap_or_default());
-        cx.write(vec![record]);
+        let metadata =
+            self.metadata(|member| by_member.get(&member.id).cloned().unwrap_or_default());
+        if let Err(error) = cx.accounts.admit_record(self, &metadata) {
+            self.reset_assignments(error.into(), cx);
+            return self.rebalance(cx);
+        }
+        cx.write(vec![Change::Group { group: self.id.clone(), metadata: Some(metadata) }]);
         let group = self.id.clone();
         let assignment = Assignment { group, generation: self.generation, by_member };
         cx.out.then(Continuation(Step::Assigned(assignment)));

@@ -256,6 +256,7 @@ impl Log {
             state.closed = true;
             state.segments.clone()
         };
+        *self.producer_charges.lock() = Default::default();
         for segment in &segments {
             segment.retire(&self.disk);
         }

@@ -30,6 +30,7 @@ use super::{
     header::{self, EndMarker},
     manifest::ManifestFile,
     mirror::{self, MirrorEpochs},
+    producer_budget::ProducerCharges,
     producers::{ActiveProducer, Origin, Producers, Staged},
     segment::{IndexLimits, Kind, Segment},
     undo::Undo,
@@ -59,6 +60,8 @@ pub struct Log {
     /// Whether a `Patch` exists.
     pub(super) patching: AtomicBool,
     pub(super) state: RwLock<State>,
+    /// Taken after `state`.
+    pub(super) producer_charges: Mutex<ProducerCharges>,
     pub(super) manifest: ManifestFile,
     /// Whoever flushes: what one takes upon itself, such as the directory, another must not take for
     /// done before it is.
@@ -268,7 +271,9 @@ impl Log {
     /// Forgets producers that have not written for `producer.id.expiration.ms`.
     pub fn expire_producers(&self, now_ms: i64) {
         let expiration_ms = self.config().producer_id_expiration_ms;
-        self.state.write().producers.expire(now_ms, expiration_ms);
+        let producers = &mut self.state.write().producers;
+        producers.expire(now_ms, expiration_ms);
+        self.release_producers(producers, now_ms, expiration_ms);
     }
 
     /// The leader epochs, oldest first.
@@ -428,7 +433,10 @@ impl Log {
             let segment_bytes = config.segment_bytes;
             return Err(AppendError::LargerThanSegment { bytes: size, segment_bytes });
         }
-        let staged = self.stage(headers, batches, how)?;
+        let mut staged = self.stage(headers, batches, how)?;
+        if let Some(pressure) = how.origin.is_copy().then(|| self.producer_pressure()).flatten() {
+            self.state.write().producers.skip_expired(&mut staged, pressure, how.now_ms);
+        }
         self.roll_if_due(config, first, last.last_offset(), size, how.now_ms)?;
         let segment = Arc::clone(self.state.read().active());
         let parts = stamped.iter().zip(batches);
@@ -555,7 +563,11 @@ impl Log {
             state.active_bytes = written.end;
             state.durable.copy.take_if(|copy| !copy.extend(segment.id, written, parts));
             let end = state.log_end_offset;
+            let count = state.producers.len();
             state.producers.commit(staged, |former| state.undo.push(start..end, former));
+            if state.producers.len() != count {
+                self.charge_producers(&state.producers);
+            }
         }
         if write_indexes {
             segment.write_indexes(&self.disk)?;

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::{
     error::{AppendError, Damage},
     header::EndMarker,
+    producer_budget::Pressure,
     segment::AbortedTxn,
 };
 use crate::{
@@ -143,6 +144,17 @@ pub(crate) struct Producers {
     completed: BTreeMap<Offset, Offset>,
     /// Set if a damaged segment hides batches. A transaction may then be open from this offset on.
     unknown_from: Option<Offset>,
+    /// Set if producers were left out for lack of memory. Snapshots do not store it.
+    skipped: Option<Skipped>,
+}
+
+/// What is known of the producers that [`Producers::skip_expired`] left out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Skipped {
+    /// The newest timestamp of their batches.
+    timestamp_ms: i64,
+    /// When the last one was skipped.
+    at_ms: i64,
 }
 
 /// The effect of batches that are not written yet.
@@ -163,6 +175,73 @@ impl Producers {
     /// Whether the state includes the effects of all batches.
     pub(super) const fn is_known(&self) -> bool {
         self.unknown_from.is_none()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn contains(&self, id: ProducerId) -> bool {
+        self.entries.contains_key(&id)
+    }
+
+    /// Leaves out the staged producers that are new or have just ended a transaction, if their
+    /// timestamps show that they have expired.
+    pub(super) fn skip_expired(
+        &mut self,
+        staged: &mut Staged,
+        pressure: Pressure<'_>,
+        now_ms: i64,
+    ) {
+        for (id, entry) in &mut staged.entries {
+            let timestamps = entry.batches.iter().map(|batch| batch.timestamp_ms);
+            let newest_ms = timestamps.fold(entry.last_timestamp_ms, i64::max);
+            if self.entries.get(id).is_none_or(|known| known.txn_first_offset.is_some())
+                && entry.txn_first_offset.is_none()
+                && *entry != Entry::new()
+                && now_ms.saturating_sub(newest_ms) >= pressure.expiration_ms
+            {
+                self.note_skipped(Skipped { timestamp_ms: newest_ms, at_ms: now_ms });
+                *entry = Entry::new();
+                pressure.budget.count_eviction();
+            }
+        }
+    }
+
+    /// Keeps rejecting the retries that `former` rejected, because a snapshot may lack their producers.
+    pub(super) fn inherit_skipped(&mut self, former: &Self) {
+        if let Some(skipped) = former.skipped {
+            self.note_skipped(skipped);
+        }
+    }
+
+    fn note_skipped(&mut self, new: Skipped) {
+        let known = self.skipped.get_or_insert(new);
+        known.timestamp_ms = known.timestamp_ms.max(new.timestamp_ms);
+        known.at_ms = known.at_ms.max(new.at_ms);
+    }
+
+    /// Whether `header` could be the retry of a batch that was skipped. A retry has the timestamps of
+    /// its original, and does not continue its producer's sequence.
+    pub(super) fn may_repeat_skipped(&self, header: &Header) -> bool {
+        let continues = |entry: &Entry| {
+            entry.epoch != header.producer_epoch
+                || header.base_sequence == add_sequence(entry.last_sequence(), 1)
+        };
+        self.skipped.is_some_and(|skipped| header.max_timestamp_ms <= skipped.timestamp_ms)
+            && !self.entries.get(&header.producer_id).is_some_and(continues)
+            && self.duplicate_of(header).is_none()
+    }
+
+    /// Merges the oldest completed transactions until at most `count` are left. The last stable offset
+    /// then passes them together, so it is never too high.
+    pub(super) fn merge_completed(&mut self, count: usize) {
+        while self.completed.len() > count
+            && let Some((first, marker)) = self.completed.pop_first()
+            && let Some((_, next_marker)) = self.completed.pop_first()
+        {
+            self.completed.insert(first, marker.max(next_marker));
+        }
     }
 
     /// Drops the state, because the batches from `offset` on cannot be read.
@@ -364,6 +443,7 @@ impl Producers {
     // Differs from Kafka: there the timestamp of the producer's last record counts, so that one
     // that writes old records is forgotten while it writes, and what it repeats is written twice.
     pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
+        self.skipped.take_if(|skipped| now_ms.saturating_sub(skipped.at_ms) >= expiration_ms);
         self.entries.retain(|_, entry| {
             entry.txn_first_offset.is_some() || now_ms.saturating_sub(entry.seen_ms) < expiration_ms
         });

@@ -14,6 +14,7 @@ use super::{
     header::EndMarker,
     mirror::MirrorEpochs,
     partition::Log,
+    producer_budget::{PRODUCER_BYTES, Pressure},
     producers::{Origin, Producers, Staged},
     segment::{AbortedTxn, Kind, Segment, path},
     small_files::Stored,
@@ -21,8 +22,12 @@ use super::{
 };
 use crate::{
     base::Offset,
+    budget::{Account, Owner},
     protocol::batch::{HEADER_BYTES, Header},
 };
+
+/// A replay has no high watermark that would release the transactions that it completes.
+const COMPLETED_MAX: usize = 1024;
 
 /// Moves forward through a log that is not truncated meanwhile.
 pub(super) struct Replay<'a> {
@@ -35,6 +40,8 @@ pub(super) struct Replay<'a> {
     pub(super) producers: Producers,
     /// The offset that `producers` belongs to. `None` before the first step.
     at: Option<Offset>,
+    /// Charges `producers` while they grow, because many logs are replayed concurrently.
+    account: Option<Account>,
 }
 
 impl Log {
@@ -48,6 +55,7 @@ impl Log {
             now_ms: state.producers.last_seen_ms(),
             producers: Producers::default(),
             at: None,
+            account: self.disk.producer_budget.get().map(Account::new),
         }
     }
 
@@ -67,7 +75,10 @@ impl Log {
             replay.snapshots.clear();
         }
         replay.advance_to(end)?;
-        self.state.write().producers = replay.producers;
+        let mut state = self.state.write();
+        replay.producers.inherit_skipped(&state.producers);
+        state.producers = replay.producers;
+        self.charge_producers(&state.producers);
         Ok(())
     }
 
@@ -159,7 +170,12 @@ impl Replay<'_> {
         let (mut scan, path) =
             (segment.scan(disk, first.position as u32)?, segment.path(Kind::Log));
         while let Some((found, batch)) = scan.next_batch().map_err(|e| e.into_error(disk, &path))? {
-            aborted.extend(self.producers.apply(&found.header, batch, mirror, self.now_ms));
+            let (producers, pressure) = (&mut self.producers, self.log.producer_pressure());
+            aborted.extend(producers.apply(&found.header, batch, mirror, pressure, self.now_ms));
+            producers.merge_completed(COMPLETED_MAX);
+            if let Some(account) = &mut self.account {
+                account.set(Owner::UNKNOWN, producers.len() as u64 * PRODUCER_BYTES);
+            }
         }
         Ok(aborted)
     }
@@ -172,6 +188,7 @@ impl Producers {
         header: &Header,
         batch: &[u8],
         mirror: MirrorEpochs,
+        pressure: Option<Pressure<'_>>,
         now_ms: i64,
     ) -> Option<AbortedTxn> {
         if !header.has_producer() {
@@ -185,6 +202,9 @@ impl Producers {
             // The batch was checked when it was appended, so it is not rejected.
             let staging = self.stage(&mut staged, header, marker, Origin::Replication, now_ms);
             debug_assert!(staging.is_ok());
+        }
+        if let Some(pressure) = pressure {
+            self.skip_expired(&mut staged, pressure, now_ms);
         }
         let aborted = staged.aborted.pop();
         self.commit(staged, drop);

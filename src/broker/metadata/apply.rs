@@ -40,6 +40,7 @@ impl MetadataImage {
 
 impl MetadataDelta {
     pub(crate) fn fold(&mut self, record: &Record) {
+        self.after.charge(record);
         match record {
             Record::Cluster(record) => {
                 assert!(self.after.cluster_id.is_none(), "a cluster is bootstrapped once");

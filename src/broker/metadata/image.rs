@@ -380,6 +380,8 @@ pub struct MetadataImage {
     pub(super) unclean_epochs: OrdMap<TopicPartition, LeaderEpoch>,
     pub(super) links: crate::link::Links,
     pub(super) last_link_id: u64,
+    /// Derived: the memory of the ACLs, users, quotas, configs and delegation tokens.
+    pub(super) usage: crate::budget::Usage,
 }
 
 impl MetadataImage {

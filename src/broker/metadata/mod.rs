@@ -40,6 +40,7 @@ mod store;
 mod superusers;
 mod tokens;
 mod unclean;
+pub(crate) mod usage;
 mod users;
 
 pub use crate::config::CLUSTER_LISTENER;

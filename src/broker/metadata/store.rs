@@ -257,6 +257,7 @@ impl ImageLoader {
                     self.setting = Overrides::one(name.as_str().into(), value.as_str().into());
                 }
                 let resource = ConfigResource::of(config);
+                delta.after.charge(&record);
                 delta.after.add_config(resource, self.setting.clone());
             }
             (Record::Request(request), Some(number)) => {

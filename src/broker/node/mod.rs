@@ -40,6 +40,7 @@ use crate::{
     audit::Audit,
     auth::Authenticator,
     base::{Blocking, Clock, DirectoryId, Runtimes, Workload, host_port, random_uuid},
+    budget::{Budgets, Kind},
     cluster::{
         Cluster,
         view::{DynamicConfig, Published, RecentlyFenced},
@@ -56,6 +57,7 @@ use crate::{
         assignments,
         audit::{AuditWriter, follow_listeners},
         audit_topic::AuditTopic,
+        budgets::BudgetLimits,
         collector, failure, lag,
         lifecycle::{self, REGISTRATION},
         limits,
@@ -225,7 +227,7 @@ impl Node {
             membership::begin(&config, &directories, &mut seams, runtimes, &mut rng).await?;
         let handle = quorum.handle();
 
-        let planned = Arc::default();
+        let (planned, budgets) = (Arc::default(), Budgets::default());
         let (driver, controller) = driver::driver(
             handle.clone(),
             activation(
@@ -237,6 +239,7 @@ impl Node {
                     release: seams.release,
                 },
                 &seams.registry,
+                budgets.clone(),
             ),
             SmallRng::seed_from_u64(rng.random()),
         );
@@ -249,6 +252,11 @@ impl Node {
         seams.operator.security.caught_up(handle.clone());
 
         let image = handle.image();
+        let budget_limits = BudgetLimits::new(&config, &budgets, &seams.registry);
+        budget_limits.apply(&image);
+        for directory in directories.logs() {
+            directory.log.set_producer_budget(budgets.of(Kind::Producers));
+        }
         compare_min_isr(&config, &image);
         superuser::check_login_is_possible(&config, &image, &authenticator)?;
         let superuser =
@@ -288,7 +296,7 @@ impl Node {
         let dynamic = DynamicConfig::new(Arc::clone(&config), &image);
         let published = Published::new(image);
         let recently_fenced = RecentlyFenced::default();
-        let groups = groups(&config, &seams, &mut rng);
+        let groups = groups(&config, &seams, budgets.clone(), &mut rng);
         let leaders = Leaders {
             node: config.node_id,
             published: published.clone(),
@@ -298,10 +306,11 @@ impl Node {
             cluster: cluster.clone(),
         };
         let transactions = metrics::with_local_recorder(&seams.registry, || {
-            TxnChannel::start(&config, Arc::clone(&seams.clock), leaders)
+            TxnChannel::start(&config, Arc::clone(&seams.clock), budgets.clone(), leaders)
         });
         replicate::start(&cluster, &partitions, tasks);
         let publisher = metadata_publisher::Publisher {
+            budget_limits,
             config: dynamic.clone(),
             published: published.clone(),
             recently_fenced: recently_fenced.clone(),
@@ -414,12 +423,14 @@ impl Node {
             seed: rng.random(),
         };
         let context = metrics::with_local_recorder(&seams.registry, || {
-            Context::with_state(parts, dynamic.clone(), recently_fenced, authenticator, audit)
+            let config = dynamic.clone();
+            Context::with_state(parts, config, recently_fenced, authenticator, audit, &budgets)
         });
         context.txn_channel.get_or_init(|| transactions);
         let host = Host::new(seams.registry.clone(), &seams.directories, seams.metadata.clone());
         context.host.get_or_init(|| host);
         context.telemetry.register(&seams.registry);
+        tasks.spawn(context.expire_remote_producers());
         if let Some(log_level) = &seams.operator.log_level {
             context.log_level.get_or_init(|| log_level.clone());
         }

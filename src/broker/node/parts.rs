@@ -14,6 +14,7 @@ use tracing::info;
 
 use super::{Seams, readiness::RECOVERY};
 use crate::{
+    budget::Budgets,
     cluster::{
         Cluster,
         view::{DynamicConfig, Published},
@@ -94,14 +95,22 @@ pub(super) async fn open_partitions(
 pub(super) fn activation(
     config: controller::Config,
     registry: &Registry,
+    budgets: Budgets,
 ) -> impl FnMut(&MetadataImage, u64) -> Controller + Send + use<> {
     let holds = metrics::with_local_recorder(registry, Controller::holds_counter);
     move |image, now_ms| {
-        Controller::activate(config.clone(), image, now_ms).counting_holds(holds.clone())
+        Controller::activate(config.clone(), image, now_ms)
+            .counting_holds(holds.clone())
+            .reporting_to(budgets.clone())
     }
 }
 
-pub(super) fn groups(config: &NodeConfig, seams: &Seams, rng: &mut StdRng) -> Groups {
+pub(super) fn groups(
+    config: &NodeConfig,
+    seams: &Seams,
+    budgets: Budgets,
+    rng: &mut StdRng,
+) -> Groups {
     let broker = BrokerConfig::resolve(config.layers(&(), &()));
     let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
     let consumers = ConsumerGroupConfig::resolve(config.layers(&(), &()));
@@ -128,6 +137,7 @@ pub(super) fn groups(config: &NodeConfig, seams: &Seams, rng: &mut StdRng) -> Gr
         let seed = next_seed.fetch_add(1, Ordering::Relaxed);
         GroupShard::new(Arc::clone(&shard_config), StdRng::seed_from_u64(seed))
             .with_consumer_settings(Arc::clone(&consumers))
+            .with_budgets(&budgets)
     });
     Groups::new(runtime, config)
 }

@@ -30,6 +30,7 @@ pub(crate) struct Led {
 /// Applies metadata updates to the components of the broker, then publishes them.
 #[derive(Clone)]
 pub(crate) struct Publisher {
+    pub(crate) budget_limits: Arc<super::budgets::BudgetLimits>,
     pub(crate) config: DynamicConfig,
     pub(crate) published: Published,
     pub(crate) recently_fenced: RecentlyFenced,
@@ -71,6 +72,7 @@ impl Publisher {
             Some(delta) => self.partitions.apply(image, delta).await?,
             None => self.partitions.reconcile(image).await?,
         }
+        self.budget_limits.apply(image);
         self.update_coordinators(image, led);
         let deleted = match delta {
             Some(delta) => deleted_topics(delta),
@@ -102,6 +104,7 @@ impl Publisher {
         }
         let (topic, transactions) =
             (image.topic_by_name(TRANSACTION_TOPIC), self.transactions.runtime());
+        transactions.publish(image);
         led.transactions.update(topic, node, &self.partitions, transactions);
     }
 

@@ -7,6 +7,7 @@
 pub(crate) mod assignments;
 pub(crate) mod audit;
 pub(crate) mod audit_topic;
+pub(crate) mod budgets;
 pub(crate) mod cleaner;
 pub(crate) mod collector;
 mod config_report;

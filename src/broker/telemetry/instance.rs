@@ -15,10 +15,18 @@ use super::{
     samples::{Identity, Samples, label_value},
     subscriptions::{Requested, Subscriptions},
 };
-use crate::protocol::{ResponseError, compression::Compression};
+use crate::{
+    budget::Owner,
+    protocol::{ResponseError, compression::Compression},
+};
 
 /// The shortest time that an idle instance is kept, and how long its samples outlive its connection.
 const RETENTION_MIN: Duration = Duration::from_secs(60);
+/// The estimated memory of an instance, without its series and the prefixes that it is to push.
+const INSTANCE_BYTES: usize = 4096;
+const PREFIX_BYTES: usize = 32;
+/// A series of the largest size, with its line in a response to a scrape.
+pub(super) const SERIES_BYTES: u64 = 2048;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct InstanceKey {
@@ -29,12 +37,13 @@ pub(super) struct InstanceKey {
 
 impl InstanceKey {
     pub(super) fn new(client: Client<'_>, id: Uuid) -> Self {
-        Self { id, principal: label_value(client.principal) }
+        Self { id, principal: label_value(client.principal.as_str()) }
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Instance {
+    pub(super) owner: Owner,
     identity: Arc<Identity>,
     /// The connection of the first request.
     connection: Weak<ClientSoftware>,
@@ -67,6 +76,7 @@ impl Instance {
             principal: key.principal.clone(),
         };
         Self {
+            owner: Owner::named(client.principal.as_str()),
             requested: Arc::new(subscriptions.requested(client, &identity.instance_id)),
             identity: Arc::new(identity),
             connection: Arc::downgrade(client.software),
@@ -92,6 +102,11 @@ impl Instance {
 
     pub(super) fn series(&self) -> usize {
         self.samples.len()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        let prefixes = self.requested.metrics.iter().map(|prefix| PREFIX_BYTES + prefix.len());
+        (INSTANCE_BYTES + prefixes.sum::<usize>()) as u64 + SERIES_BYTES * self.series() as u64
     }
 
     pub(super) const fn expires_at(&self) -> Instant {

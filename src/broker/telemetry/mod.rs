@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - A client that no subscription requests metrics from leaves no state on the node.
-//! - The cache holds at most `INSTANCES_MAX` instances and `SERIES_MAX` series.
+//! - The cache stays within the telemetry budget, and a principal evicts only its own instances.
 //! - An instance belongs to one principal, so knowing its id gives no access to it.
 //!
 //! Must not: trust a name, label or length from a client, or hold its lock while it decodes or
@@ -35,12 +35,13 @@ use tracing::debug;
 use uuid::Uuid;
 
 use self::{
-    instance::{Instance, InstanceKey},
+    instance::{Instance, InstanceKey, SERIES_BYTES},
     samples::Samples,
     subscriptions::{Requested, Subscriptions},
 };
 use crate::{
     base::{random_uuid, run_blocking_inline},
+    budget::{Account, Budgets, Kind, Need, Owner, Sender},
     config::TelemetryConfig,
     metadata::MetadataImage,
     observability::{Registry, Render},
@@ -48,12 +49,9 @@ use crate::{
         ResponseError,
         compression::{Compression, Reader},
     },
+    security::Principal,
 };
 
-/// The size of Kafka's instance cache.
-const INSTANCES_MAX: usize = 16_384;
-/// The series that one node exports for all its clients.
-const SERIES_MAX: usize = 50_000;
 /// The shortest time between two scans for expired instances that requests trigger.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// In order of preference.
@@ -82,7 +80,7 @@ impl ClientSoftware {
 /// The sender of a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Client<'a> {
-    pub(crate) principal: &'a str,
+    pub(crate) principal: &'a Principal,
     pub(crate) id: &'a str,
     pub(crate) address: SocketAddr,
     pub(crate) software: &'a Arc<ClientSoftware>,
@@ -102,8 +100,7 @@ struct State {
     rng: StdRng,
     subscriptions: Subscriptions,
     instances: BTreeMap<InstanceKey, Instance>,
-    /// The number of samples in all instances.
-    series: usize,
+    account: Account,
     swept_at: Option<Instant>,
     accepted_pushes: u64,
     rejected_pushes: u64,
@@ -111,12 +108,12 @@ struct State {
 }
 
 impl Telemetry {
-    pub(crate) fn new(config: &TelemetryConfig, seed: u64) -> Self {
+    pub(crate) fn new(config: &TelemetryConfig, budgets: &Budgets, seed: u64) -> Self {
         let state = State {
             rng: StdRng::seed_from_u64(seed),
             subscriptions: Subscriptions::default(),
             instances: BTreeMap::new(),
-            series: 0,
+            account: budgets.account(Kind::Telemetry),
             swept_at: None,
             accepted_pushes: 0,
             rejected_pushes: 0,
@@ -197,7 +194,7 @@ impl Telemetry {
             debug!(peer = %client.address, %error, "cannot decode a client's metrics");
             ResponseError::InvalidRecord
         })?;
-        self.state.lock().store(&key, samples);
+        self.state.lock().store(client, &key, samples);
         Ok(())
     }
 
@@ -207,7 +204,8 @@ impl Telemetry {
         let help = "Client instances that a client metrics subscription applies to.";
         render.gauge("ottla_telemetry_instances", help, &[], state.instances.len() as f64);
         let help = "Series that this node exports for its clients.";
-        render.gauge("ottla_telemetry_series", help, &[], state.series as f64);
+        let series: usize = state.instances.values().map(Instance::series).sum();
+        render.gauge("ottla_telemetry_series", help, &[], series as f64);
         for (result, count) in
             [("accepted", state.accepted_pushes), ("rejected", state.rejected_pushes)]
         {
@@ -239,51 +237,77 @@ impl State {
         if self.swept_at.is_none_or(|at| now >= at + SWEEP_INTERVAL) {
             self.sweep(now);
         }
-        let mut instance = match self.remove(&key) {
+        let known = self.remove(&key);
+        let held = known.as_ref().map_or(0, Instance::bytes);
+        let mut instance = match known {
             Some(known) if known.is_current(&self.subscriptions) => known,
             outdated => Instance::new(&self.subscriptions, client, &key, outdated, now),
         };
         let result = handle(&mut instance);
         // Differs from Kafka: a client with nothing to push is not cached, and so not throttled.
-        if instance.is_subscribed() {
-            if self.instances.len() >= INSTANCES_MAX {
-                self.evict();
-            }
-            self.series += instance.series();
+        if instance.is_subscribed() && (instance.bytes() <= held || self.admit(client, &instance)) {
+            self.account.resize(instance.owner, 0, instance.bytes());
             self.instances.insert(key, instance);
         }
         result
     }
 
-    /// Replaces the samples of an instance, within the node's limit.
-    fn store(&mut self, key: &InstanceKey, mut samples: Samples) {
-        let Some(instance) = self.instances.get_mut(key) else { return };
-        let others = self.series - instance.series();
-        samples.truncate(SERIES_MAX.saturating_sub(others));
+    /// Whether `instance` fits the budget, after evicting at most one other of its principal.
+    fn admit(&mut self, client: Client<'_>, instance: &Instance) -> bool {
+        // Series are `Need::New`, so they leave memory for the instances.
+        let (owner, bytes, need) = (instance.owner, instance.bytes(), Need::Growth);
+        if self.account.budget().available(owner, need) < bytes {
+            self.evict(owner);
+        }
+        let sender = Sender::new(client.principal.clone());
+        self.account.budget().admit(&sender, client.id, bytes, need).is_ok()
+    }
+
+    /// Replaces the samples of an instance, and drops those that exceed the budget.
+    fn store(&mut self, client: Client<'_>, key: &InstanceKey, mut samples: Samples) {
+        let Some(instance) = self.instances.get_mut(key) else {
+            self.dropped_samples += samples.dropped() + samples.len() as u64;
+            return;
+        };
+        let budget = self.account.budget();
+        let more = budget.available(instance.owner, Need::New) / SERIES_BYTES;
+        let series_max =
+            instance.series().saturating_add(usize::try_from(more).unwrap_or(usize::MAX));
+        if samples.len() > series_max {
+            budget.reject(&Sender::new(client.principal.clone()), client.id);
+            samples.truncate(series_max);
+        }
         self.dropped_samples += samples.dropped();
-        self.series = others + samples.len();
+        let before = instance.bytes();
         instance.store(samples);
+        self.account.resize(instance.owner, before, instance.bytes());
     }
 
     fn remove(&mut self, key: &InstanceKey) -> Option<Instance> {
         let instance = self.instances.remove(key)?;
-        self.series -= instance.series();
+        self.account.resize(instance.owner, instance.bytes(), 0);
         Some(instance)
     }
 
-    /// Removes the instance that expires first, preferring one that has pushed nothing.
-    fn evict(&mut self) {
-        let all = self.instances.iter();
-        let first = all.min_by_key(|(_, one)| (one.series() > 0, one.expires_at()));
+    /// Removes the owner's instance that expires first, preferring one that has pushed nothing.
+    fn evict(&mut self, owner: Owner) {
+        let own = self.instances.iter().filter(|(_, one)| one.owner == owner);
+        let first = own.min_by_key(|(_, one)| (one.series() > 0, one.expires_at()));
         if let Some(key) = first.map(|(key, _)| key.clone()) {
             self.remove(&key);
+            self.account.budget().count_eviction();
         }
     }
 
     fn sweep(&mut self, now: Instant) {
         self.swept_at = Some(now);
-        self.instances.retain(|_, instance| !instance.check_expiry(now));
-        self.series = self.instances.values().map(Instance::series).sum();
+        self.instances.retain(|_, instance| {
+            let has_expired = instance.check_expiry(now);
+            if has_expired {
+                self.account.resize(instance.owner, instance.bytes(), 0);
+            }
+            !has_expired
+        });
     }
 }
 

@@ -127,18 +127,20 @@ struct Fixture {
     registry: Registry,
     image: MetadataImage,
     software: Arc<ClientSoftware>,
-    principal: &'static str,
+    principal: Principal,
+    budgets: Budgets,
 }
 
 impl Fixture {
     fn new() -> Self {
         let config = TelemetryConfig::resolve(BrokerLayers::DEFAULTS);
-        let (telemetry, registry) = (Arc::new(Telemetry::new(&config, 1)), Registry::new());
+        let (budgets, registry) = (Budgets::default(), Registry::new());
+        let telemetry = Arc::new(Telemetry::new(&config, &budgets, 1));
         telemetry.register(&registry);
         let software = Arc::new(ClientSoftware::default());
         software.set("librdkafka", "2.16.1");
         let image = MetadataImage::default();
-        Self { telemetry, registry, image, software, principal: "User:alice" }
+        Self { telemetry, registry, image, software, principal: Principal::user("alice"), budgets }
     }
 
     fn subscribed(metrics: &str) -> Self {
@@ -163,7 +165,7 @@ impl Fixture {
 
     fn client(&self) -> Client<'_> {
         let address = "[::1]:5000".parse().unwrap();
-        Client { principal: self.principal, id: "app", address, software: &self.software }
+        Client { principal: &self.principal, id: "app", address, software: &self.software }
     }
 
     fn get(&self, id: Uuid) -> Result<GetTelemetrySubscriptionsResponse, ResponseError> {
@@ -254,7 +256,7 @@ async fn requests_are_throttled_except_for_the_first_and_the_terminating_push() 
     assert_eq!(node.metric("pushes_total{result=\"rejected\"}"), 2);
 
     // Neither another principal nor the next connection inherits that state.
-    node.principal = "User:bob";
+    node.principal = Principal::user("bob");
     assert!(node.get(ID).is_ok());
     node.software = Arc::default();
     assert!(node.get(ID).is_ok());
@@ -366,20 +368,33 @@ async fn samples_expire_after_three_intervals_or_a_minute_after_the_connection()
 }
 
 #[tokio::test(start_paused = true)]
-async fn series_and_instances_are_bounded() {
-    let node = Fixture::subscribed("*");
+async fn a_principal_at_its_limit_loses_only_its_own_series_and_instances() {
+    let mut node = Fixture::subscribed("*");
+    let budget = Arc::clone(node.budgets.of(Kind::Telemetry));
+    budget.set_limit(4 << 20);
     let metrics = (0..=samples::POINTS_MAX).map(|n| gauge(&n.to_string(), &[], 1.0));
     let bytes = payload(&[], metrics.collect());
-    let pushers = SERIES_MAX / samples::POINTS_MAX + 1;
-    for n in 0..INSTANCES_MAX + 2 {
-        let push = node.start(Uuid::from_u128(n as u128 + 2));
-        if n < pushers {
+    node.principal = Principal::user("bob");
+    let waiting = node.start(ID);
+    node.principal = Principal::user("alice");
+    for n in 0..2_000 {
+        let push = node.start(Uuid::from_u128(n + 100));
+        if n < 3 {
             node.push(&push, &bytes).await.unwrap();
         }
     }
-    let state = node.telemetry.state.lock();
-    assert_eq!((state.instances.len(), state.series), (INSTANCES_MAX, SERIES_MAX));
-    assert_eq!(state.dropped_samples, (pushers + samples::POINTS_MAX) as u64);
+    let series = node.metric("series");
+    assert!((1_500..1_536).contains(&series), "{series}");
+    assert_eq!(node.metric("dropped_samples_total"), 3 * (samples::POINTS_MAX + 1) - series);
+    assert_eq!(node.metric("instances") as u64 + budget.evicted(), 2_001);
+    assert!(budget.used() <= budget.limit() / 8 * 7 + 8_192);
+
+    node.principal = Principal::user("bob");
+    assert_eq!(node.get(ID).unwrap_err(), ResponseError::ThrottlingQuotaExceeded);
+    node.push(&waiting, &payload(&[], vec![gauge("a", &[], 1.0)])).await.unwrap();
+    assert_eq!(node.metric("series"), series + 1);
+    advance(Duration::from_secs(60)).await;
+    assert_eq!((node.metric("instances"), budget.used()), (0, 0));
 }
 
 proptest! {

@@ -6,7 +6,10 @@ use std::{
 };
 
 use super::Protocol;
-use crate::base::{ProducerEpoch, ProducerId};
+use crate::{
+    base::{ProducerEpoch, ProducerId},
+    budget::Owner,
+};
 
 /// Partition indexes by topic name.
 pub(crate) type Partitions = BTreeMap<Arc<str>, BTreeSet<i32>>;
@@ -102,6 +105,8 @@ pub(crate) struct Entry {
     pub(crate) started_ms: i64,
     pub(super) updated_ms: i64,
     pub(super) protocol: Protocol,
+    /// The principal that last initialized the id.
+    pub(super) owner: Owner,
 }
 
 impl Entry {

@@ -13,6 +13,7 @@
 //!
 //! References: KIP-98, KIP-360 (epoch bump), KIP-890 (transaction version 2), KIP-1228 (markers).
 
+mod budget;
 mod entry;
 mod metrics;
 mod records;

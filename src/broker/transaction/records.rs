@@ -5,6 +5,7 @@ use bytes::{Buf as _, BufMut as _};
 use super::{Entry, Id, Partitions, Producer, Protocol, State};
 use crate::{
     base::ProducerId,
+    budget::Owner,
     coordinator::{Record, ReplayError},
 };
 
@@ -17,17 +18,19 @@ const CLIENT_TRANSACTION_VERSION: usize = 2;
 // Differs from Kafka, which keeps this epoch in memory and so fences a producer that retries
 // InitProducerId across a failover. Kafka's tools skip the tag.
 const PREVIOUS_PRODUCER_EPOCH: usize = 10_000;
+/// Written from metadata level 4.
+const OWNER: usize = 10_001;
 
 /// The record for `id`, which has at most `MAX_ID_BYTES`. `None` is a tombstone.
-pub(super) fn encode(id: &str, entry: Option<&Entry>) -> Record {
+pub(super) fn encode(id: &str, entry: Option<&Entry>, stores_owner: bool) -> Record {
     let mut key = Vec::with_capacity(4 + id.len());
     key.put_i16(KEY_VERSION);
     key.put_i16(i16::try_from(id.len()).expect("the shard rejects longer ids"));
     key.put_slice(id.as_bytes());
-    Record { key: key.into(), value: entry.map(|entry| encode_value(entry).into()) }
+    Record { key: key.into(), value: entry.map(|entry| encode_value(entry, stores_owner).into()) }
 }
 
-fn encode_value(entry: &Entry) -> Vec<u8> {
+fn encode_value(entry: &Entry, stores_owner: bool) -> Vec<u8> {
     let mut value = Vec::with_capacity(128);
     value.put_i16(VALUE_VERSION);
     value.put_i64(entry.producer.id.0);
@@ -53,6 +56,7 @@ fn encode_value(entry: &Entry) -> Vec<u8> {
         (NEXT_PRODUCER_ID, entry.next_id.map(|id| id.0.to_be_bytes().to_vec())),
         (CLIENT_TRANSACTION_VERSION, (entry.protocol == Protocol::V2).then(|| vec![0, 2])),
         (PREVIOUS_PRODUCER_EPOCH, entry.previous.map(|it| it.epoch.0.to_be_bytes().to_vec())),
+        (OWNER, entry.owner.stored().filter(|_| stores_owner).map(Vec::from)),
     ];
     put_varint(&mut value, tagged.iter().filter(|(_, field)| field.is_some()).count());
     for (tag, field) in tagged {
@@ -98,12 +102,14 @@ fn decode_value(mut value: &[u8]) -> Option<Entry> {
     }
     let (updated_ms, started_ms) = (value.try_get_i64().ok()?, value.try_get_i64().ok()?);
     let (mut previous_id, mut previous_epoch, mut next_id, mut version) = (None, None, None, 0);
+    let mut owner = Owner::UNKNOWN;
     for (tag, mut field) in tagged_fields(value)? {
         match tag {
             PREVIOUS_PRODUCER_ID => previous_id = Some(field.try_get_i64().ok()?),
             PREVIOUS_PRODUCER_EPOCH => previous_epoch = Some(field.try_get_i16().ok()?),
             NEXT_PRODUCER_ID => next_id = Some(ProducerId(field.try_get_i64().ok()?)),
             CLIENT_TRANSACTION_VERSION => version = field.try_get_i16().ok()?,
+            OWNER => owner = Owner(field.try_get_u64().ok()?),
             _ => {}
         }
     }
@@ -117,6 +123,7 @@ fn decode_value(mut value: &[u8]) -> Option<Entry> {
         started_ms,
         updated_ms,
         protocol: if version >= 2 { Protocol::V2 } else { Protocol::Classic },
+        owner,
     })
 }
 

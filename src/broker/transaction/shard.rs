@@ -12,6 +12,7 @@ use imbl::ordmap::DiffItem;
 use super::{
     Config, Entries, Entry, Id, MAX_ID_BYTES, Metrics, Operation, Producer, Protocol, Request,
     Response, State, WriteMarkers,
+    budget::Accounts,
     metrics::Outcome,
     records,
     timers::Timers,
@@ -19,8 +20,11 @@ use super::{
 };
 use crate::{
     base::{CoordinationBug, LeaderEpoch, ProducerId},
+    budget::{Budgets, Sender},
     coordinator::{Effects, Failure, Now, Outbox, Record, ReplayError, Shard, Source, Token},
+    metadata::MetadataImage,
     protocol::{ResponseError, batch::Marker},
+    security::Principal,
 };
 
 /// How long a request waits for the markers of the id's previous transaction.
@@ -40,6 +44,12 @@ pub(crate) struct TransactionShard {
     metrics: Metrics,
     /// Includes the records that are not committed yet.
     entries: Entries,
+    /// Follows `entries` once the log is loaded.
+    accounts: Accounts,
+    /// The sender of the next request.
+    sender: Sender,
+    /// Whether the metadata level allows owners in records.
+    stores_owners: bool,
     timers: Timers<Timer>,
     /// The ids whose markers are in flight.
     writing_markers: BTreeSet<Id>,
@@ -60,6 +70,7 @@ enum Timer {
 #[derive(Debug)]
 struct Change {
     token: Token,
+    sender: Sender,
     operation: Operation,
     unused_id: Option<ProducerId>,
 }
@@ -74,12 +85,20 @@ pub(crate) struct Prepared {
 
 impl TransactionShard {
     /// Creates an empty shard for one leadership of its partition.
-    pub(crate) fn new(config: Config, coordinator_epoch: LeaderEpoch, metrics: Metrics) -> Self {
+    pub(crate) fn new(
+        config: Config,
+        coordinator_epoch: LeaderEpoch,
+        metrics: Metrics,
+        budgets: &Budgets,
+    ) -> Self {
         Self {
             config,
             coordinator_epoch,
             metrics,
             entries: Entries::new(),
+            accounts: Accounts::new(budgets),
+            sender: Sender::default(),
+            stores_owners: false,
             timers: Timers::new(),
             writing_markers: BTreeSet::new(),
             waiting: BTreeMap::new(),
@@ -88,10 +107,19 @@ impl TransactionShard {
     }
 
     fn change(&mut self, id: &Id, change: Change, now: Now, out: &mut Effects<Self>) {
-        let Change { token, ref operation, unused_id } = change;
-        let transition = Transition { config: &self.config, unused_id, now_ms: now.wall_ms };
-        let response = match transition.apply(self.entries.get(id).map(Arc::as_ref), operation) {
+        let Change { token, ref sender, ref operation, unused_id } = change;
+        let transition = Transition {
+            config: &self.config,
+            unused_id,
+            sender: sender.owner,
+            now_ms: now.wall_ms,
+        };
+        let before = self.entries.get(id).map(Arc::as_ref);
+        let response = match transition.apply(before, operation) {
             Ok(Step::Write(entry)) => {
+                if let Err(exceeded) = self.accounts.admit(sender, id, before, &entry) {
+                    return out.reply_now(token, Response::Rejected(exceeded.into()));
+                }
                 let producer = entry.successor();
                 let committed = entry.state == State::PrepareCommit;
                 let outcome = if committed { Outcome::Committed } else { Outcome::Aborted };
@@ -135,7 +163,9 @@ impl TransactionShard {
     ) {
         let entry = Arc::new(entry);
         let former = self.entries.insert(id.clone(), Arc::clone(&entry));
-        out.write(vec![records::encode(id, Some(&entry))], self.entries.clone());
+        self.accounts.replace(id, former.as_deref(), Some(&entry));
+        let record = records::encode(id, Some(&entry), self.stores_owners);
+        out.write(vec![record], self.entries.clone());
         if entry.state != State::Ongoing {
             self.timers.cancel(&Timer::Transaction(id.clone()));
         } else if former.is_none_or(|former| former.state != State::Ongoing) {
@@ -211,7 +241,8 @@ impl TransactionShard {
                 && now.wall_ms.saturating_sub(entry.updated_ms) >= self.config.id_expiration_ms
             {
                 self.entries.remove(id);
-                out.write(vec![records::encode(id, None)], self.entries.clone());
+                self.accounts.replace(id, Some(entry), None);
+                out.write(vec![records::encode(id, None, false)], self.entries.clone());
             }
         }
         self.timers
@@ -248,10 +279,19 @@ impl Shard for TransactionShard {
                 }
                 self.entries.insert(id.clone(), Arc::new(entry));
             }
+            self.accounts.replace(id, None, self.entries.get(id).map(Arc::as_ref));
             self.start_timer(id, Duration::ZERO, now);
         }
         self.timers
             .set(Timer::IdExpiration, now.monotonic + self.config.id_expiration_check_interval);
+    }
+
+    fn metadata_changed(&mut self, image: &Arc<MetadataImage>, _: Now, _: &mut Effects<Self>) {
+        self.stores_owners = image.supports_repair();
+    }
+
+    fn set_sender(&mut self, principal: Principal) {
+        self.sender = Sender::new(principal);
     }
 
     fn can_be_put_off(request: &Request) -> bool {
@@ -259,6 +299,7 @@ impl Shard for TransactionShard {
     }
 
     fn handle(&mut self, token: Token, request: Request, now: Now, out: &mut Effects<Self>) {
+        let sender = mem::take(&mut self.sender);
         let entry = match request {
             Request::Change { id, .. } | Request::Verify { id, .. } | Request::Describe(id)
                 if id.is_empty() || id.len() > MAX_ID_BYTES =>
@@ -266,7 +307,7 @@ impl Shard for TransactionShard {
                 return out.fail(token, ResponseError::InvalidRequest);
             }
             Request::Change { id, operation, unused_id } => {
-                return self.change(&id, Change { token, operation, unused_id }, now, out);
+                return self.change(&id, Change { token, sender, operation, unused_id }, now, out);
             }
             // Nothing waits for this request's response.
             Request::MarkersWritten(id) => return self.markers_written(&id, now, out),
@@ -332,6 +373,8 @@ impl Shard for TransactionShard {
             let (DiffItem::Add(id, _)
             | DiffItem::Remove(id, _)
             | DiffItem::Update { new: (id, _), .. }) = item;
+            let [before, after] = [&rejected, checkpoint].map(|it| it.get(id).map(Arc::as_ref));
+            self.accounts.replace(id, before, after);
             self.start_timer(id, RETRY_BACKOFF, now);
         }
     }

@@ -1,7 +1,7 @@
 //! The transitions of one transactional id, as pure functions from an entry to the next one.
 
 use super::{Config, Entry, Operation, Partitions, Producer, Protocol, State};
-use crate::{base::ProducerId, protocol::ResponseError};
+use crate::{base::ProducerId, budget::Owner, protocol::ResponseError};
 
 /// The limit on a transaction's encoded partition list, about 130,000 partitions. It keeps the
 /// record of the decision well below the default batch size limit.
@@ -36,6 +36,7 @@ impl From<ResponseError> for Blocked {
 pub(super) struct Transition<'a> {
     pub(super) config: &'a Config,
     pub(super) unused_id: Option<ProducerId>,
+    pub(super) sender: Owner,
     pub(super) now_ms: i64,
 }
 
@@ -80,6 +81,7 @@ impl Transition<'_> {
                 started_ms: -1,
                 updated_ms: self.now_ms,
                 protocol,
+                owner: self.sender,
             })
         };
         let Some(entry) = entry else {

@@ -21,10 +21,12 @@ pub(crate) use self::markers::Leaders;
 use self::wire::Call;
 use crate::{
     base::{Clock, NodeId, PartitionIndex, ProducerEpoch, ProducerId},
+    budget::Budgets,
     config::{NodeConfig, TransactionConfig},
     coordinator::{self, Runtime},
     metadata::{MetadataImage, TRANSACTION_TOPIC},
     protocol::{ResponseError, batch::Marker},
+    security::Principal,
     transaction::{
         self, Entries, Entry, Id, Operation, Partitions, Producer, Protocol, Request, Response,
         TransactionShard,
@@ -37,6 +39,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request to add partitions to a transaction, or to verify that its producer added them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Registration<'a> {
+    /// The client, for the log. `None` if an older release sent the registration.
+    pub(crate) principal: Option<&'a str>,
     pub(crate) transactional_id: &'a str,
     pub(crate) producer_id: ProducerId,
     pub(crate) producer_epoch: ProducerEpoch,
@@ -69,7 +73,12 @@ impl fmt::Debug for TxnChannel {
 
 impl TxnChannel {
     /// Creates the coordinator, without shards, and starts to serve other nodes.
-    pub(crate) fn start(node: &NodeConfig, clock: Arc<dyn Clock>, leaders: Leaders) -> Self {
+    pub(crate) fn start(
+        node: &NodeConfig,
+        clock: Arc<dyn Clock>,
+        budgets: Budgets,
+        leaders: Leaders,
+    ) -> Self {
         let config = TransactionConfig::resolve(node.layers(&(), &()));
         let interval_ms = u64::try_from(config.id_expiration_check_interval_ms).unwrap_or(1);
         let limits = transaction::Config {
@@ -86,7 +95,7 @@ impl TxnChannel {
         let runtime = Runtime::with_outbox(
             settings,
             clock,
-            move |_, epoch| TransactionShard::new(limits, epoch, metrics.clone()),
+            move |_, epoch| TransactionShard::new(limits, epoch, metrics.clone(), &budgets),
             move |markers| Arc::clone(&sender).write_markers(markers).boxed(),
         );
         let shared = Arc::new(Shared { runtime, leaders });
@@ -105,11 +114,12 @@ impl TxnChannel {
     /// with an unused producer id.
     pub(crate) async fn change(
         &self,
+        sender: Option<&Principal>,
         id: &str,
         operation: Operation,
         unused_id: Option<ProducerId>,
     ) -> Result<Option<Producer>, ResponseError> {
-        match self.call(id, |id| Request::Change { id, operation, unused_id }).await? {
+        match self.call(sender, id, |id| Request::Change { id, operation, unused_id }).await? {
             Response::Producer(producer) => Ok(Some(producer)),
             _ => Ok(None),
         }
@@ -117,7 +127,7 @@ impl TxnChannel {
 
     /// The state of `id` on this node's coordinator.
     pub(crate) async fn describe(&self, id: &str) -> Result<Arc<Entry>, ResponseError> {
-        entry(self.call(id, Request::Describe).await?)
+        entry(self.call(None, id, Request::Describe).await?)
     }
 
     /// The entries of all shards that this node leads.
@@ -174,9 +184,12 @@ impl TxnChannel {
         if !registration.verify_only {
             let added = by_topic(partitions);
             let operation = Operation::Add { producer, partitions: added, protocol: Protocol::V2 };
-            return vec![self.change(id, operation, None).await.map(drop); partitions.len()];
+            let sender = registration.principal.and_then(|name| name.parse().ok());
+            let added = self.change(sender.as_ref(), id, operation, None).await;
+            return vec![added.map(drop); partitions.len()];
         }
-        let entry = self.call(id, |id| Request::Verify { id, producer }).await.and_then(entry);
+        let entry =
+            self.call(None, id, |id| Request::Verify { id, producer }).await.and_then(entry);
         let verify = |(topic, index): &(&str, i32)| match &entry {
             Ok(entry) if entry.contains(topic, *index) => Ok(()),
             Ok(_) => Err(ResponseError::TransactionAbortable),
@@ -197,6 +210,7 @@ impl TxnChannel {
 
     async fn call(
         &self,
+        sender: Option<&Principal>,
         id: &str,
         request: impl FnOnce(Id) -> Request,
     ) -> Result<Response, ResponseError> {
@@ -204,7 +218,11 @@ impl TxnChannel {
             return Err(ResponseError::InvalidRequest);
         }
         let shard = self.runtime().partition_for(id).map_err(|_| ResponseError::NotCoordinator)?;
-        match self.runtime().call(shard, request(id.into()), CALL_TIMEOUT).await? {
+        match self
+            .runtime()
+            .call_as(sender.cloned(), shard, request(id.into()), CALL_TIMEOUT)
+            .await?
+        {
             Response::Rejected(error) => Err(error),
             response => Ok(response),
         }

@@ -44,6 +44,8 @@ struct Register {
     transactional_id: String,
     #[prost(bool, tag = "2")]
     verify_only: bool,
+    #[prost(string, optional, tag = "3")]
+    principal: Option<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -67,7 +69,8 @@ impl Call {
         let Registration { producer_id, producer_epoch, partitions, verify_only, .. } =
             registration;
         let transactional_id = registration.transactional_id.to_owned();
-        let action = Action::Register(Register { transactional_id, verify_only });
+        let principal = registration.principal.map(str::to_owned);
+        let action = Action::Register(Register { transactional_id, verify_only, principal });
         Self::new(producer_id, producer_epoch, partitions, action)
     }
 
@@ -125,6 +128,7 @@ impl Call {
     ) -> Option<Registration<'a>> {
         let Some(Action::Register(register)) = &self.action else { return None };
         Some(Registration {
+            principal: register.principal.as_deref(),
             transactional_id: &register.transactional_id,
             producer_id: ProducerId(self.producer_id),
             producer_epoch: ProducerEpoch(self.producer_epoch.try_into().ok()?),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::violation;
 use crate::{
+    budget::{Exceeded, Kind},
     controller::{Refusal, draft::Draft},
     link::Link,
     metadata::{
@@ -40,7 +41,10 @@ pub(super) fn set(
 }
 
 fn write(draft: &mut Draft, link: &Link, records: Vec<Record>) -> Result<(), Refusal> {
-    draft.add(records).map_err(|_| {
+    draft.add(records).map_err(|refusal| {
+        if refusal == Exceeded(Kind::Metadata).into() {
+            return refusal;
+        }
         violation(format!(
             "link '{}' changes too many ACLs for one request; the next sync continues",
             link.spec.name

@@ -41,7 +41,7 @@ pub(super) fn change(
     request: LinkChangeRequest,
     rng: &mut dyn Rng,
 ) -> Decision<LinkChangeResponse> {
-    let mut draft = Draft::new(view.image);
+    let mut draft = Draft::within_budgets(view);
     let result = require_link_records(view.image).and_then(|()| {
         let message = "the controller does not support this link change; upgrade every node";
         let change = request.into_change().ok_or_else(|| invalid(message))?;

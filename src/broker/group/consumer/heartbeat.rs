@@ -125,6 +125,15 @@ impl GroupShard {
         }
         update.update_epoch(impact.needs_epoch, environment);
         update.update_target(environment, now);
+        if !update.records.is_empty()
+            && let Err(error) = self.accounts.admit_consumer_group(&update.id, update.group.bytes())
+        {
+            if is_joining || before.members.get(&id) != update.group.members.get(&id) {
+                return Err(error.into());
+            }
+            // The topics have grown. The member keeps its place and its current target.
+            update = Update::new(update.id, Arc::clone(&before));
+        }
         let has_moved =
             update.reconcile(&id, owned.as_ref(), impact.has_new_subscription, &environment.image);
 

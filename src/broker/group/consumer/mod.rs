@@ -25,6 +25,7 @@ mod offsets;
 mod reconcile;
 mod records;
 mod request;
+mod size;
 mod state;
 mod timeouts;
 mod update;

@@ -4,11 +4,14 @@ use std::{fmt, sync::Arc};
 
 use kafka_protocol::{
     error::ResponseError,
-    messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse},
+    messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, GroupId},
 };
 
 use super::state::STATIC_LEAVE_EPOCH;
-use crate::group::{Client, join::MAX_NAME_BYTES, wire};
+use crate::{
+    budget::Exceeded,
+    group::{Client, join::MAX_NAME_BYTES, wire},
+};
 
 /// The member epoch with which a member leaves.
 pub(super) const LEAVE_EPOCH: i32 = -1;
@@ -43,6 +46,12 @@ impl Rejection {
     }
 }
 
+impl From<Exceeded> for Rejection {
+    fn from(error: Exceeded) -> Self {
+        Self::new(Exceeded::CODE, error.to_string())
+    }
+}
+
 /// A ConsumerGroupHeartbeat whose fields are consistent, with its sender.
 #[derive(Clone)]
 pub struct ConsumerHeartbeat {
@@ -74,6 +83,10 @@ impl ConsumerHeartbeat {
             Some(message) => Err(Rejection::new(ResponseError::InvalidRequest, message)),
             None => Ok(Self { request, client, may_describe }),
         }
+    }
+
+    pub(in crate::group) const fn group_id(&self) -> &GroupId {
+        &self.request.group_id
     }
 }
 

@@ -10,6 +10,7 @@ use std::{
 
 use imbl::OrdMap;
 
+use super::size::Sizes;
 use crate::{
     base::TopicId,
     group::{Str, assignor::Assignment, member::Protocol},
@@ -175,6 +176,7 @@ pub(in crate::group) struct ConsumerGroup {
     pub(super) classic_members: usize,
     /// The partitions that a member holds or is revoking.
     pub(super) owned: Counts<(TopicId, i32)>,
+    pub(super) sizes: Sizes,
 }
 
 impl ConsumerGroup {
@@ -228,6 +230,7 @@ impl ConsumerGroup {
     }
 
     pub(super) fn apply(&mut self, change: Change) {
+        self.resize(&change);
         match change {
             Change::GroupEpoch(epoch) => self.group_epoch = epoch,
             Change::TargetEpoch(epoch) => self.target_epoch = epoch,

@@ -1,5 +1,6 @@
 //! The protocol as clients see it, in virtual time, over a log that may refuse and crash.
 
+mod budget;
 mod consumer;
 mod errors;
 mod offsets;
@@ -29,7 +30,11 @@ use kafka_protocol::{
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::{Client, Config, GroupShard, Request, Response};
-use crate::coordinator::{AppendError, Failure, Now, Pipeline, Record, Shard, Source, Token};
+use crate::{
+    budget::{Budgets, Kind},
+    coordinator::{AppendError, Failure, Now, Pipeline, Record, Shard, Source, Token},
+    security::Principal,
+};
 
 pub(super) const START_MS: i64 = 1_700_000_000_000;
 pub(super) const GROUP: &str = "g";
@@ -43,6 +48,9 @@ pub(super) struct Sim {
     config: Arc<Config>,
     settings: Arc<super::ConsumerSettings>,
     image: Arc<crate::metadata::MetadataImage>,
+    budgets: Budgets,
+    /// The sender of the requests.
+    user: Option<&'static str>,
     pub(super) log: Vec<Record>,
     pipeline: Option<Pipeline<GroupShard>>,
     now_ms: u64,
@@ -63,6 +71,8 @@ impl Sim {
             config: Arc::new(config),
             settings: Arc::default(),
             image: Arc::default(),
+            budgets: Budgets::default(),
+            user: None,
             log: vec![],
             pipeline: None,
             now_ms: 0,
@@ -79,7 +89,8 @@ impl Sim {
     pub(super) fn restart(&mut self) {
         self.seed += 1;
         let mut shard = GroupShard::new(Arc::clone(&self.config), StdRng::seed_from_u64(self.seed))
-            .with_consumer_settings(Arc::clone(&self.settings));
+            .with_consumer_settings(Arc::clone(&self.settings))
+            .with_budgets(&self.budgets);
         for record in &self.log {
             shard.replay(record, Source { transaction: None }).unwrap();
         }
@@ -116,6 +127,9 @@ impl Sim {
         let token = Token(self.next_token);
         self.next_token += 1;
         let now = self.now();
+        if let Some(user) = self.user {
+            self.pipeline().shard_mut().set_sender(Principal::user(user));
+        }
         self.pipeline().request(token, request, now);
         self.settle();
         token
@@ -157,6 +171,27 @@ impl Sim {
         }
         let replies = self.pipeline().take_replies();
         self.take(replies);
+        self.assert_charged();
+    }
+
+    /// Checks that no change of the state was missed by the budgets.
+    fn assert_charged(&mut self) {
+        let shard = self.shard();
+        let is_small =
+            shard.groups.len() < 100 && shard.groups.values().all(|it| it.members.len() < 100);
+        if !is_small {
+            return;
+        }
+        for group in shard.groups.values() {
+            assert_eq!(
+                group.member_bytes,
+                group.members.values().map(|it| it.bytes()).sum::<u64>()
+            );
+        }
+        let used = |sim: &Self| Kind::ALL.map(|kind| sim.budgets.of(kind).used());
+        let before = used(self);
+        self.pipeline().shard_mut().charge_all();
+        assert_eq!(before, used(self));
     }
 
     fn take(&mut self, replies: Vec<(Token, Result<Response, Failure>)>) {

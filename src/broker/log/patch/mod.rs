@@ -314,7 +314,7 @@ impl Patch {
         }
         self.output.as_mut().ok_or(PatchError::Outdated)?.take(&batch, Outcome::Kept)?;
         let (header, mirror) = (batch.header(), log.mirror_epochs());
-        self.aborted.extend(self.producers.apply(header, batch.bytes(), mirror, self.now_ms));
+        self.aborted.extend(self.producers.apply(header, batch.bytes(), mirror, None, self.now_ms));
         self.written_end = header.next_offset();
         self.producers.high_watermark_moved(self.written_end);
         self.missing.start = self.written_end.clamp(self.missing.start, self.missing.end);

@@ -203,6 +203,7 @@ impl Log {
             compacting: AtomicBool::new(false),
             patching: AtomicBool::new(false),
             state: RwLock::new(state),
+            producer_charges: Mutex::default(),
             manifest,
             dir_changes: DirChanges::default(),
             is_unread: AtomicBool::new(false),
@@ -254,6 +255,7 @@ impl Log {
         let mut state = self.state.write();
         state.opened_clean_at.take_if(|_| newest != Some(&end));
         state.producers = replay.producers;
+        self.charge_producers(&state.producers);
         Ok(())
     }
 

@@ -12,6 +12,7 @@ mod mirror;
 mod moves;
 mod patch;
 mod positions;
+mod producer_budget;
 mod root_files;
 mod rot;
 mod timestamps;

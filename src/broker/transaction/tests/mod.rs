@@ -1,5 +1,6 @@
 //! Drives a shard through its pipeline, one event at a time.
 
+mod budget;
 mod protocol;
 mod random;
 
@@ -8,6 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::*;
 use crate::{
     base::LeaderEpoch,
+    budget::Budgets,
     coordinator::{AppendError, Now, Outbox, Pipeline, Record, Shard, Source, Token},
     protocol::ResponseError,
 };
@@ -26,6 +28,7 @@ struct Harness {
     pipeline: Pipeline<TransactionShard>,
     /// The committed records.
     log: Vec<Record>,
+    budgets: Budgets,
     epoch: i32,
     now: Now,
     /// Numbers both tokens and producer ids.
@@ -33,8 +36,8 @@ struct Harness {
     replies: BTreeMap<Token, Result<Response, ResponseError>>,
 }
 
-fn load(log: &[Record], epoch: i32, now: Now) -> Pipeline<TransactionShard> {
-    let mut shard = TransactionShard::new(CONFIG, LeaderEpoch(epoch), Metrics::new());
+fn load(log: &[Record], epoch: i32, now: Now, budgets: &Budgets) -> Pipeline<TransactionShard> {
+    let mut shard = TransactionShard::new(CONFIG, LeaderEpoch(epoch), Metrics::new(), budgets);
     for record in log {
         shard.replay(record, Source { transaction: None }).unwrap();
     }
@@ -60,8 +63,9 @@ fn end(producer: Producer, commit: bool, protocol: Protocol) -> Operation {
 impl Harness {
     fn new() -> Self {
         let now = Now { monotonic: Duration::ZERO, wall_ms: 1_000_000 };
-        let pipeline = load(&[], 0, now);
-        Self { pipeline, log: vec![], epoch: 0, now, next: 0, replies: BTreeMap::new() }
+        let budgets = Budgets::default();
+        let pipeline = load(&[], 0, now, &budgets);
+        Self { pipeline, log: vec![], budgets, epoch: 0, now, next: 0, replies: BTreeMap::new() }
     }
 
     /// A shard whose producer is at `epoch` and has no transaction.
@@ -69,7 +73,7 @@ impl Harness {
         let mut this = Self::new();
         let producer = Producer::new(this.call(init(None)).unwrap().id.0, epoch);
         let entry = Entry { producer, ..this.entry() };
-        this.log.push(records::encode(ID, Some(&entry)));
+        this.log.push(records::encode(ID, Some(&entry), true));
         this.fail_over();
         (this, producer)
     }
@@ -138,7 +142,8 @@ impl Harness {
 
     fn fail_over(&mut self) {
         self.epoch += 1;
-        let former = std::mem::replace(&mut self.pipeline, load(&self.log, self.epoch, self.now));
+        let loaded = load(&self.log, self.epoch, self.now, &self.budgets);
+        let former = std::mem::replace(&mut self.pipeline, loaded);
         self.replies.extend(former.unload(ResponseError::NotCoordinator));
         self.advance(Duration::ZERO);
     }

@@ -99,8 +99,12 @@ fn run(seed: u64) -> usize {
         let is_marked = observed.marked.get(transaction).is_some_and(|it| it.is_superset(added));
         assert!(is_marked, "seed {seed}: {transaction:?} hangs");
     }
-    let replayed = load(&shard.log, 0, shard.now).shard().checkpoint();
-    assert_eq!(replayed, shard.pipeline.shard().checkpoint(), "seed {seed}");
+    let budgets = Budgets::default();
+    let replayed = load(&shard.log, 0, shard.now, &budgets);
+    assert_eq!(replayed.shard().checkpoint(), shard.pipeline.shard().checkpoint(), "seed {seed}");
+    for kind in crate::budget::Kind::ALL {
+        assert_eq!(budgets.of(kind).used(), shard.budgets.of(kind).used(), "seed {seed}");
+    }
     observed.decisions.values().filter(|commit| **commit).count()
 }
 

@@ -1,5 +1,6 @@
 //! Consumer groups as clients see them.
 
+mod budget;
 mod migration;
 mod protocol;
 mod random;

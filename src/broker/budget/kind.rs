@@ -1,0 +1,101 @@
+//! The kinds of state that have a budget, with their keys and default sizes.
+
+use crate::config::BudgetConfig;
+
+/// The memory limit of a node whose limit is neither detected nor configured, as when it is embedded.
+const ASSUMED_MEMORY_BYTES: u64 = 16 << 30;
+/// Prometheus has to scrape the series, so this default does not grow with the memory.
+const TELEMETRY_DEFAULT_MAX_BYTES: u64 = 128 << 20;
+
+/// A kind of state that clients create.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Producers,
+    TransactionalIds,
+    OpenTransactions,
+    Groups,
+    Offsets,
+    Telemetry,
+    Metadata,
+    Partitions,
+}
+
+impl Kind {
+    /// In the order of the discriminants.
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Producers,
+        Self::TransactionalIds,
+        Self::OpenTransactions,
+        Self::Groups,
+        Self::Offsets,
+        Self::Telemetry,
+        Self::Metadata,
+        Self::Partitions,
+    ];
+
+    /// The `budget` label of its metrics.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Producers => "producers",
+            Self::TransactionalIds => "transactional_ids",
+            Self::OpenTransactions => "open_transactions",
+            Self::Groups => "groups",
+            Self::Offsets => "offsets",
+            Self::Telemetry => "telemetry",
+            Self::Metadata => "metadata",
+            Self::Partitions => "partitions",
+        }
+    }
+
+    pub(crate) const fn key(self) -> &'static str {
+        match self {
+            Self::Producers => "ottla.budget.producers.bytes",
+            Self::TransactionalIds => "ottla.budget.transactional.ids.bytes",
+            Self::OpenTransactions => "ottla.budget.open.transactions.bytes",
+            Self::Groups => "ottla.budget.groups.bytes",
+            Self::Offsets => "ottla.budget.offsets.bytes",
+            Self::Telemetry => "ottla.budget.telemetry.bytes",
+            Self::Metadata => "ottla.budget.metadata.bytes",
+            Self::Partitions => "ottla.budget.partitions.bytes",
+        }
+    }
+
+    /// What to do about a rejection, other than raising the limit.
+    pub(super) const fn remedy(self) -> &'static str {
+        match self {
+            Self::Producers => "reuse producers, lower producer.id.expiration.ms",
+            Self::TransactionalIds => {
+                "reuse transactional ids, lower transactional.id.expiration.ms"
+            }
+            Self::OpenTransactions => "end open transactions",
+            Self::Groups => "delete unused groups, close unused consumers",
+            Self::Offsets => "delete unused groups, lower offsets.retention.minutes",
+            Self::Telemetry => "subscribe to fewer client metrics",
+            Self::Metadata => "delete unused ACLs, users, quotas, configs or delegation tokens",
+            Self::Partitions => "delete unused topics, add nodes",
+        }
+    }
+
+    /// The configured limit, or this kind's share of the memory limit.
+    pub(crate) fn limit(self, config: &BudgetConfig) -> u64 {
+        let memory = memory_limit(config);
+        let (configured, default) = match self {
+            Self::Producers => (config.producers_bytes, memory / 8),
+            Self::TransactionalIds => (config.transactional_ids_bytes, memory / 16),
+            Self::OpenTransactions => (config.open_transactions_bytes, memory / 32),
+            Self::Groups => (config.groups_bytes, memory / 16),
+            Self::Offsets => (config.offsets_bytes, memory / 8),
+            Self::Telemetry => {
+                (config.telemetry_bytes, TELEMETRY_DEFAULT_MAX_BYTES.min(memory / 32))
+            }
+            Self::Metadata => (config.metadata_bytes, memory / 32),
+            Self::Partitions => (config.partitions_bytes, memory / 4),
+        };
+        configured.map_or(default, i64::unsigned_abs)
+    }
+}
+
+/// The memory that the default limits are shares of.
+pub(crate) fn memory_limit(config: &BudgetConfig) -> u64 {
+    config.memory_limit_bytes.map_or(ASSUMED_MEMORY_BYTES, i64::unsigned_abs)
+}

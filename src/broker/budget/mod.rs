@@ -1,0 +1,245 @@
+//! Memory budgets for the state that clients create.
+//!
+//! A node has one [`Budget`] per [`Kind`]. A component that holds such state estimates its size,
+//! reports it through an [`Account`], and calls [`Budget::admit`] before it lets a client add more.
+//!
+//! Invariants:
+//! - Charging never fails, so stored and replicated state always loads. Only admission rejects.
+//! - A change that needs no more memory is always admitted.
+//! - A budget's usage is the sum of its accounts. Dropping an account releases its bytes.
+
+mod kind;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::Mutex;
+use tracing::warn;
+
+pub(crate) use self::{
+    kind::{Kind, memory_limit},
+    usage::{Need, Owner, Usage},
+};
+use crate::{base::LogLimit, protocol::ResponseError, security::Principal};
+
+/// A rejection by a budget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the memory budget for {} is used up; {}, or raise {}", .0.name(), .0.remedy(), .0.key())]
+pub(crate) struct Exceeded(pub(crate) Kind);
+
+impl Exceeded {
+    /// Clients do not retry this code, so the application gets the error immediately. Unlike
+    /// UNKNOWN_PRODUCER_ID, it does not make a producer resend its batch under a new epoch.
+    pub(crate) const CODE: ResponseError = ResponseError::PolicyViolation;
+}
+
+impl From<Exceeded> for ResponseError {
+    fn from(_: Exceeded) -> Self {
+        Exceeded::CODE
+    }
+}
+
+/// Who a request's state is charged to.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Sender {
+    /// `None` if the request came from a node.
+    principal: Option<Principal>,
+    pub(crate) owner: Owner,
+}
+
+impl Sender {
+    pub(crate) fn new(principal: Principal) -> Self {
+        Self { owner: Owner::named(principal.as_str()), principal: Some(principal) }
+    }
+
+    /// The same sender, for state that belongs to `owner`.
+    pub(crate) fn charging(&self, owner: Owner) -> Self {
+        Self { principal: self.principal.clone(), owner }
+    }
+
+    fn name(&self) -> Option<&str> {
+        self.principal.as_ref().map(Principal::as_str)
+    }
+}
+
+/// The limit and the usage of one kind of state on one node.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    kind: Kind,
+    limit: AtomicU64,
+    usage: Mutex<Usage>,
+    /// The total of `usage`, for readers that take no lock.
+    used: AtomicU64,
+    rejected: AtomicU64,
+    evicted: AtomicU64,
+    log_limit: LogLimit,
+}
+
+impl Budget {
+    fn unlimited(kind: Kind) -> Self {
+        Self {
+            kind,
+            limit: AtomicU64::new(u64::MAX),
+            usage: Mutex::default(),
+            used: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
+            evicted: AtomicU64::new(0),
+            log_limit: LogLimit::default(),
+        }
+    }
+
+    pub(crate) fn limit(&self) -> u64 {
+        self.limit.load(Relaxed)
+    }
+
+    pub(crate) fn used(&self) -> u64 {
+        self.used.load(Relaxed)
+    }
+
+    pub(crate) fn rejected(&self) -> u64 {
+        self.rejected.load(Relaxed)
+    }
+
+    pub(crate) fn evicted(&self) -> u64 {
+        self.evicted.load(Relaxed)
+    }
+
+    /// How many more bytes `owner` may hold.
+    pub(crate) fn available(&self, owner: Owner, need: Need) -> u64 {
+        self.usage.lock().available(self.limit(), owner, need)
+    }
+
+    pub(crate) fn set_limit(&self, bytes: u64) {
+        self.limit.store(bytes, Relaxed);
+    }
+
+    /// Checks that `sender` may hold `bytes` more for `object`, which the log line names.
+    pub(crate) fn admit(
+        &self,
+        sender: &Sender,
+        object: &str,
+        bytes: u64,
+        need: Need,
+    ) -> Result<(), Exceeded> {
+        if bytes == 0 || bytes <= self.available(sender.owner, need) {
+            return Ok(());
+        }
+        Err(self.reject(sender, object))
+    }
+
+    /// Counts and logs a rejection.
+    pub(crate) fn reject(&self, sender: &Sender, object: &str) -> Exceeded {
+        self.rejected.fetch_add(1, Relaxed);
+        let error = Exceeded(self.kind);
+        if let Some(suppressed) = self.log_limit.permits() {
+            let (principal, object) = (sender.name(), &object[..object.floor_char_boundary(255)]);
+            let principal_bytes = Some(self.usage.lock().of(sender.owner)).filter(|it| *it > 0);
+            let (used_bytes, limit_bytes) = (self.used(), self.limit());
+            warn!(
+                principal,
+                object,
+                principal_bytes,
+                used_bytes,
+                limit_bytes,
+                suppressed,
+                "rejected a request: {error}"
+            );
+        }
+        error
+    }
+
+    pub(crate) fn count_eviction(&self) {
+        self.evicted.fetch_add(1, Relaxed);
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Usage)) {
+        let mut usage = self.usage.lock();
+        change(&mut usage);
+        self.used.store(usage.total(), Relaxed);
+    }
+}
+
+/// The bytes that one component holds of a budget.
+pub(crate) struct Account {
+    budget: Arc<Budget>,
+    usage: Usage,
+}
+
+impl Account {
+    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
+        Self { budget: Arc::clone(budget), usage: Usage::default() }
+    }
+
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    /// Records that something of `owner` has changed its size.
+    pub(crate) fn resize(&mut self, owner: Owner, before: u64, after: u64) {
+        if before != after {
+            self.usage.resize(owner, before, after);
+            self.budget.change(|all| all.resize(owner, before, after));
+        }
+    }
+
+    /// Records that an object was created, replaced or removed.
+    pub(crate) fn replace(&mut self, before: Option<(Owner, u64)>, after: Option<(Owner, u64)>) {
+        if before != after {
+            self.usage.replace(before, after);
+            self.budget.change(|all| all.replace(before, after));
+        }
+    }
+
+    /// Sets what this account holds for `owner`.
+    pub(crate) fn set(&mut self, owner: Owner, bytes: u64) {
+        self.resize(owner, self.usage.of(owner), bytes);
+    }
+
+    /// Sets everything that this account holds. It costs nothing if `usage` is unchanged.
+    pub(crate) fn set_all(&mut self, usage: &Usage) {
+        if !self.usage.is_clone_of(usage) {
+            self.budget.change(|all| all.replace_part(&self.usage, usage));
+            self.usage = usage.clone();
+        }
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.set_all(&Usage::default());
+    }
+}
+
+impl fmt::Debug for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes of {}", self.usage.total(), self.budget.kind.name())
+    }
+}
+
+/// The budgets of a node. Clones share them. They have no limits until these are set.
+#[derive(Debug, Clone)]
+pub(crate) struct Budgets(Arc<[Arc<Budget>; Kind::ALL.len()]>);
+
+impl Default for Budgets {
+    fn default() -> Self {
+        Self(Arc::new(Kind::ALL.map(|kind| Arc::new(Budget::unlimited(kind)))))
+    }
+}
+
+impl Budgets {
+    pub(crate) fn of(&self, kind: Kind) -> &Arc<Budget> {
+        &self.0[kind as usize]
+    }
+
+    pub(crate) fn account(&self, kind: Kind) -> Account {
+        Account::new(self.of(kind))
+    }
+}

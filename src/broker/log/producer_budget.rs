@@ -1,0 +1,122 @@
+//! Charges a log's producer state to the node's budget.
+//!
+//! A leader admits a producer before its first batch, and rejects it if its principal has no memory
+//! left. It never evicts one, so every retry of a producer that has not expired is still detected.
+//! Batches do not name their principal, so the entries that a log loads or copies have no owner.
+//!
+//! A replica that replays or copies a log also meets producers that expired long ago. If the budget is
+//! more than half used, it skips those whose records are older than the expiration time. Such a
+//! producer could be alive and write old timestamps, so the log then rejects what may be its retries.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{directory::LogDirectory, partition::Log, producers::Producers};
+use crate::{
+    base::{Clock, ProducerId},
+    budget::{Account, Budget, Exceeded, Need, Owner, Sender},
+    protocol::batch::Header,
+    security::Principal,
+};
+
+/// One producer in one partition: its entry, its last five batches, and its owner.
+pub(crate) const PRODUCER_BYTES: u64 = 400;
+
+/// What one log holds of the budget.
+#[derive(Debug, Default)]
+pub(super) struct ProducerCharges {
+    /// `None` until the log has a producer, and if its directory has no budget.
+    account: Option<Account>,
+    /// The admitted producers, with the time of admission. Their first batch may be in flight.
+    owners: BTreeMap<ProducerId, (Owner, i64)>,
+}
+
+/// Present while expired producers are to be skipped.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pressure<'a> {
+    pub(super) budget: &'a Budget,
+    pub(super) expiration_ms: i64,
+}
+
+impl LogDirectory {
+    /// Sets the budget of this directory's logs. Call it before they are opened.
+    pub(crate) fn set_producer_budget(&self, budget: &Arc<Budget>) {
+        self.disk.producer_budget.get_or_init(|| Arc::clone(budget));
+    }
+}
+
+impl Log {
+    /// Admits a client's batch that has a producer id.
+    pub(crate) fn admit_batch(
+        &self,
+        header: &Header,
+        principal: &Principal,
+        clock: &dyn Clock,
+    ) -> Result<(), Exceeded> {
+        let (is_tracked, may_be_retry) = {
+            let producers = &self.state.read().producers;
+            (producers.contains(header.producer_id), producers.may_repeat_skipped(header))
+        };
+        match self.disk.producer_budget.get() {
+            Some(budget) if may_be_retry => {
+                Err(budget.reject(&Sender::new(principal.clone()), &self.name))
+            }
+            _ if is_tracked => Ok(()),
+            _ => self.admit_producer(header.producer_id, principal, clock.wall_ms()),
+        }
+    }
+
+    /// Charges the producer's entry to `principal`, unless it exists or was admitted before.
+    pub(crate) fn admit_producer(
+        &self,
+        id: ProducerId,
+        principal: &Principal,
+        now_ms: i64,
+    ) -> Result<(), Exceeded> {
+        let Some(budget) = self.disk.producer_budget.get() else { return Ok(()) };
+        if self.state.read().producers.contains(id) {
+            return Ok(());
+        }
+        let ProducerCharges { account, owners } = &mut *self.producer_charges.lock();
+        if owners.contains_key(&id) {
+            return Ok(());
+        }
+        let sender = Sender::new(principal.clone());
+        budget.admit(&sender, &self.name, PRODUCER_BYTES, Need::New)?;
+        owners.insert(id, (sender.owner, now_ms));
+        account.get_or_insert_with(|| Account::new(budget)).resize(sender.owner, 0, PRODUCER_BYTES);
+        Ok(())
+    }
+
+    /// Charges the entries that no principal was charged for. `producers` is the log's state.
+    pub(super) fn charge_producers(&self, producers: &Producers) {
+        let Some(budget) = self.disk.producer_budget.get() else { return };
+        let ProducerCharges { account, owners } = &mut *self.producer_charges.lock();
+        let unowned = producers.len().saturating_sub(owners.len()) as u64;
+        if unowned > 0 || account.is_some() {
+            let account = account.get_or_insert_with(|| Account::new(budget));
+            account.set(Owner::UNKNOWN, unowned * PRODUCER_BYTES);
+        }
+    }
+
+    /// Releases the charges of the producers that have expired.
+    pub(super) fn release_producers(&self, producers: &Producers, now_ms: i64, expiration_ms: i64) {
+        if let ProducerCharges { account: Some(account), owners } =
+            &mut *self.producer_charges.lock()
+        {
+            owners.retain(|id, (owner, admitted_ms)| {
+                let is_live =
+                    producers.contains(*id) || now_ms.saturating_sub(*admitted_ms) < expiration_ms;
+                if !is_live {
+                    account.resize(*owner, PRODUCER_BYTES, 0);
+                }
+                is_live
+            });
+        }
+        self.charge_producers(producers);
+    }
+
+    pub(super) fn producer_pressure(&self) -> Option<Pressure<'_>> {
+        let budget = self.disk.producer_budget.get().filter(|it| it.used() > it.limit() / 2)?;
+        Some(Pressure { budget, expiration_ms: self.config().producer_id_expiration_ms })
+    }
+}
