@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod balancer;
+mod budgets;
 mod cli;
 mod client;
 #[path = "../common/mod.rs"]
