@@ -52,7 +52,17 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("transaction", &["security", "budget", "metadata", "base", "protocol", "coordinator"]),
     (
         "replication",
-        &["base", "protocol", "link", "config", "transport", "metadata", "log", "coordinator"],
+        &[
+            "base",
+            "protocol",
+            "link",
+            "service",
+            "config",
+            "transport",
+            "metadata",
+            "log",
+            "coordinator",
+        ],
     ),
     (
         "txn_channel",
@@ -123,6 +133,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "protocol",
             "security",
             "tls",
+            "service",
             "config",
             "metadata",
             "quorum",

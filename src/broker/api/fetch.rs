@@ -176,6 +176,7 @@ async fn handle(context: &RequestContext, mut request: FetchRequest) -> FetchRes
     let deposed = context.unconfirmed_leaderships(&image, ahead).await;
     let names_unknown = poll.errors().any(|(_, error)| is_unread(error));
     let visits = poll.finish();
+    visits.iter().for_each(Visit::count_traffic);
     if names_unknown {
         lease.do_not_keep();
     }

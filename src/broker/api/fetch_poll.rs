@@ -71,6 +71,13 @@ impl Visit {
         self.read.as_ref().map_or(0, PartitionRead::len_bytes)
     }
 
+    /// Adds the records to the traffic of their topic.
+    pub(super) fn count_traffic(&self) {
+        if let (Ok(target), bytes @ 1..) = (&self.target, self.len_bytes()) {
+            target.replica.traffic().count_fetched(bytes as u64);
+        }
+    }
+
     fn set(&mut self, read: Result<PartitionRead, FetchError>) {
         match read {
             Ok(read) => self.read = Some(read),

@@ -146,8 +146,11 @@ pub(super) async fn start(
                     let admitted = replica.log().admit_batch(batch.header(), principal, clock);
                     admitted.map_err(WireError::from)?;
                 }
-                record_count += u64::from(batch.count().unsigned_abs());
-                byte_count += batch.bytes().len() as u64;
+                let records = u64::from(batch.count().unsigned_abs());
+                let bytes = batch.bytes().len() as u64;
+                replica.traffic().count_produced(records, bytes);
+                record_count += records;
+                byte_count += bytes;
                 let producer = batch.producer_id();
                 if let Some(transaction) = transaction.as_mut().filter(|_| batch.is_transactional())
                 {

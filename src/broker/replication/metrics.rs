@@ -5,6 +5,8 @@ use metrics::{
     gauge, histogram,
 };
 
+use super::topic_traffic::TrafficTable;
+
 /// Handles that all partitions share, from the recorder that is current when they are made.
 #[derive(Clone)]
 pub struct Metrics {
@@ -22,6 +24,7 @@ pub struct Metrics {
     pub(super) replaced_replicas: Counter,
     /// Rate and bytes, as `throttle` numbers them.
     pub(super) throttles: [(Gauge, Counter); 4],
+    pub(super) topics: TrafficTable,
 }
 
 impl Metrics {
@@ -37,6 +40,7 @@ impl Metrics {
             counter!(name)
         };
         Self {
+            topics: TrafficTable::default(),
             flush_seconds: histogram!("ottla_log_flush_duration_seconds"),
             failed_flushes: count("ottla_log_flushes_failed_total", "Failed log flushes."),
             leaderships: count(

@@ -46,6 +46,7 @@ mod tail_cache;
 pub(crate) mod tests;
 mod throttle;
 mod topic_configs;
+mod topic_traffic;
 mod waiting;
 pub mod wire;
 

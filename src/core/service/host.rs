@@ -191,6 +191,12 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// The topics that have a replica on this node, ordered by id. It checks no rights.
+    #[doc(hidden)]
+    fn topic_samples(&self) -> Vec<super::TopicSample> {
+        Vec::new()
+    }
+
     /// From the log start offset to the high watermark, if this node has an in-sync replica.
     fn readable_offsets(&self, _topic: &str, _partition: i32) -> Option<std::ops::Range<i64>> {
         None

@@ -14,6 +14,8 @@ mod validation;
 
 pub use console::{ConsoleSettings, OidcSettings, UpstreamSettings};
 pub use host::{Actor, Duplex, Host, HostError, Service, ServiceName};
+#[doc(hidden)]
+pub use sample::TopicSample;
 pub use sample::{ClusterCounts, CommittedOffset, LatencyCounts, NodeSample, VolumeSpace};
 pub use validation::{
     Candidate, RecordValidator, Rejection, SubjectStrategy, ValidationError, ValidationLevel,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::base::NodeId;
+use crate::base::{NodeId, TopicId};
 
 /// The state of one node. Counters start at zero when the node starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,6 +28,28 @@ pub struct NodeSample {
     pub committed: Option<Vec<CommittedOffset>>,
     /// Whether `committed` omits offsets because there are too many.
     pub is_committed_truncated: bool,
+}
+
+/// One topic on one node. The counters count what those of [`NodeSample`] do. They restart at zero
+/// if the node restarts or loses its last replica of the topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicSample {
+    pub id: TopicId,
+    pub name: Arc<str>,
+    pub produced_records: u64,
+    pub produced_bytes: u64,
+    pub fetched_bytes: u64,
+    /// The size of the topic's online replicas on this node.
+    pub log_bytes: u64,
+}
+
+impl TopicSample {
+    /// A topic without traffic or records.
+    #[must_use]
+    pub const fn new(id: TopicId, name: Arc<str>) -> Self {
+        Self { id, name, produced_records: 0, produced_bytes: 0, fetched_bytes: 0, log_bytes: 0 }
+    }
 }
 
 /// The number of requests in each latency bucket, with the bucket's upper bound, in ascending order.

@@ -341,6 +341,11 @@ impl Host for NodeHost {
         Some(super::sample::cluster(&self.services.upgrade()?.context))
     }
 
+    fn topic_samples(&self) -> Vec<crate::service::TopicSample> {
+        let Some(services) = self.services.upgrade() else { return Vec::new() };
+        services.context.partitions.topic_samples(&self.published.image())
+    }
+
     fn readable_offsets(&self, topic: &str, partition: i32) -> Option<std::ops::Range<i64>> {
         super::sample::readable_offsets(&self.services.upgrade()?.context, topic, partition)
     }

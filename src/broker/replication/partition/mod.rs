@@ -68,6 +68,7 @@ use super::{
     subscription::Subscribe,
     tail::TailMemory,
     throttle::Throttles,
+    topic_traffic::TopicTraffic,
     waiting::{WaitingFetches, WaitingWrites},
 };
 use crate::{
@@ -139,6 +140,7 @@ pub struct Lag {
 pub struct Partition {
     id: TopicPartition,
     topic: Arc<str>,
+    traffic: Arc<TopicTraffic>,
     log: ArcSwap<Log>,
     shared: Arc<Shared>,
     inner: Mutex<Inner>,
@@ -264,7 +266,8 @@ impl Partition {
         };
         let (log, inner) = (ArcSwap::new(log), Mutex::new(inner));
         let (txn_guards, deleting) = Default::default();
-        Arc::new(Self { id, topic, log, shared, inner, txn_guards, deleting })
+        let traffic = shared.metrics.topics.counters(id.topic);
+        Arc::new(Self { id, topic, traffic, log, shared, inner, txn_guards, deleting })
     }
 
     /// The partition's identity.
@@ -277,6 +280,11 @@ impl Partition {
     #[must_use]
     pub const fn topic(&self) -> &Arc<str> {
         &self.topic
+    }
+
+    /// The traffic counters of its topic.
+    pub(crate) fn traffic(&self) -> &TopicTraffic {
+        &self.traffic
     }
 
     /// Its log, until it moves to another directory.
