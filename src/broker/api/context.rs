@@ -10,6 +10,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{
     error::WireError,
+    error_counts::ErrorCounts,
     fetch_session::{FetchSessions, Limits},
     links::LinkCommands,
     liveness::OutOfReach,
@@ -105,6 +106,7 @@ pub struct Shared {
     pub(super) default_produce_config: DefaultProduceConfig,
     pub(super) throttler: Throttler,
     pub(super) traffic: Traffic,
+    pub(crate) error_counts: Arc<ErrorCounts>,
 }
 
 impl Deref for Context {
@@ -165,6 +167,7 @@ impl Context {
             telemetry: Arc::new(Telemetry::new(&telemetry, budgets, !parts.seed)),
             throttler: Throttler::new(&parts.node),
             traffic: Traffic::new(),
+            error_counts: Arc::default(),
             authorizer: parts.node.authorizer(),
             authenticator,
             audit,

@@ -103,6 +103,8 @@ impl Handler for Api {
             }
             Err(error) => Err(error),
         };
+        let decoded =
+            decoded.inspect_err(|error| self.context.error_counts.count_undecodable(error));
         let (key, header, body) = match decoded {
             Ok(request) => request,
             Err(error) => {

@@ -27,6 +27,7 @@ mod deprecated;
 mod describe;
 mod discovery;
 mod error;
+mod error_counts;
 mod fetch;
 mod fetch_poll;
 mod fetch_session;

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::{self, Either};
 use kafka_protocol::messages::{
-    ProduceRequest, ProduceResponse, TopicName,
+    ApiKey, ProduceRequest, ProduceResponse, TopicName,
     produce_response::{
         BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse,
         TopicProduceResponse,
@@ -220,7 +220,13 @@ pub(super) async fn start(
                 reply::Outcome::Response(response.with_node_endpoints(endpoints).into())
             }
             (true, false) => reply::Outcome::Silent,
-            (true, true) => reply::Outcome::Close(CloseReason::UnacknowledgedFailure),
+            (true, true) => {
+                // There is no response whose codes would be counted.
+                for failed in topics.iter().flat_map(|topic| &topic.partition_responses) {
+                    context.error_counts.count(Some(ApiKey::Produce.into()), failed.error_code);
+                }
+                reply::Outcome::Close(CloseReason::UnacknowledgedFailure)
+            }
         }
     }
 }

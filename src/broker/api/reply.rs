@@ -1,4 +1,5 @@
-//! Encodes the outcome of a handler for the connection, with its throttle time.
+//! Encodes the outcome of a handler for the connection, with its throttle time, and counts its
+//! error codes.
 
 use std::sync::Arc;
 
@@ -37,13 +38,17 @@ impl RequestContext {
         }
         let Self { key, version, correlation_id, .. } = *self;
         let encode = |body| {
-            let frame = api::encode_response_body(key, version, correlation_id, &body);
-            frame.map(|frame| without_length(frame).into())
+            api::encode_response_body(key, version, correlation_id, &body).map(|frame| {
+                let response = without_length(frame);
+                self.error_counts.count_response(key, version, &response);
+                response.into()
+            })
         };
         let encoded = match outcome {
             Outcome::Response(response) => encode(Body::Codec(response)),
             Outcome::Generated(response) => encode(Body::Generated(response)),
             Outcome::Fetch(response) => {
+                self.error_counts.count_fetch(key, &response);
                 fetch_response::encode(version, correlation_id, response).map(from_parts)
             }
             Outcome::Silent => return Reply::Silent,

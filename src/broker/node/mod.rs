@@ -431,6 +431,7 @@ impl Node {
         context.host.get_or_init(|| host);
         context.telemetry.register(&seams.registry);
         tasks.spawn(context.expire_remote_producers());
+        context.error_counts.register(&seams.registry);
         if let Some(log_level) = &seams.operator.log_level {
             context.log_level.get_or_init(|| log_level.clone());
         }

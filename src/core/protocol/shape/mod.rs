@@ -105,12 +105,7 @@ pub fn check_response(key: ApiKey, version: i16, bytes: &[u8]) -> Result<Walked,
 #[doc(hidden)]
 pub fn walk_response(key: Key, version: i16, bytes: &[u8]) -> Result<Walked, ShapeError> {
     let message = table::RESPONSES.find(key.code()).ok_or(ShapeError::Unknown)?;
-    let mut walk = Walk::new(message, version, bytes)?;
-    walk.take("header", 4)?;
-    if key.response_header_version(version) >= 1 {
-        walk.tags(&[])?;
-    }
-    walk.message(message)
+    Walk::new(message, version, bytes)?.response(key, message)
 }
 
 /// The `throttle_time_ms` of a response, header included. `None` if the response has no such field
@@ -134,6 +129,24 @@ pub fn throttle_time_ms(key: ApiKey, version: i16, bytes: &[u8]) -> Option<i32> 
     None
 }
 
+/// Passes each error code in a response, header included, to `visit`, also those that are 0. The
+/// response is the node's own, so [`MAX_ELEMENTS`] and [`MAX_TAGGED_FIELDS`] do not apply.
+///
+/// # Errors
+/// See [`ShapeError`].
+#[doc(hidden)]
+pub fn error_codes(
+    key: Key,
+    version: i16,
+    bytes: &[u8],
+    visit: &mut dyn FnMut(i16),
+) -> Result<(), ShapeError> {
+    let message = table::RESPONSES.find(key.code()).ok_or(ShapeError::Unknown)?;
+    let mut walk = Walk::new(message, version, bytes)?;
+    walk.visit_error = Some(visit);
+    walk.response(key, message).map(drop)
+}
+
 struct Walk<'a> {
     rest: &'a [u8],
     size_bytes: usize,
@@ -142,6 +155,8 @@ struct Walk<'a> {
     elements: usize,
     tagged_fields: usize,
     memory_bytes: usize,
+    /// Set by [`error_codes`].
+    visit_error: Option<&'a mut dyn FnMut(i16)>,
 }
 
 impl<'a> Walk<'a> {
@@ -157,7 +172,16 @@ impl<'a> Walk<'a> {
             elements: 0,
             tagged_fields: 0,
             memory_bytes: 0,
+            visit_error: None,
         })
+    }
+
+    fn response(mut self, key: Key, message: &'static Message) -> Result<Walked, ShapeError> {
+        self.take("header", 4)?;
+        if key.response_header_version(self.version) >= 1 {
+            self.tags(&[])?;
+        }
+        self.message(message)
     }
 
     fn message(mut self, message: &'static Message) -> Result<Walked, ShapeError> {
@@ -196,6 +220,13 @@ impl<'a> Walk<'a> {
         nullable: bool,
     ) -> Result<(), ShapeError> {
         match kind {
+            Kind::Fixed(2) if self.visit_error.is_some() && name.ends_with("ErrorCode") => {
+                let code = i16::from_be_bytes(self.array(name)?);
+                if let Some(visit) = &mut self.visit_error {
+                    visit(code);
+                }
+                Ok(())
+            }
             Kind::Fixed(bytes) => self.take(name, *bytes).map(drop),
             Kind::Text if !self.flexible => {
                 let length = i16::from_be_bytes(self.array(name)?);
@@ -230,7 +261,7 @@ impl<'a> Walk<'a> {
             return Err(ShapeError::Truncated { field: name });
         }
         self.elements += count;
-        if self.elements > MAX_ELEMENTS {
+        if self.elements > MAX_ELEMENTS && self.visit_error.is_none() {
             return Err(ShapeError::Elements { field: name });
         }
         self.memory_bytes += count * element_memory_bytes;
@@ -245,7 +276,7 @@ impl<'a> Walk<'a> {
         const TAGS: &str = "tagged fields";
         let count = self.uvarint(TAGS)? as usize;
         self.tagged_fields = self.tagged_fields.saturating_add(count);
-        if self.tagged_fields > MAX_TAGGED_FIELDS {
+        if self.tagged_fields > MAX_TAGGED_FIELDS && self.visit_error.is_none() {
             return Err(ShapeError::Tags);
         }
         let mut unknown = 0;

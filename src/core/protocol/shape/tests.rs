@@ -219,3 +219,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn error_codes_are_found_in_every_version_of_every_served_api() {
+    for (key, min, max) in api::served() {
+        for version in min..=max {
+            let mut found = 0;
+            for seed in 0..32 {
+                let bytes = write(Response, key, version, seed);
+                error_codes(key, version, &bytes, &mut |_| found += 1).unwrap();
+            }
+            assert!(found > 0, "{key:?} {version}");
+        }
+    }
+}
