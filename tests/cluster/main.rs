@@ -27,6 +27,7 @@ mod leader_epochs;
 mod links;
 mod members;
 mod metadata_store;
+mod metrics;
 mod mirror_host;
 mod nearer_replica;
 mod network;

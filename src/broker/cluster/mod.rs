@@ -45,6 +45,7 @@ mod figures;
 mod formation;
 mod leader;
 mod leaderless;
+mod log_offsets;
 mod loopback;
 mod peers;
 mod rejoin;
@@ -162,6 +163,7 @@ struct Shared {
     replicas: OnceLock<ServeReplicas>,
     replica_calls: replicas::Calls,
     services: OnceLock<ServeServices>,
+    log_offsets: OnceLock<log_offsets::ServeLogOffsets>,
     figures: OnceLock<SayFigures>,
     audit: OnceLock<audit::ServeAudit>,
     transactions: OnceLock<transactions::ServeTransactions>,
@@ -215,6 +217,7 @@ impl Cluster {
             replicas: OnceLock::new(),
             replica_calls: replicas::Calls::default(),
             services: OnceLock::new(),
+            log_offsets: OnceLock::new(),
             figures: OnceLock::new(),
             audit: OnceLock::new(),
             transactions: OnceLock::new(),

@@ -114,6 +114,11 @@ impl Cluster {
                 let figures = self.0.runtimes.run(Workload::Data, figures).await;
                 figures.map_or_else(|| Answer::refused("it is starting"), Answer::Figures)
             }
+            Ask::LogOffsets(request) => {
+                let cluster = self.clone();
+                let offsets = async move { cluster.log_offsets_here(request) };
+                self.0.runtimes.run(Workload::Data, offsets).await
+            }
             // The sender then returns NOT_LEADER_OR_FOLLOWER to its producer, which retries here.
             Ask::Produce(_) => Answer::refused("forwarded Produce requests are not supported"),
             Ask::Audit(events) => {

@@ -45,6 +45,9 @@ pub(super) enum Ask {
     /// Audit events for the leader of the audit topic. Older nodes reject it as unknown.
     #[prost(bytes = "bytes", tag = "10")]
     Audit(Bytes),
+    /// The offsets of some of the node's replicas. Older nodes reject it as unknown.
+    #[prost(message, tag = "15")]
+    LogOffsets(super::log_offsets::LogOffsets),
 }
 
 /// The answer to an [`Ask`].
@@ -77,18 +80,21 @@ pub(super) enum Answer {
     /// To [`Ask::Figures`].
     #[prost(message, tag = "9")]
     Figures(super::NodeFigures),
+    /// To [`Ask::LogOffsets`].
+    #[prost(message, tag = "15")]
+    LogOffsets(super::log_offsets::LogOffsets),
     // Tag 10 is reserved: older nodes decode it as the response to `Ask::Produce`.
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AskFrame {
-    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15")]
     ask: Option<Ask>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AnswerFrame {
-    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 15")]
     answer: Option<Answer>,
 }
 

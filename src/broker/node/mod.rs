@@ -65,7 +65,7 @@ use crate::{
         log_reports::LogReporter,
         metadata_publisher, replicate, sizes,
         tls::{Source, TlsListeners},
-        token_expiry,
+        token_expiry, volumes,
     },
     txn_channel::{Leaders, TxnChannel},
 };
@@ -324,8 +324,20 @@ impl Node {
         spawn_log_tasks(&partitions, &cluster, &dynamic, &published, &seams, &stop, tasks);
         let audit_topic = AuditTopic::start(&config, &published, &partitions, &cluster);
         tasks.spawn(follow_listeners(audit.clone(), dynamic.clone(), published.clone()));
-        let lag = lag::GroupLag::default();
-        tasks.spawn(lag.clone().follow(groups.clone(), stop.clone()));
+        volumes::spawn(
+            &seams.directories,
+            seams.metadata.as_ref(),
+            &partitions,
+            &seams.registry,
+            tasks,
+        );
+        let lag = lag::GroupLag::new(
+            dynamic.clone(),
+            published.clone(),
+            Arc::clone(&partitions),
+            &cluster,
+        );
+        tasks.spawn(Arc::clone(&lag).run(groups.clone(), cluster.clone(), stop.clone()));
         let collector = collector::Collector {
             published: published.clone(),
             partitions: Arc::clone(&partitions),
@@ -333,6 +345,7 @@ impl Node {
             cluster: cluster.clone(),
             registry: seams.registry.clone(),
             lag,
+            topics: Default::default(),
             planned_moves: planned,
             config: Arc::clone(&config),
         }

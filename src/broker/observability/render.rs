@@ -6,6 +6,9 @@ use metrics_exporter_prometheus::formatting::{
     sanitize_label_key, write_help_line, write_type_line,
 };
 
+/// The label value of a series that adds up everything beyond a limit. No topic can have this name.
+pub(crate) const OTHER: &str = "(other)";
+
 /// Metrics on their way into text.
 ///
 /// Keeps all samples of a name together, as the format wants it, in whatever order they are added.

@@ -8,11 +8,15 @@ use std::{
     },
 };
 
-use super::lag::GroupLag;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{lag::GroupLag, topic_metrics::TopicSeries};
 use crate::{
     base::NodeId,
     cluster::{Cluster, LagFigures, MovesSummary, NodeFigures, view::Published},
-    config::{NodeConfig, TransactionConfig},
+    config::{MetricsConfig, NodeConfig, TransactionConfig},
+    metadata::{ConfigResource, MetadataImage},
     observability::{Registry, Render},
     quorum::Handle,
     replication::{Lag, Partition, Partitions},
@@ -29,7 +33,8 @@ pub(crate) struct Collector {
     pub(crate) quorum: Handle,
     pub(crate) cluster: Cluster,
     pub(crate) registry: Registry,
-    pub(crate) lag: GroupLag,
+    pub(crate) lag: Arc<GroupLag>,
+    pub(crate) topics: Mutex<TopicSeries>,
     pub(crate) planned_moves: Arc<AtomicU64>,
     pub(crate) config: Arc<NodeConfig>,
 }
@@ -63,7 +68,16 @@ impl Collector {
         render.gauge("ottla_topics", "Number of topics in the cluster.", &[], topics);
         let partitions = image.partition_count() as f64;
         render.gauge("ottla_partitions", "Number of partitions in the cluster.", &[], partitions);
-        self.lag.render(&image, &self.partitions, render);
+        self.lag.render(&image, render);
+        self.topics(render);
+    }
+
+    fn topics(&self, render: &mut Render) {
+        // Locked first, so that concurrent scrapes apply their samples in order.
+        let mut series = self.topics.lock();
+        let image = self.published.image();
+        let limit = usize::try_from(limits(&self.config, &image).max_topics).unwrap_or(0);
+        series.render(self.partitions.topic_samples(&image), limit, Instant::now(), render);
     }
 
     /// This node's part of the cluster summary.
@@ -298,6 +312,13 @@ impl Collector {
             start,
         );
     }
+}
+
+/// The current limits on the number of series.
+pub(super) fn limits(node: &NodeConfig, image: &MetadataImage) -> MetricsConfig {
+    let broker = image.config_map(&ConfigResource::broker(node.node_id));
+    let cluster_default = image.config_map(&ConfigResource::all_brokers());
+    MetricsConfig::resolve(node.layers(&broker, &cluster_default))
 }
 
 /// The replicas that lack records, or have committed records that their leader lacks.

@@ -30,3 +30,5 @@ pub(crate) mod sizes;
 pub(crate) mod tls;
 pub(crate) mod token_expiry;
 pub(crate) mod tombstones;
+pub(crate) mod topic_metrics;
+pub(crate) mod volumes;

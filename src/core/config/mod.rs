@@ -37,6 +37,7 @@ mod keys;
 mod layers;
 mod link;
 mod listener;
+mod metrics;
 mod node;
 #[doc(hidden)]
 pub mod properties;
@@ -85,6 +86,8 @@ pub use layers::{BrokerLayers, Found, Layer, Source, TopicLayers};
 #[doc(hidden)]
 pub use listener::ListenerSet;
 pub use listener::{CLUSTER_LISTENER, Listener, ListenerError, SecurityProtocol};
+#[doc(hidden)]
+pub use metrics::MetricsConfig;
 pub use node::{
     Address, ClusterTls, LoadError, LogFormat, NodeConfig, Problem, ProblemReason, Warning,
 };

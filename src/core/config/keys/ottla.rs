@@ -164,6 +164,11 @@ definitions! {
     "ottla.memory.limit.bytes": Long = None, at_least(1), Medium, ReadOnly,
         "Memory that the default budgets and buffer sizes are shares of; defaults to the lowest of \
          the cgroup limit, the process's data and address space limits, and the machine's memory";
+    "ottla.metrics.max.group.lag.series": Int = Some("10000"), at_least(0), Low, ClusterWide,
+        "Series of consumer lag that a node exports; beyond this, partitions and then groups are \
+         added up";
+    "ottla.metrics.max.topics": Int = Some("2000"), at_least(0), Low, ClusterWide,
+        "Topics for which a node exports traffic and size; the others are added up in one series";
     "ottla.quorum.election.timeout.ms": Int = Some("500"), Between(300, 4_000), Medium, ReadOnly,
         "Time without contact with the quorum leader after which a voter starts an election; each \
          wait is drawn between this value and twice this value";
