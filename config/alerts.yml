@@ -132,6 +132,56 @@ groups:
         annotations:
           summary: "p99 flush latency on {{ $labels.instance }} is {{ $value }} s"
           action: "The disk is slow or shared; acks=all writes wait for it."
+      - alert: OttlaDiskSpaceLow
+        expr: max without (role) (ottla_directory_free_bytes / ottla_directory_total_bytes) < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.directory }} on {{ $labels.instance }} is nearly full"
+          action: "Find the largest topics in ottla_topic_size_bytes. Lower their retention, delete topics, or add disks or nodes."
+      - alert: OttlaDiskFillsUp
+        expr: >
+          predict_linear(ottla_directory_free_bytes[1h], 4 * 3600) < 0
+          and ottla_directory_free_bytes / ottla_directory_total_bytes < 0.4
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "at the last hour's rate, {{ $labels.directory }} on {{ $labels.instance }} is full within four hours"
+          action: "Find the growing topics in ottla_topic_produced_bytes_total, and check their retention."
+      - alert: OttlaGroupFallsBehind
+        expr: >
+          sum by (group) (ottla_group_lag_records) > 10000
+          and deriv(sum by (group) (ottla_group_lag_records)[15m:1m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "group {{ $labels.group }} is {{ $value }} records behind, and its lag keeps growing"
+          action: "Run ottla group describe. Restart or add consumers, or delete the group if it is no longer used."
+      - alert: OttlaGroupLagIncomplete
+        expr: ottla_group_lag_partitions_left_out + ottla_group_lag_shards_left_out > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} understates the lag of its groups"
+          action: "A partition is leaderless, its replicas are unreachable, or a coordinator is still loading. Run ottla doctor."
+      - alert: OttlaServerErrors
+        expr: >
+          sum by (instance, api, error) (rate(ottla_request_errors_total{error=~"UNKNOWN_SERVER_ERROR|KAFKA_STORAGE_ERROR|NOT_ENOUGH_REPLICAS|REQUEST_TIMED_OUT|COORDINATOR_NOT_AVAILABLE"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps returning {{ $labels.error }} to {{ $labels.api }} requests"
+          action: "The cause is usually in the cluster. Run ottla doctor, and check the node's log."
+      # Other APIs return errors in normal use, such as REBALANCE_IN_PROGRESS.
+      - alert: OttlaHighErrorRate
+        expr: >
+          sum by (api) (rate(ottla_request_errors_total{api=~"Produce|Fetch|OffsetCommit|TxnOffsetCommit|EndTxn"}[5m]))
+          / sum by (api) (rate(ottla_requests_total[5m])) > 0.05
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.api }} returns {{ $value | humanize }} errors per request"
+          action: "The label error of ottla_request_errors_total names the cause. The audit log names the clients that are denied."
       - alert: OttlaCertificateExpires
         expr: ottla_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -42,3 +42,55 @@ tests:
           - {labels: '{alertname="OttlaNoIntactCopy",instance="no-copy"}', value: 1}
           - {labels: '{alertname="OttlaReplicaConflict",instance="conflict"}', value: 1}
           - {labels: '{alertname="OttlaMetadataStoreDamaged",instance="store"}', value: 1}
+  - name: a disk alerts when it is nearly full, or will be soon
+    interval: 1m
+    input_series:
+      - {series: 'ottla_directory_free_bytes{instance="low",directory="/d",role="metadata"}', values: 900+0x60}
+      - {series: 'ottla_directory_total_bytes{instance="low",directory="/d",role="metadata"}', values: 10000+0x60}
+      - {series: 'ottla_directory_free_bytes{instance="filling",directory="/d",role="log"}', values: 4000-20x60}
+      - {series: 'ottla_directory_total_bytes{instance="filling",directory="/d",role="log"}', values: 10000+0x60}
+      - {series: 'ottla_directory_free_bytes{instance="new",directory="/d",role="log"}', values: 9900-50x60}
+      - {series: 'ottla_directory_total_bytes{instance="new",directory="/d",role="log"}', values: 10000+0x60}
+      - {series: 'ottla_directory_free_bytes{instance="steady",directory="/d",role="log"}', values: 2000+0x60}
+      - {series: 'ottla_directory_total_bytes{instance="steady",directory="/d",role="log"}', values: 10000+0x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="OttlaDiskSpaceLow",instance="low"}', value: 1}
+          - {labels: '{alertname="OttlaDiskFillsUp",instance="filling"}', value: 1}
+  - name: only a large lag that keeps growing alerts, summed over partitions
+    interval: 1m
+    input_series:
+      - {series: 'ottla_group_lag_records{instance="a",group="stuck",topic="t",partition="0"}', values: 6000+10x60}
+      - {series: 'ottla_group_lag_records{instance="a",group="stuck",topic="t",partition="1"}', values: 6000+0x60}
+      - {series: 'ottla_group_lag_records{instance="a",group="catching-up",topic="t",partition="0"}', values: 900000-1000x60}
+      - {series: 'ottla_group_lag_records{instance="a",group="steady",topic="t",partition="0"}', values: 50000+0x60}
+      - {series: 'ottla_group_lag_records{instance="a",group="burst",topic="t",partition="0"}', values: 0+0x20 90000-9000x10 0+0x28}
+      - {series: 'ottla_group_lag_records{instance="a",group="small",topic="t",partition="0"}', values: 0+10x60}
+      - {series: 'ottla_group_lag_partitions_left_out{instance="a"}', values: 0+0x40 2+0x20}
+      - {series: 'ottla_group_lag_shards_left_out{instance="a"}', values: 0+0x60}
+      - {series: 'ottla_group_lag_partitions_left_out{instance="failover"}', values: 0+0x60}
+      - {series: 'ottla_group_lag_shards_left_out{instance="failover"}', values: 0+0x58 5+0x2}
+    promql_expr_test:
+      - expr: count by (alertname, instance, group) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="OttlaGroupFallsBehind",group="stuck"}', value: 1}
+          - {labels: '{alertname="OttlaGroupLagIncomplete",instance="a"}', value: 1}
+  - name: errors alert if they last, but not those of a failover or a rebalance
+    interval: 1m
+    input_series:
+      - {series: 'ottla_requests_total{instance="a",api="Produce"}', values: 0+1000x30}
+      - {series: 'ottla_request_errors_total{instance="a",api="Produce",error="KAFKA_STORAGE_ERROR"}', values: 1+1x30}
+      - {series: 'ottla_request_errors_total{instance="a",api="Produce",error="REQUEST_TIMED_OUT"}', values: 0+0x24 900+0x6}
+      - {series: 'ottla_requests_total{instance="a",api="Fetch"}', values: 0+1000x30}
+      - {series: 'ottla_request_errors_total{instance="a",api="Fetch",error="TOPIC_AUTHORIZATION_FAILED"}', values: 1+100x30}
+      - {series: 'ottla_requests_total{instance="a",api="JoinGroup"}', values: 0+10x30}
+      - {series: 'ottla_request_errors_total{instance="a",api="JoinGroup",error="MEMBER_ID_REQUIRED"}', values: 1+5x30}
+    promql_expr_test:
+      - expr: count by (alertname, api, error) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="OttlaServerErrors",api="Produce",error="KAFKA_STORAGE_ERROR"}', value: 1}
+          - {labels: '{alertname="OttlaHighErrorRate",api="Fetch"}', value: 1}
