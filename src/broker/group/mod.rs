@@ -26,6 +26,7 @@ mod describe;
 mod expiry;
 mod handle;
 mod heartbeat;
+mod inspect;
 mod join;
 mod leave;
 mod member;
@@ -62,6 +63,8 @@ pub use committed::{CommittedOffsets, GroupOffset};
 pub use consumer::ConsumerHeartbeat;
 pub(crate) use consumer::{Settings as ConsumerSettings, TopicFilter};
 pub use handle::Groups;
+#[doc(hidden)]
+pub use inspect::{InspectError, inspect_key, inspect_value};
 pub(crate) use mirrors::set_from_link;
 pub use shard::GroupShard;
 #[doc(hidden)]

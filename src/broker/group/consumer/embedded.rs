@@ -83,6 +83,17 @@ impl Assignment {
     }
 }
 
+/// The partitions in a `ConsumerProtocolAssignment`, including those of deleted topics.
+pub(in crate::group) fn assigned_by_name(
+    bytes: &Bytes,
+) -> Result<Vec<(Str, Vec<i32>)>, ReplayError> {
+    array(&mut start(bytes)?.0, topic_partitions)
+}
+
+fn topic_partitions(reader: &mut Reader) -> Result<(Str, Vec<i32>), ReplayError> {
+    Ok((reader.string()?, array(reader, Reader::i32)?))
+}
+
 fn start(bytes: &Bytes) -> Result<(Reader, i16), ReplayError> {
     let mut reader = Reader { bytes: bytes.clone(), flexible: false };
     let version = reader.i16()?;
@@ -98,9 +109,8 @@ fn skip_user_data(reader: &mut Reader) -> Result<usize, ReplayError> {
 fn partitions(reader: &mut Reader, image: &MetadataImage) -> Result<Partitions, ReplayError> {
     let mut all = Partitions::new();
     for _ in 0..reader.count()? {
-        let topic = image.topic_by_name(&reader.string()?);
-        let indexes: Vec<i32> = array(reader, Reader::i32)?;
-        if let Some(topic) = topic {
+        let (name, indexes) = topic_partitions(reader)?;
+        if let Some(topic) = image.topic_by_name(&name) {
             all.extend(indexes.into_iter().map(|index| (topic.id, index)));
         }
     }

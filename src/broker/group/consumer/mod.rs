@@ -20,6 +20,7 @@ mod describe;
 mod embedded;
 mod environment;
 mod heartbeat;
+pub(super) mod inspect;
 mod migration;
 mod offsets;
 mod reconcile;
@@ -30,6 +31,7 @@ mod state;
 mod timeouts;
 mod update;
 
+pub(super) use embedded::assigned_by_name;
 pub(super) use environment::Environment;
 pub(crate) use environment::Settings;
 pub use request::ConsumerHeartbeat;

@@ -50,26 +50,33 @@ impl Change {
         }
         Record { key: key.freeze(), value }
     }
+
+    /// The group and the change in a record. `None` for other types of records.
+    pub(super) fn decode(record: &Record) -> Decoded<Option<(Str, Self)>> {
+        let mut key = Reader { bytes: record.key.clone(), flexible: false };
+        let kind = key.i16()?;
+        if ![GROUP_EPOCH, MEMBER, TARGET_EPOCH, TARGET, CURRENT, REGEX].contains(&kind) {
+            return Ok(None);
+        }
+        let group = key.string()?;
+        let change = match kind {
+            GROUP_EPOCH => Self::GroupEpoch(read(record, group_epoch)?),
+            TARGET_EPOCH => Self::TargetEpoch(read(record, target_epoch)?),
+            MEMBER => Self::Member(key.string()?, read(record, member)?),
+            TARGET => Self::Target(key.string()?, read(record, target)?),
+            CURRENT => Self::Current(key.string()?, read(record, current)?),
+            _ => Self::Regex(key.string()?, read(record, resolved)?),
+        };
+        Ok(Some((group, change)))
+    }
 }
 
 impl ConsumerGroups {
     /// Applies a record of the log. Ignores other types of records.
     pub(in crate::group) fn replay(&mut self, record: &Record) -> Decoded<()> {
-        let mut key = Reader { bytes: record.key.clone(), flexible: false };
-        let kind = key.i16()?;
-        if ![GROUP_EPOCH, MEMBER, TARGET_EPOCH, TARGET, CURRENT, REGEX].contains(&kind) {
-            return Ok(());
+        if let Some((group, change)) = Change::decode(record)? {
+            self.apply(&group, change);
         }
-        let group = key.string()?;
-        let change = match kind {
-            GROUP_EPOCH => Change::GroupEpoch(read(record, group_epoch)?),
-            TARGET_EPOCH => Change::TargetEpoch(read(record, target_epoch)?),
-            MEMBER => Change::Member(key.string()?, read(record, member)?),
-            TARGET => Change::Target(key.string()?, read(record, target)?),
-            CURRENT => Change::Current(key.string()?, read(record, current)?),
-            _ => Change::Regex(key.string()?, read(record, resolved)?),
-        };
-        self.apply(&group, change);
         Ok(())
     }
 }
