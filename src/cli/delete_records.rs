@@ -58,12 +58,12 @@ struct Before {
 }
 
 #[derive(Debug, Serialize)]
-struct Row {
+pub(super) struct Row {
     topic: String,
-    partition: i32,
-    start_offset: i64,
-    new_start_offset: i64,
-    end_offset: i64,
+    pub(super) partition: i32,
+    pub(super) start_offset: i64,
+    pub(super) new_start_offset: i64,
+    pub(super) end_offset: i64,
     result: &'static str,
     error: Option<String>,
 }
@@ -143,14 +143,27 @@ async fn targets(
     if timestamp_ms < 0 {
         return Err(Failure::usage("--before-timestamp cannot be negative"));
     }
+    Ok(offsets_at(&selected, timestamp_ms, client).await?)
+}
+
+/// The offset of each partition's first record at or after a time that is not negative, or its end.
+pub(super) async fn offsets_at(
+    selected: &[Partition],
+    timestamp_ms: i64,
+    client: &Client,
+) -> Result<BTreeMap<Partition, i64>, ClientError> {
     // The ends come first, so that a record that arrives between the two requests is kept.
-    let mut offsets = partitions::offsets(client, &selected, OffsetSpec::Latest).await?;
+    let mut offsets = partitions::offsets(client, selected, OffsetSpec::Latest).await?;
     let spec = OffsetSpec::Timestamp(timestamp_ms);
-    offsets.extend(partitions::offsets(client, &selected, spec).await?);
+    offsets.extend(partitions::offsets(client, selected, spec).await?);
     Ok(offsets)
 }
 
-async fn plan(targets: &BTreeMap<Partition, i64>, client: &Client) -> Result<Vec<Row>, Failure> {
+/// Checks every target, and returns what a deletion would do.
+pub(super) async fn plan(
+    targets: &BTreeMap<Partition, i64>,
+    client: &Client,
+) -> Result<Vec<Row>, Failure> {
     let selected: Vec<_> = targets.keys().cloned().collect();
     for of_topic in selected.chunk_by(|a, b| a.topic == b.topic) {
         check_policy(&of_topic[0].topic, client).await?;

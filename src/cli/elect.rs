@@ -19,8 +19,8 @@ use super::{
     topic::per_element,
 };
 use crate::{
-    client::{Client, Partition, PartitionDescription},
-    cluster::damage::ReplicaReport,
+    client::{Client, ClientError, Partition, PartitionDescription},
+    cluster::damage::{ReplicaReport, Report},
 };
 
 /// How long, and how often, the metadata is polled for the result of an election.
@@ -59,16 +59,22 @@ struct ElectionScope {
 
 /// A partition that needs an election.
 #[derive(Debug, Serialize)]
-struct Row {
-    topic: String,
-    partition: i32,
-    leader: Option<i32>,
-    replicas: Vec<i32>,
+pub(super) struct Row {
+    pub(super) topic: String,
+    pub(super) partition: i32,
+    pub(super) leader: Option<i32>,
+    pub(super) replicas: Vec<i32>,
     /// The replicas that the election can choose from.
-    candidates: Vec<i32>,
+    pub(super) candidates: Vec<i32>,
     /// The state of each replica, for an unclean election on a cluster that reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    evidence: Option<Vec<ReplicaReport>>,
+    pub(super) evidence: Option<Vec<ReplicaReport>>,
+}
+
+impl Row {
+    fn name(&self) -> Partition {
+        Partition::new(self.topic.as_str(), self.partition)
+    }
 }
 
 pub(super) async fn run(args: &Elect, client: &Client, out: &mut Out) -> Result<(), Failure> {
@@ -80,22 +86,20 @@ pub(super) async fn run(args: &Elect, client: &Client, out: &mut Out) -> Result<
         let leader = if args.unclean { "a leader" } else { "its preferred leader" };
         return out.note(&format!("No election is needed: every selected partition has {leader}."));
     }
-    let partitions: Vec<_> =
-        rows.iter().map(|row| Partition::new(row.topic.as_str(), row.partition)).collect();
     if args.unclean {
-        let mut evidence = compare_replicas(&partitions, client, out).await?;
-        for (row, partition) in rows.iter_mut().zip(&partitions) {
-            row.evidence = evidence.remove(partition);
-            // A node whose disk is missing can lead with the empty log that replaces it.
-            for replica in row.evidence.iter().flatten() {
-                let node = replica.node.cast_signed();
-                if !replica.fenced && replica.log.is_some() && !row.candidates.contains(&node) {
-                    row.candidates.push(node);
+        match compare_replicas(&mut rows, client).await {
+            Ok(report) => {
+                for omission in problem::omissions(&report) {
+                    warn(&printable(&omission));
                 }
+                evidence::print(&report.partitions, out)?;
+                out.note(evidence::election_rule(&report))?;
             }
+            Err(warning) => warn(&warning),
         }
     }
     if args.execute || !(args.unclean || args.dry_run) {
+        let partitions: Vec<_> = rows.iter().map(Row::name).collect();
         let outcomes = client.elect_leaders(&partitions, args.unclean).await?;
         return per_element(outcomes, "partition", "elected", |_| false, out);
     }
@@ -117,30 +121,30 @@ pub(super) async fn run(args: &Elect, client: &Client, out: &mut Out) -> Result<
     })
 }
 
-/// Prints and returns the state of each replica. The election does not depend on it, so a broker
-/// that cannot report it causes only a warning.
-async fn compare_replicas(
-    partitions: &[Partition],
-    client: &Client,
-    out: &mut Out,
-) -> Result<BTreeMap<Partition, Vec<ReplicaReport>>, Failure> {
-    let cause = match request::describe(client, partitions).await {
-        Ok(Some(report)) => {
-            for omission in problem::omissions(&report) {
-                warn(&printable(&omission));
+/// Adds the state of each replica to the rows of an unclean election, and returns the report. The
+/// election does not depend on it, so the error is only a warning.
+pub(super) async fn compare_replicas(rows: &mut [Row], client: &Client) -> Result<Report, String> {
+    let warning = |cause: &str| format!("cannot compare the end offsets of the replicas: {cause}");
+    let partitions: Vec<_> = rows.iter().map(Row::name).collect();
+    let report = request::describe(client, &partitions).await;
+    let report = report.map_err(|error| warning(&error.to_string()))?.ok_or_else(|| {
+        warning("the broker's release does not report them, and may elect any candidate")
+    })?;
+    let reported = report.partitions.iter();
+    let replicas: BTreeMap<_, _> = reported
+        .map(|it| (Partition::new(it.topic.as_str(), it.partition), &it.replicas))
+        .collect();
+    for (row, partition) in rows.iter_mut().zip(&partitions) {
+        row.evidence = replicas.get(partition).map(|&replicas| replicas.clone());
+        // A node whose disk is missing can lead with the empty log that replaces it.
+        for replica in row.evidence.iter().flatten() {
+            let node = replica.node.cast_signed();
+            if !replica.fenced && replica.log.is_some() && !row.candidates.contains(&node) {
+                row.candidates.push(node);
             }
-            evidence::print(&report.partitions, out)?;
-            out.note(evidence::election_rule(&report))?;
-            let all = report.partitions.into_iter();
-            return Ok(all
-                .map(|it| (Partition::new(it.topic, it.partition), it.replicas))
-                .collect());
         }
-        Ok(None) => "the broker's release does not report them, and may elect any candidate".into(),
-        Err(error) => error.to_string(),
-    };
-    warn(&format!("cannot compare the end offsets of the replicas: {cause}"));
-    Ok(BTreeMap::new())
+    }
+    Ok(report)
 }
 
 /// The leader of a partition that was leaderless, once the metadata shows it.
@@ -169,15 +173,23 @@ async fn plan(args: &Elect, client: &Client) -> Result<Vec<Row>, Failure> {
     };
     let mut topics: Vec<_> = selected.iter().map(|it| it.topic.to_string()).collect();
     topics.dedup();
+    let mut rows = needed(&topics, args.unclean, client).await?;
+    rows.retain(|row| args.scope.all || selected.contains(&row.name()));
+    Ok(rows)
+}
+
+/// The partitions that need an election, of these topics or, if there are none, of all.
+pub(super) async fn needed(
+    topics: &[String],
+    unclean: bool,
+    client: &Client,
+) -> Result<Vec<Row>, ClientError> {
     let brokers = client.describe_brokers().await?;
     let online: Vec<_> = brokers.iter().filter(|it| !it.fenced).map(|it| it.node).collect();
     let mut rows = Vec::new();
-    for topic in client.describe_topics(&topics).await? {
+    for topic in client.describe_topics(topics).await? {
         for partition in topic.partitions {
-            let name = Partition::new(topic.name.clone(), partition.partition);
-            if (args.scope.all || selected.contains(&name))
-                && let Some(candidates) = candidates(&partition, &online, args.unclean)
-            {
+            if let Some(candidates) = candidates(&partition, &online, unclean) {
                 rows.push(Row {
                     topic: topic.name.to_string(),
                     partition: partition.partition,

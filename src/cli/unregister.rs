@@ -35,15 +35,17 @@ struct Row {
     result: &'static str,
 }
 
-pub(super) async fn run(args: &Unregister, client: &Client, out: &mut Out) -> Result<(), Failure> {
-    let node = args.node;
+/// What a node that can be unregistered still has.
+pub(super) struct Impact {
+    pub(super) replicas: usize,
+    /// The partitions of those replicas that have no leader.
+    pub(super) leaderless: Vec<Partition>,
+}
+
+/// Fails if the node is online or a voter. Returns `None` if it is not registered.
+pub(super) async fn check(node: i32, client: &Client) -> Result<Option<Impact>, Failure> {
     let brokers = client.describe_brokers().await?;
-    let Some(broker) = brokers.iter().find(|broker| broker.node == node) else {
-        if !args.if_exists {
-            return Err(BalanceError::Unknown(node).into());
-        }
-        return print(&Row { node, replicas: 0, leaderless: 0, result: "absent" }, out);
-    };
+    let Some(broker) = brokers.iter().find(|broker| broker.node == node) else { return Ok(None) };
     if !broker.fenced {
         return Err(AdminError::NodeOnline(node).into());
     }
@@ -59,6 +61,17 @@ pub(super) async fn run(args: &Unregister, client: &Client, out: &mut Out) -> Re
             }
         }
     }
+    Ok(Some(Impact { replicas, leaderless }))
+}
+
+pub(super) async fn run(args: &Unregister, client: &Client, out: &mut Out) -> Result<(), Failure> {
+    let node = args.node;
+    let Some(Impact { replicas, leaderless }) = check(node, client).await? else {
+        if !args.if_exists {
+            return Err(BalanceError::Unknown(node).into());
+        }
+        return print(&Row { node, replicas: 0, leaderless: 0, result: "absent" }, out);
+    };
     if let Some(first) = leaderless.first().filter(|_| !args.force) {
         let (count, first) = (leaderless.len(), first.clone());
         return Err(AdminError::NodeNeeded { node, count, first }.into());

@@ -32,10 +32,7 @@ pub(in crate::cli) fn print(
     let mut rows = Vec::new();
     for partition in partitions {
         let partition: &PartitionReport = partition.borrow();
-        let mut replicas: Vec<_> = partition.replicas.iter().collect();
-        replicas.sort_by_key(|it| {
-            Reverse(it.log.as_ref().map(|log| (log.leader_epoch, log.end_offset)))
-        });
+        let replicas = most_complete_first(&partition.replicas);
         rows.extend(replicas.into_iter().map(|replica| cells(partition, replica)));
     }
     if out.is_json() || rows.is_empty() {
@@ -43,6 +40,14 @@ pub(in crate::cli) fn print(
     }
     out.rows(&rows, &COLUMNS, Clone::clone)?;
     out.note("")
+}
+
+/// The replicas by descending leader epoch and end offset.
+pub(in crate::cli) fn most_complete_first(replicas: &[ReplicaReport]) -> Vec<&ReplicaReport> {
+    let mut replicas: Vec<_> = replicas.iter().collect();
+    replicas
+        .sort_by_key(|it| Reverse(it.log.as_ref().map(|log| (log.leader_epoch, log.end_offset))));
+    replicas
 }
 
 /// Which replica an unclean election chooses in this cluster.
@@ -57,24 +62,32 @@ pub(in crate::cli) const fn election_rule(report: &Report) -> &'static str {
 
 fn cells(partition: &PartitionReport, replica: &ReplicaReport) -> Vec<String> {
     let log = replica.log.as_ref();
-    let state = match replica {
-        ReplicaReport { fenced: true, .. } => "fenced",
-        ReplicaReport { disk_offline: true, .. } => "disk offline",
-        ReplicaReport { log: None, .. } => "unknown",
-        _ if partition.leader == Some(replica.node) => "leader",
-        _ => "online",
-    };
     vec![
         partition.topic.clone(),
         partition.partition.to_string(),
         replica.node.to_string(),
-        state.to_owned(),
+        state(replica, partition.leader).to_owned(),
         if replica.was_in_sync { "yes" } else { "no" }.to_owned(),
         or_dash(log.and_then(|log| log.leader_epoch)),
         or_dash(log.map(|log| log.end_offset)),
         or_dash(log.map(|log| log.high_watermark)),
-        log.filter(|_| !replica.disk_offline).map_or_else(|| "unknown".to_owned(), damage),
+        damage_of(replica),
     ]
+}
+
+pub(in crate::cli) fn state(replica: &ReplicaReport, leader: Option<u32>) -> &'static str {
+    match replica {
+        ReplicaReport { fenced: true, .. } => "fenced",
+        ReplicaReport { disk_offline: true, .. } => "disk offline",
+        ReplicaReport { log: None, .. } => "unknown",
+        _ if leader == Some(replica.node) => "leader",
+        _ => "online",
+    }
+}
+
+pub(in crate::cli) fn damage_of(replica: &ReplicaReport) -> String {
+    let log = replica.log.as_ref().filter(|_| !replica.disk_offline);
+    log.map_or_else(|| "unknown".to_owned(), damage)
 }
 
 fn damage(log: &LogReport) -> String {
