@@ -6,7 +6,7 @@ use ottla_console::Console;
 use ottla_link::LinkService;
 use ottla_registry::service::Registry;
 
-use super::console::{LocalRegistry, tools};
+use super::console::{LocalRegistry, extra_tools, tools};
 use crate::{
     client::TcpConnect,
     node::{ConsoleParts, Launcher, Launchers, Ready},
@@ -41,7 +41,7 @@ pub(super) fn launchers(accepts_any_port: bool) -> Launchers {
 }
 
 fn create_console(settings: ConsoleSettings, registry: Arc<LocalRegistry>) -> ConsoleParts {
-    let console = Console::new(settings, tools(registry));
+    let console = Console::with_extra_tools(settings, tools(registry), extra_tools());
     ConsoleParts {
         router: console.router(),
         attach: Box::new(move |host| {

@@ -16,7 +16,11 @@ use ottla_core::{
 use serde::de::DeserializeOwned;
 
 use crate::{
-    ApiError, api::HealthCache, clients::Clients, history::History, tools::Tools,
+    ApiError,
+    api::HealthCache,
+    clients::Clients,
+    history::History,
+    tools::{ExtraTools, Tools},
     upstream::Upstream,
 };
 
@@ -28,6 +32,7 @@ pub(crate) type Slot = Arc<OnceLock<Arc<Shared>>>;
 pub(crate) struct Shared {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) tools: Tools,
+    pub(crate) extra_tools: ExtraTools,
     pub(crate) history: History,
     pub(crate) health: HealthCache,
     pub(crate) workers: Upstream,
@@ -39,6 +44,7 @@ impl Shared {
     pub(crate) fn new(
         host: Arc<dyn Host>,
         tools: Tools,
+        extra_tools: ExtraTools,
         workers: Upstream,
         sql_servers: Upstream,
     ) -> Self {
@@ -46,6 +52,7 @@ impl Shared {
         Self {
             host,
             tools,
+            extra_tools,
             history: History::default(),
             health: HealthCache::default(),
             workers,

@@ -1,13 +1,15 @@
 //! Lends the logic of the commands, and the Schema Registry, to the console.
 
 mod doctor;
+mod group_records;
+mod maintenance;
 mod placement;
 mod schemas;
 mod security;
 
 use std::sync::Arc;
 
-use ottla_console::tools::Tools;
+use ottla_console::tools::{ExtraTools, Tools};
 
 pub(super) use schemas::LocalRegistry;
 
@@ -18,4 +20,11 @@ pub(super) fn tools(registry: Arc<LocalRegistry>) -> Tools {
         schemas: registry,
         security: Arc::new(security::Administration),
     }
+}
+
+pub(super) fn extra_tools() -> ExtraTools {
+    let mut tools = ExtraTools::default();
+    tools.maintenance = Some(&maintenance::Commands);
+    tools.group_records = Some(&group_records::Codecs);
+    tools
 }

@@ -1,6 +1,7 @@
 //! The JSON API under `/api/v1`. Each area has its routes and their OpenAPI description.
 
 mod cluster;
+mod configs;
 mod connectors;
 mod groups;
 mod links;
@@ -21,9 +22,10 @@ use axum::{
     middleware::from_fn,
     routing::{MethodFilter, any, on},
 };
+use ottla_client::PerElement;
 
 pub(crate) use self::overview::HealthCache;
-use crate::{ApiError, auth::admission, call::Slot};
+use crate::{ApiError, auth::admission, call::Slot, tools::MoveOutcome};
 
 pub(crate) const PREFIX: &str = "/api/v1";
 /// The largest request body of a caller who may not have logged in.
@@ -82,6 +84,16 @@ impl Api {
         self.router
             .method_not_allowed_fallback(wrong_method)
             .route_layer(DefaultBodyLimit::max(body_bytes))
+    }
+}
+
+/// The result of a change to several partitions. If all of them failed, it is the first error, so
+/// that a denial has its own status.
+fn outcome(results: &PerElement<()>) -> Result<MoveOutcome, ApiError> {
+    let outcome = MoveOutcome::of(results);
+    match results.first() {
+        Some((_, Err(error))) if outcome.succeeded == 0 => Err(error.into()),
+        _ => Ok(outcome),
     }
 }
 

@@ -40,12 +40,13 @@ impl Guard for HostGuard {
 
 /// The ends of POST routes that are not audited as changes. Previews, checks and reads change
 /// nothing, and produced records are not audited on any listener.
-const UNAUDITED: [&str; 7] = [
+const UNAUDITED: [&str; 8] = [
     "/config/validate",
     "/preview",
     "/plan",
     "/subjects/compatibility",
     "/records",
+    "/records/resend",
     "/records/search",
     "/records/tail",
 ];
@@ -63,6 +64,8 @@ mod tests {
         assert!(is_administrative("DELETE /api/v1/topics/preview"));
         assert!(is_administrative("POST /api/v1/topics/preview/partitions"));
         assert!(!is_administrative("POST /api/v1/topics/orders/records"));
+        assert!(!is_administrative("POST /api/v1/topics/orders/record-deletion/preview"));
+        assert!(is_administrative("POST /api/v1/topics/orders/record-deletion"));
     }
 
     #[test]

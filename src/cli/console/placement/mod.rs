@@ -147,7 +147,7 @@ fn explain(failure: &Failure) -> String {
     next_step(failure).map_or_else(|| cause.clone(), |step| format!("{cause}; {step}"))
 }
 
-fn api_error(failure: Failure) -> ApiError {
+pub(super) fn api_error(failure: Failure) -> ApiError {
     match failure {
         Failure::Client(error) => error.into(),
         Failure::Balance(BalanceError::Unknown(_)) => ApiError::not_found(explain(&failure)),

@@ -1,10 +1,13 @@
 //! The cluster routes: status, nodes, voters, drains and reassignments.
 
+mod configs;
 mod drains;
+mod elections;
 mod nodes;
 mod reassignments;
 mod reports;
 mod status;
+mod unregistration;
 mod voters;
 
 use std::{fmt::Display, time::Duration};
@@ -28,6 +31,14 @@ pub(super) fn routes(api: Api) -> Api {
         .post("/cluster/voters", voters::add)
         .delete("/cluster/voters/{node}", voters::remove)
         .put("/cluster/controller", voters::transfer_leadership)
+        .get("/cluster/configs", configs::defaults)
+        .put("/cluster/configs", configs::change_defaults)
+        .get("/cluster/nodes/{node}/configs", configs::of_node)
+        .put("/cluster/nodes/{node}/configs", configs::change_node)
+        .get("/cluster/elections/plan", elections::plan)
+        .post("/cluster/elections", elections::run)
+        .get("/cluster/nodes/{node}/unregistration/plan", unregistration::plan)
+        .delete("/cluster/nodes/{node}", unregistration::unregister)
         .get("/cluster/nodes/{node}/drain/plan", drains::plan)
         .get("/cluster/nodes/{node}/drain", drains::progress)
         .post("/cluster/nodes/{node}/drain", drains::start)
@@ -45,6 +56,13 @@ pub(super) fn routes(api: Api) -> Api {
 #[serde(deny_unknown_fields)]
 struct NodeRef {
     node: i32,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PartitionRef {
+    topic: String,
+    partition: i32,
 }
 
 /// Each request gets a new client. It starts at the local broker, whereas a cached one may wait for

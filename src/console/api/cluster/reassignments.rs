@@ -5,7 +5,9 @@ use ottla_client::Partition;
 use ottla_core::security::{Operation, Resource};
 use serde::{Deserialize, Serialize};
 
-use super::{PLAN_TIMEOUT, READ_TIMEOUT, check_throttle, context, or_warn, reports, within};
+use super::{
+    PLAN_TIMEOUT, PartitionRef, READ_TIMEOUT, check_throttle, context, or_warn, reports, within,
+};
 use crate::{
     ApiError,
     call::{Call, Input, Params},
@@ -50,13 +52,6 @@ pub(super) struct Cancel {
     all: bool,
     #[serde(default)]
     partitions: Vec<PartitionRef>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PartitionRef {
-    topic: String,
-    partition: i32,
 }
 
 #[derive(Debug, Serialize)]

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
-use ottla_core::security::Operation;
+use ottla_core::{protocol::batch::Record, security::Operation};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -67,12 +67,11 @@ pub(super) async fn open(
     query: &Query,
     text_bytes: usize,
 ) -> Result<Scanner, ApiError> {
-    let (key, value) = (query.key_format, query.value_format);
     Ok(Scanner {
         filter: Arc::new(Filter::new(query)?),
         is_backward: query.start()? == Start::Newest,
         source: Source::open(&call, topic, Operation::Read, query.isolation).await?,
-        renderer: Renderer { key, value, text_bytes, keeps_raw: false },
+        renderer: Renderer::new(&call, topic, [query.key_format, query.value_format], text_bytes),
         call,
         slots,
     })
@@ -171,14 +170,22 @@ async fn read_one(
     })
 }
 
+/// Reads one record as it is stored. The result holds its whole batch in memory.
+pub(super) async fn read_raw(slots: Slots, call: Call, place: &Place) -> Result<Record, ApiError> {
+    let mut renderer = Renderer::new(&call, &place.0, [Format::Hex; 2], 0);
+    renderer.keeps_raw = true;
+    let raw = read_one(slots, call, place, renderer).await?.raw;
+    raw.ok_or_else(|| ApiError::unavailable("the record's bytes were not read: retry"))
+}
+
 pub(super) async fn record(
     slots: Slots,
     call: Call,
     Segment(place): Segment<Place>,
     Params(formats): Params<Formats>,
 ) -> Result<Json<RecordView>, ApiError> {
-    let (key, value, _permit) = (formats.key_format, formats.value_format, slots.scan()?);
-    let renderer = Renderer { key, value, text_bytes: RECORD_BYTES, keeps_raw: false };
+    let (formats, _permit) = ([formats.key_format, formats.value_format], slots.scan()?);
+    let renderer = Renderer::new(&call, &place.0, formats, RECORD_BYTES);
     read_one(slots, call, &place, renderer).await.map(Json)
 }
 
@@ -207,12 +214,10 @@ pub(super) async fn download(
     Segment((topic, partition, offset, part)): Segment<(String, i32, i64, Part)>,
 ) -> Result<Response, ApiError> {
     let (place, permit) = ((topic, partition, offset), slots.scan()?);
-    let renderer =
-        Renderer { key: Format::Hex, value: Format::Hex, text_bytes: 0, keeps_raw: true };
-    let raw = read_one(slots, call, &place, renderer).await?.raw;
+    let record = read_raw(slots, call, &place).await?;
     let (name, data) = match part {
-        Part::Key => ("key", raw.and_then(|record| record.key)),
-        Part::Value => ("value", raw.and_then(|record| record.value)),
+        Part::Key => ("key", record.key),
+        Part::Value => ("value", record.value),
     };
     let data = data.ok_or_else(|| ApiError::not_found(format!("the record's {name} is null")))?;
     let file = format!("{}-{partition}-{offset}-{name}.bin", place.0);

@@ -7,6 +7,7 @@ use ottla_core::protocol::batch::Record;
 use serde::Deserialize;
 
 use super::{
+    integer,
     json::{self, Step},
     query::Query,
     render::{Format, Lookup, Lookups, Reading, Renderer, hex, schema_id},
@@ -75,8 +76,8 @@ impl Filter {
     pub(super) fn may_match(&self, record: &Record, renderer: Renderer) -> bool {
         let (key, value) = needs_schema(record, renderer);
         self.matches_headers(record)
-            && (key || self.matches_key(record, renderer.key, &None))
-            && (value || self.matches_value(record, renderer.value, &None))
+            && (key || self.matches_key(record, renderer, &None))
+            && (value || self.matches_value(record, renderer, &None))
     }
 
     /// Checks the conditions that [`Self::may_match`] left open.
@@ -87,8 +88,8 @@ impl Filter {
         renderer: Renderer,
     ) -> bool {
         let (key, value) = needs_schema(record, renderer);
-        (!key || self.matches_key(record, renderer.key, &lookups.key))
-            && (!value || self.matches_value(record, renderer.value, &lookups.value))
+        (!key || self.matches_key(record, renderer, &lookups.key))
+            && (!value || self.matches_value(record, renderer, &lookups.value))
     }
 
     fn matches_headers(&self, record: &Record) -> bool {
@@ -102,18 +103,17 @@ impl Filter {
         record.headers.iter().any(|(name, value)| name == wanted.as_bytes() && has_value(value))
     }
 
-    fn matches_key(&self, record: &Record, format: Format, lookup: &Lookup) -> bool {
+    fn matches_key(&self, record: &Record, renderer: Renderer, lookup: &Lookup) -> bool {
         let Some(text) = &self.key else { return true };
-        let key = record.key.as_deref();
-        key.is_some_and(|data| contains(data, &Reading::new(data, format, lookup), text))
+        let key = renderer.read_key(record, lookup);
+        key.is_some_and(|(data, reading)| contains(data, &reading, text))
     }
 
-    fn matches_value(&self, record: &Record, format: Format, lookup: &Lookup) -> bool {
+    fn matches_value(&self, record: &Record, renderer: Renderer, lookup: &Lookup) -> bool {
         if !self.tests_value() {
             return true;
         }
-        let Some(data) = record.value.as_deref() else { return false };
-        let reading = Reading::new(data, format, lookup);
+        let Some((data, reading)) = renderer.read_value(record, lookup) else { return false };
         let json = || match reading.format {
             "text" | "hex" => json::validate(data).ok(),
             _ => reading.text.as_deref(),
@@ -129,12 +129,15 @@ fn needs_schema(record: &Record, renderer: Renderer) -> (bool, bool) {
     (key.is_some(), schema_id(record.value.as_ref(), renderer.value).is_some())
 }
 
-/// Binary data matches by the text inside it, or by its hexadecimal form.
+/// An integer matches only as a whole. Binary data matches by the text inside it, by its hexadecimal
+/// form, or as an integer.
 fn contains(data: &[u8], reading: &Reading<'_>, text: &str) -> bool {
     match &reading.text {
+        Some(_) if reading.is_integer() => integer::equals(data, text),
         Some(shown) => shown.contains(text),
         None => {
             data.utf8_chunks().any(|chunk| chunk.valid().contains(text))
+                || integer::equals(data, text)
                 || (text.bytes().all(|byte| byte.is_ascii_hexdigit())
                     && hex(data).contains(&text.to_ascii_lowercase()))
         }
@@ -197,6 +200,14 @@ fn compare_numbers(left: &str, right: &str) -> Option<Ordering> {
 #[cfg(test)]
 mod tests {
     use super::{Operator::*, *};
+
+    #[test]
+    fn an_integer_matches_as_a_whole() {
+        let data = 1_042_i32.to_be_bytes();
+        let matches = |format, text| contains(&data, &Reading::new(&data, format, &None), text);
+        assert!(matches(Format::Int32, "1042") && matches(Format::Auto, "1042"));
+        assert!(!matches(Format::Int32, "42") && !matches(Format::Int32, "0412"));
+    }
 
     #[test]
     fn fields_compare_as_numbers_or_text() {

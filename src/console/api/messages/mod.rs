@@ -1,4 +1,4 @@
-//! Records: search, tail, download, export and produce.
+//! Records: search, tail, download, export, produce and resend.
 //!
 //! Invariants:
 //! - Each request reads through a client of its own, so a disconnect cancels its fetches.
@@ -9,11 +9,13 @@ mod batch;
 mod browse;
 mod export;
 mod filter;
+mod integer;
 mod json;
 mod merge;
 mod produce;
 mod query;
 mod render;
+mod resend;
 mod scan;
 mod slots;
 mod source;
@@ -26,9 +28,12 @@ use slots::Slots;
 
 pub(super) fn routes(api: Api) -> Api {
     let slots = Slots::new();
-    let [search, tail, one, download, lines, csv] = std::array::from_fn(|_| slots.clone());
+    let [search, tail, one, download, lines, csv, resend] = std::array::from_fn(|_| slots.clone());
     api.described_by(include_str!("openapi.json"))
         .post("/topics/{topic}/records", produce::produce)
+        .post("/topics/{topic}/records/resend", move |call, topic, input| {
+            resend::resend(resend, call, topic, input)
+        })
         .post("/topics/{topic}/records/search", move |call, topic, query| {
             browse::search(search, call, topic, query)
         })

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use axum::Json;
+use axum::{Json, http::StatusCode};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use ottla_client::{Header, Producer, ProducerConfig, Record, SendError};
+use ottla_client::{Compression, Header, Producer, ProducerConfig, Record, SendError};
 use ottla_core::security::Operation;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{compute, json, query::Isolation, source::Source};
+use super::{compute, integer, json, query::Isolation, source::Source};
 use crate::{
     ApiError,
     call::{Call, Input, Segment},
@@ -19,8 +19,8 @@ use crate::{
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Throttling extends the delivery timeout, but the handler must respond.
 const TIMEOUT: Duration = Duration::from_secs(15);
-const REQUEST_BYTES: usize = 16 << 20;
-const HEADERS: usize = 1_000;
+pub(super) const RECORD_BYTES: usize = 32 << 20;
+pub(super) const HEADERS: usize = 1_000;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -56,6 +56,9 @@ enum Encoding {
     Json,
     Hex,
     Base64,
+    Int16,
+    Int32,
+    Int64,
     Schema,
 }
 
@@ -71,20 +74,46 @@ pub(super) async fn produce(
     Input(input): Input<NewRecord>,
 ) -> Result<Json<Produced>, ApiError> {
     let (source, partition, record) = prepare(&call, &topic, input).await.map_err(not_written)?;
+    send(&source, partition, record, Compression::None).await.map(Json)
+}
+
+/// The error states whether the record may have been written. With status 413, it was not.
+pub(super) async fn send(
+    target: &Source,
+    partition: Option<i32>,
+    record: Record,
+    compression: Compression,
+) -> Result<Produced, ApiError> {
     let config = ProducerConfig {
+        compression,
         linger: Duration::ZERO,
-        request_bytes: REQUEST_BYTES,
+        request_bytes: RECORD_BYTES,
+        buffer_bytes: RECORD_BYTES,
         delivery_timeout: DELIVERY_TIMEOUT,
         ..ProducerConfig::default()
     };
-    let producer = Producer::new(source.client, config);
-    let receipt = producer.send(&topic, partition, record).await;
+    let producer = Producer::new(target.client.clone(), config);
+    let receipt = producer.send(&target.topic.name, partition, record).await;
     let mut receipt = receipt.map_err(|error| not_written(error.into()))?;
     let outcome = timeout(TIMEOUT, receipt.outcome()).await;
     let outcome =
         outcome.map_err(|_| maybe_written(ApiError::unavailable("the write timed out")))?;
     let delivery = outcome.map_err(|failed| send_error(&failed))?;
-    Ok(Json(Produced { partition: delivery.partition, offset: delivery.offset }))
+    Ok(Produced { partition: delivery.partition, offset: delivery.offset })
+}
+
+/// `None` leaves the choice to the producer, which hashes the key.
+pub(super) fn choose_partition(
+    call: &Call,
+    target: &Source,
+    requested: Option<i32>,
+    has_key: bool,
+) -> Result<Option<i32>, ApiError> {
+    let mut partitions = target.partitions(requested)?;
+    // A new producer would send every keyless record to the first partition.
+    partitions.retain(|number| !has_key && target.leader(*number).is_some());
+    let random = call.shared.host.random() as usize % partitions.len().max(1);
+    Ok(requested.or(partitions.get(random).copied()))
 }
 
 async fn prepare(
@@ -96,11 +125,7 @@ async fn prepare(
         return Err(ApiError::bad_request(format!("send at most {HEADERS} headers")));
     }
     let source = Source::open(call, topic, Operation::Write, Isolation::default()).await?;
-    let mut partitions = source.partitions(input.partition)?;
-    // A new producer would send every keyless record to the first partition.
-    partitions.retain(|number| input.key.is_none() && source.leader(*number).is_some());
-    let random = call.shared.host.random() as usize % partitions.len().max(1);
-    let partition = input.partition.or(partitions.get(random).copied());
+    let partition = choose_partition(call, &source, input.partition, input.key.is_some())?;
     let header = |it: NewHeader| Header { name: it.name.into(), value: it.value.map(Bytes::from) };
     let record = Record {
         key: encode(call, topic, "key", input.key).await?,
@@ -139,6 +164,9 @@ fn to_bytes(format: Encoding, data: String) -> Result<Bytes, String> {
             json::validate(data.as_bytes()).map_err(|cause| format!("invalid JSON: {cause}"))?;
             Ok(data.into())
         }
+        Encoding::Int16 => integer::encode(&data, 2),
+        Encoding::Int32 => integer::encode(&data, 4),
+        Encoding::Int64 => integer::encode(&data, 8),
         Encoding::Base64 => {
             let bytes = STANDARD.decode(compact());
             bytes.map(Bytes::from).map_err(|error| format!("invalid Base64: {error}"))
@@ -153,7 +181,7 @@ fn to_bytes(format: Encoding, data: String) -> Result<Bytes, String> {
     }
 }
 
-fn not_written(error: ApiError) -> ApiError {
+pub(super) fn not_written(error: ApiError) -> ApiError {
     ApiError::new(error.status(), format!("the record was not written: {error}"))
 }
 
@@ -164,7 +192,12 @@ fn maybe_written(error: ApiError) -> ApiError {
 
 fn send_error(failed: &SendError) -> ApiError {
     let error = ApiError::from(failed.cause.as_ref().unwrap_or(&failed.error));
-    if failed.maybe_written { maybe_written(error) } else { not_written(error) }
+    match (failed.maybe_written, error.status()) {
+        (false, _) => not_written(error),
+        // An earlier attempt may have succeeded, so the caller must not take it for a rejection.
+        (true, StatusCode::PAYLOAD_TOO_LARGE) => maybe_written(ApiError::conflict(error)),
+        (true, _) => maybe_written(error),
+    }
 }
 
 #[cfg(test)]

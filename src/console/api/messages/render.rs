@@ -10,11 +10,18 @@ use ottla_core::protocol::batch::Record;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{json, wire_fields};
-use crate::{ApiError, call::Call, tools::Decoded};
+use super::{integer, json, wire_fields};
+use crate::{
+    ApiError,
+    call::Call,
+    tools::{Decoded, GroupRecords},
+};
 
 /// Larger data is not decoded with a schema or as Protobuf fields.
 const DECODE_BYTES: usize = 4 << 20;
+/// Larger data is not decoded as a record of the group coordinator.
+const GROUP_RECORD_BYTES: usize = 2 << 20;
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const DECODE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The cost of a record or a header besides its text.
 const OVERHEAD_BYTES: usize = 128;
@@ -30,6 +37,10 @@ pub(super) enum Format {
     Avro,
     Protobuf,
     Hex,
+    Int16,
+    Int32,
+    Int64,
+    ConsumerOffsets,
 }
 
 /// The registry's result for a key or a value. `None` if it was not consulted.
@@ -74,7 +85,7 @@ pub(super) struct RecordView {
     pub(super) value: Option<Payload>,
     pub(super) headers: Vec<HeaderView>,
     header_count: usize,
-    /// Kept only for a download, because it holds its whole batch in memory.
+    /// Kept only for a download or a copy, because it holds its whole batch in memory.
     #[serde(skip)]
     pub(super) raw: Option<Record>,
 }
@@ -106,6 +117,15 @@ pub(super) struct Reading<'a> {
 impl<'a> Reading<'a> {
     pub(super) fn new(data: &'a [u8], format: Format, lookup: &'a Lookup) -> Self {
         let fallback = |note: &str| Self { note: Some(note.to_owned()), ..Self::detect(data) };
+        let integer = |name, size: usize| match integer::decode(data).filter(|_| data.len() == size)
+        {
+            Some(number) => Self::of(name, Some(number.to_string().into())),
+            None => fallback(&format!(
+                "not a {}-bit integer: it has {} byte(s) instead of {size}",
+                8 * size,
+                data.len()
+            )),
+        };
         match (format, lookup) {
             (_, Some(Ok(decoded))) => {
                 let is_other = matches!(
@@ -123,7 +143,11 @@ impl<'a> Reading<'a> {
             }
             (_, Some(Err(cause))) => fallback(cause),
             (Format::Auto, None) => Self::detect(data),
-            (Format::Hex, None) => Self::of("hex", None),
+            // Only `Renderer` decodes the latter, because a value's format depends on its key.
+            (Format::Hex | Format::ConsumerOffsets, None) => Self::of("hex", None),
+            (Format::Int16, None) => integer("int16", 2),
+            (Format::Int32, None) => integer("int32", 4),
+            (Format::Int64, None) => integer("int64", 8),
             (Format::Text, None) => match std::str::from_utf8(data) {
                 Ok(text) => Self::of("text", Some(text.into())),
                 Err(error) => fallback(&format!("not text: {error}")),
@@ -133,12 +157,18 @@ impl<'a> Reading<'a> {
                 Err(cause) => fallback(&format!("not JSON: {cause}")),
             },
             (Format::Avro, None) => fallback("not decoded as Avro: the data has no schema ID"),
-            (Format::Protobuf, None) if data.len() > DECODE_BYTES => fallback(&too_large()),
+            (Format::Protobuf, None) if data.len() > DECODE_BYTES => {
+                fallback(&too_large(DECODE_BYTES))
+            }
             (Format::Protobuf, None) => match wire_fields::to_json(data) {
                 Some(json) => Self::of("protobuf-wire", Some(json.into())),
                 None => fallback("not Protobuf: no schema ID and no valid wire format"),
             },
         }
+    }
+
+    pub(super) fn is_integer(&self) -> bool {
+        matches!(self.format, "int16" | "int32" | "int64")
     }
 
     const fn of(format: &'static str, text: Option<Cow<'a, str>>) -> Self {
@@ -166,8 +196,8 @@ impl<'a> Reading<'a> {
     }
 }
 
-fn too_large() -> String {
-    format!("not decoded: larger than {} MiB", DECODE_BYTES >> 20)
+fn too_large(limit_bytes: usize) -> String {
+    format!("not decoded: larger than {} MiB", limit_bytes >> 20)
 }
 
 pub(super) fn hex(data: &[u8]) -> String {
@@ -179,7 +209,9 @@ pub(super) fn hex(data: &[u8]) -> String {
 pub(super) fn schema_id(data: Option<&Bytes>, format: Format) -> Option<i32> {
     let (&[0, a, b, c, d], _) = data?.split_first_chunk::<5>()? else { return None };
     let id = i32::from_be_bytes([a, b, c, d]);
-    (id > 0 && !matches!(format, Format::Text | Format::Hex)).then_some(id)
+    let uses_registry =
+        matches!(format, Format::Auto | Format::Json | Format::Avro | Format::Protobuf);
+    (id > 0 && uses_registry).then_some(id)
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -189,20 +221,75 @@ pub(super) struct Renderer {
     /// The most text of the key, of the value, and of all headers together.
     pub(super) text_bytes: usize,
     pub(super) keeps_raw: bool,
+    group_records: Option<&'static dyn GroupRecords>,
 }
 
 impl Renderer {
-    pub(super) fn render(self, partition: i32, record: &Record, lookups: &Lookups) -> RecordView {
-        let payload = |data: &Option<Bytes>, format, lookup| {
-            let data = data.as_deref()?;
-            Some(Reading::new(data, format, lookup).into_payload(data, self.text_bytes))
+    pub(super) fn new(call: &Call, topic: &str, formats: [Format; 2], text_bytes: usize) -> Self {
+        let [key, value] = formats.map(|format| match format {
+            Format::Auto if topic == OFFSETS_TOPIC => Format::ConsumerOffsets,
+            other => other,
+        });
+        let group_records = call.shared.extra_tools.group_records;
+        Self { key, value, text_bytes, keeps_raw: false, group_records }
+    }
+
+    /// The key's bytes and their reading. `None` if it is null.
+    pub(super) fn read_key<'a>(
+        self,
+        record: &'a Record,
+        lookup: &'a Lookup,
+    ) -> Option<(&'a Bytes, Reading<'a>)> {
+        let key = record.key.as_ref()?;
+        let reading = match self.key {
+            Format::ConsumerOffsets => self.read_group_record(key, |codecs| codecs.key(key)),
+            format => Reading::new(key, format, lookup),
         };
+        Some((key, reading))
+    }
+
+    /// The value's bytes and their reading. `None` for a tombstone.
+    pub(super) fn read_value<'a>(
+        self,
+        record: &'a Record,
+        lookup: &'a Lookup,
+    ) -> Option<(&'a Bytes, Reading<'a>)> {
+        let value = record.value.as_ref()?;
+        let reading = match self.value {
+            Format::ConsumerOffsets => self.read_group_record(value, |codecs| {
+                codecs.value(record.key.as_ref().ok_or("the record has no key")?, value)
+            }),
+            format => Reading::new(value, format, lookup),
+        };
+        Some((value, reading))
+    }
+
+    fn read_group_record(
+        self,
+        data: &[u8],
+        decode: impl FnOnce(&dyn GroupRecords) -> Result<String, String>,
+    ) -> Reading<'_> {
+        let json = match self.group_records {
+            Some(_) if data.len() > GROUP_RECORD_BYTES => Err(too_large(GROUP_RECORD_BYTES)),
+            Some(codecs) => decode(codecs)
+                .map_err(|cause| format!("not decoded as a record of {OFFSETS_TOPIC}: {cause}")),
+            None => Err("not decoded: this console was built without that format".to_owned()),
+        };
+        match json {
+            Ok(json) => Reading::of("consumer-offsets", Some(json.into())),
+            Err(note) => Reading { note: Some(note), ..Reading::detect(data) },
+        }
+    }
+
+    pub(super) fn render(self, partition: i32, record: &Record, lookups: &Lookups) -> RecordView {
+        let payload =
+            |(data, reading): (&Bytes, Reading<'_>)| reading.into_payload(data, self.text_bytes);
         RecordView {
             partition,
             offset: record.offset.0,
             timestamp_ms: record.timestamp_ms,
-            key: payload(&record.key, self.key, &lookups.key),
-            value: payload(&record.value, self.value, &lookups.value),
+            key: self.read_key(record, &lookups.key).map(payload),
+            value: self.read_value(record, &lookups.value).map(payload),
             headers: self.headers(record),
             header_count: record.headers.len(),
             raw: self.keeps_raw.then(|| record.clone()),
@@ -255,7 +342,7 @@ impl Decoder {
         let (id, data) = (schema_id(data, format)?, data?.clone());
         let failed = |cause: &str| Some(Err(format!("not decoded with schema {id}: {cause}")));
         if data.len() > DECODE_BYTES {
-            return Some(Err(too_large()));
+            return Some(Err(too_large(DECODE_BYTES)));
         }
         if let Some(cause) = self.outage.as_ref().or_else(|| self.rejected.get(&id)) {
             return failed(cause);
@@ -307,6 +394,18 @@ mod tests {
             let shown = show(b"\xff", format, 100);
             assert_eq!((shown.format, shown.note.is_some()), ("hex", true));
         }
+    }
+
+    #[test]
+    fn an_integer_keeps_every_digit_and_needs_its_exact_size() {
+        let data = Bytes::copy_from_slice(&9_007_199_254_740_993_i64.to_be_bytes());
+        let shown = show(&data, Format::Int64, 100);
+        assert_eq!((shown.format, shown.text.as_str()), ("int64", "9007199254740993"));
+        let note = show(&data, Format::Int32, 100).note.unwrap();
+        assert_eq!(note, "not a 32-bit integer: it has 8 byte(s) instead of 4");
+        // Its first bytes look like a schema ID.
+        assert!(schema_id(Some(&data), Format::Auto).is_some());
+        assert_eq!(schema_id(Some(&data), Format::Int64), None);
     }
 
     #[test]

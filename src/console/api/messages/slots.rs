@@ -10,6 +10,7 @@ use crate::ApiError;
 
 const SCANS: usize = 8;
 const EXPORTS: usize = 2;
+const RESENDS: usize = 2;
 const TAILS: usize = 16;
 /// The decompressed batches in memory, over all requests.
 const BATCHES: usize = 4;
@@ -20,15 +21,16 @@ pub(super) type Permit = OwnedSemaphorePermit;
 pub(super) struct Slots {
     scans: Arc<Semaphore>,
     exports: Arc<Semaphore>,
+    resends: Arc<Semaphore>,
     tails: Arc<Semaphore>,
     batches: Arc<Semaphore>,
 }
 
 impl Slots {
     pub(super) fn new() -> Self {
-        let [scans, exports, tails, batches] =
-            [SCANS, EXPORTS, TAILS, BATCHES].map(|limit| Arc::new(Semaphore::new(limit)));
-        Self { scans, exports, tails, batches }
+        let [scans, exports, resends, tails, batches] =
+            [SCANS, EXPORTS, RESENDS, TAILS, BATCHES].map(|limit| Arc::new(Semaphore::new(limit)));
+        Self { scans, exports, resends, tails, batches }
     }
 
     pub(super) fn scan(&self) -> Result<Permit, ApiError> {
@@ -37,6 +39,10 @@ impl Slots {
 
     pub(super) fn export(&self) -> Result<Permit, ApiError> {
         take(&self.exports, EXPORTS, "exports")
+    }
+
+    pub(super) fn resend(&self) -> Result<Permit, ApiError> {
+        take(&self.resends, RESENDS, "records being sent again")
     }
 
     pub(super) fn tail(&self) -> Result<Permit, ApiError> {

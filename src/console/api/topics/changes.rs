@@ -9,12 +9,10 @@ use ottla_client::{Client, Lane, NewTopic, Target};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::{
-    configs::without_units,
-    metadata::{check_name, wire_name},
-};
+use super::metadata::{check_name, wire_name};
 use crate::{
     ApiError,
+    api::configs::without_units,
     call::{Call, Input, Params, Segment, confirm},
 };
 

@@ -18,7 +18,7 @@ pub(super) fn wire_name(topic: &str) -> TopicName {
     TopicName(StrBytes::from_string(topic.to_owned()))
 }
 
-pub(super) fn check_name(topic: &str) -> Result<(), ApiError> {
+pub(in crate::api) fn check_name(topic: &str) -> Result<(), ApiError> {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let has_legal_form = (1..=NAME_BYTES).contains(&topic.len()) && topic.bytes().all(is_legal);
     if has_legal_form && topic != "." && topic != ".." {
@@ -72,7 +72,7 @@ pub(super) async fn all(
     Ok(client.view())
 }
 
-pub(super) async fn one(
+pub(in crate::api) async fn one(
     client: &Client,
     topic: &str,
     warnings: &mut Vec<String>,

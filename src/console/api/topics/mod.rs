@@ -3,11 +3,13 @@
 mod changes;
 mod configs;
 mod damage;
+mod deletion;
 mod list;
 mod metadata;
 mod partitions;
 mod usage;
 
+pub(super) use self::metadata::{check_name, one as describe_topic};
 use super::Api;
 
 pub(super) fn routes(api: Api) -> Api {
@@ -18,6 +20,8 @@ pub(super) fn routes(api: Api) -> Api {
         .delete("/topics/{topic}", changes::delete)
         .get("/topics/{topic}/partitions", partitions::list)
         .post("/topics/{topic}/partitions", changes::add_partitions)
+        .post("/topics/{topic}/record-deletion", deletion::delete)
+        .post("/topics/{topic}/record-deletion/preview", deletion::preview)
         .get("/topics/{topic}/damage", damage::list)
         .get("/topics/{topic}/configs", configs::list)
         .put("/topics/{topic}/configs", configs::change)
