@@ -9,6 +9,7 @@ pub(crate) mod latency;
 pub(crate) mod peers;
 pub(crate) mod points;
 mod sampler;
+pub(crate) mod topics;
 
 use parking_lot::Mutex;
 
@@ -18,4 +19,5 @@ pub(crate) use self::{grid::Grid, peers::handle_call, sampler::run};
 pub(crate) struct History {
     points: Mutex<points::Points>,
     lag: Mutex<lag::LagStore>,
+    topics: Mutex<topics::TopicStore>,
 }

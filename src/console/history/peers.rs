@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use futures::future::join_all;
 use ottla_core::{
-    base::NodeId,
+    base::{NodeId, TopicId},
     service::{Host, HostError},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
-use super::{Grid, lag::GroupChanges, points::Point};
+use super::{Grid, lag::GroupChanges, points::Point, topics::TopicPoints};
 use crate::call::Shared;
 
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,6 +28,8 @@ enum Request {
     Points(Grid),
     Group(String, Grid),
     Offsets(Partitions),
+    /// The topic's ID.
+    Topic(String, Grid),
 }
 
 /// Handles another node's request. The response to an unknown request is empty.
@@ -43,6 +45,10 @@ pub(crate) fn handle_call(shared: &Shared, request: &Bytes) -> Bytes {
             encode(&changes)
         }
         Ok(Request::Offsets(partitions)) => encode(&local_offsets(&*shared.host, partitions)),
+        Ok(Request::Topic(id, grid)) => {
+            let points = id.parse().ok().map(|id| history.topics.lock().topic(id, grid));
+            encode(&points.unwrap_or_default())
+        }
         Err(_) => Bytes::new(),
     }
 }
@@ -83,6 +89,12 @@ pub(crate) async fn points(shared: &Shared, grid: Grid) -> Responses<Vec<Point>>
 pub(crate) async fn group(shared: &Shared, id: &str, grid: Grid) -> Responses<GroupChanges> {
     let request = Request::Group(id.to_owned(), grid);
     collect(shared, &request, || shared.history.lag.lock().group(id, grid)).await
+}
+
+/// Requests every node, because the topic's replicas may have moved within the range.
+pub(crate) async fn topic(shared: &Shared, id: TopicId, grid: Grid) -> Responses<TopicPoints> {
+    let request = Request::Topic(id.to_string(), grid);
+    collect(shared, &request, || shared.history.topics.lock().topic(id, grid)).await
 }
 
 async fn collect<T: DeserializeOwned + Default>(

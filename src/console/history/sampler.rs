@@ -31,7 +31,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         let at_ms = floor(host.clock().wall_ms(), FINE_STEP_MS);
         let Some(mut sample) = host.sample().await else { return };
-        let taken = Instant::now();
+        let (taken, topics) = (Instant::now(), host.topic_samples());
         let readings = match sample.committed.take() {
             Some(committed) => Some(readings(host, committed).await),
             None => None,
@@ -43,6 +43,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             point.set_interval(before, &sample, taken - *before_taken);
         }
         history.points.lock().push(&point);
+        history.topics.lock().push(at_ms, point.elapsed_ms, &topics);
         history.lag.lock().push(at_ms, readings.unwrap_or_default(), sample.is_committed_truncated);
         previous = Some((taken, sample));
         let wait_ms = FINE_STEP_MS - host.clock().wall_ms().rem_euclid(FINE_STEP_MS) + MARGIN_MS;

@@ -54,9 +54,7 @@ impl Metrics {
     /// Appends the combination of the points that some nodes have for one timestamp.
     fn push(&mut self, points: &[&Point]) {
         let rate = |count: fn(&Point) -> u64| {
-            let intervals = points.iter().filter(|point| point.elapsed_ms > 0);
-            let rates = intervals.map(|point| count(point) as f64 * 1e3 / point.elapsed_ms as f64);
-            rates.reduce(|a, b| a + b).map(|sum| (sum * 100.0).round() / 100.0)
+            total_rate(points.iter().map(|point| (count(point), point.elapsed_ms)))
         };
         let sum = |value: fn(&Point) -> Option<u64>| {
             points.iter().filter_map(|point| value(point)).reduce(u64::saturating_add)
@@ -96,6 +94,13 @@ impl Metrics {
         }
         metrics
     }
+}
+
+/// The sum of the rates per second of counts in intervals. `None` if every interval is empty.
+pub(super) fn total_rate(intervals: impl Iterator<Item = (u64, u64)>) -> Option<f64> {
+    let intervals = intervals.filter(|(_, elapsed_ms)| *elapsed_ms > 0);
+    let rates = intervals.map(|(count, elapsed_ms)| count as f64 * 1e3 / elapsed_ms as f64);
+    rates.reduce(|a, b| a + b).map(|sum| (sum * 100.0).round() / 100.0)
 }
 
 /// The grid for a request's `range_ms`.

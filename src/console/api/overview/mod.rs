@@ -3,6 +3,7 @@
 mod group_history;
 mod health;
 mod history;
+mod topic_history;
 
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ pub(super) fn routes(api: Api) -> Api {
         .get("/health", health::get)
         .get("/history", history::get)
         .get("/history/group", group_history::get)
+        .get("/history/topic", topic_history::get)
         .described_by(include_str!("openapi.json"))
 }
 
