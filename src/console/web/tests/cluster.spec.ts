@@ -1,4 +1,4 @@
-import type { Page } from "@playwright/test";
+import type { APIResponse, Locator, Page } from "@playwright/test";
 import {
   checkAccessibility,
   type Cluster,
@@ -27,6 +27,29 @@ async function createTopic(
   const topic = unique("moved");
   await cluster.ottla(["topic", "create", topic, "-p", `${partitions}`, "-r", `${replicas}`]);
   return topic;
+}
+
+function button(scope: Page | Locator, name: string): Locator {
+  return scope.getByRole("button", { name, exact: true });
+}
+
+async function partitions(
+  page: Page,
+  cluster: Cluster,
+  topic: string,
+): Promise<{ replicas: number[] }[]> {
+  const path = `/topics/${topic}/partitions`;
+  return (await read<{ partitions: { replicas: number[] }[] }>(page, cluster, path)).partitions;
+}
+
+/** Gives every partition these replicas, and waits until it has them. */
+async function assign(page: Page, cluster: Cluster, topic: string, nodes: number[]): Promise<void> {
+  await cluster.ottla(["topic", "reassign", topic, "--replicas", nodes.join(","), "--execute"]);
+  await expect(async () => {
+    expect(await read(page, cluster, "/cluster/reassignments")).toMatchObject({ running: 0 });
+    for (const { replicas } of await partitions(page, cluster, topic))
+      expect(replicas).toEqual(nodes);
+  }).toPass();
 }
 
 test("the diagram, the tables and a node's page describe the cluster", async ({
@@ -71,15 +94,7 @@ test("a plan starts only if it still applies, and its throttle is removed", asyn
 }) => {
   const cluster = await startCluster({ overrides: NO_BALANCER });
   const topic = await createTopic(cluster, 1, 1);
-  const assign = async (replicas: string): Promise<void> => {
-    await cluster.ottla(["topic", "reassign", topic, "--replicas", replicas, "--execute"]);
-    await expect
-      .poll(() => read(page, cluster, "/cluster/reassignments"))
-      .toMatchObject({
-        running: 0,
-      });
-  };
-  await assign("1");
+  await assign(page, cluster, topic, [1]);
   await page.goto(cluster.url("/cluster/reassignments"));
   await expect(page.getByText("No reassignments in progress")).toBeVisible();
   await checkAccessibility(page);
@@ -98,7 +113,7 @@ test("a plan starts only if it still applies, and its throttle is removed", asyn
   const start = dialog.getByRole("button", { name: "Start reassignment" });
   await expect(dialog.getByRole("cell")).toHaveText([`${topic}-0`, "1", "3", /B$/]);
   await checkAccessibility(page);
-  await assign("2");
+  await assign(page, cluster, topic, [2]);
   await start.click();
   await expect(dialog.getByRole("alert")).toContainText("has changed since the preview");
   await page.keyboard.press("Escape");
@@ -159,4 +174,185 @@ test("a node leaves and rejoins the voters, and drains without the browser", asy
   await page.getByRole("button", { name: "Cancel drain" }).click();
   await dialog.getByRole("button", { name: "Allow replicas" }).click();
   await expect(page.getByRole("button", { name: "Drain node" })).toBeVisible();
+});
+
+test("broker configs are set for the cluster and for a node", async ({ page, startCluster }) => {
+  const cluster = await startCluster({ nodes: 1 });
+  const dialog = page.getByRole("dialog");
+  const cells = (key: string): Locator =>
+    page
+      .getByRole("row")
+      .filter({ has: page.getByText(key, { exact: true }) })
+      .getByRole("cell");
+  const expectConfig = async (key: string, value: string, source: string): Promise<void> => {
+    await expect(cells(key).nth(1)).toHaveText(value);
+    await expect(cells(key).nth(2)).toHaveText(source);
+  };
+  const search = (key: string): Promise<void> => page.getByLabel("Search configs").fill(key);
+  const key = "log.retention.ms";
+
+  await page.goto(cluster.url("/cluster/configuration"));
+  await checkAccessibility(page);
+  await search(key);
+  await expectConfig(key, "Not set", "Each node");
+  await button(page, `Edit ${key}`).click();
+  await dialog.getByLabel("Value").fill(SCRIPT);
+  await confirm(page, "cluster", "Save");
+  await expect(dialog.getByRole("alert")).toContainText(SCRIPT);
+  await checkAccessibility(page);
+  await dialog.getByLabel("Value").fill("3d");
+  await button(dialog, "Save").click();
+  await expectConfig(key, "3 d", "Cluster");
+
+  await page.getByLabel("Configs of").selectOption("1");
+  await expect(page.getByLabel("Only set on this node")).toBeVisible();
+  await expectConfig(key, "3 d", "Cluster");
+  await button(page, `Edit ${key}`).click();
+  await dialog.getByLabel("Value").fill("5d");
+  await confirm(page, "1", "Save");
+  await expectConfig(key, "5 d", "Node");
+  expect(await cluster.ottla(["config", "get", "--broker", "1", key])).toContain("432000000");
+  await button(page, `Reset ${key}`).click();
+  await confirm(page, "1", "Reset");
+  await expectConfig(key, "3 d", "Cluster");
+
+  await search("node.id");
+  await expectConfig("node.id", "1", "Node file");
+  await expect(cells("node.id").last()).toHaveText("Read-only");
+  await search("background.threads");
+  await button(page, "Edit background.threads").click();
+  await dialog.getByLabel("Value").fill("11");
+  await button(dialog, "Save").click();
+  await expect(page.getByText("background.threads has no effect")).toBeVisible();
+
+  const [secret, password] = ["listener.name.plaintext.ssl.key.password", unique("password")];
+  await button(page, "Set a listener's config").click();
+  await dialog.getByLabel("Listener").fill("PLAINTEXT");
+  await dialog.getByLabel("Key").fill("ssl.key.password");
+  await dialog.getByLabel("Value").fill(password);
+  await expect(dialog.getByLabel("Value")).toHaveAttribute("type", "password");
+  await checkAccessibility(page);
+  await button(dialog, "Save").click();
+  await expect(dialog).toBeHidden();
+  await search("");
+  await expectConfig(secret, "Hidden", "Node");
+  await checkAccessibility(page);
+  const path = "/cluster/nodes/1/configs";
+  expect(JSON.stringify(await read(page, cluster, path))).not.toContain(password);
+
+  for (const [route, data, status, cause] of [
+    [path, { set: { "node.id": "2" } }, 400, "cannot be changed dynamically"],
+    [path, { set: { "log.retention.bytes": "1" } }, 400, "cannot be undone"],
+    [path, { set: { "log.retention.mss": "1" } }, 400, "did you mean"],
+    ["/cluster/configs", { set: { "ssl.key.password": "x" } }, 400, "per broker"],
+    ["/cluster/nodes/9/configs", { reset: ["max.connections"] }, 404, "not registered"],
+  ] as const) {
+    const response = await page.request.put(cluster.api(route), { data });
+    expect([response.status(), await response.text()]).toEqual([
+      status,
+      expect.stringContaining(cause),
+    ]);
+  }
+});
+
+test("preferred leaders are elected", async ({ page, cluster }) => {
+  const topic = await createTopic(cluster, 2, 2);
+  // A new order of the same replicas leaves the leader in place.
+  await assign(page, cluster, topic, [1, 2]);
+  await cluster.ottla(["topic", "elect-leaders", topic]);
+  await expect
+    .poll(() => partitions(page, cluster, topic))
+    .toMatchObject([{ leader: 1 }, { leader: 1 }]);
+  await assign(page, cluster, topic, [2, 1]);
+
+  await page.goto(cluster.url(`/topics/${topic}/partitions`));
+  await page.getByRole("link", { name: "Elect leaders" }).click();
+  await expect(page.getByText("2 partitions without the preferred leader")).toBeVisible();
+  await checkAccessibility(page);
+  await button(page, `Elect ${topic}-1`).click();
+  await checkAccessibility(page);
+  await button(page.getByRole("dialog"), "Elect").click();
+  await expect
+    .poll(() => partitions(page, cluster, topic))
+    .toMatchObject([{ leader: 1 }, { leader: 2 }]);
+  await button(page, "Elect 1 leader").click();
+  await button(page.getByRole("dialog"), "Elect").click();
+  await expect(page.getByText("Every partition has its preferred leader")).toBeVisible();
+  expect(await partitions(page, cluster, topic)).toMatchObject([{ leader: 2 }, { leader: 2 }]);
+});
+
+test("a lost node's partition gets an unclean leader, and the node is unregistered @long", async ({
+  page,
+  startCluster,
+}) => {
+  test.slow();
+  const cluster = await startCluster({ nodes: 4, overrides: NO_BALANCER });
+  const dialog = page.getByRole("dialog");
+  const [stale, only] = [await createTopic(cluster, 1, 2), await createTopic(cluster, 1, 1)];
+  const state = async (): Promise<unknown> => (await partitions(page, cluster, stale))[0];
+  const blocker = async (node: number): Promise<string | null> =>
+    (
+      await read<{ blocker: string | null }>(
+        page,
+        cluster,
+        `/cluster/nodes/${node}/unregistration/plan`,
+      )
+    ).blocker;
+  const { nodes } = await read<{ nodes: { role: string }[] }>(page, cluster, "/cluster");
+  if (nodes[3].role !== "learner") await cluster.ottla(["quorum", "remove-voter", "4"]);
+  await cluster.ottla(["config", "set", "--topic", stale, "min.insync.replicas=1"]);
+  await assign(page, cluster, only, [4]);
+  await assign(page, cluster, stale, [4, 3]);
+  await cluster.ottla(["produce", stale], "kept\n");
+
+  await page.goto(cluster.url("/cluster/nodes/4"));
+  await button(page, "Unregister node").click();
+  await expect(dialog.getByRole("alert")).toContainText("it is online");
+  await checkAccessibility(page);
+  const unregister = (query: string): Promise<APIResponse> =>
+    page.request.delete(cluster.api(`/cluster/nodes/4?${query}`));
+  expect((await unregister("confirm=4&force=true")).status()).toBe(409);
+  await page.goto("about:blank");
+
+  // Node 3 misses a record, and returns after its only source is lost.
+  process.kill(cluster.pid(3), "SIGSTOP");
+  await expect(async () => {
+    expect(await state()).toMatchObject({ leader: 4, isr: [4] });
+    expect(await blocker(3)).toContain("it is a voter");
+  }).toPass();
+  await cluster.ottla(["produce", stale], "lost\n");
+  cluster.kill(4);
+  process.kill(cluster.pid(3), "SIGCONT");
+  await expect(async () => expect(await state()).toMatchObject({ leader: null })).toPass();
+  expect(await (await page.request.get(cluster.api("/cluster/nodes/4/configs"))).text()).toContain(
+    "is offline",
+  );
+
+  await page.goto(cluster.url("/cluster/elections?type=unclean"));
+  await expect(button(page, `Elect ${only}-0`)).toBeDisabled();
+  await expect(button(page, `Elect ${stale}-0`)).toBeEnabled();
+  await checkAccessibility(page);
+  const data = { partitions: [{ topic: stale, partition: 0 }], unclean: true };
+  expect((await page.request.post(cluster.api("/cluster/elections"), { data })).status()).toBe(400);
+  await button(page, `Elect ${stale}-0`).click();
+  await expect(dialog).toContainText("permanently lost");
+  const replicas = dialog.getByRole("table", { name: "Replicas" }).locator("tbody tr");
+  await expect(replicas).toHaveText([/3onlineNo\d+1none$/, /4fencedYes/]);
+  await checkAccessibility(page);
+  await confirm(page, "unclean", "Elect and accept the loss");
+  await expect.poll(state).toMatchObject({ leader: 3 });
+  expect(await cluster.ottla(["consume", stale, "--from-beginning", "--until-end"])).toBe("kept\n");
+
+  expect((await unregister("force=true")).status()).toBe(400);
+  expect(await (await unregister("confirm=4")).text()).toContain(`including ${only}-0`);
+  await page.goto(cluster.url("/cluster/nodes/4"));
+  await button(page, "Unregister node").click();
+  await expect(dialog).toContainText(`${only}-0`);
+  await dialog.getByLabel(/to confirm$/).fill("4");
+  await expect(button(dialog, "Unregister")).toBeDisabled();
+  await dialog.getByLabel("Give up the records").check();
+  await checkAccessibility(page);
+  await button(dialog, "Unregister").click();
+  await expect(page.getByText("Unregistered node 4.")).toBeVisible();
+  await expect.poll(async () => (await unregister("confirm=4")).status()).toBe(404);
 });

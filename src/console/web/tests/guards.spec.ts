@@ -39,6 +39,16 @@ test("foreign hosts and cross-site requests are rejected, except by probes", asy
     }
     expect((await call(`${origin}/unknown`, headers)).status).toBe(404);
   }
+  for (const [method, path] of [
+    ["POST", "/topics/orders/record-deletion"],
+    ["POST", "/topics/orders/records/resend"],
+    ["POST", "/cluster/elections"],
+    ["PUT", "/cluster/configs"],
+    ["DELETE", "/cluster/nodes/99?confirm=99"],
+  ]) {
+    const response = await call(cluster.api(path), { Origin: "http://other.test" }, method);
+    expect(response, path).toEqual({ status: 403, body: expect.stringContaining("cross-site") });
+  }
   expect((await call(cluster.api("/topics"), { Host: "localhost:1" })).status).toBe(200);
 });
 

@@ -1,5 +1,6 @@
+import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
-import type { Locator, Page } from "@playwright/test";
+import type { APIResponse, Locator, Page } from "@playwright/test";
 import { checkAccessibility, type Cluster, expect, SCRIPT, tabTo, test, unique } from "./harness";
 
 async function createTopic(cluster: Cluster, ...options: string[]): Promise<string> {
@@ -199,4 +200,152 @@ test("bounds 20 MB records and cancels a search @long", async ({ page, cluster }
   await page.unroute("**/records/search");
   await button(page, "Resume").click();
   await expect(rows(page)).toHaveText([/needle/]);
+});
+
+test("shows, filters and produces integers with every digit", async ({ page, cluster }) => {
+  const topic = await createTopic(cluster, "-p", "1");
+  const dialog = page.getByRole("dialog");
+  const [odd, even] = ["9007199254740993", "9007199254740992"];
+  await page.goto(cluster.url(`/topics/${topic}?from=oldest`));
+  await button(page, "Produce record").click();
+  await dialog.getByLabel("Key", { exact: true }).fill(odd);
+  await dialog.getByLabel("Key encoding").selectOption("int32");
+  await dialog.getByLabel("Value", { exact: true }).fill("-2");
+  await dialog.getByLabel("Value encoding").selectOption("int16");
+  await button(dialog, "Produce").click();
+  await expect(dialog.getByRole("alert")).toContainText("from -2147483648 to 2147483647");
+  await dialog.getByLabel("Key encoding").selectOption("int64");
+  await button(dialog, "Produce").click();
+  await expect(dialog).toBeHidden();
+  const data = { key: { format: "int64", data: even }, value: { format: "int32", data: "7" } };
+  await expect(await page.request.post(cluster.api(`/topics/${topic}/records`), { data })).toBeOK();
+
+  await page.reload();
+  await expect(rows(page)).toHaveText([/Int64\?9007199254740993Int16\?-2$/, /Int32\?7$/]);
+  await button(page, "Offset 0 of partition 0").click();
+  await expect(shown(page, "Key")).toHaveText("00 20 00 00 00 00 00 01");
+  await expect(page.getByText(`As a big-endian Int64: ${odd}`)).toBeVisible();
+  await checkAccessibility(page);
+  await page.getByLabel("Key format").selectOption("int64");
+  await page.getByLabel("Value format").selectOption("int32");
+  await expect(shown(page, "Key")).toHaveText(odd);
+  await expect(page.getByText("Not a 32-bit integer: it has 2 byte(s)")).toBeVisible();
+  await button(page, "Filters").click();
+  await page.getByLabel("Key equals").fill(even);
+  await button(page, "Apply").click();
+  await expect(rows(page)).toHaveText([/92(Hex)?7$/]);
+
+  await page.goto(cluster.url(`/topics/${topic}?value_format=int16&field=$&operator=lt&operand=0`));
+  await expect(rows(page)).toHaveText([/-2$/]);
+  const url = cluster.api(`/topics/${topic}/records/export.jsonl?key_format=int64&key=${odd}`);
+  expect(await (await page.request.get(url)).text()).toContain(`"key":${odd},"key_format":"int64"`);
+});
+
+test("sends the exact bytes of a record again", async ({ page, cluster }) => {
+  const [topic, other] = [
+    await createTopic(cluster, "-p", "2"),
+    await createTopic(cluster, "-p", "1"),
+  ];
+  const dialog = page.getByRole("dialog");
+  const records = (name: string): string => cluster.api(`/topics/${name}/records`);
+  const subject = `${topic}-value`;
+  await cluster.ottla(["schema", "register", subject, "-", "--type", "avro"], '"string"');
+  const headers = [
+    { name: SCRIPT, value: "\0" },
+    { name: "h", value: null },
+    { name: "h", value: "" },
+  ];
+  const originals = [
+    {
+      key: { format: "hex", data: "ff00" },
+      value: { format: "base64", data: randomBytes(300_000).toString("base64") },
+      headers,
+    },
+    { key: { format: "text", data: "" }, value: null },
+    { key: null, value: { format: "schema", subject, data: '"encoded"' } },
+  ];
+  for (const original of originals) {
+    const data = { ...original, partition: 1 };
+    await expect(await page.request.post(records(topic), { data })).toBeOK();
+  }
+  const stored = async (name: string, id: string): Promise<Record<string, unknown>> => {
+    const part = async (part: string): Promise<string | null> => {
+      const response = await page.request.get(`${records(name)}/${id}/${part}`);
+      return response.status() === 404 ? null : (await response.body()).toString("base64");
+    };
+    const { headers, timestamp_ms } = await (
+      await page.request.get(`${records(name)}/${id}`)
+    ).json();
+    return { key: await part("key"), value: await part("value"), headers, timestamp_ms };
+  };
+
+  await page.goto(cluster.url(`/topics/${topic}?record=1/0`));
+  await expect(page.getByText("This preview is truncated")).toBeVisible();
+  await button(page, "Send again").click();
+  await checkAccessibility(page);
+  await button(dialog, "Send").click();
+  await expect(page.getByText(`Produced to ${topic}, partition 1, at offset 3.`)).toBeVisible();
+  await expect(rows(page)).toHaveCount(4);
+  const [original, copy] = [await stored(topic, "1/0"), await stored(topic, "1/3")];
+  expect({ ...copy, timestamp_ms: 0 }).toEqual({ ...original, timestamp_ms: 0 });
+  expect(copy.timestamp_ms).not.toBe(original.timestamp_ms);
+
+  for (const offset of [0, 1, 2]) {
+    await page.goto(cluster.url(`/topics/${topic}?record=1/${offset}`));
+    await button(page, "Send again").click();
+    await dialog.getByLabel("Keep the timestamp").check();
+    if (offset === 1) {
+      await expect(dialog).toContainText("This record is a tombstone");
+      await dialog.getByLabel("Topic", { exact: true }).fill(`${other}-missing`);
+      await button(dialog, "Send").click();
+      await expect(dialog.getByRole("alert")).toContainText("was not written");
+      await checkAccessibility(page);
+    }
+    await dialog.getByLabel("Topic", { exact: true }).fill(other);
+    await button(dialog, "Send").click();
+    await expect(dialog).toBeHidden();
+    expect(await stored(other, `0/${offset}`)).toEqual(await stored(topic, `1/${offset}`));
+  }
+  const resend = (data: object): Promise<APIResponse> =>
+    page.request.post(`${records(other)}/resend`, { data });
+  expect((await resend({ partition: 0, offset: 99 })).status()).toBe(404);
+
+  // It fits the topic's limit of 1 MiB only when it is compressed.
+  const produce = ["produce", other, "-c", "zstd", "--max-record-bytes", "3000000"];
+  await cluster.ottla(produce, `${"x".repeat(2_000_000)}\n`);
+  await expect(await resend({ partition: 0, offset: 3, keep_timestamp: true })).toBeOK();
+  expect(await stored(other, "0/4")).toEqual(await stored(other, "0/3"));
+});
+
+test("decodes __consumer_offsets, and says why it cannot", async ({ page, cluster }) => {
+  const topic = await createTopic(cluster, "-p", "1");
+  const id = unique("readers");
+  const group = id + SCRIPT;
+  await cluster.ottla(["produce", topic], "a\nb\n");
+  await cluster.ottla(["consume", topic, "-g", group, "--from-beginning", "-n", "2"]);
+  const offsets = `/topics/__consumer_offsets?key=${id}`;
+
+  await page.goto(cluster.url(`${offsets}&field=offset&operand=2`));
+  await rows(page).first().getByRole("button").click();
+  const key = { group, topic, partition: 0, type: "offset_commit" };
+  expect(JSON.parse(await shown(page, "Key").innerText())).toEqual(key);
+  await expect(shown(page, "Value")).toContainText('"offset": 2,');
+  await checkAccessibility(page);
+  const assigned = "members[*].assignment.assigned[*].topic";
+  await page.goto(cluster.url(`${offsets}&field=${assigned}&operand=${topic}`));
+  await expect(rows(page).first()).toContainText('"type":"group_metadata"');
+
+  for (const key of ["0063", "0001 0001 67 0001 74 00000000"]) {
+    const data = { key: { format: "hex", data: key }, value: { format: "hex", data: "0003ff" } };
+    await expect(
+      await page.request.post(cluster.api(`/topics/${topic}/records`), { data }),
+    ).toBeOK();
+  }
+  const formats = "key_format=consumer_offsets&value_format=consumer_offsets";
+  await page.goto(cluster.url(`/topics/${topic}?${formats}&record=0/2`));
+  await expect(page.getByText("record type 99 is unknown")).toHaveCount(2);
+  await button(page, "Offset 3 of partition 0").click();
+  await expect(shown(page, "Key")).toContainText('"group": "g"');
+  await expect(page.getByText("the value is malformed")).toBeVisible();
+  await expect(shown(page, "Value")).toHaveText("00 03 ff");
 });

@@ -190,3 +190,57 @@ test("the audit log is filtered and paged", async ({ page, startCluster }) => {
   await expect(page.getByText("No event matches")).toBeVisible();
   await expect(button(page, "Older")).toBeDisabled();
 });
+
+test("maintenance tasks run with the user's own rights", async ({
+  page,
+  secureCluster: cluster,
+}) => {
+  const [user, password] = [unique("operator"), unique("a-long-password")];
+  const [topic, other] = [unique("own"), unique("other")];
+  for (const name of [topic, other]) await cluster.ottla(["topic", "create", name, "-p", "1"]);
+  await cluster.ottla(["produce", topic], "record\n");
+  await cluster.ottla(["user", "create", user], password);
+  const grant = (operation: string, ...resource: string[]): Promise<string> =>
+    cluster.ottla(["acl", "add", user, "--operation", operation, ...resource]);
+  const status = async (method: string, path: string, data?: object): Promise<number> =>
+    (await page.request.fetch(cluster.api(path), { method, data })).status();
+  await grant("describe", "--topic", topic);
+  await expect(() => logIn(page, cluster, user, password)).toPass();
+  await expect.poll(() => status("GET", `/history/topic?name=${topic}`)).toBe(200);
+
+  const deletion = `/topics/${topic}/record-deletion`;
+  const preview = await page.request.post(cluster.api(`${deletion}/preview`), {
+    data: { before: "end" },
+  });
+  const { topic_id } = await preview.json();
+  const remove = (): Promise<number> =>
+    status("POST", deletion, { confirm: topic, topic_id, offsets: [{ partition: 0, offset: 1 }] });
+  const resend = (to_topic: string): Promise<number> =>
+    status("POST", `/topics/${topic}/records/resend`, { partition: 0, offset: 0, to_topic });
+  const set = { "max.connections": "1000" };
+  const denied = [
+    await remove(),
+    await resend(topic),
+    await status("GET", `/history/topic?name=${other}`),
+    await status("POST", `/topics/${other}/record-deletion/preview`, { before: "end" }),
+    await status("POST", "/topics/__consumer_offsets/records/search", {}),
+    await status("GET", `/cluster/elections/plan?topic=${other}`),
+    await status("POST", "/cluster/elections", { partitions: [{ topic, partition: 0 }] }),
+    await status("GET", "/cluster/nodes/3/unregistration/plan"),
+    await status("DELETE", "/cluster/nodes/3?confirm=3"),
+    await status("GET", "/cluster/configs"),
+    await status("PUT", "/cluster/configs", { set }),
+    await status("GET", "/cluster/nodes/2/configs"),
+    await status("PUT", "/cluster/nodes/2/configs", { set }),
+  ];
+  expect(denied).toEqual(denied.map(() => 403));
+
+  // A copy needs Read on its source and Write on its target.
+  await grant("write", "--topic", other);
+  await expect.poll(() => status("GET", `/history/topic?name=${other}`)).toBe(200);
+  expect(await resend(other)).toBe(403);
+  await grant("read,delete", "--topic", topic);
+  await expect.poll(() => resend(other)).toBe(200);
+  expect(await resend(topic)).toBe(403);
+  await expect.poll(remove).toBe(200);
+});

@@ -125,3 +125,98 @@ test("a topic is created and deleted by keyboard", async ({ page, cluster }) => 
   await expect(page.locator("h1")).toHaveText("Topics");
   expect((await page.request.get(cluster.api(`/topics/${name}`))).status()).toBe(404);
 });
+
+test("a deletion removes only the previewed records", async ({ page, cluster }) => {
+  const name = unique("trimmed");
+  const dialog = page.getByRole("dialog");
+  const path = cluster.api(`/topics/${name}/record-deletion`);
+  const consume = (): Promise<string> =>
+    cluster.ottla(["consume", name, "-p", "0", "--from-beginning", "--until-end"]);
+  await cluster.ottla(["topic", "create", name, "-p", "2"]);
+  await cluster.ottla(["produce", name, "-p", "0"], "a\nb\nc\n");
+  await page.goto(cluster.url(`/topics/${name}`));
+  await button(page, "Delete records").click();
+  await dialog.getByLabel("Time (local)").fill("2001-01-01T00:00");
+  await button(dialog, "Preview").click();
+  await expect(dialog.getByRole("alert")).toContainText("nothing to delete");
+  await checkAccessibility(page);
+  await dialog.getByLabel("Records", { exact: true }).selectOption("offset");
+  await dialog.getByLabel("Offset", { exact: true }).fill("1");
+  await button(dialog, "Preview").click();
+  await expect(dialog.getByRole("alert")).toContainText(`${name}-1 before offset 1: it ends at 0`);
+  await dialog.getByLabel("Partition").selectOption("0");
+  await button(dialog, "Preview").click();
+  await expect(dialog.getByRole("cell")).toHaveText(["0", "0", "1", "3", "1", "2"]);
+  await checkAccessibility(page);
+  await confirm(page, name, "Delete");
+  await expect(page.getByText("Deleted records from 1 partition.")).toBeVisible();
+  await expect(page.getByRole("table", { name: "Records" }).locator("tbody tr")).toHaveCount(2);
+  expect(await consume()).toBe("b\nc\n");
+
+  const data = { before: "time", timestamp_ms: 4_102_444_800_000 };
+  const { topic_id, partitions } = await (
+    await page.request.post(`${path}/preview`, { data })
+  ).json();
+  expect(partitions[0]).toMatchObject({ start_offset: 1, new_start_offset: 3 });
+  const valid = { partition: 0, offset: 2 };
+  for (const [change, status, cause] of [
+    [{ confirm: "no" }, 400, "cannot be undone"],
+    [{ topic_id: "AAAAAAAAAAAAAAAAAAAAAQ" }, 409, "recreated"],
+    [{ offsets: [{ partition: 0, offset: -1 }] }, 400, "0 or more"],
+    [{ offsets: [valid, { partition: 1, offset: 9 }] }, 409, "ends at 0"],
+    [{ offsets: [valid, { partition: 2, offset: 0 }] }, 404, "no partition 2"],
+  ] as const) {
+    const data = { confirm: name, topic_id, offsets: [valid], ...change };
+    const response = await page.request.post(path, { data });
+    expect([response.status(), await response.text()]).toEqual([
+      status,
+      expect.stringContaining(cause),
+    ]);
+  }
+  expect(await consume()).toBe("b\nc\n");
+
+  await button(page, "Delete records").click();
+  await dialog.getByLabel("Records", { exact: true }).selectOption("end");
+  await button(dialog, "Preview").click();
+  await expect(dialog).toContainText("up to 2 records from 1 partition");
+  await cluster.ottla(["produce", name, "-p", "0"], "later\n");
+  await confirm(page, name, "Delete");
+  await expect(dialog).toBeHidden();
+  expect(await consume()).toBe("later\n");
+
+  await cluster.ottla(["config", "set", "--topic", name, "cleanup.policy=compact"]);
+  await expect
+    .poll(async () => (await page.request.post(`${path}/preview`, { data })).text())
+    .toContain("does not include delete");
+});
+
+test("a topic's throughput counts only its own traffic, on all nodes @long", async ({
+  page,
+  cluster,
+}) => {
+  const [busy, idle] = [unique("busy"), unique("idle")];
+  /** Roughly what the rates of a metric add up to, because an interval is about one step long. */
+  const total = async (name: string, metric: string): Promise<number> => {
+    const history = await (
+      await page.request.get(cluster.api(`/history/topic?name=${name}`, 2))
+    ).json();
+    const rates: (number | null)[] = history[metric];
+    return (rates.reduce((sum: number, it) => sum + (it ?? 0), 0) * history.step_ms) / 1000;
+  };
+  for (const name of [busy, idle]) await cluster.ottla(["topic", "create", name, "-p", "3"]);
+  await page.goto(cluster.url(`/topics/${busy}/throughput?range=5m`));
+  await expect(page.getByRole("img", { name: /^Chart of/ })).toHaveCount(2);
+  await expect(page.locator(".chart-empty")).toHaveCount(0);
+  for (const partition of ["0", "1", "2"]) {
+    await cluster.ottla(["produce", busy, "-p", partition], `${"x".repeat(99)}\n`.repeat(1_000));
+  }
+  await expect.poll(() => total(busy, "records_in_per_second")).toBeGreaterThan(2_000);
+  expect(await total(busy, "bytes_in_per_second")).toBeGreaterThan(200_000);
+  expect(await total(busy, "bytes_out_per_second")).toBe(0);
+  await cluster.ottla(["consume", busy, "--from-beginning", "--until-end"]);
+  await expect.poll(() => total(busy, "bytes_out_per_second")).toBeGreaterThan(200_000);
+  expect(await total(idle, "bytes_in_per_second")).toBe(0);
+  await page.reload();
+  await checkAccessibility(page);
+  expect((await page.request.get(cluster.api("/history/topic?name=missing"))).status()).toBe(404);
+});

@@ -7,6 +7,9 @@ const LISTS = [
   "/",
   "/cluster",
   "/cluster/reassignments",
+  "/cluster/elections",
+  "/cluster/configuration",
+  "/cluster/configuration?node=2",
   "/topics",
   "/groups",
   "/transactions",
@@ -17,7 +20,9 @@ const LISTS = [
   ...["users", "acls", "quotas", "tenants", "audit"].map((tab) => `/security/${tab}`),
 ];
 const DETAILS = [
-  ...["", "/partitions", "/configuration", "/consumers"].map((tab) => `/topics/orders${tab}`),
+  ...["", "/partitions", "/throughput", "/configuration", "/consumers"].map(
+    (tab) => `/topics/orders${tab}`,
+  ),
   "/groups/detail?id=billing",
   "/schemas/subject?name=orders-value",
 ];

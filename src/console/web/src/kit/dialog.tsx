@@ -92,6 +92,10 @@ interface ConfirmDialogProps extends DialogProps {
   name: string;
   action: string;
   onConfirm: () => Promise<unknown>;
+  /** Disables the action even after the name is typed. */
+  disabled?: boolean;
+  /** Further buttons. */
+  actions?: ComponentChildren;
 }
 
 /** A destructive action. `children` explain what it does. */
@@ -100,7 +104,12 @@ export function ConfirmDialog({ name, onConfirm, children, ...dialog }: ConfirmD
   // A text field cannot hold control characters, and a label shows runs of spaces as one.
   const visible = (text: string): string => text.replace(/[\s\p{Cc}]+/gu, " ").trim();
   return (
-    <FormDialog {...dialog} danger disabled={visible(typed) !== visible(name)} onSubmit={onConfirm}>
+    <FormDialog
+      {...dialog}
+      danger
+      disabled={dialog.disabled || visible(typed) !== visible(name)}
+      onSubmit={onConfirm}
+    >
       {children}
       <TextField label={`Type ${visible(name)} to confirm`} value={typed} onChange={setTyped} />
     </FormDialog>

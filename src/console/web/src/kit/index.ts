@@ -4,4 +4,5 @@ export * from "./feedback";
 export * from "./form";
 export * from "./icon";
 export * from "./layout";
+export * from "./range";
 export * from "./table";

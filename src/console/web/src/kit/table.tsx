@@ -1,4 +1,5 @@
 import { type ComponentChildren, Fragment, type VNode } from "preact";
+import { useState } from "preact/hooks";
 import { count } from "../lib/format";
 import { useParam } from "../lib/router";
 import { Button } from "./form";
@@ -138,5 +139,25 @@ export function Pager({ total, offset, limit = PAGE_SIZE, onChange }: PagerProps
         Next
       </Button>
     </div>
+  );
+}
+
+interface PagedTableProps<Row> {
+  label: string;
+  columns: Column<Row>[];
+  rows: Row[];
+  rowKey: (row: Row) => string;
+  limit?: number;
+}
+
+/** A table whose rows are all in the browser. */
+export function PagedTable<Row>({ limit = PAGE_SIZE, ...table }: PagedTableProps<Row>): VNode {
+  const [wanted, setOffset] = useState(0);
+  const offset = wanted < table.rows.length ? wanted : 0;
+  return (
+    <>
+      <Table {...table} rows={table.rows.slice(offset, offset + limit)} />
+      <Pager total={table.rows.length} offset={offset} limit={limit} onChange={setOffset} />
+    </>
   );
 }

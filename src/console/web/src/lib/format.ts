@@ -38,6 +38,11 @@ export function bytes(value: Maybe): string {
   return `${(Math.abs(scaled) < 100 ? rounded : whole).format(scaled)} ${BYTE_UNITS[unit]}`;
 }
 
+/** 12.1 KiB/s */
+export function perSecond(format: (value: number) => string): (value: Maybe) => string {
+  return (value) => (value == null ? UNKNOWN : `${format(value)}/s`);
+}
+
 /** 1.5 h, 0.25 ms */
 export function duration(ms: Maybe): string {
   if (ms == null) return UNKNOWN;

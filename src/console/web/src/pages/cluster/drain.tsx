@@ -2,17 +2,21 @@
 
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
-import { Button, Card, ConfirmDialog, Dialog, FormDialog, Loaded, Notice, toast } from "../../kit";
+import {
+  Button,
+  Card,
+  ConfirmDialog,
+  Dialog,
+  FormDialog,
+  Loaded,
+  Notice,
+  PagedTable,
+  toast,
+} from "../../kit";
 import { request, useApi } from "../../lib/api";
 import { plural } from "../../lib/format";
-import {
-  checkOutcome,
-  type ClusterNode,
-  isVoter,
-  type Outcome,
-  type Plan,
-  type RunningMove,
-} from "./model";
+import { checkOutcome, type Outcome } from "../../lib/outcome";
+import { type ClusterNode, isVoter, type Plan, type RunningMove } from "./model";
 import {
   Blockers,
   moveKey,
@@ -21,7 +25,6 @@ import {
   RUNNING_COLUMNS,
   ThrottleField,
 } from "./moves";
-import { PagedTable } from "./parts";
 
 const POLL_MS = 4_000;
 
@@ -83,7 +86,7 @@ function Progress({ node, progress }: { node: ClusterNode; progress: DrainProgre
     return (
       <Notice tone="ok" title={`Node ${node.id} has no replicas left.`}>
         To remove it from the cluster, {isVoter(node) && "remove it from the voters, "}stop it and
-        run <code>ottla node unregister {node.id}</code>.
+        choose <b>Unregister node</b>.
       </Notice>
     );
   }

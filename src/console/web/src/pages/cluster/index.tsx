@@ -1,5 +1,7 @@
 import type { Route } from "../../lib/router";
 import "./cluster.css";
+import { ConfigurationPage } from "./configuration";
+import { ElectionsPage } from "./elections";
 import { NodePage } from "./node";
 import { NodesPage } from "./nodes";
 import { ReassignmentsPage } from "./reassignments";
@@ -8,4 +10,6 @@ export const routes: Route[] = [
   { path: "/cluster", page: NodesPage },
   { path: "/cluster/nodes/:node", page: NodePage },
   { path: "/cluster/reassignments", page: ReassignmentsPage },
+  { path: "/cluster/elections", page: ElectionsPage },
+  { path: "/cluster/configuration", page: ConfigurationPage },
 ];

@@ -77,11 +77,6 @@ export interface Plan {
   warnings: string[];
 }
 
-export interface Outcome {
-  succeeded: number;
-  errors: string[];
-}
-
 export function useTopology(): Resource<Topology> {
   return useApi<Topology>("/cluster", { pollMs: POLL_MS });
 }
@@ -129,12 +124,4 @@ export function tolerance(voters: ClusterNode[]): string {
   const spare = spareVoters(voters);
   if (spare < 0) return "has no responding majority";
   return spare === 0 ? "tolerates no failure" : `tolerates ${plural(spare, "failure")}`;
-}
-
-/** Throws if the controller rejected some partitions. */
-export function checkOutcome({ succeeded, errors }: Outcome, verb: string): number {
-  if (errors.length === 0) return succeeded;
-  throw new Error(
-    `${verb} ${plural(succeeded, "reassignment")}, but ${errors.length} failed: ${errors.slice(0, 3).join("; ")}`,
-  );
 }

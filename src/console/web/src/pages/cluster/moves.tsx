@@ -1,11 +1,10 @@
 /** Planned and running moves, and the throttle that limits them. */
 
 import type { VNode } from "preact";
-import { type Column, Meter, Notice, TextField } from "../../kit";
+import { type Column, Meter, Notice, PagedTable, TextField } from "../../kit";
 import { bytes, count, duration, plural, sentence, UNKNOWN } from "../../lib/format";
 import { href } from "../../lib/router";
 import type { Move, Plan, PlannedMove, RunningMove } from "./model";
-import { PagedTable } from "./parts";
 
 const MIB = 1024 * 1024;
 

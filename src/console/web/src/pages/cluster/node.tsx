@@ -1,7 +1,19 @@
-/** One node: its endpoints, log directories, role in the quorum, and drain. */
+/** One node: its endpoints, log directories, role in the quorum, drain and removal. */
 
 import type { VNode } from "preact";
-import { Badge, Card, type Column, Empty, Facts, Loaded, Page, Stats, Table } from "../../kit";
+import { useState } from "preact/hooks";
+import {
+  Badge,
+  Button,
+  Card,
+  type Column,
+  Empty,
+  Facts,
+  Loaded,
+  Page,
+  Stats,
+  Table,
+} from "../../kit";
 import { bytes, count, UNKNOWN } from "../../lib/format";
 import { href, type Params } from "../../lib/router";
 import { DrainCard } from "./drain";
@@ -14,6 +26,7 @@ import {
 } from "./model";
 import { DiskMeter, LagTable, RoleBadge, StateBadge } from "./parts";
 import { QuorumCard } from "./quorum";
+import { UnregisterDialog } from "./unregister";
 
 const DIRECTORY_COLUMNS: Column<LogDirectory>[] = [
   { header: "Path", wrap: true, cell: (it) => <code>{it.path}</code> },
@@ -91,11 +104,21 @@ export function NodePage({ params }: { params: Params }): VNode {
       <StateBadge node={node} />
     </>
   );
+  const [isUnregistering, setUnregistering] = useState(false);
+  const actions = node?.state && (
+    <>
+      <a class="button" href={href("/cluster/configuration", { node: node.id })}>
+        Configuration
+      </a>
+      <Button onClick={() => setUnregistering(true)}>Unregister node</Button>
+    </>
+  );
   return (
     <Page
       title={`Node ${params.node}`}
       parent={{ label: "Cluster", href: href("/cluster") }}
       status={status}
+      actions={actions}
     >
       <Loaded resource={resource}>
         {(topology) =>
@@ -110,6 +133,9 @@ export function NodePage({ params }: { params: Params }): VNode {
           )
         }
       </Loaded>
+      {node && isUnregistering && (
+        <UnregisterDialog key={node.id} node={node.id} onClose={() => setUnregistering(false)} />
+      )}
     </Page>
   );
 }

@@ -1,23 +1,26 @@
 /** Small components that several cluster pages use. */
 
 import type { VNode } from "preact";
-import { useState } from "preact/hooks";
-import { Badge, type Column, Empty, Meter, Pager, PAGE_SIZE, Table, Tabs } from "../../kit";
+import { Badge, type Column, Empty, Meter, PagedTable, Tabs } from "../../kit";
 import { bytes, count, duration, UNKNOWN } from "../../lib/format";
 import { href } from "../../lib/router";
 import { type ClusterNode, condition, isLagging, type Lag } from "./model";
 
 const ROLES = { controller: "Controller", voter: "Voter", learner: "Learner" };
 
-export function ClusterTabs({ current }: { current: "nodes" | "reassignments" }): VNode {
-  const tabs = [
-    { label: "Nodes", href: href("/cluster"), current: current === "nodes" },
-    {
-      label: "Reassignments",
-      href: href("/cluster/reassignments"),
-      current: current === "reassignments",
-    },
-  ];
+const TABS = {
+  nodes: ["Nodes", "/cluster"],
+  reassignments: ["Reassignments", "/cluster/reassignments"],
+  elections: ["Elections", "/cluster/elections"],
+  configuration: ["Configuration", "/cluster/configuration"],
+} as const;
+
+export function ClusterTabs({ current }: { current: keyof typeof TABS }): VNode {
+  const tabs = Object.entries(TABS).map(([id, [label, path]]) => ({
+    label,
+    href: href(path),
+    current: id === current,
+  }));
   return <Tabs label="Cluster" tabs={tabs} />;
 }
 
@@ -42,26 +45,6 @@ export function DiskMeter({ label, share }: { label: string; share: number | und
       <Meter label={label} share={share} tone={tone} />
       <span>{Math.round(share * 100)}%</span>
     </div>
-  );
-}
-
-interface PagedTableProps<Row> {
-  label: string;
-  columns: Column<Row>[];
-  rows: Row[];
-  rowKey: (row: Row) => string;
-  limit?: number;
-}
-
-/** A table whose rows are all in the browser. */
-export function PagedTable<Row>({ limit = PAGE_SIZE, ...table }: PagedTableProps<Row>): VNode {
-  const [wanted, setOffset] = useState(0);
-  const offset = wanted < table.rows.length ? wanted : 0;
-  return (
-    <>
-      <Table {...table} rows={table.rows.slice(offset, offset + limit)} />
-      <Pager total={table.rows.length} offset={offset} limit={limit} onChange={setOffset} />
-    </>
   );
 }
 

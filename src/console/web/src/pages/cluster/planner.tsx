@@ -16,8 +16,9 @@ import {
 } from "../../kit";
 import { request, useAction, useApi } from "../../lib/api";
 import { count, plural } from "../../lib/format";
+import { checkOutcome, type Outcome } from "../../lib/outcome";
 import { setQuery, useLocation } from "../../lib/router";
-import { checkOutcome, type Outcome, type Plan, type Topology } from "./model";
+import { type Plan, type Topology } from "./model";
 import { parseThrottle, PlanView, ThrottleField } from "./moves";
 
 const HINTS: Record<string, string> = {

@@ -20,8 +20,9 @@ import {
 } from "../../kit";
 import { request, useApi } from "../../lib/api";
 import { bytes, count, plural } from "../../lib/format";
+import { checkOutcome, type Outcome } from "../../lib/outcome";
 import { useParam } from "../../lib/router";
-import { checkOutcome, type Move, type Outcome, type RunningMove } from "./model";
+import { type Move, type RunningMove } from "./model";
 import { moveKey, RUNNING_COLUMNS } from "./moves";
 import { ClusterTabs } from "./parts";
 import { Planner } from "./planner";

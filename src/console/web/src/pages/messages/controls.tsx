@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import { Button, Card, Checkbox, type Choice, Segmented, Select, TextField } from "../../kit";
 import { time } from "../../lib/format";
 import { setQuery, useLocation, useParam } from "../../lib/router";
-import { FILTERS, FORMAT_NAMES } from "./model";
+import { FILTERS, FORMAT_NAMES, INTEGER_FORMATS } from "./model";
 
 /** With more partitions, the user types the number. */
 const LISTED_PARTITIONS = 200;
@@ -21,7 +21,11 @@ const ORIGINS: Choice[] = [
 
 const FORMATS: Choice[] = [
   ["", "Auto"],
-  ...["text", "json", "avro", "protobuf", "hex"].map((it): Choice => [it, FORMAT_NAMES[it] ?? it]),
+  ...["text", "json", "avro", "protobuf", "hex", ...INTEGER_FORMATS].map((it): Choice => [
+    it,
+    FORMAT_NAMES[it] ?? it,
+  ]),
+  ["consumer_offsets", "Consumer offsets"],
 ];
 
 const OPERATORS: Choice[] = [
@@ -120,6 +124,8 @@ export function Filters(): VNode {
     value: draft[name] ?? "",
     onChange: (value) => setDraft((last) => ({ ...last, [name]: value })),
   });
+  const verb = (format: string): string =>
+    INTEGER_FORMATS.includes(query.get(format) ?? "") ? "equals" : "contains";
   const apply = (filters: Draft): void =>
     setQuery({ ...Object.fromEntries(FILTERS.map((it) => [it, filters[it]])), record: null });
   const submit = (event: Event): void => {
@@ -139,8 +145,8 @@ export function Filters(): VNode {
     <Card>
       <form class="stack" aria-label="Filters" onSubmit={submit}>
         <div class="fields">
-          <TextField label="Key contains" {...bind("key")} />
-          <TextField label="Value contains" {...bind("value")} />
+          <TextField label={`Key ${verb("key_format")}`} {...bind("key")} />
+          <TextField label={`Value ${verb("value_format")}`} {...bind("value")} />
           <TextField label="Header name" {...bind("header")} />
           <TextField label="Header contains" disabled={!draft.header} {...bind("header_value")} />
         </div>

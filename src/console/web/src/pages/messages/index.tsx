@@ -1,4 +1,4 @@
-/** A topic's Messages tab: browse, search, tail, produce and export. */
+/** A topic's Messages tab: browse, search, tail, produce, resend and export. */
 
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
@@ -12,8 +12,13 @@ import { recordId, type RecordQuery, recordQuery, type TopicRecord } from "./mod
 import { ProduceDialog } from "./produce";
 import { type Reading, SEARCH_ROWS, TAIL_ROWS, useReading } from "./reading";
 import { Preview, RecordDetail } from "./record";
+import { ResendDialog } from "./resend";
 
-function columns(selected: string, select: (id: string) => void): Column<TopicRecord>[] {
+function columns(
+  query: RecordQuery,
+  selected: string,
+  select: (id: string) => void,
+): Column<TopicRecord>[] {
   const toggle = (record: TopicRecord): VNode => {
     const isOpen = recordId(record) === selected;
     return (
@@ -33,8 +38,8 @@ function columns(selected: string, select: (id: string) => void): Column<TopicRe
     { header: "Offset", cell: toggle },
     { header: "Partition", secondary: true, cell: (it) => it.partition },
     { header: "Timestamp", secondary: true, cell: (it) => time(it.timestamp_ms, true) },
-    { header: "Key", cell: (it) => <Preview payload={it.key} /> },
-    { header: "Value", cell: (it) => <Preview payload={it.value} /> },
+    { header: "Key", cell: (it) => <Preview payload={it.key} guesses={!query.key_format} /> },
+    { header: "Value", cell: (it) => <Preview payload={it.value} guesses={!query.value_format} /> },
   ];
 }
 
@@ -124,10 +129,13 @@ export function Messages({ topic, partitions }: { topic: string; partitions: num
   const [selected, select] = useParam("record");
   const [showsFilters, setShowsFilters] = useState(filters > 0 || Boolean(query.isolation));
   const [dialog, setDialog] = useState<"produce" | "export">();
+  // A live tail can drop the record from the list while its dialog is open.
+  const [resent, setResent] = useState<TopicRecord>();
   const [generation, setGeneration] = useState(0);
   const reading = useReading(topic, query, isLive, generation);
   const refresh = (): void => setGeneration((it) => it + 1);
   const close = (): void => setDialog(undefined);
+  const hasLongKeys = reading.records.some((it) => it.key?.format === "consumer-offsets");
   const isUnlisted =
     /^\d+\/\d+$/.test(selected) &&
     reading.cursor !== undefined &&
@@ -167,21 +175,27 @@ export function Messages({ topic, partitions }: { topic: string; partitions: num
             />
           }
         >
-          <RecordDetail topic={topic} query={query} id={selected} />
+          <RecordDetail topic={topic} query={query} id={selected} onResend={setResent} />
         </Card>
       )}
       <Card flush>
-        <div class="records">
+        <div class={hasLongKeys ? "records long-keys" : "records"}>
           <Status reading={reading} isLive={isLive} onRefresh={refresh} />
           <Table
             label="Records"
-            columns={columns(selected, select)}
+            columns={columns(query, selected, select)}
             rows={reading.records}
             rowKey={recordId}
             empty={<NoRecords {...{ reading, isLive, query }} isFiltered={filters > 0} />}
             detail={(it) =>
               recordId(it) === selected && (
-                <RecordDetail topic={topic} query={query} id={selected} preview={it} />
+                <RecordDetail
+                  topic={topic}
+                  query={query}
+                  id={selected}
+                  preview={it}
+                  onResend={setResent}
+                />
               )
             }
           />
@@ -196,6 +210,14 @@ export function Messages({ topic, partitions }: { topic: string; partitions: num
         </div>
       </Card>
       {dialog === "export" && <ExportDialog topic={topic} query={query} onClose={close} />}
+      {resent && (
+        <ResendDialog
+          topic={topic}
+          record={resent}
+          onProduced={() => isLive || refresh()}
+          onClose={() => setResent(undefined)}
+        />
+      )}
       {dialog === "produce" && (
         <ProduceDialog
           topic={topic}

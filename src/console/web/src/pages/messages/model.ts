@@ -48,9 +48,28 @@ export const FORMAT_NAMES: Record<string, string> = {
   avro: "Avro",
   protobuf: "Protobuf",
   hex: "Hex",
+  int16: "Int16",
+  int32: "Int32",
+  int64: "Int64",
+  "consumer-offsets": "Consumer offsets",
   "json-schema": "JSON Schema",
   "protobuf-wire": "Protobuf without a schema",
 };
+
+/** Signed and big-endian. Their text is never converted to a number, which has only 53 bits. */
+export const INTEGER_FORMATS = ["int16", "int32", "int64"];
+
+/** The integer that binary data of 2, 4 or 8 bytes may be. */
+export function possibleInteger({
+  format,
+  text,
+  size_bytes,
+  truncated,
+}: Payload): { name: string; text: string } | undefined {
+  if (format !== "hex" || truncated || ![2, 4, 8].includes(size_bytes)) return undefined;
+  const bits = 8 * size_bytes;
+  return { name: `Int${bits}`, text: String(BigInt.asIntN(bits, BigInt(`0x${text}`))) };
+}
 
 export function recordsPath(topic: string): string {
   return `/topics/${encodeURIComponent(topic)}/records`;

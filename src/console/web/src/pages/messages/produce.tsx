@@ -24,6 +24,9 @@ const ENCODINGS: Choice[] = [
   ["json", "JSON"],
   ["hex", "Hex"],
   ["base64", "Base64"],
+  ["int16", "Int16 (big-endian)"],
+  ["int32", "Int32 (big-endian)"],
+  ["int64", "Int64 (big-endian)"],
 ];
 
 function toBody({ format, data, subject }: Data): Partial<Data> | null {

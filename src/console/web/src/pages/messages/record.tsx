@@ -2,13 +2,14 @@
 
 import type { VNode } from "preact";
 import { useMemo } from "preact/hooks";
-import { Badge, Code, CopyButton, ErrorNotice, Facts, Icon, Loaded } from "../../kit";
+import { Badge, Button, Code, CopyButton, ErrorNotice, Facts, Icon, Loaded } from "../../kit";
 import { apiUrl, useApi } from "../../lib/api";
 import { bytes, count, plural, sentence, time } from "../../lib/format";
 import { withQuery } from "../../lib/router";
 import {
   FORMAT_NAMES,
   type Payload,
+  possibleInteger,
   pretty,
   recordId,
   type RecordQuery,
@@ -18,10 +19,25 @@ import {
 
 const PREVIEW_CHARACTERS = 300;
 
+interface PreviewProps {
+  payload: Payload | null;
+  /** Whether binary data of an integer's size is shown as that integer. */
+  guesses?: boolean;
+}
+
 /** One line of a key, a value or a header. Null and empty data cannot be mistaken for text. */
-export function Preview({ payload }: { payload: Payload | null }): VNode {
+export function Preview({ payload, guesses }: PreviewProps): VNode {
   if (!payload) return <Badge>null</Badge>;
   if (payload.size_bytes === 0) return <Badge>empty</Badge>;
+  const integer = guesses && possibleInteger(payload);
+  if (integer) {
+    return (
+      <span class="record-preview" title={`${integer.text}, or ${payload.text} in hex`}>
+        <Badge>{integer.name}?</Badge>
+        <span class="mono truncate">{integer.text}</span>
+      </span>
+    );
+  }
   return (
     <span class="record-preview">
       {payload.note && <Badge tone="warning">{FORMAT_NAMES[payload.format]}</Badge>}
@@ -50,6 +66,7 @@ function Part({ name, payload, path }: PartProps): VNode {
       </div>
     );
   }
+  const integer = possibleInteger(payload);
   return (
     <div class="record-part">
       <div class="row">
@@ -71,6 +88,11 @@ function Part({ name, payload, path }: PartProps): VNode {
         </p>
       )}
       <Code label={name}>{text}</Code>
+      {integer && (
+        <p class="muted">
+          As a big-endian {integer.name}: <span class="mono">{integer.text}</span>
+        </p>
+      )}
     </div>
   );
 }
@@ -85,7 +107,7 @@ function HeaderText({ payload }: { payload: Payload | null }): VNode {
   );
 }
 
-function Details({ topic, record, query }: RecordProps & { record: TopicRecord }): VNode {
+function Details({ topic, record, query, onResend }: RecordProps & { record: TopicRecord }): VNode {
   const path = `${recordsPath(topic)}/${recordId(record)}`;
   const { partition, offset, headers } = record;
   const link = withQuery(location.origin + location.pathname, {
@@ -105,6 +127,9 @@ function Details({ topic, record, query }: RecordProps & { record: TopicRecord }
           {record.timestamp_ms})
         </span>
         <span class="spacer" />
+        <Button small onClick={() => onResend(record)}>
+          Send again
+        </Button>
         <CopyButton text={link} label="Copy link" />
       </div>
       <Part name="Key" payload={record.key} path={path} />
@@ -129,6 +154,7 @@ function Details({ topic, record, query }: RecordProps & { record: TopicRecord }
 interface RecordProps {
   topic: string;
   query: RecordQuery;
+  onResend: (record: TopicRecord) => void;
 }
 
 function isTruncated({ key, value, headers, header_count }: TopicRecord): boolean {
@@ -138,11 +164,13 @@ function isTruncated({ key, value, headers, header_count }: TopicRecord): boolea
 
 /** Shows `preview` immediately, and reads the record if the preview is truncated or missing. */
 export function RecordDetail(props: RecordProps & { id: string; preview?: TopicRecord }): VNode {
-  const { topic, query, id, preview } = props;
+  const { topic, query, id, preview, onResend } = props;
   const path = !preview || isTruncated(preview) ? `${recordsPath(topic)}/${id}` : null;
   const { key_format, value_format } = query;
   const full = useApi<TopicRecord>(path, { query: { key_format, value_format } });
-  const details = (record: TopicRecord): VNode => <Details {...{ topic, query, record }} />;
+  const details = (record: TopicRecord): VNode => (
+    <Details {...{ topic, query, record, onResend }} />
+  );
   if (!preview) return <Loaded resource={full}>{details}</Loaded>;
   return (
     <div class="stack record-detail">

@@ -2,20 +2,20 @@
 
 import type { VNode } from "preact";
 import { useMemo } from "preact/hooks";
-import { Card, Chart, type Choice, Loaded, Segmented, Select, type Series } from "../../kit";
+import {
+  Card,
+  Chart,
+  type Choice,
+  Loaded,
+  Segmented,
+  Select,
+  type Series,
+  useTimeRange,
+} from "../../kit";
 import { useApi } from "../../lib/api";
-import { bytes, compact, count, duration, UNKNOWN } from "../../lib/format";
+import { bytes, compact, count, duration, perSecond } from "../../lib/format";
 import { useParam } from "../../lib/router";
 
-const MINUTE_MS = 60_000;
-const DEFAULT_RANGE = "15m";
-const RANGES = new Map([
-  ["5m", 5 * MINUTE_MS],
-  ["15m", 15 * MINUTE_MS],
-  ["30m", 30 * MINUTE_MS],
-  ["1h", 60 * MINUTE_MS],
-  ["6h", 360 * MINUTE_MS],
-]);
 /** With more nodes than colors, a chart shows the total instead of each node. */
 const NODE_SERIES_MAX = 8;
 
@@ -44,10 +44,6 @@ interface View {
   perNode?: boolean;
   format: (value: number | null) => string;
   ticks?: "bytes" | "whole";
-}
-
-function perSecond(format: (value: number) => string): View["format"] {
-  return (value) => (value === null ? UNKNOWN : `${format(value)}/s`);
 }
 
 /** The first view is the default. */
@@ -170,25 +166,16 @@ function Panel({ title, views, history, node }: PanelProps): VNode {
 }
 
 export function Charts(): VNode {
-  const [requested, setRange] = useParam("range", DEFAULT_RANGE);
+  const { rangeMs, pollMs, control } = useTimeRange();
   const [nodeId, setNodeId] = useParam("node");
-  const range = RANGES.has(requested) ? requested : DEFAULT_RANGE;
-  const history = useApi<History>("/history", {
-    query: { range_ms: RANGES.get(range) },
-    pollMs: range.endsWith("h") ? 20_000 : 5_000,
-  });
+  const history = useApi<History>("/history", { query: { range_ms: rangeMs }, pollMs });
   const nodes = history.data?.nodes ?? [];
   const node = nodes.find((it) => `${it.node_id}` === nodeId);
   const options = nodes.map((it): Choice => [`${it.node_id}`, `Node ${it.node_id}`]);
   return (
     <>
       <div class="row">
-        <Segmented
-          label="Time range"
-          value={range}
-          options={[...RANGES.keys()]}
-          onChange={setRange}
-        />
+        {control}
         <span class="spacer" />
         <Select
           label="Node"

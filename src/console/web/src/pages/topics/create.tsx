@@ -5,7 +5,8 @@ import { useState } from "preact/hooks";
 import { Button, FormDialog, Select, TextField, toast } from "../../kit";
 import { request, useApi } from "../../lib/api";
 import { href, navigate } from "../../lib/router";
-import { type ConfigKey, topicPath } from "./model";
+import { type ConfigKey } from "../configs/model";
+import { topicPath } from "./model";
 
 const DEFAULT = "Broker default";
 

@@ -20,13 +20,15 @@ import {
 import { request, useApi } from "../../lib/api";
 import { bytes, count, plural, UNKNOWN } from "../../lib/format";
 import { href, navigate } from "../../lib/router";
+import { Configs } from "../configs";
 import { Messages } from "../messages";
-import { Configuration } from "./configuration";
 import { Consumers } from "./consumers";
+import { DeleteRecordsDialog } from "./deletion";
 import { HealthBadge, POLL_MS, type Topic, topicPath } from "./model";
 import { Partitions } from "./partitions";
+import { Throughput } from "./throughput";
 
-const TABS = ["Messages", "Partitions", "Configuration", "Consumers"];
+const TABS = ["Messages", "Partitions", "Throughput", "Configuration", "Consumers"];
 
 interface DialogProps {
   topic: Topic;
@@ -124,8 +126,12 @@ function TabContent({
       return <Messages topic={topic.name} partitions={topic.partitions} />;
     case "partitions":
       return <Partitions key={topic.partitions} topic={topic.name} />;
-    case "configuration":
-      return <Configuration topic={topic} onChange={onChange} />;
+    case "throughput":
+      return <Throughput topic={topic.name} />;
+    case "configuration": {
+      const path = topicPath(topic.name, "/configs");
+      return <Configs owner={{ path, source: "topic", name: topic.name }} onChange={onChange} />;
+    }
     case "consumers":
       return <Consumers topic={topic.name} />;
     default:
@@ -135,7 +141,13 @@ function TabContent({
 
 export function TopicPage({ name, tab = "messages" }: { name: string; tab?: string }): VNode {
   const resource = useApi<{ topic: Topic }>(topicPath(name), { pollMs: POLL_MS });
-  const [dialog, setDialog] = useState<"partitions" | "delete">();
+  const [dialog, setDialog] = useState<"partitions" | "records" | "delete">();
+  // A deletion outdates what the tab has read.
+  const [deletions, setDeletions] = useState(0);
+  const recordsDeleted = (): void => {
+    resource.reload();
+    setDeletions((it) => it + 1);
+  };
   const close = (): void => setDialog(undefined);
   const topic = resource.data?.topic;
   const tabs = TABS.map((label) => {
@@ -151,6 +163,7 @@ export function TopicPage({ name, tab = "messages" }: { name: string; tab?: stri
   const actions = topic && (
     <>
       <Button onClick={() => setDialog("partitions")}>Add partitions</Button>
+      <Button onClick={() => setDialog("records")}>Delete records</Button>
       <Button onClick={() => setDialog("delete")}>Delete topic</Button>
     </>
   );
@@ -166,9 +179,12 @@ export function TopicPage({ name, tab = "messages" }: { name: string; tab?: stri
           <>
             <Stats stats={stats(topic)} />
             <Tabs label="Topic" tabs={tabs} />
-            <TabContent topic={topic} tab={tab} onChange={resource.reload} />
+            <TabContent key={deletions} topic={topic} tab={tab} onChange={resource.reload} />
             {dialog === "partitions" && (
               <AddPartitionsDialog topic={topic} onClose={close} onAdded={resource.reload} />
+            )}
+            {dialog === "records" && (
+              <DeleteRecordsDialog topic={topic} onDeleted={recordsDeleted} onClose={close} />
             )}
             {dialog === "delete" && <DeleteDialog topic={topic} onClose={close} />}
           </>

@@ -15,7 +15,7 @@ import {
 } from "../../kit";
 import { useApi } from "../../lib/api";
 import { bytes, count } from "../../lib/format";
-import { useParam } from "../../lib/router";
+import { href, useParam } from "../../lib/router";
 import { Damage } from "./damage";
 import { type Health, HealthBadge, POLL_MS, topicPath } from "./model";
 
@@ -83,6 +83,10 @@ export function Partitions({ topic }: { topic: string }): VNode {
           checked={unhealthy === "true"}
           onChange={(checked) => setUnhealthy(String(checked))}
         />
+        <span class="spacer" />
+        <a class="button" href={href("/cluster/elections", { topic })}>
+          Elect leaders
+        </a>
       </div>
       <Loaded resource={list}>
         {({ partitions, total }) => (

@@ -1,0 +1,20 @@
+/** The result of a change to several partitions. */
+
+import { plural } from "./format";
+
+export interface Outcome {
+  succeeded: number;
+  errors: string[];
+}
+
+/** Returns the number of successes. Throws if the cluster rejected some partitions. */
+export function checkOutcome(
+  { succeeded, errors }: Outcome,
+  verb: string,
+  noun = "reassignment",
+): number {
+  if (errors.length === 0) return succeeded;
+  throw new Error(
+    `${verb} ${plural(succeeded, noun)}, but ${errors.length} failed: ${errors.slice(0, 3).join("; ")}`,
+  );
+}

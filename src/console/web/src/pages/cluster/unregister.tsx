@@ -1,0 +1,70 @@
+/** Previews and confirms the permanent removal of a stopped node. */
+
+import type { VNode } from "preact";
+import { useState } from "preact/hooks";
+import { Checkbox, ConfirmDialog, Dialog, Loaded, Notice, toast } from "../../kit";
+import { request, useApi } from "../../lib/api";
+import { count, plural } from "../../lib/format";
+import { href, navigate } from "../../lib/router";
+import { Blockers } from "./moves";
+
+interface UnregistrationPlan {
+  blocker: string | null;
+  replicas: number;
+  leaderless: number;
+  leaderless_partitions: string[];
+}
+
+export function UnregisterDialog({ node, onClose }: { node: number; onClose: () => void }): VNode {
+  const path = `/cluster/nodes/${node}`;
+  const preview = useApi<UnregistrationPlan>(`${path}/unregistration/plan`);
+  const [force, setForce] = useState(false);
+  const [title, plan] = [`Unregister node ${node}`, preview.data];
+  if (!plan || plan.blocker) {
+    return (
+      <Dialog title={title} onClose={onClose}>
+        <Loaded resource={preview}>{(it) => <Blockers blockers={[it.blocker ?? ""]} />}</Loaded>
+      </Dialog>
+    );
+  }
+  const { replicas, leaderless, leaderless_partitions: named } = plan;
+  const unregister = async (): Promise<void> => {
+    await request("DELETE", path, { query: { confirm: node, force } });
+    toast(`Unregistered node ${node}.`);
+    navigate(href("/cluster"));
+  };
+  return (
+    <ConfirmDialog
+      title={title}
+      name={String(node)}
+      action="Unregister"
+      disabled={leaderless > 0 && !force}
+      onConfirm={unregister}
+      onClose={onClose}
+    >
+      <p>
+        This permanently removes the node, which cannot rejoin with its current metadata store.{" "}
+        {replicas === 0 && "It has no replicas."}
+        {replicas > leaderless &&
+          `The balancer, if enabled, re-creates ${plural(replicas - leaderless, "replica")} on other nodes.`}
+      </p>
+      {leaderless > 0 && (
+        <>
+          <Notice
+            tone="warning"
+            title={`It may have the only current copy of ${plural(leaderless, "leaderless partition")}:`}
+          >
+            {named.join(", ")}
+            {leaderless > named.length && ` and ${count(leaderless - named.length)} more`}. If the
+            node can start again, start it and drain it instead.
+          </Notice>
+          <Checkbox
+            label="Give up the records that only this node has"
+            checked={force}
+            onChange={setForce}
+          />
+        </>
+      )}
+    </ConfirmDialog>
+  );
+}
