@@ -138,8 +138,7 @@ async fn a_node_whose_disk_was_replaced_neither_starts_anew_nor_counts_as_what_i
     let anew = wiped.bootstrap(&[3]).await.unwrap_err();
     assert!(matches!(anew, BootstrapError::Exists { .. }), "{anew}");
     let wiped = wiped.serves().await;
-    let after = wiped.describe().await;
-    assert_eq!(voters(&after), [1, 2]);
+    let after = wiped.wait_for_voters(&[1, 2, 3]).await;
     let now = after.replicas.iter().find(|one| one.node == 3).unwrap();
     assert!(now.peer_id > former.peer_id);
     assert_ne!(now.directory_id(), former.directory_id());
@@ -147,8 +146,7 @@ async fn a_node_whose_disk_was_replaced_neither_starts_anew_nor_counts_as_what_i
 
     // The old disk returns, and its peer id stays retired.
     let old = cluster.start(3, &machines[2], &[1, 2, 3]).serves().await;
-    let last = old.describe().await;
-    assert_eq!(voters(&last), [1, 2]);
+    let last = old.wait_for_voters(&[1, 2, 3]).await;
     let returned = last.replicas.iter().find(|one| one.node == 3).unwrap();
     assert!(returned.peer_id > now.peer_id);
     assert_eq!(returned.directory_id(), former.directory_id());

@@ -104,6 +104,22 @@ async fn a_voter_repairs_its_store_keeps_its_records_and_votes_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_voter_votes_again_on_a_new_disk_and_then_on_a_backup_of_its_old_one() {
+    let (voters, mut nodes) = Voters::new().await;
+    nodes.pop().unwrap().stop().await;
+    let replaced = voters.cluster.start_with(3, &Machine::default(), &[1, 2, 3], SETTINGS);
+    let replaced = replaced.serves().await;
+    let on_new_disk = votes(&replaced).await;
+    replaced.stop().await;
+
+    voters.restore(3);
+    nodes.push(voters.start(3).serves().await);
+    assert!(votes(&nodes[2]).await > on_new_disk);
+    nodes[0].voters(VotersChange::Lead, 3).await.unwrap();
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rolled_back_voter_does_not_elect_a_lagging_one() {
     let (voters, mut nodes) = Voters::new().await;
     nodes.remove(0).stop().await;

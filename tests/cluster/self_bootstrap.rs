@@ -84,7 +84,7 @@ async fn a_wiped_coordinator_waits_for_the_existing_cluster_and_joins_it() {
     let nodes = [wiped.serves().await, second.serves().await, third.serves().await];
     let context = nodes[0].node.context();
     eventually("the old topic", || context.image().topic_by_name("kept").map(drop)).await;
-    assert_eq!(voters(&nodes[0].describe().await), [2, 3]);
+    nodes[0].wait_for_voters(&[1, 2, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,7 +18,7 @@ use tokio::{
     net::TcpStream,
     process::Command,
     task::JoinHandle,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -156,6 +156,19 @@ impl TestNode {
         let Output { status, stdout, stderr } = output.expect("the command did not exit").unwrap();
         let text = String::from_utf8([stdout, stderr].concat()).unwrap();
         CommandOutput { code: status.code(), text }
+    }
+
+    /// Waits until exactly these nodes vote.
+    pub(crate) async fn wait_for_voters(&self, wanted: &[u32]) -> Description {
+        let deadline = Instant::now() + LONG;
+        loop {
+            let description = self.describe().await;
+            if voters(&description) == wanted && !description.is_changing {
+                return description;
+            }
+            assert!(Instant::now() < deadline, "the voters are not {wanted:?}: {description:?}");
+            sleep(Duration::from_millis(50)).await;
+        }
     }
 
     /// Waits until this node's metadata contains a topic that was created through another node.

@@ -90,7 +90,8 @@ impl Description {
         };
         // A voter that is being readmitted has two peer ids, and is listed under the new one.
         let members = configuration.members.iter();
-        let members = members.filter(|(id, member)| configuration.peer_of(**member) == Some(**id));
+        let members =
+            members.filter(|(id, member)| configuration.newest_peer(member.node_id) == Some(**id));
         let mut replicas: Vec<Replica> = members.map(replica).collect();
         replicas.sort_by_key(|replica| (!replica.is_voter, replica.peer_id));
         let roles = &configuration.conf_state;

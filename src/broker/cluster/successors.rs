@@ -1,4 +1,4 @@
-//! Returns its vote to a voter that has replaced its metadata store.
+//! Returns its vote to a voter that has replaced its metadata store or its disk.
 //!
 //! The node rejoins as a learner, its *successor*, while its former peer ID remains a silent voter.
 //! The configuration thus records the pending promotion across crashes and leader changes.
@@ -44,7 +44,7 @@ fn next_change(quorum: &Handle) -> Option<Change> {
     status.configuration.successions().find_map(|(former, successor)| {
         let node = status.configuration.members.get(&former)?.node_id;
         match (replicates(former), replicates(successor)) {
-            // The node restarted before it replaced its store, and the store works again.
+            // The node restarted, and its former store works again or its former disk is back.
             (true, false) => Some(Change::Remove(successor)),
             (false, _) if image.is_excluded_voter(node) => Some(Change::Remove(former)),
             (false, true) => Some(Change::Promote(successor)),

@@ -481,8 +481,11 @@ async fn admit(quorum: &Handle, who: Member, join: &Join) -> Result<Joined, Outc
         // Leaders of earlier releases would never complete a readmission.
         let can_readmit = quorum.image().supports_repair();
         let changed = match current {
+            // A voter on another disk is readmitted too, so that it gets its vote back.
+            _ if can_readmit && (current.is_some() || votes(&status, who.node_id)) => {
+                quorum.readmit(who).await
+            }
             None => quorum.change(Change::Join(who)).await,
-            Some(_) if can_readmit => quorum.readmit(who).await,
             Some(peer_id) => quorum.change(Change::Remove(peer_id)).await,
         };
         match changed {

@@ -81,10 +81,15 @@ impl Configuration {
         self.members.iter().rfind(|(_, known)| **known == member).map(|(id, _)| *id)
     }
 
-    /// Each voter whose member has rejoined with a new store, and its new peer id.
+    /// The newest peer id of `node`, with any directory.
+    pub(crate) fn newest_peer(&self, node: NodeId) -> Option<u64> {
+        self.members.iter().rfind(|(_, known)| known.node_id == node).map(|(id, _)| *id)
+    }
+
+    /// Each voter whose node has rejoined with a new store or disk, and its new peer id.
     pub(crate) fn successions(&self) -> impl Iterator<Item = (u64, u64)> {
         self.conf_state.voters.iter().filter_map(|former| {
-            let newest = self.peer_of(*self.members.get(former)?)?;
+            let newest = self.newest_peer(self.members.get(former)?.node_id)?;
             (newest != *former).then_some((*former, newest))
         })
     }

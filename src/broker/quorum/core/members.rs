@@ -4,10 +4,9 @@
 //!   left, and a majority of the voters has on disk that it is so ([`Core::is_settled`]).
 //! - A leader does not remove or demote itself: it hands over first.
 //! - A voter was a learner first, and is promoted only when it has caught up.
-//! - A peer id is never assigned twice. A node that comes back with another
-//!   directory joins as another peer; what it was before leaves in the same step.
-//! - A member that replaces its store also joins as another peer. If it was a voter, its former peer
-//!   leaves when the new one is promoted.
+//! - A peer id is never assigned twice. A node that returns with another directory or store joins as
+//!   another peer. Its former peer leaves in the same step, except that a readmitted voter's former
+//!   peer leaves when the new one is promoted.
 //! - A change is refused if the voters that it leaves do not answer in their majority.
 //! - A leader that votes no more, as an earlier one has proposed, steps down, after it has told the
 //!   best of the voters to campaign.
@@ -107,8 +106,8 @@ impl Core {
         self.propose_change(change, false)
     }
 
-    /// Like [`Change::Join`], for a member that replaces its store. If it is a voter, its former peer
-    /// id stays one until the new learner is promoted.
+    /// Like [`Change::Join`], for a node that replaces its store or its disk. If it is a voter, its
+    /// former peer id stays one until the new learner is promoted.
     ///
     /// # Errors
     /// As for [`Core::change`].
