@@ -128,6 +128,35 @@ async fn a_node_that_is_gone_leaves_the_quorum_when_its_broker_is_unregistered()
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_voter_target_is_dynamic_and_a_voter_beyond_it_survives_a_disk_replacement() {
+    let cluster = TestCluster::new(4);
+    let first = cluster.start(1, &Machine::default(), &[1]);
+    first.bootstrap(&[1]).await.unwrap();
+    let first = first.serves().await;
+    let start = |id| cluster.start(id, &Machine::default(), &[1]).serves();
+    let (second, third) = (start(2).await, start(3).await);
+    let voters_are = async |wanted: &[u32]| {
+        while voters(&first.describe().await) != wanted {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let set = "config set --brokers ottla.quorum.voters.target";
+    first.command(&format!("{set}=2")).await.assert(1, "use 1, 3, 5, 7 or 9 voters");
+    first.command(&format!("{set}=3")).await.assert(0, "");
+    timeout(LONG, voters_are(&[1, 2, 3])).await.expect("the learners are promoted");
+
+    let fourth = start(4).await;
+    first.voters(Add, 4).await.unwrap();
+    first.command("doctor --only quorum").await.assert(4, "even-voters");
+    fourth.stop().await;
+    let replaced = start(4).await;
+    timeout(LONG, voters_are(&[1, 2, 3, 4])).await.expect("the vote returns");
+    for node in [first, second, third, replaced] {
+        node.stop().await;
+    }
+}
+
 mod long {
     use super::*;
 

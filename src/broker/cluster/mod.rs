@@ -121,7 +121,7 @@ pub struct ClusterConfig {
     pub cluster_id: Option<ClusterId>,
     /// Where others may be.
     pub seeds: Vec<Address>,
-    /// How many voters the leader sees to by itself; 0 for none.
+    /// `ottla.quorum.voters.target` in the config file, which a dynamic value overrides.
     pub voters_target: usize,
     /// After what silence a leader has a broker fenced; zero for never.
     pub suspicion_timeout: Duration,

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     base::{DirectoryId, NodeId},
     controller::{ExcludeVoterRequest, Request, driver::RequestError},
+    metadata::{ConfigResource, MetadataImage},
     quorum::{
         CAUGHT_UP_MAX_ENTRIES, Change, ChangeError, Configuration, Handle, Member, MembersError,
         Status,
@@ -28,6 +29,7 @@ use crate::{
 #[cfg(test)]
 mod tests;
 
+const VOTERS_TARGET: &str = "ottla.quorum.voters.target";
 /// The pause before a change is tried again that another one is in the way of.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long a leader waits to hear of the others, of whom one could take its place.
@@ -165,8 +167,9 @@ impl Cluster {
             Ok(Ok(joined)) => {
                 let status = quorum.status();
                 let voters = status.configuration.conf_state.voters.len();
-                // Where too few are left, one is promoted without anybody's doing.
-                if voted && !votes(&status, who.node_id) && voters >= self.0.config.voters_target {
+                let target = self.voters_target(&quorum.image());
+                // This happens only below metadata level 4. The target may restore the vote.
+                if voted && !votes(&status, who.node_id) && voters >= target {
                     warn!(
                         node = %who.node_id, voters,
                         "a voter rejoined as a learner with a different metadata store: the quorum \
@@ -193,22 +196,26 @@ impl Cluster {
         let _ = timeout_at(until, remove_learner(quorum, node)).await;
     }
 
-    /// While this node leads and voters are missing: promotes learners that have caught up, but
-    /// none that an operator has removed.
+    /// The number of voters to maintain; 0 for none.
+    fn voters_target(&self, image: &MetadataImage) -> usize {
+        let dynamic = image.config_value(&ConfigResource::all_brokers(), VOTERS_TARGET);
+        dynamic.and_then(|text| text.trim().parse().ok()).unwrap_or(self.0.config.voters_target)
+    }
+
+    /// While this node leads and the quorum is below its target, promotes learners that have caught
+    /// up, except those that an operator has removed.
     pub async fn keep_voters(self, mut stop: watch::Receiver<bool>) {
-        let target = self.0.config.voters_target;
-        let Some(quorum) = self.quorum().filter(|_| target > 0) else { return };
+        let Some(quorum) = self.quorum() else { return };
         loop {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
                 () = sleep(LOOK) => {}
             }
-            let status = quorum.status();
-            let roles = &status.configuration.conf_state;
+            let (status, image) = (quorum.status(), quorum.image());
+            let (roles, target) = (&status.configuration.conf_state, self.voters_target(&image));
             if !status.is_leader() || roles.voters.len() >= target {
                 continue;
             }
-            let image = quorum.image();
             let candidates = roles.learners.iter().filter_map(|peer_id| {
                 let member = status.configuration.members.get(peer_id)?;
                 let peer = status.raft.peers.iter().find(|peer| peer.peer_id == *peer_id)?;

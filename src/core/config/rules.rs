@@ -21,6 +21,7 @@ const CLEANER_BUFFER: &str = "log.cleaner.dedupe.buffer.size";
 const CLEANER_THREADS: &str = "log.cleaner.threads";
 const OVERRIDES: &str = "max.connections.per.ip.overrides";
 
+const VOTERS_TARGET: &str = "ottla.quorum.voters.target";
 const CLEANER_BYTES_PER_THREAD: i64 = 1 << 20;
 /// Each listener takes a file descriptor and a place in the broker's registration.
 const LISTENERS_MAX: usize = 256;
@@ -218,7 +219,24 @@ pub fn check_change(
     let settings = changes
         .iter()
         .filter_map(|one| Some(security::check_setting(&one.name, one.value.as_deref()?)));
-    rules.chain(settings).filter_map(Result::err).collect()
+    let voters = changes.iter().map(|change| check_voters_target(target, change));
+    rules.chain(settings).chain(voters).filter_map(Result::err).collect()
+}
+
+/// This is not a [`Rule`], because releases accepted any count in the file.
+fn check_voters_target(target: Target, change: &Change) -> Result<(), Violation> {
+    let Some(value) = change.value.as_deref().filter(|_| change.name == VOTERS_TARGET) else {
+        return Ok(());
+    };
+    let cause = match value.trim().parse::<u32>() {
+        _ if target == Target::Broker => "the quorum has one target, so set it for all brokers",
+        Ok(0 | 1 | 3 | 5 | 7 | 9) => return Ok(()),
+        _ => {
+            "use 1, 3, 5, 7 or 9 voters, or 0 to disable automatic promotion; an even number \
+             tolerates no more failures than the odd number below it"
+        }
+    };
+    Err(AlterError::rule(VOTERS_TARGET, value, cause.to_owned()).into())
 }
 
 fn number(layers: BrokerLayers<'_>, key: &str) -> Option<i64> {

@@ -172,9 +172,9 @@ definitions! {
     "ottla.quorum.election.timeout.ms": Int = Some("500"), Between(300, 4_000), Medium, ReadOnly,
         "Time without contact with the quorum leader after which a voter starts an election; each \
          wait is drawn between this value and twice this value";
-    "ottla.quorum.voters.target": Int = Some("0"), at_least(0), Medium, ReadOnly,
+    "ottla.quorum.voters.target": Int = Some("0"), at_least(0), Medium, ClusterWide,
         "Number of voters that the quorum leader maintains by promoting learners; 0 disables \
-         automatic promotion";
+         automatic promotion. A dynamic value applies to all nodes, and must be 0, 1, 3, 5, 7 or 9";
     "ottla.record.validation.enable": Boolean = Some("true"), Any, Low, ClusterWide,
         "Check every produced record, unless the topic overrides this; false trusts the batch \
          header";

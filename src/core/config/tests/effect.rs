@@ -272,3 +272,18 @@ fn a_full_key_name_is_valid_inside_the_ottla_table() {
     let twice = problems("node.id = 1\n[ottla]\nlog.level = 'a'\nottla.log.level = 'b'");
     assert_eq!(twice, "line 4: ottla.log.level: is set twice");
 }
+
+#[test]
+fn a_dynamic_voter_target_is_odd_and_applies_to_all_brokers() {
+    const KEY: &str = "ottla.quorum.voters.target";
+    let set = |target, value| change(target, BrokerLayers::DEFAULTS, &[(KEY, value)]);
+    for value in [Some("0"), Some("5"), None] {
+        assert_eq!(set(Target::ClusterDefault, value), Ok(()));
+    }
+    for value in ["4", "11"] {
+        let error = set(Target::ClusterDefault, Some(value)).unwrap_err();
+        assert!(error.contains("use 1, 3, 5, 7 or 9 voters"), "{error}");
+    }
+    assert!(set(Target::Broker, Some("3")).unwrap_err().contains("for all brokers"));
+    assert_eq!(startup_errors(&[(KEY, "4")]), [""; 0], "releases accepted it in the file");
+}
