@@ -6,7 +6,7 @@ use super::{
     diagnosis::{Check, Diagnosis, Fault},
     facts::{Contact, Facts, Gap, Node, Quorum, Topic, number},
     print::some_of,
-    settings::{MIN_ISR, REDUNDANT_NODES},
+    settings::{MIN_ISR, REDUNDANT_NODES, VOTERS_TARGET},
 };
 use crate::client::{Feature, Partition, inspect::Voter};
 
@@ -20,7 +20,10 @@ pub(super) fn quorum(facts: &Facts, out: &mut Diagnosis) {
         Some(format!("node {} reports: {}", node.id, node.quorum_problem.as_ref()?))
     });
     match &facts.quorum {
-        Quorum::Voters(all) => voters(all, facts.nodes.len(), out),
+        Quorum::Voters(all) => {
+            voters(all, out);
+            voter_count(all.len(), facts, out);
+        }
         Quorum::NoResponse if has_no_leader => out.report(
             Fault::QuorumLeaderless,
             "cluster",
@@ -43,7 +46,7 @@ pub(super) fn quorum(facts: &Facts, out: &mut Diagnosis) {
     }
 }
 
-fn voters(voters: &[Voter], nodes: usize, out: &mut Diagnosis) {
+fn voters(voters: &[Voter], out: &mut Diagnosis) {
     let active = voters.iter().filter(|voter| voter.is_active).count();
     let spare = active.saturating_sub(voters.len() / 2 + 1);
     for Voter { node, is_active, lag } in voters {
@@ -71,12 +74,47 @@ fn voters(voters: &[Voter], nodes: usize, out: &mut Diagnosis) {
             );
         }
     }
-    if nodes >= REDUNDANT_NODES && voters.len() < REDUNDANT_NODES {
+}
+
+fn voter_count(voters: usize, facts: &Facts, out: &mut Diagnosis) {
+    let nodes = facts.nodes.len();
+    // Without a dynamic value, each node has its own file's, and any voter can become the leader.
+    let targets =
+        facts.nodes.iter().filter_map(|it| number(it.settings.as_ref().ok()?, VOTERS_TARGET));
+    let target = targets.max().unwrap_or(0);
+    // A target that the cluster is too small for is an upper limit.
+    let reachable = target.min(nodes.saturating_sub(1) | 1);
+    if nodes >= REDUNDANT_NODES && voters < REDUNDANT_NODES {
         out.report(
             Fault::TooFewVoters,
             "cluster",
-            format!("{} of {nodes} nodes vote, so one failure can stop the quorum", voters.len()),
+            format!("{voters} of {nodes} nodes vote, so one failure can stop the quorum"),
             "run 'ottla quorum add-voter ID' until three nodes vote",
+        );
+    } else if voters < reachable {
+        out.report(
+            Fault::TooFewVoters,
+            "cluster",
+            format!("{voters} of {nodes} nodes vote, but {VOTERS_TARGET} is {target}"),
+            "start the learners that are offline; the leader does not promote one that was removed \
+             from the voters, so run 'ottla quorum add-voter ID' or lower the target",
+        );
+    } else if voters > 0 && voters.is_multiple_of(2) {
+        let fewer = voters - 1;
+        let lower_target = if target > fewer {
+            format!("set {VOTERS_TARGET}={fewer} and ")
+        } else {
+            String::new()
+        };
+        let add_node = if voters < nodes { "" } else { "add a node and " };
+        out.report(
+            Fault::EvenVoters,
+            "cluster",
+            format!("{voters} nodes vote, which tolerates no more failures than {fewer} would"),
+            format!(
+                "{add_node}run 'ottla quorum add-voter ID', or {lower_target}run 'ottla quorum \
+                 remove-voter ID'"
+            ),
         );
     }
 }
@@ -209,23 +247,20 @@ fn partitions_of(facts: &Facts, topic: &Topic, out: &mut Diagnosis) {
     }
     for (fault, (partitions, nodes)) in faults {
         let (count, total) = (partitions.len(), topic.description.partitions.len());
-        let (partitions, nodes) = (some_of(&partitions), some_of(&nodes));
-        let catch_up = format!("start or repair node(s) {nodes}, and let the replicas catch up");
+        let partitions = some_of(&partitions);
+        let restore = restore_replicas(facts, &nodes, fault == Fault::PartitionsLeaderless);
         let (state, step, filter) = match fault {
             Fault::PartitionsLeaderless => (
                 "have no leader and cannot be read or written".to_owned(),
-                format!(
-                    "start the nodes with a replica: {nodes}; 'ottla topic damage {name}' shows \
-                     which of them the election waits for"
-                ),
+                format!("{restore}; 'ottla topic damage {name}' shows what the election waits for"),
                 "unavailable",
             ),
             Fault::PartitionsUnderMinIsr => (
                 format!("are below {MIN_ISR}={min_isr} and reject acks=all writes"),
-                catch_up,
+                restore,
                 "under-min-isr",
             ),
-            _ => ("have a replica that is out of sync".to_owned(), catch_up, "under-replicated"),
+            _ => ("have a replica that is out of sync".to_owned(), restore, "under-replicated"),
         };
         out.report(
             fault,
@@ -234,6 +269,35 @@ fn partitions_of(facts: &Facts, topic: &Topic, out: &mut Diagnosis) {
             format!("{step}; 'ottla topic describe {name} --{filter}-partitions' shows details"),
         );
     }
+}
+
+/// The next step for the replicas on `nodes`. The cluster would reject an unregistered node.
+fn restore_replicas(facts: &Facts, nodes: &BTreeSet<i32>, is_leaderless: bool) -> String {
+    let is_registered = |id: &i32| facts.nodes.iter().any(|node| node.id == *id);
+    let (registered, unregistered): (Vec<i32>, Vec<i32>) =
+        nodes.iter().copied().partition(is_registered);
+    let mut steps = Vec::new();
+    if !registered.is_empty() {
+        let nodes = some_of(&registered);
+        steps.push(if is_leaderless {
+            format!("start the nodes with a replica: {nodes}")
+        } else {
+            format!("start or repair node(s) {nodes}, and let the replicas catch up")
+        });
+    }
+    if let Some(first) = unregistered.first() {
+        let nodes = some_of(&unregistered);
+        steps.push(if is_leaderless {
+            format!("node(s) {nodes} are unregistered, so their replicas cannot lead")
+        } else {
+            format!(
+                "node(s) {nodes} are unregistered: wait for the balancer to re-create their \
+                 replicas or run 'ottla node decommission {first}', and add a node if no other can \
+                 host them"
+            )
+        });
+    }
+    steps.join("; ")
 }
 
 pub(super) fn upgrade(facts: &Facts, out: &mut Diagnosis) {

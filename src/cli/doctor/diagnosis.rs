@@ -60,6 +60,7 @@ faults! {
     VoterOffline: Quorum, Warning;
     VoterLagging: Quorum, Warning;
     TooFewVoters: Quorum, Warning;
+    EvenVoters: Quorum, Warning;
     NodeFenced: Nodes, Error;
     AddressUnreachable: Addresses, Error;
     AddressMisdirected: Addresses, Error;

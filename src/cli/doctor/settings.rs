@@ -19,6 +19,7 @@ use crate::{
 pub(super) const REDUNDANT_NODES: usize = 3;
 
 pub(super) const MIN_ISR: &str = "min.insync.replicas";
+pub(super) const VOTERS_TARGET: &str = "ottla.quorum.voters.target";
 const UNCLEAN: &str = "unclean.leader.election.enable";
 const FLUSH: &str = "flush.messages";
 const DEFAULT_FACTOR: &str = "default.replication.factor";
@@ -44,6 +45,7 @@ pub(super) const NODE_KEYS: &[&str] = &[
     HTTP_LISTENER,
     HTTP_TLS,
     METADATA_DIR,
+    VOTERS_TARGET,
     "listeners",
     "advertised.listeners",
     "listener.security.protocol.map",

@@ -236,6 +236,14 @@ const CASES: &[Case] = &[
     (VoterOffline, "node 2", "survives 0 more", |f| f.voters()[1].is_active = false),
     (VoterLagging, "node 2", "lacks 1001", |f| f.voters()[1].lag = 1_001),
     (TooFewVoters, "cluster", "2 of 3 nodes", |f| f.voters().truncate(2)),
+    (TooFewVoters, "cluster", "voters.target is 5", |f| {
+        f.nodes.extend([node(4), node(5)]);
+        f.set("ottla.quorum.voters.target", "5");
+    }),
+    (EvenVoters, "cluster", "no more failures than 3", |f| {
+        f.nodes.extend([node(4), node(5)]);
+        f.voters().push(Voter { node: 4, is_active: true, lag: 0 });
+    }),
     (NodeFenced, "node 2", "running but fenced", |f| f.nodes[1].fenced = true),
     (NodeFenced, "node 2", "start the node", |f| f.disconnect(true, Contact::Unreachable("x".into()))),
     (AddressUnreachable, "node 2", "node2:9092", |f| f.disconnect(false, Contact::Unreachable("x".into()))),
@@ -256,6 +264,7 @@ const CASES: &[Case] = &[
     (PartitionsLeaderless, "topic t", "a replica: 1, 2, 3", |f| f.partition().leader = -1),
     (PartitionsUnderMinIsr, "topic t", "node(s) 2, 3", |f| f.partition().isr = vec![1]),
     (PartitionsUnderReplicated, "topic t", "1 of 2 partitions", |f| f.partition().isr = vec![1, 3]),
+    (PartitionsUnderReplicated, "topic t", "'ottla node decommission 4'", |f| f.partition().replicas.push(4)),
     (FilesExhausted, "node 2", "at least 16384", |f| f.report().open_files = Some(8_100)),
     (FileLimitLow, "node 2", "at least 8192", |f| f.report().open_files_max = Some(1_024)),
     (FileLimitLow, "node 2", "at least 12000", |f| f.report().replicas = 2_000),
@@ -329,6 +338,11 @@ fn a_single_node_on_loopback_needs_no_redundancy_or_security() {
         facts.keep_one_replica();
         facts.keep_one_node();
     }));
+}
+
+#[test]
+fn a_voter_target_above_the_number_of_nodes_is_an_upper_limit() {
+    assert_healthy(&after(|facts| facts.set("ottla.quorum.voters.target", "5")));
 }
 
 #[test]
