@@ -1,4 +1,4 @@
-//! A node that joins gets its share by itself, at the balancer's rate, while a producer works.
+//! The balancer fills a new node at its rate while a producer works, and replaces a lost node.
 
 use std::{
     sync::{
@@ -118,8 +118,78 @@ async fn add_a_node() -> Duration {
     moved
 }
 
+/// The CPU time of this process, and so of all nodes.
+fn cpu_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
+    // The user and system times, in ticks of 10 ms.
+    Duration::from_millis(10 * fields.skip(11).take(2).flat_map(str::parse::<u64>).sum::<u64>())
+}
+
+/// Stops and unregisters one of four nodes that holds `lost_replicas`, with the balancer's default
+/// settings. Returns the time from the unregistration until every partition has three replicas in sync.
+#[expect(clippy::print_stderr, reason = "the test reports a measurement")]
+async fn replace_a_node(lost_replicas: usize, timeout: Duration) -> Duration {
+    let cluster = TestCluster::new(4);
+    // A loaded machine must not fence a node.
+    let settings =
+        [("broker.session.timeout.ms", "60000"), ("ottla.quorum.election.timeout.ms", "4000")];
+    let mut nodes = cluster.three(&settings).await;
+    let lost = cluster.start_with(4, &Machine::default(), &[1, 2, 3], &settings).serves().await;
+    let (client, context) = (nodes[0].client(), nodes[0].node.context());
+    let producer = Producer::new(client.clone(), ProducerConfig::default());
+    let mut topics = 0;
+    while context.image().replica_count(NodeId(4)) < lost_replicas {
+        let name = format!("t{topics}");
+        topics += 1;
+        let topic = NewTopic {
+            name: name.clone(),
+            partitions: Some(100),
+            replication_factor: Some(3),
+            configs: Vec::new(),
+        };
+        client.create_topic(&topic, false).await.unwrap();
+        let mut receipts = Vec::new();
+        for partition in 0..100 {
+            let record = Record { value: Some(vec![7; 1_024].into()), ..Record::default() };
+            receipts.push(producer.send(&name, Some(partition), record).await.unwrap());
+        }
+        for receipt in receipts {
+            receipt.delivered().await.unwrap();
+        }
+    }
+    lost.stop().await;
+    let lost_replicas = context.image().replica_count(NodeId(4));
+
+    let (started, cpu_before) = (Instant::now(), cpu_time());
+    client.unregister_broker(4).await.unwrap();
+    loop {
+        let image = context.image();
+        let partitions = image.topics().flat_map(|topic| topic.partitions.values());
+        let left = partitions.filter(|one| one.isr.len() < 3).count();
+        if left == 0 && image.replica_count(NodeId(4)) == 0 {
+            break;
+        }
+        assert!(started.elapsed() < timeout, "{left} of {lost_replicas} replicas are missing");
+        sleep(Duration::from_millis(250)).await;
+    }
+    let (took, cpu) = (started.elapsed(), cpu_time() - cpu_before);
+    eprintln!("restored {lost_replicas} replicas in {took:.1?}, with {cpu:.1?} of CPU");
+    assert_eq!(nodes[0].consume("t0").await.len(), 1);
+    while let Some(node) = nodes.pop() {
+        node.stop().await;
+    }
+    took
+}
+
 mod timed {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn three_thousand_small_replicas_are_restored_within_two_minutes() {
+        let took = replace_a_node(3_000, 4 * LONG).await;
+        assert!(took < Duration::from_secs(120), "{took:?}");
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_new_node_gets_its_share_at_the_balancers_rate() {
@@ -137,5 +207,10 @@ mod long {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_new_node_gets_its_share_automatically() {
         add_a_node().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_replicas_of_an_unregistered_node_are_restored() {
+        replace_a_node(150, 2 * LONG).await;
     }
 }

@@ -22,8 +22,8 @@
 //! replicas).
 
 mod acls;
-mod away;
 pub mod balance;
+mod balancer;
 mod brokers;
 mod budget;
 mod configs;
@@ -187,7 +187,7 @@ impl Controller {
     ) -> Decision {
         let view = View { image, config: &self.config };
         let unlimited = &mut MutationQuota::default();
-        match request {
+        let decision = match request {
             Request::CreateTopics(r) => {
                 topics::create(&view, r, Author::Other, unlimited, rng).map(Response::CreateTopics)
             }
@@ -253,7 +253,9 @@ impl Controller {
             Request::LinkChange(r) => links::change(&view, r, rng).map(Response::LinkChange),
             Request::ExcludeVoter(r) => voters::exclude(&view, r).map(Response::ExcludeVoter),
             Request::ReplicaSizes(r) => self.sizes.report(image, &r).map(Response::ReplicaSizes),
-        }
+        };
+        self.upkeep.handle_decision(&decision.batches);
+        decision
     }
 }
 

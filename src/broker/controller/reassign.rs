@@ -248,6 +248,26 @@ pub(super) fn begin(
     assign(draft, at, assignment, partition.isr.to_vec(), rules, Cause::Planned)
 }
 
+/// Cancels a move of the balancer, unless that would remove the leader's replica.
+pub(super) fn cancel(
+    view: &View<'_>,
+    draft: &mut Draft,
+    at: TopicPartition,
+) -> Result<(), Refusal> {
+    let image = draft.image().clone();
+    let (Some(topic), Some(partition)) = (image.topic(at.topic), image.partition(at)) else {
+        return Err(ResponseError::UnknownTopicOrPartition.into());
+    };
+    let assignment = cancelled(partition, image.pin(at))?;
+    let isr = assignment.keeping(&partition.isr);
+    let keeps_leading = |leader| isr.contains(&leader) && may_lead(&image, partition, leader);
+    if !partition.leader.is_some_and(keeps_leading) {
+        return Err(ResponseError::InvalidReplicaAssignment.into());
+    }
+    let rules = Rules { unclean: false, ..view.at(&image).rules(&topic.name) };
+    assign(draft, at, assignment, isr, rules, Cause::Cancellation)
+}
+
 fn assign(
     draft: &mut Draft,
     at: TopicPartition,

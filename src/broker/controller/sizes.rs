@@ -72,12 +72,31 @@ pub struct ReplicaSizesResponse {
     pub error_code: i32,
 }
 
+/// A broker's last report of its log directories.
+#[derive(Debug)]
+struct SpaceReport {
+    epoch: BrokerEpoch,
+    directories: Vec<DirectoryId>,
+    /// In the order of `directories`.
+    rooms: Rooms,
+}
+
+impl SpaceReport {
+    fn new(epoch: BrokerEpoch, reported: &[DirectoryRoom]) -> Self {
+        let room = |one: &DirectoryRoom| Room {
+            logs: usize::try_from(one.logs).unwrap_or(usize::MAX),
+            bytes: one.bytes,
+        };
+        let directories = reported.iter().map(|one| one.directory_id.into()).collect();
+        Self { epoch, directories, rooms: Rooms::new(reported.iter().map(room).collect()) }
+    }
+}
+
 /// What is known.
 #[derive(Debug, Default)]
 pub(super) struct Sizes {
     partitions: BTreeMap<TopicPartition, u64>,
-    /// Of each broker, as it said under this registration.
-    directories: BTreeMap<NodeId, (BrokerEpoch, Vec<DirectoryRoom>)>,
+    reports: BTreeMap<NodeId, SpaceReport>,
     /// Counts the changes of a size, and the first reports of brokers.
     changes: u64,
 }
@@ -93,24 +112,32 @@ impl Sizes {
 
     /// What the broker can still store; none where it has not said so since it registered.
     pub(super) fn rooms(&self, broker: &Broker) -> Option<Rooms> {
-        let (epoch, directories) = self.directories.get(&broker.id)?;
-        let room = |one: &DirectoryRoom| Room {
-            logs: usize::try_from(one.logs).unwrap_or(usize::MAX),
-            bytes: one.bytes,
-        };
-        (*epoch == broker.epoch).then(|| Rooms::new(directories.iter().map(room).collect()))
+        let report = self.reports.get(&broker.id)?;
+        (report.epoch == broker.epoch).then(|| report.rooms.clone())
     }
 
     /// Which of the broker's [`Self::rooms`] that directory is.
     pub(super) fn place(&self, node: NodeId, directory: DirectoryId) -> Option<usize> {
-        let (_, directories) = self.directories.get(&node)?;
-        directories.iter().position(|one| DirectoryId::from(one.directory_id) == directory)
+        self.reports.get(&node)?.directories.iter().position(|id| *id == directory)
+    }
+
+    /// Charges a replica that has caught up to its broker's free space, until the next report.
+    pub(super) fn add_replica(
+        &mut self,
+        at: TopicPartition,
+        node: NodeId,
+        directory: Option<DirectoryId>,
+    ) {
+        let (place, bytes) = (directory.and_then(|id| self.place(node, id)), self.bytes(at));
+        if let Some(report) = self.reports.get_mut(&node) {
+            report.rooms.add(place, bytes.unwrap_or(0));
+        }
     }
 
     /// Forgets what is no more.
     pub(super) fn keep_known(&mut self, image: &MetadataImage) {
         self.partitions.retain(|at, _| image.partition(*at).is_some());
-        self.directories.retain(|node, _| image.broker(*node).is_some());
+        self.reports.retain(|node, _| image.broker(*node).is_some());
     }
 
     pub(super) fn report(
@@ -123,8 +150,8 @@ impl Sizes {
             Ok(broker) => (broker.id, broker.epoch),
             Err(error) => return answer(Some(error)),
         };
-        let former = self.directories.insert(node, (epoch, directories.clone()));
-        self.changes += u64::from(former.is_none_or(|(former, _)| former != epoch));
+        let former = self.reports.insert(node, SpaceReport::new(epoch, directories));
+        self.changes += u64::from(former.is_none_or(|former| former.epoch != epoch));
         for topic in topics {
             let id = TopicId::from(topic.topic_id);
             for (partition, bytes) in topic.partitions.iter().zip(&topic.bytes) {

@@ -21,6 +21,7 @@ mod audit;
 mod audit_log;
 mod authentication;
 mod authorizer;
+mod balancer;
 mod broker;
 mod budget;
 mod cluster_secret;
@@ -65,6 +66,8 @@ pub use audit::{Finding, Ignored, RACK_AWARE_SELECTOR, audit_broker, audit_setti
 pub use audit_log::{AuditConfig, AuditDestination};
 #[doc(hidden)]
 pub use authentication::{Superuser, SuperuserError, read_password};
+#[doc(hidden)]
+pub use balancer::BalancerConfig;
 pub use broker::BrokerConfig;
 #[doc(hidden)]
 pub use budget::BudgetConfig;

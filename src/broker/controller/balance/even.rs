@@ -19,6 +19,11 @@ const MARGIN_MIN_BYTES: u64 = 8 << 20;
 const WORTH: i128 = 200;
 /// Nor is it worth a step to even out less than this part of a replica of mean size.
 const STEP_MIN: u64 = 10;
+/// How many replicas a step that evens out counts chooses from. Its cost then does not grow with the
+/// number of replicas on the broker.
+const SAMPLE_MAX: usize = 128;
+/// A prime that spreads the samples of successive steps over all partitions.
+const SAMPLE_STRIDE: u64 = 2_654_435_761;
 
 /// How much a broker has where all is even.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,10 +77,14 @@ impl<K> Planner<'_, K> {
         let counts = Zone::of_counts(replicas, brokers);
         let total = takers.iter().map(|node| u128::from(self.bytes(*node))).sum();
         let bytes = Zone::of_bytes(total, brokers, replicas);
-        while let Some(hops) = self.count_step(&takers, counts, bytes) {
+        while !self.is_exhausted()
+            && let Some(hops) = self.count_step(&takers, counts, bytes)
+        {
             self.carry_out(hops);
         }
-        while let Some(hops) = self.byte_step(&takers, counts, bytes) {
+        while !self.is_exhausted()
+            && let Some(hops) = self.byte_step(&takers, counts, bytes)
+        {
             self.carry_out(hops);
         }
     }
@@ -83,6 +92,9 @@ impl<K> Planner<'_, K> {
     fn carry_out(&mut self, hops: Vec<Hop>) {
         for (at, from, to) in hops {
             self.shift(at, from, to);
+            let mut barren = self.barren.take();
+            barren.retain(|(from, to)| !(self.now[at].contains(from) && self.fits(at, *from, *to)));
+            self.barren.replace(barren);
         }
     }
 
@@ -100,6 +112,29 @@ impl<K> Planner<'_, K> {
             && self.can_store(at, to)
             && (self.rack(from) == self.rack(to)
                 || self.racks(at, from, to) >= self.racks(at, from, from))
+    }
+
+    /// Up to `count` replicas that `from` could give to `to`.
+    ///
+    /// Racks often rule out a pair of brokers. Such a pair is searched once per plan, free of charge.
+    fn candidates(&self, from: NodeId, to: NodeId, count: usize) -> Vec<usize> {
+        let is_barren = self.barren.borrow().contains(&(from, to));
+        let Some(held) = self.held.get(&from).filter(|_| !is_barren) else { return Vec::new() };
+        let stride = (self.touched.len() as u64).wrapping_mul(SAMPLE_STRIDE);
+        let start = stride.checked_rem(self.now.len() as u64).unwrap_or(0) as usize;
+        let mut examined = 0;
+        let fits = |at: &usize| {
+            examined += 1;
+            self.fits(*at, from, to)
+        };
+        let held = held.range(start..).chain(held.range(..start)).copied();
+        let found: Vec<usize> = held.filter(fits).take(count).collect();
+        if found.is_empty() {
+            self.barren.borrow_mut().insert((from, to));
+        } else {
+            self.charge(examined);
+        }
+        found
     }
 
     fn count_step(&self, takers: &[NodeId], counts: Zone, bytes: Zone) -> Option<Vec<Hop>> {
@@ -120,8 +155,7 @@ impl<K> Planner<'_, K> {
 
     /// The partition that the one hands to the other best.
     fn best_to_count(&self, from: NodeId, to: NodeId, zone: Zone) -> Option<usize> {
-        let held = self.held.get(&from)?.iter().copied();
-        held.filter(|at| self.fits(*at, from, to)).min_by_key(|at| {
+        self.candidates(from, to, SAMPLE_MAX).into_iter().min_by_key(|at| {
             let size = i128::from(self.size[*at]);
             let gain = zone.gain(self.bytes(from), self.bytes(to), size);
             let spread = self.of_topic(to, *at) - self.of_topic(from, *at);
@@ -187,8 +221,7 @@ impl<K> Planner<'_, K> {
 
     /// What the one could give to the other, and how large it is; the smallest first.
     fn offered(&self, from: NodeId, to: NodeId) -> Vec<(u64, usize)> {
-        let held = self.held.get(&from).into_iter().flatten().copied();
-        let fits = held.filter(|at| self.fits(*at, from, to));
+        let fits = self.candidates(from, to, usize::MAX).into_iter();
         let mut offered: Vec<_> = fits.map(|at| (self.size[at], at)).collect();
         offered.sort_unstable();
         offered

@@ -23,7 +23,7 @@ impl<K> Planner<'_, K> {
                 partitions.insert(at);
             }
         }
-        while self.touched.len() < REORDERED_MAX {
+        while self.touched.len() < REORDERED_MAX && !self.is_exhausted() {
             let Some(chain) = self.next_chain(&preferred) else { return };
             for (at, from, to) in chain {
                 let replicas = &mut self.now[at];
@@ -80,6 +80,7 @@ impl<K> Planner<'_, K> {
                 if reached.len() + 1 == preferred.len() {
                     return reached;
                 }
+                self.charge(1);
                 if self.is_fixed[*at] {
                     continue;
                 }

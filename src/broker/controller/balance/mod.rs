@@ -25,11 +25,12 @@
 //!
 //! # Algorithm
 //! 1. Each replica on a drained broker, or lost, goes to the broker, among those that keep most
-//!    racks, that holds least.
+//!    racks, that holds least. Partitions are taken in the caller's order.
 //! 2. Who lacks a replica gets one on the broker that holds least, best in a rack without one.
 //! 3. Where two replicas share a rack while another rack has none, one goes there.
 //! 4. The broker with most replicas hands one to that with fewest that can take it, and which one
-//!    is decided by bytes, then by how the topic is spread. No replica moves twice.
+//!    is decided by bytes, then by how the topic is spread, among a sample of its replicas. No
+//!    replica moves twice.
 //! 5. The broker with most bytes hands a replica to that with fewest, or they exchange two of
 //!    different size, so that the number of replicas stays even. A step has to be worth what it
 //!    copies: else a partition that is larger than a broker's share would be the cause of moves
@@ -57,7 +58,10 @@ mod room;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+};
 
 pub use room::{Room, Rooms};
 
@@ -65,6 +69,9 @@ use crate::base::NodeId;
 
 /// A replica that is said to be larger counts for so much, whatever a broker says.
 const SIZE_MAX_BYTES: u64 = 1 << 42;
+/// The number of candidate replicas after which [`plan_next`] looks for no further move.
+const EXAMINED_BASE: usize = 50_000;
+const EXAMINED_PER_PARTITION: usize = 2;
 
 /// What a broker may be given or deprived of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -193,18 +200,30 @@ pub fn plan_with_pins<K: Clone>(
     limit: usize,
 ) -> Plan<K> {
     let mut planner = Planner::new(nodes, partitions, limit);
-    let stuck = planner.drain();
-    for (is_fixed, partition) in planner.is_fixed.iter_mut().zip(partitions) {
-        *is_fixed |= is_pinned(&partition.key);
-    }
-    planner.complete();
-    planner.spread();
-    planner.even();
-    // With more to move later, who leads what would change again.
-    if limit == usize::MAX || (limit > 0 && planner.touched.is_empty()) {
-        planner.lead();
-    }
+    let stuck = planner.run(is_pinned);
     planner.finish(stuck)
+}
+
+/// The result of [`plan_next`].
+pub(super) struct NextMoves<K> {
+    pub(super) plan: Plan<K>,
+    /// Whether more free space could have made the plan longer.
+    pub(super) is_short_of_space: bool,
+}
+
+/// Like [`plan_with_pins`], but stops early if further moves would take long to find. Its time is
+/// then about linear in the number of partitions, as the controller needs.
+pub(super) fn plan_next<K: Clone>(
+    nodes: &BTreeMap<NodeId, Node>,
+    partitions: &[Replicas<K>],
+    is_pinned: impl Fn(&K) -> bool,
+    limit: usize,
+) -> NextMoves<K> {
+    let mut planner = Planner::new(nodes, partitions, limit);
+    planner.examined_max = EXAMINED_BASE + EXAMINED_PER_PARTITION * partitions.len();
+    let stuck = planner.run(is_pinned);
+    let is_short_of_space = planner.lacked_space.get() && !planner.is_finished();
+    NextMoves { plan: planner.finish(stuck), is_short_of_space }
 }
 
 /// Plans what empties the drained brokers, and nothing else.
@@ -236,6 +255,16 @@ struct Planner<'a, K> {
     is_touched: Vec<bool>,
     /// The partitions that the remaining steps must not change.
     is_fixed: Vec<bool>,
+    /// The number and the size of the replicas on all brokers.
+    total_count: u128,
+    total_bytes: u128,
+    /// How many candidate replicas the steps have examined, and how many they may.
+    examined: Cell<usize>,
+    examined_max: usize,
+    /// Whether a broker was passed over because it lacks space.
+    lacked_space: Cell<bool>,
+    /// The pairs of brokers of which the first has no replica that the second can take.
+    barren: RefCell<BTreeSet<(NodeId, NodeId)>>,
 }
 
 impl<'a, K> Planner<'a, K> {
@@ -253,6 +282,12 @@ impl<'a, K> Planner<'a, K> {
             touched: Vec::new(),
             is_touched: vec![false; partitions.len()],
             is_fixed: partitions.iter().map(|partition| partition.moving).collect(),
+            total_count: 0,
+            total_bytes: 0,
+            examined: Cell::new(0),
+            examined_max: usize::MAX,
+            lacked_space: Cell::new(false),
+            barren: RefCell::default(),
         };
         for (at, partition) in partitions.iter().enumerate() {
             for node in &partition.replicas {
@@ -260,6 +295,36 @@ impl<'a, K> Planner<'a, K> {
             }
         }
         planner
+    }
+
+    /// Runs every step. Returns the replicas that must move but cannot.
+    fn run(&mut self, is_pinned: impl Fn(&K) -> bool) -> Vec<(usize, NodeId)> {
+        let stuck = self.drain();
+        for (is_fixed, partition) in self.is_fixed.iter_mut().zip(self.partitions) {
+            *is_fixed |= is_pinned(&partition.key);
+        }
+        self.complete();
+        self.spread();
+        self.even();
+        // Later moves would change the preferred leaders again.
+        if self.limit == usize::MAX || (self.limit > 0 && self.touched.is_empty()) {
+            self.lead();
+        }
+        stuck
+    }
+
+    /// Whether the plan has reached its limit of moves or of effort.
+    fn is_finished(&self) -> bool {
+        self.touched.len() >= self.limit || self.is_exhausted()
+    }
+
+    /// An empty plan never is, or the caller would take the cluster for balanced.
+    fn is_exhausted(&self) -> bool {
+        !self.touched.is_empty() && self.examined.get() > self.examined_max
+    }
+
+    fn charge(&self, examined: usize) {
+        self.examined.set(self.examined.get().saturating_add(examined));
     }
 
     fn finish(self, stuck: Vec<(usize, NodeId)>) -> Plan<K>
@@ -280,12 +345,16 @@ impl<'a, K> Planner<'a, K> {
     }
 
     fn put(&mut self, at: usize, node: NodeId) {
+        self.total_count += 1;
+        self.total_bytes += u128::from(self.size[at]);
         self.held.entry(node).or_default().insert(at);
         *self.bytes.entry(node).or_default() += self.size[at];
         *self.by_topic.entry((node, self.partitions[at].topic)).or_default() += 1;
     }
 
     fn shift(&mut self, at: usize, from: NodeId, to: NodeId) {
+        self.total_count -= 1;
+        self.total_bytes -= u128::from(self.size[at]);
         self.held.entry(from).or_default().remove(&at);
         *self.bytes.entry(from).or_default() -= self.size[at];
         *self.by_topic.entry((from, self.partitions[at].topic)).or_default() -= 1;
@@ -319,7 +388,9 @@ impl<'a, K> Planner<'a, K> {
 
     /// Whether the broker can store the partition.
     fn can_store(&self, at: usize, node: NodeId) -> bool {
-        self.rooms.get(&node).is_some_and(|rooms| self.size[at] < rooms.next_bytes())
+        let fits = self.rooms.get(&node).is_some_and(|rooms| self.size[at] < rooms.next_bytes());
+        self.lacked_space.set(self.lacked_space.get() || !fits);
+        fits
     }
 
     fn with(&self, stance: Stance) -> Vec<NodeId> {
@@ -337,9 +408,8 @@ impl<'a, K> Planner<'a, K> {
 
     /// What the broker holds, by the number of replicas and as much by bytes.
     fn load(&self, node: NodeId) -> u128 {
-        let all = self.held.values().map(|held| held.len() as u128).sum::<u128>();
-        let all_bytes = self.bytes.values().map(|bytes| u128::from(*bytes)).sum::<u128>();
-        u128::from(self.count(node)) * all_bytes.max(1) + u128::from(self.bytes(node)) * all
+        u128::from(self.count(node)) * self.total_bytes.max(1)
+            + u128::from(self.bytes(node)) * self.total_count
     }
 
     fn of_topic(&self, node: NodeId, at: usize) -> i64 {
@@ -377,6 +447,7 @@ impl<'a, K> Planner<'a, K> {
         let lost = self.partitions.iter().enumerate();
         leaving.extend(lost.filter_map(|(at, partition)| Some((at, partition.lost?))));
         leaving.retain(|(at, _)| !self.partitions[*at].moving);
+        leaving.sort_by_key(|(at, _)| *at);
         let mut stuck = Vec::new();
         for (at, from) in leaving {
             if !self.now[at].contains(&from) {

@@ -43,8 +43,13 @@ impl Rooms {
 
     /// Counts in a replica that is yet to come.
     pub fn put(&mut self, bytes: u64) {
-        if let Some(at) = self.next() {
-            self.0[at].logs += 1;
+        self.add(None, bytes);
+    }
+
+    /// Counts a new replica in the directory `at`, or where the next one goes if that is unknown.
+    pub(in crate::controller) fn add(&mut self, at: Option<usize>, bytes: u64) {
+        if let Some(at) = at.filter(|at| *at < self.0.len()).or_else(|| self.next()) {
+            self.0[at].logs = self.0[at].logs.saturating_add(1);
             self.grow(Some(at), bytes);
         }
     }

@@ -280,6 +280,20 @@ fn a_plan_for_a_large_cluster_has_the_requested_number_of_moves() {
     plan_large_clusters();
 }
 
+/// Two of three racks can give the new broker nothing, and must not use up the plan's effort.
+#[test]
+fn a_plan_for_the_controller_is_long_but_its_effort_is_bounded() {
+    let rack = |id: u32| ["a", "b", "c"][id as usize % 3];
+    let nodes = nodes(&(0..10).map(|id| (id, Some(rack(id)), TAKES)).collect::<Vec<_>>());
+    let replicas: Vec<Vec<u32>> =
+        (0..15_000).map(|at| (0..3).map(|rack| at % 3 * 3 + rack).collect()).collect();
+    let all = partitions(&replicas.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    let moves = plan_next(&nodes, &all, |_| false, 4_096).plan.moves;
+    // The new broker's share is 3,750.
+    assert!((300..1_000).contains(&moves.len()), "{}", moves.len());
+    assert!(moves.iter().all(|one| one.added().eq([NodeId(9)])));
+}
+
 fn cluster() -> impl Strategy<Value = (BTreeMap<NodeId, Node>, Vec<Replicas<usize>>)> {
     let node =
         (0..3u8, prop::sample::select(vec![TAKES, TAKES, TAKES, Stance::Keeps, Stance::Drains]));

@@ -35,6 +35,7 @@ use crate::{
     protocol::pins::Action,
 };
 
+mod balancer;
 mod brokers;
 mod configs;
 mod damping;

@@ -27,11 +27,13 @@ definitions! {
         "Time that a client has to complete its TLS handshake, and then its SASL login";
     "ottla.balancer.check.interval.seconds": Int = Some("30"), at_least(1), Medium, ClusterWide,
         "Interval between the controller's checks for unbalanced replicas and leaders";
-    "ottla.balancer.concurrent.moves": Int = Some("5"), at_least(1), High, ClusterWide,
-        "Maximum number of partitions the balancer reassigns concurrently; a swap between two \
-         brokers counts as two";
+    "ottla.balancer.concurrent.moves": Int = Some("1000"), at_least(1), Medium, ClusterWide,
+        "Maximum number of partitions that the balancer reassigns concurrently in the whole cluster";
     "ottla.balancer.enable": Boolean = Some("true"), Any, High, ClusterWide,
         "Continuously balance replicas and leaders across brokers and racks";
+    "ottla.balancer.max.inflight.bytes": Long = Some("268435456"), at_least(1024), High, ClusterWide,
+        "Total size of the replicas that the balancer lets one node receive, and send, at a time; a \
+         replica counts as at most half of this";
     "ottla.balancer.throttle.bytes.per.second": Long = Some("52428800"),
         at_least(0), High, ClusterWide,
         "Rate limit per node for sending and for receiving balancer traffic, in bytes per second; \
