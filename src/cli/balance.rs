@@ -30,6 +30,8 @@ pub(super) struct Cluster {
     pub(super) disks: BTreeMap<i32, Option<DiskUse>>,
     pub(super) troubles: Troubles,
     pub(super) drained: BTreeSet<i32>,
+    /// The nodes that were unregistered, but to which replicas are still assigned.
+    pub(super) unregistered: BTreeSet<i32>,
     pub(super) pinned: BTreeSet<Partition>,
     pub(super) leaders: BTreeMap<i32, usize>,
 }
@@ -103,6 +105,9 @@ pub(super) enum BalanceError {
     /// A target does not answer.
     #[error("{count} partition(s) waiting for node {node}, which is offline")]
     Away { node: i32, count: usize },
+    /// A target was unregistered, so the reassignment cannot complete until it is replaced.
+    #[error("{count} partition(s) waiting for node {node}, which is unregistered")]
+    Unregistered { node: i32, count: usize },
     /// A target has lost the log directory that it was to copy to.
     #[error("{count} partition(s) waiting for node {node}, whose log directory has failed")]
     Failed { node: i32, count: usize },
@@ -135,6 +140,7 @@ impl BalanceError {
             | Self::NoTaker { node, .. }
             | Self::Full { node, .. }
             | Self::Away { node, .. }
+            | Self::Unregistered { node, .. }
             | Self::Failed { node, .. }
             | Self::Stalled { node, .. } => Some(*node),
             Self::NoLeader { .. } | Self::PinsUnsupported => None,
@@ -175,14 +181,18 @@ impl Cluster {
         let view = client.view();
         let moving: BTreeMap<&Partition, &Reassignment> =
             self.reassignments.iter().map(|one| (&one.partition, one)).collect();
+        let (mut assigned, mut serving) = (BTreeSet::<i32>::new(), BTreeSet::<i32>::new());
         for (number, topic) in view.topics.values().enumerate() {
             for one in &topic.partitions {
                 let at = Partition::new(topic.name.clone(), one.partition);
                 let reassignment = moving.get(&at);
                 let target = reassignment.map_or_else(|| one.replicas.clone(), |r| r.target());
                 *self.leaders.entry(one.leader).or_default() += 1;
+                assigned.extend(&one.replicas);
                 if one.leader < 0 {
                     self.troubles.leaderless.insert(at.clone());
+                } else {
+                    serving.extend(&one.isr);
                 }
                 self.troubles.offline.extend(one.offline.iter().map(|node| (at.clone(), *node)));
                 let behind = one.replicas.iter().filter(|node| !one.isr.contains(node));
@@ -198,6 +208,24 @@ impl Cluster {
                     key: at,
                 });
             }
+        }
+        // DescribeCluster also omits a running node that lacks the client's listener.
+        let absent = assigned.difference(&serving).copied();
+        self.unregistered = absent.filter(|node| self.broker(*node).is_none()).collect();
+    }
+
+    /// Fails unless the node is registered or still has replicas.
+    pub(super) fn check_drainable(&self, node: i32) -> Result<(), BalanceError> {
+        let is_known = self.broker(node).is_some() || self.unregistered.contains(&node);
+        if is_known { Ok(()) } else { Err(BalanceError::Unknown(node)) }
+    }
+
+    /// The blocker of `count` reassignments whose target is offline or unregistered.
+    pub(super) fn absent_target(&self, node: i32, count: usize) -> BalanceError {
+        if self.unregistered.contains(&node) {
+            BalanceError::Unregistered { node, count }
+        } else {
+            BalanceError::Away { node, count }
         }
     }
 
@@ -287,29 +315,63 @@ impl Cluster {
             topics.is_empty() || topics.iter().any(|topic| **topic == *one.key.topic)
         };
         let partitions = self.partitions.iter().filter(wanted);
+        let leaving = drained.into_iter().flat_map(|node| self.leaving(node));
+        let leaving: BTreeSet<&Partition> = leaving.map(|one| &one.partition).collect();
         let planned = |one: &Replicas<Partition>| Replicas {
-            moving: self.is_left_alone(one, drained),
+            moving: self.is_left_alone(one, drained, &leaving),
             ..one.clone()
         };
-        let partitions: Vec<_> = partitions.map(planned).collect();
-        match drained {
+        let mut partitions: Vec<_> = partitions.map(planned).collect();
+        // The planner drains in this order: the partitions with the fewest online replicas first.
+        partitions.sort_by_cached_key(|one| {
+            let online = one.replicas.iter().filter(|id| !self.is_away(id.wire())).count();
+            if online < one.replicas.len() { online } else { usize::MAX }
+        });
+        let mut plan = match drained {
             Some(_) => balance::drain(nodes, &partitions, limit),
             None => {
                 balance::plan_with_pins(nodes, &partitions, |at| self.pinned.contains(at), limit)
             }
+        };
+        // The controller rejects an assignment that names an unregistered node.
+        plan.moves.retain(|one| !self.has_unregistered(&one.to));
+        // A move that started after the reassignments were listed looks like one more replica that
+        // is catching up, and that replica's node may be the only possible target.
+        let catching_up =
+            self.troubles.behind.iter().filter(|replica| {
+                !self.is_away(replica.1) && !self.troubles.offline.contains(*replica)
+            });
+        let catching_up: BTreeSet<&Partition> = catching_up.map(|(at, _)| at).collect();
+        plan.stuck
+            .retain(|(at, _)| !catching_up.contains(at) || self.troubles.leaderless.contains(at));
+        plan
+    }
+
+    /// Whether a plan must skip the partition. `leaving` are those that are moving off `drained`.
+    ///
+    /// As in the balancer, no move starts for balance that could not complete, and a move that waits
+    /// for an unregistered or drained node gets another target.
+    fn is_left_alone(
+        &self,
+        one: &Replicas<Partition>,
+        drained: Option<i32>,
+        leaving: &BTreeSet<&Partition>,
+    ) -> bool {
+        let needs_repair = self.has_unregistered(&one.replicas);
+        match drained {
+            Some(node) if one.replicas.contains(&node_id(node)) => {
+                one.moving && !needs_repair && !self.is_away(node)
+            }
+            Some(_) => !(needs_repair && leaving.contains(&one.key)),
+            None => {
+                let waits = one.moving || one.replicas.iter().any(|id| self.is_away(id.wire()));
+                (waits && !needs_repair) || self.troubles.leaderless.contains(&one.key)
+            }
         }
     }
 
-    /// As the balancer has it: no move is begun for evenness that could not end, and one that waits for
-    /// a node which is to be empty goes elsewhere.
-    fn is_left_alone(&self, one: &Replicas<Partition>, drained: Option<i32>) -> bool {
-        let mut away = one.replicas.iter().map(|id| id.wire()).filter(|id| self.is_away(*id));
-        match drained {
-            Some(drained) => one.moving && !away.any(|id| id == drained),
-            None => {
-                one.moving || away.next().is_some() || self.troubles.leaderless.contains(&one.key)
-            }
-        }
+    fn has_unregistered(&self, replicas: &[NodeId]) -> bool {
+        replicas.iter().any(|id| self.unregistered.contains(&id.wire()))
     }
 
     fn nodes(&self, drained: Option<i32>) -> BTreeMap<NodeId, Node> {
@@ -327,7 +389,11 @@ impl Cluster {
             let rooms = self.rooms(broker.node);
             (node_id(broker.node), Node { rack: broker.rack.clone(), stance, rooms })
         };
-        self.brokers.iter().map(node).collect()
+        let unregistered = self.unregistered.iter().map(|id| {
+            let rooms = Rooms::new(Vec::new());
+            (node_id(*id), Node { rack: None, stance: Stance::Drains, rooms })
+        });
+        self.brokers.iter().map(node).chain(unregistered).collect()
     }
 
     /// What the node can store beside what is on its way there. One that does not say takes all.
@@ -357,6 +423,44 @@ impl Cluster {
         let away = others.map(|broker| broker.node).collect();
         let (count, first) = (plan.stuck.len(), first.clone());
         Some(BalanceError::NoTaker { node, count, first, away })
+    }
+
+    /// What a rebalance plan of these topics leaves unrepaired, each with the next step.
+    pub(super) fn unrepaired(&self, topics: &[String], plan: &Plan<Partition>) -> Vec<String> {
+        let mut stuck = BTreeMap::<i32, usize>::new();
+        for (_, node) in &plan.stuck {
+            *stuck.entry(node.wire()).or_default() += 1;
+        }
+        let mut absent = BTreeMap::<i32, usize>::new();
+        for one in self.partitions.iter().filter(|one| is_named(topics, &one.key)) {
+            let is_left = |node: &i32| match self.broker(*node) {
+                Some(broker) => broker.fenced,
+                None => {
+                    self.unregistered.contains(node) && self.troubles.leaderless.contains(&one.key)
+                }
+            };
+            for node in one.replicas.iter().map(|id| id.wire()).filter(is_left) {
+                *absent.entry(node).or_default() += 1;
+            }
+        }
+        let stuck = stuck.into_iter().map(|(node, count)| {
+            let state = if self.unregistered.contains(&node) { "unregistered" } else { "draining" };
+            format!(
+                "No other node can host {count} replica(s) of node {node}, which is {state}. Add a \
+                 node, free up disk space, or lower the replication factor."
+            )
+        });
+        let absent = absent.into_iter().map(|(node, count)| match self.broker(node) {
+            Some(_) => format!(
+                "Node {node} is offline and keeps its {count} replica(s). Start it, or move them \
+                 with 'ottla node decommission {node}'."
+            ),
+            None => format!(
+                "{count} partition(s) of unregistered node {node} have no leader to copy from; see \
+                 'ottla topic damage'."
+            ),
+        });
+        stuck.chain(absent).collect()
     }
 
     /// Who lacks room for what [`Self::plan`] would send there if it had some.

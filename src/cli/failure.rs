@@ -231,6 +231,7 @@ impl Failure {
             Self::Partial { unreachable: true, .. }
             | Self::Balance(
                 BalanceError::Away { .. }
+                | BalanceError::Unregistered { .. }
                 | BalanceError::Failed { .. }
                 | BalanceError::NoLeader { .. }
                 | BalanceError::Stalled { .. },
@@ -544,6 +545,10 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
             }
             BalanceError::Away { .. } => {
                 "start that node, or cancel the reassignments with 'ottla topic reassign --cancel'"
+            }
+            BalanceError::Unregistered { .. } => {
+                "replace its replicas with 'ottla node decommission ID', and add a node if no other \
+                 can host them"
             }
             BalanceError::Failed { .. } => {
                 "find the directory with 'ottla node directories' and repair its disk, or cancel \

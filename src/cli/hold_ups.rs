@@ -39,7 +39,7 @@ impl Cluster {
                 }
             }
         }
-        let away = away.into_iter().map(|(node, count)| BalanceError::Away { node, count });
+        let away = away.into_iter().map(|(node, count)| self.absent_target(node, count));
         let failed = failed.into_iter().map(|(node, count)| BalanceError::Failed { node, count });
         let full = needed.into_iter().filter_map(|(node, bytes)| self.lacks_room(node, bytes));
         let first = leaderless.first().map(|first| BalanceError::NoLeader {

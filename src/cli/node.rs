@@ -4,7 +4,7 @@
 //! more; then its replicas move, some at a time, each round planned anew by what the cluster says.
 //! So the command can be stopped and run again. What holds it up is said while it waits.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -15,7 +15,7 @@ use super::{
     directories::{self, Directories, MoveReplica},
     failure::Failure,
     hold_ups::Watch,
-    output::{Out, label, progress},
+    output::{Out, label, progress, warn},
     reassign::{self, print},
     throttle::Throttled,
     times,
@@ -24,14 +24,17 @@ use super::{
     unregister::{self, Unregister},
 };
 use crate::{
-    client::{Client, ConfigChange, WireError},
+    client::{Client, ConfigChange, Partition, WireError},
     protocol::pins::Action,
 };
 
 /// How often the cluster is asked how far it is.
 const LOOK: Duration = Duration::from_secs(1);
-/// How many partitions a drain reassigns at a time by default.
+/// By default, a drain runs this many moves at a time whatever their size, and more while they are
+/// within the other two limits.
 pub(super) const CONCURRENT_MOVES: usize = 5;
+const SMALL_MOVES_MAX: usize = 128;
+const SMALL_MOVES_BYTES: u64 = 256 << 20;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Node {
@@ -57,9 +60,10 @@ pub(super) struct Decommission {
     /// Cancel the drain and its reassignments, and allow new replicas on the node
     #[arg(long)]
     cancel: bool,
-    /// Maximum number of concurrent partition reassignments
-    #[arg(long, default_value_t = CONCURRENT_MOVES, value_name = "COUNT")]
-    concurrent: usize,
+    /// Maximum number of concurrent partition reassignments (default: 5, or up to 128 that total at
+    /// most 256 MiB)
+    #[arg(long, value_name = "COUNT")]
+    concurrent: Option<usize>,
     /// Limit reassignment traffic per node, in bytes per second such as 20MiB, until the drain
     /// finishes
     #[arg(long, value_name = "RATE", value_parser = units::rate)]
@@ -84,10 +88,12 @@ pub(super) async fn run(command: Node, client: &Client, out: &mut Out) -> Result
         Node::Decommission(args) => {
             let node = i32::try_from(args.node).unwrap_or(-1);
             let cluster = Cluster::ask(client).await?;
-            if cluster.broker(node).is_none() {
-                return Err(BalanceError::Unknown(node).into());
-            }
+            cluster.check_drainable(node)?;
+            let is_registered = cluster.broker(node).is_some();
             if args.cancel {
+                if !is_registered {
+                    return Err(BalanceError::Unknown(node).into());
+                }
                 return cancel(node, &cluster, client, out).await;
             }
             let plan = cluster.plan(Some(node), &[], usize::MAX);
@@ -98,7 +104,10 @@ pub(super) async fn run(command: Node, client: &Client, out: &mut Out) -> Result
             if let Some(stuck) = cluster.stuck(node, &plan) {
                 return Err(stuck.into());
             }
-            if args.plan { Ok(()) } else { decommission(node, &args, client, out).await }
+            if args.plan {
+                return Ok(());
+            }
+            decommission(node, is_registered, &args, client, out).await
         }
     }
 }
@@ -131,6 +140,13 @@ async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
             bytes: disk.map(|disk| disk.replicas.values().sum()),
         }
     };
+    for node in &cluster.unregistered {
+        warn(&format!(
+            "node {node} is unregistered, but {} replica(s) are still assigned to it; 'ottla node \
+             decommission {node}' re-creates them on other nodes",
+            cluster.holds(*node)
+        ));
+    }
     let rows: Vec<Row> = cluster.brokers.iter().map(row).collect();
     out.rows(&rows, &["node", "address", "rack", "state", "replicas", "leaders", "bytes"], |row| {
         vec![
@@ -150,11 +166,20 @@ async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
 
 async fn decommission(
     node: i32,
+    is_registered: bool,
     args: &Decommission,
     client: &Client,
     out: &mut Out,
 ) -> Result<(), Failure> {
-    set_drain(node, true, client).await?;
+    // An unregistered node needs no mark, which would apply to the next node with its id.
+    if is_registered {
+        set_drain(node, true, client).await?;
+    } else if args.throttle.is_some() || args.concurrent.is_some() {
+        warn(
+            "the balancer also replaces the replicas of an unregistered node, within its own \
+             limits; to stop it, run 'ottla config set --brokers ottla.balancer.enable=false'",
+        );
+    }
     // From now on it is given nothing more.
     let mut cluster = Cluster::ask(client).await?;
     let total = cluster.holds(node);
@@ -192,6 +217,9 @@ async fn decommission(
     if out.is_json() {
         return out.json(&Done { node, moved: total });
     }
+    if !is_registered {
+        return out.note(&format!("Re-created {total} replica(s) of unregistered node {node}."));
+    }
     out.note(&format!(
         "Node {node} is drained; {total} partition(s) reassigned. If it is a voter, run 'ottla \
          quorum remove-voter {node}'. Then stop it and run 'ottla node unregister {node}'."
@@ -212,21 +240,39 @@ fn estimate(node: i32, partitions: usize, bytes: Option<u64>, throttle: Option<u
     }
 }
 
-/// The moves off the node to start so that `concurrent` are running, and why some cannot start.
+/// The moves off the node to start so that `concurrent` are running, or as many as the default
+/// limits allow, and why some cannot start.
 pub(super) fn next_moves(
     node: i32,
-    concurrent: usize,
+    concurrent: Option<usize>,
     cluster: &Cluster,
 ) -> (Vec<MoveRow>, Option<BalanceError>) {
     // What waits takes nobody's place.
     let going = cluster.leaving(node).filter(|one| !cluster.waits(one));
-    let room = concurrent.max(1).saturating_sub(going.count());
-    let plan = cluster.plan(Some(node), &[], room);
+    let going: BTreeSet<&Partition> = going.map(|one| &one.partition).collect();
+    let limit = concurrent.unwrap_or(SMALL_MOVES_MAX).max(1);
+    let plan = cluster.plan(Some(node), &[], limit.saturating_sub(going.len()));
     let stuck = cluster.stuck(node, &plan);
     if stuck.as_ref().is_some_and(BalanceError::is_final) {
         return (Vec::new(), stuck);
     }
-    (rows(&plan), stuck)
+    let mut moves = rows(&plan);
+    if concurrent.is_none() {
+        let running = cluster.partitions.iter().filter(|one| going.contains(&one.key));
+        let sizes = running.map(|one| one.bytes).chain(moves.iter().map(|one| one.bytes));
+        let count = small_prefix(sizes).max(CONCURRENT_MOVES);
+        moves.truncate(count.saturating_sub(going.len()));
+    }
+    (moves, stuck)
+}
+
+/// How many of the first moves are known to total at most [`SMALL_MOVES_BYTES`].
+fn small_prefix(sizes: impl Iterator<Item = Option<u64>>) -> usize {
+    let left = sizes.scan(SMALL_MOVES_BYTES, |left, bytes| {
+        *left = left.checked_sub(bytes?)?;
+        Some(())
+    });
+    left.count()
 }
 
 /// Throttles and starts the result of [`next_moves`].

@@ -8,10 +8,10 @@ use serde::Serialize;
 
 use super::{
     assign::{self, Assignments},
-    balance::{BalanceError, Cluster, MoveRow, rows},
+    balance::{Cluster, MoveRow, rows},
     failure::Failure,
     kafka_json::{self, Assignment},
-    output::{Out, join},
+    output::{Out, join, warn},
     partitions, throttle,
     topic::per_element,
     units,
@@ -103,6 +103,8 @@ pub(super) async fn run(args: Reassign, client: &Client, out: &mut Out) -> Resul
             if !execute && (out.is_json() || !moves.is_empty()) {
                 print(&moves, out)?;
             }
+            let unrepaired = cluster.unrepaired(&args.topics, &plan);
+            unrepaired.iter().for_each(|problem| warn(problem));
             let full = cluster.full(None, &args.topics, limit);
             match full {
                 Some(full) if moves.is_empty() => return Err(full.into()),
@@ -115,6 +117,11 @@ pub(super) async fn run(args: Reassign, client: &Client, out: &mut Out) -> Resul
                     "{pinned} pinned partition(s) are excluded from balancing; see 'ottla topic \
                      pins'."
                 ))?;
+            }
+            if moves.is_empty() {
+                let running = cluster.reassignments.iter().map(|one| &one.partition);
+                let running = running.filter(|at| is_named(&args.topics, at)).count();
+                return out.note(&nothing_to_move(running, unrepaired.is_empty()));
             }
             match execute {
                 true => carry_out(&cluster, &moves, args.throttle, client, out).await,
@@ -172,10 +179,15 @@ pub(super) fn print(moves: &[MoveRow], out: &mut Out) -> Result<(), Failure> {
     out.rows(moves, &MoveRow::COLUMNS, MoveRow::cells)
 }
 
-fn summary(moves: &[MoveRow], out: &mut Out) -> Result<(), Failure> {
-    if moves.is_empty() {
-        return out.note("Replicas and leaders are balanced: nothing to move.");
+fn nothing_to_move(running: usize, is_healthy: bool) -> String {
+    match (running, is_healthy) {
+        (0, true) => "Replicas and leaders are balanced: nothing to move.".to_owned(),
+        (0, false) => "There is nothing to move until the warnings are resolved.".to_owned(),
+        _ => format!("{running} reassignment(s) are in progress: nothing to move besides."),
     }
+}
+
+fn summary(moves: &[MoveRow], out: &mut Out) -> Result<(), Failure> {
     let copied = moves.iter().filter(|one| !one.copies.is_empty()).count();
     let bytes: u64 = moves.iter().filter_map(|one| one.bytes).sum();
     out.note(&format!(
@@ -192,9 +204,6 @@ async fn carry_out(
     client: &Client,
     out: &mut Out,
 ) -> Result<(), Failure> {
-    if moves.is_empty() {
-        return summary(moves, out);
-    }
     if let Some(rate) = rate {
         throttle::Throttled::default().set(client, cluster, moves, rate).await?;
     }
@@ -272,7 +281,7 @@ async fn verify(
     let targets: Vec<i32> = listed.flat_map(Reassignment::target).collect();
     let Some(&node) = targets.iter().find(|node| cluster.is_away(**node)) else { return Ok(()) };
     let count = targets.iter().filter(|target| **target == node).count();
-    Err(BalanceError::Away { node, count }.into())
+    Err(cluster.absent_target(node, count).into())
 }
 
 /// Reports the replication throttles, or removes them regardless of who set them.

@@ -52,12 +52,14 @@ pub(super) async fn check(node: i32, client: &Client) -> Result<Option<Impact>, 
     if client.voter_ids().await?.contains(&node) {
         return Err(AdminError::NodeVotes(node).into());
     }
-    let (mut replicas, mut leaderless) = (0, Vec::new());
+    let (mut replicas, mut leaderless, mut irreplaceable) = (0, Vec::new(), 0);
     for topic in client.describe_topics(&[]).await? {
         for partition in topic.partitions.iter().filter(|it| it.replicas.contains(&node)) {
             replicas += 1;
             if partition.leader < 0 {
                 leaderless.push(Partition::new(topic.name.clone(), partition.partition));
+            } else if brokers.iter().all(|other| partition.replicas.contains(&other.node)) {
+                irreplaceable += 1;
             }
         }
     }
@@ -81,10 +83,17 @@ pub(super) async fn run(args: &Unregister, client: &Client, out: &mut Out) -> Re
     }
     let result = if args.execute { "unregistered" } else { "valid" };
     print(&Row { node, replicas, leaderless: leaderless.len(), result }, out)?;
-    if replicas > leaderless.len() {
+    let replaceable = replicas - leaderless.len() - irreplaceable;
+    if replaceable > 0 {
         out.note(&format!(
-            "The balancer, if enabled, re-creates {} replica(s) of node {node} on other nodes.",
-            replicas - leaderless.len()
+            "The balancer, if enabled, re-creates {replaceable} replica(s) of node {node} on other \
+             nodes. 'ottla node decommission {node}' does so too, and waits for them."
+        ))?;
+    }
+    if irreplaceable > 0 {
+        out.note(&format!(
+            "{irreplaceable} partition(s) have a replica on every other node, and stay \
+             under-replicated until you add a node."
         ))?;
     }
     if !leaderless.is_empty() {

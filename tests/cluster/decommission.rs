@@ -8,6 +8,7 @@ use ottla::{
 
 use crate::{
     common::{Machine, TestCluster, TestNode, eventually},
+    returning_disk,
     topics::{begin_to_move, create, moving, replicas, write},
 };
 
@@ -111,6 +112,33 @@ async fn no_move_is_planned_for_evenness_that_would_wait_for_a_dead_node() {
     nodes[0].command("topic reassign --plan").await.assert(0, "would be copied");
     nodes.remove(2).stop().await;
     nodes[0].command("topic reassign --plan").await.assert(0, "nothing to move");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plans_and_advice_include_the_replicas_of_an_unregistered_node() {
+    let cluster = TestCluster::new(3);
+    let first = returning_disk::bootstrap(&cluster).await;
+    let _second = returning_disk::start(&cluster, 2, &Machine::default()).await;
+    let lost = returning_disk::start(&cluster, 3, &Machine::default()).await;
+    returning_disk::create_on(&first, "t", &[1, 3]).await;
+    returning_disk::create_on(&first, "wide", &[1, 2, 3]).await;
+    lost.stop().await;
+    let unregistered = first.command("node unregister 3 --execute").await;
+    unregistered.assert(0, "1 partition(s) have a replica on every other node");
+
+    let plan = first.command("topic reassign --plan").await;
+    plan.assert(0, "1 partition(s) would be copied");
+    plan.assert(0, "No other node can host 1 replica(s) of node 3, which is unregistered");
+    first.command("node list").await.assert(0, "node 3 is unregistered, but 2 replica(s)");
+    first.command("doctor --only partitions").await.assert(4, "ottla node decommission 3");
+    first.command("node decommission 3").await.assert(1, "no other node can host 1 of");
+
+    first.client().delete_topics(&["wide".to_owned()]).await.unwrap();
+    let drained = first.command("node decommission 3").await;
+    drained.assert(0, "Re-created 1 replica(s) of unregistered node 3");
+    assert_eq!(replicas(&first.client(), "t").await, [1, 2]);
+    assert!(first.node.context().image().config(&ConfigResource::broker(NodeId(3))).is_none());
+    first.command("node decommission 3").await.assert(1, "node 3 is not registered");
 }
 
 #[tokio::test(flavor = "multi_thread")]

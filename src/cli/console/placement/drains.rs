@@ -3,7 +3,8 @@
 //! A drain is its mark in the metadata. The task here only starts moves sooner than the balancer
 //! would, or in place of a disabled one. It exits when the node is empty, when the mark is removed
 //! or cannot be read, when the user loses a right that it needs, when the console stops, or after
-//! [`STALL_TIMEOUT`]. There is at most one task per registered node.
+//! [`STALL_TIMEOUT`]. There is at most one task per node. An unregistered node is drained without a
+//! mark.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +25,7 @@ use tokio::{
 use super::{
     api_error,
     background::{Background, is_denied},
-    check_registered, explain,
+    check_drainable, explain,
     throttles::Throttles,
 };
 use crate::{
@@ -55,11 +56,18 @@ impl Drains {
         throttles: Arc<Throttles>,
     ) -> Result<(), ApiError> {
         let mut tasks = self.tasks.lock().await;
-        set_drain(node, true, &context.client).await.map_err(api_error)?;
+        let is_registered =
+            context.client.describe_brokers().await?.iter().any(|it| it.node == node);
+        if is_registered {
+            set_drain(node, true, &context.client).await.map_err(api_error)?;
+        }
         let drain = Drain { context, node, throttle, throttles };
         // The caller receives the errors of the first round, such as a missing right.
         let first_round = async { drain.start_moves(drain.cluster().await?).await };
         first_round.await.map_err(|error| {
+            if !is_registered {
+                return error;
+            }
             let next = format!("node {node} is marked as draining, so resume or cancel its drain");
             ApiError::new(error.status(), format!("{error}; {next}"))
         })?;
@@ -110,7 +118,9 @@ impl Drain {
                 }
             };
             let left = cluster.holds(self.node);
-            if left == 0 || !cluster.is_drained(self.node) {
+            let is_wanted =
+                cluster.is_drained(self.node) || cluster.unregistered.contains(&self.node);
+            if left == 0 || !is_wanted {
                 return;
             }
             let progress = Some((left, cluster.copied_from(self.node)));
@@ -133,7 +143,7 @@ impl Drain {
     async fn start_moves(&self, cluster: Cluster) -> Result<(), ApiError> {
         let (client, node) = (&self.context.client, self.node);
         let plan = move || {
-            let (moves, _) = next_moves(node, CONCURRENT_MOVES, &cluster);
+            let (moves, _) = next_moves(node, None, &cluster);
             (moves, cluster)
         };
         let (moves, cluster) =
@@ -160,9 +170,11 @@ fn hidden_replicas(cluster: &Cluster, node: i32) -> usize {
 }
 
 pub(super) fn progress(cluster: &Cluster, node: i32) -> Result<DrainProgress, ApiError> {
-    check_registered(cluster, node)?;
+    check_drainable(cluster, node)?;
     let has_responded = cluster.disks.get(&node).is_some_and(Option::is_some);
-    let is_draining = has_responded.then(|| cluster.is_drained(node));
+    let is_unregistered = cluster.unregistered.contains(&node);
+    let is_draining = is_unregistered.then_some(true);
+    let is_draining = is_draining.or_else(|| has_responded.then(|| cluster.is_drained(node)));
     let mut blockers = cluster.hold_ups(node);
     if is_draining == Some(true) {
         blockers.extend(cluster.stuck(node, &cluster.plan(Some(node), &[], CONCURRENT_MOVES)));

@@ -116,7 +116,9 @@ async fn compute<T: Send + 'static>(
 fn progress(cluster: &Cluster, running: &Reassignment) -> MoveProgress {
     let (sizes, at) = (reassign::progress(cluster, running), &running.partition);
     let of_target = |node: i32| {
-        if cluster.is_away(node) {
+        if cluster.unregistered.contains(&node) {
+            Some(format!("Waiting for a replacement of node {node}, which is unregistered"))
+        } else if cluster.is_away(node) {
             Some(format!("Waiting for node {node}, which is offline"))
         } else if cluster.troubles.offline.contains(&(at.clone(), node)) {
             Some(format!("Waiting for node {node}, whose log directory has failed"))
@@ -139,6 +141,10 @@ fn progress(cluster: &Cluster, running: &Reassignment) -> MoveProgress {
 
 fn check_registered(cluster: &Cluster, node: i32) -> Result<(), ApiError> {
     cluster.broker(node).map(drop).ok_or_else(|| api_error(BalanceError::Unknown(node).into()))
+}
+
+fn check_drainable(cluster: &Cluster, node: i32) -> Result<(), ApiError> {
+    cluster.check_drainable(node).map_err(|error| api_error(error.into()))
 }
 
 /// The cause and the next step.

@@ -7,7 +7,7 @@ use ottla_console::{
     tools::{MovePlan, PLAN_MOVES_MAX, PlanMode, PlanRequest, PlannedMove},
 };
 
-use super::{api_error, check_registered, explain};
+use super::{api_error, check_drainable, check_registered, explain};
 use crate::{
     cli::{
         assign::{self, Assignments},
@@ -55,7 +55,9 @@ fn check(cluster: &Cluster, request: &PlanRequest) -> Result<(), ApiError> {
 }
 
 fn rebalance(cluster: &Cluster, topics: &[String]) -> MovePlan {
-    let mut plan = listing(rows(&cluster.plan(None, topics, usize::MAX)));
+    let planned = cluster.plan(None, topics, usize::MAX);
+    let mut plan = listing(rows(&planned));
+    plan.warnings.extend(cluster.unrepaired(topics, &planned));
     plan.warnings.extend(
         cluster.full(None, topics, usize::MAX).map(|full| format!("Cannot balance fully: {full}.")),
     );
@@ -90,7 +92,7 @@ fn exact(cluster: &Cluster, topics: &[String], nodes: &[i32]) -> Result<MovePlan
 }
 
 pub(super) fn drain(cluster: &Cluster, node: i32) -> Result<MovePlan, ApiError> {
-    check_registered(cluster, node)?;
+    check_drainable(cluster, node)?;
     let planned = cluster.plan(Some(node), &[], usize::MAX);
     let blockers = cluster.stuck(node, &planned).map(|stuck| explain(&stuck.into()));
     Ok(MovePlan { blockers: blockers.into_iter().collect(), ..listing(rows(&planned)) })
@@ -168,6 +170,28 @@ mod tests {
         assert_eq!((&plan.moves[0].to, plan.moves[0].copy_bytes), (&vec![2, 3], Some(10)));
         assert!(plan.pin && plan.blockers.is_empty());
         assert_eq!(preview(PlanMode::Spread, &[3]).blockers.len(), 1);
+    }
+
+    #[test]
+    fn every_plan_replaces_the_replicas_of_an_unregistered_node() {
+        let mut cluster = cluster();
+        cluster.brokers.remove(1);
+        cluster.unregistered.insert(2);
+        let topics = ["t".to_owned()];
+        let plans = [
+            rebalance(&cluster, &[]),
+            spread(&cluster, &topics, &[1, 3]),
+            drain(&cluster, 2).unwrap(),
+        ];
+        for plan in plans {
+            assert_eq!(plan.moves[0].to, [1, 3]);
+        }
+        assert_eq!(drain(&cluster, 9).unwrap_err().status(), StatusCode::NOT_FOUND);
+
+        cluster.brokers.pop();
+        let plan = rebalance(&cluster, &[]);
+        assert!(plan.moves.is_empty());
+        assert!(plan.warnings[0].contains("node 2, which is unregistered"), "{:?}", plan.warnings);
     }
 
     #[test]
