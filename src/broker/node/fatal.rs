@@ -52,7 +52,7 @@ pub(super) fn hook() -> FatalHook {
                 Command::new(program).args(env::args_os().skip(1)).env(RESTARTED, "1").exec();
             error!(program = %program.display(), %error, "cannot restart");
         }
-        let remedy = "restart the node, after fixing its disk if that failed or is full. Change no \
+        let remedy = "restart the node, after fixing its disk if that failed. Change no \
                       files: the node repairs a damaged metadata store from the other voters when \
                       it starts, and keeps its partition logs";
         error!(cause, remedy, "fatal error in the metadata quorum; exiting");

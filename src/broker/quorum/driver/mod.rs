@@ -312,8 +312,11 @@ impl<M: Machine> Quorum<M> {
             let _ = task.await;
         }
         let store = self.environment.store;
-        self.environment.blocking.run(move || store.sync()).await??;
-        Ok(())
+        match self.environment.blocking.run(move || store.sync()).await? {
+            // Everything that was acknowledged is synced already.
+            Err(error) if error.is_no_space() => Ok(()),
+            synced => Ok(synced?),
+        }
     }
 }
 

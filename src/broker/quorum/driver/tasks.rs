@@ -1,19 +1,19 @@
 //! The tasks that wait for the store, so that the loop does not have to.
+//!
+//! A call that lacks disk space is repeated until it fits. To the loop, that is a slow disk.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tokio::sync::mpsc;
 
 use super::{Environment, Fatal, turn::Event};
-use crate::{
-    base::BlockingStopped,
-    quorum::store::{Applied, Store, Write},
-};
+use crate::quorum::store::{Applied, Store, Write};
 
 /// Writes that one sync may cover; bounds the size of a batch, not how much may wait.
 const WRITES_PER_SYNC: usize = 256;
 /// Applied entries that one batch of image writes may cover.
 const APPLIED_PER_BATCH: usize = 1024;
+const SPACE_RETRY: Duration = Duration::from_millis(250);
 
 /// Makes writes durable, in order; as many per sync as have queued up during the one before.
 pub(super) async fn persist(
@@ -25,11 +25,12 @@ pub(super) async fn persist(
     while inbox.recv_many(&mut writes, WRITES_PER_SYNC).await > 0 {
         let batch = std::mem::take(&mut writes);
         let last = batch.last().map_or(0, |write| write.number);
-        let store = Arc::clone(&environment.store);
-        match environment.blocking.run(move || store.persist(&batch)).await {
-            Ok(Ok(())) => drop(events.send(Event::Persisted(last))),
-            Ok(Err(error)) => return (environment.fatal)(error.into()),
-            Err(_) => return,
+        let persist = move |store: &dyn Store| -> Result<Event, Fatal> {
+            store.persist(&batch)?;
+            Ok(Event::Persisted(last))
+        };
+        if !run(&environment, &events, Priority::Normal, persist).await {
+            return;
         }
     }
 }
@@ -44,28 +45,31 @@ pub(super) async fn write_image(
     while inbox.recv_many(&mut queued, APPLIED_PER_BATCH).await > 0 {
         let merged = Applied::merged(queued.drain(..));
         let index = merged.point.index;
-        let store = Arc::clone(&environment.store);
-        match environment.blocking.run(move || store.apply(&merged)).await {
-            Ok(Ok(())) => drop(events.send(Event::Stored(index))),
-            Ok(Err(error)) => return (environment.fatal)(error.into()),
-            Err(_) => return,
+        let apply = move |store: &dyn Store| -> Result<Event, Fatal> {
+            store.apply(&merged)?;
+            Ok(Event::Stored(index))
+        };
+        if !run(&environment, &events, Priority::Normal, apply).await {
+            return;
         }
     }
 }
 
-/// What is done with the store besides writing the log and the image.
-pub(super) trait Job: FnOnce(&dyn Store) -> Result<Event, Fatal> + Send + 'static {}
+/// Work with the store. It is called again only after it has lacked disk space.
+pub(super) trait Job: FnMut(&dyn Store) -> Result<Event, Fatal> + Send + 'static {}
 
-impl<F: FnOnce(&dyn Store) -> Result<Event, Fatal> + Send + 'static> Job for F {}
+impl<F: FnMut(&dyn Store) -> Result<Event, Fatal> + Send + 'static> Job for F {}
+
+#[derive(Clone, Copy)]
+enum Priority {
+    Normal,
+    Low,
+}
 
 /// Runs a job and hands its result to the loop.
 pub(super) fn job(environment: &Environment, events: &mpsc::UnboundedSender<Event>, job: impl Job) {
     let (environment, events) = (environment.clone(), events.clone());
-    tokio::spawn(async move {
-        let store = Arc::clone(&environment.store);
-        let done = environment.blocking.run(move || job(&*store)).await;
-        report(&environment, &events, done);
-    });
+    tokio::spawn(async move { run(&environment, &events, Priority::Normal, job).await });
 }
 
 /// As [`job`], for one that gives way to whatever else this node and its neighbours do.
@@ -75,21 +79,47 @@ pub(super) fn job_aside(
     job: impl Job,
 ) {
     let (environment, events) = (environment.clone(), events.clone());
-    tokio::spawn(async move {
-        let store = Arc::clone(&environment.store);
-        let done = environment.blocking.run_aside(move || job(&*store)).await;
-        report(&environment, &events, done);
-    });
+    tokio::spawn(async move { run(&environment, &events, Priority::Low, job).await });
 }
 
-fn report(
+/// Returns false if the job has failed, or the quorum has stopped.
+async fn run(
     environment: &Environment,
     events: &mpsc::UnboundedSender<Event>,
-    done: Result<Result<Event, Fatal>, BlockingStopped>,
-) {
-    match done {
-        Ok(Ok(event)) => drop(events.send(event)),
-        Ok(Err(fatal)) => (environment.fatal)(fatal),
-        Err(_) => {}
+    priority: Priority,
+    mut job: impl Job,
+) -> bool {
+    let mut is_logged = false;
+    loop {
+        let store = Arc::clone(&environment.store);
+        let attempt = move || (job(&*store), job);
+        let attempted = match priority {
+            Priority::Normal => environment.blocking.run(attempt).await,
+            Priority::Low => environment.blocking.run_aside(attempt).await,
+        };
+        let Ok((result, returned)) = attempted else { return false };
+        job = returned;
+        match result {
+            Ok(event) => {
+                drop(events.send(event));
+                return true;
+            }
+            Err(Fatal::Store(error)) if error.is_no_space() => {
+                if !std::mem::replace(&mut is_logged, true) {
+                    tracing::warn!(
+                        "the metadata store waits for disk space, so this node takes no part in \
+                         metadata changes; free space or inodes on its volume"
+                    );
+                }
+            }
+            Err(fatal) => {
+                (environment.fatal)(fatal);
+                return false;
+            }
+        }
+        tokio::time::sleep(SPACE_RETRY).await;
+        if events.is_closed() {
+            return false;
+        }
     }
 }

@@ -153,7 +153,7 @@ impl<M: Machine> Turn<M> {
         };
         let is_first = receiving.position.0.is_none();
         receiving.is_staging = true;
-        let loader = Arc::clone(&receiving.loader);
+        let (loader, mut reply) = (Arc::clone(&receiving.loader), Some(reply));
         tasks::job_aside(&self.environment, &self.events, move |store| {
             store.stage(is_first, &pairs)?;
             let mut loader = loader.lock();
@@ -161,7 +161,7 @@ impl<M: Machine> Turn<M> {
                 loader.put(key, value)?;
             }
             let last = pairs.last().map(|(key, _)| key.clone());
-            Ok(Event::Staged { last, reply })
+            Ok(Event::Staged { last, reply: reply.take().expect("a job succeeds once") })
         });
     }
 
@@ -191,6 +191,7 @@ impl<M: Machine> Turn<M> {
         receiving.is_staging = true;
         let (loader, applier) = (Arc::clone(&receiving.loader), self.applier.clone());
         let (index, is_empty) = (id.index(), receiving.position.0.is_none());
+        let mut received = Some(Event::Received { header, reply });
         tasks::job_aside(&self.environment, &self.events, move |store| {
             if is_empty {
                 // What an earlier snapshot may have left must not take its place.
@@ -198,7 +199,7 @@ impl<M: Machine> Turn<M> {
             }
             let image = Arc::new(std::mem::take(&mut *loader.lock()).finish()?);
             let _ = applier.send(ToApply::Received(Received { index, image }));
-            Ok(Event::Received { header, reply })
+            Ok(received.take().expect("a job succeeds once"))
         });
     }
 

@@ -30,6 +30,7 @@ struct Inner {
     fail_next_persist: bool,
     fail_reads: bool,
     is_rotten: bool,
+    is_full: bool,
 }
 
 /// A store in memory that keeps its state after every unsynced write, so that a crash can choose
@@ -100,6 +101,16 @@ impl MemStore {
     /// Flips bits that a [`Store::load`] notices, until the store is replaced.
     pub fn rot(&self) {
         self.0.lock().is_rotten = true;
+    }
+
+    /// While set, writes fail for lack of disk space and change nothing. It outlasts crashes.
+    #[doc(hidden)]
+    pub fn set_full(&self, is_full: bool) {
+        self.0.lock().is_full = is_full;
+    }
+
+    fn check_space(&self) -> Result<(), StoreError> {
+        if self.0.lock().is_full { Err(super::rocks_space::no_space()) } else { Ok(()) }
     }
 
     /// A backup: an independent store with everything that was written so far, and any damage.
@@ -211,6 +222,7 @@ impl Store for MemStore {
         identity: Identity,
         first: Option<Configuration>,
     ) -> Result<(), StoreError> {
+        self.check_space()?;
         let mut inner = self.0.lock();
         if let Some(user) = inner.current().identity {
             return Err(StoreError::InUse(Box::new(user)));
@@ -246,6 +258,7 @@ impl Store for MemStore {
     }
 
     fn persist(&self, writes: &[Write]) -> Result<(), StoreError> {
+        self.check_space()?;
         if self.0.lock().fail_next_persist {
             return Err(StoreError::Injected);
         }
@@ -255,6 +268,7 @@ impl Store for MemStore {
     }
 
     fn apply(&self, applied: &Applied) -> Result<(), StoreError> {
+        self.check_space()?;
         let mut inner = self.0.lock();
         if applied.point.index <= inner.current().applied.index {
             return Ok(());
@@ -293,6 +307,7 @@ impl Store for MemStore {
     }
 
     fn compact(&self, index: u64, term: u64) -> Result<(), StoreError> {
+        self.check_space()?;
         let mut inner = self.0.lock();
         if index > inner.current().truncated.0 {
             inner.change(|state| {
@@ -309,6 +324,7 @@ impl Store for MemStore {
     }
 
     fn stage(&self, first: bool, pairs: &[(Bytes, Bytes)]) -> Result<(), StoreError> {
+        self.check_space()?;
         self.0.lock().change(|state| {
             if first {
                 state.staged.clear();
@@ -329,6 +345,7 @@ impl Store for MemStore {
     }
 
     fn replace(&self, identity: Identity) -> Result<(), StoreError> {
+        self.check_space()?;
         self.restore(&Self::new());
         self.initialize(identity, None)
     }

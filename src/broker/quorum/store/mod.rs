@@ -16,6 +16,7 @@ mod mem;
 mod replaceable;
 mod rocks;
 mod rocks_image;
+mod rocks_space;
 mod rocks_staging;
 mod rocks_verify;
 mod synced;
@@ -24,6 +25,8 @@ mod synced;
 mod conformance;
 #[cfg(test)]
 mod damage_tests;
+#[cfg(test)]
+mod mounts;
 #[cfg(test)]
 pub(super) mod recorded;
 
@@ -42,7 +45,8 @@ use super::{
 /// Far above the field numbers of the Raft library.
 pub(super) const EVIDENCE_FIELD: u32 = 1_000;
 
-/// Why the store failed. After a failed write its state is unknown: nothing may be retried.
+/// Why the store failed. After a failed write its state is unknown, so only a call that lacked disk
+/// space may be repeated.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The database failed.
@@ -78,6 +82,15 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Whether the call lacked space, inodes or quota. The caller repeats it before its next one.
+    pub(crate) fn is_no_space(&self) -> bool {
+        match self {
+            Self::Rocks(error) => rocks_space::is_no_space(error.as_ref()),
+            Self::Directory(error) => rocks_space::is_full(error),
+            _ => false,
+        }
+    }
+
     /// Whether what is stored is damaged, and not merely out of reach.
     #[must_use]
     pub fn is_damage(&self) -> bool {

@@ -1,42 +1,99 @@
 //! A [`RocksStore`] that may be too damaged to open, and that can be replaced by an empty one.
+//!
+//! RocksDB rejects all writes after one has lacked disk space, so the database is then reopened.
 
 use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use raft::eraftpb::Entry;
 
 use super::{
-    Applied, ImageReader, Loaded, Recovered, RocksStore, Store, StoreError, Write, synced,
+    Applied, ImageReader, Loaded, Recovered, RocksStore, Store, StoreError, Write,
+    rocks::Unfinished, rocks_space::no_space, synced,
 };
 use crate::quorum::identity::{Configuration, Identity};
 
 /// Appended to the directory name of a replaced store of metadata level 4. Only the latest is kept.
 pub(super) const KEPT_EXTENSION: &str = "damaged";
 
+/// The database is not opened with less, because each failed attempt leaves files behind.
+const OPEN_MIN_BYTES: u64 = 512 << 10;
+const OPEN_MIN_INODES: u64 = 12;
+/// How often space is freed after a call has failed. A disk quota shows only in that way.
+const FREES_PER_FAILURE: usize = 4;
+
+/// Frees some space on the store's volume. Returns false if it has nothing left to free.
+pub(crate) type FreeSpace = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// See the module.
-#[derive(Debug)]
 pub(crate) struct ReplaceableStore {
     path: PathBuf,
-    /// `None` while damage keeps it from opening.
+    /// `None` while damage or a full disk keeps it from opening.
     store: RwLock<Option<RocksStore>>,
+    /// Whether a call has lacked space since the database was opened.
+    needs_reopen: AtomicBool,
+    unfinished: Mutex<Option<Arc<Unfinished>>>,
+    free_space: FreeSpace,
+}
+
+impl std::fmt::Debug for ReplaceableStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReplaceableStore").field("path", &self.path).finish_non_exhaustive()
+    }
 }
 
 impl ReplaceableStore {
-    /// Like [`RocksStore::open`], but damage is reported by [`Store::load`].
+    /// Like [`RocksStore::open`], but damage and a full disk are reported by [`Store::load`].
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
-        let store = match RocksStore::open(path) {
-            Err(error) if error.is_damage() => None,
-            opened => Some(opened?),
+        let has_space = has_space(path, OPEN_MIN_BYTES + wal_bytes(path));
+        let store = match has_space.then(|| RocksStore::open(path)) {
+            Some(Err(error)) if error.is_damage() || error.is_no_space() => None,
+            opened => opened.transpose()?,
         };
-        Ok(Self { path: path.to_owned(), store: RwLock::new(store) })
+        Ok(Self {
+            path: path.to_owned(),
+            store: RwLock::new(store),
+            needs_reopen: AtomicBool::new(!has_space),
+            unfinished: Mutex::default(),
+            free_space: Box::new(|| false),
+        })
+    }
+
+    /// Calls `free_space` before it gives up for lack of disk space.
+    pub(crate) fn freeing_space_with(self, free_space: FreeSpace) -> Self {
+        Self { free_space, ..self }
     }
 
     fn with<T>(
+        &self,
+        call: impl Fn(&RocksStore) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        loop {
+            if self.needs_reopen.load(Ordering::Acquire) {
+                self.close()?;
+            }
+            match self.with_open(&call) {
+                Err(error) if error.is_no_space() => {
+                    self.needs_reopen.store(true, Ordering::Release);
+                    if (0..FREES_PER_FAILURE).filter(|_| (self.free_space)()).count() == 0 {
+                        return Err(error);
+                    }
+                }
+                result => return result,
+            }
+        }
+    }
+
+    fn with_open<T>(
         &self,
         call: impl FnOnce(&RocksStore) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
@@ -45,8 +102,34 @@ impl ReplaceableStore {
         }
         match &mut *self.store.write() {
             Some(store) => call(store),
-            closed => call(closed.insert(RocksStore::open(&self.path)?)),
+            closed => {
+                let unfinished = self.unfinished.lock().clone();
+                call(closed.insert(RocksStore::reopen(&self.path, unfinished)?))
+            }
         }
+    }
+
+    /// Closes the database, and fails until there is space to open it again.
+    fn close(&self) -> Result<(), StoreError> {
+        let mut store = self.store.write();
+        if !self.needs_reopen.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        if store.as_ref().is_some_and(RocksStore::has_readers) {
+            return Err(no_space());
+        }
+        // Closing frees the space that the write-ahead log has preallocated.
+        if let Some(store) = store.take() {
+            *self.unfinished.lock() = Some(store.unfinished());
+        }
+        // Opening rewrites the write-ahead log as tables, which may be smaller.
+        let wanted_bytes = OPEN_MIN_BYTES + wal_bytes(&self.path);
+        while !has_space(&self.path, wanted_bytes) && (self.free_space)() {}
+        if !has_space(&self.path, OPEN_MIN_BYTES) {
+            return Err(no_space());
+        }
+        self.needs_reopen.store(false, Ordering::Release);
+        Ok(())
     }
 
     /// Moves the directory aside and creates an empty one. A symbolic link to it stays valid.
@@ -86,6 +169,20 @@ impl ReplaceableStore {
     }
 }
 
+/// True if the volume does not report its space.
+fn has_space(path: &Path, bytes: u64) -> bool {
+    rustix::fs::statvfs(path).map_or(true, |volume| {
+        volume.f_bavail.saturating_mul(volume.f_frsize) >= bytes
+            && (volume.f_files == 0 || volume.f_favail >= OPEN_MIN_INODES)
+    })
+}
+
+fn wal_bytes(path: &Path) -> u64 {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let logs = entries.filter(|entry| entry.path().extension().is_some_and(|kind| kind == "log"));
+    logs.filter_map(|entry| Some(entry.metadata().ok()?.len())).sum()
+}
+
 impl Store for ReplaceableStore {
     fn load(&self) -> Result<Loaded, StoreError> {
         self.with(Store::load)
@@ -96,7 +193,7 @@ impl Store for ReplaceableStore {
         identity: Identity,
         first: Option<Configuration>,
     ) -> Result<(), StoreError> {
-        self.with(|store| store.initialize(identity, first))
+        self.with(|store| store.initialize(identity, first.clone()))
     }
 
     fn recover(&self, recovered: &Recovered) -> Result<(), StoreError> {
@@ -140,12 +237,15 @@ impl Store for ReplaceableStore {
     /// After a crash in between, the node has no usable store, and rejoins in the same way.
     fn replace(&self, identity: Identity) -> Result<(), StoreError> {
         let mut store = self.store.write();
-        *store = None;
+        (*store, *self.unfinished.lock()) = (None, None);
+        // An earlier attempt may have lacked the space for it.
+        fs::create_dir_all(&self.path)?;
         if synced::is_extended(&self.path) {
             self.set_aside()?;
         } else {
             self.clear()?;
         }
-        store.insert(RocksStore::open(&self.path)?).initialize(identity, None)
+        drop(store);
+        self.initialize(identity, None)
     }
 }

@@ -68,7 +68,7 @@ struct StoredPoint {
 }
 
 /// What writers must agree on; held while a batch is built and written, so that batches follow it.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct Cursor {
     generation: u32,
     applied_index: u64,
@@ -82,8 +82,16 @@ pub struct RocksStore {
     db: Arc<DB>,
     synced: Synced,
     cursor: Mutex<Cursor>,
+    unfinished: Arc<Unfinished>,
+}
+
+/// Work in progress, which continues if the database is reopened after it ran out of space.
+#[derive(Debug)]
+pub(super) struct Unfinished {
     /// Taken last.
     staging: Mutex<Staging>,
+    /// The number of the last write of a [`Store::persist`] that has only its sync left.
+    unsynced: Mutex<Option<u64>>,
 }
 
 impl RocksStore {
@@ -92,6 +100,14 @@ impl RocksStore {
     /// # Errors
     /// Where the directory cannot be made, another process holds it, or it cannot be read.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
+        Self::reopen(path, None)
+    }
+
+    /// Like [`Self::open`], and continues the work of this process's earlier instance.
+    pub(super) fn reopen(
+        path: &Path,
+        earlier: Option<Arc<Unfinished>>,
+    ) -> Result<Self, StoreError> {
         std::fs::create_dir_all(path)?;
         verify(path, Position::read(path))?;
         let (options, family) = options()?;
@@ -99,15 +115,37 @@ impl RocksStore {
         let db = DB::open_cf_descriptors(&options, path, families)?;
         let synced = Synced::new(path);
         let cursor = Cursor { generation: 1, applied_index: 0, truncated: (0, 0), last_index: 0 };
-        let staging = Mutex::new(Staging::new(path, family)?);
-        let store = Self { db: Arc::new(db), synced, cursor: Mutex::new(cursor), staging };
+        let is_first = earlier.is_none();
+        let unfinished = match earlier {
+            Some(unfinished) => unfinished,
+            None => {
+                let staging = Mutex::new(Staging::new(path, family)?);
+                Arc::new(Unfinished { staging, unsynced: Mutex::default() })
+            }
+        };
+        let store = Self { db: Arc::new(db), synced, cursor: Mutex::new(cursor), unfinished };
         // RocksDB has rewritten the recovered log as synced tables, under a new manifest.
         store.synced.note(store.db.latest_sequence_number());
-        store.restore_cursor()?;
+        let generation = store.restore_cursor()?;
+        if is_first {
+            // A snapshot whose transfer a crash cut short leaves what was staged.
+            store.forget_images(0, generation)?;
+            store.forget_images(generation + 1, u32::MAX)?;
+        }
         Ok(store)
     }
 
-    fn restore_cursor(&self) -> Result<(), StoreError> {
+    pub(super) fn unfinished(&self) -> Arc<Unfinished> {
+        Arc::clone(&self.unfinished)
+    }
+
+    /// Whether an [`ImageReader`] keeps the database open.
+    pub(super) fn has_readers(&self) -> bool {
+        Arc::strong_count(&self.db) > 1
+    }
+
+    /// Returns the image's generation.
+    fn restore_cursor(&self) -> Result<u32, StoreError> {
         let point = self.point()?;
         let truncated = self.truncated()?;
         let last = self.db.iterator_cf(self.family(LOG), IteratorMode::End).next().transpose()?;
@@ -118,9 +156,7 @@ impl RocksStore {
         let generation = point.generation.max(1);
         *self.cursor.lock() =
             Cursor { generation, applied_index: point.index, truncated, last_index };
-        // A snapshot whose transfer a crash cut short leaves what was staged.
-        self.forget_images(0, generation)?;
-        self.forget_images(generation + 1, u32::MAX)
+        Ok(generation)
     }
 
     /// Deletes the images of the generations `from..to`, if there are any.
@@ -194,8 +230,8 @@ impl RocksStore {
             cursor.generation += 1;
             batch.delete_range_cf(self.family(IMAGE), old.to_be_bytes(), (old + 1).to_be_bytes());
             let mut full = BytesMut::new();
-            for (key, value) in self.staging.lock().take_rest() {
-                let key = image_key(&mut full, cursor.generation, &key);
+            for (key, value) in self.unfinished.staging.lock().rest() {
+                let key = image_key(&mut full, cursor.generation, key);
                 batch.put_cf(self.family(IMAGE), key, value);
             }
             batch.put_cf(self.family(STATE), TRUNCATED, pair(point.index, point.term));
@@ -318,14 +354,24 @@ impl Store for RocksStore {
     }
 
     fn persist(&self, writes: &[Write]) -> Result<(), StoreError> {
-        let mut cursor = self.cursor.lock();
-        let mut batch = WriteBatch::default();
-        for write in writes {
-            self.add_write(&mut batch, &mut cursor, write)?;
+        let last = writes.last().map(|write| write.number);
+        if *self.unfinished.unsynced.lock() != last {
+            // Released before the sync, so that applied entries can be stored meanwhile.
+            let mut cursor = self.cursor.lock();
+            let (mut batch, mut next) = (WriteBatch::default(), *cursor);
+            for write in writes {
+                self.add_write(&mut batch, &mut next, write)?;
+            }
+            self.write(batch)?;
+            *cursor = next;
+            if writes.iter().any(|write| write.install.is_some()) {
+                self.unfinished.staging.lock().clear();
+            }
+            *self.unfinished.unsynced.lock() = last;
         }
-        self.write(batch)?;
-        drop(cursor); // What was applied can be stored while the disk syncs.
-        self.sync()
+        self.sync()?;
+        *self.unfinished.unsynced.lock() = None;
+        Ok(())
     }
 
     fn apply(&self, applied: &Applied) -> Result<(), StoreError> {
@@ -333,7 +379,6 @@ impl Store for RocksStore {
         if applied.point.index <= cursor.applied_index {
             return Ok(());
         }
-        cursor.applied_index = applied.point.index;
         let image = self.family(IMAGE);
         let mut batch = WriteBatch::default();
         let mut full = BytesMut::new();
@@ -345,7 +390,9 @@ impl Store for RocksStore {
             }
         }
         self.put_point(&mut batch, &applied.point, cursor.generation);
-        self.write(batch)
+        self.write(batch)?;
+        cursor.applied_index = applied.point.index;
+        Ok(())
     }
 
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
@@ -375,8 +422,9 @@ impl Store for RocksStore {
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(self.family(LOG), key(0), key(index + 1));
         batch.put_cf(self.family(STATE), TRUNCATED, pair(index, term));
+        self.write(batch)?;
         cursor.truncated = (index, term);
-        self.write(batch)
+        Ok(())
     }
 
     fn open_image(&self) -> Result<Box<dyn ImageReader>, StoreError> {
@@ -385,9 +433,9 @@ impl Store for RocksStore {
 
     fn stage(&self, first: bool, pairs: &[(Bytes, Bytes)]) -> Result<(), StoreError> {
         let next = self.cursor.lock().generation + 1;
-        let mut staging = self.staging.lock();
+        let mut staging = self.unfinished.staging.lock();
         if first {
-            staging.take_rest();
+            staging.clear();
             self.forget_images(next, next + 1)?;
         }
         descriptors::wait_for_free(SPARE_DESCRIPTORS);
@@ -458,6 +506,8 @@ pub(super) fn options() -> Result<(Options, Options), StoreError> {
     options.set_wal_bytes_per_sync(WRITEBACK_BYTES);
     options.set_bytes_per_sync(WRITEBACK_BYTES);
     options.set_max_background_jobs(2);
+    // The default of 4 MiB would take much of what a full disk has left.
+    options.set_manifest_preallocation_size(64 << 10);
     // A 32nd of the open file limit. RocksDB needs at least 20.
     let open_files = descriptors::limit().map_or(u64::MAX, |limit| limit / 32);
     options.set_max_open_files(open_files.clamp(20, 256) as i32);

@@ -34,13 +34,12 @@ impl Staging {
     pub(super) fn new(path: &Path, options: Options) -> Result<Self, StoreError> {
         let file = path.join(FILE_NAME);
         // One that a crash left.
-        match fs::remove_file(&file) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(Self { file, options, rest: Pairs::new(), rest_bytes: 0 }),
-        }
+        remove(&file)?;
+        Ok(Self { file, options, rest: Pairs::new(), rest_bytes: 0 })
     }
 
-    /// Adds pairs to the image of `generation`, which come after all that it has.
+    /// Adds pairs to the image of `generation`, which come after all that it has. A failure changes
+    /// nothing.
     pub(super) fn add(
         &mut self,
         db: &DB,
@@ -48,27 +47,44 @@ impl Staging {
         generation: u32,
         pairs: &[(Bytes, Bytes)],
     ) -> Result<(), StoreError> {
-        self.rest_bytes += pairs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-        self.rest.extend_from_slice(pairs);
-        if self.rest_bytes < FILE_BYTES {
+        let bytes = pairs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+        if self.rest_bytes + bytes < FILE_BYTES {
+            self.rest_bytes += bytes;
+            self.rest.extend_from_slice(pairs);
             return Ok(());
         }
-        let (pairs, mut full) = (self.take_rest(), BytesMut::new());
+        let mut full = BytesMut::new();
         let mut writer = SstFileWriter::create(&self.options);
+        // After a failed ingestion, the database may have a link to the same file.
+        remove(&self.file)?;
         writer.open(&self.file)?;
-        for (key, value) in pairs {
-            writer.put(image_key(&mut full, generation, &key), value)?;
+        for (key, value) in self.rest.iter().chain(pairs) {
+            writer.put(image_key(&mut full, generation, key), value)?;
         }
         writer.finish()?;
+        drop(writer);
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        Ok(db.ingest_external_file_cf_opts(image, &options, vec![&self.file])?)
+        db.ingest_external_file_cf_opts(image, &options, vec![&self.file])?;
+        self.clear();
+        Ok(())
     }
 
-    /// What is in no file, which is staged no more.
-    pub(super) fn take_rest(&mut self) -> Pairs {
-        self.rest_bytes = 0;
-        std::mem::take(&mut self.rest)
+    /// The pairs that are in no file.
+    pub(super) fn rest(&self) -> &[(Bytes, Bytes)] {
+        &self.rest
+    }
+
+    /// Forgets [`Self::rest`].
+    pub(super) fn clear(&mut self) {
+        (self.rest, self.rest_bytes) = (Pairs::new(), 0);
+    }
+}
+
+fn remove(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }
 
