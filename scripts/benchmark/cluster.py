@@ -186,7 +186,7 @@ class Cluster:
             return all(self.system == "ottla" and path.name.endswith("-delete") for path in self.log_directories(topic))
 
         self.until("the deletion of a topic's files", deleted, 0.1, extra_s=TIMEOUT_S)
-        # Ottla removes deleted logs at its next retention check, and more frequent checks would distort the results.
+        # Ottla 0.2.0 removes deleted logs at its next retention check, and frequent checks would distort the results.
         for directory in self.log_directories(topic):
             with suppress(FileNotFoundError):
                 for segment in directory.glob("*.log"):

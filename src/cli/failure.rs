@@ -329,8 +329,8 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
         (Some(E::DelegationTokenExpired), _) => "create a new token with 'ottla token create'",
         (Some(E::InvalidPrincipalType), _) => "name owners and renewers as User:NAME",
         (Some(E::KafkaStorageError), _) => {
-            "run 'ottla topic damage' and 'ottla node directories' to find the damaged replica or \
-             the failed disk"
+            "run 'ottla topic damage' and 'ottla node directories' to find the damaged replica, or \
+             the failed or full disk"
         }
         (Some(E::MessageTooLarge), _) => {
             "send smaller batches, or raise the topic's max.message.bytes"

@@ -170,7 +170,11 @@ async fn faults_of_other_hosts_are_found_through_one_bootstrap_server() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_filling_disk_is_a_warning_and_then_an_error() {
     let machine = Machine::default();
-    let node = TestCluster::standalone(&machine, &[("ottla.log.journal.bytes", "0")]).await;
+    let node = TestCluster::standalone(
+        &machine,
+        &[("ottla.log.journal.bytes", "0"), ("ottla.log.reserve.bytes", "0")],
+    )
+    .await;
     node.create_topic("t").await;
     let records = (0..8).map(|_| record("key", Some(vec![7; 500_000]), 0));
     assert!(node.produce("t", records).await.iter().all(Result::is_ok));

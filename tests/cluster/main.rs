@@ -19,6 +19,7 @@ mod directories;
 mod doctor;
 mod figures;
 mod formation;
+mod full_disk;
 mod groups;
 mod idle;
 mod kafka_parity;

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Condvar, Mutex},
 };
 
-use ottla::log::{Dir, Entry, File, Lock, Open, Space};
+use ottla::log::{Capacity, Dir, Entry, File, Lock, Open, Space};
 
 /// Open by default. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -124,6 +124,19 @@ impl Dir for Gated<dyn Dir> {
 
     fn space(&self) -> io::Result<Space> {
         self.gated().space()
+    }
+
+    /// Not gated, so that the node's periodic polls do not count as blocked threads.
+    fn capacity(&self) -> io::Result<Capacity> {
+        self.1.capacity()
+    }
+
+    fn can_allocate(&self) -> bool {
+        self.1.can_allocate()
+    }
+
+    fn allocate(&self, path: &str, len_bytes: u64) -> io::Result<()> {
+        self.gated().allocate(path, len_bytes)
     }
 
     fn open_files_max(&self) -> Option<u64> {

@@ -27,6 +27,7 @@ use super::{
     header,
     output::{Output, remove_cleaned, remove_cleaned_held},
     partition::Log,
+    reserve::Writer,
     segment::{AbortedTxn, Kind, Segment},
     swap,
     verify::VerifiedScan,
@@ -324,7 +325,10 @@ impl Compaction {
         let Mapping { plan, filter, .. } = mapping;
         let mut segments = plan.segments;
         segments.truncate(segments.partition_point(|(segment, _)| segment.base < filter.end));
-        let groups = groups(&segments, &self.config).into();
+        let mut config = LogConfig::clone(&self.config);
+        config.segment_bytes =
+            self.log().disk.volume.reserve.lock().limit_segment(config.segment_bytes);
+        let groups = groups(&segments, &config).into();
         let rewriting = Rewriting { segments, groups, filter, group: None };
         self.stage = Stage::Rewrite(Box::new(rewriting));
         Step { bytes, done: None }
@@ -362,7 +366,11 @@ impl Compaction {
         } else {
             let before = group.output.written_bytes();
             let old = &segments[group.segments.clone()];
-            let Some(after) = self.replace(old, group)? else { return Ok(self.end(bytes)) };
+            let replaced = self.replace(old, group);
+            if replaced.as_ref().is_err_and(LogError::is_no_space) {
+                drop(remove_cleaned(&log, old[0].0.base));
+            }
+            let Some(after) = replaced? else { return Ok(self.end(bytes)) };
             bytes += after - before;
         }
         self.stage = Stage::Rewrite(rewriting);
@@ -523,7 +531,8 @@ fn place_of(log: &Log, old: &[(Arc<Segment>, Offset)]) -> Option<usize> {
 /// A compaction must not be what fills the disk: whoever writes would be stopped by it.
 fn make_sure_of_room(log: &Log, needed_bytes: u64) -> Result<(), CompactError> {
     let space = log.disk.run(Operation::Read, &log.name, Dir::space)?;
-    let usable_bytes = space.usable_bytes;
+    let floor_bytes = log.disk.volume.reserve.lock().floor_bytes(Writer::Replica);
+    let usable_bytes = space.usable_bytes.saturating_sub(floor_bytes);
     if usable_bytes >= needed_bytes {
         return Ok(());
     }

@@ -61,6 +61,15 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
+    /// Whether retention may remove segments that it kept under `former`.
+    pub(crate) fn retains_less_than(&self, former: &Self) -> bool {
+        let is_lower = |now: i64, former: i64| now >= 0 && (former < 0 || now < former);
+        self.delete
+            && (!former.delete
+                || is_lower(self.retention_ms, former.retention_ms)
+                || is_lower(self.retention_bytes, former.retention_bytes))
+    }
+
     /// The age at which a segment rolls: compaction leaves the active one alone, so what must be
     /// compacted by some time must have left it by then.
     pub(super) fn roll_ms(&self) -> i64 {

@@ -125,6 +125,8 @@ impl Log {
         let _flushing = self.flushing.lock();
         self.check_open()?;
         let lost_tail = change(self.lost_tail());
+        let _critical =
+            (lost_tail != self.lost_tail()).then(|| self.disk.critical()).transpose()?;
         if std::mem::replace(&mut self.state.write().lost_tail, lost_tail) == lost_tail {
             return Ok(());
         }

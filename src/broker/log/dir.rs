@@ -6,6 +6,8 @@
 
 use std::{fmt, io, io::IoSlice, os::fd::BorrowedFd, sync::Arc};
 
+use super::space::{Critical, is_no_space};
+
 /// Whether opening a file may bring it into being.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Open {
@@ -48,6 +50,16 @@ impl Space {
     }
 }
 
+/// The bytes and inodes of the volume that holds a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Capacity {
+    pub(crate) total_bytes: u64,
+    pub(crate) free_bytes: u64,
+    /// The total and the free number, if the file system limits them.
+    pub(crate) inodes: Option<(u64, u64)>,
+}
+
 /// A directory tree. A change to it survives a power cut once `sync_dir` returned for the
 /// directory that holds the changed entry.
 pub trait Dir: fmt::Debug + Send + Sync + 'static {
@@ -87,6 +99,22 @@ pub trait Dir: fmt::Debug + Send + Sync + 'static {
     fn lock(&self) -> io::Result<Box<dyn Lock>>;
     /// Room on the volume.
     fn space(&self) -> io::Result<Space>;
+    /// Like [`Self::space`], with the inodes.
+    #[doc(hidden)]
+    fn capacity(&self) -> io::Result<Capacity> {
+        let Space { total_bytes, usable_bytes } = self.space()?;
+        Ok(Capacity { total_bytes, free_bytes: usable_bytes, inodes: None })
+    }
+    /// Whether [`Self::allocate`] is supported.
+    #[doc(hidden)]
+    fn can_allocate(&self) -> bool {
+        false
+    }
+    /// Creates a file if it is missing, and makes it occupy `len_bytes`. Its content is unspecified.
+    #[doc(hidden)]
+    fn allocate(&self, _path: &str, _len_bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// How many files the process may have open in all; none where nothing limits them.
     fn open_files_max(&self) -> Option<u64> {
         None
@@ -158,11 +186,17 @@ pub(crate) fn replace(dir: &dyn Dir, path: &str, content: &[u8]) -> io::Result<(
 
 /// [`replace`] for several files of one directory. All are synced before the first is renamed.
 pub(super) fn replace_all(dir: &dyn Dir, files: &[(String, &[u8])]) -> io::Result<()> {
-    for (path, content) in files {
+    let written = files.iter().try_for_each(|(path, content)| {
         let file = dir.open(&format!("{path}.tmp"), Open::Truncated)?;
         file.write_at(0, &mut [IoSlice::new(content)])?;
-        file.sync_data()?;
+        file.sync_data()
+    });
+    if written.as_ref().is_err_and(is_no_space) {
+        files.iter().try_for_each(|(path, _)| dir.remove_file(&format!("{path}.tmp")))?;
     }
+    written?;
+    // The files must not stay different while the node runs.
+    let _critical = Critical::enter();
     files.iter().try_for_each(|(path, _)| dir.rename(&format!("{path}.tmp"), path))?;
     files.first().map_or(Ok(()), |(path, _)| dir.sync_dir(parent(path)))
 }

@@ -84,6 +84,10 @@ pub struct LogDirectory {
     pub(super) found: Found,
     pub(super) inventory: Inventory,
     deletions: Mutex<u64>,
+    /// Deleted logs whose directory could not be renamed for lack of space. Held over the renames.
+    unrenamed: Mutex<BTreeMap<Arc<str>, TopicId>>,
+    /// Whether a log was deleted since the last [`Self::sweep`].
+    pub(super) needs_sweep: AtomicBool,
     /// For the clean shutdown marker.
     broker_epoch: Mutex<Option<BrokerEpoch>>,
     /// Whether no log is begun or deleted any more, as the directory closes.
@@ -171,6 +175,8 @@ impl LogDirectory {
             found,
             inventory: Inventory::default(),
             deletions: Mutex::new(last_number),
+            unrenamed: Mutex::default(),
+            needs_sweep: AtomicBool::default(),
             closed: RwLock::default(),
         };
         directory.replay_journal(has_state)?;
@@ -192,6 +198,8 @@ impl LogDirectory {
             found: Found::default(),
             inventory: Inventory::default(),
             deletions: Mutex::default(),
+            unrenamed: Mutex::default(),
+            needs_sweep: AtomicBool::default(),
             closed: RwLock::default(),
         }
     }
@@ -300,6 +308,7 @@ impl LogDirectory {
         config: Arc<LogConfig>,
         now_ms: i64,
     ) -> Result<(Arc<Log>, Recovery), LogError> {
+        let _critical = self.disk.critical()?;
         let mut checkpointed = self.checkpointed(name);
         if self.found.is_outdated.load(Ordering::Acquire)
             && let Some(expected) = self.expected_topic(name)
@@ -386,6 +395,7 @@ impl LogDirectory {
         let name = log_name(topic, partition);
         if let Some(log) = self.log(topic, partition) {
             if log.topic_id() == TopicId::NONE {
+                let _critical = self.disk.critical()?;
                 // The log may hold flushed records already, so this cannot wait for a flush.
                 let text = encode_partition_metadata(topic_id);
                 self.disk.replace(&format!("{name}/{PARTITION_METADATA}"), text.as_bytes())?;
@@ -400,7 +410,9 @@ impl LogDirectory {
             return Err(CreateError::Inconsistent { name, found: log.topic_id() });
         }
         let _open = self.stay_open(&name)?;
+        let _critical = self.disk.critical()?;
         self.disk.begin()?;
+        self.finish_deletions()?;
         // What is left of one that has moved away would be taken for this one.
         self.delete_moved(&name)?;
         self.record_if_lost(&name, topic_id)?;
@@ -464,13 +476,45 @@ impl LogDirectory {
         for name in &names {
             let _open = self.stay_open(name)?;
             let Some(log) = self.logs.write().remove(&**name) else { continue };
-            self.put_away(&log, DELETED)?;
+            self.delete_log(&log)?;
         }
         self.sync_names()?;
         for checkpoint in self.disk.checkpoints() {
             names.iter().for_each(|name| checkpoint.lower_in_memory(name, Offset::ZERO));
         }
         Ok(())
+    }
+
+    /// Closes a log and renames its directory for [`Self::sweep`]. Works on a full disk.
+    pub(super) fn delete_log(&self, log: &Log) -> Result<(), LogError> {
+        let mut unrenamed = self.unrenamed.lock();
+        match self.put_away(log, DELETED) {
+            Err(error) if error.is_no_space() => {
+                unrenamed.insert(Arc::clone(&log.name), log.topic_id());
+                self.needs_sweep.store(true, Ordering::Release);
+                // Below metadata level 4, missing segments would fail the next start.
+                let segments = log.state.read().segments.clone();
+                let mut removable = segments.iter().filter(|_| self.disk.repairs());
+                removable.try_for_each(|segment| segment.remove(&self.disk))
+            }
+            renamed => renamed,
+        }
+    }
+
+    /// Renames the directories that [`Self::delete_log`] could not, which frees their names.
+    pub(super) fn finish_deletions(&self) -> Result<(), LogError> {
+        let mut unrenamed = self.unrenamed.lock();
+        while let Some(entry) = unrenamed.first_entry() {
+            self.rename_away(entry.key(), *entry.get(), DELETED)?;
+            entry.remove();
+            self.sync_names()?;
+        }
+        Ok(())
+    }
+
+    /// Whether [`Self::sweep`] has deleted logs to remove. Does no I/O.
+    pub(crate) fn needs_sweep(&self) -> bool {
+        self.needs_sweep.load(Ordering::Acquire)
     }
 
     /// Makes the names of the logs' directories survive a power cut.
@@ -504,6 +548,7 @@ impl LogDirectory {
         let end = format!(".{}{number}{suffix}", topic_id.0.simple());
         let to = format!("{}{end}", name.get(..NAME_MAX - end.len()).unwrap_or(name));
         self.disk.run(Operation::Rename, name, |dir| dir.rename(name, &to))?;
+        self.needs_sweep.fetch_or(suffix == DELETED, Ordering::AcqRel);
         Ok(to)
     }
 
@@ -559,9 +604,25 @@ impl LogDirectory {
     pub fn close(&self) -> Result<(), LogError> {
         *self.closed.write() = true;
         let logs: Vec<_> = self.logs().into_iter().chain(self.futures()).collect();
+        let closed = self.close_logs(&logs);
+        if closed.as_ref().is_err_and(LogError::is_no_space) {
+            // The directory is online, so only this keeps queued jobs from writing to it.
+            for log in &logs {
+                let _halted = log.halt();
+                log.discard();
+            }
+        } else {
+            closed.clone()?;
+        }
+        // A queued job may keep the directory for a moment, which must not fail the next start.
+        self.lock.lock().take();
+        closed
+    }
+
+    fn close_logs(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
         let each = logs.iter().filter(|log| log.is_changed()).count() <= SYNCED_EACH;
         let mut written = false;
-        for log in &logs {
+        for log in logs {
             written |= log.finish(each)?;
         }
         if written {
@@ -578,10 +639,7 @@ impl LogDirectory {
         self.disk.scrub_root_files()?;
         let epoch = self.broker_epoch.lock().unwrap_or(BrokerEpoch(-1));
         self.disk.update_state(|state| state.clean_epoch = Some(epoch.0))?;
-        self.disk.replace(CLEAN_SHUTDOWN, encode_clean_shutdown(epoch).as_bytes())?;
-        // A queued job may keep the directory for a moment, which must not fail the next start.
-        self.lock.lock().take();
-        Ok(())
+        self.disk.replace(CLEAN_SHUTDOWN, encode_clean_shutdown(epoch).as_bytes())
     }
 }
 

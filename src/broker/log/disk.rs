@@ -1,7 +1,8 @@
 //! One directory's disk: the [`Dir`], the open handles and whether it still works.
 //!
 //! Every access of the log goes through here, so that the first failure takes the directory
-//! offline with its cause. Running out of file descriptors is not a failure (`retrying_dir`).
+//! offline with its cause. Running out of file descriptors (`retrying_dir`) or of disk space
+//! (`space`) is not a failure.
 //!
 //! Invariant: once offline a directory stays so; a failed sync is never retried.
 
@@ -30,6 +31,7 @@ use super::{
     quarantine::Quarantine,
     retrying_dir::RetryingDir,
     root_files::RootFiles,
+    space::{Critical, Volume},
 };
 use crate::base::{Offset, TopicId};
 
@@ -44,6 +46,7 @@ type OnDamage = Arc<dyn Fn(&str) + Send + Sync>;
 pub(crate) struct Disk {
     dir: RetryingDir,
     handles: Arc<Handles>,
+    pub(super) volume: Arc<Volume>,
     pub(super) positions: PositionBudget,
     pub(super) producer_budget: OnceLock<Arc<crate::budget::Budget>>,
     next_id: AtomicU64,
@@ -97,14 +100,17 @@ impl Disk {
     pub(crate) fn new(dir: Arc<dyn Dir>) -> Self {
         let handles = Handles::new(dir.open_files_max());
         let repairs = Arc::<AtomicBool>::default();
+        let volume = Arc::new(Volume::new(Arc::clone(&dir)));
         Self {
             dir: RetryingDir {
                 dir,
                 handles: Arc::clone(&handles),
+                volume: Arc::clone(&volume),
                 repairs: Arc::clone(&repairs),
                 logs: Mutex::default(),
             },
             handles,
+            volume,
             positions: PositionBudget::default(),
             producer_budget: OnceLock::new(),
             next_id: AtomicU64::new(0),
@@ -212,9 +218,11 @@ impl Disk {
         self.fail(LogError::Corrupt { path: self.absolute(path), position, damage })
     }
 
+    /// Takes the directory offline, unless it only lacks space and the operation can be repeated.
     pub(crate) fn failed(&self, operation: Operation, path: &str, error: io::Error) -> LogError {
         let path = self.absolute(path);
-        self.fail(StorageError { operation, path, source: Arc::new(error) }.into())
+        let error = LogError::from(StorageError { operation, path, source: Arc::new(error) });
+        if error.is_no_space() && !Critical::is_active() { error } else { self.fail(error) }
     }
 
     /// Runs one operation on the directory; a failure takes it offline.
@@ -284,6 +292,7 @@ impl Disk {
     pub(crate) fn begin(&self) -> Result<(), LogError> {
         let mut marked = self.marked_clean.lock();
         if *marked {
+            let _critical = self.critical()?;
             self.run(Operation::Remove, CLEAN_SHUTDOWN, |dir| {
                 dir.remove_file(CLEAN_SHUTDOWN)?;
                 dir.sync_dir("")

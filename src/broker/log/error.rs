@@ -2,6 +2,7 @@
 
 use std::{fmt, io, sync::Arc};
 
+use super::space::{DroppedWrites, is_no_space};
 use crate::base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
 /// What was asked of the disk.
@@ -60,7 +61,8 @@ pub struct StorageError {
 
 impl StorageError {
     fn is_full(&self) -> bool {
-        matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        is_no_space(&self.source)
+            || self.source.get_ref().is_some_and(|it| it.is::<DroppedWrites>())
     }
 }
 
@@ -128,7 +130,7 @@ pub enum Damage {
 /// Why an operation on a log failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum LogError {
-    /// The disk refused. The directory is offline from then on.
+    /// The disk rejected an operation. The directory goes offline, unless it only lacks space.
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// Stored bytes are damaged. Below metadata level 4, the directory is offline from then on.
@@ -165,6 +167,11 @@ pub enum LogError {
 }
 
 impl LogError {
+    /// Whether the volume lacks space, inodes or quota. The operation can be repeated later.
+    pub(crate) fn is_no_space(&self) -> bool {
+        matches!(self, Self::Storage(error) if is_no_space(&error.source))
+    }
+
     /// What brings a directory back that went offline for this.
     #[must_use]
     pub fn remedy(&self) -> &'static str {

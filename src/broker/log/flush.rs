@@ -13,6 +13,7 @@ use super::{
     error::{LogError, Operation},
     partition::Log,
     segment::{Kind, Segment, path},
+    space::unless_no_space,
 };
 use crate::base::Offset;
 
@@ -79,7 +80,8 @@ impl Log {
         }
         let flushed = self.advance_recovery_point(&end, generation);
         if unsynced.len() > 1 || self.is_manifest_stale(self.segment_count()) {
-            self.write_manifest()?;
+            // It stays stale, and listing less than the log has is safe.
+            unless_no_space(self.write_manifest())?;
         }
         Ok(flushed)
     }
@@ -143,7 +145,11 @@ impl Log {
             return Ok(());
         }
         let epochs = self.epochs_with_records();
-        self.disk.replace(&format!("{}/{LEADER_EPOCHS}", self.name), epochs.encode().as_bytes())
+        let path = format!("{}/{LEADER_EPOCHS}", self.name);
+        self.disk.replace(&path, epochs.encode().as_bytes()).inspect_err(|_| {
+            self.epochs_dirty.fetch_or(dirty, Ordering::AcqRel);
+            self.epochs_behind.fetch_or(behind, Ordering::AcqRel);
+        })
     }
 
     /// An epoch without records is not stored, because records of the previous one may still follow.

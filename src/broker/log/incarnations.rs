@@ -74,6 +74,11 @@ impl LogDirectory {
         self.disk.update_state(|state| state.incarnations = vec![Uuid::max().as_u128()])
     }
 
+    /// Whether [`Self::detect_rollback`] has found outdated files. Does no I/O.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.found.is_outdated.load(Ordering::Acquire)
+    }
+
     /// Whether this directory was used under a later registration than `epoch`. Does no I/O.
     pub(crate) fn is_newer_than(&self, epoch: BrokerEpoch) -> bool {
         self.clean_broker_epoch() > Some(epoch)

@@ -193,7 +193,7 @@ impl<E: IndexEntry> SparseIndex<E> {
 /// Encoded entries and their place in the index file.
 #[derive(Debug)]
 pub(crate) struct Unwritten {
-    position: u64,
+    pub(super) position: u64,
     bytes: Vec<u8>,
     /// How many entries the file has once they are written.
     entries_after: u32,

@@ -21,6 +21,7 @@ use super::{
     error::{Damage, LogError},
     partition::Log,
     root_files::INVENTORY,
+    space::unless_no_space,
 };
 use crate::base::{Offset, TopicId, TopicPartition};
 
@@ -156,7 +157,9 @@ impl LogDirectory {
             state.lost.remove(&name);
             state.released.insert(name);
         }
-        self.disk.write_state()?;
+        // A deletion must work on a full disk, and the next write of the state includes this. A crash
+        // before that makes a start report the logs as missing if they are replicas again.
+        unless_no_space(self.disk.write_state())?;
         Ok(releasing)
     }
 

@@ -88,6 +88,7 @@ impl Log {
     /// or follows in an epoch with that state, and must not append meanwhile. Blocks.
     pub(crate) fn prepare_mirror(&self, mirror: &MirrorPartition) -> Result<(), LogError> {
         let stored = self.mirror_epochs();
+        let _critical = self.disk.critical()?;
         let truncated = stored.due(mirror).map_or(Ok(()), |due| self.discard_tail(due));
         let prepared = truncated.and_then(|()| self.set_mirror_epochs(stored.after(mirror)));
         // An offline directory makes the controller elect another leader.
@@ -128,6 +129,7 @@ impl Log {
         }
         let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
         self.check_open()?;
+        let _critical = self.disk.critical()?;
         let has_moved = former.mirrored_below != epochs.mirrored_below;
         // Only if the file was removed. The state then mixes local and mirrored producers.
         let needs_replay = has_moved && self.has_batches_since(epochs.mirrored_below);

@@ -13,6 +13,7 @@
 //! cut, in their segment or in the directory's `journal`. A directory that failed stays offline.
 
 mod audit;
+pub(crate) mod ballast;
 #[doc(hidden)]
 pub mod checkpoint;
 mod clean;
@@ -61,6 +62,7 @@ mod read_only;
 mod recovery;
 mod repair_source;
 mod replay;
+mod reserve;
 mod response_slice;
 mod retrying_dir;
 pub(crate) mod root_files;
@@ -69,6 +71,7 @@ mod scrub;
 mod segment;
 mod sim_dir;
 mod small_files;
+mod space;
 mod std_dir;
 mod summary;
 mod suspect;
@@ -88,6 +91,8 @@ pub use compaction::{CompactError, Compacted, Compaction, Step};
 pub use config::LogConfig;
 #[doc(hidden)]
 pub use damage::{DamagedRange, LostTail};
+#[doc(hidden)]
+pub use dir::Capacity;
 pub use dir::{Dir, Entry, File, Lock, Open, Space};
 #[doc(hidden)]
 pub use directory::is_log_name;
@@ -108,6 +113,7 @@ pub use read::TimestampBatch;
 pub(crate) use read::{CachedRead, CachedSlice};
 pub use recovery::Recovery;
 pub(crate) use repair_source::{RepairSource, Surveys};
+pub(crate) use reserve::Writer;
 pub(crate) use response_slice::ResponseSlice;
 pub(crate) use scrub::Scrub;
 pub use segment::{AbortedTxn, TimestampOffset};

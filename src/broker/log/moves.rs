@@ -18,7 +18,7 @@ use super::{
     checkpoint::{MOVED, Offsets, encode_offsets},
     compaction::Turn,
     config::LogConfig,
-    directory::{DELETED, LogDirectory, read_offsets},
+    directory::{LogDirectory, read_offsets},
     disk::Disk,
     error::{AppendError, Damage, LogError, Operation},
     header,
@@ -173,6 +173,7 @@ impl LogDirectory {
         now_ms: i64,
     ) -> Result<Option<Arc<Log>>, LogError> {
         let Some(name) = self.found.futures.get(of) else { return Ok(None) };
+        let _critical = self.disk.critical()?;
         if !self.claim_future(name, of, source.topic_id())? {
             return Ok(None);
         }
@@ -212,6 +213,8 @@ impl LogDirectory {
         }
         let key = &of.key;
         let _open = self.stay_open(key)?;
+        let _critical = self.disk.critical()?;
+        self.finish_deletions()?;
         self.forget(key)?;
         let name = future_name(key, of.topic_id());
         self.create_log_directory(&name, key, of.topic_id())?;
@@ -236,7 +239,7 @@ impl LogDirectory {
         if self.futures.write().remove(&future.key).is_none() {
             return Ok(());
         }
-        self.put_away(future, DELETED)?;
+        self.delete_log(future)?;
         self.sync_names()
     }
 
@@ -276,6 +279,7 @@ impl LogDirectory {
         if !change(&mut moved) {
             return Ok(());
         }
+        let _critical = self.disk.critical()?;
         let written = write_moved(&self.disk, &moved);
         *parking_lot::RwLockUpgradableReadGuard::upgrade(current) = moved;
         written
@@ -289,6 +293,7 @@ impl LogDirectory {
         if !self.moved.read().contains_key(name) {
             return Ok(());
         }
+        let _critical = self.disk.critical()?;
         drop(self.release(vec![name.to_owned()])?);
         self.delete_unopened(name, name)?;
         self.keep_moved(name)
@@ -299,6 +304,7 @@ impl LogDirectory {
     /// # Errors
     /// Where the disk fails.
     pub fn set_aside(&self, log: &Log) -> Result<(), LogError> {
+        let _critical = self.disk.critical()?;
         self.disk.discard_journaled(&log.name, ALL_SEGMENTS, || log.flush().map(drop))?;
         let _released = self.release(vec![log.name().to_owned()])?;
         self.logs.write().remove(&log.name);
@@ -448,6 +454,8 @@ pub fn swap(
         return Err(SwapError::Occupied { location: to.location() });
     }
     while copy(source, future, 1 << 20, now_ms)?.left_bytes > 0 {}
+    to.disk.check_space()?;
+    let _critical = from.disk.critical()?;
     let (end, copied) = (source.log_end_offset(), future.log_end_offset());
     if source.log_start_offset() == end && copied != end {
         future.truncate_fully_and_start_at(end)?;

@@ -9,6 +9,7 @@ use super::{
     dir::{Dir, File, Open},
     error::{LogError, Operation},
     partition::Log,
+    reserve::Writer,
     segment::{AbortedTxn, Kind, Segment, path},
     swap::CLEANED,
 };
@@ -116,7 +117,7 @@ impl Output {
     }
 
     fn write(&mut self) -> Result<(), LogError> {
-        self.log.disk.check()?;
+        self.log.admit(Writer::Replica, self.buffer.len())?;
         self.files[0]
             .write_at(self.written_bytes, &mut [IoSlice::new(&self.buffer)])
             .map_err(|error| self.failed(Operation::Write, error))?;

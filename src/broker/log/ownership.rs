@@ -14,6 +14,8 @@
 //! Releases without markers wrote no [`MARKED`] file. In such a directory, the recovery point
 //! checkpoint lists the node's logs.
 
+use std::sync::atomic::Ordering;
+
 use tracing::warn;
 
 use super::{
@@ -28,6 +30,7 @@ use super::{
     manifest::{MANIFEST, Stamp},
     moves::{FUTURE, STRAY},
     segment::Kind,
+    space::unless_no_space,
 };
 use crate::base::{Offset, TopicId};
 
@@ -237,6 +240,10 @@ impl LogDirectory {
     /// # Errors
     /// If the disk fails.
     pub fn sweep(&self) -> Result<usize, LogError> {
+        self.needs_sweep.store(false, Ordering::Release);
+        let renamed = self.finish_deletions();
+        self.needs_sweep.fetch_or(renamed.is_err(), Ordering::AcqRel);
+        unless_no_space(renamed)?;
         let mut removed = 0;
         for entry in self.disk.run(Operation::List, "", |dir| dir.list(""))? {
             let path = &entry.name;

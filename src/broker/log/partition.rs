@@ -33,6 +33,7 @@ use super::{
     producer_budget::ProducerCharges,
     producers::{ActiveProducer, Origin, Producers, Staged},
     segment::{IndexLimits, Kind, Segment},
+    space::unless_no_space,
     undo::Undo,
 };
 use crate::{
@@ -441,6 +442,8 @@ impl Log {
         let segment = Arc::clone(self.state.read().active());
         let parts = stamped.iter().zip(batches);
         let parts = parts.flat_map(|(fixed, batch)| [&fixed[..], &batch[HEADER_BYTES..]]);
+        // An abort changes two files.
+        let _critical = (!staged.aborted.is_empty()).then(|| self.disk.critical()).transpose()?;
         segment.note_append(how.now_ms);
         segment.write(&self.disk, &mut parts.clone().map(IoSlice::new).collect::<Vec<_>>())?;
         Ok(self.publish(config, &segment, headers, parts, staged)?)
@@ -570,7 +573,8 @@ impl Log {
             }
         }
         if write_indexes {
-            segment.write_indexes(&self.disk)?;
+            // Entries that do not fit stay in memory.
+            unless_no_space(segment.write_indexes(&self.disk))?;
         }
         Ok(())
     }
@@ -601,7 +605,8 @@ impl Log {
             Some(first_ms) if first_ms >= 0 => first.max_timestamp_ms.saturating_sub(first_ms),
             _ => now_ms - rolled_ms,
         };
-        let due = u64::from(held) + size > u64::from(config.segment_bytes)
+        let segment_bytes = self.disk.volume.reserve.lock().limit_segment(config.segment_bytes);
+        let due = u64::from(held) + size > u64::from(segment_bytes)
             || age_ms > config.roll_ms() - config.jitter_ms(&self.name, segment.base)
             || segment.indexes_full(Self::limits(config))
             || last_offset.since(segment.base) > i64::from(i32::MAX);
@@ -610,6 +615,7 @@ impl Log {
 
     /// Closes the active segment and begins one at `base`. For the writer.
     pub(super) fn roll(&self, base: Offset, now_ms: i64) -> Result<(), LogError> {
+        let _critical = self.disk.critical()?;
         let (active, producers) = {
             let state = self.state.read();
             (Arc::clone(state.active()), state.producers.snapshot())

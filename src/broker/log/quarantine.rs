@@ -51,6 +51,7 @@ impl Disk {
         if is_missing {
             return Ok(());
         }
+        let _critical = self.critical()?;
         let number = self.quarantined()?.last_key_value().map_or(1, |(last, _)| last + 1);
         let name = path.replace('/', "_");
         // The end of a long path is kept, because it names the file.

@@ -1,5 +1,6 @@
 //! A [`Dir`] that waits for a file descriptor instead of failing with `EMFILE` or `ENFILE`, and that
 //! re-creates the directory of an open log if another program has removed it.
+//! Calls that lack disk space are handled as `space` describes.
 //!
 //! Each call is retried on its own, so a sequence such as rename and sync never repeats a step. A
 //! retried `sync_dir` is not a retried fsync: it failed when it opened the directory.
@@ -8,6 +9,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     io::{self, IoSlice},
+    os::fd::BorrowedFd,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -20,6 +22,8 @@ use super::{
     checkpoint::{META_PROPERTIES, PARTITION_METADATA, encode_partition_metadata},
     dir::{Dir, Entry, File, Lock, Open, Space},
     handles::Handles,
+    space::{Volume, failed_sync},
+    swap::{CLEANED, PATCH},
 };
 use crate::base::{TopicId, descriptors};
 
@@ -27,6 +31,7 @@ use crate::base::{TopicId, descriptors};
 pub(super) struct RetryingDir {
     pub(super) dir: Arc<dyn Dir>,
     pub(super) handles: Arc<Handles>,
+    pub(super) volume: Arc<Volume>,
     /// Whether the metadata level allows the repair of the files that were removed.
     pub(super) repairs: Arc<AtomicBool>,
     /// The directories of the logs that were opened, until they are renamed.
@@ -35,7 +40,12 @@ pub(super) struct RetryingDir {
 
 impl RetryingDir {
     fn retry<T>(&self, call: impl Fn(&dyn Dir) -> io::Result<T>) -> io::Result<T> {
-        descriptors::retry(|| self.handles.release(), || call(&*self.dir))
+        self.volume.retry(|| descriptors::retry(|| self.handles.release(), || call(&*self.dir)))
+    }
+
+    fn wrap(&self, path: &str, file: Arc<dyn File>) -> Arc<dyn File> {
+        let is_temporary = [".tmp", CLEANED, PATCH].iter().any(|suffix| path.ends_with(suffix));
+        Arc::new(RetryingFile { file, volume: Arc::clone(&self.volume), is_temporary })
     }
 
     /// For a call whose `NotFound` means that the first component of `path` is missing.
@@ -75,23 +85,26 @@ impl RetryingDir {
         );
         self.create_dir(log)?;
         let path = format!("{log}/{PARTITION_METADATA}");
-        let file = self.retry(|dir| dir.open(&path, Open::OrCreate))?;
+        let file = self.wrap(&path, self.retry(|dir| dir.open(&path, Open::OrCreate))?);
         file.write_at(0, &mut [IoSlice::new(encode_partition_metadata(topic_id).as_bytes())])?;
         file.sync_data()?;
-        [log, ""].iter().try_for_each(|path| self.retry(|dir| dir.sync_dir(path)))
+        [log, ""]
+            .iter()
+            .try_for_each(|path| self.retry(|dir| dir.sync_dir(path).map_err(failed_sync)))
     }
 }
 
 impl Dir for RetryingDir {
     fn open(&self, path: &str, open: Open) -> io::Result<Arc<dyn File>> {
-        match open {
+        let file = match open {
             Open::Existing => self.retry(|dir| dir.open(path, open)),
             _ => self.retry_in_log(path, |dir| dir.open(path, open)),
-        }
+        };
+        Ok(self.wrap(path, file?))
     }
 
     fn open_direct(&self, path: &str) -> io::Result<Arc<dyn File>> {
-        self.retry(|dir| dir.open_direct(path))
+        Ok(self.wrap(path, self.retry(|dir| dir.open_direct(path))?))
     }
 
     fn has_reliable_sync_all(&self) -> bool {
@@ -127,11 +140,11 @@ impl Dir for RetryingDir {
     }
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
-        self.retry_in_log(path, |dir| dir.sync_dir(path))
+        self.retry_in_log(path, |dir| dir.sync_dir(path).map_err(failed_sync))
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.retry(Dir::sync_all)
+        self.retry(|dir| dir.sync_all().map_err(failed_sync))
     }
 
     fn lock(&self) -> io::Result<Box<dyn Lock>> {
@@ -154,5 +167,62 @@ impl Dir for RetryingDir {
 impl fmt::Debug for RetryingDir {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.dir.fmt(f)
+    }
+}
+
+/// An open file of a [`RetryingDir`].
+#[derive(Debug)]
+struct RetryingFile {
+    file: Arc<dyn File>,
+    volume: Arc<Volume>,
+    /// Whether it is discarded if its sync fails.
+    is_temporary: bool,
+}
+
+impl File for RetryingFile {
+    fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        // A partial write advances the slices, so each attempt needs its own.
+        self.volume.retry(|| match *parts {
+            [one] => self.file.write_at(position, &mut [one]),
+            [header, body] => self.file.write_at(position, &mut [header, body]),
+            _ => self.file.write_at(position, &mut parts.to_vec()),
+        })
+    }
+
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(position, buffer)
+    }
+
+    fn len_bytes(&self) -> io::Result<u64> {
+        self.file.len_bytes()
+    }
+
+    fn set_len(&self, len_bytes: u64) -> io::Result<()> {
+        self.volume.retry(|| self.file.set_len(len_bytes))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let synced = self.file.sync_data();
+        if self.is_temporary { synced } else { synced.map_err(failed_sync) }
+    }
+
+    fn is_cached(&self, position: u64, length: usize) -> bool {
+        self.file.is_cached(position, length)
+    }
+
+    fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+        self.file.read_cached_at(position, buffer)
+    }
+
+    fn release_cache(&self, len_bytes: u64) {
+        self.file.release_cache(len_bytes);
+    }
+
+    fn modified_ms(&self) -> Option<i64> {
+        self.file.modified_ms()
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.file.descriptor()
     }
 }

@@ -198,6 +198,7 @@ impl Disk {
         if differences.is_empty() {
             return Ok(());
         }
+        let _critical = self.critical()?;
         differences.retain(|_| !stored.was_interrupted);
         // An unreadable file stays until it is replaced. It may be intact, on a disk that is failing.
         let is_readable =
@@ -214,8 +215,9 @@ impl Disk {
         for name in NAMES {
             let mut current = self.root_files.of(name).lock();
             if let Some(version) = current.as_mut().filter(|version| version.sequence == 0) {
-                version.sequence = 1;
-                self.write_version(name, version)?;
+                let copied = Version { sequence: 1, content: version.content.clone() };
+                self.write_version(name, &copied)?;
+                *version = copied;
             }
         }
         self.update_state(|state| state.has_all_copies = true)

@@ -19,6 +19,7 @@ use super::{
     error::{LogError, Operation},
     partition::Log,
     segment::{Kind, Segment},
+    space::unless_no_space,
     verify::VerifiedScan,
 };
 use crate::base::Offset;
@@ -97,7 +98,7 @@ impl Scrub {
         while done.cost_bytes < max_bytes || self.logs.is_empty() {
             directory.disk.check()?;
             let Some(log) = self.logs.front() else {
-                directory.scrub_files()?;
+                unless_no_space(directory.scrub_files())?;
                 (self.completed_ms, done.is_done) = (now_ms, true);
                 break;
             };

@@ -20,6 +20,7 @@ use super::{
     intact::Mark,
     positions::Positions,
     scan::Scan,
+    space::Critical,
     summary::{Digest, batch_hash},
     txn_index::{self, TxnIndex},
     uncached::Uncached,
@@ -283,6 +284,7 @@ impl Segment {
         if !matches!(*access, Access::ByName) {
             return Err(LogError::Closed(Arc::clone(&self.log)));
         }
+        let _critical = disk.critical()?;
         files.iter().try_for_each(|(kind, content)| disk.replace(&self.path(*kind), content))?;
         disk.forget(self.id);
         let mut state = self.state.lock();
@@ -404,8 +406,25 @@ impl Segment {
     pub(crate) fn write(&self, disk: &Disk, parts: &mut [IoSlice<'_>]) -> Result<(), LogError> {
         let position = u64::from(self.size_bytes());
         let file = self.file(disk, Kind::Log)?;
-        file.write_at(position, parts)
-            .map_err(|error| disk.failed(Operation::Write, &self.path(Kind::Log), error))
+        let written = file.write_at(position, parts);
+        written.map_err(|error| self.write_failed(disk, Kind::Log, position, error))
+    }
+
+    /// Handles a failed write at the end of a file. If it lacked space, its partial data is removed.
+    fn write_failed(&self, disk: &Disk, kind: Kind, position: u64, error: io::Error) -> LogError {
+        let path = self.path(kind);
+        let error = disk.failed(Operation::Write, &path, error);
+        let roll_back = || {
+            let _critical = Critical::enter();
+            let file = self.file(disk, kind)?;
+            if disk.run(Operation::Read, &path, |_| file.len_bytes())? > position {
+                disk.run(Operation::Truncate, &path, |_| file.set_len(position))?;
+                // Otherwise a power cut could leave rejected batches behind later ones.
+                self.sync(disk, &[kind])?;
+            }
+            Ok(())
+        };
+        if error.is_no_space() { roll_back().err().unwrap_or(error) } else { error }
     }
 
     /// Takes in a batch that has been written at the end. True where index entries wait for
@@ -466,7 +485,7 @@ impl Segment {
     pub(crate) fn write_indexes(&self, disk: &Disk) -> Result<(), LogError> {
         self.write_pending(|kind, entries| {
             let written = entries.write(&*self.file(disk, kind)?);
-            written.map_err(|error| disk.failed(Operation::Write, &self.path(kind), error))
+            written.map_err(|error| self.write_failed(disk, kind, entries.position, error))
         })
     }
 

@@ -11,9 +11,10 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use rustix::fs::FlockOperation;
+use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rustix::fs::{FallocateFlags, FlockOperation};
 
-use super::dir::{Dir, Entry, File, Lock, Open, Space};
+use super::dir::{Capacity, Dir, Entry, File, Lock, Open, Space};
 use crate::base::descriptors;
 
 /// The most parts that one vectored write takes on Linux.
@@ -170,11 +171,38 @@ impl Dir for StdDir {
     }
 
     fn space(&self) -> io::Result<Space> {
+        let Capacity { total_bytes, free_bytes, .. } = self.capacity()?;
+        Ok(Space { total_bytes, usable_bytes: free_bytes })
+    }
+
+    fn capacity(&self) -> io::Result<Capacity> {
         let volume = rustix::fs::statvfs(&self.root)?;
-        Ok(Space {
+        Ok(Capacity {
             total_bytes: volume.f_blocks.saturating_mul(volume.f_frsize),
-            usable_bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
+            free_bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
+            inodes: (volume.f_files > 0).then_some((volume.f_files, volume.f_favail)),
         })
+    }
+
+    fn can_allocate(&self) -> bool {
+        self.is_writable
+    }
+
+    fn allocate(&self, path: &str, len_bytes: u64) -> io::Result<()> {
+        let mut options = fs::OpenOptions::new();
+        let file = options.write(true).create(true).truncate(false).open(self.path(path))?;
+        // The length stays 0, so backups do not copy the blocks.
+        match rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, len_bytes) {
+            Err(rustix::io::Errno::OPNOTSUPP) if file.metadata()?.len() >= len_bytes => Ok(()),
+            Err(rustix::io::Errno::OPNOTSUPP) => {
+                // A file system that compresses would not store zeros.
+                let mut content = vec![0; len_bytes as usize];
+                SmallRng::seed_from_u64(crc32c::crc32c(path.as_bytes()).into())
+                    .fill_bytes(&mut content);
+                file.write_all_at(&content, 0)
+            }
+            allocated => Ok(allocated?),
+        }
     }
 
     fn open_files_max(&self) -> Option<u64> {

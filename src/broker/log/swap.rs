@@ -32,6 +32,7 @@ impl Log {
         (fresh, files): (Segment, [Arc<dyn File>; 4]),
         suffix: &str,
     ) -> Result<(), LogError> {
+        let _critical = self.disk.critical()?;
         decide(&self.disk, &self.name, fresh.base, suffix)?;
         // Readers use the open files until these have their final names.
         fresh.pin(files);

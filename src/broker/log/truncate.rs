@@ -45,6 +45,7 @@ impl Log {
             }
             return Ok(());
         }
+        let _critical = self.disk.critical()?;
         if offset <= start {
             return self.start_over(offset, keep_files);
         }
@@ -211,6 +212,7 @@ impl Log {
     }
 
     fn start_over(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
+        let _critical = self.disk.critical()?;
         // A flush would open the new segment's files, whose names may still be the old one's.
         let _flushing = self.flushing.lock();
         let (end, synced) = (self.log_end_offset(), self.recovery_point());
@@ -383,6 +385,7 @@ impl Log {
             let first = state.segment_at(state.recovery_point).min(kept_from);
             (kept_from, state.segments[kept_from].base, state.segments[first..kept_from].to_vec())
         };
+        let _critical = (kept_from > 0).then(|| self.disk.critical()).transpose()?;
         unsynced.iter().try_for_each(|segment| segment.sync_batches(&self.disk))?;
         if kept_from > 0 && kept_base >= self.recovery_point() {
             // It becomes the only record of the earlier producers, and no later flush syncs it.

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use rand::Rng;
+use tracing::warn;
 
-use super::{Seams, StartError, new_directory_id};
+use super::{Seams, StartError, new_directory_id, readiness::DIRECTORIES};
 use crate::{
-    base::{Blocking, DirectoryId},
+    base::{Blocking, BlockingStopped, DirectoryId},
     config::NodeConfig,
-    log::{LogDirectory, MetaProperties, OpenError},
+    log::{Dir, LogDirectory, MetaProperties, OpenError},
     metadata::directory,
     quorum::Identity,
+    replication::{SPACE_RETRY, with_space},
 };
 
 /// A directory that this node has claimed.
@@ -53,8 +55,7 @@ pub(super) async fn open(
     let (dirs, blocking) = (seams.metadata.iter().chain(&seams.directories), &seams.log_io);
     let mut directories = Vec::new();
     for dir in dirs {
-        let opened = Arc::clone(dir);
-        let log = match blocking.run(move || LogDirectory::open(opened)).await? {
+        let log = match open_one(dir, seams).await? {
             Ok(log) => Arc::new(log),
             // Without any but the first, which has the metadata, it goes on.
             Err(OpenError::Log(error)) if !directories.is_empty() => {
@@ -82,6 +83,29 @@ pub(super) async fn open(
         directories.push(Directory { id, log });
     }
     Ok(Directories { all: directories, is_apart: seams.metadata.is_some() })
+}
+
+/// Waits while the directory lacks the space to replay its journal.
+async fn open_one(
+    dir: &Arc<dyn Dir>,
+    seams: &Seams,
+) -> Result<Result<LogDirectory, OpenError>, BlockingStopped> {
+    let mut is_logged = false;
+    loop {
+        let opened = Arc::clone(dir);
+        match seams.log_io.run(move || LogDirectory::open(opened)).await? {
+            Err(OpenError::Log(error)) if error.is_no_space() => {
+                if !std::mem::replace(&mut is_logged, true) {
+                    warn!(%error, "the start waits for disk space");
+                    seams
+                        .readiness
+                        .set(DIRECTORIES, Err(format!("waiting for disk space: {error}")));
+                }
+                tokio::time::sleep(SPACE_RETRY).await;
+            }
+            opened => return Ok(opened),
+        }
+    }
 }
 
 /// The ids of those that have not failed.
@@ -131,7 +155,7 @@ async fn write_meta(
     is_needed: bool,
     blocking: &Blocking,
 ) -> Result<(), StartError> {
-    let log = Arc::clone(log);
-    let written = blocking.run(move || log.set_meta(meta)).await?;
+    let (directories, log) = (std::slice::from_ref(log), Arc::clone(log));
+    let written = with_space(blocking, directories, move || log.set_meta(meta)).await?;
     if is_needed { Ok(written?) } else { Ok(()) }
 }

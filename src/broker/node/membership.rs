@@ -93,15 +93,23 @@ pub(super) async fn begin(
         peers: cluster.peers(),
         fatal: Arc::clone(&seams.fatal),
     };
-    let start = |origin| {
+    let start = |origin: Option<Origin>| {
         let (quorum_config, environment) = (quorum_config.clone(), environment.clone());
         let timeout = config.election_timeout();
-        runtimes
-            .run(Workload::Control, Quorum::start_with(quorum_config, timeout, origin, environment))
+        until_space(&seams.readiness, move || {
+            let (config, environment) = (quorum_config.clone(), environment.clone());
+            let start = Quorum::start_with(config, timeout, origin.clone(), environment);
+            runtimes.run(Workload::Control, start)
+        })
     };
-    let replace_store = |identity| {
-        let (store, blocking) = (Arc::clone(&environment.store), environment.blocking.clone());
-        async move { Ok::<_, quorum::StartError>(blocking.run(move || store.replace(identity)).await??) }
+    let replace_store = |identity: Identity| {
+        let environment = &environment;
+        until_space(&seams.readiness, move || {
+            let (store, blocking) = (Arc::clone(&environment.store), environment.blocking.clone());
+            async move {
+                Ok::<_, quorum::StartError>(blocking.run(move || store.replace(identity)).await??)
+            }
+        })
     };
     let health = Health::new(&seams.registry);
     let can_rejoin = cluster.transport().is_some() && !config.seeds.is_empty();
@@ -180,6 +188,27 @@ pub(super) async fn begin(
         cluster.take_part_again(quorum.handle());
     }
     Ok((cluster, quorum))
+}
+
+/// Repeats `attempt` while the metadata store lacks disk space.
+async fn until_space<T, F: Future<Output = Result<T, quorum::StartError>>>(
+    readiness: &Readiness,
+    attempt: impl Fn() -> F,
+) -> Result<T, quorum::StartError> {
+    let mut is_logged = false;
+    loop {
+        match attempt().await {
+            Err(quorum::StartError::Store(error)) if error.is_no_space() => {
+                if !std::mem::replace(&mut is_logged, true) {
+                    let cause = in_words(&error);
+                    warn!(cause, "the start waits for disk space for the metadata store");
+                    readiness.set(QUORUM, Err(format!("waiting for disk space: {cause}")));
+                }
+            }
+            result => return result,
+        }
+        tokio::time::sleep(crate::replication::SPACE_RETRY).await;
+    }
 }
 
 /// Waits until this node has caught up with a quorum leader. Returns a new peer id instead if the

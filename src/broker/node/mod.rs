@@ -64,6 +64,7 @@ use crate::{
         listeners::Listeners,
         log_reports::LogReporter,
         metadata_publisher, replicate, sizes,
+        space::SpaceMonitor,
         tls::{Source, TlsListeners},
         token_expiry, volumes,
     },
@@ -322,6 +323,11 @@ impl Node {
         let led_shards = publisher.start(&mut follow).await?;
         tasks.spawn(publisher.run(follow, led_shards));
         spawn_log_tasks(&partitions, &cluster, &dynamic, &published, &seams, &stop, tasks);
+        for directories::Directory { log, .. } in directories.all() {
+            let has_logs = partitions.directories().iter().any(|one| Arc::ptr_eq(one, log));
+            let monitor = || SpaceMonitor::new(log, has_logs, &seams.log_io, &dynamic, &published);
+            tasks.spawn(metrics::with_local_recorder(&seams.registry, monitor).run(stop.clone()));
+        }
         let audit_topic = AuditTopic::start(&config, &published, &partitions, &cluster);
         tasks.spawn(follow_listeners(audit.clone(), dynamic.clone(), published.clone()));
         volumes::spawn(

@@ -28,7 +28,7 @@ use crate::{
     base::{Blocking, Runtimes, SystemClock, host_port},
     cert::{self, CertError},
     config::{Listener, LoadError, Loaded, NodeConfig, Origin},
-    log::{Dir, StdDir},
+    log::{Dir, StdDir, ballast},
     metadata::Release,
     net::{Listener as _, SocketBuffers, TcpListener},
     observability::{LogLevel, Readiness, Registry, logging, process_metrics},
@@ -361,6 +361,8 @@ fn seams(
     };
     let store =
         ReplaceableStore::open(&path).map_err(|source| ProcessError::Store { path, source })?;
+    let home = StdDir::at(home);
+    let store = store.freeing_space_with(Box::new(move || ballast::release(&home)));
     let threads = "start the file I/O threads";
     let seed = SysRng
         .try_next_u64()

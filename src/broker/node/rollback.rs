@@ -13,6 +13,7 @@ use crate::{
     base::{Blocking, BlockingStopped, BrokerEpoch, NodeId},
     log::{LogDirectory, LogError, LostTail},
     metadata::MetadataImage,
+    replication::with_space,
 };
 
 /// The result of comparing the log directories with the broker's previous registration.
@@ -60,6 +61,7 @@ impl RollbackCheck {
         incarnation: Uuid,
         blocking: &Blocking,
     ) -> Result<(), BlockingStopped> {
+        let directories: Vec<_> = self.directories.iter().map(|(one, _)| Arc::clone(one)).collect();
         let finish = move || {
             for (directory, is_rolled_back) in &self.directories {
                 let marked = if *is_rolled_back { mark_all(directory) } else { Ok(()) };
@@ -70,7 +72,7 @@ impl RollbackCheck {
                 );
             }
         };
-        blocking.run(finish).await
+        with_space(blocking, &directories, finish).await
     }
 }
 
@@ -81,9 +83,9 @@ pub(super) async fn suspect_all(
     blocking: &Blocking,
 ) -> Result<(), BlockingStopped> {
     for Directory { log, .. } in directories {
-        let log = Arc::clone(log);
+        let (directories, log) = (std::slice::from_ref(log), Arc::clone(log));
         // A failure takes the directory offline, which logs it.
-        drop(blocking.run(move || log.suspect_rollback()).await?);
+        drop(with_space(blocking, directories, move || log.suspect_rollback()).await?);
     }
     Ok(())
 }

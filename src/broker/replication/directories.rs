@@ -173,6 +173,7 @@ impl Partitions {
                 }
                 let is = match self.lookup(*id) {
                     Some(partition) => self.holder(&partition),
+                    None if self.is_postponed(*id) => None,
                     None if self.is_gone_unnoticed(image, *id) => Some(directory::LOST),
                     // Where the image names a directory, that one is known to be offline.
                     None => (said == Some(directory::UNASSIGNED)).then_some(directory::LOST),

@@ -84,6 +84,10 @@ impl ShardLog for InternalLog {
                 Ok(Err(AppendError::NotEnoughReplicas)) => {
                     Err(coordinator::AppendError::NotEnoughReplicas)
                 }
+                // Nothing was written, and clients retry.
+                Ok(Err(AppendError::Log(error))) if super::space::lacks_space(&error) => {
+                    Err(coordinator::AppendError::NotEnoughReplicas)
+                }
                 Ok(Err(AppendError::Log(error))) => Err(shard_error(&error)),
                 Ok(Err(_)) | Err(_) => Err(coordinator::AppendError::OutcomeUnknown),
             }

@@ -72,6 +72,8 @@ pub struct Partitions {
     pub(super) compacted: Mutex<BTreeSet<TopicPartition>>,
     /// Replicas that the image gives to this node and that no directory can serve.
     pub(super) offline: RwLock<BTreeSet<TopicPartition>>,
+    /// New replicas whose logs wait for disk space.
+    pub(super) postponed: Mutex<BTreeSet<TopicPartition>>,
     /// The logs that are there were looked for: what appears from now on is new.
     pub(super) opened: AtomicBool,
     pub(super) failures: Arc<watch::Sender<usize>>,
@@ -80,6 +82,8 @@ pub struct Partitions {
     pub(super) placed: Mutex<BTreeMap<TopicPartition, (DirectoryId, u64)>>,
     pub(super) moves: Moves,
     pub(super) reports: Pending,
+    /// The bytes in the whole cluster of each tenant that has a storage limit.
+    pub(super) tenant_usage: RwLock<BTreeMap<String, u64>>,
 }
 
 impl std::fmt::Debug for Partitions {
@@ -107,6 +111,7 @@ impl Partitions {
             deadlines: Deadlines::default(),
             rejections: Default::default(),
             misfits: LogLimit::default(),
+            full_disks: LogLimit::default(),
             questions: IsrQuestions::default(),
             upstreams: Upstreams::new(Arc::clone(&config.opener), Arc::clone(&throttles)),
             throttles,
@@ -124,12 +129,14 @@ impl Partitions {
             online: Replicas::default(),
             compacted: Mutex::default(),
             offline: RwLock::default(),
+            postponed: Mutex::default(),
             opened: AtomicBool::new(false),
             failures,
             misplaced: watch::Sender::default(),
             placed: Mutex::default(),
             moves: Moves::default(),
             reports: Pending::default(),
+            tenant_usage: RwLock::default(),
         }
     }
 
@@ -171,6 +178,15 @@ impl Partitions {
     #[must_use]
     pub fn is_offline(&self, id: TopicPartition) -> bool {
         self.offline.read().contains(&id)
+    }
+
+    /// Whether the replica's log is not created yet for lack of disk space.
+    pub(crate) fn is_postponed(&self, id: TopicPartition) -> bool {
+        self.postponed.lock().contains(&id)
+    }
+
+    pub(crate) fn has_postponed(&self) -> bool {
+        !self.postponed.lock().is_empty()
     }
 
     pub(super) fn offline_ids(&self) -> Vec<TopicPartition> {
@@ -278,7 +294,12 @@ impl Partitions {
         if directory.failure().is_none()
             && let Err(error) = directory.close()
         {
-            error!(directory = directory.location(), %error, "cannot close a log directory cleanly");
+            let directory = directory.location();
+            if error.is_no_space() {
+                warn!(directory, %error, "no space for a clean shutdown; the next start recovers");
+            } else {
+                error!(directory, %error, "cannot close a log directory cleanly");
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ use metrics::{
 };
 
 use super::topic_traffic::TrafficTable;
+use crate::log::Origin;
 
 /// Handles that all partitions share, from the recorder that is current when they are made.
 #[derive(Clone)]
@@ -22,12 +23,27 @@ pub struct Metrics {
     pub(super) moved_bytes: Counter,
     pub(super) moved_replicas: Counter,
     pub(super) replaced_replicas: Counter,
+    /// Appends that lacked disk space.
+    rejected_produces: Counter,
+    rejected_replication: Counter,
+    rejected_internal: Counter,
+    /// Batches of a tenant that is over its storage limit.
+    pub(super) rejected_by_tenant_limit: Counter,
     /// Rate and bytes, as `throttle` numbers them.
     pub(super) throttles: [(Gauge, Counter); 4],
     pub(super) topics: TrafficTable,
 }
 
 impl Metrics {
+    pub(super) fn count_lack_of_space(&self, origin: Origin) {
+        let counter = match origin {
+            Origin::Client | Origin::ClientAfterRefusal | Origin::Mirror => &self.rejected_produces,
+            Origin::Replication => &self.rejected_replication,
+            Origin::Coordinator => &self.rejected_internal,
+        };
+        counter.increment(1);
+    }
+
     /// Handles of the current recorder.
     #[must_use]
     pub fn new() -> Self {
@@ -39,8 +55,17 @@ impl Metrics {
             describe_counter!(name, help);
             counter!(name)
         };
+        describe_counter!(
+            "ottla_storage_rejections_total",
+            "Appends that were rejected for lack of disk space, or by a tenant's storage limit."
+        );
+        let rejected = |reason| counter!("ottla_storage_rejections_total", "reason" => reason);
         Self {
             topics: TrafficTable::default(),
+            rejected_produces: rejected("produce"),
+            rejected_replication: rejected("replication"),
+            rejected_internal: rejected("internal"),
+            rejected_by_tenant_limit: rejected("tenant"),
             flush_seconds: histogram!("ottla_log_flush_duration_seconds"),
             failed_flushes: count("ottla_log_flushes_failed_total", "Failed log flushes."),
             leaderships: count(

@@ -36,6 +36,7 @@ mod rejections;
 pub(crate) mod repair;
 mod replacement;
 mod replicas;
+mod space;
 mod stall;
 mod strays;
 mod streams;
@@ -67,6 +68,7 @@ pub use partition::{
 pub(crate) use partition::{Offsets, PartitionRead, ReadRequest, Records, TxnGuard, TxnProtocol};
 pub(crate) use rejections::Destination;
 pub use replacement::Lost;
+pub(crate) use space::{SPACE_RETRY, with_space};
 pub(crate) use stall::StallDetector;
 pub use streams::Opener;
 pub use throttle::Budget;

@@ -280,6 +280,7 @@ impl Partitions {
         let to = Arc::clone(&one.to);
         let copy = move || {
             let copied = log::copy(&source, &future, STEP_BYTES, now_ms)?;
+            to.admit(log::Writer::CatchUp, copied.bytes)?;
             let (left_bytes, room_bytes) = (copied.left_bytes, to.space()?.room_bytes());
             if left_bytes > room_bytes {
                 return Err(CopyError::NoRoom { left_bytes, location: to.location(), room_bytes });
@@ -404,7 +405,8 @@ impl Partitions {
                 let wanted = partition.filter(|_| !is_there);
                 let source = wanted.as_ref().map(|partition| partition.log());
                 let load = move || load(&open, &name, config, now_ms, source.as_deref());
-                match (self.io_of(to).background.run(load).await?, wanted) {
+                let pool = &self.io_of(to).background;
+                match (super::with_space(pool, std::slice::from_ref(to), load).await?, wanted) {
                     (Ok(Some(future)), Some(partition)) => {
                         self.take_up_move(partition, future, Arc::clone(to));
                     }

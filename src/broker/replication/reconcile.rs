@@ -19,11 +19,14 @@ use super::{
     leader::Registration,
     partition::{Assignment, Standing},
     topic_configs::TopicConfigs,
+    with_space,
 };
 use crate::{
     base::{HashSet, NodeId, Offset, PartitionIndex, TopicPartition},
     config::TopicConfig,
-    log::{self, CreateError, Log, LogConfig, LogDirectory, LogError, ownership::KnownTopic},
+    log::{
+        self, CreateError, Log, LogConfig, LogDirectory, LogError, Writer, ownership::KnownTopic,
+    },
     metadata::{self, ConfigResourceType, MetadataDelta, MetadataImage},
 };
 
@@ -34,6 +37,8 @@ const OPEN_BATCH: usize = 64;
 const CREATE_ROUND: usize = 2 * OPEN_BATCH;
 /// The bound on `num.recovery.threads.per.data.dir`.
 const RECOVERY_THREADS_MAX: usize = 64;
+/// About the disk space of an empty log.
+const NEW_LOG_BYTES: u64 = 16 << 10;
 
 /// A replica whose log is to be created, or taken from those that were loaded.
 struct NewReplica {
@@ -59,7 +64,8 @@ impl Partitions {
         self.configure_repair(image);
         let directories = self.config.directories.clone();
         // A directory that fails at it is offline, and says so.
-        let _ = self.config.blocking.run(move || log::settle(&directories)).await?;
+        let settle = move || log::settle(&directories);
+        let _ = with_space(&self.config.blocking, self.directories(), settle).await?;
         let total = self.working_directories().map(|directory| directory.found().len()).sum();
         let opened = AtomicUsize::new(0);
         let progress = |more| progress(opened.fetch_add(more, Ordering::Relaxed) + more, total);
@@ -115,7 +121,9 @@ impl Partitions {
         }
         let is_elsewhere =
             |id: &TopicPartition| image.partition(*id).is_none_or(|p| !p.replicas.contains(&node));
-        let is_held = |id: &TopicPartition| self.online.contains(*id) || self.is_offline(*id);
+        let is_held = |id: &TopicPartition| {
+            self.online.contains(*id) || self.is_offline(*id) || self.is_postponed(*id)
+        };
         let left: HashSet<_> =
             changed.extract_if(.., |id| is_elsewhere(id)).filter(is_held).collect();
         // This scans every replica of this node.
@@ -139,6 +147,13 @@ impl Partitions {
         self.take_up(image, &configs, changed).await?;
         self.apply_configs(image, delta, &configs);
         Ok(())
+    }
+
+    /// Creates the logs that lacked disk space, as far as they fit now.
+    pub(crate) async fn create_postponed(&self, image: &MetadataImage) -> Result<(), OpenError> {
+        let configs = TopicConfigs::new(&self.config.node, image);
+        let ids: Vec<_> = self.postponed.lock().iter().copied().collect();
+        self.take_up(image, &configs, ids).await
     }
 
     fn know_oneself(&self, image: &MetadataImage) {
@@ -175,8 +190,8 @@ impl Partitions {
         // The setting may exceed the directory's background threads.
         let pool = self.io_of(directory).background.sibling("recovery", threads);
         let load = |chunk: Vec<(String, Option<KnownTopic>, Arc<LogConfig>)>| {
-            let directory = Arc::clone(directory);
-            pool.run(move || {
+            let (directories, directory) = (std::slice::from_ref(directory), Arc::clone(directory));
+            with_space(&pool, directories, move || {
                 let opened = chunk.len();
                 for (name, known, config) in chunk {
                     load_one(&directory, &name, known, config, now_ms);
@@ -244,19 +259,41 @@ impl Partitions {
                 None => placed.push((directory, vec![replica])),
             }
         }
+        let is_starting = !self.opened.load(Ordering::Relaxed);
         let mut jobs = Vec::new();
         for (directory, batch) in placed {
-            jobs.push(self.io_of(&directory).background.run(move || {
-                let create = |one: NewReplica| (one.create(&directory, now_ms), one);
+            let (pool, directories) =
+                (&self.io_of(&directory).background, [Arc::clone(&directory)]);
+            let job = move || {
+                if is_starting {
+                    directory.measure_space();
+                }
+                let create = |one: NewReplica| (one.create(&directory, is_starting, now_ms), one);
                 batch.into_iter().map(create).collect::<Vec<_>>()
-            }));
+            };
+            jobs.push(async move {
+                if is_starting {
+                    with_space(pool, &directories, job).await
+                } else {
+                    pool.run(job).await
+                }
+            });
         }
         for created in join_all(jobs).await {
             for (log, NewReplica { id, topic, .. }) in created? {
                 match log {
+                    Err(CreateError::Log(error)) if error.is_no_space() => {
+                        if self.postponed.lock().insert(id)
+                            && let Some(more) = self.shared.full_disks.permits()
+                        {
+                            let partition = id.partition;
+                            warn!(%topic, %partition, %error, more, "a new log waits for disk space");
+                        }
+                    }
                     Ok((log, high_watermark)) => {
                         let (config, shared) = (configs.topic(&topic), Arc::clone(&self.shared));
                         self.offline.write().remove(&id);
+                        self.postponed.lock().remove(&id);
                         self.online.insert(Partition::new(
                             id,
                             topic,
@@ -274,6 +311,7 @@ impl Partitions {
     }
 
     fn mark_offline(&self, id: TopicPartition, topic: &str, error: &PlaceError) {
+        self.postponed.lock().remove(&id);
         if self.offline.write().insert(id) {
             error!(%topic, partition = %id.partition, %error, "a replica is offline");
         }
@@ -290,7 +328,11 @@ impl Partitions {
         } else {
             self.compacted.lock().remove(&id);
         }
+        let retains_less = log_config.retains_less_than(&partition.log().config());
         partition.log().set_config(log_config);
+        if retains_less {
+            partition.request_retention();
+        }
         let node = self.config.node.node_id;
         // What an image says that does not know this process speaks of another one.
         let assignment = match (registered.leader, self.broker_epoch()) {
@@ -332,6 +374,7 @@ impl Partitions {
         let gone = self.online.extract(&is_gone);
         self.compacted.lock().retain(|id| !is_gone(id));
         self.offline.write().retain(|id| !is_gone(id));
+        self.postponed.lock().retain(|id| !is_gone(id));
         self.misplaced.send_if_modified(|misplaced| {
             misplaced.retain(|id, _| !is_gone(id));
             false
@@ -391,9 +434,15 @@ impl NewReplica {
     fn create(
         &self,
         directory: &LogDirectory,
+        is_starting: bool,
         now_ms: i64,
     ) -> Result<(Arc<Log>, Offset), CreateError> {
         let Self { id, topic, config, is_only } = self;
+        // A loss must be recorded in its log before the node registers.
+        let may_be_lost = *is_only || directory.is_outdated() || directory.misses(topic, *id);
+        if !(is_starting && may_be_lost) && directory.log(topic, id.partition).is_none() {
+            directory.admit(Writer::Replica, NEW_LOG_BYTES)?;
+        }
         let log = directory.create(topic, id.partition, id.topic, Arc::clone(config), now_ms)?;
         if *is_only && log.log_end_offset() == Offset::ZERO {
             error!(

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tracing::{info, warn};
 
-use super::{Partitions, moves::split};
+use super::{Partitions, moves::split, with_space};
 use crate::{
     base::{BlockingStopped, PartitionIndex, TopicId, TopicPartition},
     log::{Log, LogDirectory, ownership::KnownTopic},
@@ -70,7 +70,8 @@ impl Partitions {
                 kept.map(|reason| (Arc::clone(&log), reason)),
             ));
         }
-        let (pool, directory) = (&self.io_of(directory).background, Arc::clone(directory));
+        let (pool, directories) = (&self.io_of(directory).background, [Arc::clone(directory)]);
+        let directory = Arc::clone(directory);
         let put_away = move || {
             // A failure takes the directory offline and is logged there.
             drop(directory.finish_claims());
@@ -97,7 +98,7 @@ impl Partitions {
                 warn!(%error, "cannot delete or set aside a stray log");
             }
         };
-        pool.run(put_away).await
+        with_space(pool, &directories, put_away).await
     }
 
     /// Of several logs of one replica the one counts that lies where the image says: another was
@@ -141,7 +142,8 @@ impl Partitions {
             }
         }
         for (directory, log) in aside {
-            let pool = &self.io_of(&directory).background;
+            let (pool, directories) =
+                (&self.io_of(&directory).background, [Arc::clone(&directory)]);
             let set_aside = move || {
                 let location = directory.location();
                 warn!(
@@ -158,7 +160,7 @@ impl Partitions {
                     );
                 }
             };
-            pool.run(set_aside).await?;
+            with_space(pool, &directories, set_aside).await?;
         }
         self.release_missing(image, |name| seen.contains_key(name)).await
     }

@@ -83,6 +83,7 @@ pub(super) fn replica(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> 
         deadlines: Deadlines::default(),
         rejections: Default::default(),
         misfits: LogLimit::default(),
+        full_disks: LogLimit::default(),
         questions: IsrQuestions::default(),
         upstreams: Upstreams::new(nowhere(), Throttles::new(&Metrics::new())),
         throttles: Throttles::new(&Metrics::new()),

@@ -42,7 +42,7 @@ use crate::{
 /// How soon changed settings are taken up.
 const TICK: Duration = Duration::from_secs(1);
 /// When to look again whether there is room for a compaction.
-const ROOM: Duration = Duration::from_secs(300);
+const ROOM: Duration = Duration::from_secs(60);
 /// How long a scan or a compaction step may take before its directory counts as stalled.
 const STALL_LIMIT: Duration = Duration::from_secs(10);
 
@@ -324,7 +324,18 @@ impl Cleaner {
         self.metrics.failures.increment(1);
         let log = partition.log();
         let name = log.name();
+        let lacks_space = match failure {
+            CompactError::Log(error) => error.is_no_space(),
+            CompactError::NoRoom { .. } => true,
+        };
         let until = match failure {
+            _ if lacks_space => {
+                warn!(
+                    log = name, error = %failure, retry_after = ?ROOM,
+                    "not enough disk space to compact a log: free some space on the volume"
+                );
+                Some(Instant::now() + ROOM)
+            }
             // The directory has failed, which was told there; its logs are not looked at again.
             CompactError::Log(LogError::Storage(_) | LogError::Offline { .. }) => return,
             // A damaged log is skipped until it is repaired. Undecodable records are the same on
@@ -332,7 +343,7 @@ impl Cleaner {
             CompactError::Log(LogError::Corrupt { damage, .. }) if *damage != Damage::Records => {
                 return warn!(log = name, error = %failure, "compaction waits for the log's repair");
             }
-            CompactError::Log(_) => {
+            _ => {
                 error!(
                     log = name, error = %failure,
                     "this log cannot be compacted and will keep growing; the cleaner skips it \
@@ -340,13 +351,6 @@ impl Cleaner {
                      are deleted (DeleteRecords, retention)"
                 );
                 None
-            }
-            CompactError::NoRoom { .. } => {
-                warn!(
-                    log = name, error = %failure, retry_after = ?ROOM,
-                    "not enough disk space to compact a log: free some space on the volume"
-                );
-                Some(Instant::now() + ROOM)
             }
         };
         let (config, log_start_offset) = (log.config(), log.log_start_offset());

@@ -1,6 +1,7 @@
 //! Periodic log maintenance: checkpoints, retention and the removal of deleted logs.
 //!
-//! Each log directory has its own schedule, so a slow disk delays no other.
+//! Each log directory has its own schedule, so a slow disk delays no other. Deletions that a user
+//! requested do not wait for `log.retention.check.interval.ms`, and neither does a full directory.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,8 +13,16 @@ use tokio::{
 use tracing::{info, warn};
 
 use crate::{
-    base::Clock, cluster::view::DynamicConfig, log::LogDirectory, replication::Partitions,
+    base::Clock,
+    cluster::view::DynamicConfig,
+    log::LogDirectory,
+    replication::{Partition, Partitions},
 };
+
+/// How soon a requested deletion frees its space.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The retention check interval of a directory that rejects produce requests.
+const FULL_RETENTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
 pub(crate) async fn run(
@@ -36,6 +45,7 @@ async fn maintain(
 ) {
     let mut checkpoint_due = Instant::now();
     let mut retention_due = Instant::now();
+    let mut poll_due = Instant::now() + POLL_INTERVAL;
     while directory.failure().is_none() {
         let config = config.current();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(1_000).max(1_000));
@@ -50,11 +60,24 @@ async fn maintain(
         } else if now >= retention_due {
             retention_due = now + millis(config.log_retention_check_interval_ms);
             let (partitions, directory) = handles();
-            pool.run(move || apply_retention(&partitions, &directory, now_ms)).await
+            pool.run(move || apply_retention(partitions.all(), &directory, true, now_ms)).await
+        } else if now >= poll_due {
+            poll_due = now + POLL_INTERVAL;
+            if directory.shortage().is_some() {
+                retention_due = retention_due.min(now + FULL_RETENTION_INTERVAL);
+            }
+            let requested =
+                std::mem::take(&mut *partitions.io_of(directory).retention_requests.lock());
+            if requested.is_empty() && !directory.needs_sweep() {
+                continue;
+            }
+            let replicas = requested.into_iter().filter_map(|id| partitions.lookup(id)).collect();
+            let directory = Arc::clone(directory);
+            pool.run(move || apply_retention(replicas, &directory, false, now_ms)).await
         } else {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
-                () = time::sleep_until(checkpoint_due.min(retention_due)) => continue,
+                () = time::sleep_until(checkpoint_due.min(retention_due).min(poll_due)) => continue,
             }
         };
         if ran.is_err() {
@@ -63,9 +86,14 @@ async fn maintain(
     }
 }
 
-/// Blocks.
-fn apply_retention(partitions: &Partitions, directory: &LogDirectory, now_ms: i64) {
-    for partition in partitions.all() {
+/// Also removes the files of deleted logs. `sweeps` looks for them even if none is known. Blocks.
+fn apply_retention(
+    replicas: Vec<Arc<Partition>>,
+    directory: &LogDirectory,
+    sweeps: bool,
+    now_ms: i64,
+) {
+    for partition in replicas {
         let log = partition.log();
         if !directory.stores(&log) || partition.is_offline() {
             continue;
@@ -74,10 +102,13 @@ fn apply_retention(partitions: &Partitions, directory: &LogDirectory, now_ms: i6
         match partition.apply_retention(now_ms) {
             Ok(0) => {}
             Ok(segments) => info!(log = log.name(), segments, "removed old segments"),
+            // The directory has logged that it is full, and is checked again soon.
+            Err(error) if error.is_no_space() => {}
             Err(error) => warn!(log = log.name(), %error, "retention failed"),
         }
     }
     if directory.failure().is_none()
+        && (sweeps || directory.needs_sweep())
         && let Err(error) = directory.sweep()
     {
         warn!(directory = directory.location(), %error, "cannot remove deleted logs");

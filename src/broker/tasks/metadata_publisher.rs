@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kafka_protocol::messages::TopicName;
+use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 use super::{config_report, shards::LedShards};
@@ -19,6 +20,8 @@ use crate::{
 };
 
 const READ_INDEX_RETRY: Duration = Duration::from_secs(1);
+/// How often logs that lacked disk space are created again.
+const POSTPONED_RETRY: Duration = Duration::from_secs(1);
 
 /// The coordinator shards that this node leads.
 #[derive(Debug, Default)]
@@ -55,12 +58,32 @@ impl Publisher {
 
     /// Applies updates until the quorum stops.
     pub(crate) async fn run(self, mut updates: Subscription<MetadataImage>, mut led: Led) {
-        while let Some(update) = updates.next().await {
-            if let Err(error) = self.apply(update, &mut led).await {
+        let mut retry_at = Instant::now();
+        loop {
+            let applied = tokio::select! {
+                biased;
+                () = sleep_until(retry_at), if self.partitions.has_postponed() => {
+                    let created = self.create_postponed(&mut led).await;
+                    retry_at = Instant::now() + POSTPONED_RETRY;
+                    created
+                }
+                update = updates.next() => match update {
+                    Some(update) => self.apply(update, &mut led).await,
+                    None => return,
+                },
+            };
+            if let Err(error) = applied {
                 warn!(%error, "cannot apply a metadata update; no further updates are applied");
                 return;
             }
         }
+    }
+
+    async fn create_postponed(&self, led: &mut Led) -> Result<(), OpenError> {
+        let image = self.published.image();
+        self.partitions.create_postponed(&image).await?;
+        self.update_coordinators(&image, led);
+        Ok(())
     }
 
     async fn apply(&self, update: Update<MetadataImage>, led: &mut Led) -> Result<(), OpenError> {

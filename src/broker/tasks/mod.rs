@@ -27,6 +27,8 @@ pub(crate) mod replicate;
 pub(crate) mod scrub;
 mod shards;
 pub(crate) mod sizes;
+pub(crate) mod space;
+pub(crate) mod storage_limits;
 pub(crate) mod tls;
 pub(crate) mod token_expiry;
 pub(crate) mod tombstones;

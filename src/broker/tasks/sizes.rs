@@ -96,6 +96,8 @@ fn room((directory, space): (Arc<LogDirectory>, Option<Space>)) -> Option<Direct
     Some(DirectoryRoom {
         directory_id: directory.meta()?.directory_id.into(),
         logs: directory.logs().len() as u64,
-        bytes: space?.room_bytes(),
+        bytes: space?
+            .room_bytes()
+            .min(space?.usable_bytes.saturating_sub(directory.reserve_bytes())),
     })
 }

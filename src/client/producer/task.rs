@@ -569,6 +569,10 @@ impl Task {
             error.is_retriable() || out_of_order
         };
         if retries {
+            // The timeout that may follow does not name the cause.
+            if batch.attempts == 3 && error.wire() == Some(WireError::KafkaStorageError) {
+                tracing::warn!(%error, %partition, "the broker keeps rejecting a batch; retrying");
+            }
             tracing::debug!(
                 %error, %partition, attempts = batch.attempts,
                 "retrying the produce request"

@@ -47,6 +47,7 @@ mod rules;
 mod schema_validation;
 mod security;
 mod sources;
+mod space;
 mod telemetry;
 #[cfg(test)]
 mod tests;
@@ -102,6 +103,8 @@ pub use rules::{Violation, check_change, check_startup};
 pub use schema_validation::schema_validation_rules;
 #[doc(hidden)]
 pub use sources::{Loaded, Origin, SettingError, Sources, is_node_variable};
+#[doc(hidden)]
+pub use space::SpaceConfig;
 #[doc(hidden)]
 pub use telemetry::{ClientField, Subscription, TelemetryConfig};
 #[doc(hidden)]

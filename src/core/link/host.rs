@@ -168,7 +168,7 @@ pub enum LocalError {
     OffsetOutOfRange,
     #[error("the log rejected a malformed batch")]
     Malformed,
-    #[error("the partition's log is damaged, or its log directory is offline")]
+    #[error("the partition's log is damaged, or its log directory is full or offline")]
     Storage,
 }
 

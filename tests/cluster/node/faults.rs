@@ -135,9 +135,9 @@ async fn assert_refuses(served: &TestNode, told: &[&str]) {
     }
 }
 
-/// A producer gives up in the end. Once there is room, all that was acknowledged is there, and more
+/// A producer gives up in the end. Once the disk works, all that was acknowledged is there, and more
 /// is taken.
-async fn assert_recovers_with_room(machine: &Machine, served: TestNode) {
+async fn assert_recovers(machine: &Machine, served: TestNode) {
     // A client's producer tries as long as it may.
     let given_up =
         served.produce_within(Duration::from_secs(6), "t", records(100..101)).await.remove(0);
@@ -148,7 +148,7 @@ async fn assert_recovers_with_room(machine: &Machine, served: TestNode) {
     );
     served.stop().await;
 
-    machine.first().set_capacity(None);
+    machine.first().clear_faults();
     let served = TestCluster::standalone(machine, SETTINGS).await;
     assert_eq!(numbers(&served, "t").await, all(0..100));
     write(&served, "t", 100..120).await;
@@ -182,13 +182,13 @@ async fn served_with_records(machine: &Machine) -> TestNode {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_writes_and_loses_nothing() {
+async fn a_failed_write_takes_its_directory_offline_and_loses_nothing() {
     let machine = Machine::with_two_directories();
     let served = served_with_records(&machine).await;
-    machine.first().set_capacity(Some(0));
+    machine.first().inject(fault(SimOperation::Write, "t-0", EIO));
     assert_eq!(produce_once(&served).await, STORAGE_ERROR);
-    assert_refuses(&served, &["cannot write /simulated/t-0/", "free some space"]).await;
-    assert_recovers_with_room(&machine, served).await;
+    assert_refuses(&served, &["cannot write /simulated/t-0/", "check the disk"]).await;
+    assert_recovers(&machine, served).await;
 }
 
 fn fault(operation: SimOperation, path: &str, errno: i32) -> SimFault {
@@ -334,19 +334,19 @@ async fn damage_in_flushed_records_is_not_truncated_after_a_crash() {
 async fn a_node_whose_only_directory_fails_says_so_and_ends() {
     let machine = Machine::default();
     let served = served_alone(&machine).await;
-    machine.first().set_capacity(Some(0));
+    machine.first().inject(fault(SimOperation::Write, "t-0", EIO));
     assert_eq!(produce_once(&served).await, STORAGE_ERROR);
     assert_eq!(fetch_once(&served, 13).await, STORAGE_ERROR);
     let failure = timeout(Duration::from_secs(30), served.node.failed()).await.unwrap();
     assert!(matches!(failure, NodeFailure::Directories(_)), "{failure}");
-    for text in ["cannot write /simulated/t-0/", "free some space"] {
+    for text in ["cannot write /simulated/t-0/", "check the disk"] {
         assert!(failure.to_string().contains(text), "{failure}");
     }
     // So others lead from now on.
     assert!(served.node.context().image().broker(NodeId(1)).unwrap().fenced);
     let mut conditions = served.readiness.conditions().into_iter();
-    assert!(conditions.any(|one| one.reason.is_some_and(|why| why.contains("free some space"))));
-    assert_recovers_with_room(&machine, served).await;
+    assert!(conditions.any(|one| one.reason.is_some_and(|why| why.contains("check the disk"))));
+    assert_recovers(&machine, served).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

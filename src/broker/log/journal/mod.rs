@@ -47,6 +47,7 @@ use super::{
     error::{LogError, Operation},
     partition::{Log, State},
     segment::Kind,
+    space::unless_no_space,
 };
 use crate::base::{Offset, Planted};
 
@@ -101,6 +102,8 @@ struct Generation {
     end: u64,
     /// The logs that have entries, each with its oldest segment that has one.
     logs: BTreeMap<Arc<str>, (Weak<Log>, Offset)>,
+    /// Whether its [`Anchor`] is durable.
+    is_anchored: bool,
 }
 
 /// What the directory's state records of a file in use, so that replay notices a missing, truncated
@@ -145,7 +148,6 @@ impl Writer {
             return Ok(());
         }
         let generation = self.next_generation;
-        self.next_generation += 1;
         let slot = usize::from(generation % 2 == 1);
         let path = FILES[slot];
         // The file may have been removed or replaced since its last use.
@@ -165,15 +167,15 @@ impl Writer {
         let header = Header { generation, salt, previous_bytes }.encode();
         let (file, _) = self.files[slot].as_ref().expect("the file is open");
         write(disk, slot, &**file, 0, FrameBuilder::default().padded(&header, BLOCK_BYTES))?;
-        self.active =
-            Some(Generation { slot, salt, end: BLOCK_BYTES as u64, logs: BTreeMap::new() });
+        let (end, logs) = (BLOCK_BYTES as u64, BTreeMap::new());
+        self.active = Some(Generation { slot, salt, end, logs, is_anchored: false });
+        self.next_generation += 1;
         Ok(())
     }
 
-    /// Writes and syncs the frame that was built.
+    /// Writes and syncs the frame that was built. If that lacks space, the next frame takes its place.
     fn write_frame(&mut self, disk: &Disk) -> Result<&mut Generation, LogError> {
-        let is_first = self.active.is_none();
-        self.activate(disk)?;
+        self.activate(disk).inspect_err(|_| self.frame.truncate(0))?;
         let active = self.active.as_mut().expect("a generation is active");
         let (file, len_bytes) = self.files[active.slot].as_mut().expect("the file is open");
         let skips_sync = Planted::of_process(&BUGS).is(AcknowledgeBeforeSync);
@@ -188,26 +190,34 @@ impl Writer {
             let step = active.end.min(PREALLOCATE_MAX_BYTES);
             // Zeros would only double the writes of frames that are about as large as a step.
             let step = if frame_bytes * 4 <= step { step } else { 0 };
-            write(disk, active.slot, &**file, active.end, self.frame.padded(&[], step as usize))?;
+            let zeros = self.frame.padded(&[], step as usize);
+            unless_no_space(write(disk, active.slot, &**file, active.end, zeros))?;
             *len_bytes = active.end + step;
         }
         if !skips_sync {
             sync(disk, active.slot, &**file)?;
         }
-        if is_first {
-            let cache_id = disk.run(Operation::Read, "", |dir| Ok(dir.cache_id()))?;
-            disk.update_state(|state| {
-                let anchor = Anchor::new(state.journal_generations, active.salt);
-                state.journal_generations += 1;
-                state.journal[active.slot] = Some(Anchor { end: active.end, cache_id, ..anchor });
-                if let Some(retired) = &self.retired
-                    && let Some(anchor) = &mut state.journal[retired.slot]
-                {
-                    anchor.end = retired.end;
-                }
-            })?;
-        }
         Ok(active)
+    }
+
+    /// Makes replay use the active generation. Its frames count as durable only after this.
+    fn anchor(&mut self, disk: &Disk) -> Result<(), LogError> {
+        let Some(active) = self.active.as_mut().filter(|active| !active.is_anchored) else {
+            return Ok(());
+        };
+        let cache_id = disk.run(Operation::Read, "", |dir| Ok(dir.cache_id()))?;
+        disk.update_state(|state| {
+            let anchor = Anchor::new(state.journal_generations, active.salt);
+            state.journal_generations += 1;
+            state.journal[active.slot] = Some(Anchor { end: active.end, cache_id, ..anchor });
+            if let Some(retired) = &self.retired
+                && let Some(anchor) = &mut state.journal[retired.slot]
+            {
+                anchor.end = retired.end;
+            }
+        })?;
+        active.is_anchored = true;
+        Ok(())
     }
 
     /// Adds a log's unflushed bytes to the frame. Returns false if they cannot be read.
@@ -288,10 +298,12 @@ impl Disk {
             return Ok(());
         }
         self.check()?;
+        let _critical = self.critical()?;
         writer.frame.discard(log, below);
-        let active = writer.write_frame(self)?;
-        if let Some(anchor) = &mut self.state().journal[active.slot] {
-            (anchor.end, anchor.discards) = (active.end, anchor.discards + 1);
+        let (slot, end) = writer.write_frame(self).map(|active| (active.slot, active.end))?;
+        writer.anchor(self)?;
+        if let Some(anchor) = &mut self.state().journal[slot] {
+            (anchor.end, anchor.discards) = (end, anchor.discards + 1);
         }
         for generation in writer.generations() {
             if below == ALL_SEGMENTS {
@@ -362,6 +374,8 @@ impl LogDirectory {
         let full_bytes = ENTRIES_MAX_BYTES - APPEND_MAX_BYTES as usize - ENTRY_OVERHEAD_MAX_BYTES;
         while remaining.peek().is_some()
             && journal.is_enabled.load(Ordering::Acquire)
+            // Each frame takes a block, which the reserve does not count.
+            && self.shortage().is_none()
             && writer.make_space()
         {
             disk.check()?;
@@ -379,12 +393,21 @@ impl LogDirectory {
             if added.is_empty() {
                 break;
             }
-            let active = writer.write_frame(disk)?;
-            for (index, log, unflushed) in added {
-                if !active.logs.contains_key(&log.name) {
-                    let entry = (Arc::downgrade(log), unflushed.segment.base);
-                    active.logs.insert(Arc::clone(&log.name), entry);
+            let written = writer.write_frame(disk).map(|active| {
+                // Even if the anchor fails now, a later one makes replay use these entries.
+                for (_, log, unflushed) in &added {
+                    if !active.logs.contains_key(&log.name) {
+                        let entry = (Arc::downgrade(log), unflushed.segment.base);
+                        active.logs.insert(Arc::clone(&log.name), entry);
+                    }
                 }
+            });
+            match written.and_then(|()| writer.anchor(disk)) {
+                // The logs sync their own segments, which needs no space.
+                Err(error) if error.is_no_space() => break,
+                written => written?,
+            }
+            for (index, log, unflushed) in added {
                 log.state.write().durable.advance(&unflushed.to);
                 is_durable[index] = true;
             }

@@ -148,9 +148,13 @@ impl ManifestFile {
         self.is_stale.store(false, Ordering::Release);
         let manifest = build();
         let stamp = stamps.next(&manifest);
-        disk.replace(&format!("{log}/{MANIFEST}"), &manifest.encode(stamp.generation))?;
-        self.exists.store(true, Ordering::Release);
-        stamps.advance(disk, log, stamp)
+        let written =
+            disk.replace(&format!("{log}/{MANIFEST}"), &manifest.encode(stamp.generation));
+        let written = written.and_then(|()| {
+            self.exists.store(true, Ordering::Release);
+            stamps.advance(disk, log, stamp)
+        });
+        written.inspect_err(|_| self.is_stale.store(true, Ordering::Release))
     }
 }
 

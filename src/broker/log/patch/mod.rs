@@ -221,6 +221,7 @@ impl Patch {
         }
         let _cutting = log.cutting.lock();
         let at = self.place()?;
+        let _critical = log.disk.critical()?;
         log.disk.discard_journaled(&log.name, self.end, || Ok(()))?;
         // The source may have compacted less.
         log.disk.lower(&log.disk.cleaner_points, &log.key, base)?;
@@ -321,7 +322,7 @@ impl Patch {
         Ok(())
     }
 
-    /// A full disk would take the directory offline, so the patch stops before that.
+    /// Stops the patch early if its output will not fit.
     fn reserve(&mut self, bytes: u64) -> Result<(), PatchError> {
         self.written_bytes += bytes;
         if self.written_bytes > SEGMENT_MAX_BYTES {

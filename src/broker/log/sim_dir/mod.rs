@@ -9,6 +9,7 @@
 //! as their process is gone.
 
 mod damage;
+mod limits;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +22,7 @@ use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 pub use self::damage::SimBackup;
-use super::dir::{Dir, Entry, File, Lock, Open, Space, parent};
+use super::dir::{Capacity, Dir, Entry, File, Lock, Open, Space, parent};
 
 const BLOCK_BYTES: usize = 512;
 
@@ -65,6 +66,9 @@ struct State {
     journal: Vec<Change>,
     locked: bool,
     capacity_bytes: Option<u64>,
+    capacity_inodes: Option<u64>,
+    /// A limit that [`Dir::space`] does not show.
+    quota_bytes: Option<u64>,
     faults: Vec<SimFault>,
     /// See [`SimDir::fail_next_sync`].
     failing_sync: Option<String>,
@@ -101,6 +105,8 @@ struct Inode {
     unwritten: BTreeSet<usize>,
     /// Bad sectors, in bytes.
     unreadable: Vec<Range<usize>>,
+    /// The space that it occupies regardless of its length.
+    allocated_bytes: u64,
 }
 
 /// Full path to what is there; the root is implied.
@@ -195,14 +201,6 @@ impl State {
         self.descriptor_failures += 1;
         Err(io::Error::from_raw_os_error(shortage.errno))
     }
-
-    fn used_bytes(&self) -> u64 {
-        let files = self.live.values().filter_map(|node| match node {
-            Node::File(inode) => Some(self.inodes[*inode].live.len() as u64),
-            Node::Dir => None,
-        });
-        files.sum()
-    }
 }
 
 impl Inode {
@@ -290,11 +288,6 @@ impl SimDir {
         let mut state = self.0.lock();
         state.generation += 1;
         state.locked = false;
-    }
-
-    /// Bounds the volume: writes beyond it fail as on a full disk. `None` lifts the bound.
-    pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.0.lock().capacity_bytes = bytes;
     }
 
     /// Lets operations fail until [`Self::clear_faults`] or a crash.
@@ -410,6 +403,7 @@ impl Dir for SimDir {
                 if !dir.is_empty() && state.live.get(dir) != Some(&Node::Dir) {
                     return Err(not_found());
                 }
+                state.take_inode()?;
                 let inode = state.inodes.len();
                 state.inodes.push(Inode::default());
                 state.change(Change::Put(path.to_owned(), Node::File(inode)));
@@ -429,6 +423,7 @@ impl Dir for SimDir {
             Some(Node::Dir) => Ok(()),
             Some(Node::File(_)) => Err(io::ErrorKind::AlreadyExists.into()),
             None => {
+                state.take_inode()?;
                 state.change(Change::Put(path.to_owned(), Node::Dir));
                 Ok(())
             }
@@ -533,6 +528,36 @@ impl Dir for SimDir {
         Ok(Space { total_bytes, usable_bytes: total_bytes.saturating_sub(state.used_bytes()) })
     }
 
+    fn capacity(&self) -> io::Result<Capacity> {
+        let state = self.0.lock();
+        let total_bytes = state.capacity_bytes.unwrap_or(1 << 40);
+        // Adding up the files is slow, and an unbounded volume never fills.
+        let used_bytes = state.capacity_bytes.map_or(0, |_| state.used_bytes());
+        let inodes = state.capacity_inodes;
+        Ok(Capacity {
+            total_bytes,
+            free_bytes: total_bytes.saturating_sub(used_bytes),
+            inodes: inodes.map(|total| (total, total.saturating_sub(state.live.len() as u64))),
+        })
+    }
+
+    fn can_allocate(&self) -> bool {
+        self.0.lock().capacity_bytes.is_some()
+    }
+
+    fn allocate(&self, path: &str, len_bytes: u64) -> io::Result<()> {
+        self.open(path, Open::OrCreate)?;
+        let mut state = self.0.lock();
+        let Some(Node::File(inode)) = state.live.get(path).copied() else {
+            return Err(not_found());
+        };
+        if len_bytes.saturating_sub(state.inodes[inode].allocated_bytes) > state.writable_bytes() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        state.inodes[inode].allocated_bytes = len_bytes;
+        Ok(())
+    }
+
     fn open_files_max(&self) -> Option<u64> {
         self.0.lock().open_files_max
     }
@@ -591,10 +616,7 @@ impl SimFile {
     fn room_for(&self, end: u64) -> io::Result<u64> {
         let state = self.dir.0.lock();
         let len = state.inodes[self.inode].live.len() as u64;
-        let room = state
-            .capacity_bytes
-            .map_or(u64::MAX, |capacity| capacity.saturating_sub(state.used_bytes()));
-        Ok(end.saturating_sub(len).saturating_sub(room))
+        Ok(end.saturating_sub(len).saturating_sub(state.writable_bytes()))
     }
 }
 

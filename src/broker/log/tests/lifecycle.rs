@@ -326,27 +326,6 @@ fn damage_below_the_recovery_point_takes_the_directory_offline_below_level_4() {
 }
 
 #[test]
-fn a_full_disk_takes_the_directory_offline_and_loses_nothing() {
-    let dir = SimDir::new();
-    let directory = directory(&dir);
-    let log = create(&directory, small());
-    log.append(&[batch(&[vec![1; 100]], None)], client()).unwrap();
-    log.flush().unwrap();
-    dir.set_capacity(Some(400));
-    let refused = log.append(&[batch(&[vec![2; 1000]], None)], client());
-    assert!(matches!(refused, Err(AppendError::Log(LogError::Storage(_)))));
-    let offline = log.append(&[batch(&[vec![2; 1]], None)], client());
-    assert!(matches!(offline, Err(AppendError::Log(LogError::Offline { .. }))));
-    drop(directory);
-    dir.kill();
-    dir.set_capacity(None);
-    let directory = super::directory(&dir);
-    let (log, recovery) = directory.load("t-0", small(), NOW_MS).unwrap();
-    assert!(recovery.cut.is_some());
-    assert_eq!(read_all(&log), vec![(Offset(0), vec![1; 100])]);
-}
-
-#[test]
 fn retention_and_deleted_records_move_the_start_for_good() {
     let dir = SimDir::new();
     let directory = directory(&dir);

@@ -5,6 +5,7 @@ mod crash;
 mod cut;
 mod damage;
 mod descriptors;
+mod full;
 mod journal;
 mod kafka_tool;
 mod lifecycle;

@@ -6,6 +6,7 @@ mod queue;
 mod tests;
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -20,7 +21,7 @@ pub(super) use self::backlog::BacklogShare;
 use self::{backlog::Backlog, queue::Queues};
 use super::{Partitions, StallDetector, partition::StartCheckpoints};
 use crate::{
-    base::Blocking,
+    base::{Blocking, TopicPartition},
     config::RepairConfig,
     log::{DiskId, Log, LogDirectory, Space},
     metadata::{ConfigResource, MetadataImage},
@@ -60,6 +61,8 @@ pub(crate) struct DirectoryIo {
     quarantine_bytes: AtomicU64,
     pub(super) start_checkpoints: StartCheckpoints,
     space_queries: StallDetector,
+    /// The replicas that may have segments to remove before the next periodic check.
+    pub(crate) retention_requests: Mutex<BTreeSet<TopicPartition>>,
 }
 
 impl DirectoryIo {
@@ -82,6 +85,7 @@ impl DirectoryIo {
             background: pool("bg", BACKGROUND_THREADS),
             start_checkpoints: StartCheckpoints::default(),
             space_queries: StallDetector::new(SPACE_TIMEOUT),
+            retention_requests: Mutex::default(),
         })
     }
 

@@ -21,6 +21,7 @@ use crate::{
         Bug,
         leader::Leader,
         rejections::Destination,
+        space,
         waiting::{Reply, Until},
     },
 };
@@ -206,8 +207,9 @@ impl Partition {
                 bytes <= MERGED_MAX_BYTES && append.is_plain() && !may_overtake(append)
             };
             let count = pending.iter().take_while(is_mergeable).count().max(1);
+            let admitted = self.admit(pending.iter().take(count));
             let merged = leader_epoch
-                .filter(|_| count > 1)
+                .filter(|_| count > 1 && admitted.is_ok())
                 .and_then(|epoch| self.write_merged(pending.iter().take(count), epoch, config));
             let mut merged = merged.into_iter().flatten();
             for mut append in pending.drain(..count) {
@@ -217,7 +219,7 @@ impl Partition {
                         if may_overtake(&append) {
                             append.origin = Origin::ClientAfterRefusal;
                         }
-                        self.write(&append, epoch, config)
+                        admitted.clone().and_then(|()| self.write(&append, epoch, config))
                     }
                     (None, _) => Err(self.not_leader_error()),
                 };
@@ -229,6 +231,13 @@ impl Partition {
             }
         }
         outcomes
+    }
+
+    /// Counts appends of one origin against the free disk space.
+    fn admit(&self, appends: Take<vec_deque::Iter<'_, PendingAppend>>) -> Result<(), AppendError> {
+        let Some(first) = appends.clone().next() else { return Ok(()) };
+        let writer = space::writer(&self.topic, first.origin, true, &first.batches);
+        Ok(self.log().admit(writer, appends.map(PendingAppend::size_bytes).sum())?)
     }
 
     /// Appends the batches of several requests with one write. If any of them is a duplicate or is
@@ -285,7 +294,12 @@ impl Partition {
     /// [`Self::note_rejected`] if a local producer retries after `error`.
     fn note_failed(&self, origin: Origin, batches: &[Bytes], error: &AppendError) {
         use AppendError::{NotEnoughReplicas, NotLeader, OutOfTurn};
-        if origin != Origin::Mirror && matches!(error, NotLeader | NotEnoughReplicas | OutOfTurn) {
+        let lacks_space = matches!(error, AppendError::Log(error) if space::lacks_space(error));
+        if lacks_space {
+            self.shared.metrics.count_lack_of_space(origin);
+        }
+        let is_retried = lacks_space || matches!(error, NotLeader | NotEnoughReplicas | OutOfTurn);
+        if origin != Origin::Mirror && is_retried {
             self.note_rejected(batches);
         }
     }

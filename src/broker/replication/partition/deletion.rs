@@ -70,13 +70,21 @@ impl Partition {
     ) -> Result<Offset, FetchError> {
         let _deleting = self.deleting.lock();
         let (to, high_watermark) = check(&self.inner.lock())?;
-        let start = self.with_log(|log| log.delete_records(to, high_watermark))?;
+        let start = self.with_log(|log| log.delete_records(to, high_watermark));
+        // It removes the active segment too, if all of its records are deleted.
+        self.request_retention();
+        let start = start?;
         let mut inner = self.inner.lock();
         if let Role::Leading(leading) = &mut inner.role {
             leading.core.handle_log_start(self.log().log_start_offset());
         }
         self.lead_on(&mut inner);
         Ok(start)
+    }
+
+    /// Has retention applied to this replica within a second, rather than at the next periodic check.
+    pub(in crate::replication) fn request_retention(&self) {
+        self.io().retention_requests.lock().insert(self.id);
     }
 
     /// Makes the log start offsets of `partitions` durable on this node. Returns a result for each,

@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 use super::{AppendError, Inner, Partition, role::Role};
-use crate::log::{Log, LogError};
+use crate::{
+    log::{Log, LogError},
+    replication::SPACE_RETRY,
+};
 
 /// A flush that waits in the queue of a log directory.
 #[derive(Debug)]
@@ -27,6 +30,18 @@ impl FlushRequest {
     }
 
     pub(in crate::replication) fn complete(self, outcome: Result<(), LogError>) {
+        if outcome.as_ref().is_err_and(LogError::is_no_space) {
+            // No sync has failed: a file that must precede it could not be written.
+            let Self { partition, follower_number, requested } = self;
+            let partition = Arc::downgrade(&partition);
+            tokio::spawn(async move {
+                tokio::time::sleep(SPACE_RETRY).await;
+                if let Some(partition) = partition.upgrade() {
+                    Self { partition, follower_number, requested }.schedule();
+                }
+            });
+            return;
+        }
         let Self { partition, follower_number, requested } = self;
         let metrics = &partition.shared.metrics;
         match &outcome {

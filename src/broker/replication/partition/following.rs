@@ -14,6 +14,7 @@ use crate::{
         Bug,
         follower::{self, Action, Follower, FollowerConfig},
         io::BacklogShare,
+        space,
         streams::Upstream,
         subscription::{Answer, Refusal, Session},
         wire::Pushed,
@@ -23,6 +24,8 @@ use crate::{
 
 /// The pause before a leader is followed anew that sent what does not fit.
 const FOLLOW_ANEW_MS: u64 = 5_000;
+/// The same after the disk had no space for its records.
+const FOLLOW_WITH_SPACE_MS: u64 = 2_000;
 
 /// Records from one datagram are a slice of a much larger receive buffer. They are copied, so that the
 /// backlog's bound on queued bytes also bounds memory.
@@ -185,7 +188,10 @@ impl Partition {
         Replicated(batches, leader_epoch): Replicated,
     ) {
         let bytes = batches.iter().map(Bytes::len).sum();
+        let is_in_sync = inner.standing.is_in_sync;
+        let writer = space::writer(&self.topic, Origin::Replication, is_in_sync, &batches);
         let outcome = MutexGuard::unlocked(&mut inner, move || {
+            self.log().admit(writer, bytes)?;
             let (origin, now_ms) = (Origin::Replication, self.shared.clock.wall_ms());
             let how = Append { origin, leader_epoch, log_append_time_ms: None, now_ms };
             self.log().append(&batches, how).map(drop)
@@ -246,7 +252,10 @@ impl Partition {
                     }
                 }
                 Action::Flush(number) => self.request_flush(Some(number)),
-                Action::RaiseLogStart(offset) => self.log().raise_start(offset),
+                Action::RaiseLogStart(offset) => {
+                    self.log().raise_start(offset);
+                    self.request_retention();
+                }
                 Action::Append(batches) => {
                     return Some(Change::Append(Replicated(batches, core.leader_epoch())));
                 }
@@ -304,13 +313,22 @@ impl Partition {
         let Role::Following(following) = &inner.role else { return };
         let (log, leader) = (self.log(), following.leader);
         let log = log.name();
-        error!(
-            log, %leader, %error,
-            "records from the leader do not match the local log; resubscribing"
-        );
+        let pause_ms = if space::lacks_space(&error) {
+            self.shared.metrics.count_lack_of_space(Origin::Replication);
+            if let Some(more) = self.shared.full_disks.permits() {
+                warn!(log, %leader, %error, more, "replication pauses until there is disk space");
+            }
+            FOLLOW_WITH_SPACE_MS
+        } else {
+            error!(
+                log, %leader, %error,
+                "records from the leader do not match the local log; resubscribing"
+            );
+            FOLLOW_ANEW_MS
+        };
         following.end();
         let (leader_epoch, broker_epoch) = (following.core.leader_epoch(), following.broker_epoch);
-        let from_ms = self.shared.now_ms() + FOLLOW_ANEW_MS;
+        let from_ms = self.shared.now_ms() + pause_ms;
         self.follow(inner, leader, leader_epoch, broker_epoch, from_ms);
     }
 

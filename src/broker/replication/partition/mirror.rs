@@ -90,12 +90,17 @@ impl Partition {
                 preparing.log().prepare_mirror(&mirror)
             };
             let outcome = partition.io().background.run(prepare).await;
+            let lacks_space = matches!(&outcome, Ok(Err(error)) if error.is_no_space());
+            if lacks_space {
+                // The role change below repeats it.
+                tokio::time::sleep(crate::replication::SPACE_RETRY).await;
+            }
             let (mut inner, log) = (partition.inner.lock(), partition.log());
             inner.writing = false;
             inner.high_watermark = committed.min(log.log_end_offset()).max(log.log_start_offset());
             inner.flushed = log.flushed_offset();
             log.high_watermark_moved(inner.high_watermark);
-            if !matches!(outcome, Ok(Ok(()))) {
+            if !lacks_space && !matches!(outcome, Ok(Ok(()))) {
                 // The log is deleted, its directory has logged a failure, or the node is stopping.
                 inner.next_role = None;
                 inner.fetches.handle_change();

@@ -208,6 +208,8 @@ pub(super) struct Shared {
     pub(super) rejections: Rejections,
     /// What leaders send that does not fit.
     pub(super) misfits: LogLimit,
+    /// Followers that lack disk space.
+    pub(super) full_disks: LogLimit,
     pub(super) questions: IsrQuestions,
     pub(super) upstreams: Upstreams,
     pub(super) throttles: Arc<Throttles>,

@@ -158,6 +158,9 @@ definitions! {
     "ottla.log.quarantine.bytes": Long = Some("2147483648"), at_least(0), Low, ClusterWide,
         "Space in each log directory for damaged files that a repair has replaced; the oldest are \
          removed first";
+    "ottla.log.reserve.bytes": Long = Some("-1"), at_least(-1), Medium, ClusterWide,
+        "Free space below which a log directory rejects produce requests; -1 is 1% of its volume, \
+         at least an eighth of it up to 256 MiB, and at most 10 GiB";
     "ottla.log.scrub.bytes.per.second": Long = Some("8388608"), at_least(0), Low, ClusterWide,
         "Rate at which each log directory is read in the background to find damage; 0 turns the \
          scrub off";

@@ -1,0 +1,44 @@
+//! The limits of a simulated volume: its size, its inodes and a disk quota.
+
+use std::io;
+
+use super::{Node, SimDir, State};
+
+impl SimDir {
+    /// Bounds the volume: writes beyond it fail as on a full disk. `None` lifts the bound.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        self.0.lock().capacity_bytes = bytes;
+    }
+
+    /// Limits the number of files and directories.
+    #[cfg(test)]
+    pub(crate) fn set_inodes(&self, inodes: Option<u64>) {
+        self.0.lock().capacity_inodes = inodes;
+    }
+
+    /// Like [`Self::set_capacity`], but the volume still reports free space.
+    #[cfg(test)]
+    pub(crate) fn set_quota(&self, bytes: Option<u64>) {
+        self.0.lock().quota_bytes = bytes;
+    }
+}
+
+impl State {
+    pub(super) fn used_bytes(&self) -> u64 {
+        let files = self.live.values().filter_map(|node| match node {
+            Node::File(inode) => Some(&self.inodes[*inode]),
+            Node::Dir => None,
+        });
+        files.map(|inode| inode.allocated_bytes.max(inode.live.len() as u64)).sum()
+    }
+
+    pub(super) fn writable_bytes(&self) -> u64 {
+        let limit = self.capacity_bytes.into_iter().chain(self.quota_bytes).min();
+        limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.used_bytes()))
+    }
+
+    pub(super) fn take_inode(&self) -> io::Result<()> {
+        let is_full = self.capacity_inodes.is_some_and(|max| self.live.len() as u64 >= max);
+        if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+}
