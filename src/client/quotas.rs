@@ -13,7 +13,10 @@ use super::{
     error::ClientError,
     retrying,
 };
-use crate::security::quota::{Entity, QuotaError, QuotaKind, Quotas};
+use crate::security::{
+    quota::{Entity, QuotaError, QuotaKind, Quotas},
+    tenant,
+};
 
 /// Fails rather than skip a quota that this client does not understand, such as one for a host name.
 fn parse(entries: &[describe_client_quotas_response::EntryData]) -> Result<Quotas, QuotaError> {
@@ -22,7 +25,10 @@ fn parse(entries: &[describe_client_quotas_response::EntryData]) -> Result<Quota
         let parts = entry.entity.iter().map(|one| (&*one.entity_type, one.entity_name.as_deref()));
         let entity = Entity::from_parts(parts)?;
         for value in &entry.values {
-            quotas.set(&entity, entity.kind(&value.key)?, Some(value.value));
+            match tenant::name_of(&entity).filter(|_| value.key.as_str() == tenant::STORAGE_LIMIT) {
+                Some(name) => quotas.set_storage_limit(name, Some(value.value as u64)),
+                None => quotas.set(&entity, entity.kind(&value.key)?, Some(value.value)),
+            }
         }
     }
     Ok(quotas)
@@ -57,14 +63,27 @@ impl Client {
         entity: &Entity,
         changes: &[(QuotaKind, Option<f64>)],
     ) -> Result<(), ClientError> {
+        let changes: Vec<_> = changes.iter().map(|(kind, value)| (kind.key(), *value)).collect();
+        self.alter_quota_keys(entity, &changes).await
+    }
+
+    /// Like [`Self::alter_quotas`], by configuration key.
+    ///
+    /// # Errors
+    /// The broker's rejection, or the failure to reach it.
+    pub async fn alter_quota_keys(
+        &self,
+        entity: &Entity,
+        changes: &[(&str, Option<f64>)],
+    ) -> Result<(), ClientError> {
         let parts = entity.parts().into_iter().map(|(entity_type, name)| {
             EntityData::default()
                 .with_entity_type(text(entity_type))
                 .with_entity_name(name.as_deref().map(text))
         });
-        let ops = changes.iter().map(|(kind, value)| {
+        let ops = changes.iter().map(|(key, value)| {
             OpData::default()
-                .with_key(text(kind.key()))
+                .with_key(text(key))
                 .with_value(value.unwrap_or_default())
                 .with_remove(value.is_none())
         });

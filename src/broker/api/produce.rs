@@ -31,11 +31,11 @@ use crate::{
     base::{LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicPartition},
     config::schema_validation_rules,
     log::Origin,
-    metadata::ConfigResource,
+    metadata::{ConfigResource, MetadataImage},
     net::CloseReason,
     protocol::ResponseError,
     replication::{Acks, AppendError, Appended, Destination, Partition},
-    security::{Operation, Resource},
+    security::{Operation, Resource, tenant},
 };
 
 pub(super) type Outcome = oneshot::Receiver<Result<Appended, AppendError>>;
@@ -134,6 +134,7 @@ pub(super) async fn start(
                 // Producers retry this code without a metadata request.
                 let retriable = ResponseError::NotEnoughReplicas;
                 mirrors::check_writable(&image, topic.id, partition, retriable)?;
+                check_storage_limit(context, &image, &topic.name)?;
                 let config = config.get_or_insert_with(|| replica.config());
                 let batch = validator.validate(data.records, config, &produce_config).await?;
                 if let Some(rules) = &schema_rules {
@@ -277,6 +278,24 @@ fn writable(
         ));
     }
     Ok(partition)
+}
+
+/// Applies to every client that writes under a tenant's prefix.
+fn check_storage_limit(
+    context: &Context,
+    image: &MetadataImage,
+    topic: &str,
+) -> Result<(), WireError> {
+    let limited = |name| Some((name, image.quotas().storage_limit(name)?));
+    let Some((name, limit)) = tenant::owner(topic).and_then(limited) else { return Ok(()) };
+    context.partitions.admit_for_tenant(name, limit).map_err(|used| {
+        let message = format!(
+            "Tenant '{name}' stores {used} bytes in all replicas and has a limit of {limit}. Delete \
+             topics or records, lower retention, or have an administrator run 'ottla tenant alter \
+             {name} --storage-limit SIZE'."
+        );
+        WireError::new(ResponseError::PolicyViolation, message)
+    })
 }
 
 fn answer(

@@ -3,6 +3,8 @@
 //!
 //! References: KIP-546.
 
+use std::collections::BTreeMap;
+
 use kafka_protocol::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
@@ -14,7 +16,10 @@ use super::{error::WireError, reject::Reject, request::RequestContext};
 use crate::{
     controller::require_quota_records,
     protocol::{ResponseError, StrBytes},
-    security::quota::{CLIENT_ID, IP, USER, parse_address},
+    security::{
+        quota::{CLIENT_ID, Entity, IP, USER, parse_address},
+        tenant,
+    },
 };
 
 const MATCH_EXACT: i8 = 0;
@@ -88,7 +93,14 @@ pub(super) async fn describe_client_quotas(
         Err(error) => return request.reject(context.version, &error),
     };
     let image = context.image();
-    let entries = image.quotas().by_entity().into_iter().filter_map(|(entity, values)| {
+    let mut quotas = BTreeMap::<Entity, Vec<_>>::new();
+    for (entity, kind, value) in image.quotas().iter() {
+        quotas.entry(entity.clone()).or_default().push((kind.key(), value));
+    }
+    for (name, bytes) in image.quotas().storage_limits() {
+        quotas.entry(tenant::entity(name)).or_default().push((tenant::STORAGE_LIMIT, bytes as f64));
+    }
+    let entries = quotas.into_iter().filter_map(|(entity, values)| {
         let parts = entity.parts();
         let has_further_parts = parts.len() > filter.len();
         if (request.strict && has_further_parts) || !filter.iter().all(|one| one.matches(&parts)) {
@@ -99,8 +111,8 @@ pub(super) async fn describe_client_quotas(
                 .with_entity_type(StrBytes::from_static_str(entity_type))
                 .with_entity_name(name.map(Into::into))
         });
-        let values = values.into_iter().map(|(kind, value)| {
-            ValueData::default().with_key(StrBytes::from_static_str(kind.key())).with_value(value)
+        let values = values.into_iter().map(|(key, value)| {
+            ValueData::default().with_key(StrBytes::from_static_str(key)).with_value(value)
         });
         Some(EntryData::default().with_entity(entity.collect()).with_values(values.collect()))
     });

@@ -56,6 +56,7 @@ mod service;
 mod snapshots;
 mod stage;
 mod status;
+pub(crate) mod storage_usage;
 mod successors;
 mod summary;
 mod suspicion;
@@ -165,6 +166,7 @@ struct Shared {
     services: OnceLock<ServeServices>,
     log_offsets: OnceLock<log_offsets::ServeLogOffsets>,
     figures: OnceLock<SayFigures>,
+    storage_usage: parking_lot::Mutex<storage_usage::StorageUsage>,
     audit: OnceLock<audit::ServeAudit>,
     transactions: OnceLock<transactions::ServeTransactions>,
     transaction_queues: transactions::Queues,
@@ -219,6 +221,7 @@ impl Cluster {
             services: OnceLock::new(),
             log_offsets: OnceLock::new(),
             figures: OnceLock::new(),
+            storage_usage: parking_lot::Mutex::default(),
             audit: OnceLock::new(),
             transactions: OnceLock::new(),
             transaction_queues: transactions::Queues::default(),

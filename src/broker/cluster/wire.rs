@@ -38,6 +38,9 @@ pub(super) enum Ask {
     /// What the node holds and does.
     #[prost(message, tag = "8")]
     Figures(Figures),
+    /// How much the tenants store in the partitions that the node leads.
+    #[prost(message, tag = "19")]
+    StorageUsage(Done),
     /// A Produce request that an older node forwards during its controlled shutdown. This node never
     /// sends one and always rejects it.
     #[prost(bytes = "bytes", tag = "9")]
@@ -77,6 +80,9 @@ pub(super) enum Answer {
     /// It may yet happen, or not: the leadership was lost meanwhile.
     #[prost(message, tag = "8")]
     Unknown(Done),
+    /// To [`Ask::StorageUsage`].
+    #[prost(message, tag = "19")]
+    StorageUsage(super::storage_usage::StorageUsage),
     /// To [`Ask::Figures`].
     #[prost(message, tag = "9")]
     Figures(super::NodeFigures),
@@ -88,13 +94,13 @@ pub(super) enum Answer {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AskFrame {
-    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15")]
+    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 19")]
     ask: Option<Ask>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AnswerFrame {
-    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 15")]
+    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 15, 19")]
     answer: Option<Answer>,
 }
 

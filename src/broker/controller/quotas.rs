@@ -21,13 +21,16 @@ use rand::Rng;
 use super::{
     Controller, Decision, Refusal, Request, Requester, Response, View, configs,
     draft::{Draft, wire},
-    tenants::Author,
+    tenants::{Author, change_storage_limit},
     topics,
 };
 use crate::{
     metadata::{MetadataImage, features, records::ClientQuotaRecord},
     quota::{Client, Limit, MutationQuota, Windows, throttle_time_ms},
-    security::quota::{Entity, QuotaError, QuotaKind},
+    security::{
+        quota::{Entity, QuotaError, QuotaKind},
+        tenant,
+    },
 };
 
 fn invalid(error: &QuotaError) -> Refusal {
@@ -98,6 +101,11 @@ fn alter_entity(draft: &mut Draft, entity: &Entity, ops: &[OpData]) -> Result<()
         if !keys.insert(key) {
             let message = format!("The entry names the key '{key:.100}' more than once.");
             return Err(Refusal::new(ResponseError::InvalidRequest, message));
+        }
+        if key == tenant::STORAGE_LIMIT {
+            let value = (!op.remove).then_some(op.value);
+            records.extend(change_storage_limit(draft.image(), entity, value)?.map(Into::into));
+            continue;
         }
         let kind = match entity.kind(key) {
             Ok(kind) => kind,

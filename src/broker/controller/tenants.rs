@@ -11,8 +11,8 @@ use kafka_protocol::ResponseError;
 use super::{Refusal, View};
 use crate::{
     config::{Scope, Value, definition},
-    metadata::{ConfigResource, MetadataImage},
-    security::{Principal, tenant},
+    metadata::{ConfigResource, MetadataImage, features, records::ClientQuotaRecord},
+    security::{Principal, quota::Entity, tenant},
 };
 
 /// The topic configs that a tenant may set to any valid value. Keys that are not listed here or in
@@ -103,6 +103,36 @@ fn partition_count(image: &MetadataImage, name: &str) -> usize {
     let prefix = tenant::prefix(name);
     let topics = image.topics_from(&prefix).take_while(|topic| topic.name.starts_with(&prefix));
     topics.map(|topic| topic.partitions.len()).sum()
+}
+
+/// The record that sets or removes a storage limit, unless that changes nothing. The brokers enforce
+/// the limit (`tasks::storage_limits`).
+pub(super) fn change_storage_limit(
+    image: &MetadataImage,
+    entity: &Entity,
+    value: Option<f64>,
+) -> Result<Option<ClientQuotaRecord>, Refusal> {
+    const KEY: &str = tenant::STORAGE_LIMIT;
+    let invalid = |message: String| Err(Refusal::new(ResponseError::InvalidRequest, message));
+    let Some(name) = tenant::name_of(entity) else {
+        let rule = tenant::NAME_RULE;
+        let message = format!("{KEY} needs the name of a tenant and no client id; {rule}");
+        return value.map_or(Ok(None), |_| invalid(message));
+    };
+    if value.is_some_and(|it| !(1.0..=i64::MAX as f64).contains(&it) || it.fract() > 0.0) {
+        return invalid(format!("{KEY} must be a whole number from 1 to {}", i64::MAX));
+    }
+    let (feature, level) = (features::METADATA_VERSION, features::STORAGE_LIMITS);
+    if value.is_some() && image.metadata_version() < level {
+        let message = format!(
+            "A storage limit needs {feature} {level}. Upgrade every node, then run 'ottla feature \
+             upgrade'."
+        );
+        return Err(Refusal::new(ResponseError::UnsupportedVersion, message));
+    }
+    let bytes = value.map(|bytes| bytes as u64);
+    let is_changed = image.quotas().storage_limit(name) != bytes;
+    Ok(is_changed.then(|| ClientQuotaRecord::storage_limit(name, bytes)))
 }
 
 /// Checks a manual replica assignment. It pins the partitions, so a tenant could concentrate its

@@ -22,6 +22,8 @@ pub struct MetadataDelta {
     pub(super) configs: BTreeMap<ConfigResource, BTreeSet<Arc<str>>>,
     pub(super) features: BTreeSet<Arc<str>>,
     pub(super) quotas: BTreeSet<(Entity, QuotaKind)>,
+    /// The tenants whose storage limit changed.
+    pub(super) storage_limits: BTreeSet<String>,
     /// The ACLs that were created or deleted.
     pub(super) acls: BTreeSet<Acl>,
     pub(super) scram_credentials: BTreeSet<CredentialKey>,
@@ -60,6 +62,7 @@ impl MetadataDelta {
             configs: BTreeMap::new(),
             features: BTreeSet::new(),
             quotas: BTreeSet::new(),
+            storage_limits: BTreeSet::new(),
             acls: BTreeSet::new(),
             scram_credentials: BTreeSet::new(),
             delegation_tokens: BTreeSet::new(),
@@ -124,6 +127,7 @@ impl MetadataDelta {
             && self.configs.is_empty()
             && self.features.is_empty()
             && self.quotas.is_empty()
+            && self.storage_limits.is_empty()
             && self.acls.is_empty()
             && self.scram_credentials.is_empty()
             && self.delegation_tokens.is_empty()
@@ -164,6 +168,7 @@ impl MetadataDelta {
         }
         self.features.extend(later.features);
         self.quotas.extend(later.quotas);
+        self.storage_limits.extend(later.storage_limits);
         self.acls.extend(later.acls);
         self.scram_credentials.extend(later.scram_credentials);
         self.delegation_tokens.extend(later.delegation_tokens);

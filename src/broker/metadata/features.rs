@@ -43,6 +43,8 @@ pub(crate) const LINKS: i32 = 3;
 /// The first level at which logs record what they should hold, replicas repair each other, and the
 /// controller compares logs before it elects a restarted replica.
 pub(crate) const REPAIR: i32 = 4;
+/// The first level at which tenants can have a storage limit.
+pub(crate) const STORAGE_LIMITS: i32 = 4;
 
 /// Kafka's feature for transactions. Level 2 is the protocol of KIP-890.
 // Differs from Kafka: level 0 means no transactions at all.

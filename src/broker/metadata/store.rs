@@ -178,6 +178,7 @@ impl MetadataImage {
             .chain(self.features.keys().map(|name| self.write_feature(name)))
             .chain(self.brokers.keys().map(|id| self.write_broker(*id)))
             .chain(self.quotas.iter().map(|(entity, kind, _)| self.write_quota(entity, kind)))
+            .chain(self.quotas.storage_limits().map(|(name, _)| self.write_storage_limit(name)))
             .chain(self.acls.iter().map(|acl| self.write_acl(acl)))
             .chain(self.scram_credentials.keys().map(|key| self.write_scram_credential(key)))
             .chain(self.delegation_tokens.keys().map(|id| self.write_delegation_token(id)))
@@ -299,6 +300,7 @@ impl MetadataDelta {
         writes.extend(self.features.iter().map(|name| after.write_feature(name)));
         writes.extend(self.brokers.iter().map(|id| after.write_broker(*id)));
         writes.extend(self.quotas.iter().map(|(entity, kind)| after.write_quota(entity, *kind)));
+        writes.extend(self.storage_limits.iter().map(|name| after.write_storage_limit(name)));
         writes.extend(self.acls.iter().map(|acl| after.write_acl(acl)));
         writes.extend(self.scram_credentials.iter().map(|key| after.write_scram_credential(key)));
         writes.extend(self.delegation_tokens.iter().map(|id| after.write_delegation_token(id)));
@@ -332,6 +334,7 @@ impl MetadataDelta {
         self.topics.clear();
         self.brokers.clear();
         self.quotas.clear();
+        self.storage_limits.clear();
         self.acls.clear();
         self.scram_credentials.clear();
         self.delegation_tokens.clear();

@@ -27,7 +27,8 @@ use crate::{
     observability::{Readiness, Registry},
     replication::{self, Partitions, PartitionsConfig},
     tasks::{
-        cleaner, maintenance, moves, repair, replacement, scrub::Scrubber, tombstones::Tombstones,
+        cleaner, maintenance, moves, repair, replacement, scrub::Scrubber, storage_limits,
+        tombstones::Tombstones,
     },
 };
 
@@ -67,6 +68,13 @@ pub(super) fn spawn_log_tasks(
         tombstones,
         clock(),
         metrics,
+        stop.clone(),
+    ));
+    tasks.spawn(storage_limits::run(
+        node,
+        partitions(),
+        published.clone(),
+        cluster.clone(),
         stop.clone(),
     ));
     tasks.spawn(moves::run(partitions(), config.clone(), stop.clone()));

@@ -9,7 +9,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde_json::json;
 
 use super::{
-    Alter, Create, DEFAULT_LIMITS, Delete, TenantError,
+    Alter, Create, DEFAULT_LIMITS, Delete, StorageLimit, TenantError,
     client_settings::{ClientOptions, ClientSettings, Endpoint},
     credentials,
     isolation::{Finding, Policies, Severity, quota_entities, tenant_acls},
@@ -92,12 +92,13 @@ pub(super) struct Changed {
     result: &'static str,
     /// The limits that were set.
     pub(super) limits: QuotaChanges,
+    storage_limit: Option<StorageLimit>,
     pub(super) login: Option<Login>,
 }
 
 impl Changed {
     pub(super) fn print(&self, name: &str, out: &mut Out) -> Result<(), Failure> {
-        report(name, self.result, &self.limits, self.login.as_ref(), out)
+        report(name, self.result, &self.limits, self.storage_limit, self.login.as_ref(), out)
     }
 }
 
@@ -155,7 +156,12 @@ pub(super) async fn create(
         if !args.if_not_exists {
             return Err(TenantError::Exists(name.to_owned()).into());
         }
-        return Ok(Changed { result: "exists", limits: Vec::new(), login: None });
+        return Ok(Changed {
+            result: "exists",
+            limits: Vec::new(),
+            storage_limit: None,
+            login: None,
+        });
     }
 
     let findings = policies.review(name);
@@ -192,7 +198,8 @@ pub(super) async fn create(
     }
     warn_about_topics(client, name, &limits, frontend).await?;
 
-    client.alter_quotas(&tenant::entity(name), &limits).await?;
+    let storage_limit = args.limits.storage_limit;
+    set_limits(client, name, &limits, storage_limit).await?;
     let granted = async {
         client.create_acls(&tenant_acls(name)).await?;
         match &login {
@@ -201,7 +208,19 @@ pub(super) async fn create(
         }
     };
     granted.await.inspect_err(|_| frontend.unfinished(name, "created"))?;
-    Ok(Changed { result: "created", limits, login })
+    Ok(Changed { result: "created", limits, storage_limit, login })
+}
+
+/// Changes the limits atomically.
+async fn set_limits(
+    client: &Client,
+    name: &str,
+    limits: &[(QuotaKind, Option<f64>)],
+    storage_limit: Option<StorageLimit>,
+) -> Result<(), ClientError> {
+    let storage = storage_limit.map(|StorageLimit(bytes)| (tenant::STORAGE_LIMIT, bytes));
+    let changes = limits.iter().map(|(kind, value)| (kind.key(), *value)).chain(storage);
+    client.alter_quota_keys(&tenant::entity(name), &changes.collect::<Vec<_>>()).await
 }
 
 /// What a new tenant would take over, apart from ACLs.
@@ -296,7 +315,9 @@ pub(super) async fn alter(
     if !sets_password && args.clients.is_given() {
         return Err(Failure::usage("client settings need --new-password or --password-file"));
     }
-    if !sets_password && limits.is_empty() {
+    let storage_limit = args.limits.storage_limit;
+    let sets_limits = !limits.is_empty() || storage_limit.is_some();
+    if !sets_password && !sets_limits {
         return Err(Failure::usage("nothing to change: pass a limit or --new-password"));
     }
     let policies = Policies::read(client).await?;
@@ -307,9 +328,9 @@ pub(super) async fn alter(
             ClientSettings::new(name, &ScramHash::ALL, &args.clients, &policies, frontend)?;
         login = Some(Login::new(settings, args.password_file.as_deref())?);
     }
-    if !limits.is_empty() {
+    if sets_limits {
         warn_about_topics(client, name, &limits, frontend).await?;
-        client.alter_quotas(&tenant::entity(name), &limits).await?;
+        set_limits(client, name, &limits, storage_limit).await?;
     }
     if let Some(login) = &login {
         let (current, tokens) =
@@ -324,7 +345,7 @@ pub(super) async fn alter(
             ));
         }
     }
-    Ok(Changed { result: "updated", limits, login })
+    Ok(Changed { result: "updated", limits, storage_limit, login })
 }
 
 /// Returns the number of topics under the prefix, which are deleted if `with_data` is set.
@@ -369,7 +390,7 @@ pub(super) async fn run_delete(
     let (name, prefix) = (args.name.as_str(), tenant::prefix(&args.name));
     let topics = match delete(name, args.delete_data, client, terminal).await {
         Err(Failure::Tenant(TenantError::NotFound(_))) if args.if_exists => {
-            return report(name, "absent", &[], None, out);
+            return report(name, "absent", &[], None, None, out);
         }
         topics => topics?,
     };
@@ -403,6 +424,9 @@ async fn delete_data(client: &Client, topics: &[String], prefix: &str) -> Result
 }
 
 async fn delete_quotas(client: &Client, name: &str, quotas: &Quotas) -> Result<(), Failure> {
+    if quotas.storage_limit(name).is_some() {
+        set_limits(client, name, &[], Some(StorageLimit(None))).await?;
+    }
     let own = tenant::entity(name);
     let mut with_client_id = quota_entities(quotas, name);
     with_client_id.remove(&own);
@@ -419,14 +443,16 @@ fn report(
     name: &str,
     result: &str,
     limits: &[(QuotaKind, Option<f64>)],
+    storage_limit: Option<StorageLimit>,
     login: Option<&Login>,
     out: &mut Out,
 ) -> Result<(), Failure> {
     let prefix = tenant::prefix(name);
     let limits = limits.iter().filter_map(|(kind, value)| Some((*kind, (*value)?)));
     if out.is_json() {
-        let limits: serde_json::Map<_, _> =
-            limits.map(|(kind, value)| (kind.key().to_owned(), json!(value))).collect();
+        let storage = storage_limit.map(|limit| (tenant::STORAGE_LIMIT.to_owned(), json!(limit.0)));
+        let limits = limits.map(|(kind, value)| (kind.key().to_owned(), json!(value)));
+        let limits: serde_json::Map<_, _> = limits.chain(storage).collect();
         return out.json(&json!({
             "tenant": name, "result": result, "prefix": prefix, "quotas": limits,
             "client_settings": login.map(|login| login.settings.to_json(login.printed_password())),
@@ -442,6 +468,10 @@ fn report(
     })?;
     for (kind, value) in limits {
         out.note(&format!("  {:<26}{}", kind.key(), quota::format_value(kind, value)))?;
+    }
+    if let Some(StorageLimit(bytes)) = storage_limit {
+        let value = super::report::limit_cell(bytes.map(|bytes| bytes as u64));
+        out.note(&format!("  {:<26}{value}", tenant::STORAGE_LIMIT))?;
     }
     let Some(login) = login else { return Ok(()) };
     let advice = match (&login.password, login.is_generated) {

@@ -87,6 +87,7 @@ fn limits(given: TenantLimits) -> Result<Limits, ApiError> {
     }
     Ok(Limits {
         partition_limit: given.partition_limit,
+        storage_limit: None,
         producer_byte_rate: given.producer_byte_rate,
         consumer_byte_rate: given.consumer_byte_rate,
         request_percentage: given.request_percentage,

@@ -37,7 +37,7 @@ pub(super) enum TenantCommand {
         #[arg(value_parser = name)]
         name: String,
     },
-    /// Change a tenant's quotas, partition limit or password
+    /// Change a tenant's quotas, limits or password
     Alter(Alter),
     /// Delete a tenant's user, ACLs and quotas; its topics and groups remain by default
     Delete(Delete),
@@ -105,6 +105,9 @@ struct Limits {
     /// Partitions in all of the tenant's topics (new tenant: 100)
     #[arg(long, value_name = "COUNT")]
     partition_limit: Option<u32>,
+    /// Bytes in all replicas of the tenant's topics, or 'none' (new tenant: none)
+    #[arg(long, value_name = "SIZE", value_parser = storage_limit)]
+    storage_limit: Option<StorageLimit>,
     /// Bytes per second that may be produced to each node (new tenant: 10MiB)
     #[arg(long, value_name = "SIZE", value_parser = quota::size)]
     producer_byte_rate: Option<f64>,
@@ -117,6 +120,23 @@ struct Limits {
     /// Partitions per second that may be created or deleted (new tenant: 10)
     #[arg(long, value_name = "RATE")]
     controller_mutation_rate: Option<f64>,
+}
+
+/// A number of bytes. `None` removes the limit.
+#[derive(Debug, Clone, Copy)]
+struct StorageLimit(Option<f64>);
+
+fn storage_limit(text: &str) -> Result<StorageLimit, &'static str> {
+    if text == "none" {
+        return Ok(StorageLimit(None));
+    }
+    let bytes = quota::size(text)?;
+    let is_valid = (1.0..=i64::MAX as f64).contains(&bytes) && !text.ends_with("/s");
+    if is_valid {
+        Ok(StorageLimit(Some(bytes)))
+    } else {
+        Err("expected a positive size, or 'none'")
+    }
 }
 
 /// The limits of a new tenant, unless an option or an existing quota gives another value.

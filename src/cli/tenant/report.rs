@@ -138,6 +138,8 @@ struct Row<'a> {
     partition_limit: usize,
     bytes: u64,
     disk_bytes: u64,
+    /// The limit on `disk_bytes`.
+    storage_limit: Option<u64>,
     groups: usize,
     /// The quotas that apply to a client id without quotas of its own; `None` means unlimited.
     quotas: BTreeMap<&'static str, Option<f64>>,
@@ -167,6 +169,7 @@ impl<'a> Row<'a> {
             partition_limit: policies.quotas.partition_limit(name).unwrap_or(0),
             bytes: topics.iter().map(|topic| topic.bytes).sum(),
             disk_bytes: topics.iter().map(|topic| topic.disk_bytes).sum(),
+            storage_limit: policies.quotas.storage_limit(name),
             groups: resources.groups.len(),
             quotas: RATES.map(rate).into(),
             warnings: findings.into_iter().map(|finding| finding.text).collect(),
@@ -177,6 +180,10 @@ impl<'a> Row<'a> {
         format!("{}/{}", self.partitions, self.partition_limit)
     }
 
+    fn storage_cell(&self) -> String {
+        format!("{}/{}", size_cell(self.disk_bytes), limit_cell(self.storage_limit))
+    }
+
     fn quota_cell(&self, kind: QuotaKind) -> String {
         let value = self.quotas.get(kind.key()).copied().flatten();
         value.map_or_else(|| "unlimited".to_owned(), |value| quota::format_value(kind, value))
@@ -185,6 +192,10 @@ impl<'a> Row<'a> {
 
 fn size_cell(bytes: u64) -> String {
     HumanBytes(bytes).to_string()
+}
+
+pub(super) fn limit_cell(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "unlimited".to_owned(), size_cell)
 }
 
 pub(super) async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
@@ -206,6 +217,7 @@ pub(super) async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> 
         "consume",
         "cpu",
         "mutations",
+        "storage",
     ];
     out.rows(&rows, &columns, |row| {
         let mut cells = vec![
@@ -217,6 +229,7 @@ pub(super) async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> 
             row.groups.to_string(),
         ];
         cells.extend(RATES.map(|kind| row.quota_cell(kind)));
+        cells.push(row.storage_cell());
         cells
     })?;
     usage.check_complete()
@@ -332,6 +345,7 @@ impl Description<'_> {
             ("credentials", mechanisms),
             ("partitions", row.partitions_cell()),
             ("size", size),
+            ("storage", row.storage_cell()),
         ];
         let quotas = RATES.map(|kind| (kind.key(), row.quota_cell(kind)));
         for (label, value) in fields.into_iter().chain(quotas) {

@@ -238,30 +238,34 @@ pub fn parse_address(text: &str) -> Result<IpAddr, QuotaError> {
 
 /// The quotas of a cluster. Cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Quotas([OrdMap<Entity, f64>; QuotaKind::VARIANTS.len()]);
+pub struct Quotas {
+    by_kind: [OrdMap<Entity, f64>; QuotaKind::VARIANTS.len()],
+    /// Bytes, by tenant. `QuotaKind` is released and cannot grow.
+    pub(super) storage_limits: OrdMap<Arc<str>, u64>,
+}
 
 impl Quotas {
     /// Whether no quota is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.iter().all(OrdMap::is_empty)
+        self.by_kind.iter().all(OrdMap::is_empty) && self.storage_limits.is_empty()
     }
 
     /// Whether any entity has a quota of this kind.
     #[must_use]
     pub fn has(&self, kind: QuotaKind) -> bool {
-        !self.0[kind as usize].is_empty()
+        !self.by_kind[kind as usize].is_empty()
     }
 
     /// The quota that is set for exactly this entity.
     #[must_use]
     pub fn get(&self, entity: &Entity, kind: QuotaKind) -> Option<f64> {
-        self.0[kind as usize].get(entity).copied()
+        self.by_kind[kind as usize].get(entity).copied()
     }
 
     /// Sets a quota, or removes it if `value` is `None`.
     pub fn set(&mut self, entity: &Entity, kind: QuotaKind, value: Option<f64>) {
-        let quotas = &mut self.0[kind as usize];
+        let quotas = &mut self.by_kind[kind as usize];
         match value {
             Some(value) => quotas.insert(entity.clone(), value),
             None => quotas.remove(entity),
@@ -270,7 +274,7 @@ impl Quotas {
 
     /// Every quota, ordered by kind.
     pub fn iter(&self) -> impl Iterator<Item = (&Entity, QuotaKind, f64)> {
-        let by_kind = QuotaKind::VARIANTS.into_iter().zip(&self.0);
+        let by_kind = QuotaKind::VARIANTS.into_iter().zip(&self.by_kind);
         by_kind
             .flat_map(|(kind, all)| all.iter().map(move |(entity, value)| (entity, kind, *value)))
     }

@@ -15,6 +15,11 @@ const SEPARATOR: char = '.';
 pub const NAME_RULE: &str =
     "a tenant name has 1 to 63 lower-case letters, digits and dashes, and starts without a dash";
 
+/// The quota key for the bytes in all replicas of a tenant's topics. Needs metadata level 4.
+// Differs from Kafka: it has no such quota.
+#[doc(hidden)]
+pub const STORAGE_LIMIT: &str = "ottla.storage.limit";
+
 /// Whether a tenant can have this name.
 #[must_use]
 pub fn is_valid_name(name: &str) -> bool {
@@ -42,7 +47,9 @@ pub fn entity(tenant: &str) -> Entity {
 }
 
 /// The inverse of [`entity`], for valid names.
-pub(super) fn name_of(entity: &Entity) -> Option<&str> {
+#[doc(hidden)]
+#[must_use]
+pub fn name_of(entity: &Entity) -> Option<&str> {
     match entity {
         Entity::Client { user: Some(Name::Exact(name)), client_id: None } => {
             is_valid_name(name).then_some(&**name)
@@ -57,6 +64,28 @@ impl Quotas {
     pub fn partition_limit(&self, user: &str) -> Option<usize> {
         // `QuotaKind::check` admits only whole numbers that fit.
         self.get(&entity(user), QuotaKind::PartitionLimit).map(|limit| limit.round() as usize)
+    }
+
+    /// The most bytes that all replicas of the tenant's topics may hold.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn storage_limit(&self, tenant: &str) -> Option<u64> {
+        self.storage_limits.get(tenant).copied()
+    }
+
+    /// All storage limits, sorted by tenant.
+    #[doc(hidden)]
+    pub fn storage_limits(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.storage_limits.iter().map(|(tenant, bytes)| (&**tenant, *bytes))
+    }
+
+    /// Sets a storage limit, or removes it if `bytes` is `None`.
+    #[doc(hidden)]
+    pub fn set_storage_limit(&mut self, tenant: &str, bytes: Option<u64>) {
+        match bytes {
+            Some(bytes) => self.storage_limits.insert(tenant.into(), bytes),
+            None => self.storage_limits.remove(tenant),
+        };
     }
 
     /// The names of all tenants, sorted.

@@ -326,3 +326,24 @@ async fn no_tenant_is_created_unless_it_would_be_isolated() {
     assert_eq!(fixture.json("user list").await, json!([]));
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_storage_limit_is_set_reported_enforced_and_removed() {
+    let fixture = Fixture::start().await;
+    fixture
+        .provision("create shop --storage-limit 1KiB", 0, "ottla.storage.limit       1.00 KiB")
+        .await;
+    fixture.admin("tenant alter shop --storage-limit 0", 2, "expected a positive size").await;
+    fixture.node.create_topic("shop.t").await;
+    let produce = || fixture.node.produce("shop.t", [record("key", Some(vec![7; 2_000]), 0)]);
+    timeout(LONG, async { while produce().await[0].is_ok() {} }).await.unwrap();
+    fixture.tenant("shop", "produce shop.t --file input", 1, "--storage-limit SIZE").await;
+    assert_eq!(fixture.json("tenant describe shop").await["storage_limit"], json!(1_024));
+    fixture.admin("tenant list", 0, "/1.00 KiB").await;
+
+    fixture.admin("tenant alter shop --storage-limit none", 0, "unlimited").await;
+    assert!(produce().await[0].is_ok());
+    fixture.admin("tenant alter shop --storage-limit 1GiB", 0, "1.00 GiB").await;
+    fixture.admin("tenant delete shop", 0, "Deleted").await;
+    assert!(fixture.node.client().describe_quotas().await.unwrap().is_empty());
+}
