@@ -46,6 +46,7 @@ mod repair;
 mod rules;
 mod schema_validation;
 mod security;
+mod self_check;
 mod sources;
 mod space;
 mod telemetry;
@@ -101,6 +102,8 @@ pub use repair::RepairConfig;
 pub use rules::{Violation, check_change, check_startup};
 #[doc(hidden)]
 pub use schema_validation::schema_validation_rules;
+#[doc(hidden)]
+pub use self_check::SelfCheckConfig;
 #[doc(hidden)]
 pub use sources::{Loaded, Origin, SettingError, Sources, is_node_variable};
 #[doc(hidden)]

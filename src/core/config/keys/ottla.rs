@@ -51,6 +51,9 @@ definitions! {
     "ottla.broker.replacement.grace.ms": Long = Some("-1"), at_least(-1), Medium, ClusterWide,
         "Time a broker or log directory may be offline before the balancer re-creates its replicas \
          on other brokers; -1 for never";
+    "ottla.broker.stall.timeout.ms": Int = Some("10000"), at_least(1000), Low, ReadOnly,
+        "Time without progress of the data threads after which a broker gives up its leaderships; \
+         three times this for a single thread, or for the reads of a log directory";
     "ottla.broker.unfence.backoff.max.ms": Int = Some("30000"), at_least(0), Low, ReadOnly,
         "Longest time the controller keeps a repeatedly fenced broker fenced; 0 disables flap \
          damping";
@@ -76,6 +79,12 @@ definitions! {
          ottla.memory.limit.bytes, and at most 128 MiB";
     "ottla.budget.transactional.ids.bytes": Long = None, at_least(0), Low, ClusterWide,
         "Memory per node for transactional ids; defaults to 1/16 of ottla.memory.limit.bytes";
+    "ottla.clock.jump.hold.ms": Long = Some("3600000"), at_least(0), Low, ClusterWide,
+        "Longest time that a node expires nothing after a jump of its clock that other nodes do not \
+         confirm";
+    "ottla.clock.max.skew.ms": Long = Some("60000"), at_least(5000), Low, ClusterWide,
+        "Largest jump of a node's clock, or difference from the majority of the voters, at which it \
+         still expires data by time";
     "ottla.cluster.advertised.listener": String = None, Any, High, ReadOnly,
         "Address advertised to other nodes, as HOST:PORT; defaults to ottla.cluster.listener, with \
          the canonical host name in place of a wildcard address";
