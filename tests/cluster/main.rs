@@ -9,6 +9,7 @@ mod balancer;
 mod budgets;
 mod cli;
 mod client;
+mod clocks;
 #[path = "../common/mod.rs"]
 mod common;
 mod config_resources;

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
 };
 
@@ -224,11 +224,11 @@ pub(crate) async fn serve_with(settings: &[(&str, &str)]) -> TestNode {
 
 /// The system clock plus a number of milliseconds.
 #[derive(Debug)]
-struct OffsetClock(i64);
+struct OffsetClock(Arc<AtomicI64>);
 
 impl Clock for OffsetClock {
     fn wall_ms(&self) -> i64 {
-        SystemClock.wall_ms() + self.0
+        SystemClock.wall_ms() + self.0.load(Ordering::Relaxed)
     }
 }
 
@@ -276,7 +276,7 @@ impl<'a> Launch<'a> {
         let (readiness, operator) = (Readiness::new(READINESS), Operator::default());
         let registry = Registry::new();
         let seams = Seams {
-            clock: Arc::new(OffsetClock(machine.clock_offset_ms)),
+            clock: Arc::new(OffsetClock(Arc::clone(&machine.clock_offset_ms))),
             directories,
             metadata,
             store: Arc::clone(&machine.store) as _,

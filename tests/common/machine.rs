@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
 use ottla::{
@@ -27,7 +27,7 @@ pub(crate) struct Machine {
     pub(super) store: Arc<MemStore>,
     starts: Arc<AtomicU64>,
     /// How far its wall clock is ahead.
-    pub(super) clock_offset_ms: i64,
+    pub(super) clock_offset_ms: Arc<AtomicI64>,
 }
 
 impl Machine {
@@ -41,7 +41,12 @@ impl Machine {
     }
 
     pub(crate) fn with_clock_ahead(clock_offset_ms: i64) -> Self {
-        Self { clock_offset_ms, ..Self::default() }
+        Self { clock_offset_ms: Arc::new(clock_offset_ms.into()), ..Self::default() }
+    }
+
+    /// Steps the wall clock, also of a running node, to this far ahead of the system's.
+    pub(crate) fn set_clock_ahead(&self, clock_offset_ms: i64) {
+        self.clock_offset_ms.store(clock_offset_ms, Ordering::Relaxed);
     }
 
     pub(crate) fn with_two_directories() -> Self {

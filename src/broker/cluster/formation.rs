@@ -175,10 +175,11 @@ impl Cluster {
     /// How this node stands, for others that look around.
     pub(super) fn standing(&self) -> Standing {
         let is_starting = self.0.figures.get().is_none();
+        let clock = Some(self.clock_vote());
         let Some(quorum) = self.quorum() else {
             let unused = self.unused().as_ref().map(UnusedNode::new);
             let has_bad_store = self.0.store_damage.get().is_some();
-            return Standing { is_starting, unused, has_bad_store, ..Standing::default() };
+            return Standing { is_starting, unused, has_bad_store, clock, ..Standing::default() };
         };
         let status = quorum.status();
         let found = first_voters(&status.configuration).map(|voters| {
@@ -192,6 +193,7 @@ impl Cluster {
             is_starting,
             unused: None,
             has_bad_store: quorum.integrity().is_rolled_back,
+            clock,
         }
     }
 

@@ -35,6 +35,7 @@
 mod audit;
 mod book;
 mod bootstrap;
+pub(crate) mod clock;
 mod controllers;
 #[doc(hidden)]
 pub mod damage;
@@ -165,6 +166,7 @@ struct Shared {
     replica_calls: replicas::Calls,
     services: OnceLock<ServeServices>,
     log_offsets: OnceLock<log_offsets::ServeLogOffsets>,
+    clock: OnceLock<Arc<clock::NodeClock>>,
     figures: OnceLock<SayFigures>,
     storage_usage: parking_lot::Mutex<storage_usage::StorageUsage>,
     audit: OnceLock<audit::ServeAudit>,
@@ -220,6 +222,7 @@ impl Cluster {
             replica_calls: replicas::Calls::default(),
             services: OnceLock::new(),
             log_offsets: OnceLock::new(),
+            clock: OnceLock::new(),
             figures: OnceLock::new(),
             storage_usage: parking_lot::Mutex::default(),
             audit: OnceLock::new(),

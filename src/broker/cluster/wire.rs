@@ -161,6 +161,17 @@ pub(super) struct Standing {
     /// Whether its metadata store is damaged or went back in time, so that it cannot vote.
     #[prost(bool, tag = "6")]
     pub(super) has_bad_store: bool,
+    /// Older nodes never set it.
+    #[prost(message, optional, tag = "7")]
+    pub(super) clock: Option<ClockVote>,
+}
+
+/// A node's time, for the comparison of clocks.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct ClockVote {
+    /// Unset while the node starts, and while its clock has an unaccepted jump.
+    #[prost(int64, optional, tag = "1")]
+    pub(super) wall_ms: Option<i64>,
 }
 
 /// The wire form of [`Unused`].

@@ -98,6 +98,11 @@ pub trait Shard: Send + Sized + 'static {
     ) {
     }
 
+    /// Sets whether [`Now::wall_ms`] may expire anything, for the inputs that follow. A new shard
+    /// assumes that it may.
+    #[doc(hidden)]
+    fn set_clock_trusted(&mut self, _is_trusted: bool) {}
+
     /// Whether whoever asks may as well ask again later: where much waits for the log, which may be
     /// for long, room is kept for the others.
     fn can_be_put_off(request: &Self::Request) -> bool;

@@ -96,9 +96,16 @@ impl<S: Shard> Task<S> {
         Now { monotonic: self.started.elapsed(), wall_ms: self.clock.wall_ms() }
     }
 
-    async fn serve(&mut self, shard: S) -> End {
-        let log = Arc::clone(&self.log);
-        let mut pipeline = Pipeline::new(shard, log.max_batch_bytes(), self.now());
+    /// The time for an input that may expire something. Tells `shard` whether to trust it.
+    fn checked_now(&self, shard: &mut S) -> Now {
+        let (wall_ms, is_trusted) = self.clock.now_with_trust();
+        shard.set_clock_trusted(is_trusted);
+        Now { monotonic: self.started.elapsed(), wall_ms }
+    }
+
+    async fn serve(&mut self, mut shard: S) -> End {
+        let (log, now) = (Arc::clone(&self.log), self.checked_now(&mut shard));
+        let mut pipeline = Pipeline::new(shard, log.max_batch_bytes(), now);
         let mut waiting = Waiting::default();
         let mut append: Option<BoxFuture<'_, Result<(), AppendError>>> = None;
         let mut effects = FuturesUnordered::new();
@@ -121,7 +128,10 @@ impl<S: Shard> Task<S> {
                     append = None;
                     match result {
                         Ok(()) => pipeline.committed(self.now()),
-                        Err(error) if error.is_refusal() => pipeline.failed(error, self.now()),
+                        Err(error) if error.is_refusal() => {
+                            let now = self.checked_now(pipeline.shard_mut());
+                            pipeline.failed(error, now);
+                        }
                         Err(AppendError::NotLeader) => {
                             break (End::NotLeader, Failure::NotCoordinator);
                         }
@@ -138,7 +148,10 @@ impl<S: Shard> Task<S> {
                     pipeline.request(waiting.next_token(), outcome, self.now());
                 }
                 Ok(()) = self.metadata.changed() => self.apply_metadata(&mut pipeline),
-                () = until(self.started, deadline) => pipeline.expire(self.now()),
+                () = until(self.started, deadline) => {
+                    let now = self.checked_now(pipeline.shard_mut());
+                    pipeline.expire(now);
+                }
             }
         };
         self.stage.set(Stage::Stopped);

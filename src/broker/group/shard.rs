@@ -48,6 +48,7 @@ pub struct GroupShard {
     pub(super) timers: Timers,
     /// When offsets are looked through for expired ones; `None` until the log is loaded.
     next_expiry: Option<Duration>,
+    is_clock_trusted: bool,
     /// When to continue adding topic IDs to the records of offsets.
     pub(super) next_backfill: Option<Duration>,
 }
@@ -126,6 +127,7 @@ impl GroupShard {
             recent_markers: RecentMarkers::default(),
             timers: Timers::default(),
             next_expiry: None,
+            is_clock_trusted: true,
             next_backfill: None,
         }
     }
@@ -317,12 +319,18 @@ impl Shard for GroupShard {
         }
         if self.next_expiry.is_some_and(|at| at <= now.monotonic) {
             self.next_expiry = Some(now.monotonic + self.config.offsets_retention_check_interval);
-            self.expire_offsets(now, out);
+            if self.is_clock_trusted {
+                self.expire_offsets(now, out);
+            }
         }
         if self.next_backfill.take_if(|at| *at <= now.monotonic).is_some() {
             self.backfill_topic_ids(now, out);
         }
         self.charge_offsets();
+    }
+
+    fn set_clock_trusted(&mut self, is_trusted: bool) {
+        self.is_clock_trusted = is_trusted;
     }
 
     fn next_deadline(&self) -> Option<Duration> {

@@ -126,7 +126,8 @@ pub(super) struct Filter {
     pub(super) keeps_markers_from: Offset,
     /// Whether a tombstone or marker stayed only for that reason.
     pub(super) is_held: bool,
-    pub(super) now_ms: i64,
+    /// `None` if the clock is distrusted. No delete horizon is then set, and none has passed.
+    pub(super) now_ms: Option<i64>,
     pub(super) delete_retention_ms: i64,
     /// Producers with transactional data kept that no marker has followed yet.
     pub(super) with_data: BTreeSet<ProducerId>,
@@ -167,11 +168,12 @@ impl Filter {
             return Ok(Outcome::Kept);
         }
         match horizon_ms(batch) {
+            None if self.now_ms.is_none() => Ok(Outcome::Kept),
             None => {
                 let kept: Vec<Record> = records(batch)?.collect::<Result<_, _>>()?;
-                rebuild(batch, &kept, Some(self.new_horizon_ms())).map(Outcome::Replaced)
+                rebuild(batch, &kept, self.new_horizon_ms()).map(Outcome::Replaced)
             }
-            Some(horizon_ms) if horizon_ms > self.now_ms => Ok(Outcome::Kept),
+            Some(horizon_ms) if !self.has_passed(horizon_ms) => Ok(Outcome::Kept),
             Some(_) if batch.base_offset() >= self.keeps_markers_from => {
                 self.is_held = true;
                 Ok(Outcome::Kept)
@@ -198,7 +200,7 @@ impl Filter {
                 }
             }
         }
-        let new_horizon = (tombstones && horizon.is_none()).then(|| self.new_horizon_ms());
+        let new_horizon = self.new_horizon_ms().filter(|_| tombstones && horizon.is_none());
         if kept.is_empty() {
             return Ok(match (is_last || last, batch.count()) {
                 (false, _) => Outcome::Dropped,
@@ -220,7 +222,7 @@ impl Filter {
         if !record.key.as_ref().is_some_and(|key| self.newest.is_newest(key, record.offset)) {
             return false;
         }
-        let expired = record.value.is_none() && horizon_ms.is_some_and(|ms| ms <= self.now_ms);
+        let expired = record.value.is_none() && horizon_ms.is_some_and(|ms| self.has_passed(ms));
         let is_held = expired && record.offset >= self.keeps_tombstones_from;
         self.is_held |= is_held;
         !expired || is_held
@@ -230,8 +232,12 @@ impl Filter {
         batch.is_transactional() && self.aborted.contains(batch.producer_id(), batch.base_offset())
     }
 
-    fn new_horizon_ms(&self) -> i64 {
-        self.now_ms.saturating_add(self.delete_retention_ms)
+    fn has_passed(&self, horizon_ms: i64) -> bool {
+        self.now_ms.is_some_and(|now_ms| horizon_ms <= now_ms)
+    }
+
+    fn new_horizon_ms(&self) -> Option<i64> {
+        Some(self.now_ms?.saturating_add(self.delete_retention_ms))
     }
 }
 

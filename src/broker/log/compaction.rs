@@ -100,6 +100,7 @@ pub struct Compaction {
     floor: Option<Offset>,
     target: Offset,
     rewrites_clean_log: bool,
+    is_clock_trusted: bool,
     is_held: bool,
     stage: Stage,
     done: Compacted,
@@ -164,6 +165,7 @@ impl Compaction {
             floor: None,
             target: Offset::ZERO,
             rewrites_clean_log: false,
+            is_clock_trusted: true,
             is_held: false,
             stage: Stage::Begin,
             done,
@@ -183,6 +185,12 @@ impl Compaction {
     pub(crate) const fn force(&mut self, target: Offset, rewrites_clean_log: bool) {
         self.target = target;
         self.rewrites_clean_log = rewrites_clean_log;
+    }
+
+    /// With a distrusted clock, all tombstones and markers stay, and none gets a delete horizon. Call
+    /// this before the first step.
+    pub(crate) const fn set_clock_trusted(&mut self, is_trusted: bool) {
+        self.is_clock_trusted = is_trusted;
     }
 
     /// Whether [`Self::limit_removal`] has kept an expired tombstone or marker.
@@ -269,7 +277,7 @@ impl Compaction {
             // replica that has compacted less may still have the data, however old the marker is.
             keeps_markers_from: if floor < plan.first_dirty { Offset::ZERO } else { floor },
             is_held: false,
-            now_ms: self.how.now_ms,
+            now_ms: self.is_clock_trusted.then_some(self.how.now_ms),
             delete_retention_ms: self.config.delete_retention_ms,
             with_data: BTreeSet::new(),
         };

@@ -308,6 +308,18 @@ impl LogDirectory {
         config: Arc<LogConfig>,
         now_ms: i64,
     ) -> Result<(Arc<Log>, Recovery), LogError> {
+        self.load_without_expiry(name, config, now_ms)
+            .inspect(|(log, _)| log.expire_producers(now_ms))
+    }
+
+    /// Like [`Self::load`], but expires no producers, because a node that starts has not checked its
+    /// clock yet.
+    pub(crate) fn load_without_expiry(
+        &self,
+        name: &str,
+        config: Arc<LogConfig>,
+        now_ms: i64,
+    ) -> Result<(Arc<Log>, Recovery), LogError> {
         let _critical = self.disk.critical()?;
         let mut checkpointed = self.checkpointed(name);
         if self.found.is_outdated.load(Ordering::Acquire)

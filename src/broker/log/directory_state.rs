@@ -28,6 +28,9 @@ pub(super) struct DirectoryState {
     pub(super) registered_epoch: Option<i64>,
     /// The latest incarnations that used this directory, oldest first.
     pub(super) incarnations: Vec<u128>,
+    /// The last wall time that the node trusted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) trusted_ms: Option<i64>,
     /// The journal files that are in use.
     pub(super) journal: [Option<Anchor>; 2],
     /// The number of journal generations so far, over all incarnations.

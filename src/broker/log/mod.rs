@@ -80,6 +80,7 @@ mod swap;
 mod tests;
 mod transactions;
 mod truncate;
+mod trusted_time;
 mod txn_index;
 mod uncached;
 mod undo;

@@ -313,14 +313,26 @@ impl Log {
     /// # Errors
     /// Where the disk fails.
     pub fn apply_retention(&self, now_ms: i64, high_watermark: Offset) -> Result<usize, LogError> {
-        self.confirm_expiry(now_ms, high_watermark)?;
+        self.apply_retention_with(now_ms, true, high_watermark)
+    }
+
+    /// Like [`Self::apply_retention`], but ignores `retention.ms` unless `by_time` is set.
+    pub(crate) fn apply_retention_with(
+        &self,
+        now_ms: i64,
+        by_time: bool,
+        high_watermark: Offset,
+    ) -> Result<usize, LogError> {
+        if by_time {
+            self.confirm_expiry(now_ms, high_watermark)?;
+        }
         let _cutting = self.cutting.lock();
         let writer = self.writer.lock();
         self.check_open()?;
         let config = self.config();
         let before = self.segment_count();
         if config.delete {
-            let expired = self.expired(&config, now_ms, high_watermark);
+            let expired = self.expired(&config, by_time.then_some(now_ms), high_watermark);
             if expired > 0 {
                 let end = self.log_end_offset();
                 if expired == before {
@@ -349,7 +361,7 @@ impl Log {
     fn expired(
         &self,
         config: &super::config::LogConfig,
-        now_ms: i64,
+        now_ms: Option<i64>,
         high_watermark: Offset,
     ) -> usize {
         let state = self.state.read();
@@ -363,7 +375,9 @@ impl Log {
         for (segment, end) in state.spans() {
             let size = i64::from(segment.size_bytes());
             let too_old = config.retention_ms >= 0
-                && segment.age_ms(now_ms).is_some_and(|age_ms| age_ms > config.retention_ms);
+                && now_ms
+                    .and_then(|now_ms| segment.age_ms(now_ms))
+                    .is_some_and(|age_ms| age_ms > config.retention_ms);
             let too_much = excess >= size;
             if end > high_watermark || end == segment.base || !(too_old || too_much) {
                 break;

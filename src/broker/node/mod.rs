@@ -43,6 +43,7 @@ use crate::{
     budget::{Budgets, Kind},
     cluster::{
         Cluster,
+        clock::NodeClock,
         view::{DynamicConfig, Published, RecentlyFenced},
     },
     config::{NodeConfig, check_startup},
@@ -58,6 +59,7 @@ use crate::{
         audit::{AuditWriter, follow_listeners},
         audit_topic::AuditTopic,
         budgets::BudgetLimits,
+        clock::ClockMonitor,
         collector, failure, lag,
         lifecycle::{self, REGISTRATION},
         limits,
@@ -203,6 +205,8 @@ impl Node {
         deciding: &mut JoinSet<()>,
     ) -> Result<Self, StartError> {
         let mut rng = StdRng::seed_from_u64(seams.seed);
+        let node_clock = NodeClock::new(seams.clock);
+        seams.clock = Arc::clone(&node_clock) as _;
         let invalid = |source| {
             let name = listeners.first().map(|(name, _)| name.clone()).unwrap_or_default();
             StartError::Listener { name, source }
@@ -251,6 +255,12 @@ impl Node {
         tasks.spawn(metadata_store::scrub(&config, &seams, &cluster, &handle));
         membership::caught_up(&handle).await;
         seams.operator.security.caught_up(handle.clone());
+        let stored_ms = directories.logs().iter().filter_map(|one| one.log.trusted_time_ms()).max();
+        let clock_monitor = metrics::with_local_recorder(&seams.registry, || {
+            let (config, clock) = (Arc::clone(&config), Arc::clone(&node_clock));
+            ClockMonitor::new(config, clock, cluster.clone(), handle.clone(), stored_ms)
+        });
+        runtimes.spawn(Workload::Control, tasks, clock_monitor.run());
 
         let image = handle.image();
         let budget_limits = BudgetLimits::new(&config, &budgets, &seams.registry);
@@ -276,7 +286,7 @@ impl Node {
             PartitionsConfig {
                 node: Arc::clone(&config),
                 directories: directories.logs().iter().map(|one| Arc::clone(&one.log)).collect(),
-                clock: Arc::clone(&seams.clock),
+                clock: node_clock.for_timestamps(),
                 blocking: seams.log_io.clone(),
                 metrics: metrics::with_local_recorder(&seams.registry, replication::Metrics::new),
                 incarnation,
@@ -297,7 +307,7 @@ impl Node {
         let dynamic = DynamicConfig::new(Arc::clone(&config), &image);
         let published = Published::new(image);
         let recently_fenced = RecentlyFenced::default();
-        let groups = groups(&config, &seams, budgets.clone(), &mut rng);
+        let groups = groups(&config, node_clock.for_timestamps(), budgets.clone(), &mut rng);
         let leaders = Leaders {
             node: config.node_id,
             published: published.clone(),
@@ -307,7 +317,7 @@ impl Node {
             cluster: cluster.clone(),
         };
         let transactions = metrics::with_local_recorder(&seams.registry, || {
-            TxnChannel::start(&config, Arc::clone(&seams.clock), budgets.clone(), leaders)
+            TxnChannel::start(&config, node_clock.for_timestamps(), budgets.clone(), leaders)
         });
         replicate::start(&cluster, &partitions, tasks);
         let publisher = metadata_publisher::Publisher {

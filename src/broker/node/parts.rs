@@ -14,6 +14,7 @@ use tracing::info;
 
 use super::{Seams, readiness::RECOVERY};
 use crate::{
+    base::Clock,
     budget::Budgets,
     cluster::{
         Cluster,
@@ -115,7 +116,7 @@ pub(super) fn activation(
 
 pub(super) fn groups(
     config: &NodeConfig,
-    seams: &Seams,
+    clock: Arc<dyn Clock>,
     budgets: Budgets,
     rng: &mut StdRng,
 ) -> Groups {
@@ -139,7 +140,7 @@ pub(super) fn groups(
         ..coordinator::Settings::default()
     };
     let (next_seed, shard_config) = (AtomicU64::new(rng.random()), Arc::clone(&config));
-    let runtime = Runtime::new(settings, Arc::clone(&seams.clock), move |_| {
+    let runtime = Runtime::new(settings, clock, move |_| {
         // Another one each time: a shard that comes back to this node must not give out the ids of
         // members that it gave out before.
         let seed = next_seed.fetch_add(1, Ordering::Relaxed);

@@ -511,7 +511,9 @@ fn load_one(
     config: Arc<LogConfig>,
     now_ms: i64,
 ) {
-    let load = |is_own: bool| is_own.then(|| directory.load(name, config, now_ms)).transpose();
+    let load = |is_own: bool| {
+        is_own.then(|| directory.load_without_expiry(name, config, now_ms)).transpose()
+    };
     match directory.claim(name, known).and_then(load) {
         // Recovery has logged any truncation, and the directory has logged its failure.
         Ok(_) | Err(LogError::Offline { .. }) => {}

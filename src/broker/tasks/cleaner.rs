@@ -172,7 +172,9 @@ pub(crate) async fn run(
         let is_due = looked.is_none_or(|looked| looked.elapsed() >= backoff);
         let active = cleaner.busy.values().filter(|stall| !stall.is_stalled()).count();
         if config.log_cleaner_enable && active < threads && is_due {
-            cleaner.tombstones.poll_held(backoff).await;
+            if cleaner.clock.trusted_ms().is_some() {
+                cleaner.tombstones.poll_held(backoff).await;
+            }
             cleaner.metrics.held.set(cleaner.tombstones.held_logs() as f64);
             let began = cleaner.begin_forced(&config)
                 || match cleaner.most_urgent().await {
@@ -216,9 +218,11 @@ impl Cleaner {
         self.metrics.uncleanable.set(compacted.values().filter(is_uncleanable).count() as f64);
         let left_alone =
             |id: &TopicPartition| self.busy.contains_key(id) || self.uncleanable.contains_key(id);
-        let candidates: Vec<_> =
-            compacted.into_iter().filter(|(id, _)| !left_alone(id)).map(|(_, log)| log).collect();
-        let now_ms = self.clock.wall_ms();
+        let (now_ms, is_clock_trusted) = self.clock.now_with_trust();
+        let candidates: Vec<_> = compacted
+            .into_values()
+            .filter(|it| !left_alone(&it.id()) && (is_clock_trusted || !needs_clock(it)))
+            .collect();
         let mut scans = Vec::new();
         for (directory, stall) in self.partitions.directories().iter().zip(&self.stalls) {
             let here = candidates.iter().filter(|partition| directory.stores(&partition.log()));
@@ -269,16 +273,17 @@ impl Cleaner {
         forced: Forced,
         config: &BrokerConfig,
     ) -> bool {
+        let (now_ms, is_clock_trusted) = self.clock.now_with_trust();
+        if !is_clock_trusted && needs_clock(&partition) {
+            return false;
+        }
         let stable_offset = partition.stable_end();
         let threads = usize::try_from(config.log_cleaner_threads).unwrap_or(1).max(1);
         let memory = usize::try_from(config.log_cleaner_dedupe_buffer_size_bytes).unwrap_or(0);
-        let how = Compact {
-            now_ms: self.clock.wall_ms(),
-            stable_offset,
-            max_map_bytes: memory / threads,
-        };
+        let how = Compact { now_ms, stable_offset, max_map_bytes: memory / threads };
         let Some(mut compaction) = partition.log().begin_compaction(how) else { return false };
         compaction.force(forced.target, forced.is_released);
+        compaction.set_clock_trusted(is_clock_trusted);
         self.busy.insert(partition.id(), stall.clone());
         self.metrics.running.set(self.busy.len() as f64);
         let blocking = partition.io().background.clone();
@@ -289,6 +294,7 @@ impl Cleaner {
             let started = Instant::now();
             let outcome = compact(compaction, blocking, stall, config, throttle, stop).await;
             if let Outcome::Done { done, is_held } = &outcome
+                && is_clock_trusted
                 && (done.read_bytes > 0 || forced.is_released)
             {
                 tombstones.set_held(&partition, *is_held);
@@ -357,6 +363,11 @@ impl Cleaner {
         self.uncleanable.insert(partition.id(), Uncleanable { config, log_start_offset, until });
         self.metrics.uncleanable.increment(1);
     }
+}
+
+/// Whether the time decides which of the partition's records may be compacted.
+fn needs_clock(partition: &Partition) -> bool {
+    partition.log().config().min_compaction_lag_ms > 0
 }
 
 /// The candidates that have something to compact, with their dirtiness. Blocks.

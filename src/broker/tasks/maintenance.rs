@@ -46,21 +46,32 @@ async fn maintain(
     let mut checkpoint_due = Instant::now();
     let mut retention_due = Instant::now();
     let mut poll_due = Instant::now() + POLL_INTERVAL;
+    // Whether a retention pass has left out expiry by time. It is repeated once the clock is trusted.
+    let mut awaits_clock = false;
     while directory.failure().is_none() {
         let config = config.current();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(1_000).max(1_000));
-        let (now, now_ms) = (Instant::now(), clock.wall_ms());
+        let (now, (now_ms, by_time)) = (Instant::now(), clock.now_with_trust());
         let pool = &partitions.io_of(directory).background;
         let handles = || (Arc::clone(partitions), Arc::clone(directory));
         let ran = if now >= checkpoint_due {
             let every = i64::from(config.log_flush_offset_checkpoint_interval_ms);
             checkpoint_due = now + millis(every);
             let (partitions, directory) = handles();
-            pool.run(move || partitions.checkpoint_directory(&directory)).await
-        } else if now >= retention_due {
+            pool.run(move || {
+                partitions.checkpoint_directory(&directory);
+                if by_time {
+                    // The directory logs a failure.
+                    drop(directory.record_trusted_time(now_ms));
+                }
+            })
+            .await
+        } else if now >= retention_due || (awaits_clock && by_time) {
+            awaits_clock = !by_time;
             retention_due = now + millis(config.log_retention_check_interval_ms);
             let (partitions, directory) = handles();
-            pool.run(move || apply_retention(partitions.all(), &directory, true, now_ms)).await
+            pool.run(move || apply_retention(partitions.all(), &directory, true, now_ms, by_time))
+                .await
         } else if now >= poll_due {
             poll_due = now + POLL_INTERVAL;
             if directory.shortage().is_some() {
@@ -71,9 +82,10 @@ async fn maintain(
             if requested.is_empty() && !directory.needs_sweep() {
                 continue;
             }
+            awaits_clock |= !by_time;
             let replicas = requested.into_iter().filter_map(|id| partitions.lookup(id)).collect();
             let directory = Arc::clone(directory);
-            pool.run(move || apply_retention(replicas, &directory, false, now_ms)).await
+            pool.run(move || apply_retention(replicas, &directory, false, now_ms, by_time)).await
         } else {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
@@ -86,20 +98,24 @@ async fn maintain(
     }
 }
 
-/// Also removes the files of deleted logs. `sweeps` looks for them even if none is known. Blocks.
+/// Also removes the files of deleted logs. `sweeps` looks for them even if none is known. Nothing
+/// expires by time unless `by_time` is set. Blocks.
 fn apply_retention(
     replicas: Vec<Arc<Partition>>,
     directory: &LogDirectory,
     sweeps: bool,
     now_ms: i64,
+    by_time: bool,
 ) {
     for partition in replicas {
         let log = partition.log();
         if !directory.stores(&log) || partition.is_offline() {
             continue;
         }
-        log.expire_producers(now_ms);
-        match partition.apply_retention(now_ms) {
+        if by_time {
+            log.expire_producers(now_ms);
+        }
+        match partition.apply_retention_with(now_ms, by_time) {
             Ok(0) => {}
             Ok(segments) => info!(log = log.name(), segments, "removed old segments"),
             // The directory has logged that it is full, and is checked again soon.

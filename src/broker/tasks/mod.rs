@@ -9,6 +9,7 @@ pub(crate) mod audit;
 pub(crate) mod audit_topic;
 pub(crate) mod budgets;
 pub(crate) mod cleaner;
+pub(crate) mod clock;
 pub(crate) mod collector;
 mod config_report;
 pub(crate) mod failure;

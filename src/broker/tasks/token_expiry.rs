@@ -24,7 +24,7 @@ pub(crate) async fn run(
 ) {
     loop {
         time::sleep(interval).await;
-        let now_ms = clock.wall_ms();
+        let Some(now_ms) = clock.trusted_ms() else { continue };
         let is_due = quorum.status().is_leader()
             && quorum.image().delegation_tokens().values().any(|token| token.is_expired(now_ms));
         if !is_due {

@@ -51,6 +51,7 @@ pub(crate) struct TransactionShard {
     /// Whether the metadata level allows owners in records.
     stores_owners: bool,
     timers: Timers<Timer>,
+    is_clock_trusted: bool,
     /// The ids whose markers are in flight.
     writing_markers: BTreeSet<Id>,
     /// The requests that wait for an id's markers, oldest first.
@@ -100,6 +101,7 @@ impl TransactionShard {
             sender: Sender::default(),
             stores_owners: false,
             timers: Timers::new(),
+            is_clock_trusted: true,
             writing_markers: BTreeSet::new(),
             waiting: BTreeMap::new(),
             outbox: VecDeque::new(),
@@ -194,6 +196,7 @@ impl TransactionShard {
             Some(entry) if entry.state == State::Ongoing => {
                 // Another node's clock set the start, so it may appear to be in the future.
                 let elapsed_ms = now.wall_ms.saturating_sub(entry.started_ms).max(0);
+                let elapsed_ms = if self.is_clock_trusted { elapsed_ms } else { 0 };
                 let left_ms = i64::from(entry.timeout_ms).saturating_sub(elapsed_ms);
                 Duration::from_millis(u64::try_from(left_ms).unwrap_or(0))
             }
@@ -238,6 +241,7 @@ impl TransactionShard {
         for (id, entry) in &self.entries.clone() {
             let is_idle = entry.state != State::Ongoing && !entry.state.is_prepared();
             if is_idle
+                && self.is_clock_trusted
                 && now.wall_ms.saturating_sub(entry.updated_ms) >= self.config.id_expiration_ms
             {
                 self.entries.remove(id);
@@ -332,6 +336,10 @@ impl Shard for TransactionShard {
             Some(Timer::IdExpiration) => self.expire_ids(now, out),
             None => {}
         }
+    }
+
+    fn set_clock_trusted(&mut self, is_trusted: bool) {
+        self.is_clock_trusted = is_trusted;
     }
 
     fn next_deadline(&self) -> Option<Duration> {

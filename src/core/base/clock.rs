@@ -10,6 +10,19 @@ use tokio::time::Instant;
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Milliseconds since the Unix epoch, as record timestamps have them. May jump either way.
     fn wall_ms(&self) -> i64;
+
+    /// The wall time, unless the clock may be wrong. Data may expire only by a time that this has
+    /// returned.
+    #[doc(hidden)]
+    fn trusted_ms(&self) -> Option<i64> {
+        Some(self.wall_ms())
+    }
+
+    /// The wall time, and whether data may expire by it.
+    #[doc(hidden)]
+    fn now_with_trust(&self) -> (i64, bool) {
+        self.trusted_ms().map_or_else(|| (self.wall_ms(), false), |now_ms| (now_ms, true))
+    }
 }
 
 /// The machine's own clock.

@@ -221,6 +221,19 @@ async fn tokens_need_the_secret_key_and_the_metadata_version() {
 }
 
 #[tokio::test]
+async fn a_clock_that_jumps_ahead_removes_no_token() {
+    let machine = Machine::default();
+    let settings = with_plain(&[KEY, ("delegation.token.expiry.check.interval.ms", "10")]);
+    let node = TestCluster::standalone(&machine, &settings).await;
+    let token = create(&mut connect_as(&node, "alice").await, Default::default()).await;
+    machine.set_clock_ahead(8 * DAY_MS);
+    assert!(use_token(&node, Sha512, &token).await.is_err());
+    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    machine.set_clock_ahead(0);
+    assert!(use_token(&node, Sha512, &token).await.is_ok());
+}
+
+#[tokio::test]
 async fn users_and_tokens_survive_the_loss_of_the_controller_and_expired_tokens_are_removed() {
     let (cluster, file) = (TestCluster::new(3), password_file("first"));
     let tokens = [KEY, ("delegation.token.expiry.check.interval.ms", "50")];

@@ -178,7 +178,6 @@ impl Log {
         if log.lost_tail().is_some() {
             disk.report_damage(&log.name);
         }
-        log.expire_producers(now_ms);
         Ok((log, recovery))
     }
 

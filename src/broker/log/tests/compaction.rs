@@ -327,6 +327,28 @@ fn a_tombstone_goes_after_the_horizon_and_not_before() {
 }
 
 #[test]
+fn a_distrusted_clock_neither_sets_nor_passes_the_horizon_of_a_marker() {
+    let directory = directory(&SimDir::new());
+    let log = create(&directory, config());
+    log.append(&[keyed(&[(1, Some(vec![1]))], Some((TRANSACTIONAL, 0)), 0)], client()).unwrap();
+    let how = Append { origin: Origin::Coordinator, ..client() };
+    log.append(&[marker(TRANSACTIONAL, false)], how).unwrap();
+    log.expire_producers(i64::MAX);
+    let has_marker_after = |now_ms, is_trusted| {
+        push_out(&log);
+        let mut compaction = begin(&log, now_ms, 1 << 20);
+        compaction.set_clock_trusted(is_trusted);
+        finish(compaction).unwrap();
+        let slice = log.read(Offset::ZERO, log.log_end_offset(), 1 << 20, true).unwrap().unwrap();
+        batches(&slice).iter().any(|batch| batch.is_control() && batch.count() > 0)
+    };
+    assert!(has_marker_after(0, false));
+    assert!(has_marker_after(NOW_MS, true));
+    assert!(has_marker_after(2 * NOW_MS, false));
+    assert!(!has_marker_after(2 * NOW_MS, true));
+}
+
+#[test]
 fn a_reader_goes_on_with_the_old_file() {
     let directory = directory(&SimDir::new());
     let log = create(&directory, config());

@@ -219,11 +219,20 @@ impl Partition {
     /// # Errors
     /// If the log is closed or the disk fails.
     pub fn apply_retention(self: &Arc<Self>, now_ms: i64) -> Result<usize, LogError> {
+        self.apply_retention_with(now_ms, true)
+    }
+
+    /// Like [`Self::apply_retention`], but ignores `retention.ms` unless `by_time` is set.
+    pub(crate) fn apply_retention_with(
+        self: &Arc<Self>,
+        now_ms: i64,
+        by_time: bool,
+    ) -> Result<usize, LogError> {
         // A mirror must keep every record that its source has, so only the link raises its log start
         // offset. The segments below that offset are still removed.
         let is_read_only = self.inner.lock().read_only_phase().is_some();
         let until = self.high_watermark().filter(|_| !is_read_only).unwrap_or(Offset::ZERO);
-        let removed = self.with_log(|log| log.apply_retention(now_ms, until))?;
+        let removed = self.with_log(|log| log.apply_retention_with(now_ms, by_time, until))?;
         if removed > 0 {
             // Nothing else may happen that tells them.
             self.lead_on(&mut self.inner.lock());

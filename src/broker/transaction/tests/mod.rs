@@ -31,16 +31,25 @@ struct Harness {
     budgets: Budgets,
     epoch: i32,
     now: Now,
+    /// Applies from the next failover on.
+    is_clock_trusted: bool,
     /// Numbers both tokens and producer ids.
     next: u64,
     replies: BTreeMap<Token, Result<Response, ResponseError>>,
 }
 
-fn load(log: &[Record], epoch: i32, now: Now, budgets: &Budgets) -> Pipeline<TransactionShard> {
+fn load(
+    log: &[Record],
+    epoch: i32,
+    now: Now,
+    budgets: &Budgets,
+    is_clock_trusted: bool,
+) -> Pipeline<TransactionShard> {
     let mut shard = TransactionShard::new(CONFIG, LeaderEpoch(epoch), Metrics::new(), budgets);
     for record in log {
         shard.replay(record, Source { transaction: None }).unwrap();
     }
+    shard.set_clock_trusted(is_clock_trusted);
     Pipeline::new(shard, 1 << 20, now)
 }
 
@@ -64,8 +73,17 @@ impl Harness {
     fn new() -> Self {
         let now = Now { monotonic: Duration::ZERO, wall_ms: 1_000_000 };
         let budgets = Budgets::default();
-        let pipeline = load(&[], 0, now, &budgets);
-        Self { pipeline, log: vec![], budgets, epoch: 0, now, next: 0, replies: BTreeMap::new() }
+        let pipeline = load(&[], 0, now, &budgets, true);
+        Self {
+            pipeline,
+            log: vec![],
+            budgets,
+            epoch: 0,
+            now,
+            is_clock_trusted: true,
+            next: 0,
+            replies: BTreeMap::new(),
+        }
     }
 
     /// A shard whose producer is at `epoch` and has no transaction.
@@ -142,7 +160,7 @@ impl Harness {
 
     fn fail_over(&mut self) {
         self.epoch += 1;
-        let loaded = load(&self.log, self.epoch, self.now, &self.budgets);
+        let loaded = load(&self.log, self.epoch, self.now, &self.budgets, self.is_clock_trusted);
         let former = std::mem::replace(&mut self.pipeline, loaded);
         self.replies.extend(former.unload(ResponseError::NotCoordinator));
         self.advance(Duration::ZERO);

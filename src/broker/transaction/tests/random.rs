@@ -100,7 +100,7 @@ fn run(seed: u64) -> usize {
         assert!(is_marked, "seed {seed}: {transaction:?} hangs");
     }
     let budgets = Budgets::default();
-    let replayed = load(&shard.log, 0, shard.now, &budgets);
+    let replayed = load(&shard.log, 0, shard.now, &budgets, true);
     assert_eq!(replayed.shard().checkpoint(), shard.pipeline.shard().checkpoint(), "seed {seed}");
     for kind in crate::budget::Kind::ALL {
         assert_eq!(budgets.of(kind).used(), shard.budgets.of(kind).used(), "seed {seed}");

@@ -1,0 +1,223 @@
+//! Polls the voters' clocks, keeps the verdict of the [`NodeClock`] up to date, and reports it.
+
+use std::{
+    collections::BTreeSet,
+    mem::{Discriminant, discriminant},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use crate::{
+    base::NodeId,
+    cluster::{
+        Cluster,
+        clock::{Distrust, Limits, NodeClock, ROUND_TRIP_MAX_MS, Reading, Trust},
+    },
+    config::{NodeConfig, SelfCheckConfig},
+    metadata::{ConfigResource, MetadataImage},
+    quorum::Handle,
+};
+
+/// The interval between decisions, and between polls while the clock is distrusted.
+const TICK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Shorter distrust is normal, for example until the first poll, and is not reported as a problem.
+const REPORT_DELAY: Duration = Duration::from_secs(5);
+
+struct Metrics {
+    trusted: Gauge,
+    offset: Gauge,
+    jumps: Counter,
+}
+
+impl Metrics {
+    fn new() -> Self {
+        describe_gauge!(
+            "ottla_clock_trusted",
+            "0 while the node distrusts its wall clock and expires nothing by time, otherwise 1."
+        );
+        describe_gauge!(
+            "ottla_clock_offset_seconds",
+            "How far the node's wall clock is ahead of the median of the voters' clocks."
+        );
+        describe_counter!(
+            "ottla_clock_jumps_total",
+            "Jumps of the wall clock by more than ottla.clock.max.skew.ms."
+        );
+        Self {
+            trusted: gauge!("ottla_clock_trusted"),
+            offset: gauge!("ottla_clock_offset_seconds"),
+            jumps: counter!("ottla_clock_jumps_total"),
+        }
+    }
+}
+
+/// See the module.
+pub(crate) struct ClockMonitor {
+    node: Arc<NodeConfig>,
+    clock: Arc<NodeClock>,
+    cluster: Cluster,
+    quorum: Handle,
+    trust: Trust,
+    metrics: Metrics,
+    /// The metadata index that the limits were resolved at.
+    configured_at: u64,
+    distrusted_since: Option<Instant>,
+    /// The kind of distrust that was logged last.
+    logged: Option<Discriminant<Distrust>>,
+}
+
+impl ClockMonitor {
+    /// Makes the first decision, so a sole voter's clock is trusted on return. `stored_ms` is the last
+    /// time that an earlier incarnation trusted. Metrics go to the current recorder.
+    pub(crate) fn new(
+        node: Arc<NodeConfig>,
+        clock: Arc<NodeClock>,
+        cluster: Cluster,
+        quorum: Handle,
+        stored_ms: Option<i64>,
+    ) -> Self {
+        let (image, now) = (quorum.image(), clock.read());
+        cluster.serve_clock(Arc::clone(&clock));
+        let mut monitor = Self {
+            trust: Trust::new(node.node_id, limits(&node, &image), now, stored_ms),
+            node,
+            clock,
+            cluster,
+            quorum,
+            metrics: Metrics::new(),
+            configured_at: image.applied_index(),
+            distrusted_since: None,
+            logged: None,
+        };
+        monitor.decide(now, &monitor.voters());
+        monitor
+    }
+
+    /// Runs until the task is aborted.
+    pub(crate) async fn run(mut self) {
+        let mut requests = FuturesUnordered::new();
+        let mut polled: Option<(Instant, BTreeSet<NodeId>)> = None;
+        loop {
+            self.configure();
+            let (now, voters) = (self.clock.read(), self.voters());
+            if let Some(by_ms) = self.trust.handle_reading(now) {
+                self.metrics.jumps.increment(1);
+                warn!(by_ms, "the wall clock has jumped, or the machine was suspended");
+                // The jump may be a correction, which the next poll confirms.
+                (polled, self.distrusted_since) = (None, None);
+            }
+            self.decide(now, &voters);
+            let interval = if self.distrusted_since.is_some() { TICK } else { POLL_INTERVAL };
+            if polled.as_ref().is_none_or(|(at, of)| at.elapsed() >= interval || *of != voters) {
+                let timeout = Duration::from_millis(ROUND_TRIP_MAX_MS.unsigned_abs());
+                for &voter in voters.iter().filter(|voter| **voter != self.node.node_id) {
+                    let (cluster, deadline) = (self.cluster.clone(), Instant::now() + timeout);
+                    requests.push(async move {
+                        (voter, now, cluster.request_time(voter, deadline).await)
+                    });
+                }
+                polled = Some((Instant::now(), voters));
+            }
+            tokio::select! {
+                biased;
+                Some((voter, sent, vote)) = requests.next() => {
+                    if let Some(vote) = vote {
+                        self.trust.handle_vote(voter, vote, sent, self.clock.read());
+                    }
+                }
+                () = self.clock.wait_for_jump() => {}
+                () = sleep(TICK) => {}
+            }
+        }
+    }
+
+    fn configure(&mut self) {
+        let image = self.quorum.image();
+        if self.configured_at != image.applied_index() {
+            self.configured_at = image.applied_index();
+            self.trust.set_limits(limits(&self.node, &image));
+        }
+    }
+
+    fn voters(&self) -> BTreeSet<NodeId> {
+        let status = self.quorum.status();
+        let members = status.configuration.members.iter();
+        let voters = members.filter(|(peer, _)| status.configuration.is_voter(**peer));
+        voters.map(|(_, member)| member.node_id).collect()
+    }
+
+    fn decide(&mut self, now: Reading, voters: &BTreeSet<NodeId>) {
+        let verdict = self.trust.decide(now, voters);
+        self.clock.set_verdict(verdict);
+        self.metrics.trusted.set(u8::from(verdict.distrust.is_none()));
+        self.metrics.offset.set(verdict.ahead_ms as f64 / 1e3);
+        let Some(distrust) = verdict.distrust else {
+            self.distrusted_since = None;
+            if self.logged.take().is_some() {
+                self.clock.set_problem(None);
+                info!("the wall clock is trusted again; expiry by time resumes");
+            }
+            return;
+        };
+        if self.distrusted_since.get_or_insert_with(Instant::now).elapsed() >= REPORT_DELAY {
+            let (cause, next) = explain(distrust);
+            if self.logged.replace(discriminant(&distrust)) != Some(discriminant(&distrust)) {
+                warn!("{cause}: {next}");
+            }
+            self.clock.set_problem(Some((cause, next.to_owned())));
+        }
+    }
+}
+
+fn limits(node: &NodeConfig, image: &MetadataImage) -> Limits {
+    let broker = image.config_map(&ConfigResource::broker(node.node_id));
+    let cluster_default = image.config_map(&ConfigResource::all_brokers());
+    let config = SelfCheckConfig::resolve(node.layers(&broker, &cluster_default));
+    Limits { max_skew_ms: config.clock_max_skew_ms, hold_ms: config.clock_jump_hold_ms }
+}
+
+/// The cause and the next step.
+fn explain(distrust: Distrust) -> (String, &'static str) {
+    let (cause, next) = match distrust {
+        Distrust::Outvoted { ahead_ms } => (
+            format!("its clock is {} the majority of the voters", difference(ahead_ms)),
+            "synchronize the host's clock with NTP; 'timedatectl' shows its status",
+        ),
+        Distrust::Jumped { by_ms, hold_left_ms, is_at_start } => (
+            format!(
+                "its clock is {} the time before {}; it accepts the new time in {}",
+                difference(by_ms),
+                if is_at_start { "it last stopped" } else { "a jump" },
+                span(hold_left_ms),
+            ),
+            "correct the host's clock before then if it is wrong; to accept it now, run 'ottla \
+             config set --brokers ottla.clock.jump.hold.ms=0', and unset that key afterwards",
+        ),
+        Distrust::Unconfirmed { agreeing, disagreeing, voters } => (
+            format!(
+                "no majority confirms its clock: of {voters} voters, {agreeing} agree, \
+                 {disagreeing} disagree, and the others report no usable time"
+            ),
+            "check that the voters are running, and synchronize their clocks with NTP",
+        ),
+    };
+    (format!("the node expires nothing by time, because {cause}"), next)
+}
+
+fn difference(ahead_ms: i64) -> String {
+    format!("{} {}", span(ahead_ms), if ahead_ms < 0 { "behind" } else { "ahead of" })
+}
+
+fn span(ms: i64) -> String {
+    let seconds = ms.unsigned_abs() as f64 / 1e3;
+    let units = [(86_400.0, "days"), (3_600.0, "hours"), (60.0, "minutes")];
+    let (size, unit) =
+        units.into_iter().find(|(size, _)| seconds >= 2.0 * size).unwrap_or((1.0, "seconds"));
+    format!("{:.0} {unit}", seconds / size)
+}
