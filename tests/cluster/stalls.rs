@@ -1,4 +1,4 @@
-//! A blocked disk or blocked data workers stall nothing else.
+//! A blocked disk or blocked data workers stall nothing else. If they stay blocked, other nodes lead.
 
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::common::{
 const TOPIC: &str = "stalls";
 /// Longer than every timeout in [`SETTINGS`].
 const STALL: Duration = Duration::from_millis(3_500);
+const STALL_TIMEOUT: &str = "ottla.broker.stall.timeout.ms";
 const SETTINGS: [(&str, &str); 4] = [
     ("broker.heartbeat.interval.ms", "200"),
     ("broker.session.timeout.ms", "3000"),
@@ -133,9 +134,9 @@ async fn a_blocked_disk_stalls_no_other_disk_and_gets_no_node_fenced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn blocked_data_workers_cause_no_election_and_get_no_node_fenced() {
+async fn briefly_blocked_data_workers_cause_no_election_and_get_no_node_fenced() {
     let cluster = TestCluster::new(3).with_separate_runtimes();
-    let nodes = cluster.three(&SETTINGS).await;
+    let nodes = cluster.three(&[&SETTINGS[..], &[(STALL_TIMEOUT, "600000")]].concat()).await;
     create_topic(&nodes, 3).await;
     let client = nodes[0].client();
     join_all([0, 1, 2].map(|index| write(client.clone(), index))).await;
@@ -231,11 +232,123 @@ async fn fetches_that_wait_for_one_disk_delay_no_fetch_from_another() {
     node.stop().await;
 }
 
+/// The number of stalls of `component` that `node` has counted.
+fn stalls(node: &TestNode, component: &str) -> f64 {
+    node.metric(&format!("ottla_stalls_total{{component=\"{component}\"}}")).unwrap()
+}
+
+/// Three nodes with their own runtimes and a short stall timeout. Each leads one partition.
+async fn watched(cluster: &TestCluster, machines: &[Machine; 3]) -> Vec<TestNode> {
+    let nodes = cluster.all(machines, &[(STALL_TIMEOUT, "2000")]).await;
+    create_topic(&nodes, 3).await;
+    join_all([0, 1, 2].map(|index| write(nodes[1].client(), index))).await;
+    nodes[1].set(Resource::Topic(TOPIC.to_owned()), "min.insync.replicas", "2").await;
+    nodes
+}
+
+/// Blocks `count` data workers of node 1 at `gate`.
+async fn block_workers(cluster: &TestCluster, gate: &Gate, count: usize) {
+    for blocked in 1..=count {
+        let worker = gate.clone();
+        cluster.data_runtime(1).spawn(async move { worker.pass() });
+        eventually("a worker is blocked", || (gate.blocked() == blocked).then_some(())).await;
+    }
+}
+
+/// Asserts that node 1 loses its leaderships, and is in sync again after `blocked` is dropped.
+async fn assert_fenced_until_dropped(nodes: &[TestNode], component: &str, blocked: impl Sized) {
+    let image = || nodes[1].node.context().image();
+    let partitions = || {
+        let image = image();
+        let topic = image.topic_by_name(TOPIC).unwrap();
+        [0, 1, 2].map(|index| topic.partition(PartitionIndex(index)).unwrap().clone())
+    };
+    let has_left = || {
+        image().broker(NodeId(1)).unwrap().fenced
+            && partitions().iter().all(|one| one.leader.is_some_and(|leader| leader.0 != 1))
+    };
+    eventually("other nodes lead", || has_left().then_some(())).await;
+    // Metadata lists a fenced broker for 3 s more. A client that picks it waits for its own timeout.
+    sleep(STALL).await;
+    join_all([0, 1, 2].map(|index| write(nodes[1].client(), index))).await;
+    drop(blocked);
+    let is_in_sync = || partitions().iter().all(|one| one.isr.len() == 3);
+    eventually("the node is in sync again", || is_in_sync().then_some(())).await;
+    assert!(stalls(&nodes[0], component) >= 1.0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_data_workers_stay_blocked_is_fenced_until_they_continue() {
+    let cluster = TestCluster::new(3).with_separate_runtimes();
+    let nodes = watched(&cluster, &Default::default()).await;
+    let gate = Gate::default();
+    let closed = gate.close();
+    block_workers(&cluster, &gate, WORKERS).await;
+    assert_fenced_until_dropped(&nodes, "data_runtime", closed).await;
+}
+
 mod long {
     use kafka_protocol::messages::DescribeLogDirsRequest;
     use ottla::client::{Lane, Target};
 
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn one_blocked_data_worker_gets_its_node_fenced() {
+        let cluster = TestCluster::new(3).with_separate_runtimes();
+        let nodes = watched(&cluster, &Default::default()).await;
+        let gate = Gate::default();
+        let closed = gate.close();
+        block_workers(&cluster, &gate, 1).await;
+        assert_fenced_until_dropped(&nodes, "data_worker", closed).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_blocked_appender_gets_its_node_fenced() {
+        let cluster = TestCluster::new(3).with_separate_runtimes();
+        let nodes = watched(&cluster, &Default::default()).await;
+        let closed = nodes[0].hold_logs();
+        let _writes = [0, 1, 2].map(|index| tokio::spawn(write(nodes[1].client(), index)));
+        assert_fenced_until_dropped(&nodes, "disk_write", closed).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn blocked_read_threads_are_reported_by_the_doctor() {
+        let machine = Machine::with_two_directories();
+        let node = TestCluster::standalone(&machine, &[(STALL_TIMEOUT, "1000")]).await;
+        for topic in ["first", "second"] {
+            node.create_topic(topic).await;
+        }
+        let topic = if is_in_second_directory(&node, "first", 0) { "first" } else { "second" };
+        for _ in 0..12 {
+            node.produce(topic, [record("key", None, 1)]).await[0].as_ref().unwrap();
+        }
+        let closed = machine.second_gate().close_for_reads();
+        for offset in 0..12 {
+            let mut consumer = Consumer::new(node.client(), ConsumerConfig::default());
+            consumer.assign([(Partition::new(topic, 0), offset)]);
+            tokio::spawn(async move { drop(consumer.poll(LONG).await) });
+        }
+        eventually("a stall", || (stalls(&node, "disk_read") > 0.0).then_some(())).await;
+        node.command("doctor --only nodes --timeout 60s").await.assert(1, "[node-stalled] node 1");
+        // No other node could lead.
+        assert!(!node.node.context().quorum.image().broker(NodeId(1)).unwrap().fenced);
+        drop(closed);
+        let stalled = || node.metric("ottla_stalled{component=\"disk_read\"}");
+        eventually("the recovery", || (stalled() == Some(0.0)).then_some(())).await;
+    }
+
+    /// Each task waits longer than the stall timeout for its turn, but the workers keep polling.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_overloaded_node_is_not_fenced() {
+        let cluster = TestCluster::new(3).with_separate_runtimes();
+        let nodes = watched(&cluster, &Default::default()).await;
+        let tasks = (0..8_000).map(|_| {
+            cluster.data_runtime(1).spawn(async { std::thread::sleep(Duration::from_millis(2)) })
+        });
+        join_all(tasks.collect::<Vec<_>>()).await;
+        assert_eq!(stalls(&nodes[0], "data_runtime") + stalls(&nodes[0], "data_worker"), 0.0);
+    }
 
     /// Waits out the timeouts after which a directory counts as stalled.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

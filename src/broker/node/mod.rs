@@ -69,6 +69,7 @@ use crate::{
         space::SpaceMonitor,
         tls::{Source, TlsListeners},
         token_expiry, volumes,
+        watchdog::Watchdog,
     },
     txn_channel::{Leaders, TxnChannel},
 };
@@ -389,6 +390,9 @@ impl Node {
             clean_epoch: clean_epoch.flatten().filter(|_| !partitions.has_lost_tail()),
             release: seams.release,
         };
+        let watchdog = metrics::with_local_recorder(&seams.registry, || {
+            Watchdog::new(&config, Arc::clone(&partitions), runtimes)
+        });
         let lifecycle = lifecycle::Lifecycle {
             config: dynamic.clone(),
             published: published.clone(),
@@ -396,7 +400,9 @@ impl Node {
             quorum: handle.clone(),
             controllers: cluster.controllers(),
             runtimes: runtimes.clone(),
+            stuck: watchdog.subscribe(),
         };
+        runtimes.spawn(Workload::Control, tasks, watchdog.run());
         let failures = failure::FailureMonitor {
             config: dynamic.clone(),
             published: published.clone(),

@@ -55,7 +55,7 @@ pub use alter::AskController;
 pub use bug::Bug;
 pub use directories::Misplaced;
 pub use internal_log::InternalLog;
-pub(crate) use io::DirectoryIo;
+pub(crate) use io::{DirectoryIo, HANG_TIMEOUT};
 #[doc(hidden)]
 pub use log_reports::log_report;
 pub use manager::{OpenError, Partitions, PartitionsConfig};

@@ -16,6 +16,7 @@ use tokio::{
 use tracing::{info, warn};
 use uuid::Uuid;
 
+use super::watchdog::Stuck;
 use crate::{
     base::{BrokerEpoch, DirectoryId, Runtimes},
     cluster::{
@@ -133,6 +134,7 @@ pub(crate) struct Lifecycle {
     pub(crate) quorum: Handle,
     pub(crate) controllers: Controllers,
     pub(crate) runtimes: Runtimes,
+    pub(crate) stuck: watch::Receiver<Stuck>,
 }
 
 impl Lifecycle {
@@ -299,13 +301,9 @@ impl Lifecycle {
         let directories = self.partitions.directories();
         let offline = directories.iter().filter(|directory| directory.failure().is_some());
         let offline = offline.filter_map(|directory| Some(directory.meta()?.directory_id.0));
-        let hangs = self.partitions.disk_hangs() && self.others_may_lead();
-        if hangs {
-            warn!(
-                "a log directory's disk is unresponsive: moving leadership to other brokers until \
-                 it recovers"
-            );
-            // This node may not follow any more what is decided.
+        let want_fence = self.wants_fence();
+        if want_fence {
+            // This node may be unable to apply the new leaders.
             self.partitions.lose_touch(&self.runtimes);
         }
         let applied = i64::try_from(self.published.image().applied_index()).unwrap_or(i64::MAX);
@@ -313,7 +311,7 @@ impl Lifecycle {
             .with_broker_id(self.config.node_id().wire().into())
             .with_broker_epoch(epoch.0)
             .with_current_metadata_offset(applied)
-            .with_want_fence(hangs)
+            .with_want_fence(want_fence)
             .with_want_shut_down(want_shut_down)
             .with_offline_log_dirs(offline.collect());
         let (response, index) = self.call_controller(Request::BrokerHeartbeat(request)).await?;
@@ -324,6 +322,15 @@ impl Lifecycle {
             Some(error) => Err(RegistrationError::Refused(error)),
             None => Ok((response.is_fenced, index)),
         }
+    }
+
+    /// Whether other brokers should lead because this one is stuck.
+    fn wants_fence(&self) -> bool {
+        // The published image is stale while the data runtime is stuck.
+        let (image, node) = (self.quorum.image(), self.config.node_id());
+        let others = || image.brokers().filter(|broker| broker.id != node);
+        let active = others().filter(|broker| broker.is_active()).count();
+        self.stuck.borrow().wants_fence(active, others().count() - active)
     }
 
     fn others_may_lead(&self) -> bool {
@@ -408,6 +415,7 @@ impl Lifecycle {
         mut stop: watch::Receiver<bool>,
     ) {
         let mut failures = self.partitions.failures();
+        let mut stuck = self.stuck.clone();
         let own = self.config.node_id();
         let mut told = 0;
         let mut quorum = self.quorum.watch_status();
@@ -420,6 +428,7 @@ impl Lifecycle {
                 () = time::sleep(every) => {}
                 // The sooner others lead what was in a log directory that has failed.
                 Ok(()) = failures.changed() => {}
+                Ok(()) = stuck.changed() => {}
                 // A new controller shrinks no ISR before it has heard from a remaining member.
                 true = async {
                     quorum.wait_for(|now| now.raft.term > term && now.leader().is_some()).await.is_ok()

@@ -35,3 +35,4 @@ pub(crate) mod token_expiry;
 pub(crate) mod tombstones;
 pub(crate) mod topic_metrics;
 pub(crate) mod volumes;
+pub(crate) mod watchdog;

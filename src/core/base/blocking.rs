@@ -76,6 +76,8 @@ struct Queue {
 #[derive(Default)]
 struct Jobs {
     waiting: VecDeque<(Job, Option<OwnedSemaphorePermit>)>,
+    /// The number of jobs that threads have taken.
+    started: u64,
     threads: usize,
     is_stopped: bool,
 }
@@ -132,6 +134,7 @@ impl Queue {
         let mut jobs = self.jobs.lock();
         loop {
             if let Some((job, _)) = jobs.waiting.pop_front() {
+                jobs.started += 1;
                 return Some(job);
             }
             if jobs.is_stopped {
@@ -210,6 +213,16 @@ impl Blocking {
     pub fn parallelism(&self) -> usize {
         let Kind::Threads(_) = self.0 else { return 1 };
         thread::available_parallelism().map_or(1, usize::from)
+    }
+
+    /// A number that changes whenever a job starts, or `None` if no job waits for a thread. It never
+    /// blocks: a locked queue yields a constant, because a stuck thread may hold the lock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn progress(&self) -> Option<u64> {
+        let Kind::Threads(pool) = &self.0 else { return None };
+        let Some(jobs) = pool.0.jobs.try_lock() else { return Some(u64::MAX) };
+        (!jobs.waiting.is_empty()).then_some(jobs.started)
     }
 
     /// Queues `job` without waiting for capacity, so the caller must bound the number of its jobs.

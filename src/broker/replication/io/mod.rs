@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The longest that an append or a flush takes on a working disk.
-const HANG_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 /// A directory has one appender for every two cores, up to this many.
 const APPENDERS_MAX: usize = 4;
 /// Syncs of several files overlap in the file system, so more threads than cores pay off.
@@ -115,7 +115,16 @@ impl Partitions {
         io.expect("the directory belongs to this node")
     }
 
-    /// Whether a write to some log directory hangs, so that other nodes should lead.
+    /// For each log directory, numbers that change when its writes and its reads make progress, or
+    /// `None` if nothing waits. It never blocks: a locked queue yields a constant.
+    pub(crate) fn io_progress(&self) -> impl Iterator<Item = (Option<u64>, Option<u64>)> {
+        self.shared.io.iter().map(|io| {
+            let write = io.queues.try_lock().map_or(Some(u64::MAX), |it| it.oldest_job_number());
+            (write, io.read.progress())
+        })
+    }
+
+    /// Whether a write to some log directory hangs.
     #[must_use]
     pub fn disk_hangs(&self) -> bool {
         let mut oldest = self.shared.io.iter().filter_map(|io| io.queues.lock().oldest_job());

@@ -52,6 +52,10 @@ impl Queues {
         self.in_flight.values().next().copied()
     }
 
+    pub(super) fn oldest_job_number(&self) -> Option<u64> {
+        self.in_flight.keys().next().copied()
+    }
+
     fn start_commit(&mut self) {
         if !self.commits.is_empty() && !std::mem::replace(&mut self.is_committing, true) {
             self.due.push(Job::Commit);
