@@ -72,6 +72,17 @@ pub async fn features(client: &Client) -> Result<Vec<Feature>, ClientError> {
 /// # Errors
 /// If the broker is unreachable or rejects the request.
 pub async fn node(client: &Client) -> Result<Inspection, ClientError> {
+    Ok(node_with_health(client).await?.0)
+}
+
+/// Like [`node`], with what the broker has found wrong with itself.
+///
+/// # Errors
+/// If the broker is unreachable or rejects the request.
+#[doc(hidden)]
+pub async fn node_with_health(
+    client: &Client,
+) -> Result<(Inspection, node_report::Health), ClientError> {
     let api = ApiKey::DescribeLogDirs;
     let request = DescribeLogDirsRequest::default()
         .with_topics(Some(Vec::new()))
@@ -94,11 +105,13 @@ pub async fn node(client: &Client) -> Result<Inspection, ClientError> {
         total_bytes: result.total_bytes,
         replicas: Vec::new(),
     });
-    let report = response.unknown_tagged_fields.get(&node_report::TAG).map(|value| {
+    let value = response.unknown_tagged_fields.get(&node_report::TAG);
+    let health = value.map(|value| node_report::Health::decode(value)).unwrap_or_default();
+    let report = value.map(|value| {
         NodeReport::decode(value)
             .ok_or_else(|| ClientError::Missing { api, subject: "the node's report".into() })
     });
-    Ok(Inspection { directories: directories.collect(), report })
+    Ok((Inspection { directories: directories.collect(), report }, health))
 }
 
 /// The voters of the metadata quorum. Waits while the quorum has no leader.

@@ -13,7 +13,7 @@ use crate::{
     config::HTTP_LISTENER,
     log::Dir,
     observability::Registry,
-    protocol::node_report::{Certificate, CertificateRole, NodeReport, Volume},
+    protocol::node_report::{Certificate, CertificateRole, Health, NodeReport, Volume},
     security::{Operation, Resource},
 };
 
@@ -41,8 +41,11 @@ impl Host {
     }
 
     /// The fields of a report that describe the host. Blocks.
-    fn inspect(&self) -> NodeReport {
+    fn inspect(&self) -> (NodeReport, Health) {
         let metrics = self.registry.snapshot();
+        let mut health = Health::default();
+        let stalled = metrics.gauges("ottla_stalled").filter(|(_, value)| *value > 0.0);
+        health.stalled = stalled.map(|(component, _)| component.to_owned()).collect();
         let udp_buffer = |direction: &str| {
             let mut buffers = metrics.gauges("ottla_cluster_udp_buffer_bytes");
             buffers.find(|(label, _)| *label == direction).map(|(_, bytes)| bytes as u64)
@@ -63,7 +66,7 @@ impl Host {
             .map(|(role, seconds)| Certificate { role, expires_ms: (seconds * 1e3) as i64 })
             .collect();
         let open_files = metrics.gauges("process_open_fds").next().map(|(_, count)| count as u64);
-        NodeReport {
+        let report = NodeReport {
             open_files_max: self.logs.as_ref().and_then(|dir| dir.open_files_max()),
             open_files,
             udp_receive_bytes: udp_buffer("receive"),
@@ -71,7 +74,8 @@ impl Host {
             metadata_volume: self.metadata.as_deref().map(volume),
             certificates,
             ..NodeReport::default()
-        }
+        };
+        (report, health)
     }
 }
 
@@ -85,10 +89,10 @@ fn volume(dir: &dyn Dir) -> Volume {
 /// The value of the tagged field: a report, or nothing if it could not be created in time.
 pub(super) async fn encoded(context: &RequestContext) -> Bytes {
     let report = timeout(TIMEOUT, report(context)).await.ok().flatten();
-    report.map(|report| report.encode()).unwrap_or_default()
+    report.map(|(report, health)| health.encode_with(&report)).unwrap_or_default()
 }
 
-async fn report(context: &RequestContext) -> Option<NodeReport> {
+async fn report(context: &RequestContext) -> Option<(NodeReport, Health)> {
     let host = context.host.get()?.clone();
     // The job holds the lock, because it continues after a timeout.
     let in_progress = Arc::clone(&host.in_progress).lock_owned().await;
@@ -96,13 +100,15 @@ async fn report(context: &RequestContext) -> Option<NodeReport> {
         let _in_progress = in_progress;
         host.inspect()
     };
-    let of_host = context.partitions.blocking().run(inspect).await.ok()?;
+    let (of_host, mut health) = context.partitions.blocking().run(inspect).await.ok()?;
+    let clock = context.cluster.clock();
+    health.clock_problem = clock.and_then(|clock| clock.problem());
     let image = context.image();
     let hidden = image
         .topics()
         .filter(|topic| !context.may(Operation::Describe, Resource::topic(&topic.name)));
     let unlisted = image.brokers().filter(|broker| broker.endpoint(context.listener()).is_none());
-    Some(NodeReport {
+    let report = NodeReport {
         node: context.node_id().wire(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         has_quorum_leader: context.quorum.status().leader().is_some(),
@@ -110,7 +116,9 @@ async fn report(context: &RequestContext) -> Option<NodeReport> {
         disk_hangs: context.partitions.disk_hangs(),
         nodes_without_listener: unlisted.map(|broker| broker.id.wire()).collect(),
         hidden_topics: hidden.count() as u64,
-        wall_ms: context.clock.wall_ms(),
+        // The host's time, because the node's clock hides an error that it can correct.
+        wall_ms: clock.map_or_else(|| context.clock.wall_ms(), |clock| clock.read().wall_ms),
         ..of_host
-    })
+    };
+    Some((report, health))
 }

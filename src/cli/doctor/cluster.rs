@@ -120,12 +120,29 @@ fn voter_count(voters: usize, facts: &Facts, out: &mut Diagnosis) {
 }
 
 pub(super) fn nodes(facts: &Facts, out: &mut Diagnosis) {
+    for node in &facts.nodes {
+        for component in &node.health.stalled {
+            let (cause, next) = match component.as_str() {
+                // The `disks` check reports it.
+                "disk_write" => continue,
+                "disk_read" => (
+                    "all read threads of a log directory are blocked",
+                    "check the node's disks and the kernel log (dmesg)",
+                ),
+                _ => (
+                    "a data thread of the node is stuck",
+                    "save a stack dump of the process for a bug report, then restart the node",
+                ),
+            };
+            out.report(Fault::NodeStalled, &node.object(), cause, next);
+        }
+    }
     for node in facts.nodes.iter().filter(|node| node.fenced) {
         let (cause, next) = match node.contact {
             Contact::Reached => (
                 "the node is running but fenced, so it leads no partition",
-                "check the node's /readyz and its log: it may be starting, have a hung disk or be \
-                 unable to reach the controller over UDP",
+                "check the node's /readyz and its log: it may be starting, stuck, have a hung disk \
+                 or be unable to reach the controller over UDP",
             ),
             _ => (
                 "the node is fenced and does not respond at its advertised address",

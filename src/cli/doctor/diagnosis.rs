@@ -61,6 +61,7 @@ faults! {
     VoterLagging: Quorum, Warning;
     TooFewVoters: Quorum, Warning;
     EvenVoters: Quorum, Warning;
+    NodeStalled: Nodes, Error;
     NodeFenced: Nodes, Error;
     AddressUnreachable: Addresses, Error;
     AddressMisdirected: Addresses, Error;
@@ -80,6 +81,7 @@ faults! {
     FileLimitLow: Files, Warning;
     UdpBuffersSmall: Udp, Warning;
     ClockSkew: Clocks, Warning;
+    ExpirySuspended: Clocks, Warning;
     CertificateExpired: Certificates, Error;
     CertificateExpiring: Certificates, Warning;
     ListenerUnencrypted: Settings, Warning;

@@ -11,7 +11,7 @@ use crate::{
         inspect::{Settings, Voter},
     },
     cluster::damage::Report,
-    protocol::node_report::NodeReport,
+    protocol::node_report::{Health, NodeReport},
 };
 
 /// A fact, or the reason why it is unknown.
@@ -95,6 +95,8 @@ pub(super) struct Node {
     pub(super) directories: Fact<Vec<Directory>>,
     pub(super) report: Fact<NodeReport>,
     pub(super) clock: Fact<ClockSample>,
+    /// Empty without a report.
+    pub(super) health: Health,
     pub(super) settings: Fact<Settings>,
     pub(super) features: Fact<Vec<Feature>>,
     /// The cause and the next step, if the node knows no quorum leader.
@@ -116,6 +118,7 @@ impl Node {
             directories: Err(gap.clone()),
             report: Err(gap.clone()),
             clock: Err(gap.clone()),
+            health: Health::default(),
             settings: Err(gap.clone()),
             features: Err(gap),
             quorum_problem: None,

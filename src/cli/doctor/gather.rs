@@ -22,7 +22,7 @@ use crate::{
         inspect::{self, Inspection, Settings},
     },
     cluster::{ClusterStatus, damage::Report},
-    protocol::operator,
+    protocol::{node_report::Health, operator},
 };
 
 /// The number of nodes that are inspected concurrently.
@@ -140,8 +140,15 @@ impl Inspector<'_> {
             within(self.step, inspect::features(&client)),
             within(self.step, node_settings(&client, id)),
         );
-        let (directories, report, clock) = match self.inspection(&client).await {
-            Ok(Sample { inspection: Inspection { directories, report }, sent_ms, received_ms }) => {
+        let sample = self.inspection(&client).await;
+        let health = sample.as_ref().map(|sample| sample.health.clone()).unwrap_or_default();
+        let (directories, report, clock) = match sample {
+            Ok(Sample {
+                inspection: Inspection { directories, report },
+                sent_ms,
+                received_ms,
+                ..
+            }) => {
                 let report = match report {
                     Some(report) => report.map_err(Gap::from),
                     None => Err(Gap::new(
@@ -175,6 +182,7 @@ impl Inspector<'_> {
             directories,
             report,
             clock,
+            health,
             settings,
             features,
             quorum_problem,
@@ -228,6 +236,7 @@ async fn node_settings(client: &Client, node: i32) -> Result<Settings, ClientErr
 /// A response, with this machine's wall clock before and after the request.
 struct Sample {
     inspection: Inspection,
+    health: Health,
     sent_ms: i64,
     received_ms: i64,
 }
@@ -235,8 +244,8 @@ struct Sample {
 impl Sample {
     async fn take(client: &Client) -> Result<Self, ClientError> {
         let sent_ms = SystemClock.wall_ms();
-        let inspection = inspect::node(client).await?;
-        Ok(Self { inspection, sent_ms, received_ms: SystemClock.wall_ms() })
+        let (inspection, health) = inspect::node_with_health(client).await?;
+        Ok(Self { inspection, health, sent_ms, received_ms: SystemClock.wall_ms() })
     }
 
     const fn round_trip_ms(&self) -> u64 {

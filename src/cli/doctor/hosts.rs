@@ -182,6 +182,9 @@ pub(super) fn udp(facts: &Facts, out: &mut Diagnosis) {
 pub(super) fn clocks(facts: &Facts, out: &mut Diagnosis) {
     let mut samples: Vec<(&Node, ClockSample)> = Vec::new();
     for node in &facts.nodes {
+        if let Some((cause, next)) = &node.health.clock_problem {
+            out.report(Fault::ExpirySuspended, &node.object(), cause.as_str(), next.as_str());
+        }
         match out.require(Check::Clocks, &node.object(), &node.clock) {
             Some(sample) if sample.error_ms > SKEW_MAX_MS => {
                 let gap = Gap::new(

@@ -68,6 +68,7 @@ fn node(id: i32) -> Node {
         directories: Ok(vec![directory]),
         report: Ok(report),
         clock: Ok(ClockSample { offset_ms: 0, error_ms: 5 }),
+        health: Default::default(),
         settings: Ok(settings(&[
             ("listeners", "SASL_SSL://:9092,PLAINTEXT://localhost:9093,CONTROLLER://:9094"),
             ("authorizer.class.name", STANDARD_AUTHORIZER),
@@ -273,6 +274,9 @@ const CASES: &[Case] = &[
     (ClockSkew, "node 2", "2.5 s behind", |f| f.set_clock(1, -2_500, 5)),
     (ClockSkew, "node 2", "ahead of", |f| f.set_clock(1, i64::MAX, 5)),
     (ClockSkew, "cluster", "this machine's", |f| (0..3).for_each(|index| f.set_clock(index, 90_000, 5))),
+    (ExpirySuspended, "node 2", "jump", |f| f.nodes[1].health.clock_problem = Some(("a jump".into(), "wait".into()))),
+    (NodeStalled, "node 2", "stack dump", |f| f.nodes[1].health.stalled = vec!["data_worker".into()]),
+    (NodeStalled, "node 2", "read threads", |f| f.nodes[1].health.stalled = vec!["disk_read".into()]),
     (CertificateExpired, "node 2", "--renew", |f| f.report().certificates[0].expires_ms = NOW_MS - 1),
     (CertificateExpiring, "node 2", "2027-01-15T08:00:00Z", |f| f.report().certificates[0].expires_ms = NOW_MS),
     (ListenerUnencrypted, "node 2", "or authentication", |f| f.set("listeners", "PLAINTEXT://:9092")),

@@ -95,6 +95,41 @@ impl NodeReport {
     }
 }
 
+/// What a node has found wrong with itself. These are further fields of the report's JSON object,
+/// which earlier releases omit.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Health {
+    /// The cause and the next step, if the node distrusts its clock.
+    pub clock_problem: Option<(String, String)>,
+    /// The components that make no progress, as the metric `ottla_stalled` names them.
+    pub stalled: Vec<String>,
+}
+
+impl Health {
+    /// The value of the tagged field, with both parts.
+    #[must_use]
+    pub fn encode_with(&self, report: &NodeReport) -> Bytes {
+        #[derive(Serialize)]
+        struct Both<'a> {
+            #[serde(flatten)]
+            report: &'a NodeReport,
+            #[serde(flatten)]
+            health: &'a Health,
+        }
+        // Serializing plain structs cannot fail.
+        serde_json::to_vec(&Both { report, health: self }).unwrap_or_default().into()
+    }
+
+    /// Returns the default if `value` is not a report.
+    #[must_use]
+    pub fn decode(value: &[u8]) -> Self {
+        serde_json::from_slice(value).unwrap_or_default()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,6 +143,18 @@ mod tests {
         let extended = [br#"{"later":1,"#.as_slice(), &encoded[1..]].concat();
         assert_eq!(NodeReport::decode(&encoded).as_ref(), Some(&report));
         assert_eq!(NodeReport::decode(&extended), Some(report));
+    }
+
+    #[test]
+    fn health_shares_the_object_and_is_empty_for_an_earlier_release() {
+        let report = NodeReport { node: 3, ..NodeReport::default() };
+        let health = Health { stalled: vec!["disk_read".to_owned()], ..Health::default() };
+        let encoded = health.encode_with(&report);
+        assert_eq!(Health::decode(&report.encode()), Health::default());
+        assert_eq!(
+            (NodeReport::decode(&encoded), Health::decode(&encoded)),
+            (Some(report), health)
+        );
     }
 
     #[test]
