@@ -1,4 +1,4 @@
-//! The free space of the volumes that store the log directories and the metadata directory.
+//! The free space and inodes of the volumes that store the log directories and the metadata directory.
 //!
 //! Each directory has its own task, so a disk that hangs delays neither a scrape nor the other disks.
 //! Its series are absent while it does not respond, because an old value would look current.
@@ -10,7 +10,7 @@ use tokio::{task::JoinSet, time};
 
 use crate::{
     base::Blocking,
-    log::{Dir, Space},
+    log::{Capacity, Dir},
     observability::{Registry, Render},
     replication::{Partitions, StallDetector},
 };
@@ -43,26 +43,30 @@ async fn poll(dir: Arc<dyn Dir>, role: &'static str, pool: Blocking, registry: R
     let latest = Arc::new(Mutex::new(None));
     let (weak, location) = (Arc::downgrade(&latest), dir.location());
     registry.on_render(Box::new(move |render| {
-        if let Some(space) = weak.upgrade().and_then(|latest| *latest.lock()) {
-            render_space(space, &[("directory", &location), ("role", role)], render);
+        if let Some(capacity) = weak.upgrade().and_then(|latest| *latest.lock()) {
+            render_capacity(capacity, &[("directory", &location), ("role", role)], render);
         }
     }));
     // It queues no further query behind one that hangs.
     let queries = StallDetector::new(INTERVAL);
     loop {
         let dir = Arc::clone(&dir);
-        let space = queries.try_run(&pool, move || dir.space().ok()).await;
-        *latest.lock() = space.flatten();
+        let capacity = queries.try_run(&pool, move || dir.capacity().ok()).await;
+        *latest.lock() = capacity.flatten();
         time::sleep(INTERVAL).await;
     }
 }
 
-fn render_space(space: Space, labels: &[(&str, &str)], render: &mut Render) {
+fn render_capacity(capacity: Capacity, labels: &[(&str, &str)], render: &mut Render) {
     let mut gauge = |name, help, value: u64| render.gauge(name, help, labels, value as f64);
     gauge(
         "ottla_directory_free_bytes",
         "Space that the node can still use on the directory's volume.",
-        space.usable_bytes,
+        capacity.free_bytes,
     );
-    gauge("ottla_directory_total_bytes", "Size of the directory's volume.", space.total_bytes);
+    gauge("ottla_directory_total_bytes", "Size of the directory's volume.", capacity.total_bytes);
+    if let Some((total, free)) = capacity.inodes {
+        gauge("ottla_directory_free_inodes", "Files that still fit on the volume.", free);
+        gauge("ottla_directory_total_inodes", "Files that fit on the volume in total.", total);
+    }
 }

@@ -43,5 +43,11 @@ async fn a_real_directory_that_stores_logs_and_metadata_has_one_series() {
     let free = eventually("the free space", || values("ottla_directory_free_bytes")).await;
     let total = eventually("the size", || values("ottla_directory_total_bytes")).await;
     assert!(free.len() == 1 && 0.0 < free[0] && free[0] <= total[0], "{free:?} of {total:?}");
+    // Some file systems, such as Btrfs, have no limit on inodes.
+    let inodes = rustix::fs::statvfs(std::env::temp_dir()).unwrap().f_files;
+    let (free, total) =
+        (values("ottla_directory_free_inodes"), values("ottla_directory_total_inodes"));
+    assert_eq!(total.is_some(), inodes > 0);
+    assert!(free <= total, "{free:?} of {total:?}");
     assert!(node.registry.render().contains("role=\"log,metadata\""));
 }
