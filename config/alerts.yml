@@ -117,6 +117,14 @@ groups:
         annotations:
           summary: "{{ $value }} reassignments are waiting for an offline node or log directory"
           action: "Run ottla topic reassign --verify to find the node. Start it, or cancel the reassignments with --cancel."
+      - alert: OttlaBalancerIsBlocked
+        expr: max(ottla_moves{state="planned"}) > 0 and max(ottla_moves{state="running"}) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "the balancer has {{ $value }} moves planned, but none is running"
+          action: "Run ottla doctor. Check for offline nodes, full disks and waiting reassignments."
+          runbook: docs/reassignment.md#the-balancer
       - alert: OttlaFlushesFail
         expr: increase(ottla_log_flushes_failed_total[5m]) > 0
         labels: {severity: critical}
@@ -132,13 +140,32 @@ groups:
         annotations:
           summary: "p99 flush latency on {{ $labels.instance }} is {{ $value }} s"
           action: "The disk is slow or shared; acks=all writes wait for it."
+      - alert: OttlaWritesBlocked
+        expr: ottla_log_directory_writes_blocked == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.directory }} on {{ $labels.instance }} is full and rejects produces"
+          action: "Delete topics, lower their retention or enlarge the volume. Writes resume automatically."
+          runbook: docs/disaster-recovery.md#a-disk-is-full
+      - alert: OttlaInodesLow
+        expr: ottla_directory_free_inodes / ottla_directory_total_inodes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.directory }} on {{ $labels.instance }} has few inodes left"
+          action: "Each segment needs several files. Delete topics, or raise segment.bytes and segment.ms."
+          runbook: docs/disaster-recovery.md#a-disk-is-full
       - alert: OttlaDiskSpaceLow
-        expr: max without (role) (ottla_directory_free_bytes / ottla_directory_total_bytes) < 0.1
+        expr: >
+          max without (role) (ottla_directory_free_bytes / ottla_directory_total_bytes) < 0.1
+          or max without (role) (ottla_directory_free_bytes) < 2 * ottla_log_directory_reserve_bytes
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.directory }} on {{ $labels.instance }} is nearly full"
           action: "Find the largest topics in ottla_topic_size_bytes. Lower their retention, delete topics, or add disks or nodes."
+          runbook: docs/disaster-recovery.md#a-disk-is-full
       - alert: OttlaDiskFillsUp
         expr: >
           predict_linear(ottla_directory_free_bytes[1h], 4 * 3600) < 0
@@ -148,6 +175,36 @@ groups:
         annotations:
           summary: "at the last hour's rate, {{ $labels.directory }} on {{ $labels.instance }} is full within four hours"
           action: "Find the growing topics in ottla_topic_produced_bytes_total, and check their retention."
+      - alert: OttlaBudgetNearlyUsed
+        expr: ottla_budget_used_bytes / ottla_budget_limit_bytes > 0.6
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory budget for {{ $labels.budget }}"
+          action: "One principal is rejected from 75% on. Find the client that creates this state, or raise the budget."
+          runbook: docs/budgets.md#at-the-limit
+      - alert: OttlaBudgetRejects
+        expr: increase(ottla_budget_rejected_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects requests that exceed its memory budget for {{ $labels.budget }}"
+          action: "Fix the client that creates this state, or raise the budget."
+          runbook: docs/budgets.md#at-the-limit
+      - alert: OttlaClockDistrusted
+        expr: ottla_clock_trusted == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} distrusts its clock and expires nothing by time"
+          action: "Run ottla doctor, and check the host's time synchronization. Its disks fill meanwhile."
+          runbook: docs/clocks.md#if-a-node-reports-its-clock
+      - alert: OttlaNodeStalled
+        expr: increase(ottla_stalls_total[10m]) > 0 or ottla_stalled == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.component }} on {{ $labels.instance }} made no progress within the last ten minutes"
+          action: "A stuck node gives up its leaderships. Check its log, its disks and its CPU limit."
+          runbook: docs/cluster.md#stuck-nodes
       - alert: OttlaGroupFallsBehind
         expr: >
           sum by (group) (ottla_group_lag_records) > 10000

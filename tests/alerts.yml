@@ -94,3 +94,64 @@ tests:
         exp_samples:
           - {labels: '{alertname="OttlaServerErrors",api="Produce",error="KAFKA_STORAGE_ERROR"}', value: 1}
           - {labels: '{alertname="OttlaHighErrorRate",api="Fetch"}', value: 1}
+  - name: a disk alerts near its reserve, at its reserve and without inodes
+    interval: 1m
+    input_series:
+      - {series: 'ottla_directory_free_bytes{instance="near",directory="/d",role="log"}', values: 2000+0x10}
+      - {series: 'ottla_directory_total_bytes{instance="near",directory="/d",role="log"}', values: 10000+0x10}
+      - {series: 'ottla_log_directory_reserve_bytes{instance="near",directory="/d"}', values: 1250+0x10}
+      - {series: 'ottla_log_directory_writes_blocked{instance="near",directory="/d"}', values: 0+0x10}
+      - {series: 'ottla_directory_free_inodes{instance="near",directory="/d",role="log"}', values: 50+0x10}
+      - {series: 'ottla_directory_total_inodes{instance="near",directory="/d",role="log"}', values: 100+0x10}
+      - {series: 'ottla_directory_free_bytes{instance="full",directory="/d",role="log"}', values: 50+0x10}
+      - {series: 'ottla_directory_total_bytes{instance="full",directory="/d",role="log"}', values: 10000+0x10}
+      - {series: 'ottla_log_directory_reserve_bytes{instance="full",directory="/d"}', values: 100+0x10}
+      - {series: 'ottla_log_directory_writes_blocked{instance="full",directory="/d"}', values: 1+0x10}
+      - {series: 'ottla_directory_free_inodes{instance="files",directory="/d",role="log"}', values: 5+0x10}
+      - {series: 'ottla_directory_total_inodes{instance="files",directory="/d",role="log"}', values: 100+0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="OttlaDiskSpaceLow",instance="near"}', value: 1}
+          - {labels: '{alertname="OttlaDiskSpaceLow",instance="full"}', value: 1}
+          - {labels: '{alertname="OttlaWritesBlocked",instance="full"}', value: 1}
+          - {labels: '{alertname="OttlaInodesLow",instance="files"}', value: 1}
+  - name: budgets, clocks and stalls alert, and a healthy node does not
+    interval: 1m
+    input_series:
+      - {series: 'ottla_budget_used_bytes{instance="used",budget="groups"}', values: 70+0x20}
+      - {series: 'ottla_budget_limit_bytes{instance="used",budget="groups"}', values: 100+0x20}
+      - {series: 'ottla_budget_rejected_total{instance="rejects",budget="groups"}', values: 0+0x15 4+0x5}
+      - {series: 'ottla_clock_trusted{instance="clock"}', values: 1+0x10 0+0x10}
+      - {series: 'ottla_stalls_total{instance="was-stuck",component="data_runtime"}', values: 0+0x15 1+0x5}
+      - {series: 'ottla_stalls_total{instance="stuck",component="disk_write"}', values: 1+0x20}
+      - {series: 'ottla_stalled{instance="stuck",component="disk_write"}', values: 1+0x20}
+      - {series: 'ottla_budget_used_bytes{instance="healthy",budget="groups"}', values: 50+0x20}
+      - {series: 'ottla_budget_limit_bytes{instance="healthy",budget="groups"}', values: 100+0x20}
+      - {series: 'ottla_budget_rejected_total{instance="healthy",budget="groups"}', values: 4+0x20}
+      - {series: 'ottla_clock_trusted{instance="healthy"}', values: 1+0x19 0}
+      - {series: 'ottla_stalls_total{instance="healthy",component="disk_write"}', values: 1+0x20}
+      - {series: 'ottla_stalled{instance="healthy",component="disk_write"}', values: 0+0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="OttlaBudgetNearlyUsed",instance="used"}', value: 1}
+          - {labels: '{alertname="OttlaBudgetRejects",instance="rejects"}', value: 1}
+          - {labels: '{alertname="OttlaClockDistrusted",instance="clock"}', value: 1}
+          - {labels: '{alertname="OttlaNodeStalled",instance="was-stuck"}', value: 1}
+          - {labels: '{alertname="OttlaNodeStalled",instance="stuck"}', value: 1}
+  - name: the balancer alerts only while it starts none of its moves
+    interval: 1m
+    input_series:
+      - {series: 'ottla_moves{state="planned"}', values: 9+0x40}
+      - {series: 'ottla_moves{state="running"}', values: 2+0x20 0+0x20}
+    promql_expr_test:
+      - expr: &names count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: *names
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="OttlaBalancerIsBlocked"}', value: 1}
