@@ -29,6 +29,7 @@ pub(super) fn routes(api: Api) -> Api {
         .get("/tenants/detail", tenants::describe)
         .post("/tenants", tenants::create)
         .put("/tenants", tenants::alter)
+        .put("/tenants/storage-limit", tenants::limit_storage)
         .delete("/tenants", tenants::delete)
         .get("/audit", audit::list)
         .described_by(include_str!("openapi.json"))

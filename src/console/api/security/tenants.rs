@@ -1,7 +1,7 @@
 //! Tenants. The logic is that of `ottla tenant`, which the binary lends as a tool.
 
 use axum::Json;
-use ottla_core::security::tenant;
+use ottla_core::security::{quota::Quotas, tenant};
 use serde::{Deserialize, Serialize};
 
 use super::{Listing, users};
@@ -21,9 +21,27 @@ fn check_name(name: &str) -> Result<(), ApiError> {
     if tenant::is_valid_name(name) { Ok(()) } else { Err(ApiError::bad_request(tenant::NAME_RULE)) }
 }
 
+fn missing(name: &str) -> ApiError {
+    ApiError::not_found(format!("tenant {name} does not exist"))
+}
+
+#[derive(Debug, Serialize)]
+struct Tenant {
+    #[serde(flatten)]
+    summary: TenantSummary,
+    /// The limit on the size of all replicas.
+    storage_limit_bytes: Option<u64>,
+}
+
+impl Tenant {
+    fn new(summary: TenantSummary, quotas: &Quotas) -> Self {
+        Self { storage_limit_bytes: quotas.storage_limit(&summary.name), summary }
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub(super) struct Tenants {
-    tenants: Vec<TenantSummary>,
+    tenants: Vec<Tenant>,
     total: usize,
     warnings: Vec<String>,
 }
@@ -33,7 +51,8 @@ pub(super) async fn list(
     Params(listing): Params<Listing>,
 ) -> Result<Json<Tenants>, ApiError> {
     let client = call.client()?;
-    let mut names: Vec<_> = client.describe_quotas().await?.tenants().map(str::to_owned).collect();
+    let quotas = client.describe_quotas().await?;
+    let mut names: Vec<_> = quotas.tenants().map(str::to_owned).collect();
     names.retain(|name| listing.search.matches(name));
     let (names, total) = listing.page(names)?;
     let TenantReport { tenants, warnings } = if names.is_empty() {
@@ -41,7 +60,7 @@ pub(super) async fn list(
     } else {
         call.shared.tools.security.describe_tenants(&client, &names).await?
     };
-    let tenants = tenants.into_iter().map(|tenant| tenant.summary).collect();
+    let tenants = tenants.into_iter().map(|tenant| Tenant::new(tenant.summary, &quotas)).collect();
     Ok(Json(Tenants { tenants, total, warnings }))
 }
 
@@ -52,7 +71,7 @@ pub(super) struct Named {
 
 #[derive(Debug, Serialize)]
 pub(super) struct Detail {
-    tenant: TenantSummary,
+    tenant: Tenant,
     /// The SCRAM mechanisms of the tenant's user.
     mechanisms: Vec<&'static str>,
     topics: Vec<TenantTopic>,
@@ -69,9 +88,8 @@ pub(super) async fn describe(
     let (client, names) = (call.client()?, std::slice::from_ref(&name));
     let TenantReport { mut tenants, mut warnings } =
         call.shared.tools.security.describe_tenants(&client, names).await?;
-    let missing = || ApiError::not_found(format!("tenant {name} does not exist"));
     let TenantDescription { summary, mut topics, mut groups, mut findings } =
-        tenants.pop().ok_or_else(missing)?;
+        tenants.pop().ok_or_else(|| missing(&name))?;
     if topics.len().max(groups.len()).max(findings.len()) > LISTED_MAX {
         warnings.push(format!(
             "only {LISTED_MAX} topics, groups and findings are listed; `ottla tenant describe \
@@ -84,7 +102,8 @@ pub(super) async fn describe(
     findings.truncate(LISTED_MAX);
     let credentials = users::credentials(&client, &name).await?;
     let mechanisms = credentials.iter().map(|(hash, _)| hash.name()).collect();
-    Ok(Json(Detail { tenant: summary, mechanisms, topics, groups, findings, warnings }))
+    let tenant = Tenant::new(summary, &client.describe_quotas().await?);
+    Ok(Json(Detail { tenant, mechanisms, topics, groups, findings, warnings }))
 }
 
 pub(super) async fn create(
@@ -103,6 +122,29 @@ pub(super) async fn alter(
     check_name(&change.name)?;
     let (client, blocking) = (call.client()?, call.shared.host.blocking());
     call.shared.tools.security.alter_tenant(&client, blocking, &change).await.map(Json)
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StorageLimit {
+    name: String,
+    /// Required, so that an omission does not remove the limit.
+    #[serde(deserialize_with = "Option::deserialize")]
+    bytes: Option<u64>,
+}
+
+pub(super) async fn limit_storage(
+    call: Call,
+    Input(limit): Input<StorageLimit>,
+) -> Result<Json<StorageLimit>, ApiError> {
+    check_name(&limit.name)?;
+    let client = call.client()?;
+    if !client.describe_quotas().await?.tenants().any(|name| name == limit.name) {
+        return Err(missing(&limit.name));
+    }
+    let change = (tenant::STORAGE_LIMIT, limit.bytes.map(|bytes| bytes as f64));
+    client.alter_quota_keys(&tenant::entity(&limit.name), &[change]).await?;
+    Ok(Json(limit))
 }
 
 #[derive(Debug, Deserialize)]

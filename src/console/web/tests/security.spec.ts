@@ -147,9 +147,24 @@ test("a tenant is created, changed and deleted", async ({ page, secureCluster: c
   await field(page, "Partition limit").fill("7");
   await submit(page, "Save");
   await expect(page.getByText("2 of 7")).toBeVisible();
+  await button(page, "Limit storage").click();
+  await field(page, "Storage limit").fill("3 GiB");
   await checkAccessibility(page);
+  await submit(page, "Save");
+  await expect(page.getByText(/B of 3 GiB/)).toBeVisible();
+  expect(await cluster.ottla(["tenant", "describe", name])).toContain("3.00 GiB");
+  await checkAccessibility(page);
+  await button(page, "Limit storage").click();
+  await expect(field(page, "Storage limit")).toHaveValue("3 GiB");
+  await field(page, "Storage limit").fill("");
+  await submit(page, "Save");
+  await expect(page.getByText(/B of 3 GiB/)).toBeHidden();
   await logIn(page, cluster, name, password);
   expect((await page.request.get(cluster.api("/tenants"))).status()).toBe(403);
+  const unlimited = { data: { name, bytes: null } };
+  expect((await page.request.put(cluster.api("/tenants/storage-limit"), unlimited)).status()).toBe(
+    403,
+  );
 
   await logIn(page, cluster);
   await button(page, "Delete tenant").click();

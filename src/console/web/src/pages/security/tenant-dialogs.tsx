@@ -1,4 +1,4 @@
-/** Creates and changes a tenant, and shows a generated password once. */
+/** Creates and changes a tenant, limits its storage, and shows a generated password once. */
 
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
@@ -14,6 +14,7 @@ import {
   Warnings,
 } from "../../kit";
 import { request } from "../../lib/api";
+import { bytes } from "../../lib/format";
 import {
   changedValues,
   CLIENT_RATES,
@@ -27,6 +28,12 @@ const LIMITS: Rate[] = [
   { key: "partition_limit", label: "Partition limit", hint: "In all of its topics", unit: "" },
   ...CLIENT_RATES,
 ];
+
+const STORAGE: Rate = {
+  key: "bytes",
+  label: "Storage limit",
+  hint: "In all replicas of its topics, such as 500 GiB. Leave it empty for no limit.",
+};
 
 interface Changed {
   name: string;
@@ -150,6 +157,43 @@ export function TenantDialog({ tenant, onDone, onClose }: TenantDialogProps): VN
           onChange={setAdopt}
         />
       )}
+    </FormDialog>
+  );
+}
+
+interface StorageLimitProps {
+  tenant: { name: string; disk_bytes: number; storage_limit_bytes: number | null };
+  onDone: () => void;
+  onClose: () => void;
+}
+
+export function StorageLimitDialog({ tenant, onDone, onClose }: StorageLimitProps): VNode {
+  const [drafts, setDrafts] = useState<Drafts>({});
+  const current = { bytes: tenant.storage_limit_bytes };
+  const submit = async (): Promise<void> => {
+    const body = { name: tenant.name, ...current, ...changedValues([STORAGE], current, drafts) };
+    await request("PUT", "/tenants/storage-limit", { body });
+    toast(`Updated tenant ${tenant.name}.`);
+    onDone();
+  };
+  return (
+    <FormDialog
+      title={`Limit the storage of ${tenant.name}`}
+      action="Save"
+      onSubmit={submit}
+      onClose={onClose}
+    >
+      <p>
+        The tenant uses {bytes(tenant.disk_bytes)}. At the limit, producing to its topics fails. No
+        record is deleted.
+      </p>
+      <RateFields
+        rates={[STORAGE]}
+        current={current}
+        drafts={drafts}
+        placeholder="No limit"
+        onChange={setDrafts}
+      />
     </FormDialog>
   );
 }

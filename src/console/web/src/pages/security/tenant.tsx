@@ -21,8 +21,8 @@ import { request, useApi } from "../../lib/api";
 import { bytes, count, plural, sentence } from "../../lib/format";
 import { href, navigate } from "../../lib/router";
 import { CLIENT_RATES, formatRate } from "./rates";
-import { TenantDialog } from "./tenant-dialogs";
-import { partitionUse, Status, type Tenant } from "./tenants";
+import { StorageLimitDialog, TenantDialog } from "./tenant-dialogs";
+import { partitionUse, Status, storageUse, type Tenant } from "./tenants";
 
 const POLL_MS = 10_000;
 
@@ -51,6 +51,7 @@ const GROUPS: Column<Detail["groups"][number]>[] = [
 function Description({ tenant, mechanisms, topics, groups, findings }: Detail): VNode {
   const principal = `User:${tenant.name}`;
   const isFull = tenant.partition_count >= (tenant.limits.partition_limit ?? Infinity);
+  const isStorageFull = tenant.disk_bytes >= (tenant.storage_limit_bytes ?? Infinity);
   return (
     <>
       {tenant.status === "incomplete" && (
@@ -70,7 +71,13 @@ function Description({ tenant, mechanisms, topics, groups, findings }: Detail): 
           {
             label: "Size",
             value: bytes(tenant.size_bytes),
-            detail: `${bytes(tenant.disk_bytes)} in all replicas`,
+            detail: "One replica of each partition",
+          },
+          {
+            label: "Storage",
+            value: storageUse(tenant),
+            tone: isStorageFull ? "warning" : undefined,
+            detail: isStorageFull ? "At the limit, so produces fail" : "All replicas",
           },
           { label: "Groups", value: count(tenant.group_count) },
         ]}
@@ -171,10 +178,12 @@ export function TenantPage({ name }: { name: string }): VNode {
   // A copy, so that a failed poll cannot close the dialog while it shows a new password.
   const [edited, setEdited] = useState<Tenant>();
   const [isDeleting, setDeleting] = useState(false);
+  const [isLimiting, setLimiting] = useState(false);
   const tenant = detail.data?.tenant;
   const actions = tenant && (
     <>
       <Button onClick={() => setEdited(tenant)}>Edit</Button>
+      <Button onClick={() => setLimiting(true)}>Limit storage</Button>
       <Button onClick={() => setDeleting(true)}>Delete tenant</Button>
     </>
   );
@@ -188,6 +197,13 @@ export function TenantPage({ name }: { name: string }): VNode {
       <Loaded resource={detail}>{(data) => <Description {...data} />}</Loaded>
       {edited && (
         <TenantDialog tenant={edited} onDone={detail.reload} onClose={() => setEdited(undefined)} />
+      )}
+      {tenant && isLimiting && (
+        <StorageLimitDialog
+          tenant={tenant}
+          onDone={detail.reload}
+          onClose={() => setLimiting(false)}
+        />
       )}
       {isDeleting && <DeleteDialog name={name} onClose={() => setDeleting(false)} />}
     </Page>

@@ -18,6 +18,7 @@ export interface Tenant {
   group_count: number;
   size_bytes: number;
   disk_bytes: number;
+  storage_limit_bytes: number | null;
   limits: Values;
 }
 
@@ -31,6 +32,11 @@ export function partitionUse(tenant: Tenant): string {
   return `${count(tenant.partition_count)} of ${count(tenant.limits.partition_limit)}`;
 }
 
+/** The size of all replicas, and its limit if there is one. */
+export function storageUse({ disk_bytes, storage_limit_bytes: limit }: Tenant): string {
+  return limit === null ? bytes(disk_bytes) : `${bytes(disk_bytes)} of ${bytes(limit)}`;
+}
+
 const COLUMNS: Column<Tenant>[] = [
   {
     header: "Tenant",
@@ -41,6 +47,7 @@ const COLUMNS: Column<Tenant>[] = [
   { header: "Topics", numeric: true, secondary: true, cell: (it) => count(it.topic_count) },
   { header: "Partitions", numeric: true, cell: partitionUse },
   { header: "Size", numeric: true, secondary: true, cell: (it) => bytes(it.size_bytes) },
+  { header: "Storage", numeric: true, secondary: true, cell: storageUse },
   { header: "Groups", numeric: true, secondary: true, cell: (it) => count(it.group_count) },
   ...CLIENT_RATES.slice(0, 2).map((rate): Column<Tenant> => ({
     header: rate.label,
