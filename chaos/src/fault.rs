@@ -51,7 +51,8 @@ pub enum Fault {
         #[serde(default)]
         torn: bool,
     },
-    /// Nothing more fits on its disk; restarted afterwards.
+    /// Its disk has no free space, even if the node deletes files. The node must keep running, and
+    /// must resume without a restart.
     DiskFull {
         /// Which of its disks.
         disk: Which,
@@ -202,17 +203,23 @@ impl Fault {
         )
     }
 
-    /// Whether a process must be there to be hit, and is hit by nothing else meanwhile.
+    /// Whether it needs a running process, which no other such fault may hit at the same time.
     #[must_use]
     pub const fn needs_process(self) -> bool {
         !matches!(self.layer(), Layer::Network)
-            && !matches!(self, Self::Skew { .. } | Self::ExpireCertificate | Self::SlowDisk { .. })
+            && !matches!(
+                self,
+                Self::Skew { .. }
+                    | Self::ExpireCertificate
+                    | Self::SlowDisk { .. }
+                    | Self::DiskFull { .. }
+            )
     }
 
     /// Whether the process may end without having closed its logs.
     #[must_use]
     pub const fn ends_uncleanly(self) -> bool {
-        self.kills() || matches!(self, Self::DiskFull { .. } | Self::DiskFails { .. })
+        self.kills() || matches!(self, Self::DiskFails { .. })
     }
 
     /// Whether the process is killed for it.

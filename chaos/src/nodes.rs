@@ -184,6 +184,11 @@ impl Nodes {
         self.older.is_some()
     }
 
+    /// Whether the other version is another binary. Tests use one binary for both.
+    pub(crate) fn has_older_build(&self) -> bool {
+        self.older.as_ref().is_some_and(|older| *older != self.binary)
+    }
+
     /// Whether a node runs the older one.
     pub(crate) fn runs_older(&self, node: u32) -> bool {
         self.run_older.contains(&node)

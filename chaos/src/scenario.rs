@@ -101,16 +101,18 @@ pub struct Mix {
 }
 
 /// The scenarios that come along, as their files say.
-const NAMED: [&str; 25] = [
+const NAMED: [&str; 27] = [
     include_str!("../scenarios/bad-network.toml"),
     include_str!("../scenarios/blackout.toml"),
     include_str!("../scenarios/certificates.toml"),
     include_str!("../scenarios/change-version.toml"),
+    include_str!("../scenarios/clock-past-retention.toml"),
     include_str!("../scenarios/clocks.toml"),
     include_str!("../scenarios/corrupt.toml"),
     include_str!("../scenarios/disk-fails.toml"),
     include_str!("../scenarios/disk-full.toml"),
     include_str!("../scenarios/disk-hangs.toml"),
+    include_str!("../scenarios/disks-all-full.toml"),
     include_str!("../scenarios/everything.toml"),
     include_str!("../scenarios/late-replica.toml"),
     include_str!("../scenarios/leader-cut-off.toml"),
@@ -243,10 +245,28 @@ impl Scenario {
         self.steps.iter().any(|step| step.fault.destroys() || fails_reads(step.fault))
     }
 
-    /// The setting with which the scrub finds a flipped bit before the run ends, if one flips.
-    pub(crate) fn scrub_setting(&self) -> Option<(String, String)> {
-        let flips = self.has(Fault::Corrupt { files: Files::Logs });
-        flips.then(|| ("ottla.log.scrub.interval.ms".to_owned(), "3000".to_owned()))
+    /// Whether a node may take a log directory offline. A full disk is no reason to.
+    pub(crate) fn can_fail_disks(&self) -> bool {
+        let fails = |fault| matches!(fault, Fault::DiskFails { .. });
+        self.steps.iter().any(|step| step.fault.destroys() || fails(step.fault))
+    }
+
+    /// Whether a node's wall clock jumps.
+    pub(crate) fn moves_clocks(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step.fault, Fault::Skew { .. }))
+    }
+
+    /// Node settings with which the periodic tasks that a fault concerns run during that fault.
+    pub(crate) fn settings(&self) -> Vec<(String, String)> {
+        let mut settings = Vec::new();
+        if self.has(Fault::Corrupt { files: Files::Logs }) {
+            settings.push(("ottla.log.scrub.interval.ms", "3000"));
+        }
+        if self.moves_clocks() {
+            settings.push(("log.retention.check.interval.ms", "1000"));
+            settings.push(("offsets.retention.check.interval.ms", "1000"));
+        }
+        settings.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
     /// How long faults go on.

@@ -89,6 +89,10 @@ impl DiskFaults {
         self.0.remove(&step);
     }
 
+    pub(crate) fn is_any_full(&self) -> bool {
+        self.0.values().any(|(fault, _)| matches!(fault, Fault::DiskFull { .. }))
+    }
+
     /// How each disk of nodes 1 to `nodes` fares.
     pub(crate) fn conditions(&self, nodes: u32) -> BTreeMap<(u32, u32), disk::Conditions> {
         let mut all = BTreeMap::new();

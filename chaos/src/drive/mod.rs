@@ -184,7 +184,9 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
             // One after the other, as an operator would, and never so many that none is left.
             hits.truncate(1);
             let is_any_away = !self.down.is_empty() || !self.paused.is_empty();
-            let can_spare_one = !is_any_away && self.no_voters.is_empty();
+            // A node with a full disk cannot vote, and a wiped one could not format its disk.
+            let can_spare_one =
+                !is_any_away && self.no_voters.is_empty() && !self.disks.is_any_full();
             // Emptying a node takes others that answer, and no fault ends meanwhile.
             let is_possible = can_spare_one && (fault != Fault::Decommission || self.is_calm());
             if !is_possible || !self.gets_in_sync().await {
@@ -193,9 +195,11 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
             }
             self.damaged_store = None;
             self.bereft = hits.first().copied().filter(|_| fault.destroys());
-        } else if fault.ends_uncleanly() && !self.is_made_good().await {
-            // Whom the metadata still has in sync may be the one whose disk is empty, and the others
-            // are no more trusted once they ended like that.
+        } else if (fault.ends_uncleanly() || matches!(fault, Fault::DiskFull { .. }))
+            && !self.is_made_good().await
+        {
+            // The only replica in the ISR may be the wiped one, and a crash makes the others
+            // ineligible. The wiped node also needs free space to join.
             self.leave_out(format!("{fault} at {} s: a node had already lost its disk", step.at));
             return Ok(());
         }

@@ -109,7 +109,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
             self.backend.renew_certificate(node, None).await?;
         }
         match fault {
-            Fault::DiskFull { .. } | Fault::DiskFails { .. } => {
+            Fault::DiskFails { .. } => {
                 self.backend.are_alive()?;
                 if self.backend.is_running(node) {
                     self.backend.stop(&[node]).await?;

@@ -36,6 +36,8 @@ use crate::history::{self, History, Process, Reading, What};
 /// A history that several tasks write.
 pub type Shared = Arc<Mutex<History>>;
 
+/// Kafka's default of seven days. No run is that long, so only a wrong clock can expire a record.
+const RETENTION_MS: i64 = 7 * 86_400_000;
 /// How long a record may take; far longer than any outage.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// How long a record of the impatient writer may; shorter than most outages.
@@ -116,8 +118,7 @@ impl Load {
             configs: vec![
                 ("min.insync.replicas".to_owned(), self.min_insync_replicas.to_string()),
                 ("segment.bytes".to_owned(), (1 << 20).to_string()),
-                // All of it is read in the end, however long the run.
-                ("retention.ms".to_owned(), "-1".to_owned()),
+                ("retention.ms".to_owned(), RETENTION_MS.to_string()),
             ],
         };
         match client.create_topic(&topic, false).await {

@@ -86,6 +86,9 @@ impl Backend for Processes {
         if fault == Fault::ChangeVersion && !self.nodes.has_other_version() {
             return Some("change-version: pass another version with --old-binary".to_owned());
         }
+        if matches!(fault, Fault::DiskFull { .. }) && self.nodes.has_older_build() {
+            return Some("disk-full: earlier releases exit; run without --old-binary".to_owned());
+        }
         if matches!(fault, Fault::Unmount { .. } | Fault::LoseQuorum) {
             return Some(format!("{}: only `chaos sim` supports it", fault.name()));
         }

@@ -44,7 +44,7 @@ use crate::{
     nodes::{LOOK, Nodes, NodesError, PATIENCE},
     replicas::ReplicasError,
     report::{Report, slices},
-    scenario::{Fault, Scenario},
+    scenario::Scenario,
 };
 
 /// The partition count of the topic.
@@ -172,14 +172,15 @@ pub async fn run_workload(
     let mut done = Done::default();
     let (mut nodes, no_disks) =
         prepare(config, &mut rng, &mut done.left_out, &mut progress).await?;
-    if config.scenario.steps.iter().any(|step| matches!(step.fault, Fault::Skew { .. })) {
+    if config.scenario.moves_clocks() {
         let clocks = Clocks::new(config.nodes, &config.directory).map_err(NodesError::from)?;
         nodes.go_by(clocks);
     }
     if let Some(older) = &config.old_binary {
         nodes.begin_with(older);
-    } else if let Some((name, value)) = config.scenario.scrub_setting() {
-        nodes.set(&name, &value);
+    }
+    if !nodes.has_older_build() {
+        config.scenario.settings().iter().for_each(|(name, value)| nodes.set(name, value));
     }
     nodes.set("offsets.topic.replication.factor", &config.replication_factor.to_string());
     if !config.flush {
@@ -366,6 +367,15 @@ impl LiveScenario for Run<'_> {
             self.load.read_topics(LAST_READER, &self.asked, &self.history).await;
         }
         self.arrived().await?;
+        if !self.config.scenario.can_fail_disks() {
+            for node in 1..=self.config.nodes {
+                let offline = self.cluster.nodes.failed_directories(node).await;
+                self.anomalies.extend(offline.into_iter().flatten().map(|directory| {
+                    let message = format!("no disk failed, but {} is offline", directory.display());
+                    Anomaly::of_cluster(Kind::NodeFailed, message)
+                }));
+            }
+        }
         self.failed_directories = self.cluster.restart_failed(TOPIC, progress).await?;
         self.cluster.monitor.stop();
         Ok(())

@@ -83,6 +83,16 @@ mod long {
     }
 
     #[test]
+    fn nodes_with_full_disks_keep_running_and_resume_without_a_restart() {
+        trace(&["disks-all-full"]);
+    }
+
+    #[test]
+    fn a_clock_past_the_retention_time_deletes_nothing() {
+        trace(&["clock-past-retention"]);
+    }
+
+    #[test]
     fn outdated_disks_return_without_losing_a_record() {
         let trace = trace(&["unmounted"]);
         assert_eq!(trace.matches("rejoining as a learner").count(), 2);

@@ -153,6 +153,14 @@ impl Course {
             let message = format!("no file was damaged, but {report}");
             self.result.anomalies.push(Anomaly::of_cluster(Kind::NodeFailed, message));
         }
+        if !self.scenario.can_fail_disks() {
+            for seat in &self.machines.world.seats {
+                if seat.working_disks().len() < seat.disks().logs.len() {
+                    let message = format!("no disk failed, but node {} has one offline", seat.node);
+                    self.result.anomalies.push(Anomaly::of_cluster(Kind::NodeFailed, message));
+                }
+            }
+        }
         Ok(())
     }
 

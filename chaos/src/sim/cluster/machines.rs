@@ -280,8 +280,10 @@ impl Backend for Machines {
             let seat = self.seat(*node);
             let disks = seat.disks();
             set_disk(&disks.logs[*number as usize - 1], *conditions);
-            let refuses_writes = |it: disk::Conditions| it.fails_writes || it.full;
-            if *number == 1 && refuses_writes(*conditions) && !refuses_writes(before) {
+            if *number == 1 {
+                disks.store.set_full(conditions.full);
+            }
+            if *number == 1 && conditions.fails_writes && !before.fails_writes {
                 disks.store.fail_next_persist();
             }
             if *number == 1 && conditions.fails_reads {

@@ -271,8 +271,8 @@ fn run_captured(
     trace: Trace,
 ) -> anyhow::Result<Outcome> {
     let mut rng = StdRng::seed_from_u64(config.seed);
-    let scrub = config.scenario.scrub_setting();
-    let world = World::new(Site::SINGLE, config, workload, scrub, pki, &mut rng)?;
+    let settings = config.scenario.settings();
+    let world = World::new(Site::SINGLE, config, workload, settings, pki, &mut rng)?;
     let mut sim = simulation(rng.random(), TICK);
     world.install(&mut sim);
     let course = Course::new(config, Arc::clone(&world), &mut rng)?;

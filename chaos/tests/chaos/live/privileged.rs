@@ -6,7 +6,7 @@ use chaos::{
     scenario::{Failing, Fault, Target, Which},
 };
 
-use super::run::{run, step};
+use super::run::{run, step, steps_of};
 
 #[track_caller]
 fn assert_nothing_left_out(report: &Report) {
@@ -27,6 +27,14 @@ fn every_promise_holds_through_power_cuts_and_disks_that_fail() {
     assert_nothing_left_out(&report);
     assert!(report.summary.acknowledged > 0 && report.summary.read > 0);
     assert_eq!(report.events.len(), 5, "{:?}", report.events);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn nodes_with_full_disks_keep_running_and_resume_without_a_restart() {
+    let report = run(steps_of("disks-all-full"), true, Report::holds);
+    assert_nothing_left_out(&report);
+    assert!(report.summary.acknowledged > 0 && report.summary.read > 0);
 }
 
 #[test]

@@ -18,6 +18,11 @@ pub(super) fn step(at: f64, fault: Fault, target: Target) -> Step {
     Step { at, lasts: 2.0, fault, target }
 }
 
+/// The steps of a built-in scenario.
+pub(super) fn steps_of(name: &str) -> Vec<Step> {
+    Scenario::named().find(|scenario| scenario.name == name).expect("a built-in scenario").steps
+}
+
 /// Runs the steps. If `holds` rejects the report, keeps the node logs and fails.
 pub(super) fn run(steps: Vec<Step>, flush: bool, holds: impl Fn(&Report) -> bool) -> Report {
     run_in(None, Workload::Records, steps, flush, holds)
@@ -124,9 +129,18 @@ fn transactions_stay_atomic_through_kills_a_pause_and_a_partition() {
 
 #[test]
 fn the_registry_keeps_every_schema_through_kills_and_partitions() {
-    let scenario = Scenario::named().find(|scenario| scenario.name == "long-outages").unwrap();
-    let faults = scenario.steps.len();
-    let report = run_in(None, Workload::Registry, scenario.steps, true, Report::holds);
+    let steps = steps_of("long-outages");
+    let faults = steps.len();
+    let report = run_in(None, Workload::Registry, steps, true, Report::holds);
+    assert!(report.summary.acknowledged > 0 && report.summary.read > 0);
+    assert_eq!(report.events.len(), faults, "{:?}", report.events);
+}
+
+#[test]
+fn a_clock_past_the_retention_time_deletes_nothing() {
+    let steps = steps_of("clock-past-retention");
+    let faults = steps.len();
+    let report = run(steps, true, Report::holds);
     assert!(report.summary.acknowledged > 0 && report.summary.read > 0);
     assert_eq!(report.events.len(), faults, "{:?}", report.events);
 }
