@@ -20,6 +20,7 @@ use super::{
     producers::ProducerIds,
     throttler::Throttler,
     traffic::Traffic,
+    undecodable::UndecodableLog,
     validate::{DefaultProduceConfig, ValidationSlots},
 };
 use crate::{
@@ -102,6 +103,7 @@ pub struct Shared {
     pub(super) recently_fenced: RecentlyFenced,
     pub(super) out_of_reach: OutOfReach,
     pub(super) probes: Probes,
+    pub(super) undecodable: UndecodableLog,
     pub(super) validation_slots: ValidationSlots,
     pub(super) default_produce_config: DefaultProduceConfig,
     pub(super) throttler: Throttler,
@@ -183,6 +185,7 @@ impl Context {
             recently_fenced,
             out_of_reach: OutOfReach::default(),
             probes: Probes::default(),
+            undecodable: UndecodableLog::default(),
             validation_slots: ValidationSlots::default(),
             default_produce_config: DefaultProduceConfig::default(),
         }))

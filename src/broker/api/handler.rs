@@ -89,7 +89,7 @@ impl Handler for Api {
         }
         let (caller, frame_bytes) = (session.caller(), frame.payload.len());
         let mut usage = Usage::new(&self.context, frame_bytes);
-        let decoded = match usage.timed(|| api::check_request(frame.payload)) {
+        let decoded = match usage.timed(|| api::check_request(frame.payload.clone())) {
             Ok(checked)
                 if checked.memory_bytes() > LOGIN_DECODED_MAX_BYTES
                     && session.gate().login_deadline.is_some() =>
@@ -109,9 +109,15 @@ impl Handler for Api {
             Ok(request) => request,
             Err(error) => {
                 debug!(peer = %caller.address, %error, "cannot decode a request");
-                return undecodable(&error).into();
+                let reply = undecodable(&error);
+                if matches!(reply, Reply::Close(_)) {
+                    let log = &self.context.undecodable;
+                    log.record(caller.address, &caller.principal, &frame.payload, &error);
+                }
+                return reply.into();
             }
         };
+        drop(frame.payload);
         // The memory is released once the records are written, so that a Produce that waits for
         // replicas does not keep other requests from being read.
         let carrier = (key == ApiKey::Produce)

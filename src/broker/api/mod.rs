@@ -73,6 +73,7 @@ mod topics;
 pub(crate) mod traffic;
 mod transactions;
 mod txn_offsets;
+mod undecodable;
 mod users;
 mod validate;
 
