@@ -1,5 +1,7 @@
-//! `dev` with several nodes: starts each as a child process, bootstraps the cluster, and stops them
-//! together.
+//! `dev` with several nodes: starts each as a child process, and stops them together.
+//!
+//! The nodes bootstrap from `ottla.bootstrap.voters`, over connections that the directory's own CA
+//! authenticates. This process sends no request to any port, because another process may own it.
 //!
 //! The nodes are in this process's group, so that a terminal's signal reaches them, unless they must
 //! outlast a worker. Each exits with this process, even if that is killed.
@@ -14,39 +16,28 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     process::{Child, ChildStdout, Command},
     signal::unix::{SignalKind, signal},
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 
 use super::{
     dev_secure::Secure,
     dev_worker::Worker,
     failure::Failure,
-    operator::{Endpoint, OperatorError},
     private_file,
     services::{Addresses, READY_PREFIX, REGISTRY_PREFIX, RegistryPort},
 };
-use crate::{
-    client::ClientSecurity,
-    cluster::NodeSummary,
-    config::is_node_variable,
-    node::{BootstrapRequest, DevNode},
-    security::random_bytes,
-};
+use crate::{config::is_node_variable, node::DevNode, security::random_bytes};
 
 /// How long the nodes may take to serve.
-const PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node may take to end before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(30);
-/// How often a node that comes up is asked, which cannot tell before it listens.
-const LOOK: Duration = Duration::from_millis(50);
-/// How long a node may take for one answer.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
 
 /// Why the nodes do not serve.
 #[derive(Debug, thiserror::Error)]
@@ -57,11 +48,12 @@ pub(super) enum DevError {
     /// One does not come up.
     #[error("node {number} did not become ready in time; see {}", log.display())]
     NotReady { number: u16, log: PathBuf },
+    #[error("directory {} is in use by another 'ottla dev'", .0.display())]
+    InUse(PathBuf),
 }
 
 struct Running {
     node: DevNode,
-    endpoint: Endpoint,
     child: Child,
     stdout: ChildStdout,
     log: PathBuf,
@@ -98,6 +90,19 @@ pub(super) fn settings(
         settings.extend(worker.node_settings().clone());
     }
     Ok(settings)
+}
+
+/// Creates the directory and locks it until the result is dropped. Two commands in one directory
+/// would share a CA, so their nodes could form one cluster.
+pub(super) fn lock_directory(directory: &Path) -> Result<fs::File, Failure> {
+    let failed = |source| Failure::File { path: directory.to_owned(), source };
+    fs::create_dir_all(directory).map_err(failed)?;
+    let handle = fs::File::open(directory).map_err(failed)?;
+    match handle.try_lock() {
+        Err(fs::TryLockError::WouldBlock) => Err(DevError::InUse(directory.to_owned()).into()),
+        // NFS cannot lock a directory. Each node still locks a file in its own.
+        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(handle),
+    }
 }
 
 /// The path of a file with a random key. Creates the file on the first start.
@@ -160,14 +165,9 @@ fn start(node: DevNode, options: &Options<'_>) -> Result<Running, Failure> {
         let path = path.to_owned();
         move |source| Failure::File { path, source }
     };
-    fs::create_dir_all(&node.directory).map_err(at(&node.directory))?;
-    let endpoint = match options.secure {
-        Some(secure) => {
-            Endpoint::new(&format!("https://{}", node.http_address()), &secure.security()?)?
-        }
-        None => Endpoint::new(&node.http_address(), &ClientSecurity::default())?,
-    };
-    let settings = settings(&node, options.secure, options.registry_port, options.workers)?;
+    let mut settings = settings(&node, options.secure, options.registry_port, options.workers)?;
+    let voters: Vec<_> = (1..=node.voters()).map(|number| number.to_string()).collect();
+    settings.insert("ottla.bootstrap.voters".to_owned(), voters.join(","));
     let lines = settings.iter().map(|(name, value)| format!("{name:?} = {value:?}\n"));
     let text: String = lines.collect();
     let number = node.number;
@@ -195,84 +195,50 @@ fn start(node: DevNode, options: &Options<'_>) -> Result<Running, Failure> {
         .stdout
         .take()
         .ok_or_else(|| std::io::Error::other("cannot read the node's output"))?;
-    Ok(Running { node, endpoint, child, stdout, log })
+    Ok(Running { node, child, stdout, log })
 }
 
-/// Waits until all nodes serve. Bootstraps the cluster if it is new.
+/// Waits until all nodes serve. Fails as soon as one exits, because the others may wait for it.
 async fn serve(running: &mut [Running], options: &Options<'_>) -> Result<Addresses, Failure> {
-    found(running).await?;
+    let announced = try_join_all(running.iter_mut().map(|one| one.announcement(options))).await?;
     let mut addresses = Addresses::default();
-    for one in running {
-        let number = one.node.number;
+    for (one, (servers, registry_url)) in running.iter().zip(announced) {
+        addresses.servers.push(servers);
+        addresses.registry_urls.extend(registry_url);
         if options.has_console {
             let scheme = if options.secure.is_some() { "https" } else { "http" };
             addresses.console_urls.push(format!("{scheme}://{}/console/", one.node.http_address()));
         }
-        let mut lines = BufReader::new(&mut one.stdout).lines();
+    }
+    Ok(addresses)
+}
+
+impl Running {
+    /// Waits until the node prints its bootstrap servers and its registry's URL.
+    async fn announcement(
+        &mut self,
+        options: &Options<'_>,
+    ) -> Result<(String, Option<String>), Failure> {
+        let mut lines = BufReader::new(&mut self.stdout).lines();
         let mut value_after = async |prefix: &str| loop {
             if let Some(value) = lines.next_line().await.ok()??.strip_prefix(prefix) {
                 return Some(value.to_owned());
             }
         };
         let reading = async {
-            addresses.servers.push(value_after(READY_PREFIX).await?);
-            if options.has_registry {
-                addresses.registry_urls.push(value_after(REGISTRY_PREFIX).await?);
-            }
-            Some(())
+            let servers = value_after(READY_PREFIX).await?;
+            let registry_url =
+                if options.has_registry { Some(value_after(REGISTRY_PREFIX).await?) } else { None };
+            Some((servers, registry_url))
         };
-        match timeout(PATIENCE, reading).await {
-            Ok(Some(())) => {}
+        let (number, log) = (self.node.number, self.log.clone());
+        match timeout(START_TIMEOUT, reading).await {
+            Ok(Some(announced)) => Ok(announced),
             Ok(None) => {
-                let status = one.child.wait().await?;
-                return Err(DevError::Ended { number, status, log: one.log.clone() }.into());
+                Err(DevError::Ended { number, status: self.child.wait().await?, log }.into())
             }
-            Err(_) => return Err(DevError::NotReady { number, log: one.log.clone() }.into()),
+            Err(_) => Err(DevError::NotReady { number, log }.into()),
         }
-    }
-    Ok(addresses)
-}
-
-/// Names the first voters, unless some node belongs to a cluster.
-async fn found(running: &mut [Running]) -> Result<(), Failure> {
-    let until = Instant::now() + PATIENCE;
-    for one in running.iter_mut() {
-        loop {
-            match is_member(one).await {
-                Ok(true) => return Ok(()),
-                Ok(false) => break,
-                Err(_) => {}
-            }
-            if let Some(status) = one.child.try_wait()? {
-                let (number, log) = (one.node.number, one.log.clone());
-                return Err(DevError::Ended { number, status, log }.into());
-            }
-            if Instant::now() >= until {
-                let (number, log) = (one.node.number, one.log.clone());
-                return Err(DevError::NotReady { number, log }.into());
-            }
-            sleep(LOOK).await;
-        }
-    }
-    let Running { node: first, endpoint, .. } = &running[0];
-    let request = BootstrapRequest { voters: (1..=u32::from(first.voters())).collect() };
-    let asked = endpoint.post::<serde_json::Value>("/cluster/bootstrap", &request, ANSWER_MAX);
-    let Err(failure) = asked.await else { return Ok(()) };
-    for one in running {
-        // A node without a place yet may ask itself a way into a cluster of earlier days.
-        if is_member(one).await.unwrap_or(false) {
-            return Ok(());
-        }
-    }
-    Err(failure)
-}
-
-/// Whether a node belongs to a cluster already.
-async fn is_member(node: &Running) -> Result<bool, Failure> {
-    match node.endpoint.get::<NodeSummary>("/cluster", ANSWER_MAX).await {
-        // A new node accepts the password file, so the password was changed in a cluster.
-        Err(Failure::Operator(OperatorError::Unauthenticated { .. })) => Ok(true),
-        summary => Ok(summary?.member),
     }
 }
 

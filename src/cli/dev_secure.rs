@@ -21,7 +21,6 @@ use super::{
 use crate::{
     base::{Clock as _, SystemClock},
     cert::{self, Files},
-    client::ClientSecurity,
     config::{properties, read_password},
     security::{Properties, Secret, jaas, random_bytes},
 };
@@ -75,11 +74,6 @@ impl Secure {
             ("ottla.registry.tls.enable", "true"),
         ];
         settings.extend(added.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    }
-
-    /// The superuser's identity.
-    pub(super) fn security(&self) -> Result<ClientSecurity, Failure> {
-        Ok(ClientSecurity::from_settings(self.java_settings().iter())?)
     }
 
     pub(super) fn ca_file(&self) -> String {

@@ -563,6 +563,7 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
                  resume"
             }
         },
+        Failure::Dev(DevError::InUse(_)) => "stop that process, or pass another --dir",
         Failure::Dev(_) => "see the end of that log file for the cause",
         Failure::File { .. } => "check that the path exists and that this user can access it",
         _ => return None,

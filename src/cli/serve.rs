@@ -117,6 +117,7 @@ pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
     check_dev_overrides(overrides, args.nodes > 1 || command.secure)?;
     // Certificates and config files are written here before any node starts.
     node::check_directory(&args.dir)?;
+    let _lock = dev::lock_directory(&args.dir)?;
     let node = |number| node::DevNode {
         directory: args.dir.clone(),
         number,

@@ -4,12 +4,12 @@
 #[path = "../release/cluster.rs"]
 pub(crate) mod process;
 
-use std::{path::Path, process::Command, sync::Arc};
+use std::{io::ErrorKind, net::TcpListener, path::Path, process::Command, sync::Arc};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use self::process::{Cluster, current_binary, eventually, run_json};
+use self::process::{Cluster, Ports, current_binary, eventually, run_json};
 
 /// Runs `ottla` with only the given `OTTLA_*` variables. Returns the exit code and both outputs.
 fn ottla(dir: &Path, variables: &[(&str, &str)], arguments: &str) -> (i32, String, String) {
@@ -80,4 +80,35 @@ fn status_fails_without_a_quorum_and_recovery_lists_the_lost_partitions() {
     let on = |node| json!([{"topic": "t", "partition": index_on(node), "in_sync": [node], "out_of_sync": []}]);
     assert_eq!(recovery[0]["lost_partitions"], on(3));
     assert_eq!(recovery[0]["dependent_partitions"], on(2));
+}
+
+#[test]
+fn dev_sends_nothing_to_the_process_that_has_taken_its_port() {
+    for taken in 0..3 {
+        let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve());
+        let Ports { kafka, cluster, http, .. } = ports;
+        let other = TcpListener::bind(("127.0.0.1", http + taken)).unwrap();
+        let arguments = format!(
+            "dev --nodes 3 --dir . --kafka-port {kafka} --cluster-port {cluster} --http-port {http} \
+             --registry-port 0"
+        );
+        let (code, _, error) = ottla(dir.path(), &[], &arguments);
+        assert!(code == 1 && error.contains(&format!("node {} exited", taken + 1)), "{error}");
+        other.set_nonblocking(true).unwrap();
+        assert_eq!(other.accept().err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
+    }
+}
+
+#[test]
+fn a_second_dev_does_not_use_the_same_directory() {
+    let dir = TempDir::new().unwrap();
+    let _first = Cluster::start(&current_binary(), dir.path(), 1);
+    let ports = Ports::reserve();
+    let Ports { kafka, cluster, http, .. } = ports;
+    let arguments = format!(
+        "dev --nodes 3 --dir . --kafka-port {kafka} --cluster-port {cluster} --http-port {http}"
+    );
+    let (code, _, error) = ottla(dir.path(), &[], &arguments);
+    assert!(code == 1 && error.contains("in use by another 'ottla dev'"), "{error}");
+    assert!(!dir.path().join("node-2").exists());
 }
