@@ -30,6 +30,9 @@ pub(super) enum Failure {
     /// Arguments that clap cannot judge.
     #[error("{0}")]
     Usage(Box<str>),
+    /// The client settings lack an address that the command needs.
+    #[error("{problem}")]
+    MissingAddress { problem: String, next_step: String },
     /// Security settings that cannot be used.
     #[error(transparent)]
     Settings(#[from] SettingsError),
@@ -214,6 +217,7 @@ impl Failure {
             | Self::Admin(AdminError::LossUnknown { .. }) => 3,
             Self::Operator(error) if error.is_unreachable() => 3,
             Self::Usage(_)
+            | Self::MissingAddress { .. }
             | Self::Settings(_)
             | Self::SettingsFile(_)
             | Self::Profile(_)
@@ -395,6 +399,12 @@ pub(super) const GRANT_RIGHT: &str = "have an administrator grant that right wit
 /// The next step if a broker was reached but the operation timed out.
 const CHECK_CLUSTER: &str = "check the cluster with 'ottla cluster status', or raise --timeout";
 
+/// Whether the next step is to pass credentials or TLS settings.
+pub(super) fn needs_client_settings(failure: &Failure) -> bool {
+    let settings = ["--command-config or --profile", "ssl.truststore.", "ssl.keystore."];
+    next_step(failure).is_some_and(|step| settings.iter().any(|name| step.contains(name)))
+}
+
 /// What to try next.
 pub(super) fn next_step(failure: &Failure) -> Option<String> {
     let step = match failure {
@@ -422,6 +432,7 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
                  'ottla consume --isolation-level read_committed' whether it committed"
             ));
         }
+        Failure::MissingAddress { next_step, .. } => next_step,
         Failure::Abort(error) => return Some(error.next_step()),
         Failure::Admin(error) => return Some(error.next_step()),
         Failure::Commit { .. } => {

@@ -331,7 +331,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Bench(bench) => bench.runtime(),
         _ => tokio::runtime::Builder::new_current_thread().enable_all().build(),
     };
-    runtime.map_err(Failure::Io)?.block_on(async {
+    let result = runtime.map_err(Failure::Io)?.block_on(async {
         if let Some(check) = target_check {
             check.run(&shared).await?;
         }
@@ -367,7 +367,17 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             | Command::Completions { .. }
             | Command::Man { .. } => Ok(()),
         }
-    })
+    });
+    let bypassed = shared.settings.get().and_then(|settings| settings.bypassed_profile.get());
+    if let (Err(failure), Some(name)) = (&result, bypassed)
+        && failure::needs_client_settings(failure)
+    {
+        output::warn(&format!(
+            "the default profile was not used, because an option or a variable gives an address; \
+             to use it with that address, pass --profile {name}"
+        ));
+    }
+    result
 }
 
 #[cfg(test)]

@@ -80,14 +80,17 @@ impl Service {
         given: Option<(&'a str, Origin)>,
         settings: &'a Settings,
     ) -> Result<(&'a str, ClientSecurity), Failure> {
-        let Self { name, option, variable, url_key, .. } = self;
+        let Self { name, option, url_key, .. } = self;
         let (in_file, file_origin) = (settings.file.get(url_key), settings.file_origin);
         let security = || self.security(&settings.file, &settings.security);
         match (given, in_file) {
             (Some((url, origin)), _) if origin > file_origin || in_file.is_none() => {
                 // The user did not choose the default profile for this URL.
-                let is_foreign = file_origin == Origin::DefaultProfile && in_file != Some(url);
-                Ok((url, if is_foreign { ClientSecurity::default() } else { security()? }))
+                if file_origin == Origin::DefaultProfile && in_file != Some(url) {
+                    settings.bypass_profile();
+                    return Ok((url, ClientSecurity::default()));
+                }
+                Ok((url, security()?))
             }
             (_, Some(url))
                 if settings.bootstrap_origin <= file_origin || has_same_brokers(settings) =>
@@ -97,10 +100,10 @@ impl Service {
             (_, None) if is_default_cluster(settings) && !security()?.uses_sasl() => {
                 Ok((self.default_url, ClientSecurity::default()))
             }
-            _ => Err(Failure::usage(format!(
-                "the {name} of this cluster is unknown; pass {option} URL, set {variable}, or add \
-                 {url_key} to the cluster's client settings"
-            ))),
+            _ => Err(Failure::MissingAddress {
+                problem: format!("the URL of this cluster's {name} is unknown"),
+                next_step: settings.address_advice(option, url_key, "URL"),
+            }),
         }
     }
 

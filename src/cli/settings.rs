@@ -7,6 +7,7 @@
 use std::{
     ffi::OsString,
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
 use clap::{ArgMatches, Args, parser::ValueSource};
@@ -136,6 +137,17 @@ pub(super) struct Settings {
     /// The properties file, which is empty if there is none, and the precedence of its addresses.
     pub(super) file: Properties,
     pub(super) file_origin: Origin,
+    source: Option<Source>,
+    /// The default profile, if an address on the command line or in a variable has turned it off.
+    pub(super) bypassed_profile: OnceLock<Name>,
+}
+
+/// Where the properties file is.
+#[derive(Debug)]
+struct Source {
+    path: PathBuf,
+    profile: Option<Name>,
+    origin: Origin,
 }
 
 impl Settings {
@@ -149,6 +161,8 @@ impl Settings {
             security: ClientSecurity::default(),
             file: Properties::default(),
             file_origin: Origin::BuiltIn,
+            source: None,
+            bypassed_profile: OnceLock::new(),
         }
     }
 
@@ -159,7 +173,15 @@ impl Settings {
         bootstrap: &[String],
     ) -> Result<Self, Failure> {
         let mut settings = Self::without_file(bootstrap, origins);
-        let Some((path, origin)) = select_file(args, origins)? else { return Ok(settings) };
+        let Some(source) = select_file(args, origins)? else {
+            // This only improves an error message, so a failure is ignored.
+            let store = ProfileStore::locate().ok().filter(|_| args.profile.is_none());
+            if let Some(name) = store.and_then(|store| store.default_name().ok()?) {
+                settings.bypassed_profile = name.into();
+            }
+            return Ok(settings);
+        };
+        let (path, origin) = (source.path.clone(), source.origin);
         let file = read(&path)?;
         settings.security = ClientSecurity::from_settings(file.iter())
             .map_err(|source| SettingsFileError::Invalid { path, source })?;
@@ -173,7 +195,37 @@ impl Settings {
         if let Some(client_id) = file.get(CLIENT_ID_KEY) {
             client_id.clone_into(&mut settings.client_id);
         }
-        Ok(Self { file, file_origin: origin, ..settings })
+        Ok(Self { file, file_origin: origin, source: Some(source), ..settings })
+    }
+
+    /// Records that the command does not send the default profile's credentials.
+    pub(super) fn bypass_profile(&self) {
+        if let Some(name) = self.source.as_ref().and_then(|source| source.profile.clone()) {
+            drop(self.bypassed_profile.set(name));
+        }
+    }
+
+    /// How to supply an address and keep the credentials. `option` sets it for one command, `key` in
+    /// the file, and `value` is a placeholder.
+    pub(super) fn address_advice(&self, option: &str, key: &str, value: &str) -> String {
+        let Some(Source { path, profile, origin }) = &self.source else {
+            return format!("pass {option} {value}");
+        };
+        let pass = match profile.as_ref().filter(|_| *origin == Origin::DefaultProfile) {
+            Some(name) => format!("pass --profile {name} {option} {value}"),
+            None => format!("pass {option} {value}"),
+        };
+        let path = path.to_string_lossy();
+        match profile {
+            // The file's own value belongs to other brokers than those on the command line.
+            _ if self.file.get(key).is_some() => pass,
+            Some(name) => format!(
+                "{pass}, or save it with: ottla profile create {name} --force --command-config \
+                 '{}' --set {key}={value}",
+                path.replace('\'', r"'\''")
+            ),
+            None => format!("{pass}, or add {key}={value} to {path}"),
+        }
     }
 
     /// The HTTP address to use. `given` is the value of `--http`, which may be its default.
@@ -194,10 +246,7 @@ pub(super) fn bootstrap_servers(file: &Properties) -> Vec<String> {
 }
 
 /// The properties file to read, and the precedence of its addresses.
-fn select_file(
-    args: &SettingsArgs,
-    origins: Origins,
-) -> Result<Option<(PathBuf, Origin)>, Failure> {
+fn select_file(args: &SettingsArgs, origins: Origins) -> Result<Option<Source>, Failure> {
     let file = args.command_config.as_ref().filter(|path| !path.is_empty());
     let file = file.filter(|_| origins.command_config >= origins.profile);
     let profile = args.profile.as_ref().filter(|name| !name.is_empty());
@@ -214,10 +263,11 @@ fn select_file(
             "OTTLA_COMMAND_CONFIG and OTTLA_PROFILE are both set; unset one, or choose with \
              --command-config or --profile",
         )),
-        (Some(path), None) => Ok(Some((path.into(), origin))),
+        (Some(path), None) => Ok(Some(Source { path: path.into(), profile: None, origin })),
         (None, Some(name)) => {
             let name: Name = name.parse()?;
-            Ok(Some((ProfileStore::locate()?.existing(&name)?, origin)))
+            let path = ProfileStore::locate()?.existing(&name)?;
+            Ok(Some(Source { path, profile: Some(name), origin }))
         }
         (None, None) => {
             let has_address = origins.bootstrap.max(origins.http) > Origin::BuiltIn;
@@ -227,7 +277,8 @@ fn select_file(
                 return Ok(None);
             };
             let Some(name) = store.default_name()? else { return Ok(None) };
-            Ok(Some((store.existing(&name)?, Origin::DefaultProfile)))
+            let path = store.existing(&name)?;
+            Ok(Some(Source { path, profile: Some(name), origin: Origin::DefaultProfile }))
         }
     }
 }

@@ -98,10 +98,13 @@ impl TargetCheck {
                 true => (HTTP_KEY, "--http"),
                 false => (BOOTSTRAP_KEY, "--bootstrap-server"),
             };
-            return Err(Failure::usage(format!(
-                "the profile or properties file has credentials, but not the address that this \
-                 command uses. Add {key} to it, or pass {option} HOST:PORT"
-            )));
+            return Err(Failure::MissingAddress {
+                problem:
+                    "the profile or properties file has credentials, but not the address that \
+                          this command uses"
+                        .to_owned(),
+                next_step: settings.address_advice(option, key, "HOST:PORT"),
+            });
         }
         let endpoint = Endpoint::new(&self.http, &settings.security)?;
         let (refreshed, node) = tokio::join!(

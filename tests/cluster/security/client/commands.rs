@@ -41,6 +41,13 @@ impl User {
         command
     }
 
+    /// The standard error of a command that fails.
+    pub(super) async fn error_of(&self, line: &str) -> String {
+        let output = timeout(LONG, self.command(line).output()).await.unwrap().unwrap();
+        assert!(!output.status.success(), "{line}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
     /// Asserts the exit code and a part of the output, and that no password is printed.
     pub(super) async fn expect(&self, line: &str, code: i32, expected: &str) {
         let output = timeout(LONG, self.command(line).output()).await.unwrap().unwrap();
@@ -67,8 +74,10 @@ async fn commands_log_in_with_a_properties_file_or_a_profile() {
     user.expect(&format!("topic list -b {sasl}"), 1, "requires SASL authentication").await;
     let stranger = MockHttp::start(None).await;
     let status = format!("OTTLA_HTTP={} cluster status --command-config admin", stranger.address);
-    user.expect(&status, 2, "Add ottla.http.address").await;
+    user.expect(&status, 2, "add ottla.http.address=HOST:PORT to admin").await;
     assert!(stranger.take_requests().is_empty());
+    user.expect("node can-stop 1 --command-config alice", 1, "DESCRIBE").await;
+    user.expect("node can-stop 1 --command-config admin", 1, "partitions: t-0").await;
     user.expect("topic list --command-config missing", 2, "cannot read missing").await;
 
     user.expect("profile create root --command-config admin --use", 0, "created").await;

@@ -3,7 +3,10 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use super::commands::User;
-use crate::operator_commands::process::{Cluster, Ports, current_binary};
+use crate::{
+    common::eventually,
+    operator_commands::process::{Cluster, Ports, current_binary},
+};
 
 fn start(user: &User, nodes: u16) -> Cluster {
     let ports = Ports::reserve();
@@ -49,6 +52,38 @@ async fn the_generated_settings_work(nodes: u16) {
 #[tokio::test]
 async fn one_secured_node_keeps_its_credentials() {
     the_generated_settings_work(1).await;
+}
+
+#[tokio::test]
+async fn the_advice_for_a_profile_without_a_service_url_works() {
+    let user = User::new();
+    let cluster = start(&user, 1);
+    let stdout = || fs::read_to_string(user.path("stdout")).unwrap();
+    let url = eventually("the registry's URL", || {
+        stdout().lines().find_map(|line| Some(line.strip_prefix("schema registry: ")?.to_owned()))
+    });
+    let url = url.await;
+    let create = format!(
+        "profile create prod --use -b 127.0.0.1:{} --user admin --password-file admin.password \
+         --set ssl.ca.location=tls/ca.crt",
+        cluster.ports().kafka
+    );
+    user.expect(&create, 0, "created").await;
+    user.expect("connect list", 2, "pass --profile prod --url URL").await;
+    user.expect("sql -e SHOW;", 2, "--set ottla.sql.url=URL").await;
+    user.expect("cluster bootstrap --voters 1", 2, "pass --profile prod --http HOST:PORT").await;
+    user.expect(&format!("schema list --registry {url}"), 1, "pass --profile prod").await;
+    user.expect(&format!("topic list -b 127.0.0.1:{}", cluster.ports().kafka), 1, "--profile prod")
+        .await;
+
+    fs::write(user.path("order.avsc"), r#""string""#).unwrap();
+    let register = "schema register orders-value order.avsc";
+    let advice = user.error_of(register).await.replace("URL", &url).replace('\'', "");
+    let (_, advice) = advice.trim_end().split_once("next: pass ").unwrap();
+    let (options, save) = advice.split_once(", or save it with: ottla ").unwrap();
+    user.expect(&format!("{register} {options}"), 0, "").await;
+    user.expect(save, 0, "created").await;
+    user.expect("schema list", 0, "orders-value").await;
 }
 
 mod long {
