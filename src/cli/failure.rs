@@ -186,6 +186,9 @@ pub(super) enum Failure {
     /// An administrative command rejected a change or its input file.
     #[error(transparent)]
     Admin(#[from] AdminError),
+    /// `node can-stop` found a blocker.
+    #[error(transparent)]
+    Stop(#[from] super::can_stop::StopError),
     /// Replicas do not move.
     #[error(transparent)]
     Balance(#[from] BalanceError),
@@ -212,6 +215,7 @@ impl Failure {
             Self::Sql(error) => error.exit_code(),
             Self::Link(error) => error.exit_code(),
             Self::Doctor(verdict) => verdict.exit_code(),
+            Self::Stop(error) => error.exit_code(),
             Self::Incomplete { .. }
             | Self::DeliveryTimeout(_)
             | Self::Admin(AdminError::LossUnknown { .. }) => 3,
@@ -463,6 +467,7 @@ pub(super) fn next_step(failure: &Failure) -> Option<String> {
         Failure::SettingsFile(_) => "pass a readable file of Kafka client properties (KEY=VALUE)",
         Failure::Profile(error) => error.next_step(),
         Failure::Tenant(error) => error.next_step(),
+        Failure::Stop(error) => error.next_step(),
         Failure::Schema(failure) => failure.next_step()?,
         Failure::Connect(error) => error.next_step()?,
         Failure::Sql(error) => error.next_step()?,

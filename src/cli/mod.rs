@@ -10,6 +10,7 @@ mod assign;
 mod audit;
 mod balance;
 mod bench;
+mod can_stop;
 mod cert;
 mod cluster;
 mod config;
@@ -177,7 +178,7 @@ enum Command {
     /// Describe, change or recover the metadata quorum
     #[command(subcommand)]
     Quorum(cluster::Quorum),
-    /// List, decommission and unregister nodes, and manage their log directories
+    /// List, check, decommission and unregister nodes, and manage their log directories
     #[command(subcommand)]
     Node(node::Node),
     /// List feature levels, and raise them to finalize an upgrade

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use super::{
     balance::{BalanceError, Cluster, DRAIN, MoveRow, rows},
+    can_stop::{self, CanStop},
     directories::{self, Directories, MoveReplica},
     failure::Failure,
     hold_ups::Watch,
@@ -40,6 +41,9 @@ const SMALL_MOVES_BYTES: u64 = 256 << 20;
 pub(super) enum Node {
     /// List all registered nodes, including fenced ones
     List,
+    /// Check that a node can stop without harming a partition or the quorum; exits with 1 if it
+    /// cannot, and with 3 if the wait timed out or the cluster is unavailable
+    CanStop(CanStop),
     /// Drain a node: reassign all its replicas and exclude it from new assignments
     Decommission(Decommission),
     /// Permanently remove a stopped node from the cluster; a dry run without --execute
@@ -82,6 +86,7 @@ pub(super) struct Decommission {
 pub(super) async fn run(command: Node, client: &Client, out: &mut Out) -> Result<(), Failure> {
     match command {
         Node::List => list(client, out).await,
+        Node::CanStop(args) => can_stop::run(&args, client, out).await,
         Node::Unregister(args) => unregister::run(&args, client, out).await,
         Node::Directories(args) => directories::list(&args, client, out).await,
         Node::MoveReplica(args) => directories::move_replicas(&args, client, out).await,

@@ -10,6 +10,11 @@ pub(crate) fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
+fn read_text(path: &Path) -> String {
+    fs::read_to_string(path)
+        .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
+}
+
 /// A page, split into prose and fenced code blocks.
 pub(crate) struct Page {
     /// Every line outside a code block.
@@ -20,8 +25,20 @@ pub(crate) struct Page {
 
 impl Page {
     pub(crate) fn read(path: &Path) -> Self {
-        let text = fs::read_to_string(path)
-            .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+        Self::parse(path, &read_text(path))
+    }
+
+    /// The part of a page in the repository from the line `heading` to the next subheading.
+    pub(crate) fn section(path: &str, heading: &str) -> Self {
+        let path = in_repository(path);
+        let text = read_text(&path);
+        let (_, rest) = text
+            .split_once(&format!("\n{heading}\n"))
+            .unwrap_or_else(|| panic!("{} has no heading {heading:?}", path.display()));
+        Self::parse(&path, rest.split_once("\n##").map_or(rest, |(section, _)| section))
+    }
+
+    fn parse(path: &Path, text: &str) -> Self {
         let mut page = Self { prose: String::new(), blocks: Vec::new() };
         let mut open: Option<(String, String)> = None;
         for line in text.lines() {

@@ -164,6 +164,11 @@ fn a_released_cluster_is_upgraded_and_secured_without_a_failed_write() {
                 let is_in_sync = lagging[0].as_array().unwrap().is_empty();
                 is_in_sync.then_some(()).ok_or_else(|| format!("{lagging:?}"))
             });
+            // A cluster has the check once one of its nodes runs this build.
+            let check = format!("node can-stop {node} --accept-downtime --wait 1m");
+            if let Err(error) = ottla(user, &check) {
+                assert!(node == 1 && error.contains("no online broker runs a release"), "{error}");
+            }
             *server = None;
             let started = server.insert(Server::start(binary, dir, node, &settings(node)));
             started.wait_until_ready(dir, node);

@@ -15,6 +15,7 @@ mod acls;
 mod admin;
 mod alter_configs;
 mod audit;
+mod can_stop;
 mod changes;
 mod cluster;
 mod configs;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::request::RequestContext;
-use super::{Context, damage, error::WireError, links, operator, reject::Reject};
+use super::{Context, can_stop, damage, error::WireError, links, operator, reject::Reject};
 use crate::{
     base::{DirectoryId, NodeId},
     cluster::{self, Description, LeaderError, Replica, VotersChange, VotersError},
@@ -57,6 +57,9 @@ async fn quorum_response(
 ) -> DescribeQuorumResponse {
     if let Some(field) = request.unknown_tagged_fields.get(&cluster::damage::TAG) {
         return damage::respond(context, field).await;
+    }
+    if let Some(field) = request.unknown_tagged_fields.get(&cluster::can_stop::TAG) {
+        return can_stop::respond(context, field).await;
     }
     if let Err(error) = context.authorize(Operation::Describe, Resource::CLUSTER) {
         return request.reject(context.version, &error);

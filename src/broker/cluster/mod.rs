@@ -35,6 +35,8 @@
 mod audit;
 mod book;
 mod bootstrap;
+#[doc(hidden)]
+pub mod can_stop;
 pub(crate) mod clock;
 mod controllers;
 #[doc(hidden)]
@@ -169,6 +171,7 @@ struct Shared {
     clock: OnceLock<Arc<clock::NodeClock>>,
     figures: OnceLock<SayFigures>,
     storage_usage: parking_lot::Mutex<storage_usage::StorageUsage>,
+    health: can_stop::Reporter,
     audit: OnceLock<audit::ServeAudit>,
     transactions: OnceLock<transactions::ServeTransactions>,
     transaction_queues: transactions::Queues,
@@ -225,6 +228,7 @@ impl Cluster {
             clock: OnceLock::new(),
             figures: OnceLock::new(),
             storage_usage: parking_lot::Mutex::default(),
+            health: can_stop::Reporter::default(),
             audit: OnceLock::new(),
             transactions: OnceLock::new(),
             transaction_queues: transactions::Queues::default(),

@@ -120,6 +120,10 @@ impl Cluster {
                 let offsets = async move { cluster.log_offsets_here(request) };
                 self.0.runtimes.run(Workload::Data, offsets).await
             }
+            Ask::Health(_) => {
+                let cluster = self.clone();
+                self.0.runtimes.run(Workload::Data, async move { cluster.health_here() }).await
+            }
             // The sender then returns NOT_LEADER_OR_FOLLOWER to its producer, which retries here.
             Ask::Produce(_) => Answer::refused("forwarded Produce requests are not supported"),
             Ask::Audit(events) => {

@@ -51,6 +51,9 @@ pub(super) enum Ask {
     /// The offsets of some of the node's replicas. Older nodes reject it as unknown.
     #[prost(message, tag = "15")]
     LogOffsets(super::log_offsets::LogOffsets),
+    /// The node's health, for a stop check. Older nodes reject it as unknown.
+    #[prost(message, tag = "13")]
+    Health(Inquire),
 }
 
 /// The answer to an [`Ask`].
@@ -90,17 +93,20 @@ pub(super) enum Answer {
     #[prost(message, tag = "15")]
     LogOffsets(super::log_offsets::LogOffsets),
     // Tag 10 is reserved: older nodes decode it as the response to `Ask::Produce`.
+    /// To [`Ask::Health`].
+    #[prost(message, tag = "13")]
+    Health(super::can_stop::NodeHealth),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AskFrame {
-    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 19")]
+    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 13, 15, 19")]
     ask: Option<Ask>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AnswerFrame {
-    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 15, 19")]
+    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 13, 15, 19")]
     answer: Option<Answer>,
 }
 

@@ -116,6 +116,9 @@ pub(super) fn scrub(
             let store = Arc::clone(&store);
             let Ok(verified) = blocking.run_aside(move || store.verify()).await else { return };
             due = Instant::now() + interval;
+            if verified.as_ref().err().is_none_or(StoreError::is_damage) {
+                cluster.set_store_verdict(verified.is_err());
+            }
             match verified {
                 Ok(()) => health.set_damaged(false),
                 Err(error) if !error.is_damage() => {

@@ -15,6 +15,7 @@ mod endpoint;
 mod error;
 mod fatal;
 mod foreign;
+mod health;
 mod membership;
 mod metadata_store;
 mod operator;
@@ -75,7 +76,7 @@ use crate::{
 };
 
 use parts::{activation, groups, open_partitions, spawn_log_tasks};
-use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING};
+use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING, SHUTTING_DOWN};
 
 #[doc(hidden)]
 pub use check::check_settings;
@@ -367,6 +368,13 @@ impl Node {
             config: Arc::clone(&config),
         }
         .register();
+        health::HealthSource {
+            config: dynamic.clone(),
+            published: published.clone(),
+            readiness: seams.readiness.clone(),
+            incarnation,
+        }
+        .register(&cluster, &partitions);
 
         // Before clients are sent here, and not while the logs are recovered.
         let (clock, registry) = (Arc::clone(&seams.clock), seams.registry.clone());
@@ -543,7 +551,7 @@ impl Node {
     /// Where the quorum's store cannot be synced; nothing acknowledged depends on that.
     pub async fn stop(mut self) -> Result<(), StartError> {
         info!("stop");
-        self.readiness.set(SERVING, Err("the node is shutting down".to_owned()));
+        self.readiness.set(SERVING, Err(SHUTTING_DOWN.to_owned()));
         self.services.stop().await;
         // This node may have the audit topic's only replica, which is leaderless afterwards.
         self.audit_writer.flush().await;

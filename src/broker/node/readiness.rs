@@ -16,6 +16,8 @@ pub(super) const DIRECTORIES: &str = "log directories";
 /// Clients are listened to.
 pub(super) const SERVING: &str = "serving";
 
+/// Why [`SERVING`] fails once the node has started to stop.
+pub(super) const SHUTTING_DOWN: &str = "the node is shutting down";
 /// Why [`QUORUM`] fails if no more specific cause is known.
 pub(super) const NO_LEADER: &str = "no leader is known";
 

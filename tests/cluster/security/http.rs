@@ -30,12 +30,13 @@ const WITH_SASL: (&str, &str) =
     ("listeners", "PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0");
 
 /// Each guarded route with a body, its right, and its status in a cluster with the one voter 1.
-const ROUTES: [(&str, &str, &str, u16); 8] = [
+const ROUTES: [(&str, &str, &str, u16); 9] = [
     ("GET /metrics", "", "DESCRIBE", 200),
     ("GET /loglevel", "", "DESCRIBE", 200),
     ("GET /cluster", "", "DESCRIBE", 200),
     ("GET /cluster/status", "", "DESCRIBE", 200),
     ("GET /quorum", "", "DESCRIBE", 200),
+    ("GET /node/can-stop?accept_downtime=true", "", "DESCRIBE", 200),
     ("PUT /loglevel", "info", "ALTER_CONFIGS", 200),
     ("POST /cluster/bootstrap", r#"{"voters":[1]}"#, "ALTER", 409),
     ("POST /quorum/voters", r#"{"change":"add","node":9}"#, "ALTER", 409),
@@ -182,6 +183,25 @@ impl<'a> Server<'a> {
 }
 
 #[tokio::test]
+async fn a_stop_check_counts_hidden_topics_without_naming_them() {
+    let directory = TempDir::new().unwrap();
+    let superusers = ("super.users", "User:ANONYMOUS;User:admin");
+    let settings = [WITH_SASL, (JAAS, PLAIN_USERS), AUTHORIZER, superusers];
+    let mut server = Server::start(directory.path(), 1, &settings).await;
+    server.bootstrap(Some("admin")).await;
+    for topic in ["hidden", "visible"] {
+        server.admin("topic create --partitions 1", &[topic]).await;
+    }
+    server.admin("acl add User:alice --cluster --operation describe", &[]).await;
+    server.admin("acl add User:alice --topic visible --operation describe", &[]).await;
+
+    let (status, body) = server.call(Some("alice"), "GET /node/can-stop", "").await;
+    let blocker = &serde_json::from_str::<Value>(&body).unwrap()["blockers"][0];
+    assert_eq!((status, &blocker["partitions"]), (409, &json!(["visible-0"])), "{body}");
+    assert!(blocker["partition_count"].as_u64() >= Some(2), "{body}");
+}
+
+#[tokio::test]
 async fn every_route_of_a_secured_node_needs_credentials_and_its_right() {
     let directory = TempDir::new().unwrap();
     fs::write(directory.path().join("password"), "root-secret\n").unwrap();
@@ -241,7 +261,7 @@ async fn every_route_of_a_secured_node_needs_credentials_and_its_right() {
     assert_eq!(server.call(Some("root"), "GET /loglevel", "").await.1, "info\n");
 
     let metrics = server.call(Some("root"), "GET /metrics", "").await.1;
-    assert!(metrics.contains("ottla_http_rejections_total{reason=\"login\"} 25\n"), "{metrics}");
+    assert!(metrics.contains("ottla_http_rejections_total{reason=\"login\"} 28\n"), "{metrics}");
     server.logged("a login failed").await;
 
     // The password file no longer counts, whatever happens to the user.

@@ -153,6 +153,15 @@ impl NodeGuard {
         }
     }
 
+    /// Whether a response to `caller` may name the topic.
+    pub(super) fn may_describe_topic(&self, caller: &Caller, name: &str) -> bool {
+        self.authorizer.as_ref().is_none_or(|authorizer| {
+            let (image, address) = (self.trusted_metadata().1, caller.address.ip());
+            let topic = Resource::topic(name);
+            image.allows(authorizer, &caller.principal, address, Operation::Describe, topic)
+        })
+    }
+
     fn overrides(&self, image: &MetadataImage) -> Overrides {
         [ConfigResource::broker(self.config.node_id), ConfigResource::all_brokers()]
             .map(|resource| image.config_map(&resource))

@@ -3,6 +3,7 @@
 //! It serves from before the node starts until after the node has stopped, so it reads the quorum's
 //! local image and never waits for a leader to decide who may read.
 
+mod can_stop;
 mod console;
 mod guard;
 mod password_cache;
@@ -78,7 +79,8 @@ impl Endpoint {
             PendingConsole::new(parts, config, Arc::clone(&guard), bound, tls.is_some())
         });
         let (console, console_routes) = console.unzip();
-        let routes = operator.add_routes(http::routes(guard, sources));
+        let check = can_stop::StopCheck::new(config.node_id, operator.clone(), Arc::clone(&guard));
+        let routes = operator.add_routes(check.add_route(http::routes(guard, sources)));
         let routes = routes.merge(Access::Public, console_routes.unwrap_or_default());
         let (stop, stopped) = oneshot::channel();
         let server =
