@@ -102,6 +102,7 @@ def scaling(kubelet):
 
 def rolling_restart(release, load):
     old = [release.pod(node) for node in range(5)]
+    expect(release.ottla("node", "can-stop", 4, "--wait", "1m")["safe"], True, "the check of the first pod to stop")
     release.upgrade(extraConfig=release.values["extraConfig"] | {"num.partitions": 2})
     new = [release.pod(node) for node in range(5)]
     expect({pod.sandbox.address for pod in old} & set(release.addresses(5)), set(), "reused addresses")
@@ -118,7 +119,7 @@ def rolling_restart(release, load):
     broker = int(new[4].container.first_process())
     probe = ["env", "POD_NAME=ottla-4", "CATCH_UP_SECONDS=86400", *new[4].spec["containers"][0]["startupProbe"]["exec"]["command"]]
     os.kill(broker, signal.SIGSTOP)
-    wait_for("the probe to fail", lambda: "still catching up" in new[0].container.execute(probe).stderr)
+    wait_for("the probe to fail", lambda: "node 4 has not caught up" in new[0].container.execute(probe).stderr)
     os.kill(broker, signal.SIGCONT)
     wait_for("the probe to pass", lambda: new[0].container.execute(probe).returncode == 0)
     release.await_rollout()
