@@ -106,6 +106,7 @@ async fn the_reserve_stops_producers_but_not_reads_commits_or_markers() {
     let reserve = node.metric("ottla_log_directory_reserve_bytes{directory=\"/simulated\"}");
     assert_eq!(reserve, Some((4 * MIB) as f64));
     assert_eq!(node.metric("ottla_storage_rejections_total{reason=\"produce\"}"), Some(1.0));
+    node.command("doctor --only disks").await.assert(1, "/simulated rejects produce requests");
     commit(&node, 1).await;
     producer.commit().await.unwrap();
     let end = [(Partition::new("kept", 0), OffsetSpec::Latest)];

@@ -103,6 +103,9 @@ async fn report(context: &RequestContext) -> Option<(NodeReport, Health)> {
     let (of_host, mut health) = context.partitions.blocking().run(inspect).await.ok()?;
     let clock = context.cluster.clock();
     health.clock_problem = clock.and_then(|clock| clock.problem());
+    let directories = context.partitions.working_directories();
+    let full = directories.filter_map(|one| Some((one.location(), one.shortage()?.to_string())));
+    health.full_directories = full.collect();
     let image = context.image();
     let hidden = image
         .topics()

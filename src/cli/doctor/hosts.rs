@@ -14,6 +14,9 @@ use crate::{
 /// A volume with less free space than this share is nearly full.
 const DISK_WARNING_PERCENT: u128 = 10;
 const DISK_ERROR_PERCENT: u128 = 5;
+const FREE_SPACE: &str = "enlarge the volume, delete topics or records, lower retention.ms or \
+                          retention.bytes, or move replicas; 'ottla node directories --replicas' \
+                          lists their sizes";
 
 /// The lowest recommended open file limit. Connections get three quarters of it.
 const FILE_LIMIT_MIN: u64 = 8_192;
@@ -60,9 +63,14 @@ pub(super) fn disks(facts: &Facts, out: &mut Diagnosis) {
                     Fault::DiskOffline,
                     &object,
                     format!("the log directory {path} is offline after an I/O error"),
-                    "find the error in the node's log; free or repair the disk, and restart the \
+                    "find the error in the node's log; repair the disk, and restart the \
                      node; replace the disk only if 'ottla topic damage' lists nothing that needs it",
                 );
+            } else if let Some((_, cause)) =
+                node.health.full_directories.iter().find(|(full, _)| full == path)
+            {
+                let cause = format!("the log directory {path} rejects produce requests: {cause}");
+                out.report(Fault::DiskFull, &object, cause, FREE_SPACE);
             } else {
                 space(&object, path, directory.usable_bytes, directory.total_bytes, out);
             }
@@ -100,13 +108,12 @@ fn space(object: &str, path: &str, usable_bytes: i64, total_bytes: i64, out: &mu
         fault,
         object,
         format!(
-            "the volume of {path} has {} of {} free ({percent}%); the directory fails when it is \
-             full",
+            "the volume of {path} has {} of {} free ({percent}%); writes are rejected when it \
+             is full",
             HumanBytes(usable),
             HumanBytes(total)
         ),
-        "enlarge the volume, lower retention.ms or retention.bytes, or move replicas; 'ottla node \
-         directories --replicas' lists their sizes",
+        FREE_SPACE,
     );
 }
 

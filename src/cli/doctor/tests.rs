@@ -253,6 +253,10 @@ const CASES: &[Case] = &[
     (DiskOffline, "node 2", "/var/lib/ottla", |f| f.directory().is_offline = true),
     (DiskHung, "node 2", "dmesg", |f| f.report().disk_hangs = true),
     (DiskFull, "node 2", "(4%)", |f| f.directory().usable_bytes = 49),
+    (DiskFull, "node 2", "rejects produce requests: no inodes", |f| {
+        let path = f.directory().path.clone();
+        f.nodes[1].health.full_directories.push((path, "no inodes".into()));
+    }),
     (DiskFull, "node 2", "/meta", |f| {
         f.report().metadata_volume = Some(Volume { path: "/meta".into(), total_bytes: i64::MAX, usable_bytes: 0 });
     }),

@@ -106,6 +106,8 @@ pub struct Health {
     pub clock_problem: Option<(String, String)>,
     /// The components that make no progress, as the metric `ottla_stalled` names them.
     pub stalled: Vec<String>,
+    /// The log directories that reject produce requests, each with the cause.
+    pub full_directories: Vec<(String, String)>,
 }
 
 impl Health {
