@@ -4,6 +4,7 @@
 
 mod backup;
 mod cluster;
+mod full_disk;
 mod getting_started;
 mod links;
 mod markdown;
