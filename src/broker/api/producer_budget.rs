@@ -83,7 +83,9 @@ impl Context {
             loop {
                 let Some(context) = context() else { return };
                 let expiration_ms = context.broker_config().producer_id_expiration_ms;
-                context.remote_producers.expire(context.clock.wall_ms(), expiration_ms.into());
+                if let Some(now_ms) = context.clock.trusted_ms() {
+                    context.remote_producers.expire(now_ms, expiration_ms.into());
+                }
                 drop(context);
                 tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
             }
