@@ -40,6 +40,8 @@ pub(super) struct Impact {
     pub(super) replicas: usize,
     /// The partitions of those replicas that have no leader.
     pub(super) leaderless: Vec<Partition>,
+    /// The other replicas that no node can take, because each has one of the partition.
+    pub(super) irreplaceable: usize,
 }
 
 /// Fails if the node is online or a voter. Returns `None` if it is not registered.
@@ -63,12 +65,12 @@ pub(super) async fn check(node: i32, client: &Client) -> Result<Option<Impact>, 
             }
         }
     }
-    Ok(Some(Impact { replicas, leaderless }))
+    Ok(Some(Impact { replicas, leaderless, irreplaceable }))
 }
 
 pub(super) async fn run(args: &Unregister, client: &Client, out: &mut Out) -> Result<(), Failure> {
     let node = args.node;
-    let Some(Impact { replicas, leaderless }) = check(node, client).await? else {
+    let Some(Impact { replicas, leaderless, irreplaceable }) = check(node, client).await? else {
         if !args.if_exists {
             return Err(BalanceError::Unknown(node).into());
         }

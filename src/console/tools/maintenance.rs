@@ -106,4 +106,6 @@ pub struct UnregistrationPlan {
     pub leaderless: usize,
     /// The first of those partitions.
     pub leaderless_partitions: Vec<String>,
+    /// The other replicas that no node can take, because each has one of the partition.
+    pub irreplaceable: usize,
 }

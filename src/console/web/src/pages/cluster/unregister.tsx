@@ -12,6 +12,7 @@ interface UnregistrationPlan {
   blocker: string | null;
   replicas: number;
   leaderless: number;
+  irreplaceable: number;
   leaderless_partitions: string[];
 }
 
@@ -27,7 +28,8 @@ export function UnregisterDialog({ node, onClose }: { node: number; onClose: () 
       </Dialog>
     );
   }
-  const { replicas, leaderless, leaderless_partitions: named } = plan;
+  const { replicas, leaderless, irreplaceable, leaderless_partitions: named } = plan;
+  const replaceable = replicas - leaderless - irreplaceable;
   const unregister = async (): Promise<void> => {
     await request("DELETE", path, { query: { confirm: node, force } });
     toast(`Unregistered node ${node}.`);
@@ -45,9 +47,15 @@ export function UnregisterDialog({ node, onClose }: { node: number; onClose: () 
       <p>
         This permanently removes the node, which cannot rejoin with its current metadata store.{" "}
         {replicas === 0 && "It has no replicas."}
-        {replicas > leaderless &&
-          `The balancer, if enabled, re-creates ${plural(replicas - leaderless, "replica")} on other nodes.`}
+        {replaceable > 0 &&
+          `The balancer, if enabled, re-creates ${plural(replaceable, "replica")} on other nodes.`}
       </p>
+      {irreplaceable > 0 && (
+        <Notice tone="warning">
+          Until you add a node, {plural(irreplaceable, "partition stays", "partitions stay")}{" "}
+          under-replicated.
+        </Notice>
+      )}
       {leaderless > 0 && (
         <>
           <Notice
