@@ -20,6 +20,7 @@ use crate::{
 };
 
 pub(super) const DRAIN: &str = "ottla.broker.drain";
+const RESERVE: &str = "ottla.log.reserve.bytes";
 
 /// Brokers, partitions and their sizes, as they were when the cluster was asked.
 #[derive(Debug, Default)]
@@ -28,6 +29,8 @@ pub(super) struct Cluster {
     pub(super) partitions: Vec<Replicas<Partition>>,
     pub(super) reassignments: Vec<Reassignment>,
     pub(super) disks: BTreeMap<i32, Option<DiskUse>>,
+    /// The value of [`RESERVE`] on each node that reports it.
+    pub(super) reserves: BTreeMap<i32, i64>,
     pub(super) troubles: Troubles,
     pub(super) drained: BTreeSet<i32>,
     /// The nodes that were unregistered, but to which replicas are still assigned.
@@ -160,19 +163,23 @@ impl Cluster {
         let there: Vec<i32> =
             brokers.iter().filter(|one| !one.fenced).map(|one| one.node).collect();
         let disks = client.disk_use(&there).await;
-        let mut drained = BTreeSet::new();
-        let keys = [DRAIN.to_owned()];
+        let (mut drained, mut reserves) = (BTreeSet::new(), BTreeMap::new());
+        let keys = [DRAIN.to_owned(), RESERVE.to_owned()];
         // A broker that does not answer is not taken for one that is drained.
         for (node, _) in disks.iter().filter(|(_, disk)| disk.is_some()) {
             let resource = Resource::Broker(*node);
             let settings = client.describe_configs(&resource, Some(&keys), false);
-            let is_true = |value: Option<String>| value.as_deref() == Some("true");
-            if settings.await.is_ok_and(|list| list.into_iter().any(|one| is_true(one.value))) {
-                drained.insert(*node);
+            for setting in settings.await.unwrap_or_default() {
+                let value = setting.value.unwrap_or_default();
+                if setting.name == DRAIN && value == "true" {
+                    drained.insert(*node);
+                } else if setting.name == RESERVE {
+                    reserves.insert(*node, value.parse().unwrap_or(0));
+                }
             }
         }
         let mut cluster =
-            Self { brokers, reassignments, disks, drained, pinned, ..Self::default() };
+            Self { brokers, reassignments, disks, reserves, drained, pinned, ..Self::default() };
         cluster.read_partitions(client);
         Ok(cluster)
     }
@@ -337,10 +344,9 @@ impl Cluster {
         plan.moves.retain(|one| !self.has_unregistered(&one.to));
         // A move that started after the reassignments were listed looks like one more replica that
         // is catching up, and that replica's node may be the only possible target.
-        let catching_up =
-            self.troubles.behind.iter().filter(|replica| {
-                !self.is_away(replica.1) && !self.troubles.offline.contains(*replica)
-            });
+        let catching_up = self.troubles.behind.iter().filter(|replica| {
+            !self.is_away(replica.1) && !self.troubles.offline.contains(*replica)
+        });
         let catching_up: BTreeSet<&Partition> = catching_up.map(|(at, _)| at).collect();
         plan.stuck
             .retain(|(at, _)| !catching_up.contains(at) || self.troubles.leaderless.contains(at));
@@ -401,7 +407,8 @@ impl Cluster {
         let Some(disk) = self.disks.get(&node).and_then(Option::as_ref) else {
             return Rooms::unbounded();
         };
-        let mut rooms = Rooms::new(disk.directories.iter().map(room).collect());
+        let reserve = self.reserves.get(&node).copied().unwrap_or(0);
+        let mut rooms = Rooms::new(disk.directories.iter().map(|one| room(one, reserve)).collect());
         let arriving = self.reassignments.iter().filter(|one| one.adding.contains(&node));
         for at in arriving.map(|one| &one.partition) {
             let holds = |one: &Directory| one.replicas.iter().any(|(held, _)| held == at);
@@ -485,11 +492,11 @@ impl Cluster {
     }
 }
 
-fn room(directory: &Directory) -> Room {
+fn room(directory: &Directory, reserve: i64) -> Room {
     let known = |bytes: i64| u64::try_from(bytes).ok();
     let space = known(directory.total_bytes).zip(known(directory.usable_bytes));
     let bytes = space.map_or(u64::MAX, |(total_bytes, usable_bytes)| {
-        Space { total_bytes, usable_bytes }.room_bytes()
+        Space { total_bytes, usable_bytes }.room_above_reserve(reserve)
     });
     Room { logs: directory.replicas.len(), bytes }
 }

@@ -45,6 +45,13 @@ async fn a_node_whose_replicas_fit_nowhere_is_not_begun_to_be_emptied() {
     refused.assert(1, "node 2 has insufficient disk space");
     assert!(client.list_reassignments().await.unwrap().is_empty(), "nothing has begun");
 
+    machines[1].first().set_capacity(Some(1 << 30));
+    let reserve = "ottla.log.reserve.bytes";
+    nodes[1].set(Resource::Broker(2), reserve, &(1 << 30).to_string()).await;
+    let planned = nodes[0].command("node decommission 1 --plan").await;
+    planned.assert(1, "node 2 has insufficient disk space");
+    nodes[1].set(Resource::Broker(2), reserve, "-1").await;
+
     machines[1].first().set_capacity(None);
     nodes[0].command("node decommission 1").await.assert(0, "Node 1 is drained");
     assert_eq!(replicas(&client, "t").await, [2]);

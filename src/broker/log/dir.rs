@@ -48,6 +48,15 @@ impl Space {
     pub const fn room_bytes(&self) -> u64 {
         self.usable_bytes.saturating_sub(self.total_bytes / Self::KEPT_PART)
     }
+
+    /// Like [`Self::room_bytes`], but also leaves the reserve free, given `ottla.log.reserve.bytes`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn room_above_reserve(&self, configured_bytes: i64) -> u64 {
+        let reserve = u64::try_from(configured_bytes)
+            .unwrap_or_else(|_| crate::log::reserve::default_bytes(self.total_bytes));
+        self.room_bytes().min(self.usable_bytes.saturating_sub(reserve))
+    }
 }
 
 /// The bytes and inodes of the volume that holds a directory.

@@ -73,7 +73,7 @@ fn scaled(total: u64, small: u64, max: u64) -> u64 {
     (total / 100).max(small.min(total / 8)).min(max)
 }
 
-fn default_bytes(total_bytes: u64) -> u64 {
+pub(super) fn default_bytes(total_bytes: u64) -> u64 {
     scaled(total_bytes, 256 * MIB, 10 << 30)
 }
 
