@@ -233,9 +233,6 @@ impl Plan {
     }
 
     pub(crate) fn settings(&self) -> Vec<(String, String)> {
-        // A node with an empty disk is a new member, which votes only if the quorum has a target.
-        let wipes = |it: &Injury| it.file >= FileKind::LogDirectory && it.damage == Damage::Remove;
-        let is_wiped = self.rounds.iter().any(|round| round.cell.has(wipes));
         let numbers = [
             ("min.insync.replicas", 2),
             ("offsets.topic.replication.factor", 3),
@@ -251,7 +248,6 @@ impl Plan {
             ("ottla.log.journal.bytes", self.journal_bytes),
             ("ottla.log.scrub.interval.ms", 4_000),
             ("ottla.log.dir.replacement.grace.ms", 20_000),
-            ("ottla.quorum.voters.target", if is_wiped { 3 } else { 0 }),
         ];
         numbers.map(|(name, value)| (name.to_owned(), value.to_string())).into()
     }
