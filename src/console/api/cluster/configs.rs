@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use ottla_client::{Client, ConfigChange, ConfigEntry, ConfigSource, Resource};
+use ottla_client::{
+    Client, ClientError, ConfigChange, ConfigEntry, ConfigSource, Resource, WireError,
+};
 use ottla_core::config::{Ignored, Scope, UpdateMode, audit_setting, definition, definitions};
 use serde::Serialize;
 
@@ -88,7 +90,15 @@ async fn apply(
     resource: &Resource,
     changes: &[ConfigChange],
 ) -> Result<Json<Changed>, ApiError> {
-    client.alter_configs(resource, changes, false).await?;
+    client.alter_configs(resource, changes, false).await.map_err(|error| match error {
+        // The broker's message names the key and the cause.
+        ClientError::Refused {
+            error: WireError::InvalidRequest | WireError::InvalidConfig,
+            message: Some(text),
+            ..
+        } => ApiError::bad_request(text),
+        other => other.into(),
+    })?;
     Ok(Json(Changed { warnings: changes.iter().filter_map(unused_warning).collect() }))
 }
 

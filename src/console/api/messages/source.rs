@@ -9,7 +9,9 @@ use kafka_protocol::messages::{
     FetchRequest, FetchResponse,
     fetch_request::{FetchPartition, FetchTopic},
 };
-use ottla_client::{Client, ClientError, Lane, OffsetSpec, Partition, Target, TopicView, retrying};
+use ottla_client::{
+    Client, ClientError, Lane, OffsetSpec, Partition, Target, TopicView, WireError, retrying,
+};
 use ottla_core::security::{Operation, Resource};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -65,7 +67,13 @@ impl Source {
         // The broker checks it too, but an empty topic is never fetched.
         call.require(operation, Resource::topic(name))?;
         let client = call.new_client()?;
-        let topic = retrying!(client, Instant::now() + LOOKUP_TIMEOUT, client.topic(name))?;
+        let topic = retrying!(client, Instant::now() + LOOKUP_TIMEOUT, client.topic(name));
+        let topic = topic.map_err(|error| match error.wire() {
+            Some(WireError::UnknownTopicOrPartition) => ApiError::not_found(format!(
+                "topic {name} does not exist: check the list of topics"
+            )),
+            _ => error.into(),
+        })?;
         Ok(Self { client, topic, is_read_committed: isolation == Isolation::ReadCommitted })
     }
 
