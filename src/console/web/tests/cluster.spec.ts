@@ -255,7 +255,10 @@ test("broker configs are set for the cluster and for a node", async ({ page, sta
   }
 });
 
-test("preferred leaders are elected", async ({ page, cluster }) => {
+test("preferred leaders are elected", async ({ page, startCluster }) => {
+  const cluster = await startCluster({
+    overrides: { ...NO_BALANCER, "auto.leader.rebalance.enable": "false" },
+  });
   const topic = await createTopic(cluster, 2, 2);
   // A new order of the same replicas leaves the leader in place.
   await assign(page, cluster, topic, [1, 2]);
@@ -314,13 +317,12 @@ test("a lost node's partition gets an unclean leader, and the node is unregister
   expect((await unregister("confirm=4&force=true")).status()).toBe(409);
   await page.goto("about:blank");
 
-  // Node 3 misses a record, and returns after its only source is lost.
+  // Node 3 leaves the ISR, and returns after the only in-sync replica is lost.
   process.kill(cluster.pid(3), "SIGSTOP");
   await expect(async () => {
     expect(await state()).toMatchObject({ leader: 4, isr: [4] });
     expect(await blocker(3)).toContain("it is a voter");
   }).toPass();
-  await cluster.ottla(["produce", stale], "lost\n");
   cluster.kill(4);
   process.kill(cluster.pid(3), "SIGCONT");
   await expect(async () => expect(await state()).toMatchObject({ leader: null })).toPass();

@@ -298,7 +298,7 @@ test("sends the exact bytes of a record again", async ({ page, cluster }) => {
       await expect(dialog).toContainText("This record is a tombstone");
       await dialog.getByLabel("Topic", { exact: true }).fill(`${other}-missing`);
       await button(dialog, "Send").click();
-      await expect(dialog.getByRole("alert")).toContainText("was not written");
+      await expect(dialog.getByRole("alert")).toContainText(/was not written.*does not exist/);
       await checkAccessibility(page);
     }
     await dialog.getByLabel("Topic", { exact: true }).fill(other);

@@ -68,7 +68,7 @@ function columns(isUnclean: boolean, elect: (election: Election) => void): Colum
       wrap: true,
       cell: (it) => <a href={href(`/topics/${it.topic}/partitions`)}>{name(it)}</a>,
     },
-    { header: "Leader", cell: (it) => it.leader ?? "None" },
+    { header: "Leader", secondary: true, cell: (it) => it.leader ?? "None" },
     { header: "Replicas", secondary: true, cell: (it) => it.replicas.join(", ") },
     {
       header: isUnclean ? "Candidates" : "Preferred leader",

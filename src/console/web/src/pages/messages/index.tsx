@@ -8,11 +8,25 @@ import { useLocation, useParam } from "../../lib/router";
 import { Filters, Position } from "./controls";
 import { ExportDialog } from "./export";
 import "./messages.css";
-import { recordId, type RecordQuery, recordQuery, type TopicRecord } from "./model";
+import {
+  type Payload,
+  possibleInteger,
+  recordId,
+  type RecordQuery,
+  recordQuery,
+  type TopicRecord,
+} from "./model";
 import { ProduceDialog } from "./produce";
 import { type Reading, SEARCH_ROWS, TAIL_ROWS, useReading } from "./reading";
 import { Preview, RecordDetail } from "./record";
 import { ResendDialog } from "./resend";
+
+/** Whether the key's end matters as much as its start, so that it needs a wider column. */
+function isLong(key: Payload): boolean {
+  return (
+    ["consumer-offsets", "int64"].includes(key.format) || possibleInteger(key)?.name === "Int64"
+  );
+}
 
 function columns(
   query: RecordQuery,
@@ -135,14 +149,14 @@ export function Messages({ topic, partitions }: { topic: string; partitions: num
   const reading = useReading(topic, query, isLive, generation);
   const refresh = (): void => setGeneration((it) => it + 1);
   const close = (): void => setDialog(undefined);
-  const hasLongKeys = reading.records.some((it) => it.key?.format === "consumer-offsets");
+  const hasLongKeys = reading.records.some(({ key }) => key && isLong(key));
   const isUnlisted =
     /^\d+\/\d+$/.test(selected) &&
     reading.cursor !== undefined &&
     !reading.records.some((it) => recordId(it) === selected);
   return (
     <div class="stack">
-      <div class="toolbar">
+      <div class="toolbar records-toolbar">
         <Position partitions={partitions} />
         <Button
           icon="search"

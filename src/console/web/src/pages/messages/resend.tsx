@@ -4,7 +4,7 @@ import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { Checkbox, FormDialog, Notice, TextField, toast } from "../../kit";
 import { request } from "../../lib/api";
-import { plural, time } from "../../lib/format";
+import { time } from "../../lib/format";
 import { recordsPath, type TopicRecord } from "./model";
 
 interface ResendProps {
@@ -38,7 +38,7 @@ export function ResendDialog({ topic, record, onProduced, onClose }: ResendProps
     <FormDialog title="Send the record again" action="Send" onSubmit={submit} onClose={onClose}>
       <p>
         The copy of offset {record.offset} in partition {record.partition} has exactly the same key,
-        value and {plural(record.header_count, "header")}. Consumers receive it as a new record.
+        value and headers. Consumers receive it as a new record.
       </p>
       <TextField label="Topic" required value={typed} onChange={setTyped} />
       <TextField
