@@ -2,6 +2,7 @@
 //!
 //! Each scenario runs with a small configured budget, and in `long` with the default one.
 
+mod failover;
 mod requests;
 mod server;
 
