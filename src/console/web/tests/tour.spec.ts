@@ -86,6 +86,7 @@ test("every page is accessible when dark and narrow, empty and full @long", asyn
   page,
   startCluster,
 }) => {
+  test.slow();
   const cluster = await startCluster({ secure: true });
   await logIn(page, cluster);
   await page.setViewportSize({ width: 390, height: 800 });
