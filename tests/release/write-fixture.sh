@@ -49,6 +49,7 @@ has_pins() { "$binary" topic pins --help >/dev/null 2>&1; }
 has_subscriptions() { "$binary" config get --client-metrics name --help >/dev/null 2>&1; }
 has_transactions() { "$binary" txn --help >/dev/null 2>&1; }
 has_users() { "$binary" user --help >/dev/null 2>&1; }
+has_storage_limits() { "$binary" tenant create name --storage-limit none --help >/dev/null 2>&1; }
 
 ottla() { "$binary" --bootstrap-server "$bootstrap" "$@"; }
 
@@ -165,6 +166,7 @@ expected_contents() {
         expect . user list
         expect . quota list
     fi
+    if has_storage_limits; then expect 'map({tenant, storage_limit})' tenant list; fi
 }
 
 codecs=(gzip snappy lz4 zstd)
@@ -187,6 +189,7 @@ if has_users; then
     ottla quota set --user alice --client-id backfill --producer-byte-rate 1MiB
     ottla quota set --default-ip --connection-creation-rate 1000
 fi
+if has_storage_limits; then ottla tenant create search --storage-limit 1GiB; fi
 write_round 1 6
 
 # Five keys with four values each, a tombstone, and a last record that rolls the segment.
