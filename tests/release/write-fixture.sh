@@ -119,6 +119,27 @@ consumer.close()
 EOF
 }
 
+# Sends AlterClientQuotas 0, because `ottla tenant create` needs an authorizer.
+write_storage_limit() {
+    "$PYTHON" - "$port" <<'EOF'
+import socket, struct, sys
+
+def string(text):
+    return struct.pack(">h", len(text)) + text.encode()
+
+limits = {"ottla.partition.limit": 10, "ottla.storage.limit": 1 << 30}
+request = struct.pack(">hhihii", 49, 0, 1, -1, 1, 1) + string("user") + string("search")
+request += struct.pack(">i", len(limits))
+request += b"".join(string(key) + struct.pack(">d?", value, False) for key, value in limits.items()) + b"\0"
+with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as connection:
+    connection.sendall(struct.pack(">i", len(request)) + request)
+    response = connection.makefile("rb")
+    body = response.read(int.from_bytes(response.read(4), "big"))
+if body[12:14] != bytes(2):
+    sys.exit(f"the storage limit was rejected: {body}")
+EOF
+}
+
 is_compacted() {
     for node in $(seq "$nodes"); do
         ottla log dump "data/node-$node/compacted-0" -o json 2>/dev/null |
@@ -189,7 +210,7 @@ if has_users; then
     ottla quota set --user alice --client-id backfill --producer-byte-rate 1MiB
     ottla quota set --default-ip --connection-creation-rate 1000
 fi
-if has_storage_limits; then ottla tenant create search --storage-limit 1GiB; fi
+if has_storage_limits; then write_storage_limit; fi
 write_round 1 6
 
 # Five keys with four values each, a tombstone, and a last record that rolls the segment.
