@@ -43,6 +43,9 @@ use crate::{
 const TICK: Duration = Duration::from_secs(1);
 /// When to look again whether there is room for a compaction.
 const ROOM: Duration = Duration::from_secs(60);
+/// How long new compactions wait for a distrusted clock, as after every start of a voter. One that
+/// runs meanwhile sets no delete horizons, so its tombstones stay until the log is dirty again.
+const CLOCK_GRACE: Duration = Duration::from_secs(5);
 /// How long a scan or a compaction step may take before its directory counts as stalled.
 const STALL_LIMIT: Duration = Duration::from_secs(10);
 
@@ -164,6 +167,7 @@ pub(crate) async fn run(
         uncleanable: BTreeMap::new(),
     };
     let mut looked: Option<Instant> = None;
+    let mut trusted_at = Instant::now();
     loop {
         let config = cleaner.config.current();
         let threads = usize::try_from(config.log_cleaner_threads).unwrap_or(0);
@@ -173,7 +177,13 @@ pub(crate) async fn run(
         let active = cleaner.busy.values().filter(|stall| !stall.is_stalled()).count();
         if config.log_cleaner_enable && active < threads && is_due {
             if cleaner.clock.trusted_ms().is_some() {
+                trusted_at = Instant::now();
                 cleaner.tombstones.poll_held(backoff).await;
+            } else if trusted_at.elapsed() < CLOCK_GRACE {
+                looked = Some(Instant::now());
+                // The sleep also bounds this loop if the backoff is zero.
+                time::sleep(Duration::from_millis(10)).await;
+                continue;
             }
             cleaner.metrics.held.set(cleaner.tombstones.held_logs() as f64);
             let began = cleaner.begin_forced(&config)
