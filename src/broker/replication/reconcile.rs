@@ -331,7 +331,7 @@ impl Partitions {
         let retains_less = log_config.retains_less_than(&partition.log().config());
         partition.log().set_config(log_config);
         if retains_less {
-            partition.request_retention();
+            partition.request_retention(true);
         }
         let node = self.config.node.node_id;
         // What an image says that does not know this process speaks of another one.

@@ -48,6 +48,9 @@ async fn maintain(
     let mut poll_due = Instant::now() + POLL_INTERVAL;
     // Whether a retention pass has left out expiry by time. It is repeated once the clock is trusted.
     let mut awaits_clock = false;
+    // The first pass is not repeated. It always precedes the voters' responses, and its repetition
+    // would expire old records that clients write in the first seconds before they can read them.
+    let mut is_first_pass = true;
     while directory.failure().is_none() {
         let config = config.current();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(1_000).max(1_000));
@@ -67,11 +70,14 @@ async fn maintain(
             })
             .await
         } else if now >= retention_due || (awaits_clock && by_time) {
-            awaits_clock = !by_time;
+            awaits_clock = !std::mem::take(&mut is_first_pass) && !by_time;
             retention_due = now + millis(config.log_retention_check_interval_ms);
             let (partitions, directory) = handles();
-            pool.run(move || apply_retention(partitions.all(), &directory, true, now_ms, by_time))
-                .await
+            pool.run(move || {
+                let replicas = partitions.all().into_iter().map(|replica| (replica, by_time));
+                apply_retention(replicas.collect(), &directory, true, now_ms);
+            })
+            .await
         } else if now >= poll_due {
             poll_due = now + POLL_INTERVAL;
             if directory.shortage().is_some() {
@@ -82,10 +88,15 @@ async fn maintain(
             if requested.is_empty() && !directory.needs_sweep() {
                 continue;
             }
-            awaits_clock |= !by_time;
-            let replicas = requested.into_iter().filter_map(|id| partitions.lookup(id)).collect();
+            awaits_clock |= !by_time && requested.values().any(|wants_time| *wants_time);
+            let replicas: Vec<_> = requested
+                .into_iter()
+                .filter_map(|(id, wants_time)| {
+                    Some((partitions.lookup(id)?, wants_time && by_time))
+                })
+                .collect();
             let directory = Arc::clone(directory);
-            pool.run(move || apply_retention(replicas, &directory, false, now_ms, by_time)).await
+            pool.run(move || apply_retention(replicas, &directory, false, now_ms)).await
         } else {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
@@ -98,16 +109,15 @@ async fn maintain(
     }
 }
 
-/// Also removes the files of deleted logs. `sweeps` looks for them even if none is known. Nothing
-/// expires by time unless `by_time` is set. Blocks.
+/// Also removes the files of deleted logs. `sweeps` looks for them even if none is known. Each
+/// replica comes with whether its records and producers may expire by time. Blocks.
 fn apply_retention(
-    replicas: Vec<Arc<Partition>>,
+    replicas: Vec<(Arc<Partition>, bool)>,
     directory: &LogDirectory,
     sweeps: bool,
     now_ms: i64,
-    by_time: bool,
 ) {
-    for partition in replicas {
+    for (partition, by_time) in replicas {
         let log = partition.log();
         if !directory.stores(&log) || partition.is_offline() {
             continue;

@@ -6,7 +6,7 @@ mod queue;
 mod tests;
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -61,8 +61,9 @@ pub(crate) struct DirectoryIo {
     quarantine_bytes: AtomicU64,
     pub(super) start_checkpoints: StartCheckpoints,
     space_queries: StallDetector,
-    /// The replicas that may have segments to remove before the next periodic check.
-    pub(crate) retention_requests: Mutex<BTreeSet<TopicPartition>>,
+    /// The replicas that may have segments to remove before the next periodic check, and whether
+    /// their records are to expire by time too.
+    pub(crate) retention_requests: Mutex<BTreeMap<TopicPartition, bool>>,
 }
 
 impl DirectoryIo {

@@ -72,7 +72,7 @@ impl Partition {
         let (to, high_watermark) = check(&self.inner.lock())?;
         let start = self.with_log(|log| log.delete_records(to, high_watermark));
         // It removes the active segment too, if all of its records are deleted.
-        self.request_retention();
+        self.request_retention(false);
         let start = start?;
         let mut inner = self.inner.lock();
         if let Role::Leading(leading) = &mut inner.role {
@@ -83,8 +83,9 @@ impl Partition {
     }
 
     /// Has retention applied to this replica within a second, rather than at the next periodic check.
-    pub(in crate::replication) fn request_retention(&self) {
-        self.io().retention_requests.lock().insert(self.id);
+    /// Records expire by time only with `by_time`.
+    pub(in crate::replication) fn request_retention(&self, by_time: bool) {
+        *self.io().retention_requests.lock().entry(self.id).or_default() |= by_time;
     }
 
     /// Makes the log start offsets of `partitions` durable on this node. Returns a result for each,

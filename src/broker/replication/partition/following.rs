@@ -254,7 +254,7 @@ impl Partition {
                 Action::Flush(number) => self.request_flush(Some(number)),
                 Action::RaiseLogStart(offset) => {
                     self.log().raise_start(offset);
-                    self.request_retention();
+                    self.request_retention(false);
                 }
                 Action::Append(batches) => {
                     return Some(Change::Append(Replicated(batches, core.leader_epoch())));
