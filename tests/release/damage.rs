@@ -83,6 +83,10 @@ pub(crate) fn level_4_files(dir: &Path) -> BTreeSet<String> {
     for entry in fs::read_dir(dir).expect("list a directory") {
         let entry = entry.expect("read an entry");
         let name = entry.file_name().into_string().expect("a UTF-8 name");
+        // It holds no data, and both releases ignore a directory that is not named like a log.
+        if name == "ottla-ballast" {
+            continue;
+        }
         let kind = name.trim_start_matches(|it: char| it.is_ascii_digit());
         if entry.path().is_dir() {
             found.extend(level_4_files(&entry.path()));
