@@ -132,8 +132,13 @@ fn cpu_time() -> Duration {
 async fn replace_a_node(lost_replicas: usize, timeout: Duration) -> Duration {
     let cluster = TestCluster::new(4);
     // A loaded machine must not fence a node.
-    let settings =
-        [("broker.session.timeout.ms", "60000"), ("ottla.quorum.election.timeout.ms", "4000")];
+    let settings = [
+        ("broker.session.timeout.ms", "60000"),
+        ("ottla.quorum.election.timeout.ms", "4000"),
+        ("ottla.cluster.idle.timeout.ms", "20000"),
+        // The records have the timestamp 0.
+        ("log.retention.ms", "-1"),
+    ];
     let mut nodes = cluster.three(&settings).await;
     let lost = cluster.start_with(4, &Machine::default(), &[1, 2, 3], &settings).serves().await;
     let (client, context) = (nodes[0].client(), nodes[0].node.context());
