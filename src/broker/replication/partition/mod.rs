@@ -165,8 +165,8 @@ struct Inner {
     held: bool,
     /// Subscriptions in leader epochs that this node has not heard of yet.
     early: BTreeMap<NodeId, (Arc<Downstream>, Subscribe)>,
-    /// It has followed since it led last.
-    has_followed: bool,
+    /// It has followed or lost its tail since it last led.
+    may_lack_records: bool,
     /// The log has records from before this process, and the replica has not been in sync since.
     may_be_restored: bool,
     config: Arc<TopicConfig>,
@@ -253,7 +253,7 @@ impl Partition {
             pending: VecDeque::new(),
             replicated: None,
             backlog: None,
-            has_followed: false,
+            may_lack_records: false,
             may_be_restored: log.log_start_offset() < log.log_end_offset(),
             new_leader_until_ms: 0,
             flushing: false,

@@ -202,7 +202,7 @@ impl Partition {
                 }
                 // A replica that was always the only one is complete unless it lost its tail.
                 let may_lack_records =
-                    std::mem::take(&mut inner.has_followed) || self.log().lost_tail().is_some();
+                    std::mem::take(&mut inner.may_lack_records) || self.log().lost_tail().is_some();
                 if registration.recovering && (registration.replicas.len() > 1 || may_lack_records)
                 {
                     self.shared.metrics.unclean_leaderships.increment(1);
@@ -239,7 +239,7 @@ impl Partition {
                 self.count_own(inner);
             }
             Assignment::Follow { leader, leader_epoch, broker_epoch } => {
-                inner.has_followed = true;
+                inner.may_lack_records = true;
                 self.follow(inner, leader, leader_epoch, broker_epoch, now_ms);
             }
         }

@@ -81,6 +81,8 @@ impl Partition {
         let mut inner = self.inner.lock();
         inner.standing = standing;
         inner.may_be_restored &= !standing.is_in_sync;
+        // An in-sync replica's lost tail may be cleared before its leadership starts.
+        inner.may_lack_records |= inner.role.leader().is_none() && self.log().lost_tail().is_some();
     }
 
     /// Passes the standing to the follower's core, and logs a new conflict.

@@ -8,11 +8,12 @@ use std::{
 use bytes::Bytes;
 use tokio::time;
 
-use super::{Acks, AppendError, Assignment, Carrier, Partition, Source};
+use super::{Acks, AppendError, Assignment, Carrier, Partition, Source, Standing};
 use crate::{
     base::{Blocking, BrokerEpoch, LeaderEpoch, NodeId, Offset},
+    captured_logs::CapturedLogs,
     config::TopicConfig,
-    log::{Append, Origin, SimDir},
+    log::{Append, LostTail, Origin, SimDir},
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
     replication::{
         Isolation,
@@ -205,4 +206,22 @@ async fn a_follower_that_hears_first_of_its_new_leader_is_served_as_soon_as_that
     partition.unsubscribed(node, Session(3));
     lead(EPOCH.0 + 3);
     assert!(serves());
+}
+
+/// A background thread clears the lost tail of an in-sync replica, possibly before it leads.
+#[tokio::test(start_paused = true)]
+async fn an_only_replica_reports_an_unclean_election_if_it_had_lost_its_tail() {
+    for has_lost_tail in [false, true] {
+        let logs = CapturedLogs::warnings_of("ottla_broker::replication");
+        let partition = replica(&SimDir::new(), TopicConfig::default(), Blocking::inline());
+        if has_lost_tail {
+            partition.log().mark_lost_tail(LostTail::new(Offset(10), true)).unwrap();
+        }
+        partition.set_standing(Standing { is_in_sync: true, ..Standing::default() });
+        partition.log().clear_lost_tail().unwrap();
+        let mut elected = registration(4, &[NODE]);
+        elected.recovering = true;
+        partition.assign(Assignment::Lead(elected, Vec::new()), partition.config());
+        assert_eq!(logs.text().contains("unclean election"), has_lost_tail);
+    }
 }
