@@ -139,24 +139,23 @@ impl Change {
                 tree.insert(path.clone(), *node);
             }
             Self::Remove(path) => {
-                let below = format!("{path}/");
-                tree.retain(|key, _| key != path && !key.starts_with(&below));
+                take_subtree(tree, path);
             }
             Self::Rename(from, to) => {
-                let below = format!("{from}/");
-                let moved: Vec<String> = tree
-                    .range(from.clone()..)
-                    .map(|(key, _)| key.clone())
-                    .filter(|key| key == from || key.starts_with(&below))
-                    .collect();
-                for key in moved {
-                    if let Some(node) = tree.remove(&key) {
-                        tree.insert(format!("{to}{}", &key[from.len()..]), node);
-                    }
+                for (key, node) in take_subtree(tree, from) {
+                    tree.insert(format!("{to}{}", &key[from.len()..]), node);
                 }
             }
         }
     }
+}
+
+/// Removes `path` and everything below it, without visiting the rest of the tree.
+fn take_subtree(tree: &mut Tree, path: &str) -> Vec<(String, Node)> {
+    let root = tree.remove_entry(path);
+    // '0' is the character after '/'.
+    let below = tree.extract_if(format!("{path}/")..format!("{path}0"), |_, _| true);
+    root.into_iter().chain(below).collect()
 }
 
 impl State {
