@@ -6,12 +6,16 @@ use clap::{
     Args, Subcommand,
     builder::{PossibleValuesParser, TypedValueParser},
 };
+use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::{failure::Failure, output::Out};
 use crate::{
     client::Client,
-    security::quota::{CLIENT_ID, Entity, IP, QuotaError, QuotaKind, USER},
+    security::{
+        quota::{CLIENT_ID, Entity, IP, QuotaError, QuotaKind, USER},
+        tenant,
+    },
 };
 
 #[derive(Debug, Subcommand)]
@@ -219,12 +223,15 @@ async fn list(selector: &Selector, client: &Client, out: &mut Out) -> Result<(),
     };
     let (quotas, mut rows) = (client.describe_quotas().await?, Vec::new());
     for (entity, values) in quotas.by_entity() {
-        let parts = entity.parts();
-        if wanted.iter().all(|part| parts.contains(part)) {
-            let row = |(kind, value)| Row::new(kind, Some((entity.clone(), value)));
-            rows.extend(values.into_iter().map(row));
-        }
+        let row = |(kind, value)| Row::new(kind, Some((entity.clone(), value)));
+        rows.extend(values.into_iter().map(row));
     }
+    rows.extend(quotas.storage_limits().map(|(name, bytes)| Row::storage_limit(name, bytes)));
+    rows.retain(|row| {
+        let parts = row.entity.as_ref().map(Entity::parts).unwrap_or_default();
+        wanted.iter().all(|part| parts.contains(part))
+    });
+    rows.sort_by(|one, other| one.entity.cmp(&other.entity));
     print(&rows, out)
 }
 
@@ -239,7 +246,7 @@ async fn remove(args: &Remove, client: &Client, out: &mut Out) -> Result<(), Fai
     if rows.is_empty() {
         return Err(Failure::NoSuchQuota);
     }
-    let changes: Vec<_> = rows.iter().map(|row| (row.kind, None)).collect();
+    let changes: Vec<_> = rows.iter().filter_map(|row| Some((row.kind?, None))).collect();
     client.alter_quotas(&entity, &changes).await?;
     out.note("Removed:")?;
     print(&rows, out)
@@ -276,8 +283,9 @@ struct Row {
     entity: Option<Entity>,
     quota: &'static str,
     value: Option<f64>,
+    /// `None` for a tenant's storage limit.
     #[serde(skip)]
-    kind: QuotaKind,
+    kind: Option<QuotaKind>,
 }
 
 /// An object of entity types and names, with `null` for a default.
@@ -294,7 +302,12 @@ fn serialize_entity<S: serde::Serializer>(
 impl Row {
     fn new(kind: QuotaKind, applied: Option<(Entity, f64)>) -> Self {
         let (entity, value) = applied.unzip();
-        Self { entity, quota: kind.key(), value, kind }
+        Self { entity, quota: kind.key(), value, kind: Some(kind) }
+    }
+
+    fn storage_limit(name: &str, bytes: u64) -> Self {
+        let (entity, value) = (Some(tenant::entity(name)), Some(bytes as f64));
+        Self { entity, quota: tenant::STORAGE_LIMIT, value, kind: None }
     }
 
     fn entity_cell(&self) -> String {
@@ -302,7 +315,11 @@ impl Row {
     }
 
     fn value_cell(&self) -> String {
-        self.value.map_or_else(|| "unlimited".to_owned(), |value| format_value(self.kind, value))
+        match (self.value, self.kind) {
+            (None, _) => "unlimited".to_owned(),
+            (Some(value), Some(kind)) => format_value(kind, value),
+            (Some(bytes), None) => HumanBytes(bytes as u64).to_string(),
+        }
     }
 }
 

@@ -340,6 +340,8 @@ async fn a_storage_limit_is_set_reported_enforced_and_removed() {
     fixture.tenant("shop", "produce shop.t --file input", 1, "--storage-limit SIZE").await;
     assert_eq!(fixture.json("tenant describe shop").await["storage_limit"], json!(1_024));
     fixture.admin("tenant list", 0, "/1.00 KiB").await;
+    fixture.admin("quota list --user shop", 0, "ottla.storage.limit").await;
+    assert_eq!(fixture.json("quota list --user other").await, json!([]));
 
     fixture.admin("tenant alter shop --storage-limit none", 0, "unlimited").await;
     assert!(produce().await[0].is_ok());
