@@ -3,30 +3,16 @@
 //! A check needs Describe on the cluster. It covers every topic, but names only those that the
 //! caller may describe.
 
-use kafka_protocol::messages::DescribeQuorumResponse;
-
 use super::{error::WireError, request::RequestContext};
 use crate::{
-    cluster::can_stop::TAG,
     protocol::ResponseError,
     security::{Operation, Resource},
 };
 
 const REQUEST_MAX_BYTES: usize = 1 << 10;
 
-/// The response to a DescribeQuorum request with the tagged field `field`.
-pub(super) async fn respond(context: &RequestContext, field: &[u8]) -> DescribeQuorumResponse {
-    let (json, code, message) = match check(context, field).await {
-        Ok(json) => (json, 0, None),
-        Err(WireError { code, message }) => (Vec::new(), code.code(), message),
-    };
-    DescribeQuorumResponse::default()
-        .with_error_code(code)
-        .with_error_message(message.map(Into::into))
-        .with_unknown_tagged_field(TAG, json.into())
-}
-
-async fn check(context: &RequestContext, field: &[u8]) -> Result<Vec<u8>, WireError> {
+/// Serves the tagged field of a DescribeQuorum request, and returns the result as JSON.
+pub(super) async fn check(context: &RequestContext, field: &[u8]) -> Result<Vec<u8>, WireError> {
     context.authorize(Operation::Describe, Resource::CLUSTER)?;
     let request = (field.len() <= REQUEST_MAX_BYTES).then(|| serde_json::from_slice(field).ok());
     let request = request.flatten().ok_or_else(|| {

@@ -5,7 +5,6 @@
 
 use std::{ops::Range, time::Duration};
 
-use kafka_protocol::messages::DescribeQuorumResponse;
 use tokio::time::Instant;
 
 use super::{audit::PendingEntry, each_once, error::WireError, request::RequestContext};
@@ -14,7 +13,7 @@ use crate::{
     base::{NodeId, Offset, PartitionIndex, TopicPartition},
     cluster::{
         DamageSurvey, ReplicaCallError,
-        damage::{PARTITIONS_MAX, Report, Request, TAG},
+        damage::{PARTITIONS_MAX, Report, Request},
     },
     metadata::MetadataImage,
     protocol::ResponseError,
@@ -24,19 +23,8 @@ use crate::{
 const REQUEST_MAX_BYTES: usize = 512 << 10;
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
-/// The response to a DescribeQuorum request with the tagged field `field`.
-pub(super) async fn respond(context: &RequestContext, field: &[u8]) -> DescribeQuorumResponse {
-    let (json, code, message) = match execute(context, field).await {
-        Ok(json) => (json, 0, None),
-        Err(WireError { code, message }) => (Vec::new(), code.code(), message),
-    };
-    DescribeQuorumResponse::default()
-        .with_error_code(code)
-        .with_error_message(message.map(Into::into))
-        .with_unknown_tagged_field(TAG, json.into())
-}
-
-async fn execute(context: &RequestContext, field: &[u8]) -> Result<Vec<u8>, WireError> {
+/// Serves the tagged field of a DescribeQuorum request, and returns the result as JSON.
+pub(super) async fn execute(context: &RequestContext, field: &[u8]) -> Result<Vec<u8>, WireError> {
     context.authorize(Operation::Describe, Resource::CLUSTER)?;
     let request = (field.len() <= REQUEST_MAX_BYTES).then(|| serde_json::from_slice(field).ok());
     let json = match request.flatten() {

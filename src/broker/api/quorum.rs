@@ -51,15 +51,27 @@ pub(super) async fn describe_quorum(
     }
 }
 
+/// After an error the field is empty, which tells the client that the broker has the extension.
+fn tagged_response(tag: i32, json: Result<Vec<u8>, WireError>) -> DescribeQuorumResponse {
+    let (json, code, message) = match json {
+        Ok(json) => (json, 0, None),
+        Err(WireError { code, message }) => (Vec::new(), code.code(), message),
+    };
+    DescribeQuorumResponse::default()
+        .with_error_code(code)
+        .with_error_message(message.map(Into::into))
+        .with_unknown_tagged_field(tag, json.into())
+}
+
 async fn quorum_response(
     context: &RequestContext,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
     if let Some(field) = request.unknown_tagged_fields.get(&cluster::damage::TAG) {
-        return damage::respond(context, field).await;
+        return tagged_response(cluster::damage::TAG, damage::execute(context, field).await);
     }
     if let Some(field) = request.unknown_tagged_fields.get(&cluster::can_stop::TAG) {
-        return can_stop::respond(context, field).await;
+        return tagged_response(cluster::can_stop::TAG, can_stop::check(context, field).await);
     }
     if let Err(error) = context.authorize(Operation::Describe, Resource::CLUSTER) {
         return request.reject(context.version, &error);
