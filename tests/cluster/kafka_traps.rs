@@ -303,6 +303,27 @@ async fn a_request_without_time_is_not_carried_out_in_secret() {
     served.node.stop().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_produce_that_waits_for_no_follower_ignores_its_timeout() {
+    let served = serve().await;
+    let mut stream = served_topic(&served).await;
+    let data = PartitionProduceData::default().with_records(Some(batch(&[1; 500])));
+    let topic =
+        TopicProduceData::default().with_name(name("topic")).with_partition_data(vec![data]);
+    let request =
+        ProduceRequest::default().with_transactional_id(None).with_topic_data(vec![topic]);
+    // With acks=0, a failure would close the connection.
+    let unacknowledged = frame(&request.clone().with_acks(0), 9);
+    for (acks, timeout_ms) in [(1, 0), (1, -1), (1, 1), (-1, 0)].repeat(10) {
+        stream.write_all(&unacknowledged).await.unwrap();
+        let request = request.clone().with_acks(acks).with_timeout_ms(timeout_ms);
+        let response = call(&mut stream, &request, 9).await;
+        let code = response.responses[0].partition_responses[0].error_code;
+        assert_eq!(code, 0, "acks={acks}, timeout_ms={timeout_ms}");
+    }
+    served.node.stop().await.unwrap();
+}
+
 #[tokio::test]
 async fn a_batch_of_a_transaction_is_refused_and_holds_up_nobody() {
     let served = serve().await;

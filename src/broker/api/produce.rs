@@ -3,7 +3,7 @@
 //! A request's batches are appended before the connection's next request starts. The response is sent
 //! when the partitions have acknowledged them.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures::future::{self, Either};
 use kafka_protocol::messages::{
@@ -37,6 +37,10 @@ use crate::{
     replication::{Acks, AppendError, Appended, Destination, Partition},
     security::{Operation, Resource, tenant},
 };
+
+/// How long past its timeout a write waits if it needs only this node's disk. As in Kafka, a
+/// request's timeout applies to the wait for followers.
+const LOCAL_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) type Outcome = oneshot::Receiver<Result<Appended, AppendError>>;
 
@@ -106,7 +110,7 @@ pub(super) async fn start(
         -1 => Ok(Acks::All),
         _ => Err(WireError::from(ResponseError::InvalidRequiredAcks)),
     };
-    let silent = request.acks == 0;
+    let (silent, needs_isr) = (request.acks == 0, request.acks == -1);
     let (mut started, mut validator) =
         (Vec::with_capacity(led.len()), Validator::new(context, version));
     let (mut transaction, admitted) = match Transaction::of(context, &request) {
@@ -181,17 +185,15 @@ pub(super) async fn start(
         for Started { topic, partition, outcome } in started.into_iter().rev() {
             let outcome = match outcome {
                 Err(error) => Err(error),
-                Ok((producer, outcome)) => match future::select(outcome, deadline.as_mut()).await {
-                    Either::Left((Ok(Ok(appended)), _)) => Ok((producer, appended)),
-                    Either::Left((Ok(Err(error)), _)) => Err(WireError::from(&error)),
-                    Either::Left((Err(_), _)) => Err(ResponseError::NotLeaderOrFollower.into()),
-                    Either::Right(_) => Err(WireError::new(
-                        ResponseError::RequestTimedOut,
-                        "timed out waiting for the replicas to acknowledge; the records may still \
-                         be committed",
-                    )),
+                Ok((producer, outcome)) => {
+                    let id = TopicPartition { topic: topics[topic].id, partition };
+                    let is_replicated =
+                        || context.image().partition(id).is_some_and(|one| one.replicas.len() > 1);
+                    completed(outcome, deadline.as_mut(), || needs_isr && is_replicated())
+                        .await
+                        .map(|appended| (producer, appended))
+                        .map_err(ProduceError::from)
                 }
-                .map_err(ProduceError::from),
             };
             if is_moved(&outcome) {
                 moved.push((topics[topic].clone(), partition));
@@ -230,6 +232,33 @@ pub(super) async fn start(
             }
         }
     }
+}
+
+/// Waits for an append. `needs_followers` is called only once the request's deadline has passed.
+async fn completed(
+    outcome: Outcome,
+    deadline: Pin<&mut time::Sleep>,
+    needs_followers: impl FnOnce() -> bool,
+) -> Result<Appended, WireError> {
+    let local_deadline = deadline.deadline() + LOCAL_WRITE_TIMEOUT;
+    let timed_out = |awaited| {
+        let message =
+            format!("timed out waiting for {awaited}; the records may still be committed");
+        WireError::new(ResponseError::RequestTimedOut, message)
+    };
+    let received = match future::select(outcome, deadline).await {
+        Either::Left((received, _)) => received,
+        Either::Right(((), outcome)) => {
+            if needs_followers() {
+                return Err(timed_out("the replicas to acknowledge"));
+            }
+            // Boxed, to keep the future of an ordinary request small.
+            let local = Box::pin(time::timeout_at(local_deadline, outcome));
+            local.await.map_err(|_| timed_out("the leader's disk"))?
+        }
+    };
+    let result = received.map_err(|_| ResponseError::NotLeaderOrFollower)?;
+    result.map_err(|error| WireError::from(&error))
 }
 
 fn by_topic(

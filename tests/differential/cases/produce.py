@@ -49,6 +49,7 @@ def acks(s: Session) -> None:
     topic = s.topic()
     for acks in (1, -1, 2, -2):
         s.check(f"acks {acks}", **produce(topic, batch(), acks=acks))
+        s.check(f"acks {acks} without time", **produce(topic, batch(), acks=acks, timeout_ms=0))
     s.check("invalid acks and unknown topic", **produce(MISSING, batch(), acks=2))
     # No response follows acks=0, so the next response on the connection is that of the next request.
     s.begin(None, **produce(topic, batch(), acks=0))
