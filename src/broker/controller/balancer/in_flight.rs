@@ -1,4 +1,4 @@
-//! The reassignments in flight, whoever started them, and what each of them copies.
+//! The balancer's and the operators' reassignments in flight, and what each of them copies.
 //!
 //! The image is the truth. This only lists which partitions to read, so that a pass needs no scan.
 
