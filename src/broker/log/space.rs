@@ -256,6 +256,11 @@ impl Disk {
 }
 
 impl Log {
+    /// Whether its directory rejects produce requests. Does no I/O.
+    pub(crate) fn is_volume_full(&self) -> bool {
+        self.disk.volume.reserve.lock().shortage().is_some()
+    }
+
     /// Counts an append against the directory's free space, or rejects it. Blocks.
     pub(crate) fn admit(&self, writer: Writer, bytes: usize) -> Result<(), LogError> {
         self.disk.admit(writer, bytes as u64)

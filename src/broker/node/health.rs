@@ -47,7 +47,8 @@ impl HealthSource {
         let mut faults = faults(node, &image, partitions);
         if faults.len() > FAULTS_MAX {
             faults.truncate(FAULTS_MAX);
-            problem = Some(format!("it knows more than {FAULTS_MAX} damaged or slow replicas"));
+            problem =
+                Some(format!("it knows more than {FAULTS_MAX} damaged, full or slow replicas"));
         }
         let own = image.config_map(&ConfigResource::broker(node));
         let cluster_default = image.config_map(&ConfigResource::all_brokers());
@@ -71,7 +72,9 @@ fn faults(node: NodeId, image: &MetadataImage, partitions: &Partitions) -> Vec<R
     for id in image.partitions_of(node) {
         let Some(registered) = image.partition(id) else { continue };
         let Some(replica) = partitions.lookup(id).filter(|replica| !replica.is_offline()) else {
-            if registered.isr.contains(&node) {
+            if partitions.is_postponed(id) {
+                faults.push(ReplicaFault::new(id, node, Fault::Full));
+            } else if registered.isr.contains(&node) {
                 faults.push(ReplicaFault::new(id, node, Fault::Offline));
             }
             continue;
@@ -82,6 +85,8 @@ fn faults(node: NodeId, image: &MetadataImage, partitions: &Partitions) -> Vec<R
             faults.push(ReplicaFault::new(id, node, fault));
         } else if log.lost_tail().is_some() && registered.isr.contains(&node) {
             faults.push(ReplicaFault::new(id, node, Fault::Lagging));
+        } else if log.is_volume_full() {
+            faults.push(ReplicaFault::new(id, node, Fault::Full));
         }
         for (follower, lag) in replica.lags() {
             if lag.time_ms > LAG_MAX_MS && registered.isr.contains(&follower) {

@@ -283,16 +283,23 @@ impl Check<'_> {
     ) -> Option<Kind> {
         match self.facts.state(node) {
             State::Ready => {}
+            State::Down if self.facts.image.broker(node).is_none() => {
+                return Some(Kind::Unregistered);
+            }
             State::Down => return Some(Kind::NodeDown),
             State::InTransition(kind) => return Some(kind),
         }
         let is_online = self.facts.image.broker(node).is_some_and(|it| partition.is_active_on(it));
+        let is_subject_full = self.faults.get(&(id, self.node)) == Some(&Fault::Full);
         Some(match self.faults.get(&(id, node)) {
             _ if !is_online => Kind::OfflineReplica,
             Some(Fault::Offline) => Kind::OfflineReplica,
             Some(Fault::Repairing | Fault::Damaged) => Kind::DamagedReplica,
             _ if partition.leader.is_none() => Kind::Leaderless,
             None if partition.isr.contains(&node) => return None,
+            // Full nodes must be able to restart in turn, for example to enlarge their volumes.
+            Some(Fault::Full) if partition.isr.contains(&node) && is_subject_full => return None,
+            Some(Fault::Full) => Kind::DiskFull,
             _ if partition.adding_replicas.contains(&node) => Kind::Reassigning,
             _ => Kind::CatchingUp,
         })
@@ -314,7 +321,7 @@ impl Check<'_> {
         for id in facts.image.partitions_of(node) {
             let Some(partition) = facts.image.partition(id) else { continue };
             let is_stuck = self.faults.get(&(id, node)) == Some(&Fault::Damaged);
-            if let Some(kind @ (Kind::CatchingUp | Kind::DamagedReplica)) =
+            if let Some(kind @ (Kind::CatchingUp | Kind::DamagedReplica | Kind::DiskFull)) =
                 self.replica_problem(id, partition, node).filter(|_| !is_stuck)
             {
                 self.block_partition(kind, Some(node), id);
@@ -400,6 +407,15 @@ fn describe(
         Kind::OfflineReplica => (
             format!("{count} partition(s) need a replica in a failed log directory of node {node}"),
             format!("find it with 'ottla node directories {node}', and repair or replace the disk"),
+        ),
+        Kind::Unregistered => (
+            format!("{count} partition(s) need a replacement for their replica on the unregistered node {node}"),
+            "wait for the balancer, or run 'ottla topic reassign --plan'; add a node if too few remain"
+                .to_owned(),
+        ),
+        Kind::DiskFull => (
+            format!("{count} partition(s) need a replica on a full disk of node {node}"),
+            format!("free space on node {node}; 'ottla doctor --only disks' names the directory"),
         ),
         Kind::DamagedReplica => (
             format!("node {node} has {count} damaged replica(s), whose repair needs the others"),

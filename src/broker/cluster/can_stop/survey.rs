@@ -69,10 +69,12 @@ pub(crate) struct NodeHealth {
 pub(crate) enum Fault {
     /// Its leader reports that it has fallen behind.
     Lagging = 0,
-    Repairing = 1,
+    /// Its disk rejects produce requests.
+    Full = 1,
+    Repairing = 2,
     /// It is damaged or in conflict, and no repair is in progress.
-    Damaged = 2,
-    Offline = 3,
+    Damaged = 3,
+    Offline = 4,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -145,6 +147,23 @@ impl Cluster {
             Some(facts) => decide(&facts, request, &is_visible),
             None => Ok(no_quorum(request)),
         }
+    }
+
+    /// For each of `nodes` that responds and is ready, the partitions in which it reports a fault.
+    pub(crate) async fn faulty_replicas(
+        &self,
+        nodes: BTreeSet<NodeId>,
+        deadline: Instant,
+    ) -> BTreeMap<NodeId, BTreeSet<TopicPartition>> {
+        let probes: Vec<_> = nodes.iter().map(|node| self.probe_health(*node, deadline)).collect();
+        let (responses, mut faulty) = (join_all(probes).await, BTreeMap::new());
+        for (node, response) in nodes.into_iter().zip(responses) {
+            if let Some(Response::Health(NodeHealth { problem: None, faults, .. })) = response {
+                let faults = faults.into_iter().map(ReplicaFault::read);
+                faulty.insert(node, faults.map(|((id, _), _)| id).collect());
+            }
+        }
+        faulty
     }
 
     /// Returns `None` unless a majority of the voters confirms the metadata.

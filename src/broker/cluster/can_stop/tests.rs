@@ -371,3 +371,25 @@ fn a_safe_stop_always_leaves_min_isr_and_a_majority() {
     }
     assert!(safe > 10, "{safe}");
 }
+
+#[test]
+fn a_full_replica_does_not_count_unless_the_stopping_one_is_full_too() {
+    let mut world = World::three();
+    world.fault(2, 2, Fault::Full);
+    assert_eq!(world.blockers(stop(3)), [(DiskFull, 2)]);
+    assert_eq!(world.blockers(stop(2)), []);
+    assert_eq!(world.blockers(after(2)), []);
+    world.fault(3, 3, Fault::Full);
+    assert_eq!(world.blockers(stop(3)), []);
+    world.leave_isr(2);
+    assert_eq!(world.blockers(stop(3)), [(DiskFull, 2)]);
+    assert_eq!(world.blockers(after(2)), [(DiskFull, 2)]);
+}
+
+#[test]
+fn a_replica_of_an_unregistered_node_waits_for_its_replacement() {
+    let mut world = World::new(4, 3, &[1, 2, 4]);
+    world.down(4);
+    world.brokers.remove(&4);
+    assert_eq!(world.blockers(stop(1)), [(Unregistered, 4)]);
+}

@@ -105,7 +105,7 @@ impl Watchdog {
 /// The cause and the next step.
 const fn explain(component: Component) -> (&'static str, &'static str) {
     let restart = "if it lasts, save a stack dump of the process and restart the node";
-    let check_disk = "check the disks and the kernel log (dmesg)";
+    let check_disk = "check the disks, their free space and the kernel log (dmesg)";
     match component {
         Component::DataRuntime => ("the data threads are stuck", restart),
         Component::DataWorker => ("a data thread is stuck", restart),
