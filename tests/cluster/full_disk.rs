@@ -17,7 +17,10 @@ use ottla::{
 };
 use tokio::time::timeout;
 
-use crate::common::{LONG, Machine, TestCluster, TestNode, eventually, record};
+use crate::{
+    common::{LONG, Machine, TestCluster, TestNode, eventually, record},
+    returning_disk::{create_on, in_sync},
+};
 
 const MIB: u64 = 1 << 20;
 /// Its reserve is 4 MiB.
@@ -228,6 +231,26 @@ async fn a_full_follower_leaves_the_isr_and_returns_when_it_has_space() {
 
     machines[2].first().set_capacity(Some(4 * VOLUME_BYTES));
     eventually("node 3 is in sync", || state(index).isr.contains(&NodeId(3)).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_node_gives_up_its_leaderships_and_keeps_the_others_from_stopping() {
+    let machines = [Machine::default(), Machine::default(), small_machine()];
+    let own = [("replica.lag.time.max.ms", "3000"), ("min.insync.replicas", "2")];
+    let nodes = TestCluster::new(3).all(&machines, &[SETTINGS, &own].concat()).await;
+    create_on(&nodes[0], "old", &[3, 1, 2]).await;
+    machines[2].first().set_capacity(Some(0));
+    is_blocked(&nodes[2], true).await;
+    nodes[0].command("node can-stop 2").await.assert(1, "a replica on a full disk of node 3");
+
+    // This writes to the topic, whose first leader cannot create its log.
+    create_on(&nodes[0], "new", &[3, 1, 2]).await;
+    write(&nodes[0], "old").await;
+    machines[2].first().set_capacity(None);
+    for (topic, records) in [("old", 11), ("new", 10)] {
+        in_sync(&nodes[0], topic).await;
+        assert_eq!(nodes[0].consume(topic).await.len(), records);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -167,8 +167,8 @@ impl Reports {
     }
 }
 
-/// Moves the leadership off a damaged replica, and removes it from the ISR unless writes need it.
-/// Its acknowledgements stay valid, because the damage is below its log end.
+/// Moves the leadership off a damaged or full replica, and removes it from the ISR unless writes need
+/// it. Its acknowledgements stay valid, because any damage is below its log end.
 fn resign(
     image: &MetadataImage,
     at: TopicPartition,

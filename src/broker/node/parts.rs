@@ -28,8 +28,8 @@ use crate::{
     observability::{Readiness, Registry},
     replication::{self, Partitions, PartitionsConfig},
     tasks::{
-        cleaner, maintenance, moves, repair, replacement, scrub::Scrubber, storage_limits,
-        tombstones::Tombstones,
+        cleaner, full_leaders::FullLeaders, maintenance, moves, repair, replacement,
+        scrub::Scrubber, storage_limits, tombstones::Tombstones,
     },
 };
 
@@ -78,6 +78,13 @@ pub(super) fn spawn_log_tasks(
         cluster.clone(),
         stop.clone(),
     ));
+    let full_leaders = FullLeaders {
+        node,
+        partitions: partitions(),
+        published: published.clone(),
+        cluster: cluster.clone(),
+    };
+    tasks.spawn(full_leaders.run());
     tasks.spawn(moves::run(partitions(), config.clone(), stop.clone()));
     tasks.spawn(replacement::run(partitions(), config.clone(), published.clone(), stop.clone()));
 }

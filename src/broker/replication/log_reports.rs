@@ -1,5 +1,5 @@
 //! Tracks what this node has to report to the controller: the logs of its leaderless partitions, and
-//! the replicas that resign for a repair.
+//! the replicas that resign for a repair or for lack of space.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -46,6 +46,11 @@ impl Partitions {
         if self.lookup(id).is_some_and(|partition| partition.set_repairing(is_repairing)) {
             self.reports.set(&self.reports.resigning, id, is_repairing);
         }
+    }
+
+    /// Requests that another replica leads. This one can rejoin the ISR as a follower.
+    pub(crate) fn resign(&self, id: TopicPartition) {
+        self.reports.set(&self.reports.resigning, id, true);
     }
 
     pub(crate) fn is_repairing(&self, id: TopicPartition) -> bool {

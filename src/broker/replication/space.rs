@@ -7,7 +7,7 @@ use tracing::warn;
 
 use super::Partitions;
 use crate::{
-    base::{Blocking, BlockingStopped},
+    base::{Blocking, BlockingStopped, TopicPartition},
     log::{self, LogDirectory, Origin, Writer},
     metadata::{AUDIT_TOPIC, OFFSETS_TOPIC, TRANSACTION_TOPIC},
     protocol::batch::Header,
@@ -38,6 +38,11 @@ pub(super) fn lacks_space(error: &log::AppendError) -> bool {
 }
 
 impl Partitions {
+    /// Whether the replica would reject a produce request for lack of disk space.
+    pub(crate) fn is_full(&self, id: TopicPartition) -> bool {
+        self.lookup(id).map_or_else(|| self.is_postponed(id), |one| one.log().is_volume_full())
+    }
+
     pub(crate) fn set_tenant_usage(&self, bytes: BTreeMap<String, u64>) {
         *self.tenant_usage.write() = bytes;
     }

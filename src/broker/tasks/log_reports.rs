@@ -1,5 +1,5 @@
 //! Sends the controller the logs of leaderless partitions, until it elects a leader, and the
-//! resignations of damaged replicas.
+//! resignations of damaged or full replicas.
 
 use std::{sync::Arc, time::Duration};
 

@@ -13,6 +13,7 @@ pub(crate) mod clock;
 pub(crate) mod collector;
 mod config_report;
 pub(crate) mod failure;
+pub(crate) mod full_leaders;
 pub(crate) mod lag;
 pub(crate) mod lifecycle;
 pub(crate) mod limits;
