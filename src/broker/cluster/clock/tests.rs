@@ -180,6 +180,7 @@ fn two_nodes_that_disagree_both_wait_for_the_correction() {
     world.advance(WEEK);
     let distrust = Distrust::Unconfirmed { agreeing: 1, disagreeing: 1, voters: 2 };
     assert!(world.nodes.iter().all(|node| node.verdict.distrust == Some(distrust)));
+    assert_eq!([0, 1].map(|at| world.nodes[at].verdict.ahead_ms), [WEEK, -WEEK]);
     world.nodes[0].error_ms = 0;
     world.advance(0);
     assert_eq!(world.trusted(), [true; 2]);

@@ -192,7 +192,9 @@ impl Trust {
         // If a majority agrees, the median is among it.
         let median_ms = median(&peers, is_voter.then_some(own_ms)).unwrap_or(own_ms);
         let is_outvoted = !is_confirmed && peers_near(median_ms) >= majority;
-        let ahead_ms = own_ms.saturating_sub(median_ms);
+        // Without a majority, this node's own clock could be the median and hide the difference.
+        let of_peers_ms = median(&peers, None).filter(|_| !is_confirmed && !is_outvoted);
+        let ahead_ms = own_ms.saturating_sub(of_peers_ms.unwrap_or(median_ms));
         let distrust = match self.jump {
             _ if is_outvoted => Some(Distrust::Outvoted { ahead_ms }),
             Some(jump) => Some(Distrust::Jumped {
@@ -229,7 +231,7 @@ fn median(peers: &[i64], own: Option<i64>) -> Option<i64> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) distrust: Option<Distrust>,
-    /// How far the clock is ahead of the median of the voters.
+    /// How far the clock is ahead of the median of the voters, or of the others if none agree.
     pub(crate) ahead_ms: i64,
     limits: Limits,
     /// The offset that was judged.
