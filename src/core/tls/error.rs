@@ -9,7 +9,8 @@ use super::{MappingError, ReplacementError};
 #[non_exhaustive]
 pub enum TlsError {
     #[error(
-        "TLS needs a certificate and its key: set ssl.keystore.location to a PEM or PKCS#12 file"
+        "TLS needs a certificate and its key: set ssl.keystore.location to a PEM, PKCS#12 or JKS \
+         file"
     )]
     NoKeyStore,
     #[error(
@@ -30,15 +31,15 @@ pub enum TlsError {
     #[error("cannot read {origin}: {cause}")]
     Read { origin: String, cause: io::Error },
     #[error(
-        "{key} ({path}) is a Java key store, which Ottla cannot read. Convert it, then set {key} to \
+        "{key} ({path}) has a JCEKS key, which Ottla cannot read. Convert it, then set {key} to \
          the new file: keytool -importkeystore -srckeystore {quoted} -destkeystore {quoted}.p12 \
          -deststoretype PKCS12",
         quoted = format!("'{}'", path.replace('\'', r"'\''"))
     )]
     Jks { key: &'static str, path: String },
-    #[error("cannot decrypt {origin}: {password_key} is missing or wrong")]
+    #[error("cannot decrypt {origin}: {password_key} is missing or wrong, or the data is damaged")]
     Password { origin: String, password_key: &'static str },
-    #[error("{origin} is neither valid PEM nor a supported PKCS#12 file: {cause}")]
+    #[error("{origin} is neither valid PEM nor a supported PKCS#12 or JKS file: {cause}")]
     Malformed { origin: String, cause: String },
     #[error(
         "the key in {origin} uses OpenSSL's legacy encryption; convert it with: openssl pkcs8 \
@@ -58,7 +59,7 @@ pub enum TlsError {
     MalformedCertificate,
     #[error(
         "ssl.engine.factory.class: Ottla cannot load Java classes; remove this key, and set \
-         ssl.keystore.location to a PEM or PKCS#12 file"
+         ssl.keystore.location to a PEM, PKCS#12 or JKS file"
     )]
     EngineFactory,
     #[error(transparent)]
@@ -69,4 +70,9 @@ pub enum TlsError {
     Verifier(#[from] rustls::server::VerifierBuilderError),
     #[error("invalid TLS settings: {0}")]
     Rustls(#[from] rustls::Error),
+    #[error(
+        "{origin} has no trusted certificate; add the CA's with `keytool -importcert`, or use a PEM \
+         file. As in Kafka, a CA that `openssl pkcs12 -export` added is not trusted"
+    )]
+    NoTrustedEntry { origin: String },
 }

@@ -4,9 +4,7 @@
 //! does not use this module.
 
 mod certificate;
-mod encrypted_key;
 mod error;
-mod jks;
 mod principal;
 mod stores;
 #[cfg(test)]
@@ -107,6 +105,14 @@ pub fn client_config(properties: &Properties) -> Result<Arc<ClientConfig>, TlsEr
         }
         None => builder.with_no_client_auth(),
     }))
+}
+
+/// The warnings that a server logs when it loads these settings. Invalid settings have none.
+#[doc(hidden)]
+#[must_use]
+pub fn server_warnings(properties: &Properties) -> Vec<String> {
+    let client_auth = properties.get("ssl.client.auth").unwrap_or("none");
+    stores::warnings(properties, !client_auth.eq_ignore_ascii_case("none"))
 }
 
 /// The files that the settings name.

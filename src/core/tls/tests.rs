@@ -139,6 +139,7 @@ fn every_key_store_format_serves_a_client() {
         (key_store("openssl.p12", PASSWORD), 2),
         (key_store("openssl-legacy.p12", PASSWORD), 2),
         (key_store("keytool.p12", PASSWORD), 2),
+        (key_store("keytool.jks", PASSWORD), 2),
     ] {
         let server = server_config(&merged(&[settings])).unwrap();
         assert_eq!(server.chain.len(), chain_length);
@@ -150,7 +151,7 @@ fn every_key_store_format_serves_a_client() {
 #[test]
 fn every_trust_store_format_verifies_a_server() {
     let server = server_config(&merged(&[identity("server")])).unwrap();
-    for name in ["ca.crt", "keytool-trust.p12", "openssl-trust.p12"] {
+    for name in ["ca.crt", "keytool-trust.p12", "keytool.jks"] {
         let store = set("ssl.truststore.location", &path(name));
         let properties = merged(&[store, set("ssl.truststore.password", PASSWORD)]);
         handshake(&server, client_config(&properties).unwrap(), "127.0.0.1").unwrap();
@@ -165,7 +166,7 @@ fn bad_settings_name_their_cause_and_no_secret() {
     for (settings, expected) in [
         (Vec::new(), "set ssl.keystore.location"),
         (key_store("missing.p12", wrong), "cannot read ssl.keystore.location"),
-        (key_store("keytool.jks", wrong), "keytool -importkeystore -srckeystore"),
+        (key_store("keytool.jks", wrong), "ssl.keystore.password is missing or wrong"),
         (key_store("keytool.p12", wrong), "ssl.keystore.password is missing or wrong"),
         (key_store("generate", wrong), "neither valid PEM nor a supported PKCS#12"),
         (key_store("server.crt", wrong), "contains no private key"),
@@ -402,7 +403,7 @@ fn inlined_stores_hold_the_same_identity_and_name_no_file() {
         assert!(files(&inlined).is_empty(), "{name}");
         assert!(inlined.iter().all(|(_, value)| value != PASSWORD), "{name}");
         assert!(!inlined.get("ssl.truststore.certificates").unwrap().contains("KEY-----"));
-        assert!(stores::trusted(&inlined).unwrap().unwrap().contains(&expected[1]), "{name}");
+        assert!(stores::trusted(&inlined).unwrap().unwrap().contains(&expected[0]), "{name}");
         assert_eq!(chain(inlined), expected, "{name}");
         let error = inline_stores(&merged(&[key_store(name, "wrong")])).unwrap_err();
         assert!(matches!(error, TlsError::Password { .. }), "{name}: {error}");
