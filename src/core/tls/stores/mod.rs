@@ -4,6 +4,7 @@
 
 mod ber;
 mod contents;
+mod ec_key;
 mod encryption;
 mod jks;
 mod pem;
@@ -56,8 +57,11 @@ pub(super) fn identity(
     provider: &CryptoProvider,
 ) -> Result<Option<CertifiedKey>, TlsError> {
     let Some(found) = Identity::load(properties, &mut log)? else { return Ok(None) };
-    let key = provider.key_provider.load_private_key(found.key);
-    let key = key.map_err(|_| TlsError::UnsupportedKey { origin: found.key_origin })?;
+    let load = |key| provider.key_provider.load_private_key(key).ok();
+    let completed =
+        found.certificates.iter().filter_map(|it| ec_key::with_public_key(&found.key, it));
+    let key = [found.key.clone_key()].into_iter().chain(completed).find_map(load);
+    let key = key.ok_or(TlsError::UnsupportedKey { origin: found.key_origin })?;
     let chain = key.public_key().and_then(|public| chain_of(&public, &found.certificates));
     let chain = chain.ok_or(TlsError::NoCertificate { origin: found.chain_origin })?;
     Ok(Some(CertifiedKey::new(chain, key)))

@@ -84,6 +84,22 @@ fn a_key_store_gives_the_chain_of_its_key_entry() {
 }
 
 #[test]
+fn the_keys_that_keytool_generates_load() {
+    for algorithm in ["rsa", "ed25519", "p256", "p384"] {
+        let settings = key_store(&path(&format!("generated-{algorithm}.jks")), PASSWORD, None);
+        assert_eq!(chain(&settings).unwrap(), ["CN=generated"]);
+        assert_eq!(chain(&inline_stores(&settings).unwrap()).unwrap(), ["CN=generated"]);
+    }
+}
+
+#[test]
+fn an_ec_key_is_not_completed_from_another_keys_certificate() {
+    let mut settings = key_store(&path("shared.jks"), PASSWORD, None);
+    settings.insert(KEY_FILE, path("generated-p256.jks"));
+    assert!(chain(&settings).unwrap_err().contains("generated-p256.jks"));
+}
+
+#[test]
 fn indefinite_lengths_and_trailing_bytes_are_accepted() {
     for (_file, path) in [
         edited("shared.p12", |bytes| *bytes = [&[0x30, 0x80], &bytes[4..], &[0, 0]].concat()),
@@ -180,6 +196,20 @@ proptest! {
         failure_persistence: None,
         ..ProptestConfig::default()
     })]
+
+    #[test]
+    fn damage_that_no_mac_detects_gives_an_error_or_a_chain(
+        flips in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..3),
+    ) {
+        let (_file, damaged) = edited("no-mac.p12", |bytes| {
+            flips.iter().for_each(|(at, flip)| *at.get_mut(bytes) ^= flip);
+        });
+        let provider = rustls::crypto::ring::default_provider();
+        match identity(&key_store(&damaged, PASSWORD, None), &provider) {
+            Ok(found) => prop_assert!(!found.unwrap().cert.is_empty()),
+            Err(error) => prop_assert!(error.to_string().contains(&damaged), "{error}"),
+        }
+    }
 
     #[test]
     fn damage_gives_an_error_that_names_the_file_or_changes_nothing(
