@@ -24,7 +24,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("protocol", &["base"]),
     ("security", &["protocol"]),
     ("tls", &["base", "security"]),
-    ("kerberos", &[]),
+    ("kerberos", &["base"]),
     ("http", &["base", "security", "tls"]),
     ("service", &["base", "protocol", "security", "http"]),
     ("link", &["base", "protocol", "security"]),

@@ -52,12 +52,10 @@ impl Subscriptions {
     /// Merges the subscriptions that match a client.
     pub(super) fn requested(&self, client: Client<'_>, instance_id: &str) -> Requested {
         let [software_name, software_version] = client.software.name_and_version();
-        // Patterns match only ASCII, but `.` should also match the other characters of a client id.
-        let client_id = client.id.replace(|c: char| !c.is_ascii(), "?");
         let matches = |subscription: &&Subscription| {
             subscription.selectors.iter().all(|(field, pattern)| match field {
                 ClientField::InstanceId => pattern.matches(instance_id),
-                ClientField::Id => pattern.matches(&client_id),
+                ClientField::Id => pattern.matches(client.id),
                 ClientField::SoftwareName => pattern.matches(software_name),
                 ClientField::SoftwareVersion => pattern.matches(software_version),
                 ClientField::SourceAddress => pattern.matches(&java_address(client.address.ip())),

@@ -11,6 +11,8 @@ pub mod descriptors;
 #[doc(hidden)]
 pub mod dns;
 mod ids;
+#[doc(hidden)]
+pub mod java_regex;
 mod log_limit;
 #[doc(hidden)]
 pub mod log_targets;

@@ -81,6 +81,21 @@ impl Subscription {
             selectors: selectors(configs.value(MATCH).unwrap_or_default()).ok()?,
         })
     }
+
+    /// Reports each pattern in a config whose meaning differs from that in Ottla 0.2.0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warnings(key: &str, text: &str) -> Vec<String> {
+        let patterns = patterns(text).ok().filter(|_| key == MATCH).unwrap_or_default();
+        let changed = patterns.into_values().filter(|pattern| Pattern::differs_in_java(pattern));
+        let warning = |pattern| {
+            format!(
+                "{MATCH}: the pattern '{pattern}' has Java's meaning, as in Kafka, and can match \
+                 differently than in Ottla 0.2.0; check the clients that it matches"
+            )
+        };
+        changed.map(warning).collect()
+    }
 }
 
 pub(super) fn check(changes: &[Change]) -> Result<(), AlterError> {
@@ -107,7 +122,7 @@ fn elements(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Parses `FIELD=PATTERN,…`. As in Kafka, the last pattern of a field applies.
-fn selectors(list: &str) -> Result<Vec<(ClientField, Pattern)>, String> {
+fn patterns(list: &str) -> Result<BTreeMap<ClientField, &str>, String> {
     let mut patterns = BTreeMap::new();
     for element in elements(list) {
         let pair = element.trim_end_matches('=').split_once('=');
@@ -120,12 +135,16 @@ fn selectors(list: &str) -> Result<Vec<(ClientField, Pattern)>, String> {
         };
         patterns.insert(*field, pattern.trim());
     }
-    // Differs from Kafka: patterns have RE2's syntax instead of Java's, so they match in linear time.
-    let compile = |(field, pattern): (ClientField, &str)| match Pattern::new(pattern) {
+    Ok(patterns)
+}
+
+fn selectors(list: &str) -> Result<Vec<(ClientField, Pattern)>, String> {
+    // Differs from Kafka: patterns cannot backtrack, so they match in linear time.
+    let compile = |(field, pattern): (ClientField, &str)| match Pattern::java_or_re2(pattern) {
         Ok(compiled) => Ok((field, compiled)),
         Err(error) => Err(format!("invalid pattern '{pattern}': {error}")),
     };
-    patterns.into_iter().map(compile).collect()
+    patterns(list)?.into_iter().map(compile).collect()
 }
 
 #[cfg(test)]
@@ -152,6 +171,22 @@ mod tests {
             let target = Target::ClientMetrics;
             let changes = replace(target, &(), BrokerLayers::DEFAULTS, &[(name, Some(value))]);
             assert_eq!(changes.unwrap_err().response_error(target), code, "{name}={value}");
+        }
+    }
+
+    #[test]
+    fn selectors_have_javas_syntax_or_else_re2s() {
+        for (pattern, id, matches, warnings) in [
+            (r"(?i)(app|web)-\d+.*", "App-1é", true, 0),
+            (r"\p{Alnum}+", "a1", true, 0),
+            ("(?P<name>.)", "é", true, 0),
+            ("é", "é", true, 1),
+            ("[a-z&&[^b]]", "a", true, 1),
+            ("[[:alpha:]]", "b", false, 1),
+        ] {
+            let list = format!("client_id={pattern}");
+            assert_eq!(selectors(&list).unwrap()[0].1.matches(id), matches, "{pattern}");
+            assert_eq!(Subscription::warnings(MATCH, &list).len(), warnings, "{pattern}");
         }
     }
 

@@ -2,6 +2,10 @@
 
 use regex::Regex;
 
+use crate::base::java_regex::{Replacement, RulePattern, TooComplex};
+
+const KEY: &str = "sasl.kerberos.principal.to.local.rules";
+
 /// The syntax of every rule but `DEFAULT`.
 const RULE: &str = concat!(
     r"^RULE:\[(?<components>[0-9]+):(?<format>[^\]]*)\]",
@@ -37,6 +41,8 @@ pub enum NameError {
          contains / or @"
     )]
     NotSimple { principal: String, name: String },
+    #[error("a pattern in {KEY} backtracks too much for the principal {0:?}; simplify it")]
+    TooComplex(String),
 }
 
 /// An ordered list of rules. The first that matches decides.
@@ -47,30 +53,49 @@ pub struct ShortNames {
 }
 
 impl ShortNames {
-    /// Compiles the rules. `DEFAULT` matches the principals of `default_realm`.
+    /// Compiles the rules and logs their warnings. `DEFAULT` matches the principals of
+    /// `default_realm`.
     pub fn new(default_realm: &str, rules: &[&str]) -> Result<Self, RuleError> {
-        let syntax = Regex::new(RULE).expect("the constant is a valid regular expression");
-        let parse = |rule: &&str| match *rule {
-            "DEFAULT" => Ok(Rule::Default),
-            _ => Rewrite::parse(&syntax, rule).map(|rewrite| Rule::Rewrite(Box::new(rewrite))),
-        };
-        let rules = rules.iter().map(parse).collect::<Result<_, _>>()?;
+        let rules = parse_rules(rules, &mut |warning| tracing::warn!("{warning}"))?;
         Ok(Self { default_realm: default_realm.to_owned(), rules })
+    }
+
+    /// The warnings that [`Self::new`] logs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warnings(rules: &[&str]) -> Vec<String> {
+        let mut warnings = Vec::new();
+        drop(parse_rules(rules, &mut |warning| warnings.push(warning)));
+        warnings
     }
 
     /// The user name for `NAME@REALM` or `NAME/HOST@REALM`.
     pub fn short_name(&self, principal: &str) -> Result<String, NameError> {
         let parts = split(principal).ok_or_else(|| NameError::Malformed(principal.to_owned()))?;
         let name = self.rules.iter().find_map(|rule| match rule {
-            Rule::Default => (parts[0] == self.default_realm).then(|| parts[1].to_owned()),
-            Rule::Rewrite(rewrite) => rewrite.apply(&parts),
+            Rule::Default => (parts[0] == self.default_realm).then(|| Ok(parts[1].to_owned())),
+            Rule::Rewrite(rewrite) => rewrite.apply(&parts).transpose(),
         });
         let name = name.ok_or_else(|| NameError::NoRule(principal.to_owned()))?;
+        let name = name.map_err(|TooComplex| NameError::TooComplex(principal.to_owned()))?;
         if name.is_empty() || name.contains(['/', '@']) {
             return Err(NameError::NotSimple { principal: principal.to_owned(), name });
         }
         Ok(name)
     }
+}
+
+fn parse_rules(rules: &[&str], warn: &mut dyn FnMut(String)) -> Result<Vec<Rule>, RuleError> {
+    let syntax = Regex::new(RULE).expect("the constant is a valid regular expression");
+    let parse = |rule: &&str| {
+        if *rule == "DEFAULT" {
+            return Ok(Rule::Default);
+        }
+        let rewrite = Rewrite::parse(&syntax, rule)?;
+        rewrite.warnings(rule).into_iter().for_each(&mut *warn);
+        Ok(Rule::Rewrite(Box::new(rewrite)))
+    };
+    rules.iter().map(parse).collect()
 }
 
 /// The realm, followed by one or two components.
@@ -91,9 +116,9 @@ enum Rule {
 #[derive(Debug)]
 struct Rewrite {
     components: usize,
-    format: Template,
-    filter: Option<Regex>,
-    substitution: Option<(Regex, Template)>,
+    format: Replacement,
+    filter: Option<RulePattern>,
+    substitution: Option<(RulePattern, Replacement)>,
     is_global: bool,
     change_case: fn(&str) -> String,
 }
@@ -104,26 +129,27 @@ impl Rewrite {
         let found = syntax.captures(rule).ok_or_else(malformed)?;
         let part = |name: &str| found.name(name).map(|part| part.as_str());
         let compile = |pattern: &str| {
-            Regex::new(pattern).map_err(|error| RuleError::Regex { rule: rule.to_owned(), error })
+            RulePattern::new(pattern)
+                .map_err(|error| RuleError::Regex { rule: rule.to_owned(), error })
         };
-        let template = |text: &str, last: usize| {
-            Template::parse(text, last)
-                .ok_or_else(|| RuleError::Reference { rule: rule.to_owned() })
-        };
+        let bad_reference = |_| RuleError::Reference { rule: rule.to_owned() };
 
-        let components = found["components"].parse().map_err(|_| malformed())?;
+        let components: u16 = found["components"].parse().map_err(|_| malformed())?;
+        // A format has no escapes.
+        let format = found["format"].replace('\\', r"\\");
+        let format = Replacement::parse(&format, (0..=components).map(|_| None::<&str>));
         let substitution = match part("pattern") {
             Some(pattern) => {
                 let pattern = compile(pattern)?;
-                let replacement = template(&found["replacement"], pattern.captures_len() - 1)?;
-                Some((pattern, replacement))
+                let replacement = Replacement::parse(&found["replacement"], pattern.names());
+                Some((pattern, replacement.map_err(bad_reference)?))
             }
             None => None,
         };
         Ok(Self {
-            components,
-            format: template(&found["format"], components)?,
-            filter: part("filter").map(|filter| compile(&format!("^(?:{filter})$"))).transpose()?,
+            components: components.into(),
+            format: format.map_err(bad_reference)?,
+            filter: part("filter").map(compile).transpose()?,
             substitution,
             is_global: part("global").is_some(),
             change_case: match part("case") {
@@ -134,71 +160,39 @@ impl Rewrite {
         })
     }
 
-    fn apply(&self, parts: &[&str]) -> Option<String> {
+    fn apply(&self, parts: &[&str]) -> Result<Option<String>, TooComplex> {
         if parts.len() - 1 != self.components {
-            return None;
+            return Ok(None);
         }
-        let mut name = self.format.expand(|index| parts.get(index).copied());
-        if self.filter.as_ref().is_some_and(|filter| !filter.is_match(&name)) {
-            return None;
+        let mut name: String = self.format.expand(|index| parts.get(index).copied()).collect();
+        if let Some(filter) = &self.filter
+            && !filter.matches(&name)?
+        {
+            return Ok(None);
         }
         if let Some((pattern, replacement)) = &self.substitution {
-            let limit = if self.is_global { 0 } else { 1 };
-            let expand = |groups: &regex::Captures<'_>| {
-                replacement.expand(|index| groups.get(index).map(|group| group.as_str()))
-            };
-            name = pattern.replacen(&name, limit, expand).into_owned();
+            let limit = if self.is_global { usize::MAX } else { 1 };
+            name = pattern.replace(&name, replacement, limit)?;
         }
-        Some((self.change_case)(&name))
-    }
-}
-
-/// Text with `$N` references and backslash escapes, as in Java's replacement strings.
-#[derive(Debug)]
-struct Template(Vec<Piece>);
-
-#[derive(Debug)]
-enum Piece {
-    Literal(char),
-    Reference(usize),
-}
-
-impl Template {
-    /// Fails if a reference is incomplete or greater than `last`.
-    fn parse(text: &str, last: usize) -> Option<Self> {
-        let digit = |c: &char| c.to_digit(10).map(|digit| digit as usize);
-        let (mut chars, mut pieces) = (text.chars().peekable(), Vec::new());
-        while let Some(c) = chars.next() {
-            pieces.push(match c {
-                '\\' => Piece::Literal(chars.next()?),
-                '$' => {
-                    let mut index = digit(&chars.next()?).filter(|index| *index <= last)?;
-                    // Further digits belong to the reference only while it stays in range.
-                    while let Some(longer) = chars
-                        .peek()
-                        .and_then(|c| index.checked_mul(10)?.checked_add(digit(c)?))
-                        .filter(|longer| *longer <= last)
-                    {
-                        index = longer;
-                        chars.next();
-                    }
-                    Piece::Reference(index)
-                }
-                _ => Piece::Literal(c),
-            });
-        }
-        Some(Self(pieces))
+        Ok(Some((self.change_case)(&name)))
     }
 
-    fn expand<'a>(&self, value: impl Fn(usize) -> Option<&'a str>) -> String {
-        let mut text = String::new();
-        for piece in &self.0 {
-            match piece {
-                Piece::Literal(c) => text.push(*c),
-                Piece::Reference(index) => text.push_str(value(*index).unwrap_or_default()),
-            }
+    fn warnings(&self, rule: &str) -> Vec<String> {
+        let pattern = self.substitution.as_ref().map(|(pattern, _)| pattern);
+        let mut warnings: Vec<_> =
+            self.filter.iter().chain(pattern).filter_map(|it| it.warning(KEY)).collect();
+        let mut report = |change| {
+            warnings.push(format!(
+                "{KEY}: '{rule}' {change}, as in Kafka but not in Ottla 0.2.0; check its names"
+            ));
+        };
+        if self.is_global && pattern.is_some_and(RulePattern::may_match_again) {
+            report("also replaces an empty match after another match");
         }
-        text
+        if self.format.expand(|_| None).any(|literal| literal.contains('\\')) {
+            report("keeps the backslashes of its format");
+        }
+        warnings
     }
 }
 
@@ -230,6 +224,30 @@ mod tests {
         for (rules, principal, expected) in cases {
             assert_eq!(map(rules, principal).as_deref(), Ok(expected), "{rules}");
         }
+    }
+
+    /// A rule, a principal and its short name.
+    const JAVA_EXAMPLES: &[(&str, &str, &str)] = &[
+        (r"RULE:[1:$1@$0]([\w-.]+\Q@A.B\E)s/@.*//", "app-1.eu@A.B", "app-1.eu"),
+        (r"RULE:[1:$1](\w+)", "jörg@R", "rejected"),
+        (r"RULE:[1:$1]s/(?<=-)(?<n>\p{Digit})/${n}0/g", "a1-2-3@R", "a1-20-30"),
+        ("RULE:[1:$1]s/.*/x/g", "ann@R", "xx"),
+        (r"RULE:[1:CORP\$1]", "ann@R", r"CORP\ann"),
+    ];
+
+    #[test]
+    fn rules_have_javas_meaning() {
+        for (rule, principal, expected) in JAVA_EXAMPLES {
+            assert_eq!(map(rule, principal).as_deref().unwrap_or("rejected"), *expected, "{rule}");
+        }
+        let warnings = JAVA_EXAMPLES.iter().map(|(rule, ..)| ShortNames::warnings(&[rule]).len());
+        assert_eq!(warnings.collect::<Vec<_>>(), [0, 1, 0, 1, 1]);
+    }
+
+    #[test]
+    #[ignore = "needs Java and Kafka's jars in OTTLA_KAFKA_LIB; scripts/test runs it"]
+    fn kafka_tool_gives_the_same_names() {
+        crate::base::java_regex::tests::kafka_tool::check_examples("kerberos", JAVA_EXAMPLES);
     }
 
     #[test]

@@ -6,6 +6,8 @@
 mod certificate;
 mod error;
 mod principal;
+#[cfg(test)]
+mod principal_tests;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -112,7 +114,10 @@ pub fn client_config(properties: &Properties) -> Result<Arc<ClientConfig>, TlsEr
 #[must_use]
 pub fn server_warnings(properties: &Properties) -> Vec<String> {
     let client_auth = properties.get("ssl.client.auth").unwrap_or("none");
-    stores::warnings(properties, !client_auth.eq_ignore_ascii_case("none"))
+    let mut warnings = stores::warnings(properties, !client_auth.eq_ignore_ascii_case("none"));
+    warnings
+        .extend(PrincipalMapper::warnings(properties.get(principal::RULES).unwrap_or_default()));
+    warnings
 }
 
 /// The files that the settings name.

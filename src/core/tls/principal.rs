@@ -1,12 +1,17 @@
 //! Maps a client certificate to a principal with `ssl.principal.mapping.rules` (KIP-371).
 
-use regex::Regex;
 use x509_parser::{
     asn1_rs::{Tag, ToDer as _},
     prelude::{AttributeTypeAndValue, FromDer as _, X509Certificate},
 };
 
-use crate::security::Principal;
+use crate::{
+    base::java_regex::{Replacement, RulePattern, TooComplex},
+    security::Principal,
+};
+
+pub(super) const RULES: &str = "ssl.principal.mapping.rules";
+const BAD_REPLACEMENT: &str = "a $ in the replacement names no group; correct or escape it";
 
 /// The attributes that RFC 2253 names. Java writes all others as numbers.
 const KEYWORDS: [(&str, &str); 9] = [
@@ -35,6 +40,8 @@ pub enum MappingError {
     Certificate,
     #[error("no rule in ssl.principal.mapping.rules gives a name for the subject {0:?}")]
     NoRule(String),
+    #[error("ssl.principal.mapping.rules cannot map the subject {subject:?}: {cause}")]
+    Failed { subject: String, cause: &'static str },
 }
 
 /// An ordered list of rules. The first one that matches the whole subject applies.
@@ -44,44 +51,32 @@ pub struct PrincipalMapper(Vec<Rule>);
 #[derive(Debug, Clone)]
 enum Rule {
     Default,
-    Replace { pattern: Regex, replacement: String, case: fn(&str) -> String },
+    Replace(Box<Rewrite>),
+}
+
+#[derive(Debug, Clone)]
+struct Rewrite {
+    text: String,
+    pattern: RulePattern,
+    /// `None` if it is invalid. As in Kafka, the rule then loads and rejects what it matches.
+    replacement: Option<Replacement>,
+    change_case: fn(&str) -> String,
 }
 
 impl PrincipalMapper {
-    /// Parses comma-separated rules. An empty text means `DEFAULT`.
+    /// Parses comma-separated rules and logs their warnings. An empty text means `DEFAULT`.
     ///
     /// # Errors
-    /// If a rule is malformed, or its pattern uses look-around or back-references.
+    /// If a rule or its pattern is malformed.
     pub fn new(rules: &str) -> Result<Self, MappingError> {
-        let mut parsed = Vec::new();
-        let mut rest = if rules.trim().is_empty() { "DEFAULT" } else { rules.trim() };
-        while !rest.is_empty() {
-            let syntax = || MappingError::Syntax(rest.to_owned());
-            let after = if let Some(after) = rest.strip_prefix("DEFAULT") {
-                parsed.push(Rule::Default);
-                after
-            } else {
-                let rule = rest.strip_prefix("RULE:").ok_or_else(syntax)?;
-                let (pattern, rule) = until_slash(rule).ok_or_else(syntax)?;
-                let (replacement, after) = until_slash(rule).ok_or_else(syntax)?;
-                let (case, after): (fn(&str) -> String, _) = match after.split_at_checked(1) {
-                    Some(("L", after)) => (str::to_lowercase, after),
-                    Some(("U", after)) => (str::to_uppercase, after),
-                    _ => (str::to_owned, after),
-                };
-                // Compiled alone first, so that a stray parenthesis cannot escape the anchors.
-                let groups = Regex::new(pattern)?.captures_len();
-                let pattern = Regex::new(&format!("^(?:{pattern})$"))?;
-                let replacement = from_java_replacement(replacement, groups);
-                parsed.push(Rule::Replace { pattern, replacement, case });
-                after
-            };
-            rest = match after.trim_start() {
-                "" => "",
-                after => after.strip_prefix(',').ok_or_else(syntax)?.trim_start(),
-            };
-        }
-        Ok(Self(parsed))
+        let rules = parse_rules(rules)?;
+        rules.iter().flat_map(Rule::warnings).for_each(|warning| tracing::warn!("{warning}"));
+        Ok(Self(rules))
+    }
+
+    /// The warnings that [`Self::new`] logs.
+    pub(super) fn warnings(rules: &str) -> Vec<String> {
+        parse_rules(rules).iter().flatten().flat_map(Rule::warnings).collect()
     }
 
     /// The principal of a certificate in DER.
@@ -97,16 +92,77 @@ impl PrincipalMapper {
     /// # Errors
     /// If no rule matches it, or the result is empty.
     pub fn map(&self, subject: &str) -> Result<Principal, MappingError> {
-        let name = self.0.iter().find_map(|rule| match rule {
-            Rule::Default => Some(subject.to_owned()),
-            Rule::Replace { pattern, replacement, case } => {
-                let mut name = String::new();
-                pattern.captures(subject)?.expand(replacement, &mut name);
-                Some(case(&name))
-            }
-        });
+        let name = self.0.iter().find_map(|rule| rule.apply(subject).transpose()).transpose()?;
         let name = name.filter(|name| !name.is_empty());
         Ok(Principal::user(&name.ok_or_else(|| MappingError::NoRule(subject.to_owned()))?))
+    }
+}
+
+impl Rule {
+    /// Parses the first rule of `text`, and returns the text after it.
+    fn parse(text: &str) -> Result<(Self, &str), MappingError> {
+        if let Some(after) = text.strip_prefix("DEFAULT") {
+            return Ok((Self::Default, after));
+        }
+        let syntax = || MappingError::Syntax(text.to_owned());
+        let (pattern, rest) =
+            text.strip_prefix("RULE:").and_then(until_slash).ok_or_else(syntax)?;
+        let (replacement, after) = until_slash(rest).ok_or_else(syntax)?;
+        let (change_case, after): (fn(&str) -> String, _) = match after.split_at_checked(1) {
+            Some(("L", after)) => (str::to_lowercase, after),
+            Some(("U", after)) => (str::to_uppercase, after),
+            _ => (str::to_owned, after),
+        };
+        let pattern = RulePattern::new(pattern)?;
+        let replacement = parse_replacement(replacement, &pattern);
+        let text = text[..text.len() - after.len()].to_owned();
+        Ok((Self::Replace(Box::new(Rewrite { text, pattern, replacement, change_case })), after))
+    }
+
+    /// As in Kafka, a rule that matches the whole subject then replaces every match in it. That
+    /// search can find other matches: `CN=(.*?)` finds only `CN=`.
+    fn apply(&self, subject: &str) -> Result<Option<String>, MappingError> {
+        let Self::Replace(rule) = self else { return Ok(Some(subject.to_owned())) };
+        let failed = |cause| MappingError::Failed { subject: subject.to_owned(), cause };
+        let too_complex = |TooComplex| failed("a pattern backtracks too much; simplify it");
+        if !rule.pattern.matches(subject).map_err(too_complex)? {
+            return Ok(None);
+        }
+        let replacement = rule.replacement.as_ref().ok_or_else(|| failed(BAD_REPLACEMENT))?;
+        let name = rule.pattern.replace(subject, replacement, usize::MAX).map_err(too_complex)?;
+        Ok(Some((rule.change_case)(&name)))
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let Self::Replace(rule) = self else { return Vec::new() };
+        let (text, mut warnings) = (&rule.text, Vec::from_iter(rule.pattern.warning(RULES)));
+        if rule.replacement.is_none() {
+            warnings.push(format!(
+                "{RULES}: '{text}' rejects every subject that it matches: {BAD_REPLACEMENT}"
+            ));
+        } else if rule.pattern.may_match_in_parts() {
+            warnings.push(format!(
+                "{RULES}: '{text}' replaces every match, as in Kafka, so it can give another name \
+                 than in Ottla 0.2.0; write ^(?:PATTERN)$ to replace the whole subject once"
+            ));
+        }
+        warnings
+    }
+}
+
+/// Skips empty rules, as Kafka does.
+fn parse_rules(text: &str) -> Result<Vec<Rule>, MappingError> {
+    let is_separator = |c: char| c == ',' || c.is_whitespace();
+    let mut rest = if text.trim().is_empty() { "DEFAULT" } else { text.trim_matches(is_separator) };
+    let mut rules = Vec::new();
+    loop {
+        let (rule, after) = Rule::parse(rest)?;
+        rules.push(rule);
+        rest = match after.trim_start() {
+            "" => return Ok(rules),
+            after if after.starts_with(',') => after.trim_start_matches(is_separator),
+            _ => return Err(MappingError::Syntax(rest.to_owned())),
+        };
     }
 }
 
@@ -122,33 +178,18 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Translates Java's `$1` and `\x`. A reference to a missing group stays literal, as in Kafka.
-fn from_java_replacement(replacement: &str, groups: usize) -> String {
-    let mut translated = String::new();
-    let mut chars = replacement.chars().peekable();
-    while let Some(c) = chars.next() {
-        match c {
-            '\\' => match chars.next() {
-                Some('$') => translated.push_str("$$"),
-                other => translated.extend(other),
-            },
-            '$' if chars.peek() == Some(&'{') => translated.push('$'),
-            '$' => {
-                let mut group = None;
-                while let Some(digit) = chars.peek().and_then(|c| c.to_digit(10)) {
-                    let longer = group.unwrap_or(0) * 10 + digit as usize;
-                    if longer >= groups {
-                        break;
-                    }
-                    group = Some(longer);
-                    chars.next();
-                }
-                translated += &group.map_or("$$".to_owned(), |group| format!("${{{group}}}"));
-            }
-            _ => translated.push(c),
-        }
+/// If the pattern has groups, Kafka escapes one reference to a missing group. It fails on a second.
+fn parse_replacement(text: &str, pattern: &RulePattern) -> Option<Replacement> {
+    let groups = pattern.names().len() - 1;
+    let mut missing = text.match_indices('$').map(|(at, _)| at).filter(|at| {
+        let digit = text[at + 1..].chars().next().and_then(|c| c.to_digit(10));
+        groups > 0 && digit.is_some_and(|digit| digit as usize > groups)
+    });
+    let mut escaped = text.to_owned();
+    if let Some(at) = missing.next() {
+        escaped.insert(at, '\\');
     }
-    translated
+    Replacement::parse(&escaped, pattern.names()).ok().filter(|_| missing.next().is_none())
 }
 
 /// A certificate's subject as Java writes it (RFC 2253), so that existing ACLs match.
@@ -171,7 +212,9 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String => {
             str::from_utf8(value.data).ok().map(str::to_owned)
         }
-        Tag::T61String => Some(value.data.iter().copied().map(char::from).collect()),
+        Tag::T61String | Tag::GeneralString => {
+            Some(value.data.iter().copied().map(char::from).collect())
+        }
         Tag::BmpString => {
             let units = value.data.as_chunks().0.iter().copied().map(u16::from_be_bytes);
             char::decode_utf16(units).collect::<Result<_, _>>().ok()
@@ -186,7 +229,9 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
 }
 
 fn escape(text: &str) -> String {
-    let inner = text.len() - text.trim_start_matches(' ').len()..text.trim_end_matches(' ').len();
+    let blank = [' ', '\r'];
+    let inner =
+        text.len() - text.trim_start_matches(blank).len()..text.trim_end_matches(blank).len();
     let mut escaped = String::new();
     for (at, c) in text.char_indices() {
         match c {

@@ -12,6 +12,8 @@ mod translate;
 
 use regex::bytes::{Regex, RegexBuilder};
 
+use super::java_regex::{self, Names};
+
 // Differs from Kafka, which has none of the next three limits.
 const MAX_PATTERN_BYTES: usize = 8 << 10;
 const MAX_NESTING: usize = 50;
@@ -19,9 +21,13 @@ const MAX_COMPILED_BYTES: usize = 512 << 10;
 /// RE2's limit for the counts in `x{n,m}`.
 const MAX_REPEAT: u32 = 1000;
 
-/// A compiled RE2 expression that matches whole ASCII names in time linear in their length.
+/// A compiled expression that matches whole names in time linear in their length.
 #[derive(Debug, Clone)]
-pub struct Pattern(Regex);
+pub struct Pattern {
+    regex: Regex,
+    /// Whether a character outside ASCII is matched as `?`, so that an RE2 `.` matches it.
+    masks_unicode: bool,
+}
 
 /// Why a pattern was rejected. Syntax errors use RE2/J's descriptions, which Kafka returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -76,16 +82,41 @@ impl Pattern {
         let regex =
             RegexBuilder::new(&anchored).unicode(false).size_limit(MAX_COMPILED_BYTES).build();
         match regex {
-            Ok(regex) => Ok(Self(regex)),
+            Ok(regex) => Ok(Self { regex, masks_unicode: false }),
             Err(regex::Error::CompiledTooBig(_)) => Err(PatternError::TooLarge),
             // The translation is well formed, which leaves only the crate's own nesting limit.
             Err(_) => Err(PatternError::TooDeep),
         }
     }
 
-    /// Whether the pattern matches all of `name`. A name that is not ASCII never matches.
+    /// Compiles a pattern in Java's syntax, or else in RE2's, which Ottla 0.2.0 used in its place.
+    pub(crate) fn java_or_re2(pattern: &str) -> Result<Self, regex::Error> {
+        let java = java_regex::strict_translation(pattern).and_then(|text| {
+            RegexBuilder::new(&format!(r"\A(?:{text})\z")).size_limit(MAX_COMPILED_BYTES).build()
+        });
+        match java {
+            Ok(regex) => Ok(Self { regex, masks_unicode: false }),
+            Err(error) => {
+                Ok(Self { masks_unicode: true, ..Self::new(pattern).map_err(|_| error)? })
+            }
+        }
+    }
+
+    /// Whether Java and RE2 both accept a pattern, but with different meanings.
+    pub(crate) fn differs_in_java(pattern: &str) -> bool {
+        java_regex::strict_translation(pattern).is_ok_and(|java| {
+            translate::translate(pattern).is_ok_and(|re2| {
+                !pattern.is_ascii() || !java_regex::is_equivalent(&java, &re2, Names::Ascii)
+            })
+        })
+    }
+
+    /// Whether the pattern matches all of `name`. One from [`Self::new`] matches only ASCII.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
-        self.0.is_match(name.as_bytes())
+        if self.masks_unicode {
+            return self.regex.is_match(name.replace(|c: char| !c.is_ascii(), "?").as_bytes());
+        }
+        self.regex.is_match(name.as_bytes())
     }
 }

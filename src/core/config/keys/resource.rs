@@ -57,7 +57,7 @@ definitions! {
         "Interval between a client's metrics pushes";
     "match": List = Some(""), Any, Medium, ClusterWide,
         "Clients that the subscription matches, as FIELD=PATTERN,…",
-        differs "patterns use RE2 syntax instead of Java's";
+        differs "patterns have no look-around or backreferences";
     "metrics": List = Some(""), Any, Medium, ClusterWide,
         "Name prefixes of the subscribed metrics; * for all";
 }

@@ -12,7 +12,10 @@ use regex::Regex;
 
 use super::{Draft, Entry, Reason, SettingError, file, is_password, typing};
 use crate::{
-    base::text::decode_file,
+    base::{
+        java_regex::{self, Names},
+        text::decode_file,
+    },
     config::{ClusterSecrets, properties},
 };
 
@@ -102,7 +105,7 @@ fn providers(draft: &mut Draft) -> BTreeMap<String, Provider> {
     aliases.sort_unstable();
     aliases.dedup();
 
-    let mut providers = BTreeMap::new();
+    let (mut providers, mut warnings) = (BTreeMap::new(), Vec::new());
     for alias in aliases {
         let get =
             |suffix: &str| entries.get(&format!("{PROVIDERS}.{alias}{suffix}").to_lowercase());
@@ -129,13 +132,18 @@ fn providers(draft: &mut Draft) -> BTreeMap<String, Provider> {
         });
         let mut allowed_names = None;
         if let Some(entry) = get(ALLOWED_NAMES) {
-            let Ok(pattern) = Regex::new(&format!("^(?:{})$", text(entry))) else {
+            let Ok(pattern) = java_regex::whole(&text(entry)) else {
                 reject(entry, Reason::Pattern);
                 continue;
             };
             allowed_names = Some(pattern);
+            let warning = java_regex::warning(&entry.key, &text(entry), Names::Ascii);
+            warnings.extend(warning.map(|warning| (entry.origin.clone(), warning)));
         }
         providers.insert(alias.to_owned(), Provider { kind: *kind, allowed_paths, allowed_names });
+    }
+    for (origin, warning) in warnings {
+        draft.warn(&origin, warning);
     }
     providers
 }
