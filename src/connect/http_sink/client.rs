@@ -257,8 +257,6 @@ fn tls_config(config: &Config, sandbox: &Sandbox) -> Result<rustls::ClientConfig
     if !config.flag("https.host.verifier.enabled") {
         properties.insert("ssl.endpoint.identification.algorithm", "");
     }
-    // Inlining also reads JKS files.
-    let loaded = tls::inline_stores(&properties).and_then(|inlined| tls::client_config(&inlined));
     let failed = |error| Problem::new(first_key.unwrap_or("http.api.url"), error);
-    loaded.map(Arc::unwrap_or_clone).map_err(failed)
+    tls::client_config(&properties).map(Arc::unwrap_or_clone).map_err(failed)
 }

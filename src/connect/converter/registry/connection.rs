@@ -157,8 +157,8 @@ fn tls_config(config: &Config, sandbox: &Sandbox) -> Result<rustls::ClientConfig
             .with_no_client_auth());
     }
     let settings: Properties = settings.into_iter().collect();
-    let tls = tls::inline_stores(&settings).and_then(|settings| tls::client_config(&settings));
-    tls.map(Arc::unwrap_or_clone)
+    tls::client_config(&settings)
+        .map(Arc::unwrap_or_clone)
         .map_err(|error| Error::fatal(format!("cannot use schema.registry.ssl.*: {error}")))
 }
 
