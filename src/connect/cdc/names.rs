@@ -1,6 +1,7 @@
 //! Debezium's rules for topic, schema and field names, and its include and exclude lists.
 
-use regex::{Regex, RegexBuilder};
+use ottla_core::base::java_regex::{self, Names};
+use regex::Regex;
 
 const MAX_TOPIC_CHARS: usize = 249;
 
@@ -56,9 +57,9 @@ impl Adjustment {
     }
 }
 
-/// Regular expressions that match a whole name in any case.
+/// Regular expressions that match a whole name in any case of its ASCII letters, with their texts.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Patterns(Vec<Regex>);
+pub(super) struct Patterns(Vec<(String, Regex)>);
 
 impl Patterns {
     /// Splits at commas, except those that are escaped or inside brackets.
@@ -91,16 +92,22 @@ impl Patterns {
 
     fn new(patterns: &[impl AsRef<str>]) -> Result<Self, String> {
         let compile = |pattern: &str| {
-            let regex = RegexBuilder::new(&format!("^(?:{pattern})$"))
-                .case_insensitive(true)
-                .size_limit(1 << 20)
-                .build();
-            regex.map_err(|_| {
-                format!("'{pattern}' is not a regular expression, or it uses look-around")
-            })
+            let text = format!("(?i){pattern}");
+            match java_regex::whole(&text) {
+                Ok(regex) => Ok((text, regex)),
+                Err(error) => {
+                    Err(format!("'{pattern}' is not a usable regular expression: {error}"))
+                }
+            }
         };
         let patterns = patterns.iter().map(|one| one.as_ref().trim()).filter(|one| !one.is_empty());
         patterns.map(compile).collect::<Result<_, _>>().map(Self)
+    }
+
+    pub(super) fn log_warnings(&self, key: &str) {
+        for (text, _) in &self.0 {
+            java_regex::log_warning(key, text, Names::Unicode);
+        }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -109,7 +116,7 @@ impl Patterns {
 
     /// The index of the first pattern that matches.
     pub(super) fn position(&self, name: &str) -> Option<usize> {
-        self.0.iter().position(|regex| regex.is_match(name))
+        self.0.iter().position(|(_, regex)| regex.is_match(name))
     }
 }
 
@@ -143,6 +150,7 @@ mod tests {
         let patterns = Patterns::parse(r"public\.a{1,2}, public.b\,c ,x|y").unwrap();
         let found = ["PUBLIC.aa", "public.aaa", "public.b,c", "xy"].map(|n| patterns.position(n));
         assert_eq!(found, [Some(0), None, Some(1), None]);
+        assert_eq!(Patterns::parse(r"\Qa.\E[\w-.]+").unwrap().position("A.b-c"), Some(0));
         assert!(Patterns::parse("(?!a)").is_err());
         assert!(Patterns::parse_key_columns("public.a").is_err());
     }

@@ -71,7 +71,11 @@ impl Settings {
         }
         let text = |name| config.text(name).to_owned();
         let optional = |name| config.get(name).map(str::to_owned);
-        let patterns = |name| Patterns::parse(config.text(name)).map_err(Error::Fatal);
+        let patterns = |name| {
+            Patterns::parse(config.text(name))
+                .inspect(|it| it.log_warnings(name))
+                .map_err(Error::Fatal)
+        };
         let filter = |include, exclude| {
             Ok::<_, Error>(Filter { include: patterns(include)?, exclude: patterns(exclude)? })
         };
@@ -126,6 +130,7 @@ impl Settings {
             columns: filter("column.include.list", "column.exclude.list")?,
             message_prefixes: filter("message.prefix.include.list", "message.prefix.exclude.list")?,
             key_columns: Patterns::parse_key_columns(config.text("message.key.columns"))
+                .inspect(|it| it.log_warnings("message.key.columns"))
                 .map_err(Error::Fatal)?,
             modes: modes(config)?,
             schema_names: adjustment("schema.name.adjustment.mode"),

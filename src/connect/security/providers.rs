@@ -14,7 +14,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ottla_core::config::properties;
+use ottla_core::{
+    base::java_regex::{self, Names},
+    config::properties,
+};
 use regex::Regex;
 
 use crate::{
@@ -96,8 +99,9 @@ impl Providers {
                 "DirectoryConfigProvider" => Provider::Directory(paths()?),
                 "EnvVarConfigProvider" => {
                     let pattern = required("allowlist.pattern")?;
-                    // On its own first, because an unbalanced pattern could escape the anchors.
-                    let whole = Regex::new(pattern).and(Regex::new(&format!("^(?:{pattern})$")));
+                    let key = format!("config.providers.{name}.param.allowlist.pattern");
+                    java_regex::log_warning(&key, pattern, Names::Ascii);
+                    let whole = java_regex::whole(pattern);
                     Provider::Variable(whole.map_err(|_| ProviderError::Pattern(name.into()))?)
                 }
                 _ => return Err(ProviderError::Class(name.into())),

@@ -1,6 +1,7 @@
 //! The config keys that all sources and all sinks have, in the order and groups of Kafka 4.4.
 
-use regex::{Regex, RegexBuilder};
+use ottla_core::base::java_regex::{self, Names};
+use regex::Regex;
 
 use crate::api::{
     ConfigDef, ConnectorKind,
@@ -267,10 +268,13 @@ pub(super) fn client_rules(definition: ConfigDef) -> ConfigDef {
 
 /// Compiles a pattern that must match a whole name, as Java's `matches` does.
 pub(super) fn whole_match(pattern: &str) -> Result<Regex, String> {
-    let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(1 << 20).build();
-    // On its own first, because `a)|(b` is valid only inside the group.
-    (build(pattern).and_then(|_| build(&format!("^(?:{pattern})$"))))
-        .map_err(|error| format!("Invalid regex: {error}"))
+    java_regex::whole(pattern).map_err(|error| format!("Invalid regex: {error}"))
+}
+
+/// Compiles the pattern of a starting task, and logs its warning.
+pub(super) fn topic_pattern(key: &str, pattern: &str) -> Result<Regex, String> {
+    java_regex::log_warning(key, pattern, Names::Ascii);
+    whole_match(pattern)
 }
 
 /// Checks a topic name against Kafka's rules.

@@ -1,7 +1,7 @@
 //! Functions of regular expressions, which have Java's syntax and match in linear time.
 
-use ottla_connect::transform::java_regex::{Alphabet, translate};
-use regex::{Captures, Regex, RegexBuilder};
+use ottla_core::base::java_regex::{self, Replacement, find_all};
+use regex::{Captures, Regex};
 
 use super::{
     Function,
@@ -10,7 +10,6 @@ use super::{
 };
 use crate::model::{Error, Result, Value};
 
-const MAX_PATTERN_BYTES: usize = 8 << 10;
 const MAX_COMPILED_BYTES: usize = 1 << 20;
 
 #[rustfmt::skip]
@@ -26,17 +25,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
 ];
 
 pub(super) fn compile(pattern: &str) -> Result<Regex> {
-    if pattern.len() > MAX_PATTERN_BYTES {
-        return Err(Error::data(format!("the regex is longer than {MAX_PATTERN_BYTES} bytes")));
-    }
-    let translated = translate(pattern, Alphabet::Unicode).map_err(Error::data)?;
-    let regex = RegexBuilder::new(&translated).crlf(true).size_limit(MAX_COMPILED_BYTES).build();
-    regex.map_err(|error| {
-        // The other lines quote the translated expression.
-        let error = error.to_string();
-        let cause = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        Error::data(format!("Invalid regex: {cause}"))
-    })
+    java_regex::compile(pattern, MAX_COMPILED_BYTES)
+        .map_err(|error| Error::data(format!("Invalid regex: {error}")))
 }
 
 /// The group that argument 2 selects. One that the regex lacks makes the result null.
@@ -58,7 +48,7 @@ fn extract(a: &mut Arguments<'_>) -> Outcome {
 fn extract_all(a: &mut Arguments<'_>) -> Outcome {
     let regex = a.regex(0)?;
     let (group, mut found) = (selected_group(a, &regex)?, Vec::new());
-    for groups in regex.captures_iter(a.text(1)?) {
+    for groups in find_all(&regex, a.text(1)?) {
         found.push(group_value(&groups, group));
         check_length(found.len())?;
     }
@@ -68,43 +58,24 @@ fn extract_all(a: &mut Arguments<'_>) -> Outcome {
 fn replace(a: &mut Arguments<'_>) -> Outcome {
     let (text, regex, replacement) = (a.text(0)?, a.regex(1)?, a.text(2)?);
     let (mut out, mut copied) = (String::new(), 0);
-    for groups in regex.captures_iter(text) {
+    let replacement = Replacement::parse(replacement, regex.capture_names());
+    for groups in find_all(&regex, text) {
+        // As in Java, an invalid replacement is an error only if there is a match.
+        let replacement = match &replacement {
+            Ok(replacement) => replacement,
+            Err(cause) => return fail(format!("the replacement is invalid: {cause}; escape it")),
+        };
         let whole = groups.get_match();
         out.push_str(&text[copied..whole.start()]);
         copied = whole.end();
-        let mut input = replacement.chars();
-        while let Some(next) = input.next() {
-            match next {
-                '\\' => match input.next() {
-                    Some(escaped) => out.push(escaped),
-                    None => return fail("the replacement ends with a backslash"),
-                },
-                '$' => {
-                    let Some((group, rest)) = reference(&regex, input.as_str()) else {
-                        return fail("a $ in the replacement does not name a group; escape it");
-                    };
-                    out.extend(groups.get(group).map(|found| found.as_str()));
-                    input = rest.chars();
-                }
-                _ => out.push(next),
-            }
+        for part in replacement.expand(|group| Some(groups.get(group)?.as_str())) {
+            out.push_str(part);
             if out.len() > text.len() {
                 check_length(out.len())?;
             }
         }
     }
     Ok(string(out + &text[copied..]))
-}
-
-/// Reads the reference after a `$`. A number takes as many digits as still name a group.
-fn reference<'a>(regex: &Regex, text: &'a str) -> Option<(usize, &'a str)> {
-    if let Some(named) = text.strip_prefix('{') {
-        let (name, rest) = named.split_once('}')?;
-        return Some((regex.capture_names().position(|it| it == Some(name))?, rest));
-    }
-    let digits = text.bytes().take(4).take_while(u8::is_ascii_digit).count();
-    let numbers = (1..=digits).map_while(|end| Some((text[..end].parse().ok()?, &text[end..])));
-    numbers.take_while(|(group, _)| *group < regex.captures_len()).last()
 }
 
 /// An empty match at either end does not split.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
+use ottla_core::base::java_regex::{self, Names};
 use regex::Regex;
 
 use crate::{
@@ -182,7 +183,8 @@ fn relation_kind(name: &str) -> Result<&'static str, Problem> {
 }
 
 fn pattern(key: &str, text: &str) -> Result<Regex, Problem> {
-    Regex::new(&format!("^(?:{text})$"))
+    java_regex::log_warning(key, text, Names::Unicode);
+    java_regex::whole(text)
         .map_err(|error| Problem::new(key, format!("{key} has an invalid expression: {error}")))
 }
 

@@ -25,7 +25,9 @@ pub(super) enum Inputs {
 impl Inputs {
     pub(super) fn new(config: &Config) -> Result<Self> {
         Ok(match config.get("topics.regex") {
-            Some(pattern) => Self::Pattern(keys::whole_match(pattern).map_err(Error::Fatal)?),
+            Some(pattern) => {
+                Self::Pattern(keys::topic_pattern("topics.regex", pattern).map_err(Error::Fatal)?)
+            }
             None => Self::Names(config.list("topics").into_iter().map(Into::into).collect()),
         })
     }

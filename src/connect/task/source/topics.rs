@@ -35,10 +35,11 @@ impl Groups {
         let mut groups = Vec::new();
         for name in names.into_iter().chain(["default"]) {
             let own = keys::topic_group_definition().parse(section(name))?;
-            let patterns = |key| -> Result<Vec<_>> {
+            let patterns = |key: &str| -> Result<Vec<_>> {
+                let full_key = format!("topic.creation.{name}.{key}");
                 own.list(key)
                     .into_iter()
-                    .map(|it| keys::whole_match(it).map_err(Error::Fatal))
+                    .map(|it| keys::topic_pattern(&full_key, it).map_err(Error::Fatal))
                     .collect()
             };
             let mut settings = section("default");

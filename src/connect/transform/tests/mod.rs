@@ -253,7 +253,8 @@ fn regex_syntax_has_javas_meaning_or_is_rejected() {
     let matches = |pattern, text| JavaRegex::new(pattern).unwrap().matches(text);
     assert!(matches("[[:alpha:]]", ":") && !matches("[[:alpha:]]", "b"));
     assert!(matches(r"\<a\>", "<a>") && matches("[]+]+", "]+") && matches(r"\++", "++"));
-    for pattern in ["a++", "a{2}+", "(?!a).*", r"(a)\1", "(?U)a", r"\v", "a)|(b", "é", "a\\"] {
+    assert!(matches(r"[\w-.]+", "a-1.b") && matches(r"(?U)\wé", "éé"));
+    for pattern in ["a++", "a{2}+", "(?!a).*", r"(a)\1", "a)|(b", "a\\"] {
         assert!(JavaRegex::new(pattern).is_err(), "{pattern}");
     }
 }
