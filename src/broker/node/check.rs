@@ -46,6 +46,7 @@ pub fn check_settings(loaded: &Loaded) -> Result<Vec<String>, ProcessError> {
     }
     reject(loaded, &problems)?;
     let mut warnings = loopback_warnings(config);
+    warnings.extend(super::security_warnings::collect(config));
     // Only a new cluster needs the password.
     warnings.extend(config.bootstrap_superuser().err().map(|it| loaded.locate(&it.to_string())));
     Ok(warnings)

@@ -24,6 +24,7 @@ mod process;
 mod readiness;
 mod recover;
 mod rollback;
+mod security_warnings;
 mod services;
 mod superuser;
 
