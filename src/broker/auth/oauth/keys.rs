@@ -91,7 +91,8 @@ impl Key {
             ("OKP", Some("Ed25519")) => (vec![Algorithm::EdDSA], jwk.ed25519_key()?),
             _ => return None,
         };
-        if let Some(only) = &jwk.alg {
+        // Some issuers repeat the key's type here, which names no algorithm.
+        if let Some(only) = jwk.alg.as_ref().filter(|name| **name != jwk.kty) {
             let only: Algorithm = only.parse().ok()?;
             algorithms.retain(|algorithm| *algorithm == only);
         }

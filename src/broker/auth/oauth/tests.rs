@@ -132,11 +132,19 @@ fn claims_are_checked() {
 }
 
 #[test]
+fn a_null_nbf_counts_as_absent() {
+    let mut claims = claims();
+    claims["nbf"] = Value::Null;
+    assert!(policy().check(claims.as_object().unwrap(), NOW_MS).is_ok());
+}
+
+#[test]
 fn keys_for_other_purposes_are_not_used() {
     for (member, value) in [
         ("use", json!("enc")),
         ("key_ops", json!(["encrypt"])),
         ("alg", json!("PS256")),
+        ("alg", json!("RSA-OAEP")),
         ("kty", json!("oct")),
         ("n", json!(URL_SAFE_NO_PAD.encode([0xff; 128]))),
         ("kid", json!(1)),
@@ -150,6 +158,13 @@ fn keys_for_other_purposes_are_not_used() {
     for document in ["", "[]", "<html>", r#"{"keys": {}}"#, r#"{"error": "unavailable"}"#] {
         assert_eq!(KeySet::parse(document.as_bytes()).unwrap_err(), NotAKeySet);
     }
+}
+
+#[test]
+fn a_key_may_give_its_type_as_its_algorithm() {
+    let mut document = vectors();
+    document["keys"][0]["alg"] = json!("RSA");
+    assert!(validate(&token("RS256"), &key_set(&document)).is_ok());
 }
 
 #[test]

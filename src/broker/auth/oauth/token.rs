@@ -167,7 +167,7 @@ impl Policy {
         if now_ms >= deadline_ms {
             return Err(TokenError::Expired);
         }
-        if claims.contains_key("nbf")
+        if claims.get("nbf").is_some_and(|time| !time.is_null())
             && time_ms(claims, "nbf")? > now_ms.saturating_add(self.clock_skew_ms)
         {
             return Err(TokenError::NotYetValid);
