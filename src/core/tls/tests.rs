@@ -151,7 +151,7 @@ fn every_key_store_format_serves_a_client() {
 #[test]
 fn every_trust_store_format_verifies_a_server() {
     let server = server_config(&merged(&[identity("server")])).unwrap();
-    for name in ["ca.crt", "keytool-trust.p12", "keytool.jks"] {
+    for name in ["ca.crt", "keytool-trust.p12", "openssl-trust.p12", "keytool.jks"] {
         let store = set("ssl.truststore.location", &path(name));
         let properties = merged(&[store, set("ssl.truststore.password", PASSWORD)]);
         handshake(&server, client_config(&properties).unwrap(), "127.0.0.1").unwrap();

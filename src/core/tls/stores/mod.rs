@@ -127,7 +127,16 @@ fn load_trusted(
     }
     let origin = origin.describe();
     if trusted.is_empty() {
-        return Err(TlsError::NoTrustedEntry { origin });
+        if all.is_empty() || !contents.keys.is_empty() {
+            return Err(TlsError::NoTrustedEntry { origin });
+        }
+        // Differs from Kafka, on which such a store admits no one. It has no key entry whose issuers
+        // could be trusted by mistake, and 0.2.0 supports it.
+        warn(format!(
+            "{origin} has only certificates that are not marked as trusted. Ottla trusts all of \
+             them, and Java none; use a PEM file or `keytool -importcert` instead"
+        ));
+        return Ok(Some(contents.certificates));
     }
     let others = all.iter().filter(|der| !trusted.contains(der));
     let others: BTreeSet<_> = others.filter_map(|der| distinguished_name(der)).collect();

@@ -48,7 +48,11 @@ fn a_trust_store_trusts_what_java_trusts() {
         let mut words = line.split(' ');
         let file = path(words.next().unwrap());
         let settings = trust_store(&file, words.next().filter(|password| *password != "-"));
-        let expected: BTreeSet<_> = words.map(str::to_owned).collect();
+        let mut expected: BTreeSet<_> = words.map(str::to_owned).collect();
+        // The one deliberate difference.
+        if line == "unmarked.p12 changeit" {
+            expected.insert("CN=clients".to_owned());
+        }
         for found in [trusted(&settings), inline_stores(&settings).and_then(|it| trusted(&it))] {
             if expected.is_empty() {
                 assert!(found.expect_err(line).to_string().contains(&file), "{line}");
@@ -148,6 +152,7 @@ fn warnings_name_what_a_store_does_not_use() {
     for (settings, expected) in [
         (trusting("shared.p12", "required"), r#"shared.p12) does not trust ["CN=company"]"#),
         (trusting("shared.jks", "requested"), r#"shared.jks) does not trust ["CN=company"]"#),
+        (trusting("unmarked.p12", "required"), "Ottla trusts all of them, and Java none"),
         (with_key("two-keys.p12", None), "two-keys.p12) has several keys"),
         (with_key("shared.p12", Some("wrong")), "correct or remove ssl.key.password"),
     ] {
