@@ -1,6 +1,6 @@
-//! The settings that authenticate clients: those of each listener, and the first superuser.
+//! The settings that authenticate clients: those of each listener, and the first users.
 
-use std::{fs::File, io, io::Read as _, time::Duration};
+use std::{collections::BTreeMap, fs::File, io, io::Read as _, time::Duration};
 
 use super::{BrokerLayers, NodeConfig, SecurityProtocol, Value};
 use crate::{
@@ -8,12 +8,14 @@ use crate::{
     security::{Mechanism, Properties, Secret},
 };
 
+pub(super) const SCRAM_USERS: &str = "ottla.bootstrap.scram.users";
 pub(super) const SUPERUSER_NAME: &str = "ottla.bootstrap.superuser.name";
 pub(super) const SUPERUSER_PASSWORD_FILE: &str = "ottla.bootstrap.superuser.password.file";
 pub(super) const LOGIN_TIMEOUT: &str = "ottla.authentication.timeout.ms";
 pub(super) const FAILED_LOGIN_DELAY: &str = "connection.failed.authentication.delay.ms";
 
 const PASSWORD_MAX_BYTES: u64 = 1 << 10;
+const SCRAM_USERS_MAX: usize = 1_000;
 
 /// The user that a new cluster starts with.
 #[derive(Debug, Clone)]
@@ -64,6 +66,14 @@ impl NodeConfig {
         )
     }
 
+    /// The passwords of `ottla.bootstrap.scram.users`, by name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bootstrap_scram_users(&self) -> BTreeMap<String, Secret> {
+        // Startup rejects a malformed list.
+        self.settings.get(SCRAM_USERS).and_then(|text| parse_users(text)).unwrap_or_default()
+    }
+
     /// The name of the first superuser, if one is configured.
     #[doc(hidden)]
     #[must_use]
@@ -84,6 +94,21 @@ impl NodeConfig {
             password.map_err(|cause| SuperuserError::Read { path: path.to_owned(), cause })?;
         Ok(Some(Superuser { name: name.to_owned(), password }))
     }
+}
+
+/// Parses a value of [`SCRAM_USERS`].
+pub(super) fn parse_users(text: &str) -> Option<BTreeMap<String, Secret>> {
+    let mut users = BTreeMap::new();
+    for entry in text.split([',', '\n']).map(str::trim).filter(|entry| !entry.is_empty()) {
+        let (name, password) = entry.split_once('=')?;
+        let (name, password) = (name.trim_end(), password.trim_start());
+        let fits = users.len() < SCRAM_USERS_MAX && entry.len() as u64 <= PASSWORD_MAX_BYTES;
+        let is_repeated = users.insert(name.to_owned(), Secret::new(password)).is_some();
+        if !fits || is_repeated || name.is_empty() || password.is_empty() {
+            return None;
+        }
+    }
+    Some(users)
 }
 
 /// Reads a password that is a file's only line. A byte order mark and the line ending are dropped.

@@ -12,7 +12,8 @@
 //! typed struct reads has the type of its field. A setting either takes effect or is reported:
 //! `rules` and `security` reject it, or `audit` names it as ignored.
 //!
-//! It must not read a clock or keep state; the only I/O is reading a node's `sources`.
+//! It must not read a clock or keep state; the only I/O is reading a node's `sources`, properties
+//! files and JAAS files.
 //!
 //! References: KIP-226 (dynamic broker configuration), KIP-339 (incremental changes).
 
@@ -27,6 +28,7 @@ mod budget;
 mod cluster_secret;
 mod console;
 mod consumer_group;
+mod defaults;
 mod definition;
 mod describe;
 mod fields;
@@ -34,6 +36,9 @@ mod formation;
 mod group_rules;
 mod host_name;
 mod http;
+#[doc(hidden)]
+pub mod jaas_file;
+mod jvm;
 mod keys;
 mod layers;
 mod link;
@@ -105,7 +110,7 @@ pub use schema_validation::schema_validation_rules;
 #[doc(hidden)]
 pub use self_check::SelfCheckConfig;
 #[doc(hidden)]
-pub use sources::{Loaded, Origin, SettingError, Sources, is_node_variable};
+pub use sources::{Loaded, Origin, Rejected, SettingError, Sources, is_node_variable};
 #[doc(hidden)]
 pub use space::SpaceConfig;
 #[doc(hidden)]

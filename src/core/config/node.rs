@@ -386,12 +386,34 @@ impl NodeConfig {
         BrokerLayers { broker, cluster_default, file: &self.settings }
     }
 
+    /// A configuration for further checks of `settings` that are invalid. Defaults replace the
+    /// values without which there is none. A node must not start with it.
+    pub(super) fn approximate(mut settings: BTreeMap<String, String>) -> Option<Self> {
+        let lines = BTreeMap::new();
+        let mut problems = Vec::new();
+        Reader { file: &settings, lines: &lines }.read(&mut problems);
+        for Problem { name, reason, .. } in problems {
+            match reason {
+                ProblemReason::Missing => drop(settings.insert(name, "0".to_owned())),
+                ProblemReason::Listener(_) => {
+                    settings.retain(|key, _| !ListenerSet::KEYS.contains(&key.as_str()));
+                }
+                _ => drop(settings.remove(&name)),
+            }
+        }
+        let config = Reader { file: &settings, lines: &lines }.read(&mut Vec::new())?;
+        Some(Self { settings, ..config })
+    }
+
     pub(super) fn assemble(
-        settings: BTreeMap<String, String>,
+        mut settings: BTreeMap<String, String>,
         lines: &BTreeMap<String, usize>,
         mut problems: Vec<Problem>,
     ) -> Result<Self, LoadError> {
-        // With invalid values left out, the rest can still be checked, so that one start tells all.
+        for default in super::defaults::fitted(&settings) {
+            settings.insert(default.key.to_owned(), default.value);
+        }
+        // The invalid values are left out, so that one run also reports the problems of the rest.
         let reader = Reader { file: &settings, lines };
         let config = reader.read(&mut problems);
         reader.check_together(&mut problems);
@@ -403,7 +425,6 @@ impl NodeConfig {
         problems.sort_by_key(|one| one.line);
         match config {
             Some(config) if problems.is_empty() => {
-                let mut settings = settings;
                 // Clients of Kafka's that read the id read either name.
                 for name in ["node.id", "broker.id"] {
                     settings.insert(name.to_owned(), config.node_id.to_string());

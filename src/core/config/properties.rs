@@ -72,12 +72,7 @@ pub(super) fn parse_lines(bytes: &[u8]) -> Result<Vec<(usize, String, String)>, 
         if first.starts_with(['#', '!']) {
             continue;
         }
-        let (mut entry, mut part) = (String::new(), first);
-        while (part.len() - part.trim_end_matches('\\').len()) % 2 == 1 {
-            entry.push_str(&part[..part.len() - 1]);
-            part = lines.next().map_or("", |(next, _)| next);
-        }
-        entry.push_str(part);
+        let entry = join_continued(first, || Some(lines.next()?.0));
         if !entry.is_empty() {
             let (key, value) = split(&entry);
             let pair = unescape(key).zip(unescape(value));
@@ -86,6 +81,34 @@ pub(super) fn parse_lines(bytes: &[u8]) -> Result<Vec<(usize, String, String)>, 
         }
     }
     Ok(entries)
+}
+
+/// A text that was read as the value of an entry.
+pub(super) struct Unescaped {
+    pub(super) text: String,
+    /// Whether a line break lacked its backslash. It is kept, but Java would end the value there.
+    pub(super) has_more_lines: bool,
+}
+
+/// Applies the escapes and continuation lines of a value. Returns `None` for an invalid `\u`.
+pub(super) fn unescape_value(text: &str) -> Option<Unescaped> {
+    let text = text.replace("\r\n", "\n");
+    let (mut lines, mut joined) = (text.split(['\n', '\r']), Vec::new());
+    while let Some(first) = lines.next() {
+        joined.push(unescape(&join_continued(first, || lines.next()))?);
+    }
+    let has_more_lines = joined.iter().skip(1).any(|line| !line.trim().is_empty());
+    Some(Unescaped { text: joined.join("\n"), has_more_lines })
+}
+
+/// Appends the `next` line for as long as a line ends with an unescaped backslash.
+fn join_continued<'a>(mut line: &'a str, mut next: impl FnMut() -> Option<&'a str>) -> String {
+    let mut joined = String::new();
+    while (line.len() - line.trim_end_matches('\\').len()) % 2 == 1 {
+        joined.push_str(&line[..line.len() - 1]);
+        line = next().unwrap_or_default().trim_start_matches(BLANKS);
+    }
+    joined + line
 }
 
 /// The text of a file with these properties. It is ASCII, so Java reads the same values.

@@ -79,6 +79,12 @@ pub enum Violation {
     /// An entry of `ottla.audit.excluded.principals` is not a principal.
     #[error("ottla.audit.excluded.principals: {0}, and separate the entries with semicolons")]
     AuditExclusion(String),
+    /// `ottla.bootstrap.scram.users` is malformed.
+    #[error(
+        "ottla.bootstrap.scram.users: must list at most 1,000 different users as NAME=PASSWORD, \
+         each in at most 1 KiB and separated by commas or line breaks"
+    )]
+    ScramUsers,
     /// The node has two sources for its certificate.
     #[error(
         "ottla.cluster.secret: cannot be combined with ottla.cluster.tls.ca, cert and key; remove \

@@ -14,6 +14,7 @@ use super::rules::Violation;
 pub(super) const KEYS_IN_EFFECT: &[&str] = &[
     authentication::FAILED_LOGIN_DELAY,
     authentication::LOGIN_TIMEOUT,
+    authentication::SCRAM_USERS,
     authentication::SUPERUSER_NAME,
     authentication::SUPERUSER_PASSWORD_FILE,
     super::http::ANONYMOUS_METRICS,
@@ -48,13 +49,14 @@ pub(super) const KEYS_IN_EFFECT: &[&str] = &[
 
 /// The keys that request a protection unless they are empty or have their default value, each with
 /// the consequence of ignoring it.
-const KEYS: [(&str, &str); 3] = [
+const KEYS: [(&str, &str); 4] = [
     ("alter.config.policy.class.name", "Ottla cannot load Java classes, so no policy would apply"),
     ("create.topic.policy.class.name", "Ottla cannot load Java classes, so no policy would apply"),
     (
         "principal.builder.class",
         "Ottla cannot load Java classes, so ACLs would see other principals",
     ),
+    ("security.providers", "Ottla cannot load Java classes, so their checks would not apply"),
 ];
 
 /// Rejects a broker setting that requests a protection which is not implemented. `name` may have a
@@ -64,6 +66,9 @@ pub(super) fn check_setting(name: &str, text: &str) -> Result<(), Violation> {
     match key.name {
         audit_log::EXCLUDED_PRINCIPALS => audit_log::check_excluded_principals(text)
             .map_err(|error| Violation::AuditExclusion(error.to_string()))?,
+        authentication::SCRAM_USERS if authentication::parse_users(text).is_none() => {
+            return Err(Violation::ScramUsers);
+        }
         authorizer::CLASS if !["", STANDARD_AUTHORIZER].contains(&text.trim()) => {
             return Err(Violation::UnknownAuthorizer);
         }

@@ -38,6 +38,8 @@ definitions! {
         at_least(0), High, ClusterWide,
         "Rate limit per node for sending and for receiving balancer traffic, in bytes per second; \
          0 for no limit";
+    "ottla.bootstrap.scram.users": Password = None, Any, Medium, ReadOnly,
+        "SCRAM users that the cluster creates once, as NAME=PASSWORD,…; they get no rights";
     "ottla.bootstrap.superuser.name": String = None, Any, High, ReadOnly,
         "Name of the SCRAM user that a new cluster starts with; it counts as one of super.users";
     "ottla.bootstrap.superuser.password.file": String = None, Any, High, ReadOnly,

@@ -1,12 +1,15 @@
 //! Errors of single settings, printed as `SOURCE: KEY: REASON`.
 
-use std::{fmt, io, path::Path};
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+};
 
 use super::{
     Origin,
     kraft::{BOOTSTRAP_SERVERS, VOTERS},
 };
-use crate::config::ProblemReason;
+use crate::config::{ProblemReason, jaas_file::JaasFileError};
 
 /// An invalid setting, or a line that is not a setting.
 #[derive(Debug)]
@@ -49,6 +52,65 @@ pub(super) enum Reason {
          listener's name as __ and a dash as ___"
     )]
     ListenerVariable,
+    #[error(
+        "Ottla has no such key, so this security setting would not apply; correct the name, or \
+         remove it if the node may run without it"
+    )]
+    Unprotected,
+    #[error(
+        "this security setting would not apply, because only OTTLA_* variables override a TOML \
+         file; set the same value in the file, or unset the variable"
+    )]
+    IgnoredWithToml,
+    #[error(
+        "this security setting would not apply, because it matches no listener that uses {0}; \
+         change listeners or listener.security.protocol.map, or remove it"
+    )]
+    NoListenerWith(&'static str),
+    #[error(
+        "Ottla has no JVM, so this restriction of TLS would not apply; remove the option, and use \
+         ssl.enabled.protocols, ssl.cipher.suites or ACLs instead"
+    )]
+    JvmRestriction,
+    #[error(
+        "{}: Kafka's image would read this file, but its settings would not apply; pass it to \
+         'ottla server', or remove it",
+        .0.display()
+    )]
+    MountedFile(PathBuf),
+    #[error(
+        "differs from {0}, and the images disagree on which one applies; remove one of the two"
+    )]
+    Differs(Origin),
+    #[error(r"has an invalid \uXXXX escape; write a literal backslash as \\")]
+    Escape,
+    #[error(
+        "Kafka would read only the first line of this value; end every line but the last with a \
+         backslash"
+    )]
+    MoreLines,
+    #[error(
+        "Bitnami's image may unescape this value once or twice, which gives different principals; \
+         write the rule without doubling its backslashes, in a variable with the prefix OTTLA_"
+    )]
+    AmbiguousEscapes,
+    #[error("must be JKS or PEM")]
+    StoreType,
+    #[error("must have one password for each user in KAFKA_CLIENT_USERS")]
+    PasswordCount,
+    #[error(
+        "a SCRAM user from a variable cannot have '=' in its name, or a comma in its name or \
+         password; create it with 'ottla user create'"
+    )]
+    ScramSeparator,
+    #[error(transparent)]
+    JaasFile(#[from] JaasFileError),
+    #[error(
+        "this configuration is for a ZooKeeper-based broker, and Ottla uses no ZooKeeper. Change \
+         these settings:\n  {}",
+        .0.join("\n  ")
+    )]
+    ZooKeeper(Vec<String>),
     #[error("is set both directly and with .file; remove one of the two")]
     ValueAndFile,
     #[error("cannot read {}: {cause}", .path.escape_debug())]
@@ -94,6 +156,11 @@ impl SettingError {
         }
     }
 
+    /// An error whose reason names its sources.
+    pub(super) fn general(reason: Reason) -> Self {
+        Self { source: None, position: (0, 0), key: None, reason, hint: None }
+    }
+
     /// An error about a key that no source sets. `is_empty` is whether `file` has no settings.
     pub(super) fn unset(
         file: Option<&Path>,
@@ -123,6 +190,7 @@ impl SettingError {
 
     pub(super) fn concerns(&self, key: &str) -> bool {
         self.key.as_deref() == Some(key)
+            || key == "node.id" && matches!(self.reason, Reason::ZooKeeper(_))
     }
 
     pub(super) fn position(&self) -> (u8, usize) {

@@ -9,7 +9,7 @@ use super::{Draft, Origin, Reason};
 use crate::{
     base::host_port,
     config::{
-        BrokerLayers, Listener, ListenerSet,
+        Listener, ListenerSet,
         formation::{SECRET, VOTERS as BOOTSTRAP_VOTERS},
         listener::split_address,
     },
@@ -21,6 +21,7 @@ pub(super) const VOTERS: &str = "controller.quorum.voters";
 
 const ADVERTISED: &str = "advertised.listeners";
 const SEEDS: &str = "ottla.seeds";
+const CREDENTIALS: [&str; 3] = [SECRET, "ottla.cluster.tls.ca", "ottla.cluster.tls.cert"];
 
 /// An entry of [`VOTERS`], or without an id one of [`BOOTSTRAP_SERVERS`].
 struct Peer {
@@ -54,8 +55,29 @@ impl Identity {
     }
 }
 
+/// Whether a setting names the nodes of the cluster.
+pub(super) fn names_quorum(draft: &Draft) -> bool {
+    has_any(draft, &[VOTERS, BOOTSTRAP_SERVERS, SEEDS, BOOTSTRAP_VOTERS])
+}
+
+/// Whether the node is a controller that neither names other nodes nor can authenticate them.
+pub(super) fn is_isolated_controller(draft: &Draft) -> bool {
+    draft.get(ROLES).is_some_and(|(roles, _)| roles.contains("controller"))
+        && !names_quorum(draft)
+        && !has_any(draft, &CREDENTIALS)
+}
+
+fn has_any(draft: &Draft, keys: &[&str]) -> bool {
+    keys.iter().any(|key| draft.get(key).is_some_and(|(text, _)| !text.trim().is_empty()))
+}
+
 pub(super) fn translate(draft: &mut Draft) {
-    let layers = BrokerLayers { file: &draft.settings, ..BrokerLayers::DEFAULTS };
+    // A rejected value is absent, which would cause misleading errors here.
+    let mut inputs = [ROLES, SEEDS].iter().chain(&CREDENTIALS).chain(ListenerSet::KEYS);
+    if inputs.any(|key| draft.is_rejected(key)) {
+        return;
+    }
+    let layers = draft.layers();
     let id = layers.find("node.id").value.and_then(|value| value.as_integer());
     // The caller reports a missing id and invalid listeners.
     let (Some(Ok(id)), Ok(set)) = (id.map(u32::try_from), ListenerSet::parse(layers)) else {
@@ -111,7 +133,9 @@ fn peers(draft: &mut Draft, key: &'static str) -> Vec<Peer> {
         };
         // Kafka accepts a listener's name before the address.
         let (host, port) = split_address(address.rsplit("://").next()?)?;
-        (!host.is_empty()).then_some(Peer { id, host, port })
+        // Java resolves an empty host to the loopback address.
+        let host = if host.is_empty() { "localhost".to_owned() } else { host };
+        Some(Peer { id, host, port })
     };
     let peers: Option<Vec<_>> = elements.iter().map(parse).collect();
     if peers.is_none() {
@@ -146,9 +170,7 @@ fn derive_quorum(draft: &mut Draft, own: &Identity, voters: &[Peer], servers: &[
     draft.applied.extend([from].into_iter().chain(servers.first().map(|_| BOOTSTRAP_SERVERS)));
     let peers = || voters.iter().chain(servers);
     let is_sole_voter = peers().all(|peer| own.is(peer));
-    let is_set = |key: &str| draft.settings.get(key).is_some_and(|text| !text.trim().is_empty());
-    let credentials = [SECRET, "ottla.cluster.tls.ca", "ottla.cluster.tls.cert"];
-    if !credentials.into_iter().any(is_set) {
+    if !has_any(draft, &CREDENTIALS) {
         // Without credentials no other node can have joined, so there is no cluster to split.
         draft.is_standalone = is_sole_voter;
         if !is_sole_voter {

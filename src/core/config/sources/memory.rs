@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use rustix::process::{Resource, getrlimit};
 
 use super::{Draft, Origin};
-use crate::config::{BrokerLayers, Value};
+use crate::config::Value;
 
 const MIB: i64 = 1 << 20;
 /// No bound is lowered below this.
@@ -86,6 +86,5 @@ fn lower(draft: &mut Draft, key: &str, bytes: i64) {
 }
 
 fn number(draft: &Draft, key: &str) -> i64 {
-    let layers = BrokerLayers { file: &draft.settings, ..BrokerLayers::DEFAULTS };
-    layers.find(key).value.as_ref().and_then(Value::as_integer).unwrap_or_default()
+    draft.layers().find(key).value.as_ref().and_then(Value::as_integer).unwrap_or_default()
 }

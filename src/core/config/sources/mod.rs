@@ -1,15 +1,21 @@
 //! Combines a node's file, environment variables and `--override` options into a [`NodeConfig`].
 //!
 //! In rising precedence: the settings of `ottla dev`, the file, `KAFKA_*`, `OTTLA_*`, `--override`.
-//! Every key must exist, but only the value that wins is validated. Defaults that follow from
-//! Kafka's KRaft keys and from the memory limit are added last, for keys that are still unset.
+//! Every key must exist or be a known leftover, but only the value that wins is validated. Defaults
+//! that follow from Bitnami's variables, the JAAS file, Kafka's KRaft keys and the memory limit are
+//! added last, for keys that are still unset.
 //!
 //! Invariants: every setting keeps its [`Origin`], and no error or warning contains a password.
+//! No password has the origin [`Origin::Derived`], because a node logs those values.
 
+mod bitnami;
 mod error;
 mod file;
+mod jaas;
 mod kraft;
+mod leftovers;
 mod memory;
+mod protection;
 mod secrets;
 #[cfg(test)]
 mod tests;
@@ -17,14 +23,15 @@ mod typing;
 mod variables;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsString,
     fmt,
     path::{Path, PathBuf},
 };
 
 use super::{
-    Definition, LoadError, NodeConfig, ProblemReason, Scope, canonical_name, definition,
+    BrokerLayers, Definition, Listener, ListenerSet, LoadError, NodeConfig, ProblemReason, Scope,
+    canonical_name, defaults, definition, jvm,
     node::{check_setting, unknown_key},
 };
 use error::Reason;
@@ -34,18 +41,6 @@ pub use variables::is_node_variable;
 /// The keys that have an effect only through this module.
 pub(super) const KEYS: &[&str] =
     &[kraft::BOOTSTRAP_SERVERS, kraft::ROLES, kraft::VOTERS, secrets::PROVIDERS];
-
-/// Keys of Kafka 3 that Kafka 4 ignores, besides `zookeeper.*`.
-const REMOVED_KEYS: [&str; 8] = [
-    "auto.include.jmx.reporter",
-    "broker.id.generation.enable",
-    "inter.broker.protocol.version",
-    "log.message.downconversion.enable",
-    "log.message.format.version",
-    "log.message.timestamp.difference.max.ms",
-    "offsets.commit.required.acks",
-    "reserved.broker.max.id",
-];
 
 /// The inputs of a node's configuration.
 #[derive(Default)]
@@ -97,10 +92,18 @@ impl Origin {
         match self {
             Self::Derived(_) | Self::MemoryLimit | Self::Generated => 0,
             Self::Toml(..) | Self::Properties(..) => 1,
-            Self::Variable(name) if name.starts_with(variables::KAFKA) => 2,
+            Self::Variable(_) if self.is_kafka_variable() => 2,
             Self::Variable(_) => 3,
             Self::Override => 4,
         }
+    }
+
+    fn is_kafka_variable(&self) -> bool {
+        matches!(self, Self::Variable(name) if name.starts_with(variables::KAFKA))
+    }
+
+    fn is_bitnami(&self) -> bool {
+        matches!(self, Self::Variable(name) if name.starts_with(variables::BITNAMI))
     }
 
     /// Whether values are typed without TOML's syntax for strings and comments.
@@ -132,10 +135,20 @@ pub struct Loaded {
     pub config: NodeConfig,
     /// The source of each key that is set.
     pub origins: BTreeMap<String, Origin>,
-    /// Other warnings, each starting with its source.
+    /// Other warnings, each with its source.
     pub warnings: Vec<String>,
     /// Whether the node is its cluster's only member and bootstraps it without a command.
     pub is_standalone: bool,
+}
+
+/// An invalid configuration.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Rejected {
+    /// The invalid settings.
+    pub error: LoadError,
+    /// The other settings and the warnings, for further checks. A node must not start with them.
+    pub remainder: Option<Box<Loaded>>,
 }
 
 impl Loaded {
@@ -177,25 +190,47 @@ impl Sources {
     /// # Errors
     /// If the file is unreadable or malformed, or with every invalid setting.
     pub fn load(&self) -> Result<Loaded, LoadError> {
+        self.check().map_err(|rejected| rejected.error)
+    }
+
+    /// Like [`load`](Self::load), but keeps the valid part of an invalid configuration.
+    ///
+    /// # Errors
+    /// As for `load`.
+    pub fn check(&self) -> Result<Loaded, Rejected> {
+        let file = self.file.as_deref();
         let mut draft = Draft::default();
         for (name, text) in &self.generated {
             draft.add(name, Some(text.clone()), Origin::Generated);
         }
-        if let Some(path) = &self.file {
-            file::add(&mut draft, path)?;
+        if let Some(path) = file {
+            file::add(&mut draft, path).map_err(|error| Rejected { error, remainder: None })?;
         }
-        variables::add(&mut draft, &self.variables);
+        draft.is_toml = draft.entries.values().any(|it| matches!(it.origin, Origin::Toml(..)));
+        let variables = variables::add(&mut draft, &self.variables, file);
         for (name, text) in &self.overrides {
             draft.add(name, Some(text.clone()), Origin::Override);
         }
         secrets::resolve(&mut draft, &self.variables);
         draft.validate();
         variables::default_listeners(&mut draft);
-        if draft.errors.is_empty() {
-            kraft::translate(&mut draft);
+        leftovers::report(&mut draft);
+        // `ottla dev` ignores the environment.
+        let lookup =
+            |name: &str| variables.get(name).filter(|_| self.generated.is_empty()).cloned();
+        let mut jvm = jvm::system_properties(lookup);
+        if !draft.is_toml {
+            bitnami::apply(&mut draft, &variables, file, &mut jvm);
         }
+        jaas::apply(&mut draft, &jvm);
+        protection::check(&mut draft, &jvm);
+        kraft::translate(&mut draft);
         memory::apply_limit(&mut draft, self.memory_limit);
-        draft.finish(self.file.as_deref())
+        for default in defaults::fitted(&draft.settings) {
+            draft.set_default(default.key, default.value, Origin::Derived(default.cause));
+        }
+        draft.report_new_settings();
+        draft.finish(file)
     }
 }
 
@@ -219,6 +254,11 @@ struct Draft {
     origins: BTreeMap<String, Origin>,
     /// Those of [`KEYS`] that took effect.
     applied: Vec<&'static str>,
+    /// The keys that Bitnami's variables or the JAAS file have set.
+    from_image: BTreeSet<String>,
+    retired: Vec<leftovers::Retired>,
+    unread: Vec<protection::Unread>,
+    is_toml: bool,
     errors: Vec<SettingError>,
     warnings: Vec<String>,
     is_standalone: bool,
@@ -240,7 +280,12 @@ impl Draft {
     /// Adds a setting. Callers add them in rising precedence.
     fn add(&mut self, name: &str, text: Option<String>, origin: Origin) {
         let name = name.trim();
-        let Some((key, is_path)) = target(name) else { return self.add_unknown(name, &origin) };
+        let Some((key, is_path)) = target(name) else {
+            if !leftovers::add(self, name, text.as_deref().unwrap_or_default(), &origin) {
+                self.add_unknown(name, &origin);
+            }
+            return;
+        };
         let slot = key.to_lowercase();
         let rival = self.entries.get(&slot);
         let rival = rival.filter(|rival| rival.origin.precedence() == origin.precedence());
@@ -256,10 +301,6 @@ impl Draft {
     }
 
     fn add_unknown(&mut self, name: &str, origin: &Origin) {
-        if name.starts_with("zookeeper.") || REMOVED_KEYS.contains(&name) {
-            let name = name.escape_debug();
-            return self.warn(origin, format!("{name} is ignored, because Kafka 4 removed it"));
-        }
         if name.starts_with(super::cluster_secret::PREFIX) {
             return self.errors.push(SettingError::new(origin, None, Reason::SecretAsKey));
         }
@@ -301,6 +342,58 @@ impl Draft {
         }
     }
 
+    fn layers(&self) -> BrokerLayers<'_> {
+        BrokerLayers { file: &self.settings, ..BrokerLayers::DEFAULTS }
+    }
+
+    /// The client listeners; none if their settings are invalid.
+    fn listeners(&self) -> Vec<Listener> {
+        let is_valid = !ListenerSet::KEYS.iter().any(|key| self.is_rejected(key));
+        ListenerSet::parse(self.layers()).ok().filter(|_| is_valid).unwrap_or_default().listeners
+    }
+
+    /// A validated setting. The names of listeners and mechanisms in `key` ignore case.
+    fn get(&self, key: &str) -> Option<(&str, &Origin)> {
+        let (key, origin) = self.origins.iter().find(|(own, _)| own.eq_ignore_ascii_case(key))?;
+        Some((self.settings.get(key)?, origin))
+    }
+
+    fn is_rejected(&self, key: &str) -> bool {
+        self.errors.iter().any(|error| error.concerns(key))
+    }
+
+    fn remove(&mut self, key: &str) {
+        self.settings.retain(|own, _| !own.eq_ignore_ascii_case(key));
+        self.origins.retain(|own, _| !own.eq_ignore_ascii_case(key));
+    }
+
+    /// Validates and sets what an image or a JAAS file implies, unless `key` is set. Returns
+    /// whether it did.
+    fn set_from_image(&mut self, key: &str, text: &str, origin: &Origin) -> bool {
+        match check_setting(key, Some(text)) {
+            Ok(value) if self.get(key).is_none() => {
+                self.from_image.insert(key.to_owned());
+                return self.set_default(key, value, origin.clone());
+            }
+            Ok(_) => {}
+            Err(reason) => self.reject(origin, key, reason),
+        }
+        false
+    }
+
+    /// Names the settings whose sources release 0.2.0 ignored, because an upgrade applies them.
+    fn report_new_settings(&mut self) {
+        let new = self
+            .origins
+            .iter()
+            .filter(|(key, it)| it.is_bitnami() || self.from_image.contains(*key));
+        let new: Vec<_> = new.map(|(key, origin)| format!("{key} ({origin})")).collect();
+        if !new.is_empty() {
+            let text = "these settings apply as in Kafka's images, but Ottla 0.2.0 ignored them";
+            self.warnings.push(format!("{text}: {}", new.join(", ")));
+        }
+    }
+
     /// Sets `key` unless it is set. Returns whether it did.
     fn set_default(&mut self, key: &str, value: String, origin: Origin) -> bool {
         let is_unset = !self.settings.contains_key(key);
@@ -320,7 +413,7 @@ impl Draft {
     }
 
     /// Checks the settings against each other.
-    fn finish(self, file: Option<&Path>) -> Result<Loaded, LoadError> {
+    fn finish(self, file: Option<&Path>) -> Result<Loaded, Rejected> {
         let Self { settings, origins, applied, mut errors, warnings, is_standalone, .. } = self;
         let lines = origins.iter().filter(|(_, origin)| origin.precedence() > 0);
         let lines = lines.map(|(key, origin)| (key.clone(), origin.line().unwrap_or(0))).collect();
@@ -330,12 +423,14 @@ impl Draft {
             .filter_map(|(key, text)| Some((key.clone(), typing::hint(text)?)))
             .collect();
         let has_file_settings = origins.values().any(|origin| origin.line().is_some());
-        match NodeConfig::assemble(settings, &lines, Vec::new()) {
-            Ok(mut config) if errors.is_empty() => {
+        let config = match NodeConfig::assemble(settings.clone(), &lines, Vec::new()) {
+            Ok(mut config) => {
                 config.warnings.retain(|warning| !applied.contains(&warning.name.as_str()));
-                return Ok(Loaded { config, origins, warnings, is_standalone });
+                if errors.is_empty() {
+                    return Ok(Loaded { config, origins, warnings, is_standalone });
+                }
+                Some(config)
             }
-            Ok(_) => {}
             Err(LoadError::Invalid(problems)) => {
                 let is_empty = file.is_some() && !has_file_settings && errors.is_empty();
                 for problem in problems {
@@ -349,10 +444,14 @@ impl Draft {
                         None => SettingError::unset(file, &key, problem.reason, is_empty),
                     });
                 }
+                NodeConfig::approximate(settings)
             }
-            Err(other) => return Err(other),
-        }
+            Err(error) => return Err(Rejected { error, remainder: None }),
+        };
         errors.sort_by_key(SettingError::position);
-        Err(LoadError::Settings(errors))
+        errors.dedup_by_key(|error| error.to_string());
+        let remainder =
+            config.map(|config| Box::new(Loaded { config, origins, warnings, is_standalone }));
+        Err(Rejected { error: LoadError::Settings(errors), remainder })
     }
 }

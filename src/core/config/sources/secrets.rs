@@ -10,7 +10,10 @@ use std::{
 
 use regex::Regex;
 
-use super::{Draft, Entry, Reason, SettingError, file, is_password, typing};
+use super::{
+    Draft, Entry, Origin, Reason, SettingError, file, is_password, typing,
+    variables::unescape_credentials,
+};
 use crate::{
     base::{
         java_regex::{self, Names},
@@ -64,11 +67,17 @@ pub(super) fn resolve(draft: &mut Draft, variables: &BTreeMap<OsString, OsString
             continue;
         }
         if let Some(text) = entry.text.take() {
+            // A variable that a value refers to is in use, whatever its name.
+            draft.unread.retain(|unread| match &unread.origin {
+                Origin::Variable(name) => !text.contains(&format!(":{name}}}")),
+                _ => true,
+            });
             let resolved = check_typing(draft, &entry, &text)
                 .and_then(|()| substitute(&text, &providers, variables))
                 .and_then(
                     |text| if entry.is_path { read(Path::new(text.trim())) } else { Ok(text) },
-                );
+                )
+                .and_then(|text| unescape_credentials(draft, &entry, text));
             match resolved {
                 Ok(text) => entry.text = Some(text),
                 Err(reason) => {
@@ -214,7 +223,7 @@ impl Provider {
 }
 
 /// The text of a file without its final line ending.
-fn read(path: &Path) -> Result<String, Reason> {
+pub(super) fn read(path: &Path) -> Result<String, Reason> {
     // The error for a missing file would print the secret.
     if path.to_string_lossy().parse::<ClusterSecrets>().is_ok() {
         return Err(Reason::SecretAsPath);

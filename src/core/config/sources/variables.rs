@@ -1,5 +1,5 @@
-//! Settings from `KAFKA_*` variables, spelled as in the apache/kafka image, and from `OTTLA_*`
-//! variables.
+//! Settings from `KAFKA_*` variables, as the apache/kafka and Confluent images read them, from
+//! Bitnami's `KAFKA_CFG_*` variables, and from `OTTLA_*` variables.
 //!
 //! `KAFKA_*` variables do not apply to a TOML file. Earlier releases ignored them, and clients use
 //! names such as `KAFKA_COMPRESSION_TYPE` too, so an upgrade would reconfigure a running node.
@@ -10,10 +10,21 @@ use std::{
     path::Path,
 };
 
-use super::{Draft, Origin, Reason, SettingError, target};
-use crate::config::{ProblemReason, node::unknown_key};
+use super::{
+    Draft, Entry, Origin, Reason, SettingError, bitnami, is_password, leftovers,
+    protection::{self, Unread},
+    target,
+};
+use crate::{
+    config::{ProblemReason, Scope, definition, jaas_file, jvm, node::unknown_key, properties},
+    security::Mechanism,
+};
+
+/// The variables of the environment, as text.
+pub(super) type Variables = BTreeMap<String, String>;
 
 pub(super) const KAFKA: &str = "KAFKA_";
+pub(super) const BITNAMI: &str = "KAFKA_CFG_";
 const OTTLA: &str = "OTTLA_";
 
 /// The variables of the command line and of the repository's scripts.
@@ -37,13 +48,16 @@ const OTHER_BINARIES: [&str; 2] = ["OTTLA_CONNECT_", "OTTLA_SQL_"];
 /// The image's directory for key stores and their passwords.
 const IMAGE_SECRETS: &str = "/etc/kafka/secrets";
 
-/// The image's variables that name a file in [`IMAGE_SECRETS`], and the keys that they set.
+/// The file that the apache/kafka image adds the variables to.
+const IMAGE_SETTINGS: &str = "/mnt/shared/config/server.properties";
+
+/// The image's variables that name a file in [`IMAGE_SECRETS`], and those that they replace.
 const IMAGE_FILES: [(&str, &str); 5] = [
-    ("KAFKA_SSL_KEYSTORE_CREDENTIALS", "ssl.keystore.password.file"),
-    ("KAFKA_SSL_KEYSTORE_FILENAME", "ssl.keystore.location"),
-    ("KAFKA_SSL_KEY_CREDENTIALS", "ssl.key.password.file"),
-    ("KAFKA_SSL_TRUSTSTORE_CREDENTIALS", "ssl.truststore.password.file"),
-    ("KAFKA_SSL_TRUSTSTORE_FILENAME", "ssl.truststore.location"),
+    ("KAFKA_SSL_KEYSTORE_CREDENTIALS", "KAFKA_SSL_KEYSTORE_PASSWORD"),
+    ("KAFKA_SSL_KEYSTORE_FILENAME", "KAFKA_SSL_KEYSTORE_LOCATION"),
+    ("KAFKA_SSL_KEY_CREDENTIALS", "KAFKA_SSL_KEY_PASSWORD"),
+    ("KAFKA_SSL_TRUSTSTORE_CREDENTIALS", "KAFKA_SSL_TRUSTSTORE_PASSWORD"),
+    ("KAFKA_SSL_TRUSTSTORE_FILENAME", "KAFKA_SSL_TRUSTSTORE_LOCATION"),
 ];
 
 /// Whether a node would read this variable as a setting or warn about it.
@@ -56,39 +70,140 @@ pub fn is_node_variable(name: &OsStr) -> bool {
     })
 }
 
-pub(super) fn add(draft: &mut Draft, variables: &BTreeMap<OsString, OsString>) {
-    let is_toml = draft.entries.values().any(|entry| matches!(entry.origin, Origin::Toml(..)));
+/// Adds the variables that name a key, and returns all variables. `file` is the node's file.
+pub(super) fn add(
+    draft: &mut Draft,
+    environment: &BTreeMap<OsString, OsString>,
+    file: Option<&Path>,
+) -> Variables {
+    let text = |text: &OsString| text.to_string_lossy().into_owned();
+    let mut variables: Variables =
+        environment.iter().map(|(name, it)| (text(name), text(it))).collect();
+    variables.retain(|name, value| {
+        !is_service_link(name, value) || keys_of(name).iter().any(|key| is_key(key))
+    });
+    if !draft.is_toml {
+        bitnami::read_files(draft, &mut variables);
+        choose_image_files(draft, &mut variables);
+    }
+    let mut own: Vec<_> =
+        variables.iter().filter(|(name, _)| is_node_variable(name.as_ref())).collect();
+    // In rising precedence: KAFKA_CFG_*, KAFKA_*, OTTLA_*.
+    own.sort_by_key(|(name, _)| !name.starts_with(BITNAMI));
     let mut has_kafka_keys = false;
-    // The map's order puts KAFKA_* before OTTLA_*, as their precedence requires.
-    for (name, value) in variables.iter().filter(|(name, _)| is_node_variable(name)) {
-        let name = name.to_string_lossy().into_owned();
+    for (name, value) in own {
         let origin = Origin::Variable(name.clone());
-        if is_toml && name.starts_with(KAFKA) {
-            if !is_service_link(&name, &value.to_string_lossy()) {
-                draft.warn(&origin, "ignored, because only OTTLA_* variables override a TOML file");
+        let keys = keys_of(name);
+        let key = keys.iter().find(|key| is_key(key));
+        let is_binary = environment.get(OsStr::new(name)).is_some_and(|it| it.to_str().is_none());
+        if draft.is_toml && name.starts_with(KAFKA) {
+            let key =
+                bitnami::client_auth_key(name).unwrap_or_else(|| key.unwrap_or(&keys[0]).clone());
+            let warning = "ignored, because only OTTLA_* variables override a TOML file".to_owned();
+            draft.unread.push(Unread { origin, key, value: value.clone(), warning, hint: None });
+        } else if is_binary && (key.is_some() || bitnami::is_own(name)) {
+            draft.errors.push(SettingError::new(
+                &origin,
+                key.map(String::as_str),
+                Reason::NotUnicode,
+            ));
+        } else if let Some(key) = key {
+            has_kafka_keys |= name.starts_with(KAFKA);
+            match value_of(draft, name, key, value) {
+                Ok(text) => draft.add(key, Some(text), origin),
+                Err(reason) => draft.reject(&origin, key, reason),
             }
-            continue;
-        }
-        let image_file = IMAGE_FILES.iter().find(|(variable, _)| *variable == name);
-        let keys = image_file.map_or_else(|| keys_of(&name), |(_, key)| vec![(*key).to_owned()]);
-        let Some(key) = keys.iter().find(|key| target(key).is_some()) else {
-            ignore(draft, &name, &value.to_string_lossy(), &keys);
-            continue;
-        };
-        has_kafka_keys |= name.starts_with(KAFKA);
-        match value.to_str() {
-            Some(file) if image_file.is_some() => {
-                let path = Path::new(IMAGE_SECRETS).join(file);
-                draft.add(key, Some(path.display().to_string()), origin);
-            }
-            Some(text) => draft.add(key, Some(text.to_owned()), origin),
-            None => draft.reject(&origin, key, Reason::NotUnicode),
+        } else if !bitnami::is_own(name) {
+            ignore(draft, &variables, name, &keys);
         }
     }
-    // Outside of a Kafka container the name can mean anything.
-    if has_kafka_keys && variables.contains_key(OsStr::new("CLUSTER_ID")) {
-        let origin = Origin::Variable("CLUSTER_ID".to_owned());
-        draft.warn(&origin, "ignored, because Ottla generates the cluster id");
+    // Outside of a Kafka container these names can mean anything.
+    if has_kafka_keys {
+        protection::check_mounted_file(draft, Path::new(IMAGE_SETTINGS), file);
+        if variables.contains_key("CLUSTER_ID") {
+            let origin = Origin::Variable("CLUSTER_ID".to_owned());
+            draft.warn(&origin, "ignored, because Ottla generates the cluster id");
+        }
+    }
+    variables
+}
+
+/// If both variables of a pair in [`IMAGE_FILES`] are set, keeps the one that the image uses.
+fn choose_image_files(draft: &mut Draft, variables: &mut Variables) {
+    let has = |name, part| variables.get(name).is_some_and(|value: &String| value.contains(part));
+    let has_tls = has("KAFKA_ADVERTISED_LISTENERS", "SSL://");
+    let verifies_clients =
+        ["required", "requested"].into_iter().any(|it| has("KAFKA_SSL_CLIENT_AUTH", it));
+    for (file, direct) in IMAGE_FILES {
+        if !variables.contains_key(file) || !variables.contains_key(direct) {
+            continue;
+        }
+        let uses_file = has_tls && (verifies_clients || !file.contains("TRUSTSTORE"));
+        let (used, unused) = if uses_file { (file, direct) } else { (direct, file) };
+        variables.remove(unused);
+        let change = if uses_file { ", unlike in Ottla 0.2.0" } else { "" };
+        let text = format!("ignored, because {used} takes precedence as in Kafka's image{change}");
+        draft.warn(&Origin::Variable(unused.to_owned()), text);
+    }
+}
+
+/// The value that the variable `name` gives to `key`.
+fn value_of(draft: &mut Draft, name: &str, key: &str, text: &str) -> Result<String, Reason> {
+    if name.starts_with(OTTLA) {
+        return Ok(text.to_owned());
+    }
+    if IMAGE_FILES.iter().any(|(file, _)| *file == name) {
+        return Ok(Path::new(IMAGE_SECRETS).join(text).display().to_string());
+    }
+    let value = unescape(draft, &Origin::Variable(name.to_owned()), key, text)?;
+    // Bitnami's script passes a value through sed if its key is already in the file.
+    if name.starts_with(BITNAMI) && key.ends_with(".rules") && value.contains(r"\\") {
+        return Err(Reason::AmbiguousEscapes);
+    }
+    if let Some(Entry { text: Some(old), origin, .. }) = draft.entries.get(key) {
+        let conflicts = if name.starts_with(BITNAMI) {
+            // Bitnami's image ignores its variables if a file is mounted, as release 0.2.0 did.
+            protection::weakens(key, old, &value)
+        } else {
+            origin.is_bitnami() && protection::affects_security(key) && old.trim() != value.trim()
+        };
+        if conflicts {
+            return Err(Reason::Differs(origin.clone()));
+        }
+    }
+    Ok(value)
+}
+
+/// Reads `text` as the images do, which write it into a properties file.
+fn unescape(draft: &mut Draft, origin: &Origin, key: &str, text: &str) -> Result<String, Reason> {
+    let value = properties::unescape_value(text).ok_or(Reason::Escape)?;
+    if value.has_more_lines {
+        // Kafka cannot start with the first line of a PEM text or a JAAS entry, so those have only
+        // one meaning.
+        if protection::affects_security(key) && !is_password(key) {
+            return Err(Reason::MoreLines);
+        }
+        draft.warn(origin, format!("{key}: all lines apply, but Kafka would read only the first"));
+    }
+    if text.contains('\\') {
+        let text = "backslashes are escapes, as in a properties file. Ottla 0.2.0 kept them; an \
+                    OTTLA_* variable still does";
+        draft.warn(origin, format!("{key}: {text}"));
+    }
+    Ok(value.text)
+}
+
+/// The image copies a `*_CREDENTIALS` file into a variable, so the file has escapes too.
+pub(super) fn unescape_credentials(
+    draft: &mut Draft,
+    entry: &Entry,
+    text: String,
+) -> Result<String, Reason> {
+    match &entry.origin {
+        Origin::Variable(name) if entry.is_path && name.ends_with("_CREDENTIALS") => {
+            unescape(draft, &entry.origin, &entry.key, &text)
+        }
+        _ => Ok(text),
     }
 }
 
@@ -113,33 +228,54 @@ pub(super) fn default_listeners(draft: &mut Draft) {
 fn keys_of(name: &str) -> Vec<String> {
     let key =
         |text: &str| text.to_lowercase().replace('_', ".").replace("...", "-").replace("..", "_");
+    if let Some((_, direct)) = IMAGE_FILES.iter().find(|(file, _)| *file == name) {
+        return vec![key(&direct[KAFKA.len()..]).replace(".password", ".password.file")];
+    }
+    if let Some(key) = name.strip_prefix(BITNAMI).map(key) {
+        let joined =
+            key.replace("sasl.ssl", "sasl_ssl").replace("sasl.plaintext", "sasl_plaintext");
+        // The second spelling serves a listener that is named SASL.
+        return vec![joined, key];
+    }
     match name.strip_prefix(OTTLA) {
         Some(rest) => vec![key(name), key(rest)],
         None => vec![key(name.strip_prefix(KAFKA).unwrap_or(name))],
     }
 }
 
-/// Reports a variable that names none of `keys`.
-fn ignore(draft: &mut Draft, name: &str, value: &str, keys: &[String]) {
-    let origin = Origin::Variable(name.to_owned());
-    let is_listener_security = |key: &String| {
-        key.starts_with("listener.name.")
-            && [".ssl.", ".sasl.", ".principal.", ".reauth."].iter().any(|part| key.contains(part))
+/// Whether `name` is a key. In `listener.name.sasl.ssl.sasl.enabled.mechanisms`, half of the
+/// listener's name is in the place of a mechanism, so the key would never apply.
+fn is_key(name: &str) -> bool {
+    let mechanism = || {
+        let key = definition(Scope::Broker, name)?.name;
+        let (_, rest) = name.strip_prefix("listener.name.")?.split_once('.')?;
+        rest.strip_suffix(key)?.strip_suffix('.')
     };
-    if is_service_link(name, value) {
+    target(name).is_some() && mechanism().is_none_or(|name| name.parse::<Mechanism>().is_ok())
+}
+
+/// Reports a variable that names none of `keys`.
+fn ignore(draft: &mut Draft, variables: &Variables, name: &str, keys: &[String]) {
+    let (origin, value) = (Origin::Variable(name.to_owned()), &variables[name]);
+    let key = &keys[keys.len() - 1];
+    if name.ends_with("_OPTS") || name.contains("_JMX_") || name.contains("_LOG4J_") {
+        if !value.contains(jaas_file::PROPERTY) || !jvm::VARIABLES.contains(&name) {
+            draft.warn(&origin, "ignored, because Ottla has no JVM");
+        } else if value.split_whitespace().count() > 1 {
+            draft.warn(&origin, "only its JAAS file applies, because Ottla has no JVM");
+        }
         return;
     }
-    if keys.iter().any(is_listener_security) {
-        // Differs from Kafka, which would serve the listener without the protection.
-        return draft.errors.push(SettingError::new(&origin, None, Reason::ListenerVariable));
+    let has_location = |store| variables.contains_key(&format!("{store}_LOCATION"));
+    if key.starts_with("listener.name.")
+        && (name.ends_with("_CREDENTIALS")
+            || name.strip_suffix("_FILENAME").is_some_and(has_location))
+    {
+        return draft
+            .warn(&origin, "ignored, as in Kafka's image, because it has a listener's prefix");
     }
-    if name == "KAFKA_OPTS" && value.contains("java.security.auth.login.config") {
-        let text = "ignored, so the users of its JAAS file cannot log in; set \
-                    listener.name.LISTENER.MECHANISM.sasl.jaas.config instead";
-        return draft.warn(&origin, text);
-    }
-    if name.ends_with("_OPTS") || name.contains("_JMX_") || name.contains("_LOG4J_") {
-        return draft.warn(&origin, "ignored, because Ottla has no JVM");
+    if name.starts_with(KAFKA) && leftovers::add(draft, key, value, &origin) {
+        return;
     }
     let nearest = |key: &String| match unknown_key(key) {
         ProblemReason::Unknown { nearest } | ProblemReason::TopicKey { broker_key: nearest } => {
@@ -147,13 +283,16 @@ fn ignore(draft: &mut Draft, name: &str, value: &str, keys: &[String]) {
         }
         _ => None,
     };
-    let advice = keys.iter().filter_map(nearest).min().map(|(_, key)| {
-        let prefix = if name.starts_with(KAFKA) { KAFKA } else { OTTLA };
+    let hint = keys.iter().filter_map(nearest).min().map(|(_, key)| {
+        let prefix = [BITNAMI, KAFKA].into_iter().find(|it| name.starts_with(it)).unwrap_or(OTTLA);
         let spelled = key.to_uppercase().replace('.', "_");
-        format!("; did you mean {prefix}{} ({key})?", spelled.trim_start_matches(prefix))
+        format!("did you mean {prefix}{} ({key})?", spelled.trim_start_matches(prefix))
     });
-    let text = format!("ignored, because it names no key{}", advice.unwrap_or_default());
-    draft.warn(&origin, text);
+    let advice = hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
+    let warning = format!("ignored, because it names no key{advice}");
+    // The nearest key has no listener's prefix, so it would be wrong advice.
+    let hint = hint.filter(|_| !key.starts_with("listener.name."));
+    draft.unread.push(Unread { origin, key: key.clone(), value: value.clone(), warning, hint });
 }
 
 /// Whether Kubernetes injected the variable for a service with a name such as `kafka` or

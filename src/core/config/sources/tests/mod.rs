@@ -1,6 +1,9 @@
 //! Precedence, variables, secrets and memory bounds.
 
+mod images;
+mod jaas;
 mod kraft;
+mod leftovers;
 mod variants;
 
 use std::{fmt::Write as _, fs, os::unix::ffi::OsStringExt as _};
@@ -8,6 +11,7 @@ use std::{fmt::Write as _, fs, os::unix::ffi::OsStringExt as _};
 use tempfile::TempDir;
 
 use super::*;
+use crate::security::{Mechanism, jaas::JaasEntry};
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 
@@ -44,6 +48,34 @@ fn load(name: &str, contents: impl AsRef<[u8]>, mut sources: Sources) -> Result<
 
 fn properties(text: &str) -> Result<Loaded, String> {
     load("a.properties", text, Sources::default())
+}
+
+/// Loads a node from variables alone.
+fn environment(variables: Pairs<'_>) -> Result<Loaded, String> {
+    sources(variables, &[NODE_ID]).load().map_err(|error| error.to_string())
+}
+
+#[track_caller]
+fn assert_warns(loaded: &Loaded, parts: &[&str]) {
+    let has_all = |warning: &String| parts.iter().all(|part| warning.contains(part));
+    assert!(loaded.warnings.iter().any(has_all), "{parts:?}: {:#?}", loaded.warnings);
+    assert!(!loaded.warnings.concat().contains("hunter2"), "{:#?}", loaded.warnings);
+}
+
+#[track_caller]
+fn assert_rejected(outcome: Result<Loaded, String>, expected: &str) {
+    let error = outcome.expect_err(expected);
+    assert!(error.contains(expected) && !error.contains("hunter2"), "{expected}: {error}");
+}
+
+/// The users that a listener's JAAS entry admits with PLAIN, as `NAME=PASSWORD`.
+fn plain_users(loaded: &Loaded, listener: &str) -> Vec<String> {
+    let own = loaded.config.layers(&(), &()).listener_properties(listener, Some(Mechanism::Plain));
+    let entry = JaasEntry::parse(own.get("sasl.jaas.config").unwrap()).unwrap();
+    let user = |(name, password): (&str, &str)| {
+        Some(format!("{}={password}", name.strip_prefix("user_")?))
+    };
+    entry.options().filter_map(user).collect()
 }
 
 #[test]
@@ -181,9 +213,10 @@ fn a_variable_that_names_no_key_is_ignored() {
     }
     for (variable, expected) in [
         (("KAFKA_HEAP_OPTS", "-Xmx1G"), "variable KAFKA_HEAP_OPTS: ignored, because Ottla has no"),
-        (("KAFKA_OPTS", "-Djava.security.auth.login.config=/a"), "sasl.jaas.config instead"),
+        (("KAFKA_OPTS", "-Djava.security.auth.login.config=/a"), "no listener needs"),
         (("CLUSTER_ID", "a"), "generates the cluster id"),
-        (("KAFKA_PORT", "9092"), "names no key"),
+        (("KAFKA_PORT", "9092"), "set the port in listeners"),
+        (("KAFKA_CREATE_TOPICS", "a:1:1"), "names no key"),
         (("KAFKA_NUM_PARTITONS", "2"), "did you mean KAFKA_NUM_PARTITIONS (num.partitions)?"),
         (("OTTLA_SEED", "a:1"), "did you mean OTTLA_SEEDS (ottla.seeds)?"),
     ] {
@@ -196,7 +229,7 @@ fn kafka_variables_do_not_change_the_meaning_of_a_toml_file() {
     let file = "node.id = 1\nlog.dirs = '/a'";
     let variables = [
         ("KAFKA_COMPRESSION_TYPE", "none"),
-        ("KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", "required"),
+        ("KAFKA_SSL_TRUSTSTORE_LOCATION", "/of/a/client"),
         ("KAFKA_LOG_DIRS", "/b"),
         ("KAFKA_SERVICE_HOST", "10.0.0.1"),
         ("OTTLA_BOOTSTRAP", "a:1"),
@@ -204,7 +237,7 @@ fn kafka_variables_do_not_change_the_meaning_of_a_toml_file() {
     let loaded = load("a.toml", file, sources(&variables, &[])).unwrap();
     assert_eq!(loaded.config, NodeConfig::from_toml(file).unwrap());
     assert_eq!(loaded.warnings.len(), 3);
-    assert!(loaded.warnings[2].starts_with("variable KAFKA_LOG_DIRS: ignored, because only"));
+    assert!(loaded.warnings[1].starts_with("variable KAFKA_LOG_DIRS: ignored, because only"));
 
     // An empty file, such as /dev/null, has no format.
     let empty = load("null", "", sources(&[("KAFKA_NODE_ID", "2")], &[])).unwrap();
@@ -220,13 +253,6 @@ fn an_unusable_variable_is_rejected() {
     let mut binary = sources(&[], &[NODE_ID]);
     binary.variables.insert("KAFKA_BROKER_RACK".into(), OsString::from_vec(vec![0xff]));
     assert!(binary.load().unwrap_err().to_string().contains("not valid UTF-8"));
-}
-
-#[test]
-fn keys_that_kafka_removed_are_ignored() {
-    let loaded = properties("broker.id=3\nzookeeper.connect=a:2181").unwrap();
-    assert_eq!(loaded.config.node_id.0, 3);
-    assert!(loaded.warnings[0].starts_with("a.properties, line 2: zookeeper.connect is ignored"));
 }
 
 #[test]

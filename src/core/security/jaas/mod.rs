@@ -3,9 +3,12 @@
 //! The syntax is that of Java's JAAS files, with their comments and escapes. Errors give a position
 //! and never quote the input, because it contains passwords.
 
+mod file;
+
 use std::{iter::Peekable, str::CharIndices};
 
 use super::Properties;
+pub(crate) use file::{Sections, SyntaxError};
 
 const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
 
@@ -32,8 +35,15 @@ impl JaasEntry {
     /// # Errors
     /// If the text is anything else.
     pub fn parse(text: &str) -> Result<Self, JaasError> {
-        let mut tokens = Tokens { text, rest: text.char_indices().peekable(), position: 0 };
+        let mut tokens = Tokens::new(text, Syntax::Value);
         let login_module = tokens.word("the class name of a login module")?;
+        let entry = Self::read(login_module, &mut tokens)?;
+        tokens.require(&Token::End, "nothing after the semicolon")?;
+        Ok(entry)
+    }
+
+    /// Reads what follows the class name, including the semicolon.
+    fn read(login_module: String, tokens: &mut Tokens<'_>) -> Result<Self, JaasError> {
         let flag = "required, requisite, sufficient or optional";
         if !FLAGS.contains(&tokens.word(flag)?.to_ascii_lowercase().as_str()) {
             return Err(tokens.error(flag));
@@ -41,18 +51,12 @@ impl JaasEntry {
         let mut options = Properties::default();
         loop {
             let name = match tokens.next()? {
-                Token::Semicolon => break,
+                Token::Semicolon => return Ok(Self { login_module, options }),
                 Token::Word(name) => name,
-                Token::Equals | Token::End => return Err(tokens.error("an option or a semicolon")),
+                _ => return Err(tokens.error("an option or a semicolon")),
             };
-            if tokens.next()? != Token::Equals {
-                return Err(tokens.error("'=' after the option's name"));
-            }
+            tokens.require(&Token::Equals, "'=' after the option's name")?;
             options.insert(name, tokens.word("the option's value")?);
-        }
-        match tokens.next()? {
-            Token::End => Ok(Self { login_module, options }),
-            _ => Err(tokens.error("nothing after the semicolon")),
         }
     }
 
@@ -81,22 +85,53 @@ pub fn quote(value: &str) -> String {
     format!("\"{}\"", escaped.replace('\n', "\\n").replace('\r', "\\r"))
 }
 
+/// The text of an entry with these options.
+pub(crate) fn format_entry(
+    login_module: &str,
+    options: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+) -> String {
+    let mut text = format!("{login_module} required");
+    for (name, value) in options {
+        text.extend([" ", &quote(name.as_ref()), "=", &quote(value.as_ref())]);
+    }
+    text + ";"
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Syntax {
+    /// `sasl.jaas.config`. A word may contain slashes and braces, and quotes may span lines.
+    Value,
+    /// A file. As in Java, any slash starts a comment, and the end of a line closes a quote.
+    File,
+}
+
 #[derive(PartialEq)]
 enum Token {
     Word(String),
     Equals,
     Semicolon,
+    Open,
+    Close,
     End,
 }
 
 struct Tokens<'a> {
     text: &'a str,
+    syntax: Syntax,
     rest: Peekable<CharIndices<'a>>,
     /// The start of the last token.
     position: usize,
 }
 
-impl Tokens<'_> {
+impl<'a> Tokens<'a> {
+    fn new(text: &'a str, syntax: Syntax) -> Self {
+        Self { text, syntax, rest: text.char_indices().peekable(), position: 0 }
+    }
+
+    fn require(&mut self, token: &Token, expected: &'static str) -> Result<(), JaasError> {
+        if self.next()? == *token { Ok(()) } else { Err(self.error(expected)) }
+    }
+
     const fn error(&self, expected: &'static str) -> JaasError {
         JaasError { expected, position: self.position }
     }
@@ -109,21 +144,28 @@ impl Tokens<'_> {
     }
 
     fn next(&mut self) -> Result<Token, JaasError> {
+        let is_file = self.syntax == Syntax::File;
         while let Some((position, first)) = self.rest.next() {
             self.position = position;
             let ahead = &self.text[position..];
             match first {
                 '=' => return Ok(Token::Equals),
+                '{' if is_file => return Ok(Token::Open),
+                '}' if is_file => return Ok(Token::Close),
                 ';' => return Ok(Token::Semicolon),
                 '"' | '\'' => return self.quoted(first).map(Token::Word),
                 _ if first.is_whitespace() => {}
-                _ if ahead.starts_with("//") => self.skip(ahead.find('\n').unwrap_or(ahead.len())),
                 _ if ahead.starts_with("/*") => {
                     let end = ahead[2..].find("*/").ok_or(self.error("the end of this comment"))?;
                     self.skip(end + 4);
                 }
+                '/' if is_file || ahead.starts_with("//") => {
+                    self.skip(ahead.find('\n').unwrap_or(ahead.len()));
+                }
                 _ => {
-                    let ends = |c: char| c.is_whitespace() || "=;\"'".contains(c);
+                    let ends = |c: char| {
+                        c.is_whitespace() || "=;\"'".contains(c) || is_file && "/{}".contains(c)
+                    };
                     let length = ahead.find(ends).unwrap_or(ahead.len());
                     self.skip(length);
                     return Ok(Token::Word(ahead[..length].to_owned()));
@@ -146,6 +188,7 @@ impl Tokens<'_> {
         loop {
             match self.rest.next().ok_or(unclosed)?.1 {
                 '\\' => value.push(self.escape().ok_or(unclosed)?),
+                '\n' if self.syntax == Syntax::File => return Ok(value),
                 c if c == quote => return Ok(value),
                 c => value.push(c),
             }

@@ -1,0 +1,41 @@
+//! Adjusts those of Ottla's own defaults that would conflict with a valid Kafka setting.
+
+use std::net::IpAddr;
+
+use super::{BrokerLayers, HttpListener, Layer, ListenerSet, listener::split_address};
+use crate::base::host_port;
+
+/// The value of a key that is not set.
+pub(super) struct Fitted {
+    pub(super) key: &'static str,
+    pub(super) value: String,
+    /// The key that the usual default conflicts with.
+    pub(super) cause: &'static str,
+}
+
+pub(super) fn fitted(file: &dyn Layer) -> Vec<Fitted> {
+    let layers = BrokerLayers { file, ..BrokerLayers::DEFAULTS };
+    let all = [request_memory(layers), operator_port(layers)].into_iter().flatten();
+    all.filter(|one| file.value(one.key).is_none()).collect()
+}
+
+/// The memory for in-flight requests must hold the largest request.
+fn request_memory(layers: BrokerLayers<'_>) -> Option<Fitted> {
+    let (key, cause) = ("queued.max.request.bytes", "socket.request.max.bytes");
+    let number = |key| layers.find(key).value?.as_integer();
+    let largest = number(cause)?;
+    (largest > number(key)?).then(|| Fitted { key, value: largest.to_string(), cause })
+}
+
+/// The operator API leaves its port to a client listener.
+fn operator_port(layers: BrokerLayers<'_>) -> Option<Fitted> {
+    let key = HttpListener::OPERATOR.address_key;
+    let (host, usual) = split_address(layers.find(key).value?.as_text()?)?;
+    let mut listeners = ListenerSet::parse(layers).ok()?.listeners;
+    listeners.retain(|one| {
+        ["", "localhost", &host].contains(&one.host.as_str())
+            || one.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
+    });
+    let port = (usual..=u16::MAX).find(|port| listeners.iter().all(|one| one.port != *port))?;
+    (port != usual).then(|| Fitted { key, value: host_port(&host, port), cause: "listeners" })
+}

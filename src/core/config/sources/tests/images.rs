@@ -1,0 +1,286 @@
+//! Variables in the styles of the apache/kafka, Confluent and Bitnami images.
+
+use super::*;
+
+const TLS: (&str, &str) = ("KAFKA_LISTENERS", "SSL://h:1");
+const BITNAMI_TLS: (&str, &str) = ("KAFKA_CFG_LISTENERS", "SSL://h:1");
+const BITNAMI_SASL: (&str, &str) = ("KAFKA_CFG_LISTENERS", "SASL_PLAINTEXT://h:1");
+
+#[test]
+fn bitnamis_spelling_sets_keys_and_is_named_as_a_change() {
+    let loaded = environment(&[
+        ("KAFKA_CFG_LISTENERS", "SASL_SSL://h:1,CONTROLLER://:9093"),
+        ("KAFKA_CFG_CONTROLLER_QUORUM_VOTERS", "1@:9093"),
+        ("KAFKA_CFG_LISTENER_NAME_SASL_SSL_SASL_ENABLED_MECHANISMS", "SCRAM-SHA-512"),
+    ])
+    .unwrap();
+    assert!(loaded.config.listeners[0].protocol.has_sasl() && loaded.is_standalone);
+    let key = "listener.name.sasl_ssl.sasl.enabled.mechanisms";
+    assert_eq!(loaded.config.settings[key], "SCRAM-SHA-512");
+    assert_warns(&loaded, &["0.2.0", "listeners (variable KAFKA_CFG_LISTENERS)", key]);
+}
+
+#[test]
+fn two_spellings_of_a_security_key_must_agree() {
+    environment(&[TLS, BITNAMI_TLS]).unwrap();
+    let open = ("KAFKA_LISTENERS", "PLAINTEXT://h:1");
+    assert_rejected(environment(&[open, BITNAMI_TLS]), "differs from variable KAFKA_CFG_LISTENERS");
+    let loaded = environment(&[("KAFKA_BROKER_RACK", "a"), ("KAFKA_CFG_BROKER_RACK", "b")]);
+    assert_eq!(loaded.unwrap().config.rack.as_deref(), Some("a"));
+}
+
+#[test]
+fn bitnamis_spelling_does_not_switch_off_a_protection_of_the_file() {
+    for (key, secured, open) in [
+        ("listeners", "SSL://h:1", "PLAINTEXT://h:1"),
+        ("listener.security.protocol.map", "SSL:SSL,A:SASL_SSL", "SSL:SSL,A:PLAINTEXT"),
+        ("ssl.client.auth", "required", "requested"),
+        ("authorizer.class.name", "a.B", ""),
+    ] {
+        let name = format!("KAFKA_CFG_{}", key.to_uppercase().replace('.', "_"));
+        let with = |file: &str, variable: &str| {
+            let file = format!("node.id=1\nlisteners=SSL://h:1\n{key}={file}");
+            load("a.properties", file, sources(&[(&name, variable)], &[]))
+        };
+        assert_rejected(with(secured, open), "differs from a.properties, line 3");
+        assert_eq!(with(open, secured).unwrap().config.settings[key], secured);
+    }
+}
+
+#[test]
+fn kafka_values_have_the_escapes_of_a_properties_file() {
+    const RULES: &str = "ssl.principal.mapping.rules";
+    let rule = r"RULE:^CN=[\\s]*([a-z]+)$/$1/";
+    for name in ["KAFKA_SSL_PRINCIPAL_MAPPING_RULES", "KAFKA_CFG_SSL_PRINCIPAL_MAPPING_RULES"] {
+        let loaded = environment(&[(name, rule)]).unwrap();
+        assert_eq!(loaded.config.settings[RULES], r"RULE:^CN=[\s]*([a-z]+)$/$1/");
+        assert_warns(&loaded, &[name, RULES, "0.2.0"]);
+    }
+    let literal = environment(&[("OTTLA_SSL_PRINCIPAL_MAPPING_RULES", rule)]).unwrap();
+    assert_eq!((literal.config.settings[RULES].as_str(), literal.warnings.len()), (rule, 0));
+
+    for separator in [" \\\n  ", " \\\r\n", r" \ ", "\n"] {
+        let entry = format!("PlainLoginModule required{separator}user_ann=\"hunter2\";\n");
+        let loaded = environment(&[("KAFKA_SASL_JAAS_CONFIG", &entry)]).unwrap();
+        assert_eq!(plain_users(&loaded, "A"), ["ann=hunter2"]);
+    }
+    for (variable, expected) in [
+        (("KAFKA_SSL_KEY_PASSWORD", r"hunter2\user"), r"invalid \uXXXX escape"),
+        (("KAFKA_SUPER_USERS", "User:a;\nUser:b"), "only the first line"),
+        (("KAFKA_CFG_SSL_PRINCIPAL_MAPPING_RULES", r"RULE:[\\\\s]*(.*)/$1/"), "once or twice"),
+    ] {
+        assert_rejected(environment(&[variable]), expected);
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn a_variable_has_the_value_of_the_same_line_in_a_file(
+        text in r"a(\\\\|\\\n|\\\r\n|\\u00e9|\\u|\\[nts ]|[ab =:!]){0,12}b",
+    ) {
+        let rack = |outcome: Result<Loaded, String>| outcome.ok().map(|it| it.config.rack);
+        let file = properties(&format!("node.id=1\nlisteners=SSL://h:1\nbroker.rack={text}"));
+        let variable = environment(&[TLS, ("KAFKA_BROKER_RACK", &text)]);
+        proptest::prop_assert_eq!(rack(variable), rack(file));
+    }
+}
+
+#[test]
+fn a_variable_whose_protection_would_be_missing_stops_the_start() {
+    for variable in [
+        ("KAFKA_AUTHORISER_CLASS_NAME", "a.B"),
+        ("KAFKA_CFG_SSL_CLIENT_AUTHENTICATION", "required"),
+        ("KAFKA_CFG_LISTENER", "SASL_SSL://:1"),
+        ("KAFKA_CLIENT_USERS", "ann"),
+        ("KAFKA_CONFLUENT_AUTHORIZER_ACCESS_RULE_PROVIDERS", "CONFLUENT"),
+        ("KAFKA_EXTRA_FLAGS", "--override ssl.client.auth=required"),
+        ("KAFKA_LISTENER_NAME_PLAINTEXT_SSL_CLIENT_AUTH", "required"),
+        ("KAFKA_LISTENER_NAME_SASL_SSL_SASL_ENABLED_MECHANISMS", "SCRAM-SHA-512"),
+        ("KAFKA_LISTENER_NAME_SSL_SSL_TRUSTSTORE_FILENAME", "a.jks"),
+        ("KAFKA_SECURITY_PROTOCOL", "SSL"),
+        ("KAFKA_SSL_CLIENT_AUTH", "required"),
+        ("KAFKA_TLS_CLIENT_AUTH", "required"),
+        ("KAFKA_TLS_MISSING_CLIENT_AUTH", "required"),
+        ("OTTLA_HTTP_TLS_ENABLED", "true"),
+    ] {
+        assert_rejected(environment(&[variable]), variable.0);
+    }
+    let revocation = ("KAFKA_OPTS", "-Xmx1G -Dcom.sun.net.ssl.checkRevocation=true");
+    assert_rejected(environment(&[TLS, revocation]), "checkRevocation");
+}
+
+#[test]
+fn a_variable_that_protects_nothing_in_kafka_only_warns() {
+    for variable in [
+        ("KAFKA_CONFLUENT_METRICS_REPORTER_SASL_JAAS_CONFIG", "hunter2"),
+        ("KAFKA_CONFLUENT_SECURITY_EVENT_LOGGER_ENABLE", "false"),
+        ("KAFKA_LISTENER_NAME_CONTROLLER_SSL_KEY_CREDENTIALS", "a"),
+        ("KAFKA_KEYSTORE_PASSWORD", "hunter2"),
+        ("KAFKA_LOG4J_LOGGERS", "kafka.authorizer.logger=DEBUG"),
+        ("KAFKA_SASL_MECHANISM", "plain"),
+        ("KAFKA_SECURITY_PROTOCOL", "SSL"),
+        ("KAFKA_ZOOKEEPER_SSL_KEYSTORE_PASSWORD", "hunter2"),
+    ] {
+        assert_warns(&environment(&[TLS, variable]).unwrap(), &[variable.0]);
+    }
+    environment(&[TLS, ("KAFKA_LISTENER_NAME_CONTROLLER_SSL_CLIENT_AUTH", "required")]).unwrap();
+    let reference = ("KAFKA_SSL_KEYSTORE_LOCATION", "${env:KAFKA_TLS_STORE}");
+    assert_eq!(
+        environment(&[TLS, reference, ("KAFKA_TLS_STORE", "/a")]).unwrap().warnings,
+        [""; 0]
+    );
+}
+
+#[test]
+fn a_toml_file_must_provide_the_protection_of_an_ignored_variable() {
+    let with = |line: &str, variable| {
+        load("a.toml", format!("node.id = 1\n{line}"), sources(&[variable], &[]))
+    };
+    for variable in [
+        TLS,
+        BITNAMI_SASL,
+        ("KAFKA_AUTHORIZER_CLASS_NAME", "a.B"),
+        ("KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", "required"),
+        ("KAFKA_TLS_CLIENT_AUTH", "required"),
+    ] {
+        assert_rejected(with("", variable), variable.0);
+    }
+    let everyone = ("KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND", "false");
+    assert_rejected(with("allow.everyone.if.no.acl.found = true", everyone), everyone.0);
+    with("", everyone).unwrap();
+    with("listeners = 'SSL://h:1'", TLS).unwrap();
+    with("", ("KAFKA_LISTENERS", "PLAINTEXT://h:1")).unwrap();
+    with("", ("KAFKA_SECURITY_PROTOCOL", "SSL")).unwrap();
+}
+
+#[test]
+fn a_file_name_replaces_a_location_only_if_the_image_would_use_it() {
+    let directory = TempDir::new().unwrap();
+    let credentials = directory.path().join("credentials");
+    fs::write(&credentials, "from\\\\file\n").unwrap();
+    let stores = |advertised, client_auth| {
+        let loaded = environment(&[
+            ("KAFKA_ADVERTISED_LISTENERS", advertised),
+            ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "SSL:SSL,A:SSL"),
+            ("KAFKA_SSL_CLIENT_AUTH", client_auth),
+            ("KAFKA_SSL_KEYSTORE_CREDENTIALS", credentials.to_str().unwrap()),
+            ("KAFKA_SSL_KEYSTORE_PASSWORD", "direct"),
+            ("KAFKA_SSL_TRUSTSTORE_FILENAME", "a"),
+            ("KAFKA_SSL_TRUSTSTORE_LOCATION", "/b"),
+        ]);
+        let settings = loaded.unwrap().config.settings;
+        ["ssl.keystore.password", "ssl.truststore.location"].map(|key| settings[key].clone())
+    };
+    assert_eq!(stores("SSL://h:1", "required"), [r"from\file", "/etc/kafka/secrets/a"]);
+    assert_eq!(stores("SSL://h:1", "none"), [r"from\file", "/b"]);
+    assert_eq!(stores("A://h:1", "required"), ["direct", "/b"]);
+}
+
+#[test]
+fn bitnami_requires_client_certificates_by_default() {
+    let client_auth = |more: Pairs<'_>| {
+        let config = environment(&[&[BITNAMI_TLS], more].concat()).unwrap().config;
+        let tls = config.layers(&(), &()).listener_tls_properties(&config.listeners[0]).unwrap();
+        tls.get("ssl.client.auth").unwrap().to_owned()
+    };
+    let none = ("KAFKA_TLS_CLIENT_AUTH", "none");
+    assert_eq!(client_auth(&[]), "required");
+    assert_eq!(client_auth(&[("KAFKA_TLS_CLIENT_AUTH", "")]), "required");
+    assert_eq!(client_auth(&[none]), "none");
+    assert_eq!(client_auth(&[none, ("KAFKA_TLS_SSL_CLIENT_AUTH", "required")]), "required");
+    assert_eq!(client_auth(&[none, ("KAFKA_CFG_SSL_CLIENT_AUTH", "requested")]), "requested");
+    let required = ("KAFKA_TLS_CLIENT_AUTH", "required");
+    assert_eq!(client_auth(&[required, ("KAFKA_SSL_CLIENT_AUTH", "none")]), "required");
+    assert_rejected(
+        environment(&[BITNAMI_TLS, ("KAFKA_TLS_CLIENT_AUTH", "yes")]),
+        "must be one of",
+    );
+}
+
+#[test]
+fn bitnami_finds_its_files_in_the_mounted_directory() {
+    let directory = TempDir::new().unwrap();
+    let root = directory.path().to_str().unwrap();
+    fs::create_dir(directory.path().join("certs")).unwrap();
+    for name in ["keystore.jks", "truststore.jks", "keystore.pem", "keystore.key"] {
+        fs::write(format!("{root}/certs/kafka.{name}"), name).unwrap();
+    }
+    let password = format!("{root}/password");
+    fs::write(&password, "hunter2\n").unwrap();
+    let with = |more: Pairs<'_>| {
+        environment(&[&[BITNAMI_TLS, ("KAFKA_MOUNTED_CONF_DIR", root)], more].concat())
+    };
+
+    let jks = with(&[("KAFKA_CERTIFICATE_PASSWORD_FILE", &password)]).unwrap();
+    assert_warns(&jks, &["0.2.0", "ssl.client.auth", "ssl.keystore.password"]);
+    for store in ["keystore", "truststore"] {
+        let value = |part| &jks.config.settings[&format!("ssl.{store}.{part}")];
+        assert_eq!(*value("location"), format!("{root}/certs/kafka.{store}.jks"));
+        assert_eq!(value("password"), "hunter2");
+    }
+    let pem = with(&[("KAFKA_TLS_TYPE", "PEM"), ("KAFKA_TLS_TRUSTSTORE_FILE", "/ca")]).unwrap();
+    assert_eq!(pem.config.settings["ssl.keystore.key"], "keystore.key");
+    assert_eq!(pem.config.settings["ssl.truststore.location"], "/ca");
+    // A node logs the values of derived settings.
+    for (key, origin) in jks.origins.iter().chain(&pem.origins) {
+        assert!(!is_password(key) || !matches!(origin, Origin::Derived(_)), "{key}");
+    }
+
+    assert_rejected(with(&[("KAFKA_TLS_TYPE", "DER")]), "JKS or PEM");
+    assert_rejected(with(&[("KAFKA_TLS_CLIENT_AUTH_FILE", &format!("{root}/a"))]), "cannot read");
+    fs::write(format!("{root}/server.properties"), "").unwrap();
+    assert_rejected(with(&[]), "server.properties");
+}
+
+#[test]
+fn bitnamis_users_log_in_with_plain_and_scram() {
+    const SCRAM: &str = "ottla.bootstrap.scram.users";
+    let with = |more: Pairs<'_>| {
+        let common = [
+            ("KAFKA_CFG_LISTENERS", "CLIENT://h:1,INTERNAL://h:2"),
+            ("KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP", "CLIENT:SASL_SSL,INTERNAL:SASL_SSL"),
+            ("KAFKA_CLIENT_USERS", "ann, bob"),
+            ("KAFKA_CLIENT_PASSWORDS", "hunter2;b=\""),
+            ("KAFKA_INTER_BROKER_USER", "peer"),
+            ("KAFKA_INTER_BROKER_PASSWORD", "p"),
+        ];
+        environment(&[&common, more].concat())
+    };
+    let loaded = with(&[]).unwrap();
+    assert_eq!(plain_users(&loaded, "CLIENT"), ["ann=hunter2", "bob=b=\""]);
+    assert_eq!(plain_users(&loaded, "INTERNAL"), ["ann=hunter2", "bob=b=\"", "peer=p"]);
+    assert_eq!(loaded.config.settings[SCRAM], "ann=hunter2,bob=b=\"");
+    assert_warns(&loaded, &["0.2.0", SCRAM]);
+
+    let peer = with(&[("KAFKA_CFG_SASL_MECHANISM_INTER_BROKER_PROTOCOL", "SCRAM-SHA-512")]);
+    assert!(peer.unwrap().config.settings[SCRAM].ends_with(",peer=p"));
+    let plain = with(&[("KAFKA_CFG_SASL_ENABLED_MECHANISMS", "PLAIN")]).unwrap();
+    assert!(!plain.config.settings.contains_key(SCRAM));
+    assert_rejected(with(&[("KAFKA_CLIENT_PASSWORDS", "hunter2")]), "one password for each user");
+
+    let default = environment(&[BITNAMI_SASL]).unwrap();
+    assert!(!default.config.settings.contains_key(SCRAM));
+    assert_warns(&default, &["default password"]);
+}
+
+#[test]
+fn bitnamis_controller_bootstraps_alone_only_if_it_names_no_others() {
+    let roles = ("KAFKA_CFG_PROCESS_ROLES", "controller,broker");
+    assert!(environment(&[roles]).unwrap().is_standalone);
+    for other in [("KAFKA_INITIAL_CONTROLLERS", "1@a:1:x,2@b:1:y"), ("OTTLA_SEEDS", "a:1")] {
+        assert!(!environment(&[roles, other]).unwrap().is_standalone);
+    }
+}
+
+#[test]
+fn the_first_scram_users_are_a_bounded_list_of_names_and_passwords() {
+    let config = |text: &str| environment(&[("OTTLA_BOOTSTRAP_SCRAM_USERS", text)]).unwrap().config;
+    let users = config("ann=a=, bob = b\r\ncy=c").bootstrap_scram_users();
+    let users: Vec<_> = users.iter().map(|(name, it)| (name.as_str(), it.expose())).collect();
+    assert_eq!(users, [("ann", "a="), ("bob", "b"), ("cy", "c")]);
+    let many = Vec::from_iter((0..=1_000).map(|number| format!("u{number}=p"))).join(",");
+    for text in ["ann", "=a", "ann=", "a=1,a=2", &format!("a={}", "p".repeat(1_024)), &many] {
+        let violations = crate::config::check_startup(&config(text));
+        assert_eq!(violations, [crate::config::Violation::ScramUsers]);
+    }
+}
