@@ -273,8 +273,7 @@ impl Node {
         }
         compare_min_isr(&config, &image);
         superuser::check_login_is_possible(&config, &image, &authenticator)?;
-        let superuser =
-            superuser::PendingSuperuser::prepare(&config, &image, &seams.log_io).await?;
+        let first_users = superuser::PendingUser::prepare(&config, &image, &seams.log_io).await?;
         let rollback = rollback::RollbackCheck::new(directories.all(), &image, config.node_id);
         let was_clean = directories.logs().iter().all(|one| one.log.was_clean());
         if !was_clean {
@@ -449,8 +448,8 @@ impl Node {
         }
         tasks.spawn(reporter.run());
 
-        if let Some(superuser) = superuser {
-            superuser.create(published.clone(), cluster.controllers(), tasks).await;
+        for user in first_users {
+            user.create(published.clone(), cluster.controllers(), tasks).await;
         }
         seams.readiness.set(REGISTRATION, Ok(()));
         audit_writer.attach(audit_topic).await;

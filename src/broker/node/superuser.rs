@@ -1,6 +1,7 @@
-//! Creates the superuser that `ottla.bootstrap.superuser.name` names, once per cluster.
+//! Creates the users of `ottla.bootstrap.superuser.name` and `ottla.bootstrap.scram.users`, each
+//! once per cluster. Both kinds use the same request, which grants no rights.
 //!
-//! The user is an ordinary change to the metadata and not part of the bootstrap entry, which must be
+//! A user is an ordinary change to the metadata and not part of the bootstrap entry, which must be
 //! identical on every voter. Each node with the setting requests it, and the controller applies the
 //! first request. From then on no node reads the password file.
 
@@ -17,39 +18,63 @@ use crate::{
     auth::Authenticator,
     base::Blocking,
     cluster::{Controllers, view::Published},
-    config::{NodeConfig, SuperuserError},
+    config::NodeConfig,
     controller::{BootstrapSuperuserRequest, Request, Response},
     metadata::{ConfigResource, MetadataImage, features, records::UserScramCredentialRecord},
-    security::scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
+    security::{
+        Secret,
+        scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
+    },
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// A superuser that the cluster has not created yet.
-pub(super) struct PendingSuperuser(BootstrapSuperuserRequest);
+/// A user that the cluster has not created yet.
+pub(super) struct PendingUser(BootstrapSuperuserRequest);
 
-impl PendingSuperuser {
-    /// Reads and hashes the password, unless `image` shows that it is not needed.
+impl PendingUser {
+    /// Hashes the passwords of the users that `image` lacks. The superuser comes first.
     ///
     /// # Errors
-    /// If the password is needed and cannot be read.
+    /// If the superuser's password is needed and cannot be read.
     pub(super) async fn prepare(
         config: &Arc<NodeConfig>,
         image: &MetadataImage,
         blocking: &Blocking,
-    ) -> Result<Option<Self>, StartError> {
+    ) -> Result<Vec<Self>, StartError> {
+        let mut users: Vec<(String, Option<Secret>)> = Vec::new();
         let name = config.bootstrap_superuser_name();
-        let Some(name) = name.filter(|name| !image.has_bootstrapped_superuser(name)) else {
-            return Ok(None);
-        };
-        let mut credentials = Vec::new();
-        if !image.has_scram_user(name) {
-            let config = Arc::clone(config);
-            let hashed = blocking.run(move || hash_password(&config)).await?;
-            credentials = hashed.map_err(|error| StartError::Security(error.into()))?;
+        if let Some(name) = name.filter(|name| !image.has_bootstrapped_superuser(name)) {
+            let mut superuser = None;
+            if !image.has_scram_user(name) {
+                let config = Arc::clone(config);
+                let read = blocking.run(move || config.bootstrap_superuser()).await?;
+                superuser = read.map_err(|error| StartError::Security(error.into()))?;
+            }
+            users.push((name.to_owned(), superuser.map(|user| user.password)));
         }
-        Ok(Some(Self(BootstrapSuperuserRequest { name: name.to_owned(), credentials })))
+        for (name, password) in config.bootstrap_scram_users() {
+            if !image.has_bootstrapped_superuser(&name) {
+                users.push((name, Some(password)));
+            }
+        }
+        let mut pending = Vec::new();
+        for (name, password) in users {
+            pending.push(blocking.run(move || Self::new(name, password.as_ref())).await?);
+        }
+        Ok(pending)
+    }
+
+    /// A user that already exists needs no password.
+    fn new(name: String, password: Option<&Secret>) -> Self {
+        let record = |hash: ScramHash| {
+            let credential =
+                ScramCredential::from_password(hash, password?.expose(), ITERATIONS_MIN);
+            Some(UserScramCredentialRecord::new(&name, hash, Some(&credential)))
+        };
+        let credentials = ScramHash::ALL.into_iter().filter_map(record).collect();
+        Self(BootstrapSuperuserRequest { name, credentials })
     }
 
     /// Returns once this node serves from an image with the user. If the metadata version is too low,
@@ -65,7 +90,7 @@ impl PendingSuperuser {
         }
         warn!(
             user = self.0.name,
-            "the bootstrap superuser needs {} {}: upgrade every node, then run 'ottla feature \
+            "the bootstrap user needs {} {}: upgrade every node, then run 'ottla feature \
              upgrade'",
             features::METADATA_VERSION,
             features::SECURITY
@@ -81,12 +106,12 @@ impl PendingSuperuser {
             let deadline = Instant::now() + REQUEST_TIMEOUT;
             match controllers.request(request, None, deadline).await {
                 Ok((Response::BootstrapSuperuser(done), _)) if done.error_code == 0 => break,
-                outcome => warn!(user, ?outcome, "cannot create the bootstrap superuser; retrying"),
+                outcome => warn!(user, ?outcome, "cannot create the bootstrap user; retrying"),
             }
             time::sleep(RETRY_PAUSE).await;
         }
         published.wait_until(|image| image.has_bootstrapped_superuser(user)).await;
-        info!(user, "the bootstrap superuser exists; its password file is no longer needed");
+        info!(user, "the bootstrap user exists; its configured password is no longer needed");
     }
 }
 
@@ -115,16 +140,4 @@ pub(super) fn check_login_is_possible(
 
 fn is_supported(image: &MetadataImage) -> bool {
     image.metadata_version() >= features::SECURITY
-}
-
-fn hash_password(config: &NodeConfig) -> Result<Vec<UserScramCredentialRecord>, SuperuserError> {
-    let superuser = config.bootstrap_superuser()?;
-    let records = superuser.iter().flat_map(|user| {
-        ScramHash::ALL.map(|hash| {
-            let credential =
-                ScramCredential::from_password(hash, user.password.expose(), ITERATIONS_MIN);
-            UserScramCredentialRecord::new(&user.name, hash, Some(&credential))
-        })
-    });
-    Ok(records.collect())
 }
