@@ -52,6 +52,10 @@ default, configuration file, built-in default.
 A dynamic change must pass the same checks as the file, including those between keys. If a stored
 value is invalid, for example because the file has changed since, the node logs an error and uses
 the next value in the order above. Such a value does not block other changes.
+
+As in Kafka, one dynamic change can at most halve or double a thread count, and cannot set
+`log.cleaner.threads` or `max.connection.creation.rate` to 0. Values that are already stored stay in
+effect. Unlike in Kafka, these keys can always be unset.
 [Security settings](security.md#settings-that-prevent-startup) that Ottla cannot enforce are rejected.
 
 ## Listeners

@@ -193,6 +193,18 @@ async fn each_resource_of_a_request_gets_its_own_result() {
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thread_count_changes_in_steps_from_the_value_in_the_file() {
+    const KEY: &str = "log.cleaner.threads";
+    let node = TestCluster::standalone(&Machine::default(), &[(KEY, "4")]).await;
+    for (value, code) in [("0", INVALID_REQUEST), ("9", INVALID_REQUEST), ("8", 0)] {
+        for broker in ["", "1"] {
+            assert_eq!(alter(&node, &[(broker, &[(KEY, value)])]).await[0].0, code, "{value}");
+        }
+    }
+    node.stop().await;
+}
+
 /// A valid value other than the default.
 fn other_value(key: &Definition) -> &'static str {
     const VALUES: [&str; 9] =
@@ -200,6 +212,7 @@ fn other_value(key: &Definition) -> &'static str {
     match key.name {
         "max.connections.per.ip.overrides" => "127.0.0.2:5",
         "log.cleaner.threads" | "min.insync.replicas" => "2",
+        "num.recovery.threads.per.data.dir" => "3",
         _ => {
             let differs =
                 |text: &&str| key.parse(text).is_ok_and(|v| Some(v) != key.default_value());

@@ -220,6 +220,7 @@ fn check(
     if let Some(violation) = config::check_change(target, layers, &changes).first() {
         return Err(invalid(violation.to_string()));
     }
+    config::check_ranges(target, layers, &changes).map_err(|error| invalid(error.to_string()))?;
     let keys = wanted.keys().into_iter().chain(changes.iter().map(|one| one.name.as_str()));
     let tls_keys: Vec<_> = keys.filter(|key| config::is_tls_key(key)).map(str::to_owned).collect();
     let changes_listeners = changes.iter().any(|change| is_of_listeners(&change));

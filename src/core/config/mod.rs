@@ -47,6 +47,7 @@ mod metrics;
 mod node;
 #[doc(hidden)]
 pub mod properties;
+mod ranges;
 mod repair;
 mod rules;
 mod schema_validation;
@@ -101,6 +102,8 @@ pub use metrics::MetricsConfig;
 pub use node::{
     Address, ClusterTls, LoadError, LogFormat, NodeConfig, Problem, ProblemReason, Warning,
 };
+#[doc(hidden)]
+pub use ranges::check_ranges;
 #[doc(hidden)]
 pub use repair::RepairConfig;
 #[doc(hidden)]

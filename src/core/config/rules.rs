@@ -226,7 +226,8 @@ pub fn check_change(
         .iter()
         .filter_map(|one| Some(security::check_setting(&one.name, one.value.as_deref()?)));
     let voters = changes.iter().map(|change| check_voters_target(target, change));
-    rules.chain(settings).chain(voters).filter_map(Result::err).collect()
+    let minimums = changes.iter().map(super::ranges::check_minimum);
+    rules.chain(settings).chain(voters).chain(minimums).filter_map(Result::err).collect()
 }
 
 /// This is not a [`Rule`], because releases accepted any count in the file.
