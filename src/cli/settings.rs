@@ -20,7 +20,10 @@ use super::{
 };
 use crate::{
     client::{ClientSecurity, SettingsError},
-    config::properties::{self, PropertiesError},
+    config::{
+        jaas_file,
+        properties::{self, PropertiesError},
+    },
     security::Properties,
 };
 
@@ -182,7 +185,11 @@ impl Settings {
             return Ok(settings);
         };
         let (path, origin) = (source.path.clone(), source.origin);
-        let file = read(&path)?;
+        let mut file = read(&path)?;
+        // A profile is complete, and the environment may describe another cluster.
+        if source.profile.is_none() {
+            add_jaas_login(&mut file)?;
+        }
         settings.security = ClientSecurity::from_settings(file.iter())
             .map_err(|source| SettingsFileError::Invalid { path, source })?;
         let servers = bootstrap_servers(&file);
@@ -236,6 +243,16 @@ impl Settings {
 
 pub(super) fn read(path: &Path) -> Result<Properties, SettingsFileError> {
     properties::read(path).map_err(|source| SettingsFileError::Read { path: path.into(), source })
+}
+
+/// Adds the login of the JAAS file in `KAFKA_OPTS` to settings that use SASL and have none. Returns
+/// whether it did.
+pub(super) fn add_jaas_login(settings: &mut Properties) -> Result<bool, Failure> {
+    let entry = jaas_file::client_entry(settings, |name| std::env::var(name).ok());
+    let entry = entry.map_err(|error| Failure::usage(error.to_string()))?;
+    let Some(entry) = entry else { return Ok(false) };
+    settings.insert(jaas_file::KEY, entry);
+    Ok(true)
 }
 
 /// The file's bootstrap servers. Kafka's clients ignore a prefix such as `SASL_SSL://`.

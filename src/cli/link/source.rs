@@ -43,6 +43,9 @@ impl SourceProperties {
                  --source-config"
             ));
         }
+        if settings::add_jaas_login(&mut properties)? {
+            warn("the link logs in to its source with the JAAS file's KafkaClient section");
+        }
         if !self.node_files {
             properties = inline_stores(&properties)?;
         }

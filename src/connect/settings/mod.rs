@@ -18,6 +18,7 @@ use std::{
 use ottla_client::{ClientSecurity, SettingsError as ClientSettingsError};
 use ottla_core::{
     config::{
+        jaas_file,
         properties::{self, PropertiesError},
         read_password,
     },
@@ -267,6 +268,7 @@ impl Settings {
 }
 
 /// Merges a properties file, the variables that `key_of` maps to a key, and `KEY=VALUE` overrides.
+/// If those use SASL and have no login, it comes from the JAAS file in `KAFKA_OPTS`.
 pub fn read(
     file: Option<&Path>,
     variables: &BTreeMap<String, String>,
@@ -285,6 +287,10 @@ pub fn read(
         let (key, value) = pair.ok_or(SettingsError::Override { position })?;
         raw.insert(key.trim().to_owned(), value.to_owned());
     }
+    let settings: Properties = raw.iter().collect();
+    let login = jaas_file::client_entry(&settings, |name| variables.get(name).cloned())
+        .map_err(|error| invalid(jaas_file::KEY, format!("is not set, and Ottla {error}")))?;
+    raw.extend(login.map(|entry| (jaas_file::KEY.to_owned(), entry)));
     Ok(raw)
 }
 

@@ -43,6 +43,27 @@ fn set_overrides_variables_which_override_a_file_with_a_bom_and_crlf() {
 }
 
 #[test]
+fn a_worker_without_a_login_takes_it_from_the_jaas_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("jaas.conf");
+    let options = format!("-Djava.security.auth.login.config={}", path.display());
+    let load = || {
+        let variables = variables(&[
+            ("KAFKA_OPTS", options.as_str()),
+            ("OTTLA_CONNECT_SECURITY_PROTOCOL", "SASL_PLAINTEXT"),
+            ("OTTLA_CONNECT_SASL_MECHANISM", "PLAIN"),
+            ("OTTLA_CONNECT_SECRET_KEY", KEY),
+        ]);
+        Settings::load(None, variables, &[])
+    };
+    assert!(load().err().unwrap().to_string().contains("jaas.conf"));
+    let text = "KafkaClient { org.apache.kafka.common.security.plain.PlainLoginModule required \
+                username=ann password=a; };";
+    std::fs::write(&path, text).unwrap();
+    assert!(load().unwrap().authenticates());
+}
+
+#[test]
 fn unknown_and_tuning_keys_warn_and_client_keys_become_defaults() {
     let settings = Settings::of(&[
         "group.ip=a",
