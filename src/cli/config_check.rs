@@ -1,6 +1,6 @@
 //! `config check`: validates a node's configuration and prints the settings that result.
 
-use std::path::PathBuf;
+use std::{io, path::PathBuf};
 
 use clap::Args;
 use serde::Serialize;
@@ -11,7 +11,7 @@ use super::{
     serve::Overrides,
 };
 use crate::{
-    config::{Loaded, Origin, Scope, Sources, definition},
+    config::{Loaded, Origin, Rejected, Scope, Sources, definition},
     node::{ProcessError, check_settings},
 };
 
@@ -35,19 +35,36 @@ struct Row {
 pub(super) fn run(args: CheckArgs, out: &mut Out) -> Result<(), Failure> {
     let mut sources = Sources::of_process(args.file.as_deref());
     sources.overrides = args.overrides.overrides;
-    let loaded = sources.load().map_err(ProcessError::from)?;
-    for unused in &loaded.config.warnings {
-        warn(&loaded.locate(&format!("{} has no effect", unused.name)));
-    }
-    for warning in &loaded.warnings {
-        warn(warning);
-    }
+    let loaded = sources.check().map_err(all_problems)?;
+    print_warnings(&loaded);
     for warning in check_settings(&loaded)? {
         warn(&warning);
     }
     let cells = |row: &Row| vec![row.key.clone(), printable(&row.value), row.source.clone()];
     out.rows(&rows(&loaded), &["key", "value", "source"], cells)?;
     out.note("the configuration is valid")
+}
+
+fn print_warnings(loaded: &Loaded) {
+    for unused in &loaded.config.warnings {
+        warn(&loaded.locate(&format!("{} has no effect", unused.name)));
+    }
+    for warning in &loaded.warnings {
+        warn(warning);
+    }
+}
+
+/// Adds the problems of the remaining settings, such as a key store that cannot be read.
+fn all_problems(Rejected { error, remainder, .. }: Rejected) -> ProcessError {
+    let Some(remainder) = remainder else { return error.into() };
+    print_warnings(&remainder);
+    match check_settings(&remainder) {
+        Err(ProcessError::System { what, source }) => {
+            let source = io::Error::new(source.kind(), format!("{error}\n{source}"));
+            ProcessError::System { what, source }
+        }
+        _ => error.into(),
+    }
 }
 
 fn rows(loaded: &Loaded) -> Vec<Row> {

@@ -19,6 +19,10 @@ pub(super) fn before_start(loaded: &Loaded, log_level: Option<&str>) -> Result<(
     if log_level.is_none() {
         problems.extend(log_level_problem(loaded));
     }
+    if !problems.is_empty() {
+        // The log has not started, and a warning may name the cause.
+        problems.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));
+    }
     reject(loaded, &problems)
 }
 
@@ -56,7 +60,10 @@ pub fn check_settings(loaded: &Loaded) -> Result<Vec<String>, ProcessError> {
 fn client_problems(loaded: &Loaded) -> Vec<String> {
     let config = &loaded.config;
     let rules = check_config(config).err().map(|error| error.to_string()).unwrap_or_default();
-    let sasl = Authenticator::new(config.layers(&(), &())).err();
+    let authenticator = Authenticator::default();
+    let listeners = config.listeners.iter().filter(|one| one.protocol.has_sasl());
+    let sasl = listeners
+        .filter_map(|one| authenticator.listener(&one.name, config.layers(&(), &())).err());
     rules.lines().map(str::to_owned).chain(sasl.map(|error| error.to_string())).collect()
 }
 

@@ -105,3 +105,23 @@ async fn config_check_and_server_reject_the_same_settings() {
     shell.run("ottla config check missing.toml").await.reports(2, "cannot read missing.toml");
     assert!(!shell.directory.path().join("data").exists());
 }
+
+#[tokio::test]
+async fn config_check_reports_the_problems_of_every_stage_together() {
+    let shell = shell_with_stock_file();
+    let file = "num.partitions=0\nport=1\nsuper.users=ann\nsasl.enabled.mechanisms=NTLM\n\
+                listeners=SASL_SSL://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0";
+    fs::write(shell.directory.path().join("a.properties"), file).unwrap();
+    let exited = shell.run("ottla config check a.properties").await;
+    for expected in [
+        "node.id: must be set",
+        "line 1: num.partitions",
+        "line 2: port is ignored",
+        "line 3: super.users",
+        "ssl.keystore.location",
+        "listener SASL_SSL: sasl.enabled.mechanisms",
+        "listener SASL_PLAINTEXT: sasl.enabled.mechanisms",
+    ] {
+        exited.reports(2, expected);
+    }
+}
