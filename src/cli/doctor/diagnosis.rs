@@ -87,6 +87,7 @@ faults! {
     ListenerUnencrypted: Settings, Warning;
     AccessUnrestricted: Settings, Warning;
     OperatorApiUnencrypted: Settings, Warning;
+    CertificateBypassed: Settings, Warning;
     TemporaryDirectory: Settings, Warning;
     ReplicationFactorLow: Settings, Warning;
     MinIsrLow: Settings, Warning;

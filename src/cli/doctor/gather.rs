@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     facts::{ClockSample, Contact, Fact, Facts, Gap, Node, Quorum, Topic},
-    settings::{NODE_KEYS, TOPIC_KEYS},
+    settings::TOPIC_KEYS,
 };
 use crate::{
     base::{Clock as _, SystemClock},
@@ -229,7 +229,8 @@ async fn quorum_problem(client: &Client) -> Option<String> {
 }
 
 async fn node_settings(client: &Client, node: i32) -> Result<Settings, ClientError> {
-    let mut results = inspect::settings(client, &[Resource::Broker(node)], NODE_KEYS).await?;
+    // An empty list selects all keys, including those with a listener's prefix.
+    let mut results = inspect::settings(client, &[Resource::Broker(node)], &[]).await?;
     results.pop().unwrap_or(Err(ClientError::UnknownBroker { node }))
 }
 
