@@ -34,6 +34,13 @@ kafka_tool() {
   timeout 180 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$KAFKA_LIB/*" "$@"
 }
 
+# Runs Java's keytool, tuned for a fast start. Prints its output only if it fails.
+quiet_keytool() {
+  local output
+  output=$(keytool -J-XX:TieredStopAtLevel=1 -J-XX:+UseSerialGC -noprompt "$@" 2>&1) ||
+    { echo "$output" >&2; return 1; }
+}
+
 # create_ca DIRECTORY NAME: writes NAME.crt and NAME.key.
 create_ca() {
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj "/CN=$2" \
