@@ -5,6 +5,7 @@
 
 mod certificate;
 mod error;
+mod pkix;
 mod principal;
 #[cfg(test)]
 mod principal_tests;
@@ -12,6 +13,8 @@ mod stores;
 #[cfg(test)]
 mod tests;
 mod trust;
+#[cfg(test)]
+mod trust_tests;
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -27,6 +30,8 @@ use rustls::{
 use crate::security::Properties;
 pub use certificate::{CertificateInfo, ReplacementError};
 pub use error::TlsError;
+#[doc(hidden)]
+pub use pkix::certificate_problem;
 pub use principal::{MappingError, PrincipalMapper, distinguished_name};
 #[doc(hidden)]
 pub use stores::inline_stores;
@@ -66,8 +71,7 @@ pub fn server_config(properties: &Properties) -> Result<ServerTls, TlsError> {
         "required" | "requested" => {
             // Differs from Kafka, which then accepts every certificate of a public CA.
             let trusted = stores::trusted(properties)?.ok_or(TlsError::NoTrustStore)?;
-            let trust = Trust::new(trusted.clone(), &provider)?;
-            let verifier = ClientVerifier::new(trust, &provider, client_auth == "required")?;
+            let verifier = ClientVerifier::new(&trusted, client_auth == "required")?;
             (Arc::new(verifier) as _, trusted)
         }
         _ => return Err(TlsError::ClientAuth),
@@ -92,8 +96,8 @@ pub fn server_config(properties: &Properties) -> Result<ServerTls, TlsError> {
 pub fn client_config(properties: &Properties) -> Result<Arc<ClientConfig>, TlsError> {
     let (provider, versions) = algorithms(properties)?;
     let trust = match stores::trusted(properties)? {
-        Some(trusted) => Trust::new(trusted, &provider)?,
-        None => Trust::system(&provider),
+        Some(trusted) => Trust::new(&trusted)?,
+        None => Trust::system(),
     };
     let name_check = properties.raw("ssl.endpoint.identification.algorithm").map(str::trim);
     let checks_name = !name_check.is_some_and(|name| ["", "none"].contains(&name));

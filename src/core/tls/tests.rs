@@ -66,7 +66,7 @@ fn client(settings: &[Settings]) -> Arc<ClientConfig> {
 }
 
 /// Returns the server's side of the session, or the first error on either side.
-fn handshake(
+pub(super) fn handshake(
     server: &ServerTls,
     client: Arc<ClientConfig>,
     host: &'static str,
@@ -248,7 +248,7 @@ fn a_certificate_in_the_trust_store_is_accepted_but_only_a_ca_vouches_for_others
     assert_eq!(login(&server, &[own]).unwrap(), "CN=alice");
     let (key, forged) = issue(&alice, &params("admin", &[]));
     let error = login(&server, &[inline(key, forged)]).unwrap_err();
-    assert_eq!(error, CertificateError::UnknownIssuer.into());
+    assert!(error.to_string().contains("is not a CA"), "{error}");
 
     let (mut expired, mut server_only) = (params("bob", &[]), params("bob", &[]));
     expired.not_after = date_time_ymd(2001, 1, 1);
@@ -364,10 +364,8 @@ proptest! {
     #[test]
     fn a_corrupted_certificate_is_never_trusted(at: prop::sample::Index, flip in 1..=255_u8) {
         use rustls::server::danger::ClientCertVerifier as _;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let load = |name| CertificateDer::from_pem_file(path(name)).unwrap();
-        let trust = Trust::new(vec![load("ca.crt")], &provider).unwrap();
-        let verifier = ClientVerifier::new(trust, &provider, true).unwrap();
+        let verifier = ClientVerifier::new(&[load("ca.crt")], true).unwrap();
         let original = load("v1.crt");
         let mut bytes = original.to_vec();
         let at = at.index(bytes.len());
