@@ -17,7 +17,7 @@ use tokio_rustls::server::TlsStream;
 use super::read_ahead::ReadAhead;
 use crate::{
     security::Principal,
-    tls::{MappingError, PrincipalMapper},
+    tls::{MappingError, PrincipalMapper, certificate_problem},
 };
 
 /// Encrypted bytes that may wait for the socket. One system call sends them all.
@@ -48,10 +48,11 @@ pub(super) enum HandshakeError {
     Timeout,
     #[error(
         "the client sent no certificate, but ssl.client.auth is required; give it a key store \
-         with a certificate from a CA in this listener's trust store"
+         with an RSA, P-256, P-384 or Ed25519 key and a certificate from a CA in this listener's \
+         trust store"
     )]
     NoCertificate,
-    #[error("the client's certificate {}", certificate_problem(.0))]
+    #[error("the client's certificate is invalid: {}", certificate_problem(.0))]
     Certificate(CertificateError),
     #[error(transparent)]
     Principal(MappingError),
@@ -97,23 +98,6 @@ impl From<io::Error> for HandshakeError {
             _ => Self::Disconnected(error),
         }
     }
-}
-
-fn certificate_problem(error: &CertificateError) -> String {
-    use CertificateError as E;
-    match error {
-        E::UnknownIssuer | E::BadSignature => {
-            "is not signed by a CA in this listener's trust store, or its chain lacks an \
-             intermediate certificate"
-        }
-        E::Expired | E::ExpiredContext { .. } => "has expired; renew it",
-        E::NotValidYet | E::NotValidYetContext { .. } => "is not valid yet; check the clocks",
-        E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
-            "lacks the extended key usage clientAuth"
-        }
-        other => return format!("is invalid: {other}"),
-    }
-    .to_owned()
 }
 
 const fn alert_advice(alert: AlertDescription) -> &'static str {

@@ -4,6 +4,8 @@ use std::{error::Error, io, path::PathBuf};
 
 use rustls::{AlertDescription as Alert, CertificateError};
 
+use crate::tls::certificate_problem;
+
 /// Security settings that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -131,11 +133,11 @@ impl AuthenticationError {
                  advertised host name"
             }
             Self::InvalidServerCertificate(_) => {
-                "check this machine's clock, and renew or replace the server's certificate"
+                "correct the server's certificate or its chain as described"
             }
             Self::ClientCertificate(_) => {
                 "set ssl.keystore.location to an unexpired certificate and key from a CA that the \
-                 server trusts"
+                 server trusts; the server's log names the cause"
             }
             Self::Tls(_) => {
                 "check that ssl.enabled.protocols, ssl.cipher.suites and ssl.keystore.location \
@@ -189,7 +191,7 @@ impl AuthenticationError {
                 | CertificateError::NotValidForNameContext { .. } => {
                     Self::WrongHostName(printable(&error.to_string()))
                 }
-                _ => Self::InvalidServerCertificate(printable(&error.to_string())),
+                _ => Self::InvalidServerCertificate(printable(&certificate_problem(error))),
             },
             AlertReceived(
                 alert @ (Alert::CertificateRequired

@@ -214,8 +214,21 @@ enum HandshakeError {
     Plaintext,
     #[error("the client did not complete it in time")]
     TimedOut,
+    #[error("the client's certificate is invalid: {0}")]
+    Certificate(String),
     #[error(transparent)]
-    Failed(#[from] io::Error),
+    Failed(io::Error),
+}
+
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> Self {
+        match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(cause)) => {
+                Self::Certificate(crate::tls::certificate_problem(cause))
+            }
+            _ => Self::Failed(error),
+        }
+    }
 }
 
 impl Shared {
