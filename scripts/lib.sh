@@ -13,7 +13,7 @@ SPRING_KAFKA_VERSION=4.2.0
 AVRO_VERSION=1.12.1
 PYTHON_CLIENTS=(
   'confluent-kafka[avro,json,protobuf]==2.16.1' aiokafka==0.14.0 cramjam==2.14.0
-  fastavro==1.14.0 jsonschema==4.26.0 protobuf==7.37.1 httpx2==2.18.2
+  fastavro==1.14.0 jsonschema==4.26.0 protobuf==7.37.1 httpx2==2.18.2 cryptography==51.0.1
 )
 # A JVM that is tuned for a short run.
 # shellcheck disable=SC2034 # used by the scripts that source this file

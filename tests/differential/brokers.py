@@ -4,7 +4,9 @@ import json
 import random
 import socket
 import subprocess
-from collections.abc import Iterator
+import tempfile
+from collections import defaultdict
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -39,13 +41,15 @@ class Profile:
     """The settings of a pair of nodes. Each profile costs one start of Kafka.
 
     In a value, `{dir}` is the node's own directory and `{port}` its client port. `{sasl_port}` is a
-    second port, for a SASL listener.
+    second port, for a SASL listener, and `{ports[NAME]}` any further one. `{files}` is a directory
+    that both nodes share, and that `write_files` fills before they start.
     """
 
     name: str
     settings: dict[str, str] = field(default_factory=dict)
     kafka_only: dict[str, str] = field(default_factory=dict)
     ottla_only: dict[str, str] = field(default_factory=dict)
+    write_files: Callable[[Path], None] | None = None
 
 
 DEFAULT = Profile("default")
@@ -79,12 +83,14 @@ class Broker:
     # The versions of each API that the broker advertises.
     versions: dict[str, range] = field(default_factory=dict)
     sasl_port: int = field(default_factory=lambda: free_port())
+    ports: dict[str, int] = field(default_factory=lambda: defaultdict(free_port))
 
     def settings(self, *layers: dict[str, str]) -> dict[str, str]:
         merged = {"log.dirs": "{dir}/data", "listeners": f"PLAINTEXT://{HOST}:{{port}}", **COMMON}
         for layer in layers:
             merged |= layer
         places = {"dir": self.directory, "port": self.port, "sasl_port": self.sasl_port}
+        places |= {"ports": self.ports, "files": self.directory.parent}
         return {key: value.format_map(places) for key, value in merged.items()}
 
     def spawn(self, *command: str | Path) -> subprocess.Popen[bytes]:
@@ -105,6 +111,15 @@ def free_port(kind: socket.SocketKind = socket.SOCK_STREAM) -> int:
             probe.bind((HOST, port))
             return port
     raise RuntimeError("no free port between 20000 and 32000")
+
+
+@contextmanager
+def workspace(profile: Profile) -> Iterator[Path]:
+    """A temporary directory with the profile's files, for the directories of both nodes."""
+    with tempfile.TemporaryDirectory() as work:
+        if profile.write_files:
+            profile.write_files(Path(work))
+        yield Path(work)
 
 
 @contextmanager
@@ -130,7 +145,7 @@ def kafka(profile: Profile, directory: Path, lib: Path) -> Iterator[Broker]:
     settings = broker.settings(kraft, profile.settings, profile.kafka_only)
     settings["listeners"] += f",CONTROLLER://{controller}"
     config = directory / "server.properties"
-    config.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+    config.write_text("".join(f"{key}={value}\n" for key, value in settings.items()).replace("\\", "\\\\"))
     java = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{lib}/*"]
     # --standalone makes the quorum dynamic (KIP-853), as Ottla's is.
     formatting = ["kafka.tools.StorageTool", "format", "--standalone", "-t", KAFKA_CLUSTER_ID, "-c", config]

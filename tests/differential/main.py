@@ -7,7 +7,6 @@ import os
 import pprint
 import signal
 import sys
-import tempfile
 import traceback
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +14,7 @@ from pathlib import Path
 
 import brokers
 import compare
+import verdicts
 from brokers import Broker
 from codec import Api, field_paths, load_apis
 from normalize import NAMESPACE
@@ -123,6 +123,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="run only the oldest and newest version of each case")
     parser.add_argument("--verbose", action="store_true", help="print the normalized responses")
     parser.add_argument("--write-docs", action="store_true", help="update docs/compatibility.md from known.toml")
+    parser.add_argument("--write-verdicts", action="store_true", help="record Java's verdicts on chains.py")
     return parser.parse_args()
 
 
@@ -139,6 +140,9 @@ def main() -> int:
     if options.write_docs:
         DOCS.write_text(compare.with_table(page, known))
         return 0
+    if options.write_verdicts:
+        verdicts.write()
+        return 0
     cases = load_cases(options.patterns)
     if not cases:
         sys.exit(f"no case matches {options.patterns}; cases are named API.FUNCTION")
@@ -150,7 +154,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     for profile in dict.fromkeys(case.profile for case in cases):
         with (
-            tempfile.TemporaryDirectory() as work,
+            brokers.workspace(profile) as work,
             brokers.kafka(profile, Path(work, "kafka"), lib) as kafka,
             brokers.ottla(profile, Path(work, "ottla"), binary) as ottla,
         ):
