@@ -179,7 +179,7 @@ def ottla(profile: Profile, directory: Path, binary: Path) -> Iterator[Broker]:
     own = {"ottla.http.listener": http, "ottla.cluster.listener": f"{HOST}:{free_port(socket.SOCK_DGRAM)}"}
     settings = broker.settings(own, profile.settings, profile.ottla_only)
     bootstrap = [binary, "cluster", "bootstrap", "--http", http, "--voters", str(NODE_ID)]
-    if "SASL" in settings["listeners"] or "authorizer.class.name" in settings:
+    if "SASL" in settings["listeners"] or settings.keys() & {"authorizer.class.name", "ssl.client.auth"}:
         bootstrap += ["--command-config", _add_superuser(settings, directory)]
     config = directory / "ottla.toml"
     config.write_text("".join(f'"{key}" = {json.dumps(value)}\n' for key, value in settings.items()))
