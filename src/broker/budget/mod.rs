@@ -117,6 +117,12 @@ impl Budget {
         self.usage.lock().available(self.limit(), owner, need)
     }
 
+    /// Whether the owners of producers and groups are worth storing. A node that is far from the
+    /// limit writes only Kafka's formats. A restart then adds at most 1/64 of the limit to a share.
+    pub(crate) fn stores_owners(&self) -> bool {
+        self.used() > self.limit() / 16
+    }
+
     pub(crate) fn set_limit(&self, bytes: u64) {
         self.limit.store(bytes, Relaxed);
     }

@@ -49,6 +49,8 @@ pub(crate) struct Disk {
     pub(super) volume: Arc<Volume>,
     pub(super) positions: PositionBudget,
     pub(super) producer_budget: OnceLock<Arc<crate::budget::Budget>>,
+    /// Whether a log has to update its file of `producer_owners`.
+    pub(super) has_unsaved_owners: AtomicBool,
     next_id: AtomicU64,
     failure: OnceLock<Arc<LogError>>,
     on_offline: Mutex<Vec<OnOffline>>,
@@ -113,6 +115,7 @@ impl Disk {
             volume,
             positions: PositionBudget::default(),
             producer_budget: OnceLock::new(),
+            has_unsaved_owners: AtomicBool::new(false),
             next_id: AtomicU64::new(0),
             failure: OnceLock::new(),
             on_offline: Mutex::default(),

@@ -208,6 +208,7 @@ impl Log {
     pub(super) fn finish(&self, sync: bool) -> Result<bool, LogError> {
         let _halted = self.halt();
         self.check_open()?;
+        self.save_producer_owners()?;
         if !self.is_changed() {
             self.discard();
             return Ok(false);

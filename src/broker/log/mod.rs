@@ -55,6 +55,7 @@ mod partition;
 mod patch;
 mod positions;
 mod producer_budget;
+mod producer_owners;
 mod producers;
 mod quarantine;
 mod read;

@@ -516,6 +516,7 @@ fn take_name(
         state.durable.truncate(end);
     }
     log.epochs_dirty.store(true, Ordering::Release);
+    log.inherit_producer_owners(source);
     log.dir_changes.add();
     log.sync_snapshot(source.log_end_offset())?;
     Ok(Arc::new(log))

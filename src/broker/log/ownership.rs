@@ -29,6 +29,7 @@ use super::{
     error::{LogError, Operation},
     manifest::{MANIFEST, Stamp},
     moves::{FUTURE, STRAY},
+    producer_owners::PRODUCER_OWNERS,
     segment::Kind,
     space::unless_no_space,
 };
@@ -102,7 +103,7 @@ impl Contents {
 /// Whether a file in a log's directory has a name that Ottla writes.
 pub(crate) fn is_log_file(name: &str) -> bool {
     let small = name.strip_suffix(".tmp").unwrap_or(name);
-    if [PARTITION_METADATA, LEADER_EPOCHS, MIRROR, MANIFEST].contains(&small)
+    if [PARTITION_METADATA, LEADER_EPOCHS, MIRROR, MANIFEST, PRODUCER_OWNERS].contains(&small)
         || Stamp::parse(name).is_some()
         || Marker::parse(name).is_some()
     {

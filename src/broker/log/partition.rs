@@ -346,6 +346,17 @@ impl Log {
         batches: &[Bytes],
         how: Append,
     ) -> Result<(Appended, Vec<StampedHeader>), AppendError> {
+        self.append_batches(batches, how, how.origin.is_copy())
+    }
+
+    /// [`Self::append_stamped`]. Unless `is_backlog`, the batches were just produced, so their
+    /// producers are live whatever their timestamps are.
+    pub(crate) fn append_batches(
+        &self,
+        batches: &[Bytes],
+        how: Append,
+        is_backlog: bool,
+    ) -> Result<(Appended, Vec<StampedHeader>), AppendError> {
         let _writer = self.writer.lock();
         self.check_open()?;
         let config = self.config();
@@ -381,7 +392,7 @@ impl Log {
             let run = written..written + self.run_len(&config, &headers[written..], how.origin);
             written = run.end;
             let (headers, stamped) = (&headers[run.clone()], &stamped[run.clone()]);
-            self.write_run(&config, headers, stamped, &batches[run], how)?;
+            self.write_run(&config, headers, stamped, &batches[run], how, is_backlog)?;
         }
         let appended = Appended {
             first_offset: first.base_offset,
@@ -427,6 +438,7 @@ impl Log {
         stamped: &[StampedHeader],
         batches: &[Bytes],
         how: Append,
+        is_backlog: bool,
     ) -> Result<(), AppendError> {
         let (Some(first), Some(last)) = (headers.first(), headers.last()) else { return Ok(()) };
         let size = headers.iter().map(|header| header.size_bytes() as u64).sum();
@@ -435,7 +447,7 @@ impl Log {
             return Err(AppendError::LargerThanSegment { bytes: size, segment_bytes });
         }
         let mut staged = self.stage(headers, batches, how)?;
-        if let Some(pressure) = how.origin.is_copy().then(|| self.producer_pressure()).flatten() {
+        if let Some(pressure) = is_backlog.then(|| self.producer_pressure()).flatten() {
             self.state.write().producers.skip_expired(&mut staged, pressure, how.now_ms);
         }
         self.roll_if_due(config, first, last.last_offset(), size, how.now_ms)?;

@@ -2,15 +2,18 @@
 //!
 //! A leader admits a producer before its first batch, and rejects it if its principal has no memory
 //! left. It never evicts one, so every retry of a producer that has not expired is still detected.
-//! Batches do not name their principal, so the entries that a log loads or copies have no owner.
+//! Batches do not name their principal, so `producer_owners` stores it. Copied entries have no owner.
 //!
-//! A replica that replays or copies a log also meets producers that expired long ago. If the budget is
-//! more than half used, it skips those whose records are older than the expiration time. Such a
-//! producer could be alive and write old timestamps, so the log then rejects what may be its retries.
+//! A replica that replays a log or catches up also meets producers that expired long ago. If the budget
+//! is more than half used, it skips those whose records are older than the expiration time, unless it
+//! knows that they are live. A skipped producer could still be live and write old timestamps, so the log
+//! then rejects what may be its retries. Snapshots store that restriction with the state that needs it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{directory::LogDirectory, partition::Log, producers::Producers};
+use super::{
+    directory::LogDirectory, partition::Log, producer_owners::OwnerFile, producers::Producers,
+};
 use crate::{
     base::{Clock, ProducerId},
     budget::{Account, Budget, Exceeded, Need, Owner, Sender},
@@ -21,13 +24,16 @@ use crate::{
 /// One producer in one partition: its entry, its last five batches, and its owner.
 pub(crate) const PRODUCER_BYTES: u64 = 400;
 
+/// The admitted producers, with the time of admission. Their first batch may be in flight.
+pub(super) type Owners = BTreeMap<ProducerId, (Owner, i64)>;
+
 /// What one log holds of the budget.
 #[derive(Debug, Default)]
 pub(super) struct ProducerCharges {
     /// `None` until the log has a producer, and if its directory has no budget.
     account: Option<Account>,
-    /// The admitted producers, with the time of admission. Their first batch may be in flight.
-    owners: BTreeMap<ProducerId, (Owner, i64)>,
+    pub(super) owners: Owners,
+    pub(super) file: OwnerFile,
 }
 
 /// Present while expired producers are to be skipped.
@@ -76,7 +82,7 @@ impl Log {
         if self.state.read().producers.contains(id) {
             return Ok(());
         }
-        let ProducerCharges { account, owners } = &mut *self.producer_charges.lock();
+        let ProducerCharges { account, owners, file } = &mut *self.producer_charges.lock();
         if owners.contains_key(&id) {
             return Ok(());
         }
@@ -84,13 +90,29 @@ impl Log {
         budget.admit(&sender, &self.name, PRODUCER_BYTES, Need::New)?;
         owners.insert(id, (sender.owner, now_ms));
         account.get_or_insert_with(|| Account::new(budget)).resize(sender.owner, 0, PRODUCER_BYTES);
+        file.handle_admitted(id, &self.disk);
         Ok(())
+    }
+
+    /// Sets the admitted producers of a log that has none yet.
+    pub(super) fn set_producer_owners(&self, owners: Owners, file: OwnerFile) {
+        let Some(budget) = self.disk.producer_budget.get() else { return };
+        let mut account = Account::new(budget);
+        owners.values().for_each(|(owner, _)| account.resize(*owner, 0, PRODUCER_BYTES));
+        *self.producer_charges.lock() = ProducerCharges { account: Some(account), owners, file };
+        self.charge_producers(&self.state.read().producers);
+    }
+
+    /// Whether the log has or has admitted this producer, and has not expired it since.
+    pub(super) fn is_live_producer(&self, id: ProducerId) -> bool {
+        let is_tracked = self.state.read().producers.contains(id);
+        is_tracked || self.producer_charges.lock().owners.contains_key(&id)
     }
 
     /// Charges the entries that no principal was charged for. `producers` is the log's state.
     pub(super) fn charge_producers(&self, producers: &Producers) {
         let Some(budget) = self.disk.producer_budget.get() else { return };
-        let ProducerCharges { account, owners } = &mut *self.producer_charges.lock();
+        let ProducerCharges { account, owners, .. } = &mut *self.producer_charges.lock();
         let unowned = producers.len().saturating_sub(owners.len()) as u64;
         if unowned > 0 || account.is_some() {
             let account = account.get_or_insert_with(|| Account::new(budget));
@@ -100,7 +122,7 @@ impl Log {
 
     /// Releases the charges of the producers that have expired.
     pub(super) fn release_producers(&self, producers: &Producers, now_ms: i64, expiration_ms: i64) {
-        if let ProducerCharges { account: Some(account), owners } =
+        if let ProducerCharges { account: Some(account), owners, file } =
             &mut *self.producer_charges.lock()
         {
             owners.retain(|id, (owner, admitted_ms)| {
@@ -108,6 +130,7 @@ impl Log {
                     producers.contains(*id) || now_ms.saturating_sub(*admitted_ms) < expiration_ms;
                 if !is_live {
                     account.resize(*owner, PRODUCER_BYTES, 0);
+                    file.handle_released(&self.disk);
                 }
                 is_live
             });

@@ -144,7 +144,7 @@ pub(crate) struct Producers {
     completed: BTreeMap<Offset, Offset>,
     /// Set if a damaged segment hides batches. A transaction may then be open from this offset on.
     unknown_from: Option<Offset>,
-    /// Set if producers were left out for lack of memory. Snapshots do not store it.
+    /// Set if producers were left out for lack of memory.
     skipped: Option<Skipped>,
 }
 
@@ -155,6 +155,21 @@ struct Skipped {
     timestamp_ms: i64,
     /// When the last one was skipped.
     at_ms: i64,
+}
+
+impl Skipped {
+    /// A snapshot stores this as an entry of [`ProducerId::NONE`], which no producer can have. Kafka's
+    /// format is unchanged, and other readers expire the entry like any other.
+    fn encode(self, bytes: &mut Vec<u8>) {
+        let entry = Entry { seen_ms: self.at_ms, ..Entry::new() };
+        let last_offset = Offset(self.timestamp_ms.max(0));
+        let batch = BatchMeta { last_sequence: 0, last_offset, offset_delta: 0, timestamp_ms: -1 };
+        encode_entry(bytes, ProducerId::NONE, &entry, Some(&batch), None);
+    }
+
+    fn decode(entry: &Entry) -> Option<Self> {
+        Some(Self { timestamp_ms: entry.batches.back()?.last_offset.0, at_ms: entry.seen_ms })
+    }
 }
 
 /// The effect of batches that are not written yet.
@@ -208,7 +223,7 @@ impl Producers {
         }
     }
 
-    /// Keeps rejecting the retries that `former` rejected, because a snapshot may lack their producers.
+    /// Keeps rejecting the retries that `former` rejected, because their batches may be deleted.
     pub(super) fn inherit_skipped(&mut self, former: &Self) {
         if let Some(skipped) = former.skipped {
             self.note_skipped(skipped);
@@ -451,7 +466,8 @@ impl Producers {
 
     /// When any of them last wrote.
     pub(crate) fn last_seen_ms(&self) -> i64 {
-        self.entries.values().map(|entry| entry.seen_ms).max().unwrap_or(-1)
+        let times = self.entries.values().map(|entry| entry.seen_ms);
+        times.chain(self.skipped.map(|skipped| skipped.at_ms)).max().unwrap_or(-1)
     }
 
     pub(crate) fn active(&self) -> Vec<ActiveProducer> {
@@ -470,6 +486,9 @@ impl Producers {
     // which Kafka keeps the last.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut entries = Vec::with_capacity(self.entries.len() * SNAPSHOT_ENTRY_BYTES);
+        if let Some(skipped) = self.skipped {
+            skipped.encode(&mut entries);
+        }
         for (producer_id, entry) in &self.entries {
             let earlier = entry.batches.len().saturating_sub(1);
             for batch in entry.batches.iter().take(earlier) {
@@ -507,6 +526,10 @@ impl Producers {
         for bytes in entries.chunks_exact(SNAPSHOT_ENTRY_BYTES) {
             let producer_id = ProducerId(i64::from_be_bytes(array(bytes, 0)));
             let mut entry = decode_entry(bytes);
+            if producer_id == ProducerId::NONE {
+                producers.skipped = Skipped::decode(&entry);
+                continue;
+            }
             let former = producers.entries.remove(&producer_id);
             if let Some(former) = former.filter(|former| former.epoch == entry.epoch) {
                 let known = former.batches.into_iter().rev().take(BATCHES - 1);

@@ -170,7 +170,8 @@ impl Replay<'_> {
         let (mut scan, path) =
             (segment.scan(disk, first.position as u32)?, segment.path(Kind::Log));
         while let Some((found, batch)) = scan.next_batch().map_err(|e| e.into_error(disk, &path))? {
-            let (producers, pressure) = (&mut self.producers, self.log.producer_pressure());
+            let (producers, id) = (&mut self.producers, found.header.producer_id);
+            let pressure = self.log.producer_pressure().filter(|_| !self.log.is_live_producer(id));
             aborted.extend(producers.apply(&found.header, batch, mirror, pressure, self.now_ms));
             producers.merge_completed(COMPLETED_MAX);
             if let Some(account) = &mut self.account {

@@ -83,6 +83,12 @@ async fn maintain(
             if directory.shortage().is_some() {
                 retention_due = retention_due.min(now + FULL_RETENTION_INTERVAL);
             }
+            if directory.has_unsaved_producer_owners() {
+                let directory = Arc::clone(directory);
+                let Ok(()) = pool.run(move || directory.save_producer_owners()).await else {
+                    return;
+                };
+            }
             let requested =
                 std::mem::take(&mut *partitions.io_of(directory).retention_requests.lock());
             if requested.is_empty() && !directory.needs_sweep() {

@@ -19,6 +19,7 @@ use crate::{
         mirror::MirrorEpochs,
         moves::key_of,
         ownership::list_log_files,
+        producer_owners::PRODUCER_OWNERS,
         segment::{Kind, path},
         small_files::Stored,
         swap,
@@ -44,6 +45,7 @@ pub(super) struct Files {
     pub(super) checkpointed: Checkpointed,
     pub(super) segments: BTreeMap<Offset, Slot>,
     pub(super) snapshots: Vec<Offset>,
+    pub(super) has_producer_owners: bool,
     pub(super) epochs: Stored<Epochs>,
     /// [`Manifest::empty`] if the log has no usable one.
     pub(super) manifest: Manifest,
@@ -63,6 +65,7 @@ impl Files {
             checkpointed: Checkpointed::NEW,
             segments: BTreeMap::new(),
             snapshots: Vec::new(),
+            has_producer_owners: false,
             epochs: Stored::Missing,
             manifest: Manifest::empty(topic_id, MirrorEpochs::NONE),
             manifest_file: ManifestFile::default(),
@@ -207,6 +210,7 @@ impl Files {
                 remove(disk, &format!("{name}/{}", entry.name))?;
                 continue;
             }
+            self.has_producer_owners |= entry.name == PRODUCER_OWNERS;
             let Some((stem, suffix)) = entry.name.split_at_checked(20) else { continue };
             let Ok(base) = stem.parse().map(Offset) else { continue };
             if suffix == ".snapshot" {

@@ -220,6 +220,9 @@ impl Log {
         now_ms: i64,
     ) -> Result<(), LogError> {
         let (segments, end) = (self.state.read().segments.clone(), self.end_at_open);
+        if files.has_producer_owners {
+            self.load_producer_owners()?;
+        }
         let mut replay = self.replay(files.snapshots.clone());
         replay.now_ms = now_ms;
         let rewrite = |at: Offset, producers: &Producers| match producers.snapshot() {

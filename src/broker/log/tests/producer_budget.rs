@@ -9,6 +9,7 @@ use crate::{
 };
 
 const DAY_MS: i64 = 86_400_000;
+const OWNERS: &str = "t-0/ottla-producer-owners";
 
 /// A directory with a budget for 40 producers.
 fn limited(dir: &SimDir) -> (LogDirectory, Arc<Budget>) {
@@ -86,7 +87,82 @@ fn recovery_does_not_revive_more_expired_producers_than_fit() {
 }
 
 #[test]
-fn a_new_follower_does_not_revive_more_expired_producers_than_fit() {
+fn retries_of_skipped_producers_are_rejected_after_further_restarts() {
+    for is_clean in [true, false] {
+        let dir = SimDir::new();
+        drop(history(&dir));
+        {
+            let (directory, _) = limited(&dir);
+            let (log, _) = directory.load("t-0", Arc::default(), NOW_MS).unwrap();
+            if is_clean {
+                directory.close().unwrap();
+            } else {
+                log.roll(log.log_end_offset(), NOW_MS).unwrap();
+                // Recovery then starts from the new segment's snapshot.
+                produce(&log, "alice", batch_at(450, 1, NOW_MS)).unwrap();
+                log.flush().unwrap();
+                directory.checkpoint().unwrap();
+            }
+        }
+        let (directory, budget) = limited(&dir);
+        let (log, _) = directory.load("t-0", Arc::default(), NOW_MS).unwrap();
+        assert_eq!((log.active_producers().len(), budget.evicted()), (122, 0));
+        let retry = batch_at(399, 0, NOW_MS - 2 * DAY_MS);
+        assert_eq!(produce(&log, "alice", retry.clone()), None);
+        log.expire_producers(NOW_MS + DAY_MS);
+        assert!(produce(&log, "alice", retry).is_some());
+    }
+}
+
+/// Admits as many producers with old timestamps as fit, and then crashes.
+fn fill_and_crash(dir: &SimDir) {
+    let (directory, _) = limited(dir);
+    let log = create(&directory, Arc::default());
+    for id in 0..30 {
+        produce(&log, "alice", batch_at(id, 0, NOW_MS - 2 * DAY_MS)).unwrap();
+        assert_eq!(directory.has_unsaved_producer_owners(), id >= 2);
+        directory.save_producer_owners();
+    }
+    log.flush().unwrap();
+}
+
+#[test]
+fn recovery_keeps_the_admitted_producers_and_their_owners() {
+    let dir = SimDir::new();
+    fill_and_crash(&dir);
+    let (directory, budget) = limited(&dir);
+    let (log, _) = directory.load("t-0", Arc::default(), NOW_MS).unwrap();
+    assert_eq!((budget.used(), budget.evicted()), (30 * PRODUCER_BYTES, 0));
+    assert!(produce(&log, "alice", batch_at(29, 0, NOW_MS - 2 * DAY_MS)).unwrap().duplicate);
+    assert_eq!(produce(&log, "alice", batch_at(30, 0, NOW_MS)), None);
+    assert!(produce(&log, "bob", batch_at(30, 0, NOW_MS)).is_some());
+    assert_undamaged(&directory);
+
+    log.expire_producers(i64::MAX);
+    directory.save_producer_owners();
+    assert_eq!((budget.used(), directory.disk.read_optional(OWNERS).unwrap()), (0, None));
+}
+
+#[test]
+fn a_torn_owner_file_duplicates_no_retry_and_is_rewritten() {
+    let dir = SimDir::new();
+    fill_and_crash(&dir);
+    let (directory, _) = limited(&dir);
+    let stored = || directory.disk.read_optional(OWNERS).unwrap().unwrap();
+    let intact = stored();
+    let kept = &intact[..intact.len() / 2];
+    directory.disk.replace(OWNERS, &[kept, &[0; 100]].concat()).unwrap();
+    let (log, _) = directory.load("t-0", Arc::default(), NOW_MS).unwrap();
+    for id in 0..30 {
+        let retried = produce(&log, "alice", batch_at(id, 0, NOW_MS - 2 * DAY_MS));
+        assert_eq!(retried.map(|it| it.duplicate), (id < 15).then_some(true));
+    }
+    directory.save_producer_owners();
+    assert_eq!(stored(), kept);
+}
+
+/// A follower that has copied [`history`].
+fn follower(is_backlog: bool) -> (LogDirectory, Arc<Log>, Arc<Budget>) {
     let (_source, leader) = history(&SimDir::new());
     let (directory, budget) = limited(&SimDir::new());
     let log = create(&directory, Arc::default());
@@ -95,7 +171,20 @@ fn a_new_follower_does_not_revive_more_expired_producers_than_fit() {
     let mut bytes = vec![0; slice.len_bytes as usize];
     slice.read_at(0, &mut bytes).unwrap();
     for batch in Batches::parse_stored(bytes.into()).unwrap() {
-        log.append(&[batch.bytes().clone()], copy).unwrap();
+        log.append_batches(&[batch.bytes().clone()], copy, is_backlog).unwrap();
     }
+    (directory, log, budget)
+}
+
+#[test]
+fn a_new_follower_does_not_revive_more_expired_producers_than_fit() {
+    let (_directory, log, budget) = follower(true);
     assert_skipped_only_expired_producers(&log, &budget);
+}
+
+#[test]
+fn an_in_sync_follower_keeps_producers_with_old_timestamps() {
+    let (_directory, log, budget) = follower(false);
+    assert_eq!(budget.evicted(), 0);
+    assert!(produce(&log, "alice", batch_at(399, 0, NOW_MS - 2 * DAY_MS)).unwrap().duplicate);
 }

@@ -194,7 +194,7 @@ impl Partition {
             self.log().admit(writer, bytes)?;
             let (origin, now_ms) = (Origin::Replication, self.shared.clock.wall_ms());
             let how = Append { origin, leader_epoch, log_append_time_ms: None, now_ms };
-            self.log().append(&batches, how).map(drop)
+            self.log().append_batches(&batches, how, !is_in_sync).map(drop)
         });
         if let Some(backlog) = &mut inner.backlog {
             backlog.release(bytes);
