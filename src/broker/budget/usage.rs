@@ -75,6 +75,10 @@ impl Usage {
         }
     }
 
+    pub(crate) fn add(&mut self, other: &Self) {
+        other.owners.iter().for_each(|(owner, bytes)| self.resize(*owner, 0, *bytes));
+    }
+
     /// How many more bytes `owner` may hold under `limit`.
     ///
     /// The largest other owner and the state of unknown owners together count as at most seven

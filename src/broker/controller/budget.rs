@@ -11,7 +11,8 @@ use crate::{
     budget::{Budgets, Exceeded, Kind, Need, Owner, Sender},
     config::BudgetConfig,
     metadata::{
-        MetadataImage, Record, is_internal,
+        ConfigResource, ConfigResourceType, MetadataImage, Record, is_internal,
+        owners::Claim,
         usage::{PARTITION_BYTES, REPLICA_BYTES, Resize, TOPIC_BYTES},
     },
     protocol::StrBytes,
@@ -23,6 +24,8 @@ use crate::{
 pub(super) struct Limits {
     metadata: u64,
     partitions: u64,
+    /// Owns the topics and group configs that the request creates.
+    pub(super) creator: Option<Owner>,
 }
 
 impl From<Exceeded> for Refusal {
@@ -37,17 +40,37 @@ impl Limits {
         Self {
             metadata: Kind::Metadata.limit(&config),
             partitions: Kind::Partitions.limit(&config),
+            creator: None,
         }
     }
 
-    /// Checks the records of one element of a request.
+    /// The owner to store after the records of one element of a request, which has one resource.
+    pub(super) fn claim(self, image: &MetadataImage, records: &[Record]) -> Option<Claim> {
+        let creator = self.creator.filter(|_| image.supports_owners())?;
+        let group = i32::from(ConfigResourceType::Group.wire());
+        let resource = records.iter().find_map(|record| match record {
+            Record::Topic(topic) if !is_internal(&topic.name) => {
+                Some(ConfigResource::topic(&topic.name))
+            }
+            Record::Config(config) if config.resource_type == group && config.value.is_some() => {
+                Some(ConfigResource::group(&config.resource_name))
+            }
+            _ => None,
+        })?;
+        // An existing owner is repeated, because the records may first remove the group's last config.
+        Some(Claim { owner: image.owner(&resource).unwrap_or(creator), resource })
+    }
+
+    /// Checks the records of one element of a request. The last one may be a [`Claim`].
     pub(super) fn admit(self, image: &MetadataImage, records: &[Record]) -> Result<(), Exceeded> {
+        let claimant = records.last().and_then(Claim::from_record).map(|claim| claim.owner);
+        let records = &records[..records.len() - usize::from(claimant.is_some())];
         let is_exempt =
             |record: &Record| matches!(record, Record::Topic(topic) if is_internal(&topic.name));
         if records.iter().any(is_exempt) {
             return Ok(());
         }
-        self.admit_partitions(image, records)?;
+        self.admit_partitions(image, records, claimant)?;
         // An operator must be able to raise a budget that is used up.
         let is_budget_key = |record: &Record| match record {
             Record::Config(config) => BudgetConfig::KEYS.contains(&config.name.as_str()),
@@ -56,7 +79,7 @@ impl Limits {
         let resizes = records.iter().filter(|record| !is_budget_key(record));
         let mut totals = BTreeMap::<Owner, (u64, u64)>::new();
         for Resize { owner, before, after } in resizes.filter_map(|it| image.resize_by(it)) {
-            let total = totals.entry(owner).or_default();
+            let total = totals.entry(claimant.unwrap_or(owner)).or_default();
             *total = (total.0 + before, total.1 + after);
         }
         let fits = |(owner, (before, after)): (Owner, (u64, u64))| {
@@ -66,12 +89,19 @@ impl Limits {
         if totals.into_iter().all(fits) { Ok(()) } else { Err(Exceeded(Kind::Metadata)) }
     }
 
-    fn admit_partitions(self, image: &MetadataImage, records: &[Record]) -> Result<(), Exceeded> {
+    fn admit_partitions(
+        self,
+        image: &MetadataImage,
+        records: &[Record],
+        claimant: Option<Owner>,
+    ) -> Result<(), Exceeded> {
+        let mut existing = None;
         let (mut everywhere, mut by_node) = (0, BTreeMap::<NodeId, u64>::new());
         for record in records {
             match record {
                 Record::Topic(_) => everywhere += TOPIC_BYTES,
                 Record::Partition(partition) => {
+                    existing = image.topic(partition.topic_id.into());
                     everywhere += PARTITION_BYTES;
                     for node in &partition.replicas {
                         *by_node.entry(NodeId(*node)).or_default() += REPLICA_BYTES;
@@ -80,9 +110,10 @@ impl Limits {
                 _ => {}
             }
         }
-        // The last quarter is left for the replicas that are reassigned from a lost node.
+        let owner = claimant.or_else(|| image.owner(&ConfigResource::topic(&existing?.name)));
         let fits = |(node, bytes): (NodeId, u64)| {
-            image.partition_bytes(node) + everywhere + bytes <= self.partitions / 4 * 3
+            let (usage, owner) = (image.partition_usage(node), owner.unwrap_or_default());
+            everywhere + bytes <= usage.available(self.partitions, owner, Need::New)
         };
         if by_node.into_iter().all(fits) { Ok(()) } else { Err(Exceeded(Kind::Partitions)) }
     }

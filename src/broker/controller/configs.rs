@@ -34,7 +34,7 @@ pub(super) fn alter_incrementally(
     request: IncrementalAlterConfigsRequest,
     author: Author,
 ) -> Decision<IncrementalAlterConfigsResponse> {
-    let mut draft = Draft::within_budgets(view);
+    let mut draft = Draft::within_budgets(view).charging(author);
     let named = request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str()));
     let times = count(named);
     let mut responses = Vec::with_capacity(request.resources.len());
@@ -63,7 +63,7 @@ pub(super) fn alter(
     request: AlterConfigsRequest,
     author: Author,
 ) -> Decision<AlterConfigsResponse> {
-    let mut draft = Draft::within_budgets(view);
+    let mut draft = Draft::within_budgets(view).charging(author);
     let named = request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str()));
     let times = count(named);
     let mut responses = Vec::with_capacity(request.resources.len());

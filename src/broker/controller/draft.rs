@@ -4,7 +4,7 @@
 use kafka_protocol::{ResponseError, protocol::StrBytes};
 
 use crate::{
-    controller::{Decision, View, budget::Limits},
+    controller::{Decision, View, budget::Limits, tenants::Author},
     metadata::{Batch, MetadataDelta, MetadataImage, Record},
 };
 
@@ -72,6 +72,14 @@ impl Draft {
         Self { limits: Some(Limits::of(view)), ..Self::new(view.image) }
     }
 
+    /// Charges the topics and group configs that this draft creates to `author`.
+    pub(super) const fn charging(mut self, author: Author) -> Self {
+        if let Some(limits) = &mut self.limits {
+            limits.creator = author.owner;
+        }
+        self
+    }
+
     /// The image with all that was added.
     pub(super) const fn image(&self) -> &MetadataImage {
         self.delta.after()
@@ -87,10 +95,12 @@ impl Draft {
     ///
     /// # Errors
     /// POLICY_VIOLATION if they fit no entry or exceed a budget, or if the request takes too many.
-    pub(super) fn add(&mut self, records: Vec<Record>) -> Result<(), Refusal> {
+    pub(super) fn add(&mut self, mut records: Vec<Record>) -> Result<(), Refusal> {
         if records.is_empty() {
             return Ok(());
         }
+        let claim = self.limits.and_then(|limits| limits.claim(self.image(), &records));
+        records.extend(claim.map(|claim| claim.to_record()));
         let batch = Batch { metadata_version: self.version, records };
         let size_bytes = batch.encoded_len();
         let full = self.open_bytes + size_bytes > ENTRY_MAX_BYTES;

@@ -189,20 +189,20 @@ impl Controller {
         let unlimited = &mut MutationQuota::default();
         let decision = match request {
             Request::CreateTopics(r) => {
-                topics::create(&view, r, Author::Other, unlimited, rng).map(Response::CreateTopics)
+                topics::create(&view, r, Author::NODE, unlimited, rng).map(Response::CreateTopics)
             }
             Request::DeleteTopics(r) => {
                 topics::delete(&view, r, unlimited).map(Response::DeleteTopics)
             }
             Request::CreatePartitions(r) => {
-                topics::create_partitions(&view, r, Author::Other, unlimited, rng)
+                topics::create_partitions(&view, r, Author::NODE, unlimited, rng)
                     .map(Response::CreatePartitions)
             }
             Request::AlterConfigs(r) => {
-                configs::alter(&view, r, Author::Other).map(Response::AlterConfigs)
+                configs::alter(&view, r, Author::NODE).map(Response::AlterConfigs)
             }
             Request::IncrementalAlterConfigs(r) => {
-                configs::alter_incrementally(&view, r, Author::Other)
+                configs::alter_incrementally(&view, r, Author::NODE)
                     .map(Response::IncrementalAlterConfigs)
             }
             Request::BrokerRegistration(r) => {

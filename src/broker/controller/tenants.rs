@@ -10,6 +10,7 @@ use kafka_protocol::ResponseError;
 
 use super::{Refusal, View};
 use crate::{
+    budget::Owner,
     config::{Scope, Value, definition},
     metadata::{ConfigResource, MetadataImage, features, records::ClientQuotaRecord},
     security::{Principal, quota::Entity, tenant},
@@ -46,15 +47,20 @@ const VALUE_MAX_BYTES: usize = 256;
 
 /// Who sent a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Author {
-    Tenant,
-    /// Any other client, or a node.
-    Other,
+pub(super) struct Author {
+    is_tenant: bool,
+    /// Whose memory budget its new topics and group configs are charged to.
+    pub(super) owner: Option<Owner>,
 }
 
 impl Author {
+    pub(super) const NODE: Self = Self { is_tenant: false, owner: None };
+
     pub(super) fn of(image: &MetadataImage, principal: &Principal) -> Self {
-        image.quotas().partition_limit(principal.name()).map_or(Self::Other, |_| Self::Tenant)
+        Self {
+            is_tenant: image.quotas().partition_limit(principal.name()).is_some(),
+            owner: Some(Owner::named(principal.as_str())),
+        }
     }
 }
 
@@ -138,7 +144,7 @@ pub(super) fn change_storage_limit(
 /// Checks a manual replica assignment. It pins the partitions, so a tenant could concentrate its
 /// load on one broker and keep the balancer from spreading it.
 pub(super) fn check_assignment(author: Author) -> Result<(), Refusal> {
-    if author == Author::Other {
+    if !author.is_tenant {
         return Ok(());
     }
     violation("A tenant cannot assign replicas to brokers. Give only the number of partitions.")
@@ -152,7 +158,7 @@ pub(super) fn check_config(
     key: &str,
     value: Option<&str>,
 ) -> Result<(), Refusal> {
-    if author == Author::Other {
+    if !author.is_tenant {
         return Ok(());
     }
     if value.is_some_and(|text| text.len() > VALUE_MAX_BYTES) {

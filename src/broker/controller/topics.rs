@@ -66,7 +66,7 @@ pub(super) fn create(
     quota: &mut MutationQuota<'_>,
     rng: &mut dyn Rng,
 ) -> Decision<CreateTopicsResponse> {
-    let mut draft = Draft::within_budgets(view);
+    let mut draft = Draft::within_budgets(view).charging(author);
     let mut usage = PartitionUsage::default();
     let mut results = Vec::with_capacity(request.topics.len());
     for (topic, is_named_once) in each_once(&request.topics, |topic| topic.name.as_str()) {
@@ -139,7 +139,7 @@ pub(super) fn plan_topic(
     let values: BTreeMap<&str, Option<&str>> =
         topic.configs.iter().map(|c| (c.name.as_str(), c.value.as_deref())).collect();
     let is_charged = is_charged(name);
-    let author = if is_charged { author } else { Author::Other };
+    let author = if is_charged { author } else { Author::NODE };
     let configs = configs::of_new_topic(view, author, name, &Vec::from_iter(values))?;
     if is_charged {
         quotas::admit(quota)?;

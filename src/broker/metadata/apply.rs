@@ -10,6 +10,7 @@ use crate::{
     metadata::{
         Batch, Broker, ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage, Overrides,
         Partition, Record, Topic, TopicDelta,
+        owners::Claim,
         records::{
             BrokerRegistrationChangeRecord, ConfigRecord, NodeList, PartitionChangeRecord,
             PartitionRecord, RegisterBrokerRecord,
@@ -40,6 +41,15 @@ impl MetadataImage {
 
 impl MetadataDelta {
     pub(crate) fn fold(&mut self, record: &Record) {
+        if let Some(Claim { resource, owner }) = Claim::from_record(record) {
+            return self.set_owner(resource, Some(owner));
+        }
+        if let Record::RemoveTopic(record) = record
+            && let Some(topic) = self.after.topic(record.topic_id.into())
+        {
+            let resource = ConfigResource::topic(&topic.name);
+            self.set_owner(resource, None);
+        }
         self.after.charge(record);
         match record {
             Record::Cluster(record) => {
@@ -157,6 +167,7 @@ impl MetadataDelta {
         let was = topic.partitions.insert(at.partition, Arc::new(partition));
         assert!(was.is_none(), "partition {} of topic {name} exists", at.partition);
         self.after.partition_count += 1;
+        self.after.charge_new_partition(&name, record);
         self.topic(at.topic, &name).partitions.insert(at.partition);
     }
 
@@ -176,6 +187,7 @@ impl MetadataDelta {
         if before.replicas != partition.replicas {
             let replicas = partition.replicas.clone();
             self.index_replicas(at, &before.replicas, &replicas);
+            self.after.charge_reassignment(&name, &before.replicas, &replicas);
         }
         self.note_unclean_election(record);
         if reassignment_ended {
@@ -229,6 +241,9 @@ impl MetadataDelta {
                 self.after.add_config(resource.clone(), setting);
             }
             None => self.after.remove_config(&resource, &key),
+        }
+        if resource.kind == ConfigResourceType::Group && self.after.config(&resource).is_none() {
+            self.set_owner(resource.clone(), None);
         }
         self.configs.entry(resource).or_default().insert(key);
     }

@@ -36,6 +36,8 @@ pub struct MetadataDelta {
     /// The partitions whose pin was set, changed or removed.
     pub(super) pins: BTreeSet<TopicPartition>,
     pub(super) unclean_epochs: BTreeSet<TopicPartition>,
+    /// The topics and groups whose owner was set or removed.
+    pub(super) owners: BTreeSet<ConfigResource>,
     pub(super) links: LinkChanges,
 }
 
@@ -72,6 +74,7 @@ impl MetadataDelta {
             excluded_voters: BTreeSet::new(),
             pins: BTreeSet::new(),
             unclean_epochs: BTreeSet::new(),
+            owners: BTreeSet::new(),
             links: LinkChanges::default(),
         }
     }
@@ -136,6 +139,7 @@ impl MetadataDelta {
             && self.requests.is_empty()
             && self.excluded_voters.is_empty()
             && self.pins.is_empty()
+            && self.owners.is_empty()
             && !self.has_link_changes()
             && self.before.last_link_id == self.after.last_link_id
             && self.before.next_producer_id == self.after.next_producer_id
@@ -177,6 +181,8 @@ impl MetadataDelta {
         self.requests.extend(later.requests);
         self.excluded_voters.extend(later.excluded_voters);
         self.pins.extend(later.pins);
+        self.owners.extend(later.owners);
+        self.unclean_epochs.extend(later.unclean_epochs);
         self.links.extend(later.links);
         self
     }

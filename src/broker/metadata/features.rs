@@ -45,6 +45,8 @@ pub(crate) const LINKS: i32 = 3;
 pub(crate) const REPAIR: i32 = 4;
 /// The first level at which tenants can have a storage limit.
 pub(crate) const STORAGE_LIMITS: i32 = 4;
+/// The first level at which topics and groups store whose memory budget they are charged to.
+const OWNERS: i32 = 4;
 
 /// Kafka's feature for transactions. Level 2 is the protocol of KIP-890.
 // Differs from Kafka: level 0 means no transactions at all.
@@ -158,6 +160,10 @@ impl MetadataImage {
     /// Whether the controller compares logs before it elects a replica that has crashed.
     pub(crate) fn compares_logs(&self) -> bool {
         self.supports_repair() && self.feature("eligible.leader.replicas.version").unwrap_or(0) > 0
+    }
+
+    pub(crate) fn supports_owners(&self) -> bool {
+        self.metadata_version() >= OWNERS
     }
 
     pub(crate) fn supports_pins(&self) -> bool {

@@ -382,6 +382,7 @@ pub struct MetadataImage {
     pub(super) last_link_id: u64,
     /// Derived: the memory of the ACLs, users, quotas, configs and delegation tokens.
     pub(super) usage: crate::budget::Usage,
+    pub(super) owners: super::owners::Owners,
 }
 
 impl MetadataImage {

@@ -30,6 +30,7 @@ mod links;
 mod log_report;
 mod mirrors;
 mod overrides;
+pub(crate) mod owners;
 mod pins;
 mod quotas;
 pub mod records;

@@ -63,6 +63,7 @@ pub(super) const MIRROR_PARTITION: u8 = 19;
 pub(super) const LINK_ACL: u8 = 20;
 /// The value is a big-endian leader epoch instead of a record.
 pub(super) const UNCLEAN_EPOCH: u8 = 21;
+pub(super) const OWNER: u8 = 22;
 
 fn feature_key(name: &str) -> Vec<u8> {
     [&[FEATURE], name.as_bytes()].concat()
@@ -191,11 +192,12 @@ impl MetadataImage {
             .chain(self.pins.keys().map(|at| self.write_pin(*at)))
             .chain(self.link_writes())
             .chain(self.unclean_epochs.keys().map(|at| self.write_unclean_epoch(*at)))
+            .chain(self.owners.resources().map(|resource| self.write_owner(resource)))
             .filter(|(_, value)| value.is_some())
     }
 
     /// Reads an image from the pairs of a store. As in key order, a topic must precede its
-    /// partitions and its mirror state, a partition its pin, and mirror partitions must ascend.
+    /// partitions, owner and mirror state, a partition its pin, and mirror partitions must ascend.
     ///
     /// # Errors
     /// Where the pairs are no image that was written by this release or an older one.
@@ -253,7 +255,9 @@ impl ImageLoader {
         }
         delta.after.check_stored_link(&record)?;
         match (&record, request_number(key)) {
-            (Record::Config(config @ ConfigRecord { name, value: Some(value), .. }), _) => {
+            (Record::Config(config @ ConfigRecord { name, value: Some(value), .. }), _)
+                if key.first() != Some(&OWNER) =>
+            {
                 if !self.setting.is_only(name, value) {
                     self.setting = Overrides::one(name.as_str().into(), value.as_str().into());
                 }
@@ -326,6 +330,7 @@ impl MetadataDelta {
         writes.extend(self.pins.iter().map(|at| after.write_pin(*at)));
         writes.extend(self.link_writes());
         writes.extend(self.unclean_epochs.iter().map(|at| after.write_unclean_epoch(*at)));
+        writes.extend(self.owners.iter().map(|resource| after.write_owner(resource)));
         writes
     }
 
@@ -344,6 +349,7 @@ impl MetadataDelta {
         self.requests.clear();
         self.excluded_voters.clear();
         self.pins.clear();
+        self.owners.clear();
         self.links = Default::default();
     }
 }

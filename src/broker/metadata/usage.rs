@@ -1,7 +1,8 @@
 //! Estimates the memory of the metadata that clients create.
 //!
-//! Delegation tokens are charged to the principal that requested them. Other records do not name their
-//! creator, so each family of records is an owner: group configs cannot use up the share of ACLs.
+//! Delegation tokens are charged to the principal that requested them, and the configs of topics and
+//! groups to their `owners`. Only administrators create the other records, so each family of them is an
+//! owner: quotas cannot use up the share of ACLs.
 
 use super::{ConfigResource, ConfigResourceType, MetadataImage, Record};
 use crate::{
@@ -85,13 +86,12 @@ impl MetadataImage {
                 let resource = ConfigResource::of(record);
                 let bytes = |value: &str| config_bytes(&resource, &record.name, value);
                 let before = self.config_value(&resource, &record.name).map(bytes);
-                (config_owner(resource.kind), before, record.value.as_deref().map(bytes))
+                (self.config_owner(&resource), before, record.value.as_deref().map(bytes))
             }
             Record::RemoveTopic(record) => {
                 let resource = ConfigResource::topic(&self.topic(record.topic_id.into())?.name);
-                let configs = self.config(&resource)?.iter();
-                let bytes = configs.map(|(key, value)| config_bytes(&resource, key, value)).sum();
-                (config_owner(resource.kind), Some(bytes), None)
+                let (owner, before) = self.config_charge(&resource)?;
+                return Some(Resize { owner, before, after: 0 });
             }
             _ => return None,
         };
@@ -104,10 +104,18 @@ impl MetadataImage {
             self.usage.resize(owner, before, after);
         }
     }
-}
 
-fn config_owner(kind: ConfigResourceType) -> Owner {
-    Owner(0x100 + u64::from(kind.wire().unsigned_abs()))
+    /// The owner and the memory of all configs of `resource`.
+    pub(super) fn config_charge(&self, resource: &ConfigResource) -> Option<(Owner, u64)> {
+        let configs = self.config(resource)?.iter();
+        let bytes: usize = configs.map(|(key, value)| config_bytes(resource, key, value)).sum();
+        Some((self.config_owner(resource), bytes as u64))
+    }
+
+    fn config_owner(&self, resource: &ConfigResource) -> Owner {
+        let family = Owner(0x100 + u64::from(resource.kind.wire().unsigned_abs()));
+        self.owner(resource).unwrap_or(family)
+    }
 }
 
 fn config_bytes(resource: &ConfigResource, key: &str, value: &str) -> usize {

@@ -66,7 +66,7 @@ pub(super) fn create(
     }
     let (usage, unlimited) = (&mut PartitionUsage::default(), &mut MutationQuota::default());
     let wanted = creatable(view.image, new);
-    let planned = topics::plan_topic(&view, &wanted, Author::Other, usage, unlimited, rng);
+    let planned = topics::plan_topic(&view, &wanted, Author::NODE, usage, unlimited, rng);
     let topics::PlannedTopic { id, mut records, .. } = planned.map_err(about(name))?;
     records.push(topic_record(id, link, new));
     records.push(copying(id, 0..new.partitions));
@@ -185,7 +185,7 @@ fn added_partitions(
     }
     let wanted = CreatePartitionsTopic::default().with_count(count).with_assignments(None);
     let usage = &mut PartitionUsage::default();
-    let mut records = topics::plan_partitions(image, topic, &wanted, Author::Other, usage, rng)
+    let mut records = topics::plan_partitions(image, topic, &wanted, Author::NODE, usage, rng)
         .map_err(about(&topic.name))?;
     records.push(copying(topic.id, added));
     Ok(records)

@@ -37,6 +37,7 @@ use crate::{
 
 mod balancer;
 mod brokers;
+mod budget;
 mod configs;
 mod damping;
 mod directories;

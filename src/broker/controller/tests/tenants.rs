@@ -25,7 +25,7 @@ impl World {
     }
 
     /// The error code of the request's first element.
-    fn submit_as(&mut self, user: &str, request: Request) -> i16 {
+    pub(super) fn submit_as(&mut self, user: &str, request: Request) -> i16 {
         let requester = Requester {
             principal: Principal::user(user),
             client_id: "app".into(),
@@ -48,12 +48,12 @@ fn world_with_tenant() -> World {
     world
 }
 
-fn creation(topic: CreatableTopic) -> Request {
+pub(super) fn creation(topic: CreatableTopic) -> Request {
     Request::CreateTopics(CreateTopicsRequest::default().with_topics(vec![topic]))
 }
 
 /// Raises the partition count. With `broker`, one new partition is assigned to it.
-fn growth(name: &str, count: i32, broker: Option<i32>) -> Request {
+pub(super) fn growth(name: &str, count: i32, broker: Option<i32>) -> Request {
     let assignment =
         |id| vec![CreatePartitionsAssignment::default().with_broker_ids(vec![BrokerId(id)])];
     let topic = CreatePartitionsTopic::default()
