@@ -2,7 +2,7 @@
 //!
 //! An offset is charged to the principal that last committed it, and its record stores that owner. A
 //! group's growth is charged to the sender of the request that caused it. After a load, a group
-//! belongs to the owner of its offsets, or else to the next principal that uses it.
+//! belongs to the owner in its record or of its offsets, or else to the next principal that uses it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use super::{
     offsets::Committer,
     shard::{Cx, GroupShard},
     size,
-    state::GroupMetadata,
+    state::{Change, GroupMetadata},
 };
 use crate::budget::{Account, Budgets, Exceeded, Kind, Need, Owner, Sender};
 
@@ -24,6 +24,8 @@ use crate::budget::{Account, Budgets, Exceeded, Kind, Need, Owner, Sender};
 pub(super) struct Accounts {
     /// The sender of the request that is being handled.
     pub(super) sender: Sender,
+    /// Whether the metadata level allows an owner in a group's record.
+    pub(super) supports_owners: bool,
     groups: Account,
     offsets: Account,
     pending_offsets: Account,
@@ -85,10 +87,28 @@ impl Accounts {
     pub(super) fn new(budgets: &Budgets) -> Self {
         Self {
             sender: Sender::default(),
+            supports_owners: false,
             groups: budgets.account(Kind::Groups),
             offsets: budgets.account(Kind::Offsets),
             pending_offsets: budgets.account(Kind::OpenTransactions),
             charges: BTreeMap::new(),
+        }
+    }
+
+    /// The owner that the record of group `id` should store: the one with the largest share.
+    pub(super) fn owner_to_store(&self, id: &str) -> Option<Owner> {
+        if !self.supports_owners || !self.groups.budget().stores_owners() {
+            return None;
+        }
+        let shares = self.charges.get(id).into_iter().flat_map(|charge| &charge.shares);
+        let largest = shares.max_by_key(|(_, bytes)| *bytes).map(|(owner, _)| *owner);
+        largest.into_iter().chain([self.sender.owner]).find(|owner| *owner != Owner::UNKNOWN)
+    }
+
+    /// Sets the owner if `change` is the record of a classic group.
+    pub(super) fn set_owner(&self, change: &mut Change) {
+        if let Change::Group { group, metadata: Some(metadata) } = change {
+            metadata.owner = self.owner_to_store(group).unwrap_or_default();
         }
     }
 
@@ -223,7 +243,7 @@ impl GroupShard {
             Some(charge) => charge,
             None => {
                 if owner == Owner::UNKNOWN {
-                    owner = self.decided.owner_of_offsets(id);
+                    owner = self.decided.owner(id);
                 }
                 charges.entry(id.into()).or_default()
             }

@@ -155,6 +155,7 @@ impl Group {
             members: members
                 .map(|member| member.record(self.protocol.as_ref(), assignment(member)))
                 .collect(),
+            owner: Default::default(),
         }
     }
 

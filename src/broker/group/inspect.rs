@@ -292,6 +292,7 @@ mod tests {
                 leader: None,
                 state_timestamp_ms: 0,
                 members: vec![member],
+                owner: Default::default(),
             });
             shown(&Change::Group { group: "g".into(), metadata }).1["members"][0].take()
         };

@@ -2,8 +2,8 @@
 //!
 //! A key begins with its type: 0 and 1 are offsets, 2 is the metadata of a classic group; others
 //! belong to the newer group protocols. A value begins with its version. Groups are written with
-//! version 3. Offsets are written with version 4 if they store a topic ID, and otherwise with 3, or
-//! with 1 if they expire at a set time. All versions are read.
+//! version 4 if they store an owner, and otherwise with 3. Offsets are written with version 4 if they
+//! store a topic ID, and otherwise with 3, or with 1 if they expire at a set time. All versions are read.
 
 use std::str;
 
@@ -31,7 +31,7 @@ const TOPIC_ID_TAG: u32 = 0;
 // Differs from Kafka, which skips these tags, and stores no topic ID with an expiry time.
 const EXPIRY_TAG: u32 = 10_000;
 const MIRROR_TAG: u32 = 10_001;
-const OWNER_TAG: u32 = 10_002;
+pub(super) const OWNER_TAG: u32 = 10_002;
 
 impl Change {
     /// The record that says this.
@@ -104,11 +104,7 @@ fn encode_flexible_offset(offset: &CommittedOffset, topic: TopicId) -> Bytes {
     let owner = offset.owner.stored();
     let optional = [expires.is_some(), offset.mirror.is_some(), owner.is_some()];
     value.put_u8(1 + optional.into_iter().map(u8::from).sum::<u8>());
-    let mut put_field = |tag: u32, field: &[u8]| {
-        put_varint(&mut value, tag as usize);
-        put_varint(&mut value, field.len());
-        value.put_slice(field);
-    };
+    let mut put_field = |tag: u32, field: &[u8]| put_tagged_field(&mut value, tag, field);
     put_field(TOPIC_ID_TAG, topic.0.as_bytes());
     if let Some(expires) = expires {
         put_field(EXPIRY_TAG, &expires.to_be_bytes());
@@ -165,6 +161,9 @@ fn decode_offset(bytes: Bytes) -> Result<CommittedOffset, ReplayError> {
 }
 
 fn encode_group(group: &GroupMetadata) -> Bytes {
+    if let Some(owner) = group.owner.stored() {
+        return encode_flexible_group(group, owner);
+    }
     let mut value = BytesMut::new();
     value.put_i16(GROUP_VALUE);
     put_string(&mut value, &group.protocol_type);
@@ -186,6 +185,31 @@ fn encode_group(group: &GroupMetadata) -> Bytes {
     value.freeze()
 }
 
+fn encode_flexible_group(group: &GroupMetadata, owner: [u8; 8]) -> Bytes {
+    let mut value = BytesMut::new();
+    value.put_i16(FIRST_FLEXIBLE_VALUE);
+    put_compact_string(&mut value, Some(&group.protocol_type));
+    value.put_i32(group.generation);
+    put_compact_string(&mut value, group.protocol.as_ref());
+    put_compact_string(&mut value, group.leader.as_ref());
+    value.put_i64(group.state_timestamp_ms);
+    put_varint(&mut value, group.members.len() + 1);
+    for member in &group.members {
+        put_compact_string(&mut value, Some(&member.id));
+        put_compact_string(&mut value, member.instance.as_ref());
+        put_compact_string(&mut value, Some(&member.client_id));
+        put_compact_string(&mut value, Some(&member.client_host));
+        value.put_i32(member.rebalance_timeout_ms);
+        value.put_i32(member.session_timeout_ms);
+        put_compact_bytes(&mut value, &member.subscription);
+        put_compact_bytes(&mut value, &member.assignment);
+        put_varint(&mut value, 0);
+    }
+    put_varint(&mut value, 1);
+    put_tagged_field(&mut value, OWNER_TAG, &owner);
+    value.freeze()
+}
+
 fn decode_group(bytes: Bytes) -> Result<GroupMetadata, ReplayError> {
     let (mut value, version) = Reader::of_value(bytes)?;
     let protocol_type = value.string()?;
@@ -199,8 +223,22 @@ fn decode_group(bytes: Bytes) -> Result<GroupMetadata, ReplayError> {
     for _ in 0..count {
         members.push(decode_member(&mut value, version)?);
     }
-    value.tagged_fields()?;
-    Ok(GroupMetadata { protocol_type, generation, protocol, leader, state_timestamp_ms, members })
+    let mut owner = Owner::UNKNOWN;
+    value.each_tagged_field(|tag, mut field| {
+        if tag == OWNER_TAG {
+            owner = Owner(field.i64()?.cast_unsigned());
+        }
+        Ok(())
+    })?;
+    Ok(GroupMetadata {
+        protocol_type,
+        generation,
+        protocol,
+        leader,
+        state_timestamp_ms,
+        members,
+        owner,
+    })
 }
 
 fn decode_member(value: &mut Reader, version: i16) -> Result<MemberMetadata, ReplayError> {
@@ -241,6 +279,24 @@ pub(super) fn put_varint(buffer: &mut impl BufMut, mut number: usize) {
         number >>= 7;
     }
     buffer.put_u8(number as u8);
+}
+
+pub(super) fn put_tagged_field(buffer: &mut impl BufMut, tag: u32, field: &[u8]) {
+    put_varint(buffer, tag as usize);
+    put_varint(buffer, field.len());
+    buffer.put_slice(field);
+}
+
+fn put_compact_string(buffer: &mut BytesMut, text: Option<&Str>) {
+    match text {
+        Some(text) => put_compact_bytes(buffer, text.as_bytes()),
+        None => put_varint(buffer, 0),
+    }
+}
+
+fn put_compact_bytes(buffer: &mut BytesMut, bytes: &[u8]) {
+    put_varint(buffer, bytes.len() + 1);
+    buffer.put_slice(bytes);
 }
 
 fn put_nullable(buffer: &mut BytesMut, text: Option<&Str>) {

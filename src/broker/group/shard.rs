@@ -83,8 +83,9 @@ pub(super) struct Cx<'a> {
 
 impl Cx<'_> {
     /// Decides `changes`: applies and appends them, all or none.
-    pub(super) fn write(&mut self, changes: Vec<Change>) {
-        for change in &changes {
+    pub(super) fn write(&mut self, mut changes: Vec<Change>) {
+        for change in &mut changes {
+            self.accounts.set_owner(change);
             self.state.apply(change);
         }
         let records = changes.iter().map(Change::encode).collect();
@@ -251,6 +252,7 @@ impl Shard for GroupShard {
     }
 
     fn metadata_changed(&mut self, image: &Arc<MetadataImage>, now: Now, out: &mut Effects<Self>) {
+        self.accounts.supports_owners = image.supports_owners();
         self.set_image(image, now);
         self.topics_changed(image, now, out);
     }

@@ -38,6 +38,8 @@ pub(super) struct GroupMetadata {
     /// Since when the group is in its state; -1 where an old version did not say.
     pub(super) state_timestamp_ms: i64,
     pub(super) members: Vec<MemberMetadata>,
+    /// Whom the group is charged to after a load.
+    pub(super) owner: Owner,
 }
 
 /// The topic that an offset was committed for.
@@ -203,8 +205,13 @@ impl State {
         committed.into_iter().chain(self.pending.offsets(group, topic, partition))
     }
 
-    /// The owner of the group's first committed offset.
-    pub(super) fn owner_of_offsets(&self, group: &str) -> Owner {
+    /// The owner in the group's record, or else that of its first committed offset.
+    pub(super) fn owner(&self, group: &str) -> Owner {
+        let classic = self.groups.get(group).map(|record| record.owner);
+        let stored = classic.or_else(|| Some(self.consumers.get(group)?.owner()));
+        if let Some(owner) = stored.filter(|owner| *owner != Owner::UNKNOWN) {
+            return owner;
+        }
         let first = self.offsets.get(group).and_then(|topics| topics.get_min()?.1.get_min());
         first.map_or(Owner::UNKNOWN, |(_, offset)| offset.owner)
     }

@@ -177,6 +177,7 @@ mod tests {
     use super::*;
     use crate::{
         base::TopicId,
+        budget::Owner,
         group::{
             Str,
             consumer::state::{GroupEpoch, Resolved, TargetEpoch},
@@ -198,7 +199,11 @@ mod tests {
         };
         for (change, kind, field, expected) in [
             (
-                Change::GroupEpoch(Some(GroupEpoch { epoch: 2, metadata_hash: i64::MIN })),
+                Change::GroupEpoch(Some(GroupEpoch {
+                    epoch: 2,
+                    metadata_hash: i64::MIN,
+                    owner: Owner(7),
+                })),
                 "metadata",
                 "metadata_hash",
                 json!(i64::MIN),

@@ -73,7 +73,8 @@ impl GroupShard {
         }
         // A rebalance leaves an incomplete assignment. A hash that does not match has it recomputed.
         let metadata_hash = if is_stable { update.group.metadata_hash(image) } else { 0 };
-        update.push(Change::GroupEpoch(Some(GroupEpoch { epoch, metadata_hash })));
+        let owner = update.group.owner();
+        update.push(Change::GroupEpoch(Some(GroupEpoch { epoch, metadata_hash, owner })));
         update.push(Change::TargetEpoch(Some(TargetEpoch { epoch, timestamp_ms: 0 })));
         Ok(())
     }
@@ -110,7 +111,8 @@ impl GroupShard {
             // partitions of a departed member unassigned.
             classic.leader = None;
         }
-        let record = classic.record(|member| member.assignment.clone());
+        let mut record = classic.record(|member| member.assignment.clone());
+        self.accounts.set_owner(&mut record);
         update.delete_group();
         update.records.push(record.encode());
         self.decided.apply(&record);

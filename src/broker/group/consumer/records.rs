@@ -12,12 +12,13 @@ use super::state::{
     TargetEpoch, by_topic,
 };
 use crate::{
+    budget::Owner,
     coordinator::{Record, ReplayError},
     group::{
         Str,
         assignor::Assignment,
         member::Protocol,
-        records::{Reader, put_string, put_varint},
+        records::{OWNER_TAG, Reader, put_string, put_tagged_field, put_varint},
     },
 };
 
@@ -95,7 +96,10 @@ struct Writer(Vec<u8>);
 impl Writer {
     fn group_epoch(&mut self, group: &GroupEpoch) {
         self.0.put_i32(group.epoch);
-        self.tagged_i64(group.metadata_hash);
+        let Some(owner) = group.owner.stored() else { return self.tagged_i64(group.metadata_hash) };
+        self.varint(2);
+        put_tagged_field(&mut self.0, 0, &group.metadata_hash.to_be_bytes());
+        put_tagged_field(&mut self.0, OWNER_TAG, &owner);
     }
 
     fn target_epoch(&mut self, target: &TargetEpoch) {
@@ -247,7 +251,16 @@ pub(super) fn array<T, C: FromIterator<T>>(
 }
 
 fn group_epoch(value: &mut Reader) -> Decoded<GroupEpoch> {
-    Ok(GroupEpoch { epoch: value.i32()?, metadata_hash: tagged_i64(value)? })
+    let mut group = GroupEpoch { epoch: value.i32()?, metadata_hash: 0, owner: Owner::UNKNOWN };
+    value.each_tagged_field(|tag, mut field| {
+        match tag {
+            0 => group.metadata_hash = field.i64()?,
+            OWNER_TAG => group.owner = Owner(field.i64()?.cast_unsigned()),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    Ok(group)
 }
 
 fn target_epoch(value: &mut Reader) -> Decoded<TargetEpoch> {

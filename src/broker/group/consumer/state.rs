@@ -13,6 +13,7 @@ use imbl::OrdMap;
 use super::size::Sizes;
 use crate::{
     base::TopicId,
+    budget::Owner,
     group::{Str, assignor::Assignment, member::Protocol},
 };
 
@@ -118,6 +119,8 @@ pub(super) struct GroupEpoch {
     pub(super) epoch: i32,
     /// Of the ids and partition counts of the subscribed topics.
     pub(super) metadata_hash: i64,
+    /// Whom the group is charged to after a load.
+    pub(super) owner: Owner,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -182,6 +185,10 @@ pub(in crate::group) struct ConsumerGroup {
 impl ConsumerGroup {
     pub(super) fn epoch(&self) -> i32 {
         self.group_epoch.map_or(INITIAL_EPOCH, |group| group.epoch)
+    }
+
+    pub(in crate::group) fn owner(&self) -> Owner {
+        self.group_epoch.map_or(Owner::UNKNOWN, |group| group.owner)
     }
 
     pub(super) fn assignment_epoch(&self) -> i32 {

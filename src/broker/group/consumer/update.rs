@@ -186,8 +186,8 @@ impl Update {
         let metadata_hash = self.group.metadata_hash(&environment.image);
         let stored_hash = self.group.group_epoch.map_or(0, |group| group.metadata_hash);
         if is_needed || metadata_hash != stored_hash {
-            let epoch = self.group.epoch().saturating_add(1);
-            self.push(Change::GroupEpoch(Some(GroupEpoch { epoch, metadata_hash })));
+            let (epoch, owner) = (self.group.epoch().saturating_add(1), self.group.owner());
+            self.push(Change::GroupEpoch(Some(GroupEpoch { epoch, metadata_hash, owner })));
         }
     }
 
@@ -307,7 +307,16 @@ impl GroupShard {
     }
 
     /// Makes the update the decided state and appends its records in one batch.
-    pub(super) fn write_update(&mut self, update: Update, out: &mut Effects<Self>) {
+    pub(super) fn write_update(&mut self, mut update: Update, out: &mut Effects<Self>) {
+        if !update.records.is_empty()
+            && !update.group.is_empty()
+            && let Some(owner) = self.accounts.owner_to_store(&update.id)
+            && owner != update.group.owner()
+        {
+            let epoch = update.group.epoch();
+            let metadata_hash = update.group.group_epoch.map_or(0, |group| group.metadata_hash);
+            update.push(Change::GroupEpoch(Some(GroupEpoch { epoch, metadata_hash, owner })));
+        }
         let Update { id, group, records, has_checked_metadata } = update;
         if group.is_empty() {
             self.environment.up_to_date.remove(&id);

@@ -401,6 +401,7 @@ fn records_read_back_as_they_were_written() {
         leader: Some("m".into()),
         state_timestamp_ms: 4,
         members: vec![member.clone(), MemberMetadata { instance: None, ..member }],
+        owner: Default::default(),
     };
     let offset = |expire_timestamp_ms, leader_epoch| CommittedOffset {
         offset: 5,
@@ -419,7 +420,9 @@ fn records_read_back_as_they_were_written() {
         partition: 1,
         offset,
     };
+    let owned = GroupMetadata { owner: crate::budget::Owner(7), ..metadata.clone() };
     let changes = [
+        Change::Group { group: group.clone(), metadata: Some(owned) },
         Change::Group { group: group.clone(), metadata: Some(metadata) },
         Change::Group { group: group.clone(), metadata: None },
         of(Some(offset(None, 9))),
