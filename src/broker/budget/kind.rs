@@ -4,6 +4,8 @@ use crate::config::BudgetConfig;
 
 /// The memory limit of a node whose limit is neither detected nor configured, as when it is embedded.
 const ASSUMED_MEMORY_BYTES: u64 = 16 << 30;
+/// What a node needs apart from its clients' state: thread stacks, the metadata store and buffers.
+const NODE_RESERVE_BYTES: u64 = 256 << 20;
 /// Prometheus has to scrape the series, so this default does not grow with the memory.
 const TELEMETRY_DEFAULT_MAX_BYTES: u64 = 128 << 20;
 
@@ -76,9 +78,10 @@ impl Kind {
         }
     }
 
-    /// The configured limit, or this kind's share of the memory limit.
+    /// The configured limit, or this kind's share of the memory beyond the node's reserve.
     pub(crate) fn limit(self, config: &BudgetConfig) -> u64 {
         let memory = memory_limit(config);
+        let memory = memory - NODE_RESERVE_BYTES.min(memory / 2);
         let (configured, default) = match self {
             Self::Producers => (config.producers_bytes, memory / 8),
             Self::TransactionalIds => (config.transactional_ids_bytes, memory / 16),
@@ -95,7 +98,7 @@ impl Kind {
     }
 }
 
-/// The memory that the default limits are shares of.
+/// The memory that the node may use.
 pub(crate) fn memory_limit(config: &BudgetConfig) -> u64 {
     config.memory_limit_bytes.map_or(ASSUMED_MEMORY_BYTES, i64::unsigned_abs)
 }

@@ -52,8 +52,13 @@ fn the_stored_hash_of_a_principal_never_changes() {
 #[test]
 fn the_default_limits_leave_memory_for_requests_and_buffers() {
     let mut config = BudgetConfig::resolve(BrokerLayers::DEFAULTS);
-    config.memory_limit_bytes = Some(512 << 20);
-    assert_eq!(Kind::ALL.map(|kind| kind.limit(&config) >> 20), [64, 32, 16, 32, 64, 16, 16, 128]);
+    let mut limits_mib = |memory_mib: i64| {
+        config.memory_limit_bytes = Some(memory_mib << 20);
+        Kind::ALL.map(|kind| kind.limit(&config) >> 20)
+    };
+    assert_eq!(limits_mib(256), [16, 8, 4, 8, 16, 4, 4, 32]);
+    assert_eq!(limits_mib(512), [32, 16, 8, 16, 32, 8, 8, 64]);
+    assert_eq!(limits_mib(8_192), [992, 496, 248, 496, 992, 128, 248, 1_984]);
     assert!(Kind::ALL.iter().all(|kind| BudgetConfig::KEYS.contains(&kind.key())));
 }
 
