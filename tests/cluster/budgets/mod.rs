@@ -2,6 +2,7 @@
 //!
 //! Each scenario runs with a small configured budget, and in `long` with the default one.
 
+mod combined;
 mod failover;
 mod requests;
 mod server;
@@ -124,8 +125,8 @@ impl State {
     async fn assert_another_principal_works(self, server: &Server, id: usize) {
         let stream = &mut server.connect("admin").await;
         match self {
-            // These are not divided between principals, but other kinds of metadata are unaffected.
-            Acls | Partitions => {
+            // Administrators have one share for ACLs, but other kinds of metadata are unaffected.
+            Acls => {
                 configure(stream, (2, TOPIC), "retention.ms", &id.to_string()).await.unwrap();
                 Tokens.create(stream, id, 1).await.unwrap();
                 Producers.create(stream, id, 1).await.unwrap();
@@ -180,21 +181,19 @@ async fn offer_ten_times_the_limit(state: State, size: usize, settings: &[(&str,
     }
     state.assert_another_principal_works(&server, OTHER).await;
 
+    if budget == "producers" {
+        server.wait_for_producer_owners().await;
+    }
     let server = server.restart().await;
-    // An open transaction's partitions get their producer state only with its markers.
-    if has_errors && state != Markers {
-        let is_loaded = async || match server.metric("used_bytes", budget).await >= used {
-            true => Ok(()),
-            false => Err(ResponseError::CoordinatorLoadInProgress),
-        };
-        retry(is_loaded).await.unwrap();
+    if has_errors {
+        server.wait_for_usage(budget, used).await;
     }
     let mut stream = server.connect("alice").await;
     let accepted = state.flood(&mut stream, 10 * requests..11 * requests, size).await;
     assert!(server.metric("used_bytes", budget).await <= limit);
-    if matches!(state, TransactionalIds | PendingOffsets | Offsets | Acls | Tokens | Partitions) {
-        assert_eq!(accepted, 0, "the principal got a new share");
-    }
+    // The first groups are stored without an owner.
+    let allowed = if budget == "groups" { requests.div_ceil(64) } else { 0 };
+    assert!(!has_errors || accepted <= allowed, "the restart admitted {accepted} more requests");
     state.assert_another_principal_works(&server, OTHER + 1).await;
 
     // Raising the limit takes effect immediately.
@@ -223,6 +222,11 @@ macro_rules! scenarios {
             async fn $name() {
                 offer_ten_times_the_limit($state, $large, &[]).await;
             })+
+
+            #[tokio::test]
+            async fn all_budgets_together() {
+                combined::fill_all_budgets_and_restart().await;
+            }
         }
     };
 }

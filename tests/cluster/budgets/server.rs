@@ -10,10 +10,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::common::{
-    LONG,
-    secure::{PLAIN_USERS, plain_login},
-};
+use crate::common::{LONG, eventually, secure::plain_login};
+
+const PLAIN_USERS: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required \
+    user_admin=\"admin-secret\" user_alice=\"alice-secret\" user_bob=\"bob-secret\";";
 
 const SETTINGS: &[(&str, &str)] = &[
     ("node.id", "1"),
@@ -22,7 +22,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("sasl.enabled.mechanisms", "PLAIN"),
     ("listener.name.sasl_plaintext.plain.sasl.jaas.config", PLAIN_USERS),
     ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
-    ("super.users", "User:admin;User:alice"),
+    ("super.users", "User:admin;User:alice;User:bob"),
     ("delegation.token.secret.key", "the secret key"),
     ("ottla.audit.destination", "none"),
     ("ottla.cluster.listener", "127.0.0.1:0"),
@@ -53,6 +53,34 @@ impl Server {
     pub(super) async fn restart(mut self) -> Self {
         self.process.kill().await.unwrap();
         Self::run(Arc::clone(&self.root)).await
+    }
+
+    /// Waits for the background write of the owners of all producers, at 28 bytes each.
+    pub(super) async fn wait_for_producer_owners(&self) {
+        let producers = self.metric("used_bytes", "producers").await / 400;
+        let is_written = || {
+            let logs = fs::read_dir(self.root.path().join("data")).unwrap().flatten();
+            let files = logs.flat_map(|log| log.path().join("ottla-producer-owners").metadata());
+            (files.map(|file| file.len()).sum::<u64>() >= 28 * producers).then_some(())
+        };
+        eventually("the node stores the owners of its producers", is_written).await;
+    }
+
+    /// Waits until the node has loaded `bytes` of a budget.
+    pub(super) async fn wait_for_usage(&self, budget: &str, bytes: u64) {
+        let deadline = Instant::now() + 10 * LONG;
+        while self.metric("used_bytes", budget).await < bytes {
+            assert!(Instant::now() < deadline, "the node did not load {bytes} bytes of {budget}");
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// The size of the data segment, and the peak of the resident memory.
+    pub(super) fn memory(&self) -> String {
+        let path = format!("/proc/{}/status", self.process.id().unwrap());
+        let status = fs::read_to_string(path).unwrap();
+        let lines = status.lines().filter(|it| it.starts_with("VmData") || it.starts_with("VmHWM"));
+        lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
     }
 
     async fn run(root: Arc<TempDir>) -> Self {
