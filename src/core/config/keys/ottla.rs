@@ -179,7 +179,8 @@ definitions! {
         "Minimum time between the starts of two scrubs of a log directory";
     "ottla.memory.limit.bytes": Long = None, at_least(1), Medium, ReadOnly,
         "Memory that the default budgets and buffer sizes are shares of; defaults to the lowest of \
-         the cgroup limit, the process's data and address space limits, and the machine's memory";
+         the cgroup limit, the process's data and address space limits, and the machine's memory. \
+         The budgets first subtract 256 MiB, or half of a limit below 512 MiB";
     "ottla.metrics.max.group.lag.series": Int = Some("10000"), at_least(0), Low, ClusterWide,
         "Series of consumer lag that a node exports; beyond this, partitions and then groups are \
          added up";
