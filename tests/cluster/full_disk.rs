@@ -153,6 +153,35 @@ async fn each_way_to_delete_frees_space_before_the_next_retention_check() {
     node.stop().await;
 }
 
+/// Offset commits can leave this little space, and only compaction removes them.
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_frees_a_disk_with_less_space_than_one_segment() {
+    // The records are mostly in closed segments, or all in active ones.
+    for (topics, records) in [(1, 72), (8, 9)] {
+        let machine = small_machine();
+        let settings = [SETTINGS, &[("log.cleaner.backoff.ms", "100")]].concat();
+        let node = TestCluster::standalone(&machine, &settings).await;
+        let topics: Vec<_> = (0..topics).map(|number| format!("t{number}")).collect();
+        for topic in &topics {
+            node.create_topic(topic).await;
+            for _ in 0..records {
+                let record = record("key", Some(vec![7; 100_000]), 1);
+                assert!(node.produce(topic, [record]).await[0].is_ok());
+            }
+        }
+        let used_bytes = VOLUME_BYTES - free_bytes(machine.first());
+        machine.first().set_capacity(Some(used_bytes + MIB / 2));
+        node.set(Resource::Broker(1), "ottla.log.reserve.bytes", "4194304").await;
+        is_blocked(&node, true).await;
+        for topic in &topics {
+            node.set(Resource::Topic(topic.clone()), "cleanup.policy", "compact").await;
+        }
+        is_blocked(&node, false).await;
+        assert!(!node.consume("t0").await.is_empty());
+        node.stop().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_batch_is_not_overtaken_by_its_producers_next_one() {
     let machine = small_machine();

@@ -20,6 +20,9 @@ use super::{
 };
 use crate::base::Offset;
 
+/// Compacting a smaller active segment frees too little to pay for its successor's files.
+const RECLAIM_MIN_BYTES: u32 = 128 << 10;
+
 /// How to compact.
 #[derive(Debug, Clone, Copy)]
 pub struct Compact {
@@ -115,6 +118,19 @@ impl Log {
     pub(crate) fn compacted_to(&self) -> Offset {
         let damaged = self.damaged_ranges();
         damaged.iter().map(|range| range.offsets.start).fold(self.clean_to(), Offset::min)
+    }
+
+    /// On a full volume, makes the active segment cleanable, because no append will roll it. Blocks.
+    pub(crate) fn roll_to_reclaim(&self, now_ms: i64) -> Result<(), LogError> {
+        if !self.is_volume_full() || self.is_damaged() {
+            return Ok(());
+        }
+        let active = Arc::clone(self.state.read().active());
+        if active.size_bytes() >= RECLAIM_MIN_BYTES {
+            self.roll_below(self.log_end_offset(), now_ms)?;
+        }
+        // Only segments below the recovery point are cleanable.
+        self.flush().map(drop)
     }
 
     /// Closes the active segment if it keeps compaction from reaching `target`.

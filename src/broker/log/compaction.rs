@@ -348,7 +348,7 @@ impl Compaction {
         let Some(mut group) = under_way.take() else {
             let Some(range) = groups.pop_front() else { return Ok(self.finish(filter.end)?) };
             let bytes = segments[range.clone()].iter().map(|(old, _)| old.size_bytes());
-            make_sure_of_room(&log, bytes.map(u64::from).sum())?;
+            check_space(&log, bytes.map(u64::from).sum())?;
             let base = segments[range.start].0.base;
             let Some(output) = Output::begin(&log, base, &self.config)? else {
                 return Ok(self.end(0));
@@ -536,12 +536,13 @@ fn place_of(log: &Log, old: &[(Arc<Segment>, Offset)]) -> Option<usize> {
     same.then_some(at)
 }
 
-/// A compaction must not be what fills the disk: whoever writes would be stopped by it.
-fn make_sure_of_room(log: &Log, needed_bytes: u64) -> Result<(), CompactError> {
+/// Keeps a compaction from filling the disk. If the disk is full already, the compaction proceeds,
+/// because its output is usually far smaller than `needed_bytes` and each write is checked.
+fn check_space(log: &Log, needed_bytes: u64) -> Result<(), CompactError> {
     let space = log.disk.run(Operation::Read, &log.name, Dir::space)?;
     let floor_bytes = log.disk.volume.reserve.lock().floor_bytes(Writer::Replica);
     let usable_bytes = space.usable_bytes.saturating_sub(floor_bytes);
-    if usable_bytes >= needed_bytes {
+    if usable_bytes >= needed_bytes || (log.is_volume_full() && space.usable_bytes > 0) {
         return Ok(());
     }
     Err(CompactError::NoRoom { log: Arc::clone(&log.name), needed_bytes, usable_bytes })

@@ -25,6 +25,7 @@ pub(super) struct Output {
     segment: Segment,
     files: [Arc<dyn File>; 4],
     buffer: Vec<u8>,
+    writer: Writer,
     written_bytes: u64,
     changed: bool,
     /// Where the markers are that were kept.
@@ -58,12 +59,14 @@ impl Output {
             files.extend(log.disk.run_optional(Operation::Open, &cleaned, open)?);
         }
         let Ok(files) = <[Arc<dyn File>; 4]>::try_from(files) else { return Ok(None) };
+        let reclaims = suffix == CLEANED && log.is_volume_full();
         Ok(Some(Self {
             log: Arc::clone(log),
             config: Arc::clone(config),
             segment: Segment::empty(&log.disk, &log.name, base),
             files,
             buffer: Vec::new(),
+            writer: if reclaims { Writer::Reclaim } else { Writer::Replica },
             written_bytes: 0,
             changed: false,
             markers: BTreeSet::new(),
@@ -117,7 +120,7 @@ impl Output {
     }
 
     fn write(&mut self) -> Result<(), LogError> {
-        self.log.admit(Writer::Replica, self.buffer.len())?;
+        self.log.admit(self.writer, self.buffer.len())?;
         self.files[0]
             .write_at(self.written_bytes, &mut [IoSlice::new(&self.buffer)])
             .map_err(|error| self.failed(Operation::Write, error))?;

@@ -25,16 +25,19 @@ pub(crate) enum Writer {
     Replica,
     /// A coordinator or a transaction marker, also on a follower.
     Internal,
+    /// Compaction while producers are stopped. Nothing else frees what coordinators have written.
+    Reclaim,
 }
 
 impl Writer {
-    /// The quarters of the reserve that this writer leaves free.
-    const fn quarters(self) -> u64 {
+    /// The part of `reserve` that this writer leaves free.
+    const fn floor(self, reserve: u64) -> u64 {
         match self {
-            Self::Producer => 4,
-            Self::CatchUp => 3,
-            Self::Replica => 2,
-            Self::Internal => 1,
+            Self::Producer => reserve,
+            Self::CatchUp => reserve / 4 * 3,
+            Self::Replica => reserve / 2,
+            Self::Internal => reserve / 4,
+            Self::Reclaim => reserve / 64,
         }
     }
 }
@@ -116,7 +119,7 @@ impl Reserve {
     pub(super) fn floor_bytes(&self, writer: Writer) -> u64 {
         match writer {
             Writer::Producer => self.bytes(),
-            _ => self.bytes().min(default_bytes(self.total_bytes())) / 4 * writer.quarters(),
+            _ => writer.floor(self.bytes().min(default_bytes(self.total_bytes()))),
         }
     }
 
@@ -181,12 +184,16 @@ impl Reserve {
         }
         if let Some((total, free)) = capacity.inodes {
             let reserved = if self.bytes() == 0 { 0 } else { scaled(total, 1_024, 100_000) };
-            let needed = (reserved / 4 * writer.quarters()).max(1);
+            let needed = writer.floor(reserved).max(1);
             if free < needed {
                 return Err(Shortage::Inodes { free, needed });
             }
         }
-        if self.is_exhausted { Err(Shortage::Exhausted) } else { Ok(()) }
+        // Exhaustion ends only when the ballast fits again, which may need a compaction.
+        if self.is_exhausted && writer != Writer::Reclaim {
+            return Err(Shortage::Exhausted);
+        }
+        Ok(())
     }
 }
 
@@ -223,6 +230,8 @@ mod tests {
         let writers = [Writer::Producer, Writer::CatchUp, Writer::Replica, Writer::Internal];
         assert_eq!(writers.map(|writer| fill(&mut reserve, writer)), [85, 3, 4, 6]);
         assert_eq!(reserve.admitted_bytes(), 98 * MIB);
+        reserve.handle_exhausted();
+        assert_eq!(fill(&mut reserve, Writer::Reclaim), 1);
     }
 
     #[test]

@@ -103,6 +103,8 @@ impl Metrics {
 struct Uncleanable {
     config: Arc<LogConfig>,
     log_start_offset: Offset,
+    /// A compaction may use more space once the volume is full.
+    is_volume_full: bool,
     /// When to try again all the same.
     until: Option<Instant>,
 }
@@ -113,6 +115,7 @@ impl Uncleanable {
         self.until.is_none_or(|until| now < until)
             && *self.config == *log.config()
             && self.log_start_offset == log.log_start_offset()
+            && (self.until.is_none() || self.is_volume_full == log.is_volume_full())
     }
 }
 
@@ -370,7 +373,9 @@ impl Cleaner {
             }
         };
         let (config, log_start_offset) = (log.config(), log.log_start_offset());
-        self.uncleanable.insert(partition.id(), Uncleanable { config, log_start_offset, until });
+        let is_volume_full = log.is_volume_full();
+        let uncleanable = Uncleanable { config, log_start_offset, is_volume_full, until };
+        self.uncleanable.insert(partition.id(), uncleanable);
         self.metrics.uncleanable.increment(1);
     }
 }
@@ -383,6 +388,8 @@ fn needs_clock(partition: &Partition) -> bool {
 /// The candidates that have something to compact, with their dirtiness. Blocks.
 fn scan(candidates: Vec<Arc<Partition>>, now_ms: i64) -> Vec<(Dirtiness, Arc<Partition>)> {
     let dirty = candidates.into_iter().filter_map(|partition| {
+        // The next scan retries a lack of space. The directory logs any other failure.
+        drop(partition.log().roll_to_reclaim(now_ms));
         let dirtiness = partition.log().dirtiness(now_ms, partition.stable_end())?;
         Some((dirtiness, partition))
     });
