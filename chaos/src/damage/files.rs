@@ -84,8 +84,9 @@ const IN_METADATA_STORE: [(&str, FileKind); 4] = [
     ("", FileKind::MetadataOther),
 ];
 
-/// Parts of the paths of files that hold no state: locks, temporary files and files set aside.
-const IGNORED: [&str; 11] = [
+/// Parts of the paths of files that hold no state: ballast, locks, temporary files and files set aside.
+const IGNORED: [&str; 12] = [
+    "/ottla-ballast/",
     ".lock",
     ".tmp",
     ".cleaned",
