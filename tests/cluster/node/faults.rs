@@ -135,8 +135,7 @@ async fn assert_refuses(served: &TestNode, told: &[&str]) {
     }
 }
 
-/// A producer gives up in the end. Once the disk works, all that was acknowledged is there, and more
-/// is taken.
+/// Checks that the node keeps every acknowledged record and accepts writes once its disk works again.
 async fn assert_recovers(machine: &Machine, served: TestNode) {
     // A client's producer tries as long as it may.
     let given_up =
