@@ -310,18 +310,34 @@ def _algorithms() -> Cases:
     }
     issuers = {label: ca(key=key) for label, key in keys.items()}
     for label, key in keys.items():
-        prefix = "stricter: " if label in ("P-521", "Ed448", "RSA-1024") else ""
+        prefix = "stricter: " if label in ("Ed448", "RSA-1024") else ""
         yield f"{prefix}{label} leaf", leaf(ROOT, key=key)
         yield f"{prefix}{label} issuer", leaf(issuers[label])
-    for label in ("P-256", "P-384", "RSA-2048"):
+    for label in ("P-256", "P-384", "P-521", "RSA-2048"):
         for digest in ("SHA1", "SHA384", "SHA512"):
-            prefix = "stricter: " if digest == "SHA1" or (label, digest) == ("P-384", "SHA512") else ""
+            prefix = "stricter: " if digest == "SHA1" else ""
             yield f"{prefix}{label} with {digest}", leaf(issuers[label], digest=digest)
-    yield "forged with SHA512", leaf(replace(ROOT, key=keys["P-256"]), digest="SHA512")
+    for label, curve in {"P-256": ec.SECP256R1, "P-384": ec.SECP384R1, "P-521": ec.SECP521R1}.items():
+        yield f"{label} forged with SHA512", leaf(replace(issuers[label], key=ec_key("forger", curve)), digest="SHA512")
+    unused = issue("CN=Unused", None, CA, key=keys["secp256k1"])
+    unknown = replace(unused, der=unused.der.replace(oid("1.3.132.0.10"), oid("1.3.132.0.99")))
+    yield "unused certificate with secp256k1", Chain([leaf(ROOT), unused], [ROOT])
+    yield "unused certificate with an unknown curve", Chain([leaf(ROOT), unknown], [ROOT])
     yield "MD5", leaf(issuers["RSA-2048"], digest="MD5")
     yield "root with SHA-1", leaf(issue("CN=Old root", None, CA, digest="SHA1"))
-    yield "RSA-PSS", leaf(issuers["RSA-2048"], pss_salt=32)
-    yield "stricter: RSA-PSS with the longest salt", leaf(issuers["RSA-2048"], pss_salt=222)
+    for label, digest, pss in (
+        ("RSA-PSS", "SHA256", pki.Pss(32)),
+        ("RSA-PSS with the longest salt", "SHA256", pki.Pss(222)),
+        ("RSA-PSS with SHA384 and no salt", "SHA384", pki.Pss(0)),
+        ("RSA-PSS with SHA512 and the default salt", "SHA512", pki.Pss(20)),
+        ("RSA-PSS without null parameters", "SHA256", pki.Pss(32, null=b"")),
+        ("RSA-PSS with a misstated salt", "SHA256", pki.Pss(222, stated_salt=221)),
+        ("RSA-PSS with a negative salt", "SHA256", pki.Pss(222, stated_salt=-34)),
+        ("stricter: RSA-PSS with another hash for the mask", "SHA256", pki.Pss(32, mask_digest="SHA512")),
+    ):
+        yield label, leaf(issuers["RSA-2048"], digest=digest, pss=pss)
+    forger = replace(issuers["RSA-2048"], key=rsa.generate_private_key(65537, 2048))
+    yield "RSA-PSS forged", leaf(forger, pss=pki.Pss(222))
     yield "ECDSA with null parameters", leaf(ROOT, parameters=NULL)
     yield "two signature algorithms", leaf(ROOT, inner_digest="SHA384", version=1)
 
@@ -352,6 +368,7 @@ def _names() -> Cases:
         "CN=a&OU=b",
         "0.9.2342.19200300.100.1.25=test/2.5.4.5=17/2.5.4.9=High St/0.9.2342.19200300.100.1.1=ann",
         "CN=*.team.test",
+        f"2.40.1=a/2.999.1=b/2.25.{2**127}=c",
     ):
         yield f"subject {subject!a}", leaf(ROOT, subject=subject)
     # Updates of Java 17 differ on BMPString, and on non-ASCII text in these types.

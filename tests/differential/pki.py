@@ -20,6 +20,7 @@ UTF8, PRINTABLE, T61, IA5, GENERAL, UNIVERSAL, BMP = 12, 19, 20, 22, 27, 28, 30
 _CODECS = {T61: "latin-1", UNIVERSAL: "utf-32-be", BMP: "utf-16-be"}
 _ATTRIBUTES = {"CN": "2.5.4.3", "O": "2.5.4.10", "OU": "2.5.4.11", "E": "1.2.840.113549.1.9.1"}
 _ECDSA = {"SHA1": "1", "SHA256": "3.2", "SHA384": "3.3", "SHA512": "3.4"}
+_SHA2 = {"SHA256": 1, "SHA384": 2, "SHA512": 3}
 _RSA = {"MD5": 4, "SHA1": 5, "SHA256": 11, "SHA384": 12, "SHA512": 13}
 
 
@@ -117,19 +118,32 @@ def identity(chain: list[Certificate]) -> str:
     return pem("PRIVATE KEY", chain[0].pkcs8()) + bundle(chain)
 
 
-def _scheme(key: Key, digest: str, pss_salt: int | None) -> tuple[bytes, tuple[object, ...]]:
+@dataclass
+class Pss:
+    """The parameters of an RSA-PSS signature. `null` is written as the parameters of each hash."""
+
+    salt: int
+    stated_salt: int | None = None
+    mask_digest: str | None = None
+    null: bytes = NULL
+
+
+def _scheme(key: Key, digest: str, pss: Pss | None) -> tuple[bytes, tuple[object, ...]]:
     """The contents of the algorithm identifier, and the arguments of `key.sign`."""
     function = getattr(hashes, digest)()
     if isinstance(key, ec.EllipticCurvePrivateKey):
         return oid(f"1.2.840.10045.4.{_ECDSA[digest]}"), (ec.ECDSA(function, deterministic_signing=True),)
     if not isinstance(key, rsa.RSAPrivateKey):
         return oid("1.3.101.112" if isinstance(key, ed25519.Ed25519PrivateKey) else "1.3.101.113"), ()
-    if pss_salt is None:
+    if pss is None:
         return oid(f"1.2.840.113549.1.1.{_RSA[digest]}") + NULL, (padding.PKCS1v15(), function)
-    sha256 = sequence(oid("2.16.840.1.101.3.4.2.1"), NULL)
-    mask = sequence(oid("1.2.840.113549.1.1.8"), sha256)
-    parameters = sequence(tlv(0xA0, sha256), tlv(0xA1, mask), tlv(0xA2, integer(pss_salt)))
-    return oid("1.2.840.113549.1.1.10") + parameters, (padding.PSS(padding.MGF1(function), pss_salt), function)
+    mask_digest = pss.mask_digest or digest
+    own, masking = (sequence(oid(f"2.16.840.1.101.3.4.2.{_SHA2[one]}"), pss.null) for one in (digest, mask_digest))
+    mask = sequence(oid("1.2.840.113549.1.1.8"), masking)
+    stated = pss.salt if pss.stated_salt is None else pss.stated_salt
+    parameters = sequence(tlv(0xA0, own), tlv(0xA1, mask), b"" if stated == 20 else tlv(0xA2, integer(stated)))
+    scheme = padding.PSS(padding.MGF1(getattr(hashes, mask_digest)()), pss.salt)
+    return oid("1.2.840.113549.1.1.10") + parameters, (scheme, function)
 
 
 def issue(
@@ -141,7 +155,7 @@ def issue(
     serial: int = 1,
     years: tuple[int, int] = (2020, 2120),
     digest: str = "SHA256",
-    pss_salt: int | None = None,
+    pss: Pss | None = None,
     parameters: bytes = b"",
     inner_digest: str | None = None,
 ) -> Certificate:
@@ -149,12 +163,12 @@ def issue(
     subject = name(subject) if isinstance(subject, str) else subject
     key = key or ec_key(subject.hex())
     signer = issuer.key if issuer else key
-    algorithm, arguments = _scheme(signer, digest, pss_salt)
+    algorithm, arguments = _scheme(signer, digest, pss)
     times = [f"{year}0101000000Z".encode() for year in years]
     signed = sequence(
         tlv(0xA0, integer(version - 1)) if version > 1 else b"",
         integer(serial),
-        sequence(_scheme(signer, inner_digest or digest, pss_salt)[0], parameters),
+        sequence(_scheme(signer, inner_digest or digest, pss)[0], parameters),
         issuer.subject if issuer else subject,
         sequence(*(tlv(0x17, time[2:]) if time < b"2050" else tlv(0x18, time) for time in times)),
         subject,

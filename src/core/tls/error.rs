@@ -51,8 +51,8 @@ pub enum TlsError {
     #[error("{origin} contains no certificate that belongs to the private key")]
     NoCertificate { origin: String },
     #[error(
-        "the key in {origin} is not supported; use RSA with 2048 to 4096 bits, ECDSA with P-256 or \
-         P-384, or Ed25519"
+        "the key in {origin} is not supported; use RSA with 2048 to 4096 bits, ECDSA with P-256, \
+         P-384 or P-521, or Ed25519"
     )]
     UnsupportedKey { origin: String },
     #[error("the certificate in the key store is malformed; issue a new one")]

@@ -5,6 +5,7 @@ use x509_parser::{
     prelude::{AttributeTypeAndValue, FromDer as _, X509Certificate},
 };
 
+use super::pkix::dotted;
 use crate::{
     base::java_regex::{Replacement, RulePattern, TooComplex},
     security::Principal,
@@ -206,7 +207,7 @@ pub fn distinguished_name(certificate: &[u8]) -> Option<String> {
 }
 
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
-    let (id, value) = (attribute.attr_type().to_id_string(), attribute.attr_value());
+    let (id, value) = (dotted(attribute.attr_type().as_bytes()), attribute.attr_value());
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == id).map(|(_, keyword)| *keyword);
     let text = match value.tag() {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String => {

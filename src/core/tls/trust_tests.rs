@@ -11,7 +11,7 @@ use proptest::{prelude::*, sample::Index};
 use rustls::{
     CertificateError, Error, RootCertStore,
     client::danger::ServerCertVerifier as _,
-    crypto::ring::sign::any_supported_type,
+    crypto::ring::{default_provider, sign::any_supported_type},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -21,6 +21,7 @@ use super::{
     PrincipalMapper, ServerVerifier, Trust, certificate_problem, client_config,
     pkix::{Certificate, Peer, Role, TrustStore},
     server_config,
+    stores::identity,
     tests::handshake,
 };
 use crate::security::Properties;
@@ -60,22 +61,29 @@ impl Case {
         Self::named("P-256 leaf")
     }
 
-    /// Sends the chain unchanged. If ring cannot sign with its key, another key signs.
+    /// Sends the chain unchanged. If Ottla cannot sign with its key, another key signs.
     fn identity(&self) -> Arc<SingleCertAndKey> {
-        let load = |case: &Self| any_supported_type(&PrivateKeyDer::Pkcs8(der(&case.key).into()));
-        let key = load(self).or_else(|_| load(Self::valid())).unwrap();
+        let key = any_supported_type(&PrivateKeyDer::Pkcs8(der(&self.key).into()));
+        let key = key.unwrap_or_else(|_| {
+            let load = |case: &Self| identity(&case.settings_as(case, ""), &default_provider());
+            load(self).or_else(|_| load(Self::valid())).unwrap().unwrap().key
+        });
         Arc::new(CertifiedKey::new(certificates(&self.sent), key).into())
     }
 
     /// A valid identity, and this case's trust store.
     fn settings(&self, version: &str) -> Properties {
+        self.settings_as(Self::valid(), version)
+    }
+
+    fn settings_as(&self, owner: &Self, version: &str) -> Properties {
         let pem = |label: &str, id: &String| {
             format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", RECORDED.der[id])
         };
         let bundle = |ids: &[String]| ids.iter().map(|id| pem("CERTIFICATE", id)).collect();
         Properties::from_iter([
-            ("ssl.keystore.key", pem("PRIVATE KEY", &Self::valid().key)),
-            ("ssl.keystore.certificate.chain", bundle(&Self::valid().sent)),
+            ("ssl.keystore.key", pem("PRIVATE KEY", &owner.key)),
+            ("ssl.keystore.certificate.chain", bundle(&owner.sent)),
             ("ssl.truststore.certificates", bundle(&self.trusted)),
             ("ssl.client.auth", "required".to_owned()),
             ("ssl.enabled.protocols", version.to_owned()),
@@ -152,7 +160,8 @@ fn a_rejection_names_its_cause_and_remedy() {
         ("stricter: RSA-1024 issuer", "RSA of 1024 bits", "2048"),
         ("stricter: Ed448 leaf", "ed448", "P-256"),
         ("stricter: RSA-2048 with SHA1", "sha1WithRSA", "SHA-256"),
-        ("stricter: RSA-PSS with the longest salt", "rsassa-pss", "salt"),
+        ("stricter: RSA-PSS with another hash for the mask", "rsassa-pss", "mask"),
+        ("unused certificate with an unknown curve", "1.3.132.0.99", "P-256"),
         ("6 unordered intermediates", "too long", "in order"),
         ("many names and constraints", "too many names", "fewer"),
         ("many candidate paths", "too ambiguous", "only its issuers"),

@@ -88,3 +88,20 @@ pub(super) fn each(contents: &[u8], expected: u8) -> Option<Vec<&[u8]>> {
     let all = elements(contents)?.into_iter();
     all.map(|one| (identifier(&one) == Some(expected)).then_some(one.data)).collect()
 }
+
+/// The contents of an OID in dotted decimal, as Java writes it. x509-parser writes another text if the
+/// OID starts with 2.40 or more, or has an arc of over 64 bits. Arcs above 128 bits are written in
+/// hexadecimal after `#`, so that different OIDs never have the same text.
+pub(crate) fn dotted(contents: &[u8]) -> String {
+    let arcs =
+        contents.split_inclusive(|byte| *byte < 0x80).enumerate().map(|(position, bytes)| {
+            let add = |sum: u128, byte: &u8| Some(sum.checked_mul(128)? | u128::from(byte & 0x7f));
+            match (position, bytes.iter().try_fold(0, add)) {
+                (0, Some(both @ ..80)) => format!("{}.{}", both / 40, both % 40),
+                (0, Some(both)) => format!("2.{}", both - 80),
+                (_, Some(arc)) => arc.to_string(),
+                (_, None) => bytes.iter().map(|byte| format!("#{byte:02x}")).collect(),
+            }
+        });
+    arcs.collect::<Vec<_>>().join(".")
+}

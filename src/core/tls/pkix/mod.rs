@@ -7,15 +7,18 @@
 
 mod constraints;
 mod der;
+mod ecdsa;
 mod names;
 mod parsed;
 mod path;
 mod policies;
+mod pss;
 mod rejection;
 mod rules;
 mod signature;
 
 use super::distinguished_name;
+pub(super) use der::dotted;
 pub(super) use parsed::Certificate;
 pub(super) use path::TrustStore;
 pub use rejection::certificate_problem;

@@ -61,6 +61,9 @@ impl TrustStore {
             return Err(Fault::ChainSize.of(leaf));
         }
         let chain = sent().map(|der| Certificate::parse(der)).collect::<Result<Vec<_>, _>>()?;
+        for one in &chain {
+            one.key.check_curve_is_known().map_err(|fault| fault.of(&one.der))?;
+        }
         if self.0.iter().any(|one| one.der == chain[0].der) {
             // Differs from Kafka, which checks neither its validity nor its extended key usage.
             return peer.check_leaf(&chain[0]);

@@ -57,8 +57,8 @@ pub(super) enum Fault {
     #[error("has an unsupported key ({0}); reissue it with {SUPPORTED}")]
     Key(String),
     #[error(
-        "has an unsupported signature ({algorithm}, by the key type {key}); sign it with SHA-256 \
-         or SHA-384, and for RSA-PSS with a salt as long as the hash"
+        "has an unsupported signature ({algorithm}, by the key type {key}); sign it with SHA-256, \
+         SHA-384 or SHA-512, and for RSA-PSS use the same hash for the mask"
     )]
     Signature { algorithm: String, key: String },
     #[error(

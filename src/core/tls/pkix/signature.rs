@@ -2,12 +2,11 @@
 
 use std::sync::LazyLock;
 
-use libcrux_ecdsa::{DigestAlgorithm, p256};
 use rustls::{
-    CertificateError, DigitallySignedStruct, Error, PeerMisbehaved,
+    CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, SignatureScheme,
     client::danger::HandshakeSignatureValid,
     crypto::{self, WebPkiSupportedAlgorithms},
-    pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id},
+    pki_types::{SignatureVerificationAlgorithm, alg_id},
 };
 use x509_parser::{
     asn1_rs::Oid,
@@ -17,15 +16,33 @@ use x509_parser::{
 };
 
 use super::{
-    der::sequence,
+    der::{OID, only, sequence},
+    ecdsa::{self, P256_SHA512, P384_SHA512, P521_SHA256, P521_SHA384, P521_SHA512},
+    pss::Pss,
     rejection::{Fault, shortened},
 };
 
-pub(super) const SUPPORTED: &str = "RSA of 2048 to 8192 bits, P-256, P-384 or Ed25519";
+pub(super) const SUPPORTED: &str = "RSA of 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519";
 
-/// The algorithms of the crypto provider.
-pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| crypto::ring::default_provider().signature_verification_algorithms);
+/// The algorithms of the crypto provider, and the forms of ECDSA that it lacks.
+pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
+    let ring = crypto::ring::default_provider().signature_verification_algorithms;
+    // TLS 1.3 uses the first algorithm of a scheme. In TLS 1.2, a scheme does not fix the curve.
+    let sha512: [Algorithm; 3] = [&P521_SHA512, &P384_SHA512, &P256_SHA512];
+    let extended = ring.mapping.iter().map(|&(scheme, algorithms)| {
+        let added: Option<Algorithm> = match scheme {
+            SignatureScheme::ECDSA_NISTP256_SHA256 => Some(&P521_SHA256),
+            SignatureScheme::ECDSA_NISTP384_SHA384 => Some(&P521_SHA384),
+            _ => None,
+        };
+        (scheme, leak(algorithms.iter().copied().chain(added)))
+    });
+    let others: [Algorithm; 2] = [&P521_SHA256, &P521_SHA384];
+    WebPkiSupportedAlgorithms {
+        all: leak(ring.all.iter().copied().chain(sha512).chain(others)),
+        mapping: leak(extended.chain([(SignatureScheme::ECDSA_NISTP521_SHA512, leak(sha512))])),
+    }
+});
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 
@@ -74,16 +91,29 @@ impl PublicKey {
         if is_supported { Ok(()) } else { Err(Fault::Key(self.kind())) }
     }
 
+    /// Java rejects a chain in which any key has an unknown curve, even if no path uses it.
+    pub(super) fn check_curve_is_known(&self) -> Result<(), Fault> {
+        let curve = Oid::from_der(&self.algorithm).ok().and_then(|(curve, _)| only(curve, OID));
+        if self.is_ecdsa() && !curve.is_some_and(ecdsa::is_known_to_java) {
+            return Err(Fault::Key(self.kind()));
+        }
+        Ok(())
+    }
+
     /// Fails if the algorithm is unsupported, so that the signature cannot be checked.
     pub(super) fn has_signed(&self, signature: &Signature) -> Result<bool, Fault> {
         // Some CAs write NULL parameters for ECDSA, which has none.
         let id = &signature.algorithm[..];
         let ids = [id, id.strip_suffix(&[5, 0]).filter(|_| self.is_ecdsa()).unwrap_or(id)];
-        let mut all = ALGORITHMS.all.iter().copied().chain([&P256Sha512 as Algorithm]);
+        let (message, value) = (&signature.message, &signature.value);
+        let mut all = ALGORITHMS.all.iter().copied();
         match all.find(|one| self.fits(*one) && ids.contains(&one.signature_alg_id().as_ref())) {
-            Some(one) => Ok(self.verifies(one, &signature.message, &signature.value)),
+            Some(one) => Ok(self.verifies(one, message, value)),
             None if self.is_other_family(id) => Ok(false),
-            None => Err(Fault::Signature { algorithm: name(id), key: self.kind() }),
+            None => match Pss::parse(id) {
+                Some(pss) => Ok(pss.verifies(&self.value, message, value)),
+                None => Err(Fault::Signature { algorithm: name(id), key: self.kind() }),
+            },
         }
     }
 
@@ -140,6 +170,10 @@ impl PublicKey {
     }
 }
 
+fn leak<T>(items: impl IntoIterator<Item = T>) -> &'static [T] {
+    Vec::from_iter(items).leak()
+}
+
 /// The name of the OID at the start of `der`.
 fn name(der: &[u8]) -> String {
     Oid::from_der(der).map_or_else(|_| "explicit parameters".to_owned(), |(_, id)| oid_name(&id))
@@ -151,33 +185,5 @@ pub(super) fn oid_name(id: &Oid<'_>) -> String {
         (Ok(name), _) => name.to_owned(),
         (_, "1.2.840.10045.4.1") => "ecdsa-with-SHA1".to_owned(),
         (_, number) => shortened(number),
-    }
-}
-
-/// ring lacks this combination.
-#[derive(Debug)]
-struct P256Sha512;
-
-impl SignatureVerificationAlgorithm for P256Sha512 {
-    fn verify_signature(
-        &self,
-        key: &[u8],
-        message: &[u8],
-        signature: &[u8],
-    ) -> Result<(), InvalidSignature> {
-        // Like ring and Java, this accepts only uncompressed points.
-        let ([4, ..], 65) = (key, key.len()) else { return Err(InvalidSignature) };
-        let key = p256::PublicKey::try_from(key).map_err(|_| InvalidSignature)?;
-        let signature = p256::Signature::from_der(signature).map_err(|_| InvalidSignature)?;
-        p256::verify(DigestAlgorithm::Sha512, message, &signature, &key)
-            .map_err(|_| InvalidSignature)
-    }
-
-    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
-        alg_id::ECDSA_P256
-    }
-
-    fn signature_alg_id(&self) -> AlgorithmIdentifier {
-        alg_id::ECDSA_SHA512
     }
 }

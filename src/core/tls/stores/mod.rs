@@ -7,6 +7,7 @@ mod contents;
 mod ec_key;
 mod encryption;
 mod jks;
+mod p521_key;
 mod pem;
 mod pkcs12;
 #[cfg(test)]
@@ -61,6 +62,7 @@ pub(super) fn identity(
     let completed =
         found.certificates.iter().filter_map(|it| ec_key::with_public_key(&found.key, it));
     let key = [found.key.clone_key()].into_iter().chain(completed).find_map(load);
+    let key = key.or_else(|| p521_key::load(&found.key));
     let key = key.ok_or(TlsError::UnsupportedKey { origin: found.key_origin })?;
     let chain = key.public_key().and_then(|public| chain_of(&public, &found.certificates));
     let chain = chain.ok_or(TlsError::NoCertificate { origin: found.chain_origin })?;
