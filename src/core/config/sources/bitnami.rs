@@ -20,6 +20,7 @@ use crate::{
     security::jaas::format_entry,
 };
 
+const ALLOW_PLAINTEXT: &str = "ALLOW_PLAINTEXT_LISTENER";
 const CLIENT_AUTH: &str = "KAFKA_TLS_CLIENT_AUTH";
 const MOUNTED: &str = "KAFKA_MOUNTED_CONF_DIR";
 const PASSWORDS: &str = "KAFKA_CLIENT_PASSWORDS";
@@ -42,6 +43,18 @@ const OWN: [&str; 9] = [
     USERS,
 ];
 
+/// The other variables that some version of the image reads from `NAME_FILE`, and that can affect
+/// security.
+const FROM_FILES: [&str; 7] = [
+    "JAVA_TOOL_OPTIONS",
+    "KAFKA_CFG_ADVERTISED_LISTENERS",
+    "KAFKA_CFG_LISTENERS",
+    "KAFKA_CFG_SASL_ENABLED_MECHANISMS",
+    "KAFKA_CFG_SASL_MECHANISM_INTER_BROKER_PROTOCOL",
+    "KAFKA_HEAP_OPTS",
+    "KAFKA_OPTS",
+];
+
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const DEFAULT: Origin = Origin::Derived("the defaults of Bitnami's image");
 
@@ -61,7 +74,7 @@ pub(super) fn client_auth_key(name: &str) -> Option<String> {
 
 /// Replaces each `NAME_FILE` that the image supports with `NAME`.
 pub(super) fn read_files(draft: &mut Draft, variables: &mut Variables) {
-    for name in OWN.into_iter().chain(["KAFKA_OPTS", "KAFKA_CFG_SASL_ENABLED_MECHANISMS"]) {
+    for name in OWN.into_iter().chain(FROM_FILES) {
         let variable = format!("{name}_FILE");
         let Some(path) = variables.remove(&variable).filter(|it| !it.is_empty()) else { continue };
         match secrets::read(Path::new(&path)) {
@@ -82,7 +95,9 @@ pub(super) fn apply(
         return;
     }
     let image = Image { variables, listeners: draft.listeners() };
-    protection::check_mounted_file(draft, &image.mounted().join("server.properties"), file);
+    if let Some(mounted) = image.find("server.properties") {
+        protection::check_mounted_file(draft, Path::new(&mounted), file);
+    }
     image.client_auth(draft);
     if image.listeners.iter().any(|one| one.protocol.has_tls()) {
         draft.set_from_image(protection::CLIENT_AUTH, "required", &DEFAULT);
@@ -101,6 +116,8 @@ pub(super) fn apply(
         image.users(draft, jaas_file.is_some());
     } else if is_open && image.get(USERS).is_some() {
         reject(draft, USERS, Reason::NoListenerWith("SASL"));
+    } else if is_open && image.get(ALLOW_PLAINTEXT).is_some_and(protection::is_off) {
+        reject(draft, ALLOW_PLAINTEXT, Reason::NoListenerWith("TLS or SASL"));
     } else {
         image.report_unused(draft, &[USERS, PASSWORDS, PEER_USER, PEER_PASSWORD], "SASL");
     }

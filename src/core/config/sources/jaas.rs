@@ -1,4 +1,4 @@
-//! Gives each SASL listener the entries of the node's JAAS file.
+//! Converts the node's JAAS file into `sasl.jaas.config` values for its SASL listeners.
 //!
 //! As in Kafka, a mechanism uses its own `sasl.jaas.config`, then the section
 //! `LISTENER.KafkaServer`, then the section `KafkaServer`.
@@ -20,7 +20,7 @@ pub(super) fn apply(draft: &mut Draft, properties: &SystemProperties) {
     let Some(location) = properties.get(PROPERTY) else { return };
     let origin = Origin::Variable(location.variable.to_owned());
     if draft.is_toml {
-        // Its users may be those of a Kafka broker on the same machine.
+        // The variable may be meant for a Kafka broker on the same machine.
         let text = "its JAAS file is not read with a TOML file, so its users cannot log in; set";
         return draft.warn(&origin, format!("{text} listener.name.LISTENER.MECHANISM.{KEY}"));
     }
@@ -60,7 +60,7 @@ pub(super) fn apply(draft: &mut Draft, properties: &SystemProperties) {
             Err(error) => report(draft, error, dependent.contains(name)),
         }
     }
-    // The key without a prefix gives the PLAIN users to any other dynamic listener.
+    // Other dynamic listeners read their PLAIN users from the unprefixed key.
     match file.modules(SECTION) {
         Ok(modules) if !modules.is_empty() => {
             draft.set_from_image(KEY, &plain_entry(&modules), &origin);
@@ -84,7 +84,7 @@ fn needs_file(draft: &Draft, listener: &str) -> bool {
 
 fn apply_section(draft: &mut Draft, listener: &str, modules: &[Module], origin: &Origin) {
     let mut is_used = draft.set_from_image(&key(listener, "plain"), &plain_entry(modules), origin);
-    // SCRAM takes no options.
+    // SCRAM has no options.
     for mechanism in [Mechanism::OAuthBearer, Mechanism::Gssapi] {
         if let Some(module) = modules.iter().find(|it| it.class == login_module(mechanism)) {
             let entry = format_entry(module.class, module.options.iter());
@@ -108,8 +108,8 @@ fn plain_entry(modules: &[Module]) -> String {
     let options = modules.flat_map(|module| module.options.iter());
     let mut users: Properties = options.filter(|(name, _)| name.starts_with("user_")).collect();
     if users.iter().next().is_none() {
-        // Kafka admits nobody, but an entry without users would admit those of SCRAM. No login
-        // matches an empty password.
+        // Kafka rejects every login, but Ottla would fall back to the SCRAM users. This placeholder
+        // prevents that, and its empty password never matches.
         users.insert("user_", "");
     }
     format_entry(PLAIN_MODULE, users.iter())

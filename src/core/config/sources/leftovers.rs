@@ -11,6 +11,7 @@ use crate::{
     config::authorizer::{CLASS as AUTHORIZER, STANDARD_AUTHORIZER},
 };
 
+const ON_TOPICS: &str = "configure the topics themselves";
 const REMOVE: &str = "remove it";
 const ZOOKEEPER: &str = "zookeeper.connect";
 
@@ -18,6 +19,7 @@ const ZOOKEEPER: &str = "zookeeper.connect";
 const RETIRED: &[(&str, &str)] = &[
     ("advertised.host.name", "set the host in advertised.listeners"),
     ("advertised.port", "set the port in advertised.listeners"),
+    ("authorizer.zookeeper.", REMOVE),
     ("auto.include.jmx.reporter", REMOVE),
     ("broker.id.generation.enable", REMOVE),
     ("control.plane.listener.name", "remove it and its listener"),
@@ -31,13 +33,20 @@ const RETIRED: &[(&str, &str)] = &[
     ("group.share.max.groups", REMOVE),
     ("host.name", "set the host in listeners"),
     ("inter.broker.protocol.version", REMOVE),
+    ("internal.metadata.max.fetch.size.in.bytes", REMOVE),
     ("leader.imbalance.per.broker.percentage", REMOVE),
+    ("log.cleanup.interval.mins", "set log.retention.check.interval.ms"),
+    ("log.flush.interval.ms.per.topic", ON_TOPICS),
     ("log.message.downconversion.enable", REMOVE),
     ("log.message.format.version", REMOVE),
     (
         "log.message.timestamp.difference.max.ms",
         "set log.message.timestamp.before.max.ms and log.message.timestamp.after.max.ms",
     ),
+    ("log.retention.bytes.per.topic", ON_TOPICS),
+    ("log.retention.hours.per.topic", ON_TOPICS),
+    ("log.roll.hours.per.topic", ON_TOPICS),
+    ("log.segment.bytes.per.topic", ON_TOPICS),
     ("metadata.log.segment.min.bytes", REMOVE),
     ("offsets.commit.required.acks", REMOVE),
     ("password.encoder.", REMOVE),
@@ -47,6 +56,7 @@ const RETIRED: &[(&str, &str)] = &[
     ("replica.lag.max.messages", REMOVE),
     ("reserved.broker.max.id", REMOVE),
     ("share.fetch.max.fetch.records", REMOVE),
+    ("unstable.metadata.versions.enable", REMOVE),
     ("zookeeper.", REMOVE),
 ];
 
@@ -64,11 +74,13 @@ const FOREIGN: &[&str] = &[
     "confluent.",
     "cruise.control.",
     "enable.fips",
+    "enable.fips.mode",
     "external.kafka.",
     "fetch.message.max.bytes",
     "kafka.csv.",
     "kafka.ganglia.",
     "kafka.http.",
+    "kafka.log4j.dir",
     "kafka.rest.",
     "kafka.timeline.",
     "ldap.",

@@ -18,29 +18,39 @@ const WORDS: &str = "acl acls auth authentication authorization authorizer encry
                      kerberos keystore ldap mtls oauth oauthbearer principal rbac reauth sasl \
                      scram security ssl super tls truststore";
 
-/// Keys of clients, and of components that Ottla does not run. They protect no listener.
+/// Keys of clients, of images' scripts and of components that Ottla does not run. They protect no
+/// listener. A vendor's access control also needs its authorizer class, which stops the start.
 const OTHER_COMPONENTS: &[&str] = &[
     "client.sasl.mechanism",
     "confluent.balancer.",
     "confluent.basic.auth.",
     "confluent.bearer.auth.",
+    "confluent.http.server.",
     "confluent.license",
+    "confluent.metadata.",
     "confluent.metrics.",
     "confluent.monitoring.",
     "confluent.schema.registry.",
+    "confluent.security.event.logger.destination.",
+    "confluent.security.event.logger.exporter.",
     "confluent.ssl.",
     "confluent.support.",
     "confluent.telemetry.",
     "consumer.",
     "cruise.control.",
+    "kafka.http.metrics.",
     "kafka.rest.",
+    "kafka.timeline.",
     "producer.",
+    "prometheus.metrics.reporter.",
     "remote.log.metadata.",
     "rest.",
     "rlmm.config.",
+    "rsm.config.",
     "schema.registry.",
     "ssl.ca.location",
     "ssl.secrets.dir",
+    "tls.type",
     "zookeeper.",
 ];
 
@@ -75,12 +85,19 @@ const BROKER_KEYS: &[&str] = &[
 /// System properties that restrict a JVM's TLS handshakes.
 const JVM_RESTRICTIONS: &[&str] = &[
     "com.sun.net.ssl.checkRevocation",
+    "com.redhat.fips",
     "java.security.properties",
+    "jdk.tls.maxCertificateChainLength",
     "jdk.tls.namedGroups",
     "jdk.tls.server.SignatureSchemes",
     "jdk.tls.server.cipherSuites",
     "jdk.tls.server.protocols",
+    "org.bouncycastle.fips.approved_only",
 ];
+
+/// System properties that restrict the handshakes if they are switched off.
+const JVM_PERMISSIONS: &[&str] =
+    &["jdk.tls.allowLegacyMasterSecret", "jdk.tls.allowLegacyResumption"];
 
 /// A setting that the node does not read.
 pub(super) struct Unread {
@@ -141,8 +158,9 @@ pub(super) fn check(draft: &mut Draft, jvm: &SystemProperties) {
     if draft.is_toml || !listeners.iter().any(|one| one.protocol.has_tls()) {
         return;
     }
-    for name in JVM_RESTRICTIONS {
-        if let Some(property) = jvm.get(*name).filter(|property| !is_off(&property.value)) {
+    for (name, property) in jvm {
+        let restricting = if is_off(&property.value) { JVM_PERMISSIONS } else { JVM_RESTRICTIONS };
+        if restricting.contains(&name.as_str()) {
             let origin = Origin::Variable(property.variable.to_owned());
             draft.reject(&origin, name, Reason::JvmRestriction);
         }
@@ -241,7 +259,7 @@ fn has_security_word(text: &str) -> bool {
     text.split(|character: char| !character.is_alphanumeric()).any(is_listed)
 }
 
-fn is_off(value: &str) -> bool {
+pub(super) fn is_off(value: &str) -> bool {
     let values = ["", "0", "false", "no", "none", "off", "plaintext"];
     values.iter().any(|off| value.trim().eq_ignore_ascii_case(off))
 }

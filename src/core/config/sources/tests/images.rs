@@ -93,6 +93,7 @@ fn a_variable_whose_protection_would_be_missing_stops_the_start() {
         ("KAFKA_CFG_LISTENER", "SASL_SSL://:1"),
         ("KAFKA_CLIENT_USERS", "ann"),
         ("KAFKA_CONFLUENT_AUTHORIZER_ACCESS_RULE_PROVIDERS", "CONFLUENT"),
+        ("KAFKA_CONFLUENT_SECURITY_EVENT_LOGGER_ENABLE", "true"),
         ("KAFKA_EXTRA_FLAGS", "--override ssl.client.auth=required"),
         ("KAFKA_LISTENER_NAME_PLAINTEXT_SSL_CLIENT_AUTH", "required"),
         ("KAFKA_LISTENER_NAME_SASL_SSL_SASL_ENABLED_MECHANISMS", "SCRAM-SHA-512"),
@@ -105,14 +106,48 @@ fn a_variable_whose_protection_would_be_missing_stops_the_start() {
     ] {
         assert_rejected(environment(&[variable]), variable.0);
     }
-    let revocation = ("KAFKA_OPTS", "-Xmx1G -Dcom.sun.net.ssl.checkRevocation=true");
-    assert_rejected(environment(&[TLS, revocation]), "checkRevocation");
+    for (property, restricting, other) in [
+        ("com.sun.net.ssl.checkRevocation", "true", "false"),
+        ("jdk.tls.allowLegacyMasterSecret", "false", "true"),
+        ("org.bouncycastle.fips.approved_only", "true", "false"),
+    ] {
+        let with =
+            |value| environment(&[TLS, ("KAFKA_OPTS", &format!("-Xmx1G -D{property}={value}"))]);
+        assert_rejected(with(restricting), property);
+        with(other).unwrap();
+    }
+}
+
+#[test]
+fn bitnami_can_forbid_a_node_with_only_plaintext_listeners() {
+    let (open, name) = (("KAFKA_CFG_LISTENERS", "PLAINTEXT://h:1"), "ALLOW_PLAINTEXT_LISTENER");
+    assert_rejected(environment(&[open, (name, "no")]), name);
+    for (listeners, value) in [(open, "yes"), (BITNAMI_TLS, "no"), (BITNAMI_SASL, "no")] {
+        environment(&[listeners, (name, value)]).unwrap();
+    }
+}
+
+#[test]
+fn bitnami_reads_listeners_and_jvm_options_from_files() {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().join("value");
+    let with = |name, text: &str, more: Pairs<'_>| {
+        fs::write(&path, text).unwrap();
+        environment(&[&[(name, path.to_str().unwrap())][..], more].concat())
+    };
+    let loaded = with("KAFKA_CFG_LISTENERS_FILE", "SSL://h:1\n", &[]).unwrap();
+    assert!(loaded.config.listeners[0].protocol.has_tls());
+    let options = with("JAVA_TOOL_OPTIONS_FILE", "-Djdk.tls.namedGroups=x448", &[BITNAMI_TLS]);
+    assert_rejected(options, "namedGroups");
 }
 
 #[test]
 fn a_variable_that_protects_nothing_in_kafka_only_warns() {
     for variable in [
+        ("KAFKA_CFG_TLS_TYPE", "JKS"),
+        ("KAFKA_CONFLUENT_HTTP_SERVER_SSL_KEYSTORE_LOCATION", "/a"),
         ("KAFKA_CONFLUENT_METRICS_REPORTER_SASL_JAAS_CONFIG", "hunter2"),
+        ("KAFKA_CONFLUENT_SECURITY_EVENT_LOGGER_EXPORTER_KAFKA_TOPIC_REPLICAS", "1"),
         ("KAFKA_CONFLUENT_SECURITY_EVENT_LOGGER_ENABLE", "false"),
         ("KAFKA_LISTENER_NAME_CONTROLLER_SSL_KEY_CREDENTIALS", "a"),
         ("KAFKA_KEYSTORE_PASSWORD", "hunter2"),

@@ -13,6 +13,10 @@ fn retired_keys_and_vendors_keys_warn_unless_they_affect_security() {
         "confluent.support.metrics.enable",
         "confluent.metrics.reporter.ssl.truststore.password",
         "max.request.size",
+        "authorizer.zookeeper.url",
+        "log.cleanup.interval.mins",
+        "kafka.timeline.metrics.truststore.path",
+        "rsm.config.encryption.enabled",
     ] {
         let loaded = properties(&format!("node.id=1\nlisteners=SSL://h:1\n{key}=hunter2")).unwrap();
         assert_warns(&loaded, &[&format!("line 3: {key} is ignored")]);
