@@ -172,7 +172,7 @@ impl Site {
     }
 
     /// Writes one batch per value, without using a producer ID.
-    async fn write(&self, topic: &str, values: &[&str]) {
+    pub(crate) async fn write(&self, topic: &str, values: &[&str]) {
         self.write_with(plain(), &first(topic), values.iter().map(|one| value(one))).await;
     }
 
@@ -259,7 +259,7 @@ impl Site {
         assert_eq!(self.batches(at).await, source.batches(at).await, "{at}");
     }
 
-    async fn assert_copy(&self, source: &Self, topic: &str) {
+    pub(crate) async fn assert_copy(&self, source: &Self, topic: &str) {
         self.assert_copy_at(source, &first(topic)).await;
     }
 }

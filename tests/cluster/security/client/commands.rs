@@ -7,7 +7,11 @@ use tokio::{process::Command, time::timeout};
 
 use super::{mocks::MockHttp, oauth::oauth, password};
 use crate::{
-    common::{LONG, secure::TestCa},
+    common::{
+        LONG,
+        secure::{PLAIN_USERS, TestCa},
+    },
+    links::two_sites,
     security::{requests::AUTHORIZER, sasl::serve_sasl},
 };
 
@@ -27,10 +31,11 @@ impl User {
         fs::write(self.path(name), text).unwrap();
     }
 
-    /// `line` has variables of the form `OTTLA_NAME=value`, and arguments.
+    /// `line` has variables of the form `OTTLA_NAME=value` or `KAFKA_OPTS=value`, and arguments.
     pub(super) fn command(&self, line: &str) -> Command {
-        let (variables, arguments): (Vec<_>, Vec<_>) =
-            line.split(' ').partition(|word| word.starts_with("OTTLA_"));
+        let (variables, arguments): (Vec<_>, Vec<_>) = line
+            .split(' ')
+            .partition(|word| word.starts_with("OTTLA_") || word.starts_with("KAFKA_"));
         let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
         for name in ["BOOTSTRAP", "HTTP", "LOG", "PROFILE", "COMMAND_CONFIG"] {
             command.env_remove(format!("OTTLA_{name}"));
@@ -125,6 +130,66 @@ async fn commands_log_in_with_a_properties_file_or_a_profile() {
     user.expect("acl list --profile a", 2, "does not exist").await;
     user.expect("config explain retention.ms --profile a", 0, "retention.ms").await;
     node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_profiles_and_links_use_a_jaas_file_and_jks_stores() {
+    const STORE: &[u8] = include_bytes!("../../../../src/core/tls/fixtures/keytool.jks");
+    let user = User::new();
+    for name in ["node.jks", "client.jks"] {
+        fs::write(user.path(name), STORE).unwrap();
+    }
+    let node_store = user.path("node.jks").display().to_string();
+    let (source, mirror) = two_sites(&[
+        ("listeners", "PLAINTEXT://127.0.0.1:0,OUTSIDE://127.0.0.1:0"),
+        ("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT,OUTSIDE:SASL_SSL"),
+        ("listener.name.outside.ssl.client.auth", "required"),
+        ("listener.name.outside.plain.sasl.jaas.config", PLAIN_USERS),
+        ("sasl.enabled.mechanisms", "PLAIN"),
+        ("ssl.keystore.location", &node_store),
+        ("ssl.keystore.password", "changeit"),
+        ("ssl.truststore.location", &node_store),
+    ])
+    .await;
+    let address = source.address_of("OUTSIDE");
+    for (name, store_password) in [("client", "changeit"), ("locked", "other-secret")] {
+        let text = format!(
+            "bootstrap.servers={address}\nsecurity.protocol=SASL_SSL\nsasl.mechanism=PLAIN\n\
+             ssl.keystore.location=client.jks\nssl.keystore.password={store_password}\n\
+             ssl.truststore.location=client.jks\nssl.truststore.password=changeit\n"
+        );
+        user.write(name, &text);
+    }
+    let [right, wrong] = ["alice", "other"].map(|name| {
+        let text = format!(
+            "KafkaClient {{ org.apache.kafka.common.security.plain.PlainLoginModule required \
+             username=\"alice\" password=\"{name}-secret\"; }};"
+        );
+        user.write(name, &text);
+        format!("KAFKA_OPTS=-Djava.security.auth.login.config={name}")
+    });
+
+    let link = format!("link create dr -b {} --source {address} --source-config", mirror.address);
+    for (line, code, expected) in [
+        (format!("{right} topic create orders --command-config client"), 0, ""),
+        (format!("{wrong} topic list --command-config client"), 1, "Invalid username"),
+        (format!("{right} topic list --command-config locked"), 2, "client.jks"),
+        (format!("{right} profile create p --command-config client"), 0, "stores the login"),
+        // The profile keeps its own login.
+        (format!("{wrong} topic list --profile p"), 0, "orders"),
+        (format!("{wrong} {link} client"), 1, "authentication failed"),
+        (format!("{right} {link} locked"), 2, "client.jks"),
+        (format!("{right} {link} client"), 0, "with the JAAS file"),
+    ] {
+        user.expect(&line, code, expected).await;
+    }
+    // The link has stored the login and the contents of the stores.
+    for name in ["alice", "client.jks"] {
+        fs::remove_file(user.path(name)).unwrap();
+    }
+    source.write("orders", &["one"]).await;
+    mirror.assert_copy(&source, "orders").await;
+    tokio::join!(mirror.stop(), source.stop());
 }
 
 #[tokio::test]
