@@ -350,7 +350,7 @@ impl Partition {
         leading.core.handle_appended(end, now_ms);
         leading.core.handle_own_acknowledged(acknowledged, now_ms);
         self.lead_on(inner);
-        // If the topic was just set to flush later, no flush may follow for long.
+        // With a relaxed flush policy, `acks=1` does not wait for a flush.
         inner.writes.complete(acknowledged, inner.high_watermark);
         self.flush_if_due(inner);
     }
@@ -374,7 +374,8 @@ impl Inner {
         }
         let until = match append.acks {
             Acks::None => return drop(append.reply.send(Ok(appended))),
-            Acks::Leader if self.config.flush_messages > 1 => {
+            // While it leads, `count_own` acknowledges this write after it has notified the fetches.
+            Acks::Leader if !leads_on && self.config.flush_messages > 1 => {
                 return drop(append.reply.send(Ok(appended)));
             }
             _ if !leads_on => return drop(append.reply.send(Err(AppendError::NotLeader))),
@@ -384,14 +385,13 @@ impl Inner {
         self.writes.push(end, until, appended, append.reply);
     }
 
-    /// The high watermark rose from `former`.
+    /// Notifies the fetches that the high watermark has risen from `former`.
     pub(super) fn handle_committed(&mut self, former: Offset, log: &Log) {
         if log.release_transactions(self.high_watermark) {
             // The last stable offset may have passed many more bytes than the marker has.
             self.fetches.handle_change();
         }
         let end = log.log_end_offset();
-        self.writes.complete(self.flushed, self.high_watermark);
         // As if all records were of one size. A fetch that wakes early looks again and goes on waiting.
         let risen = i128::from(self.high_watermark.since(former));
         let waited = i128::from(end.since(former)).max(risen);

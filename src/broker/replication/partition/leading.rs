@@ -173,13 +173,16 @@ impl Partition {
         if rose {
             inner.handle_committed(former, &self.log());
         }
+        self.note_deadline(inner);
+        if rose {
+            inner.writes.complete(inner.flushed, inner.high_watermark);
+        }
         self.complete_deletions(inner);
         if self.shared.is_out_of_touch() && inner.misses_replica() {
             inner.deletions.fail();
             inner.writes.fail(&AppendError::NotLeader);
             inner.fetches.handle_change();
         }
-        self.note_deadline(inner);
     }
 
     /// Tells the streams of all followers for whom there is something.

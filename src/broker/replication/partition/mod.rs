@@ -7,6 +7,8 @@
 //! - One at a time changes the log (`writing`): who appends as leader, or who appends or cuts as
 //!   follower. A change of role waits for it, so that nothing of a former role reaches the log.
 //! - What was read off the log is told to a core under the lock, by the role that it was read for.
+//! - Fetches are notified of a change before it is acknowledged. The lock does not order the two,
+//!   because a fetch session reads only the partitions that have notified it.
 
 mod append;
 mod deletion;

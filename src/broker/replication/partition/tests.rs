@@ -1,14 +1,16 @@
 //! What a follower's shell does with what its leader says.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    pin::Pin,
+    sync::{Arc, OnceLock, atomic::Ordering},
+    task::{Context, Wake, Waker},
     time::Duration,
 };
 
 use bytes::Bytes;
 use tokio::time;
 
-use super::{Acks, AppendError, Assignment, Carrier, Partition, Source, Standing};
+use super::{Acks, AppendError, Assignment, Carrier, Partition, ReadRequest, Source, Standing};
 use crate::{
     base::{Blocking, BrokerEpoch, LeaderEpoch, NodeId, Offset},
     captured_logs::CapturedLogs,
@@ -16,7 +18,7 @@ use crate::{
     log::{Append, LostTail, Origin, SimDir},
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
     replication::{
-        Isolation,
+        FetchWait, Isolation, Watch,
         streams::Downstream,
         subscription::{Answer, Progress, Session, Subscribe},
         tests::{self, NODE, NOW_MS, registration, replica, unflushed},
@@ -223,5 +225,48 @@ async fn an_only_replica_reports_an_unclean_election_if_it_had_lost_its_tail() {
         elected.recovering = true;
         partition.assign(Assignment::Lead(elected, Vec::new()), partition.config());
         assert_eq!(logs.text().contains("unclean election"), has_lost_tail);
+    }
+}
+
+/// A fetch session that looks for changes at the moment at which its client's write is acknowledged.
+#[derive(Default)]
+struct PromptSession {
+    wait: Arc<FetchWait>,
+    found_change: OnceLock<bool>,
+}
+
+impl Wake for PromptSession {
+    fn wake(self: Arc<Self>) {
+        self.found_change.get_or_init(|| !self.wait.take_changes().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fetch_session_learns_of_a_write_before_it_is_acknowledged() {
+    for (acks, flush_messages) in
+        [(Acks::All, 1), (Acks::Leader, 1), (Acks::All, 1_000), (Acks::Leader, 1_000)]
+    {
+        let config = TopicConfig { flush_messages, ..TopicConfig::default() };
+        let partition = replica(&SimDir::new(), config, Blocking::inline());
+        let lead = Assignment::Lead(registration(0, &[NODE]), Vec::new());
+        partition.assign(lead, partition.config());
+        let session = Arc::new(PromptSession::default());
+        let request = ReadRequest {
+            from: Offset::ZERO,
+            max_bytes: 1_000,
+            at_least_one: true,
+            isolation: Isolation::ReadUncommitted,
+            source: Source::Leader,
+        };
+        let watch = Watch { wait: &session.wait, slot: 0 };
+        assert!(partition.fetch_cached(request, Some(watch)).unwrap().is_at_end);
+
+        let mut outcome =
+            partition.append(vec![tests::batch()], Carrier::default(), acks, Origin::Client);
+        let waker = Waker::from(Arc::clone(&session));
+        assert!(Pin::new(&mut outcome).poll(&mut Context::from_waker(&waker)).is_pending());
+        pause(10).await;
+        outcome.try_recv().unwrap().unwrap();
+        assert_eq!(session.found_change.get(), Some(&true), "{acks:?}, {flush_messages}");
     }
 }
