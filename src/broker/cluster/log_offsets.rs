@@ -7,13 +7,13 @@ use std::ops::Range;
 
 use tokio::time::Instant;
 use tracing::debug;
-use uuid::Uuid;
 
 use super::{
     Cluster,
+    partition_message::partition_message,
     wire::{Answer, Ask},
 };
-use crate::base::{NodeId, Offset, PartitionIndex, TopicId, TopicPartition};
+use crate::base::{NodeId, Offset, TopicPartition};
 
 /// The most partitions in one request: about 250 KiB.
 const PARTITIONS_MAX: usize = 10_000;
@@ -29,29 +29,12 @@ pub(super) struct LogOffsets {
     partitions: Vec<Entry>,
 }
 
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-struct Entry {
-    #[prost(fixed64, tag = "1")]
-    topic_high: u64,
-    #[prost(fixed64, tag = "2")]
-    topic_low: u64,
-    #[prost(int32, tag = "3")]
-    partition: i32,
-    #[prost(int64, tag = "4")]
-    log_start_offset: i64,
-    #[prost(int64, tag = "5")]
-    high_watermark: i64,
-}
-
-impl Entry {
-    fn new(id: &TopicPartition) -> Self {
-        let (topic_high, topic_low) = id.topic.0.as_u64_pair();
-        Self { topic_high, topic_low, partition: id.partition.0, ..Self::default() }
-    }
-
-    const fn id(&self) -> TopicPartition {
-        let topic = TopicId(Uuid::from_u64_pair(self.topic_high, self.topic_low));
-        TopicPartition { topic, partition: PartitionIndex(self.partition) }
+partition_message! {
+    struct Entry {
+        #[prost(int64, tag = "4")]
+        log_start_offset: i64,
+        #[prost(int64, tag = "5")]
+        high_watermark: i64,
     }
 }
 
@@ -71,7 +54,8 @@ impl Cluster {
     ) -> Option<Vec<(TopicPartition, Range<Offset>)>> {
         let mut found = Vec::new();
         for chunk in partitions.chunks(PARTITIONS_MAX) {
-            let request = LogOffsets { partitions: chunk.iter().map(Entry::new).collect() };
+            let request =
+                LogOffsets { partitions: chunk.iter().copied().map(Entry::from).collect() };
             let response = self.ask(node, Ask::LogOffsets(request), deadline).await;
             let response = response
                 .inspect_err(|error| debug!(%node, %error, "cannot request log offsets"))

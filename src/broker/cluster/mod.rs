@@ -50,6 +50,7 @@ mod leader;
 mod leaderless;
 mod log_offsets;
 mod loopback;
+mod partition_message;
 mod peers;
 mod rejoin;
 mod replicas;

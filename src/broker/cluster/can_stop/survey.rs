@@ -14,17 +14,17 @@ use std::{
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
-use uuid::Uuid;
 
 use super::{
     Request, Verdict,
     decide::{Facts, Response, decide, no_quorum},
 };
 use crate::{
-    base::{NodeId, PartitionIndex, TopicId, TopicPartition},
+    base::{NodeId, TopicPartition},
     cluster::{
         Cluster, Description, Replica,
         leader::AskError,
+        partition_message::partition_message,
         wire::{Answer, Ask, Figures, Inquire},
     },
     transport::{CallError, NotServed},
@@ -77,31 +77,23 @@ pub(crate) enum Fault {
     Offline = 4,
 }
 
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(crate) struct ReplicaFault {
-    #[prost(fixed64, tag = "1")]
-    topic_high: u64,
-    #[prost(fixed64, tag = "2")]
-    topic_low: u64,
-    #[prost(int32, tag = "3")]
-    partition: i32,
-    #[prost(uint32, tag = "4")]
-    node: u32,
-    #[prost(int32, tag = "5")]
-    fault: i32,
+partition_message! {
+    pub(crate) struct ReplicaFault {
+        #[prost(uint32, tag = "4")]
+        node: u32,
+        #[prost(int32, tag = "5")]
+        fault: i32,
+    }
 }
 
 impl ReplicaFault {
-    pub(crate) const fn new(id: TopicPartition, node: NodeId, fault: Fault) -> Self {
-        let (topic_high, topic_low) = id.topic.0.as_u64_pair();
-        Self { topic_high, topic_low, partition: id.partition.0, node: node.0, fault: fault as i32 }
+    pub(crate) fn new(id: TopicPartition, node: NodeId, fault: Fault) -> Self {
+        Self { node: node.0, fault: fault as i32, ..id.into() }
     }
 
     /// A fault of a later release counts as damage.
     pub(super) fn read(self) -> ((TopicPartition, NodeId), Fault) {
-        let topic = TopicId(Uuid::from_u64_pair(self.topic_high, self.topic_low));
-        let id = TopicPartition { topic, partition: PartitionIndex(self.partition) };
-        ((id, NodeId(self.node)), Fault::try_from(self.fault).unwrap_or(Fault::Damaged))
+        ((self.id(), NodeId(self.node)), Fault::try_from(self.fault).unwrap_or(Fault::Damaged))
     }
 }
 

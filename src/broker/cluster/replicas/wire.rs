@@ -4,12 +4,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message as _;
-use uuid::Uuid;
 
 use super::{
     CompactionQuery, REPLICA_STATES_MAX, ReplicaRequest, ReplicaResponse, ReplicaState, WantedRange,
 };
-use crate::base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use crate::{
+    base::{LeaderEpoch, Offset},
+    cluster::partition_message::partition_message,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 enum Kind {
@@ -51,14 +53,8 @@ struct Response {
     records: Bytes,
 }
 
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-struct Id {
-    #[prost(fixed64, tag = "1")]
-    topic_high: u64,
-    #[prost(fixed64, tag = "2")]
-    topic_low: u64,
-    #[prost(int32, tag = "3")]
-    partition: i32,
+partition_message! {
+    struct Id {}
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -122,7 +118,7 @@ impl ReplicaRequest {
         let position = |(LeaderEpoch(epoch), Offset(offset))| Position { epoch, offset };
         let request = Request {
             kind: kind.into(),
-            partitions: ids.into_iter().map(Id::new).collect(),
+            partitions: ids.into_iter().map(Id::from).collect(),
             ranges: ranges.into_iter().map(Span::new).collect(),
             positions: positions.into_iter().map(position).collect(),
         };
@@ -134,7 +130,7 @@ impl ReplicaRequest {
         if partitions.len().max(ranges.len()).max(positions.len()) > REPLICA_STATES_MAX {
             return None;
         }
-        let mut ids = partitions.into_iter().map(Id::read);
+        let mut ids = partitions.into_iter().map(Id::id);
         let mut ranges = ranges.into_iter().map(Span::read);
         let positions = positions.iter().map(|it| (LeaderEpoch(it.epoch), Offset(it.offset)));
         let mut wanted = || {
@@ -196,18 +192,6 @@ impl ReplicaResponse {
     }
 }
 
-impl Id {
-    const fn new(id: TopicPartition) -> Self {
-        let (topic_high, topic_low) = id.topic.0.as_u64_pair();
-        Self { topic_high, topic_low, partition: id.partition.0 }
-    }
-
-    const fn read(self) -> TopicPartition {
-        let topic = TopicId(Uuid::from_u64_pair(self.topic_high, self.topic_low));
-        TopicPartition { topic, partition: PartitionIndex(self.partition) }
-    }
-}
-
 impl Span {
     const fn new(range: Range<Offset>) -> Self {
         Self { start: range.start.0, end: range.end.0 }
@@ -222,7 +206,7 @@ impl State {
     fn new(state: ReplicaState) -> Self {
         let damaged = |(offsets, cause)| Damaged { offsets: Span::new(offsets), cause };
         Self {
-            id: Id::new(state.id),
+            id: state.id.into(),
             log: Span::new(state.log_start_offset..state.log_end_offset),
             high_watermark: state.high_watermark.0,
             last_epoch: state.last_epoch.map(|epoch| epoch.0),
@@ -235,7 +219,7 @@ impl State {
 
     fn read(self) -> ReplicaState {
         ReplicaState {
-            id: self.id.read(),
+            id: self.id.id(),
             log_start_offset: Offset(self.log.start),
             log_end_offset: Offset(self.log.end),
             high_watermark: Offset(self.high_watermark),
@@ -250,7 +234,10 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use uuid::Uuid;
+
     use super::*;
+    use crate::base::{PartitionIndex, TopicId, TopicPartition};
 
     const ID: TopicPartition =
         TopicPartition { topic: TopicId(Uuid::from_u64_pair(1, 2)), partition: PartitionIndex(3) };
@@ -297,5 +284,14 @@ mod tests {
         ] {
             assert_eq!(ReplicaResponse::decode(response.clone().encode()), Some(response));
         }
+    }
+
+    #[test]
+    fn an_id_keeps_its_tags_and_types() {
+        let topic = TopicId(Uuid::from_u64_pair(1, 2));
+        let id = TopicPartition { topic, partition: PartitionIndex(3) };
+        let encoded = [9, 1, 0, 0, 0, 0, 0, 0, 0, 17, 2, 0, 0, 0, 0, 0, 0, 0, 24, 3];
+        assert_eq!(Id::from(id).encode_to_vec(), encoded);
+        assert_eq!(Id::decode(&encoded[..]).unwrap().id(), id);
     }
 }
