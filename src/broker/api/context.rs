@@ -9,6 +9,7 @@ use std::{
 use tokio::{sync::watch, time::Instant};
 
 use super::{
+    commit_throttle::CommitThrottle,
     error::WireError,
     error_counts::ErrorCounts,
     fetch_session::{FetchSessions, Limits},
@@ -107,6 +108,7 @@ pub struct Shared {
     pub(super) validation_slots: ValidationSlots,
     pub(super) default_produce_config: DefaultProduceConfig,
     pub(super) throttler: Throttler,
+    pub(super) commit_throttle: CommitThrottle,
     pub(super) traffic: Traffic,
     pub(crate) error_counts: Arc<ErrorCounts>,
 }
@@ -168,6 +170,7 @@ impl Context {
             // Another seed, so that instance ids are independent of fetch session ids.
             telemetry: Arc::new(Telemetry::new(&telemetry, budgets, !parts.seed)),
             throttler: Throttler::new(&parts.node),
+            commit_throttle: CommitThrottle::default(),
             traffic: Traffic::new(),
             error_counts: Arc::default(),
             authorizer: parts.node.authorizer(),

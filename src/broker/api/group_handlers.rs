@@ -71,6 +71,10 @@ pub(super) async fn offset_commit(
     if let Err(error) = context.await_recreated(Some(names)).await {
         return request.reject(context.version, &error);
     }
+    let _in_flight = match context.throttle_commit(&request).await {
+        Ok(in_flight) => in_flight,
+        Err(error) => return request.reject(context.version, &error.into()),
+    };
     let (image, version, is_link) = (context.image(), context.version, is_link(context));
     for topic in request.topics.iter_mut().filter(|topic| topic.topic_id.is_nil()) {
         topic.topic_id = image.topic_by_name(&topic.name).map(|it| it.id.0).unwrap_or_default();

@@ -18,6 +18,7 @@ mod audit;
 mod can_stop;
 mod changes;
 mod cluster;
+mod commit_throttle;
 mod configs;
 mod consumer_groups;
 mod context;

@@ -128,6 +128,7 @@ async fn commit(
         .with_group_instance_id(request.group_instance_id.clone())
         .with_generation_id_or_member_epoch(request.generation_id)
         .with_topics(topics);
+    let _in_flight = context.throttle_commit(&offsets).await?;
     let offsets = Arc::new(offsets);
     let (producer_id, producer_epoch) =
         (ProducerId(request.producer_id.0), ProducerEpoch(request.producer_epoch));

@@ -20,8 +20,8 @@ use super::{
 };
 use crate::base::Offset;
 
-/// Compacting a smaller active segment frees too little to pay for its successor's files.
-const RECLAIM_MIN_BYTES: u32 = 128 << 10;
+/// Rolling an active segment to free fewer bytes does not pay for its successor's files.
+pub(super) const RECLAIM_MIN_BYTES: u32 = 128 << 10;
 
 /// How to compact.
 #[derive(Debug, Clone, Copy)]
@@ -120,9 +120,9 @@ impl Log {
         damaged.iter().map(|range| range.offsets.start).fold(self.clean_to(), Offset::min)
     }
 
-    /// On a full volume, makes the active segment cleanable, because no append will roll it. Blocks.
+    /// Makes the active segment cleanable, for a volume that lacks the space to fill it. Blocks.
     pub(crate) fn roll_to_reclaim(&self, now_ms: i64) -> Result<(), LogError> {
-        if !self.is_volume_full() || self.is_damaged() {
+        if self.is_damaged() {
             return Ok(());
         }
         let active = Arc::clone(self.state.read().active());

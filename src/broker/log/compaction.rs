@@ -5,6 +5,9 @@
 //! goes in steps that read and write about a megabyte, so that whoever drives it can pause or stop
 //! in between. Readers that hold slices of old files go on reading them.
 //!
+//! A group that lacks disk space is skipped. It keeps records that later tombstones and markers
+//! cancel, so that compaction then removes none of those and leaves the checkpoint where it is.
+//!
 //! Invariants: a log has one compaction at a time; the cleaner's checkpoint is raised after
 //! everything below it is clean on disk; neither the writer nor readers wait for it. Dropping a
 //! compaction leaves at most `.cleaned` files, which the next one overwrites and the next opening
@@ -12,7 +15,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    ops::Range,
+    ops::{ControlFlow, Range},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -59,6 +62,15 @@ pub enum CompactError {
     },
 }
 
+impl CompactError {
+    pub(crate) fn is_no_space(&self) -> bool {
+        match self {
+            Self::Log(error) => error.is_no_space(),
+            Self::NoRoom { .. } => true,
+        }
+    }
+}
+
 /// What a compaction did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Compacted {
@@ -102,6 +114,9 @@ pub struct Compaction {
     rewrites_clean_log: bool,
     is_clock_trusted: bool,
     is_held: bool,
+    /// Why the first skipped group was skipped.
+    skipped: Option<CompactError>,
+    has_freed_space: bool,
     stage: Stage,
     done: Compacted,
     /// The log's, as far as this compaction has changed it.
@@ -125,6 +140,7 @@ struct Mapping {
 
 struct Rewriting {
     segments: Vec<(Arc<Segment>, Offset)>,
+    /// Those that remain, starting with `group` if that is in progress.
     groups: VecDeque<Range<usize>>,
     filter: Filter,
     group: Option<Group>,
@@ -167,6 +183,8 @@ impl Compaction {
             rewrites_clean_log: false,
             is_clock_trusted: true,
             is_held: false,
+            skipped: None,
+            has_freed_space: false,
             stage: Stage::Begin,
             done,
             generation: 0,
@@ -193,9 +211,10 @@ impl Compaction {
         self.is_clock_trusted = is_trusted;
     }
 
-    /// Whether [`Self::limit_removal`] has kept an expired tombstone or marker.
+    /// Whether [`Self::limit_removal`] has kept an expired tombstone or marker, or a skipped group may
+    /// have.
     pub(crate) const fn is_held(&self) -> bool {
-        self.is_held
+        self.is_held || self.skipped.is_some()
     }
 
     /// The log.
@@ -271,6 +290,7 @@ impl Compaction {
             newest: NewestOffsets::new(self.how.max_map_bytes),
             last: LastOfProducers::default(),
             active: log.active_producers().iter().map(|producer| producer.producer_id).collect(),
+            skipped: log.state.read().producers.skipped.clone(),
             aborted: AbortedRanges::new(&aborted),
             keeps_tombstones_from: floor,
             // Any record that this log has compacted may have replaced a transaction's data. A
@@ -343,19 +363,51 @@ impl Compaction {
     }
 
     fn rewrite(&mut self, mut rewriting: Box<Rewriting>) -> Result<Step, CompactError> {
-        let log = Arc::clone(self.log());
-        let Rewriting { segments, groups, filter, group: under_way } = &mut *rewriting;
-        let Some(mut group) = under_way.take() else {
-            let Some(range) = groups.pop_front() else { return Ok(self.finish(filter.end)?) };
-            let bytes = segments[range.clone()].iter().map(|(old, _)| old.size_bytes());
-            check_space(&log, bytes.map(u64::from).sum())?;
-            let base = segments[range.start].0.base;
-            let Some(output) = Output::begin(&log, base, &self.config)? else {
+        let Some(range) = rewriting.groups.front().cloned() else {
+            if self.skipped.is_some() && self.has_freed_space {
+                // The skipped groups may fit now, so the next compaction need not wait.
                 return Ok(self.end(0));
+            }
+            return self.skipped.take().map_or_else(|| Ok(self.finish(rewriting.filter.end)?), Err);
+        };
+        let base = rewriting.segments[range.start].0.base;
+        let bytes = match self.rewrite_group(&mut rewriting, range) {
+            Ok(ControlFlow::Continue(bytes)) => bytes,
+            Ok(ControlFlow::Break(bytes)) => return Ok(self.end(bytes)),
+            Err(error) if error.is_no_space() => {
+                remove_cleaned(self.log(), base)?;
+                self.skipped.get_or_insert(error);
+                // No later tombstone or marker gets a delete horizon, or is removed after one.
+                rewriting.filter.now_ms = None;
+                STEP_BYTES
+            }
+            Err(error) => return Err(error),
+        };
+        if rewriting.group.is_none() {
+            rewriting.groups.pop_front();
+        }
+        self.stage = Stage::Rewrite(rewriting);
+        Ok(Step { bytes, done: None })
+    }
+
+    /// Starts or continues the group of the segments at `range`, and returns the bytes read and
+    /// written. Breaks if the log was truncated or deleted.
+    fn rewrite_group(
+        &mut self,
+        rewriting: &mut Rewriting,
+        range: Range<usize>,
+    ) -> Result<ControlFlow<u64, u64>, CompactError> {
+        let log = Arc::clone(self.log());
+        let Rewriting { segments, filter, group: in_progress, .. } = rewriting;
+        let old = &segments[range.clone()];
+        let old_bytes = old.iter().map(|(old, _)| u64::from(old.size_bytes())).sum();
+        let Some(mut group) = in_progress.take() else {
+            check_space(&log, old_bytes)?;
+            let Some(output) = Output::begin(&log, old[0].0.base, &self.config)? else {
+                return Ok(ControlFlow::Break(0));
             };
-            *under_way = Some(Group::new(range, output));
-            self.stage = Stage::Rewrite(rewriting);
-            return Ok(Step { bytes: 0, done: None });
+            *in_progress = Some(Group::new(range, output));
+            return Ok(ControlFlow::Continue(0));
         };
         let written = group.output.written_bytes();
         let read = match group.rewrite(&log, segments, filter) {
@@ -366,23 +418,17 @@ impl Compaction {
                 return Err(error.into());
             }
         };
-        let mut bytes = read + group.output.written_bytes() - written;
+        let before = group.output.written_bytes();
+        let bytes = read + before - written;
         self.done.read_bytes += read;
         self.is_held = filter.is_held;
         if group.at < group.segments.end {
-            *under_way = Some(group);
-        } else {
-            let before = group.output.written_bytes();
-            let old = &segments[group.segments.clone()];
-            let replaced = self.replace(old, group);
-            if replaced.as_ref().is_err_and(LogError::is_no_space) {
-                drop(remove_cleaned(&log, old[0].0.base));
-            }
-            let Some(after) = replaced? else { return Ok(self.end(bytes)) };
-            bytes += after - before;
+            *in_progress = Some(group);
+            return Ok(ControlFlow::Continue(bytes));
         }
-        self.stage = Stage::Rewrite(rewriting);
-        Ok(Step { bytes, done: None })
+        let Some(after) = self.replace(old, group)? else { return Ok(ControlFlow::Break(bytes)) };
+        self.has_freed_space |= (1..old_bytes).contains(&after);
+        Ok(ControlFlow::Continue(bytes + after - before))
     }
 
     /// Puts the new segment in the place of the old ones; its size. None where the log was cut or
@@ -539,6 +585,8 @@ fn place_of(log: &Log, old: &[(Arc<Segment>, Offset)]) -> Option<usize> {
 /// Keeps a compaction from filling the disk. If the disk is full already, the compaction proceeds,
 /// because its output is usually far smaller than `needed_bytes` and each write is checked.
 fn check_space(log: &Log, needed_bytes: u64) -> Result<(), CompactError> {
+    // The estimate still includes the output of the previous group.
+    log.disk.volume.measure();
     let space = log.disk.run(Operation::Read, &log.name, Dir::space)?;
     let floor_bytes = log.disk.volume.reserve.lock().floor_bytes(Writer::Replica);
     let usable_bytes = space.usable_bytes.saturating_sub(floor_bytes);

@@ -13,6 +13,11 @@ const UNMEASURED_MAX_BYTES: u64 = 64 * MIB;
 const BALLAST_MAX_BYTES: u64 = 64 * MIB;
 /// Only whole segments can be deleted, so none may take more than this fraction of its volume.
 const SEGMENT_DIVISOR: u64 = 32;
+/// Offset commits may use this fraction of the space above the reserve per second.
+const COMMIT_HEADROOM_DIVISOR: u64 = 10;
+/// They may always use this fraction of the default reserve per second.
+const COMMIT_RESERVE_DIVISOR: u64 = 256;
+const COMMIT_RATE_MIN: u64 = 16 << 10;
 
 /// The source of an append, in the order in which they are stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +56,18 @@ pub(crate) enum Shortage {
     Inodes { free: u64, needed: u64 },
     #[error("the volume has run out of space, inodes or disk quota")]
     Exhausted,
+    #[error("ottla.log.reserve.bytes is {reserve}, but the whole volume has only {total} bytes")]
+    Oversized { reserve: u64, total: u64 },
+}
+
+impl Shortage {
+    /// What ends it.
+    pub(super) const fn remedy(self) -> &'static str {
+        match self {
+            Self::Oversized { .. } => "an operator lowers that setting, or sets it to -1",
+            _ => "an operator deletes topics or records, lowers retention, or enlarges the volume",
+        }
+    }
 }
 
 /// The space accounting of one log directory.
@@ -123,6 +140,18 @@ impl Reserve {
         }
     }
 
+    /// Whether less than one default reserve is left for producers.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.headroom_bytes() < default_bytes(self.total_bytes())
+    }
+
+    /// The bytes per second that offset commits may use. The rate falls with the free space, so
+    /// compaction catches up before they reach the reserve.
+    pub(super) fn commit_rate(&self) -> u64 {
+        let min = (default_bytes(self.total_bytes()) / COMMIT_RESERVE_DIVISOR).max(COMMIT_RATE_MIN);
+        (self.headroom_bytes() / COMMIT_HEADROOM_DIVISOR).max(min)
+    }
+
     pub(super) const fn configure(&mut self, bytes: Option<u64>) {
         self.configured_bytes = bytes;
     }
@@ -175,10 +204,24 @@ impl Reserve {
         self.capacity.map_or(0, |capacity| capacity.total_bytes)
     }
 
+    fn free_bytes(&self) -> u64 {
+        let unmeasured = self.admitted_bytes - self.measured_at;
+        self.capacity.map_or(u64::MAX, |capacity| capacity.free_bytes.saturating_sub(unmeasured))
+    }
+
+    /// What producers can still use.
+    fn headroom_bytes(&self) -> u64 {
+        self.shortage.map_or_else(|| self.free_bytes().saturating_sub(self.bytes()), |_| 0)
+    }
+
     fn check(&self, writer: Writer, bytes: u64) -> Result<(), Shortage> {
         let Some(capacity) = self.capacity else { return Ok(()) };
-        let free = capacity.free_bytes.saturating_sub(self.admitted_bytes - self.measured_at);
-        let needed = self.floor_bytes(writer).saturating_add(bytes).max(1);
+        let (reserve, total) = (self.floor_bytes(writer), capacity.total_bytes);
+        if (1..=reserve).contains(&total) {
+            return Err(Shortage::Oversized { reserve, total });
+        }
+        let free = self.free_bytes();
+        let needed = reserve.saturating_add(bytes).max(1);
         if free < needed {
             return Err(Shortage::Bytes { free, needed });
         }
@@ -252,6 +295,16 @@ mod tests {
         }
         assert!(reserve.admit(Writer::Producer, 10 * MIB).is_err());
         assert_eq!(reserve.admit(Writer::Producer, MIB), Ok(()));
+    }
+
+    #[test]
+    fn commits_slow_down_towards_the_reserve_but_never_stop() {
+        let at = |free: u64| {
+            let reserve = measured(volume(free * MIB));
+            (reserve.commit_rate(), reserve.is_nearly_full())
+        };
+        let expected = [(10 * MIB, false), (MIB, true), (64 << 10, true), (64 << 10, true)];
+        assert_eq!([116, 26, 16, 0].map(at), expected);
     }
 
     #[test]

@@ -139,7 +139,7 @@ impl Volume {
     }
 
     /// If the volume does not report its space, the writes find out.
-    fn measure(&self) -> Option<Capacity> {
+    pub(super) fn measure(&self) -> Option<Capacity> {
         let started_at = self.reserve.lock().admitted_bytes();
         let capacity = self.dir.capacity().ok()?;
         self.reserve.lock().handle_measured(capacity, started_at);
@@ -216,8 +216,7 @@ impl Volume {
         match (shortage, self.is_reported.swap(shortage.is_some(), Ordering::Relaxed)) {
             (Some(cause), false) => warn!(
                 directory, %cause,
-                "a log directory is full and rejects produce requests; delete topics or records, \
-                 lower retention, or enlarge the volume"
+                "a log directory is full and rejects produce requests until {}", cause.remedy()
             ),
             (None, true) => info!(directory, "a log directory accepts produce requests again"),
             _ => {}
@@ -246,10 +245,8 @@ impl Disk {
     }
 
     fn no_space(&self, shortage: Shortage) -> LogError {
-        let message = format!(
-            "the disk is full: {shortage}. Writes resume when an operator deletes topics or \
-             records, lowers retention, or enlarges the volume"
-        );
+        let remedy = shortage.remedy();
+        let message = format!("the disk is full: {shortage}. Writes resume when {remedy}");
         let source = Arc::new(io::Error::new(io::ErrorKind::StorageFull, message));
         StorageError { operation: Operation::Write, path: self.location(), source }.into()
     }
@@ -259,6 +256,16 @@ impl Log {
     /// Whether its directory rejects produce requests. Does no I/O.
     pub(crate) fn is_volume_full(&self) -> bool {
         self.disk.volume.reserve.lock().shortage().is_some()
+    }
+
+    /// Whether its directory is close to rejecting produce requests. Does no I/O.
+    pub(crate) fn is_volume_nearly_full(&self) -> bool {
+        self.disk.volume.reserve.lock().is_nearly_full()
+    }
+
+    /// The bytes per second that offset commits may write to its directory. Does no I/O.
+    pub(crate) fn commit_rate(&self) -> u64 {
+        self.disk.volume.reserve.lock().commit_rate()
     }
 
     /// Counts an append against the directory's free space, or rejects it. Blocks.

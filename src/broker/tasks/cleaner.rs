@@ -36,6 +36,7 @@ use crate::{
     cluster::view::DynamicConfig,
     config::BrokerConfig,
     log::{Compact, CompactError, Compacted, Compaction, Damage, Dirtiness, LogConfig, LogError},
+    metadata::{OFFSETS_TOPIC, TRANSACTION_TOPIC},
     replication::{Partition, Partitions, StallDetector},
 };
 
@@ -343,12 +344,8 @@ impl Cleaner {
         self.metrics.failures.increment(1);
         let log = partition.log();
         let name = log.name();
-        let lacks_space = match failure {
-            CompactError::Log(error) => error.is_no_space(),
-            CompactError::NoRoom { .. } => true,
-        };
         let until = match failure {
-            _ if lacks_space => {
+            _ if failure.is_no_space() => {
                 warn!(
                     log = name, error = %failure, retry_after = ?ROOM,
                     "not enough disk space to compact a log: free some space on the volume"
@@ -388,9 +385,14 @@ fn needs_clock(partition: &Partition) -> bool {
 /// The candidates that have something to compact, with their dirtiness. Blocks.
 fn scan(candidates: Vec<Arc<Partition>>, now_ms: i64) -> Vec<(Dirtiness, Arc<Partition>)> {
     let dirty = candidates.into_iter().filter_map(|partition| {
-        // The next scan retries a lack of space. The directory logs any other failure.
-        drop(partition.log().roll_to_reclaim(now_ms));
-        let dirtiness = partition.log().dirtiness(now_ms, partition.stable_end())?;
+        let log = partition.log();
+        // No storage limit applies to coordinators, so their logs must shrink before producers stop.
+        let is_internal = [OFFSETS_TOPIC, TRANSACTION_TOPIC].contains(&&**partition.topic());
+        if log.is_volume_full() || (is_internal && log.is_volume_nearly_full()) {
+            // The next scan retries a lack of space. The directory logs any other failure.
+            drop(log.roll_to_reclaim(now_ms));
+        }
+        let dirtiness = log.dirtiness(now_ms, partition.stable_end())?;
         Some((dirtiness, partition))
     });
     dirty.collect()

@@ -96,6 +96,7 @@ enum Step {
     Commit,
     Checkpoint,
     Compact { max_map_bytes: usize, later_ms: i64 },
+    CompactWithoutSpaceFor { segment: usize },
     CrashWhileCompacting { after: u32, sync: bool, seed: u64 },
     Crash { seed: u64 },
     Kill,
@@ -114,6 +115,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Checkpoint),
         4 => (prop_oneof![Just(1usize), Just(300), Just(1 << 20)], 0..200i64)
             .prop_map(|(max_map_bytes, later_ms)| Step::Compact { max_map_bytes, later_ms }),
+        2 => (0..4usize).prop_map(|segment| Step::CompactWithoutSpaceFor { segment }),
         2 => (0..20u32, prop::bool::weighted(0.8), any::<u64>()).prop_map(|(after, sync, seed)| {
             Step::CrashWhileCompacting { after, sync, seed }
         }),
@@ -207,6 +209,24 @@ impl World {
                 self.now_ms += later_ms;
                 compact(&self.log, self.now_ms, *max_map_bytes);
             }
+            Step::CompactWithoutSpaceFor { segment } => {
+                let index = segment % self.log.segment_count();
+                let base = self.log.state.read().segments[index].base;
+                let path_contains = format!("{:020}.log.cleaned", base.0);
+                let (operation, errno) = (SimOperation::Write, full::ENOSPC);
+                self.dir.inject(SimFault { operation, path_contains, after: 0, errno });
+                // The second compaction comes after any delete horizon that the first has set.
+                for _ in 0..2 {
+                    self.now_ms += 200;
+                    match finish(begin(&self.log, self.now_ms, 1 << 20)) {
+                        Ok(_) => {}
+                        Err(CompactError::Log(error)) if error.is_no_space() => {}
+                        Err(error) => panic!("{error}"),
+                    }
+                }
+                self.dir.clear_faults();
+                self.directory.as_ref().unwrap().poll_space(None);
+            }
             Step::CrashWhileCompacting { after, sync, seed } => {
                 use SimOperation::{Sync, Write};
                 let operation = if *sync { Sync } else { Write };
@@ -265,6 +285,17 @@ impl World {
         }
         for (offset, value) in newest.values() {
             assert!(value.is_none() || found.contains_key(offset), "a newest value is gone");
+        }
+        let aborted = self.log.aborted_transactions(Offset::ZERO, self.log.log_end_offset());
+        let aborted = aborted.unwrap();
+        for (offset, (key, _)) in &found {
+            if data[offset].1 {
+                let hides =
+                    |txn: &AbortedTxn| (txn.first_offset.0..txn.last_offset.0).contains(offset);
+                assert!(aborted.iter().any(hides), "an aborted record has outlived its marker");
+            } else {
+                assert!(found.contains_key(&newest[key].0), "a record has outlived its tombstone");
+            }
         }
         let clean_to = self.directory.as_ref().unwrap().cleaner_point("t-0").unwrap_or_default();
         let mut keys = BTreeSet::new();
@@ -453,6 +484,38 @@ fn a_compaction_does_not_fill_the_disk() {
     assert!(directory.failure().is_none());
     dir.set_capacity(None);
     assert!(compact(&log, NOW_MS, 1 << 20).clean_to > Offset::ZERO);
+}
+
+#[test]
+fn a_full_disk_compacts_the_segments_after_one_that_does_not_fit() {
+    let dir = SimDir::new();
+    let directory = directory(&dir);
+    let log =
+        create(&directory, Arc::new(LogConfig { segment_bytes: 3 << 20, ..(*config()).clone() }));
+    let append = |key, value| log.append(&[keyed(&[(key, value)], None, 0)], client()).unwrap();
+    // The first segment keeps nearly all of its records, and each later one a tenth.
+    for at in 0..140 {
+        let key = if at < 30 || at % 10 == 0 { at } else { u8::MAX };
+        append(key, Some(vec![at; 100_000]));
+        if at == 50 {
+            append(1, None);
+        }
+    }
+    log.flush().unwrap();
+    let of_deleted_key = || rows(&log).iter().filter(|(_, (key, _))| *key == 1).count();
+    dir.set_capacity(Some(full::used_bytes(&dir) + 1_300_000));
+    directory.poll_space(Some(12 << 20));
+    let done = compact(&log, NOW_MS, 1 << 20);
+    assert!(log.size_bytes() < 6 << 20, "{done:?}");
+    assert_eq!((done.clean_to, of_deleted_key()), (Offset::ZERO, 2));
+
+    // The tombstone's retention starts only when the older record is gone.
+    for (later_ms, expected) in [(1_000, 1), (1_099, 1), (1_100, 0)] {
+        let mut compaction = begin(&log, NOW_MS + later_ms, 1 << 20);
+        compaction.force(Offset::ZERO, true);
+        assert!(finish(compaction).unwrap().clean_to > Offset(120));
+        assert_eq!(of_deleted_key(), expected, "{later_ms}");
+    }
 }
 
 #[test]

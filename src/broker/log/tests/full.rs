@@ -5,7 +5,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use super::*;
 
 const MIB: u64 = 1 << 20;
-const ENOSPC: i32 = 28;
+pub(super) const ENOSPC: i32 = 28;
 
 fn append(log: &Log, value: Vec<u8>) -> Result<Offset, LogError> {
     match log.append(&[batch(&[value], None)], client()) {
@@ -15,7 +15,7 @@ fn append(log: &Log, value: Vec<u8>) -> Result<Offset, LogError> {
     }
 }
 
-fn used_bytes(dir: &SimDir) -> u64 {
+pub(super) fn used_bytes(dir: &SimDir) -> u64 {
     dir.set_capacity(None);
     let space = dir.space().unwrap();
     space.total_bytes - space.usable_bytes
