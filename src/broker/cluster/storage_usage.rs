@@ -16,6 +16,9 @@ pub(crate) struct StorageUsage {
     /// The bytes in all replicas, for each tenant with a storage limit.
     #[prost(btree_map = "string, uint64", tag = "1")]
     pub(crate) bytes: BTreeMap<String, u64>,
+    /// The part of `bytes` that is deleted, but shares a segment with other records.
+    #[prost(btree_map = "string, uint64", tag = "2")]
+    pub(crate) deleted_bytes: BTreeMap<String, u64>,
 }
 
 impl Cluster {

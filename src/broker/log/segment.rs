@@ -103,6 +103,8 @@ enum Access {
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) size_bytes: u32,
+    /// The size of its batches below the log start offset, as of the last retention pass.
+    pub(super) deleted_bytes: u32,
     /// The end offset of its last batch, if that is known.
     pub(super) end: Option<Offset>,
     /// Whether the log has rolled to a later segment.

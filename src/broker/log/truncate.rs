@@ -3,6 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use super::{
+    compact::RECLAIM_MIN_BYTES,
     damage::unless_corrupt,
     error::{Damage, LogError, Operation},
     journal::ALL_SEGMENTS,
@@ -327,6 +328,8 @@ impl Log {
             self.confirm_expiry(now_ms, high_watermark)?;
         }
         let _cutting = self.cutting.lock();
+        self.check_open()?;
+        self.measure_deleted();
         let writer = self.writer.lock();
         self.check_open()?;
         let config = self.config();
@@ -347,14 +350,41 @@ impl Log {
         let (end, has_dead_records) = {
             let state = self.state.read();
             let is_empty = state.log_start_offset == state.log_end_offset;
-            (state.log_end_offset, is_empty && state.active().size_bytes() > 0)
+            let active = state.active().state.lock();
+            let is_mostly_deleted =
+                active.deleted_bytes >= RECLAIM_MIN_BYTES.max(active.size_bytes / 2);
+            (state.log_end_offset, active.size_bytes > 0 && (is_empty || is_mostly_deleted))
         };
         if has_dead_records {
-            // All of it was deleted, by an administrator or on the leader.
+            // Only a closed segment can be removed, now or by the next deletion.
             self.roll(end, now_ms)?;
         }
         drop(writer);
         self.remove_below_start()
+    }
+
+    /// The part of [`Self::size_bytes`] that is below the log start offset, as of the last retention
+    /// pass. Does no I/O.
+    pub(crate) fn deleted_bytes(&self) -> u64 {
+        let state = self.state.read();
+        let first = state.segments[0].state.lock();
+        first.deleted_bytes.min(first.size_bytes).into()
+    }
+
+    /// Finds the log start offset in its segment. The caller holds `cutting`.
+    fn measure_deleted(&self) {
+        let (segment, start) = {
+            let state = self.state.read();
+            let start = state.log_start_offset;
+            (Arc::clone(&state.segments[state.segment_at(start)]), start)
+        };
+        // Damage must not stop retention. The scrub and readers report it.
+        if segment.base < start
+            && segment.damage().is_none()
+            && let Ok(Some(first)) = segment.locate(&self.disk, start)
+        {
+            segment.state.lock().deleted_bytes = first.position as u32;
+        }
     }
 
     /// How many segments from the oldest on may go.

@@ -47,11 +47,9 @@ pub(crate) async fn run(
             reports.extend(usages.filter_map(|(id, usage)| Some((*id, usage?))));
             reports.retain(|id, _| *id == node || peers.contains(id));
         }
-        let used = |name: &str| {
-            let shares = reports.values().filter_map(|report| report.bytes.get(name));
-            shares.fold(0, |sum: u64, bytes| sum.saturating_add(*bytes))
-        };
-        let usage = image.quotas().storage_limits().map(|(name, _)| (name.to_owned(), used(name)));
+        let limits = image.quotas().storage_limits();
+        let usage =
+            limits.map(|(name, limit)| (name.to_owned(), used_bytes(&reports, name, limit)));
         partitions.set_tenant_usage(usage.collect());
         drop(image);
         let next_round = async {
@@ -65,22 +63,51 @@ pub(crate) async fn run(
     }
 }
 
+/// Deleted records count only as far as they exceed `limit`. Without that bound, a tenant could keep a
+/// nearly deleted segment in every partition.
+fn used_bytes(reports: &BTreeMap<NodeId, StorageUsage>, tenant: &str, limit: u64) -> u64 {
+    let sum = |part: fn(&StorageUsage) -> &BTreeMap<String, u64>| {
+        let shares = reports.values().filter_map(|report| part(report).get(tenant));
+        shares.fold(0, |sum: u64, bytes| sum.saturating_add(*bytes))
+    };
+    sum(|report| &report.bytes).saturating_sub(sum(|report| &report.deleted_bytes).min(limit))
+}
+
 /// Counts the leader's size once per replica, so neither an outage nor a reassignment changes it.
 fn measure(node: NodeId, partitions: &Partitions, image: &MetadataImage) -> StorageUsage {
     let mut usage = StorageUsage::default();
     for (name, _) in image.quotas().storage_limits() {
-        let (prefix, mut bytes) = (tenant::prefix(name), 0);
+        let (prefix, mut bytes, mut deleted_bytes) = (tenant::prefix(name), 0, 0);
         for topic in image.topics_from(&prefix).take_while(|it| it.name.starts_with(&prefix)) {
             for (index, state) in topic.partitions.iter().filter(|it| it.1.leader == Some(node)) {
-                let replica =
-                    partitions.lookup(TopicPartition { topic: topic.id, partition: *index });
-                let size_bytes = replica.map_or(0, |replica| replica.log().size_bytes());
-                bytes += size_bytes * state.target_replicas().count() as u64;
+                let id = TopicPartition { topic: topic.id, partition: *index };
+                let Some(log) = partitions.lookup(id).map(|replica| replica.log()) else {
+                    continue;
+                };
+                let replicas = state.target_replicas().count() as u64;
+                bytes += log.size_bytes() * replicas;
+                deleted_bytes += log.deleted_bytes() * replicas;
             }
         }
         if bytes > 0 {
             usage.bytes.insert(name.to_owned(), bytes);
+            usage.deleted_bytes.insert(name.to_owned(), deleted_bytes);
         }
     }
     usage
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_records_of_all_nodes_are_free_only_up_to_the_limit() {
+        let report = StorageUsage {
+            bytes: [("shop".to_owned(), 100)].into(),
+            deleted_bytes: [("shop".to_owned(), 90)].into(),
+        };
+        let reports = BTreeMap::from([1, 2, 3].map(|node| (NodeId(node), report.clone())));
+        assert_eq!([1_000, 100].map(|limit| used_bytes(&reports, "shop", limit)), [30, 200]);
+    }
 }
