@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(super) const DRAIN: &str = "ottla.broker.drain";
-const RESERVE: &str = "ottla.log.reserve.bytes";
+pub(super) const RESERVE: &str = "ottla.log.reserve.bytes";
 
 /// Brokers, partitions and their sizes, as they were when the cluster was asked.
 #[derive(Debug, Default)]

@@ -3,11 +3,18 @@
 use std::io::{self, Write as _};
 
 use clap::{Args, Subcommand, ValueEnum};
+use futures::future::join_all;
 use serde::Serialize;
 
-use super::{Shared, failure::Failure, output::Out, units};
+use super::{
+    Shared,
+    balance::RESERVE,
+    failure::Failure,
+    output::{Out, warn},
+    units,
+};
 use crate::{
-    client::{ConfigChange, ConfigEntry, Resource},
+    client::{Client, ConfigChange, ConfigEntry, Directory, Resource},
     config::{Definition, Ignored, Scope, audit_setting, definition, definitions, nearest},
 };
 
@@ -136,7 +143,9 @@ pub(super) async fn run(command: Config, shared: &Shared, out: &mut Out) -> Resu
             };
             let changes: Vec<_> = settings.iter().cloned().map(|(key, v)| change(key, v)).collect();
             let resource = of.resource();
-            shared.client()?.alter_configs(&resource, &changes, dry_run).await?;
+            let client = shared.client()?;
+            client.alter_configs(&resource, &changes, dry_run).await?;
+            warn_of_oversized_reserve(&client, &resource, &settings).await;
             let scope = match resource {
                 Resource::Topic(_) => Some(Scope::Topic),
                 Resource::Broker(_) | Resource::BrokerDefaults => Some(Scope::Broker),
@@ -166,6 +175,36 @@ pub(super) fn warn_of_unused(scope: Scope, settings: &[(String, String)]) {
         if let Some(reason @ Ignored::Unused(_)) = audit_setting(scope, key, text) {
             // The change succeeded even if standard error is closed.
             let _ = writeln!(io::stderr(), "warning: {key} has no effect: {reason}");
+        }
+    }
+}
+
+/// Warns of each volume that a new disk reserve would cover entirely. Volumes differ and can grow, so
+/// the cluster accepts any reserve. A node that cannot be checked here logs the problem itself.
+async fn warn_of_oversized_reserve(
+    client: &Client,
+    resource: &Resource,
+    settings: &[(String, String)],
+) {
+    let value =
+        settings.iter().find(|(key, _)| key == RESERVE).map(|(_, value)| value.parse::<i64>());
+    let Some(Ok(reserve @ 1..)) = value else { return };
+    let nodes: Vec<i32> = if let Resource::Broker(node) = resource {
+        vec![*node]
+    } else {
+        let brokers = client.describe_brokers().await.unwrap_or_default();
+        brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.node).collect()
+    };
+    let directories = join_all(nodes.iter().map(|node| client.directories(*node))).await;
+    for (node, directories) in nodes.iter().zip(directories) {
+        for Directory { path, total_bytes, .. } in directories.unwrap_or_default() {
+            if (1..=reserve).contains(&total_bytes) {
+                warn(&format!(
+                    "node {node} rejects all produce requests for {path} with this {RESERVE}, \
+                     because the volume has only {total_bytes} bytes; set a lower value, or -1 for \
+                     the default"
+                ));
+            }
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use ottla::{
-    client::{NewTopic, Resource},
+    client::{Committed, NewTopic, Partition, Resource},
     log::{Dir as _, SimFault, SimOperation},
     metadata::Release,
 };
@@ -116,7 +116,7 @@ async fn a_healthy_cluster_has_no_findings() {
     while output.0 != 0 && Instant::now() < deadline {
         output = doctor(nodes[0].address, "").await;
     }
-    assert_eq!(output, (0, "No problems found: 13 check(s) passed on 3 node(s).\n".to_owned()));
+    assert_eq!(output, (0, "No problems found: 14 check(s) passed on 3 node(s).\n".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,6 +186,25 @@ async fn a_filling_disk_is_a_warning_and_then_an_error() {
         machine.first().set_capacity(Some(used_bytes * 100 / used_percent));
         finds(node.address, "", code, expected).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_exhausted_budget_is_found_and_its_fix_clears_it() {
+    let settings = [("ottla.budget.offsets.bytes", "20000"), ("offsets.topic.num.partitions", "1")];
+    let node = TestCluster::standalone(&Machine::default(), &settings).await;
+    node.create_topic("t").await;
+    let offsets = [(Partition::new("t", 0), Committed::at(0))].into();
+    let mut groups = 0;
+    while node.shared_client.commit(&format!("group-{groups}"), &offsets).await.is_ok() {
+        groups += 1;
+        assert!(groups < 1_000, "the budget rejects nothing");
+    }
+    let report = finds(node.address, "", 1, &["budget-exhausted node 1"]).await;
+    let command = "config set --brokers ottla.budget.offsets.bytes=1MiB";
+    assert_mentions(&report["findings"][0]["next"], command);
+    node.command(command).await.assert(0, "");
+    finds(node.address, "", 0, &[]).await;
+    node.shared_client.commit("another", &offsets).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -293,7 +312,8 @@ async fn checks_without_the_necessary_rights_are_skipped() {
     finds(node.address, "--only files", 4, &["file-limit-low node 1"]).await;
     node.command("acl add alice --operation describe --cluster").await.assert(0, "");
     let report = finds(node.address, "", 3, &[]).await;
-    for check in ["quorum", "disks", "files", "udp", "clocks", "certificates", "settings"] {
+    for check in ["quorum", "disks", "files", "udp", "clocks", "certificates", "settings", "limits"]
+    {
         assert_eq!(report["checks"][check], "skipped", "{check}");
     }
     assert_mentions(&report["skipped"], "ClusterAuthorizationFailed");

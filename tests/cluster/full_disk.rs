@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use crate::{
     common::{LONG, Machine, TestCluster, TestNode, eventually, record},
+    doctor::{assert_mentions, finds},
     returning_disk::{create_on, in_sync},
 };
 
@@ -183,6 +184,51 @@ async fn compaction_frees_a_disk_with_less_space_than_one_segment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_commits_without_a_pause_does_not_stop_producers() {
+    const HEADROOM_BYTES: u64 = 800_000;
+    let machine = small_machine();
+    let own = [("log.cleaner.backoff.ms", "3000"), ("ottla.log.journal.bytes", "0")];
+    let node = TestCluster::standalone(&machine, &[SETTINGS, &own].concat()).await;
+    node.create_topic("kept").await;
+    commit(&node, 0).await;
+    let has_ballast = || machine.first().list("ottla-ballast").ok().filter(|all| all.len() == 64);
+    eventually("the ballast exists", has_ballast).await;
+    // Less than one segment is free above the reserve.
+    let taken_bytes = free_bytes(machine.first()) - 4 * MIB - HEADROOM_BYTES;
+    machine.first().allocate("other", taken_bytes).unwrap();
+    // Makes the node measure its volume.
+    node.set(Resource::Broker(1), "ottla.log.reserve.bytes", "8388608").await;
+    is_blocked(&node, true).await;
+    node.set(Resource::Broker(1), "ottla.log.reserve.bytes", "4194304").await;
+    is_blocked(&node, false).await;
+
+    let committed = Committed { metadata: "m".repeat(4_000), ..Committed::at(1) };
+    let offsets = BTreeMap::from([(Partition::new("kept", 0), committed)]);
+    for _ in 0..HEADROOM_BYTES * 5 / 4 / 4_000 {
+        node.shared_client.commit("group", &offsets).await.unwrap();
+        assert_eq!(send(&node, "kept", 1, None).await, (0, String::new()));
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reserve_that_exceeds_the_volume_is_named_as_the_cause() {
+    let machine = small_machine();
+    let node = TestCluster::standalone(&machine, SETTINGS).await;
+    node.create_topic("t").await;
+    let set = node.command("config set --brokers ottla.log.reserve.bytes=1GiB").await;
+    set.assert(0, "warning: node 1 rejects all produce requests for /simulated");
+    is_blocked(&node, true).await;
+    let (code, message) = send(&node, "t", 1, None).await;
+    assert!(code == STORAGE_ERROR && message.contains("lowers that setting"), "{message}");
+    let report = finds(node.address, "--only disks", 1, &["disk-full node 1"]).await;
+    assert_mentions(&report["findings"][0]["next"], "config set --broker 1 ottla.log.reserve");
+    node.command("config set --broker 1 ottla.log.reserve.bytes=-1").await.assert(0, "");
+    write(&node, "t").await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_batch_is_not_overtaken_by_its_producers_next_one() {
     let machine = small_machine();
     let node = TestCluster::standalone(&machine, SETTINGS).await;
@@ -323,4 +369,28 @@ async fn a_storage_limit_counts_all_replicas_on_all_nodes() {
     for index in 0..3 {
         timeout(LONG, until(index, false)).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_at_its_limit_can_write_again_after_deleting_part_of_a_segment() {
+    let node = TestCluster::standalone(&Machine::default(), SETTINGS).await;
+    let entity = ottla_core::security::tenant::entity("shop");
+    let limit = [("ottla.storage.limit", Some(600_000.0))];
+    node.shared_client.alter_quota_keys(&entity, &limit).await.unwrap();
+    node.create_topic("shop.a").await;
+    // Only the last record of a round reaches the limit, and only that one is kept.
+    for last in [1, 3, 5, 7] {
+        let first_bytes = if last == 1 { 550_000 } else { 450_000 };
+        for bytes in [first_bytes, 100_000] {
+            assert_eq!(send(&node, "shop.a", bytes, None).await, (0, String::new()));
+        }
+        let expected = ["storage-limit-reached tenant shop"];
+        let report = finds(node.address, "--only limits", 1, &expected).await;
+        assert_mentions(&report["findings"], "ottla tenant alter shop --storage-limit");
+        assert_ne!(send(&node, "shop.a", 1, None).await.0, 0);
+        let command = format!("topic delete-records shop.a:0 --before-offset {last} --execute");
+        node.command(&command).await.assert(0, "");
+        finds(node.address, "--only limits", 0, &[]).await;
+    }
+    node.stop().await;
 }

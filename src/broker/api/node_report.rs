@@ -10,10 +10,14 @@ use tokio::{sync::Mutex, time::timeout};
 
 use super::request::RequestContext;
 use crate::{
-    config::HTTP_LISTENER,
+    budget::Kind,
+    config::{BudgetConfig, HTTP_LISTENER},
     log::Dir,
+    metadata::ConfigResource,
     observability::Registry,
-    protocol::node_report::{Certificate, CertificateRole, Health, NodeReport, Volume},
+    protocol::node_report::{
+        BudgetUsage, Certificate, CertificateRole, Health, NodeReport, Volume,
+    },
     security::{Operation, Resource},
 };
 
@@ -41,11 +45,25 @@ impl Host {
     }
 
     /// The fields of a report that describe the host. Blocks.
-    fn inspect(&self) -> (NodeReport, Health) {
+    fn inspect(&self, budgets: &BudgetConfig) -> (NodeReport, Health) {
         let metrics = self.registry.snapshot();
         let mut health = Health::default();
         let stalled = metrics.gauges("ottla_stalled").filter(|(_, value)| *value > 0.0);
         health.stalled = stalled.map(|(component, _)| component.to_owned()).collect();
+        let budget = |kind: Kind| {
+            let value = |metric: &str| {
+                let found = metrics.gauges(metric).find(|(name, _)| *name == kind.name());
+                found.map_or(0, |(_, value)| value as u64)
+            };
+            let mut usage = BudgetUsage::default();
+            kind.name().clone_into(&mut usage.name);
+            usage.used_bytes = value("ottla_budget_used_bytes");
+            usage.limit_bytes = value("ottla_budget_limit_bytes");
+            usage.rejected = value("ottla_budget_rejected_total");
+            usage.next = budget_remedy(kind, &usage, kind.limit(budgets));
+            usage
+        };
+        health.budgets = Kind::ALL.map(budget).into();
         let udp_buffer = |direction: &str| {
             let mut buffers = metrics.gauges("ottla_cluster_udp_buffer_bytes");
             buffers.find(|(label, _)| *label == direction).map(|(_, bytes)| bytes as u64)
@@ -79,6 +97,26 @@ impl Host {
     }
 }
 
+/// Suggests a limit of which at most half is used.
+fn budget_remedy(kind: Kind, usage: &BudgetUsage, configured_bytes: u64) -> String {
+    // A coordinator has only a part of the configured limit in force.
+    let scale = configured_bytes.div_ceil(usage.limit_bytes.max(1)).max(1);
+    let bytes = configured_bytes.max(usage.used_bytes.saturating_mul(scale)).saturating_mul(2);
+    format!(
+        "{}, or, if the nodes have the memory, run 'ottla config set --brokers {}={}MiB'",
+        kind.remedy(),
+        kind.key(),
+        bytes.div_ceil(1 << 20).max(1)
+    )
+}
+
+fn budget_config(context: &RequestContext) -> BudgetConfig {
+    let image = context.image();
+    let own = image.config(&ConfigResource::broker(context.node_id()));
+    let cluster_default = image.config(&ConfigResource::all_brokers());
+    BudgetConfig::resolve(context.node.layers(&own, &cluster_default))
+}
+
 fn volume(dir: &dyn Dir) -> Volume {
     let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
     let (total_bytes, usable_bytes) =
@@ -96,9 +134,10 @@ async fn report(context: &RequestContext) -> Option<(NodeReport, Health)> {
     let host = context.host.get()?.clone();
     // The job holds the lock, because it continues after a timeout.
     let in_progress = Arc::clone(&host.in_progress).lock_owned().await;
+    let budgets = budget_config(context);
     let inspect = move || {
         let _in_progress = in_progress;
-        host.inspect()
+        host.inspect(&budgets)
     };
     let (of_host, mut health) = context.partitions.blocking().run(inspect).await.ok()?;
     let clock = context.cluster.clock();
@@ -107,6 +146,13 @@ async fn report(context: &RequestContext) -> Option<(NodeReport, Health)> {
     let full = directories.filter_map(|one| Some((one.location(), one.shortage()?.to_string())));
     health.full_directories = full.collect();
     let image = context.image();
+    if context.may(Operation::DescribeConfigs, Resource::CLUSTER) {
+        let full = image.quotas().storage_limits().filter_map(|(name, limit)| {
+            let used = context.partitions.tenant_bytes(name);
+            (used >= limit).then(|| (name.to_owned(), used, limit))
+        });
+        health.full_tenants = full.collect();
+    }
     let hidden = image
         .topics()
         .filter(|topic| !context.may(Operation::Describe, Resource::topic(&topic.name)));

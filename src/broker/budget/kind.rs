@@ -63,7 +63,7 @@ impl Kind {
     }
 
     /// What to do about a rejection, other than raising the limit.
-    pub(super) const fn remedy(self) -> &'static str {
+    pub(crate) const fn remedy(self) -> &'static str {
         match self {
             Self::Producers => "reuse producers, lower producer.id.expiration.ms",
             Self::TransactionalIds => {

@@ -47,9 +47,14 @@ impl Partitions {
         *self.tenant_usage.write() = bytes;
     }
 
+    /// What counts against the tenant's storage limit.
+    pub(crate) fn tenant_bytes(&self, tenant: &str) -> u64 {
+        self.tenant_usage.read().get(tenant).copied().unwrap_or(0)
+    }
+
     /// Rejects a batch, and returns the tenant's usage, if that has reached `limit_bytes`.
     pub(crate) fn admit_for_tenant(&self, tenant: &str, limit_bytes: u64) -> Result<(), u64> {
-        let used_bytes = self.tenant_usage.read().get(tenant).copied().unwrap_or(0);
+        let used_bytes = self.tenant_bytes(tenant);
         if used_bytes < limit_bytes {
             return Ok(());
         }

@@ -23,6 +23,7 @@ pub(super) enum Check {
     Upgrade,
     Links,
     Damage,
+    Limits,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -99,6 +100,9 @@ faults! {
     LinkSourceUnusable: Links, Warning;
     LinkPartitionsStopped: Links, Error;
     LinkIncomplete: Links, Warning;
+    BudgetExhausted: Limits, Error;
+    BudgetNearlyExhausted: Limits, Warning;
+    StorageLimitReached: Limits, Error;
 }
 
 /// The name of a check or a fault, as the command line and the JSON output spell it.
@@ -111,7 +115,7 @@ pub(super) struct Finding {
     pub(super) id: Fault,
     pub(super) severity: Severity,
     pub(super) check: Check,
-    /// `cluster`, `node ID`, `topic NAME` or `link NAME`.
+    /// `cluster`, `node ID`, `topic NAME`, `link NAME` or `tenant NAME`.
     pub(super) object: String,
     pub(super) cause: String,
     pub(super) next: String,

@@ -4,10 +4,10 @@ use indicatif::HumanBytes;
 
 use super::{
     diagnosis::{Check, Diagnosis, Fault},
-    facts::{ClockSample, Facts, Gap, Node},
+    facts::{ClockSample, Facts, Gap, Node, number},
 };
 use crate::{
-    cli::times::utc,
+    cli::{balance::RESERVE, times::utc},
     protocol::node_report::{Certificate, CertificateRole, NodeReport},
 };
 
@@ -70,7 +70,18 @@ pub(super) fn disks(facts: &Facts, out: &mut Diagnosis) {
                 node.health.full_directories.iter().find(|(full, _)| full == path)
             {
                 let cause = format!("the log directory {path} rejects produce requests: {cause}");
-                out.report(Fault::DiskFull, &object, cause, FREE_SPACE);
+                let reserve = node.settings.as_ref().ok().and_then(|it| number(it, RESERVE));
+                let total = usize::try_from(directory.total_bytes).unwrap_or(0);
+                let next = if reserve.is_some_and(|reserve| (1..=reserve).contains(&total)) {
+                    format!(
+                        "lower the reserve, or restore its default with 'ottla config set --broker \
+                         {} {RESERVE}=-1'",
+                        node.id
+                    )
+                } else {
+                    FREE_SPACE.to_owned()
+                };
+                out.report(Fault::DiskFull, &object, cause, next);
             } else {
                 space(&object, path, directory.usable_bytes, directory.total_bytes, out);
             }

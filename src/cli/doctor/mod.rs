@@ -1,7 +1,7 @@
 //! `doctor`: checks a running cluster and the hosts of its nodes.
 //!
-//! `gather` does all I/O and returns `Facts`. The checks in `cluster`, `damage`, `hosts`, `links`
-//! and `settings` are pure functions of those facts.
+//! `gather` does all I/O and returns `Facts`. The checks in `cluster`, `damage`, `hosts`,
+//! `limits`, `links` and `settings` are pure functions of those facts.
 //!
 //! Invariant: a check that lacks a fact records a skip, so it never passes by omission.
 
@@ -12,6 +12,7 @@ mod facts;
 mod gather;
 mod hosts;
 pub(super) mod in_node;
+mod limits;
 mod links;
 mod print;
 mod settings;
@@ -90,6 +91,7 @@ fn diagnose(facts: &Facts, checks: &[Check]) -> Diagnosis {
             Check::Upgrade => cluster::upgrade,
             Check::Links => links::check,
             Check::Damage => damage::check,
+            Check::Limits => limits::check,
         };
         run(facts, &mut diagnosis);
     }

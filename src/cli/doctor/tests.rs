@@ -22,7 +22,7 @@ use crate::{
         inspect::{Settings, Voter},
     },
     cluster::damage::Report,
-    protocol::node_report::{Certificate, CertificateRole, NodeReport, Volume},
+    protocol::node_report::{BudgetUsage, Certificate, CertificateRole, NodeReport, Volume},
 };
 
 const NOW_MS: i64 = 1_800_000_000_000;
@@ -203,6 +203,13 @@ impl Facts {
         self.set_log(&json!({"damaged": [damage], "repairing": repairing}));
     }
 
+    fn use_budget(&mut self, name: &str, percent: u64, rejected: u64) {
+        let mut usage = BudgetUsage::default();
+        (usage.name, usage.next) = (name.to_owned(), "raise it".to_owned());
+        (usage.used_bytes, usage.limit_bytes, usage.rejected) = (percent, 100, rejected);
+        self.nodes[1].health.budgets.push(usage);
+    }
+
     fn keep_one_node(&mut self) {
         self.nodes.retain(|node| node.id == 2);
         self.voters().truncate(1);
@@ -251,6 +258,15 @@ const CASES: &[Case] = &[
     (AddressMisdirected, "node 2", "to node 1", |f| f.disconnect(false, Contact::Misdirected("node 1".into()))),
     (ListenerNotAdvertised, "node 2", "advertised.listeners", |f| f.disconnect(false, Contact::NotAdvertised)),
     (DiskOffline, "node 2", "/var/lib/ottla", |f| f.directory().is_offline = true),
+    (BudgetExhausted, "node 2", "raise it", |f| f.use_budget("offsets", 70, 1)),
+    (BudgetNearlyExhausted, "node 2", "(60%)", |f| f.use_budget("offsets", 60, 1)),
+    (BudgetNearlyExhausted, "node 2", "0 rejection(s)", |f| f.use_budget("offsets", 90, 0)),
+    (BudgetNearlyExhausted, "node 2", "telemetry", |f| f.use_budget("telemetry", 90, 1)),
+    (StorageLimitReached, "tenant shop", "shop --storage-limit 6MiB", |f| {
+        for node in &mut f.nodes {
+            node.health.full_tenants.push(("shop".into(), 3 << 20, 2 << 20));
+        }
+    }),
     (DiskHung, "node 2", "dmesg", |f| f.report().disk_hangs = true),
     (DiskFull, "node 2", "(4%)", |f| f.directory().usable_bytes = 49),
     (DiskFull, "node 2", "rejects produce requests: no inodes", |f| {
@@ -398,12 +414,14 @@ fn a_missing_fact_skips_the_checks_that_need_it() {
         (&[Check::Damage], |f| f.set_damage(json!({"hidden_partitions": 1}))),
         (&[Check::Quorum], |f| f.quorum = Quorum::Unknown(gap())),
         (&[Check::Quorum, Nodes, Partitions], |f| f.quorum = Quorum::NoResponse),
-        (&[Addresses, Disks, Files, Udp, Certificates], |f| f.nodes[1].report = Err(gap())),
+        (&[Addresses, Disks, Files, Udp, Certificates, Check::Limits], |f| {
+            f.nodes[1].report = Err(gap())
+        }),
         (&[Disks, Check::Settings], |f| f.nodes[1].directories = Err(gap())),
         (&[Disks], |f| f.directory().usable_bytes = -1),
         (&[Files], |f| f.report().open_files = None),
         (&[Clocks], |f| f.set_clock(1, 9_000, 1_001)),
-        (&[Check::Settings], |f| f.nodes[1].settings = Err(gap())),
+        (&[Check::Settings, Check::Limits], |f| f.nodes[1].settings = Err(gap())),
         (&[Partitions, Check::Settings], |f| f.topics = Err(gap())),
         (&[Partitions, Check::Settings], |f| f.topic().settings = Err(gap())),
         (&[Partitions, Check::Settings], |f| f.report().hidden_topics = 1),

@@ -108,6 +108,29 @@ pub struct Health {
     pub stalled: Vec<String>,
     /// The log directories that reject produce requests, each with the cause.
     pub full_directories: Vec<(String, String)>,
+    /// Its memory budgets.
+    pub budgets: Vec<BudgetUsage>,
+    /// The tenants at their storage limit, each with its usage and its limit in bytes. Empty unless
+    /// the caller may describe quotas.
+    pub full_tenants: Vec<(String, u64, u64)>,
+}
+
+/// The usage of a memory budget on one node.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BudgetUsage {
+    /// The `budget` label of its metrics.
+    pub name: String,
+    /// The estimated size of the state.
+    pub used_bytes: u64,
+    /// The limit in force.
+    pub limit_bytes: u64,
+    /// The number of rejections since the node started.
+    pub rejected: u64,
+    /// How to lower the usage or raise the limit.
+    pub next: String,
 }
 
 impl Health {
