@@ -1,10 +1,13 @@
 """Clients that create state on the nodes and leave again. Each function is one round."""
 
+import logging
+import logging.handlers
 import random
 import socket
 import struct
+import sys
 
-from checks import BOOTSTRAP, REPLICAS, deadline, expect, unique
+from checks import BOOTSTRAP, REPLICAS, Failed, deadline, expect, unique
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from topics import CLIENT, create_topic, produce
@@ -23,13 +26,20 @@ def consume(subscription: str, protocol: str) -> str:
     """Reads and commits one record in a new group, and returns the group."""
     group = unique("group")
     settings = {"group.id": group, "group.protocol": protocol, "auto.offset.reset": "earliest"}
-    consumer = Consumer(CLIENT | settings | {"client.id": group, "enable.auto.commit": False})
+    # The client's own log shows whether it or a node caused a failure.
+    recent, logger = logging.handlers.BufferingHandler(sys.maxsize), logging.Logger(group)
+    logger.addHandler(recent)
+    diagnosis = {"logger": logger, "debug": "broker,cgrp,protocol"}
+    consumer = Consumer(CLIENT | settings | diagnosis | {"client.id": group, "enable.auto.commit": False})
     try:
         consumer.subscribe([subscription])
         check = deadline(120)
         while not (message := consumer.poll(0.5)) or message.error():
-            check(f"a record of {subscription}")
+            check(f"a record of {subscription} in the {protocol} group {group}")
         consumer.commit(message, asynchronous=False)
+    except Failed:
+        print(*(record.getMessage() for record in recent.buffer[:500]), sep="\n", file=sys.stderr)
+        raise
     finally:
         consumer.close()
     return group
