@@ -146,11 +146,7 @@ pub(super) async fn start(
                         schema_validation::check(context, &topic.name, rules, &replica, &batch);
                     Box::pin(check).await.map_err(|error| validator.limit_record_errors(error))?;
                 }
-                if batch.header().has_producer() {
-                    let (principal, clock) = (&context.caller.principal, &*context.clock);
-                    let admitted = replica.log().admit_batch(batch.header(), principal, clock);
-                    admitted.map_err(WireError::from)?;
-                }
+                context.admit_batch(&replica, batch.header()).map_err(WireError::from)?;
                 let records = u64::from(batch.count().unsigned_abs());
                 let bytes = batch.bytes().len() as u64;
                 replica.traffic().count_produced(records, bytes);

@@ -109,7 +109,7 @@ impl<'a> Transaction<'a> {
 
     async fn call_coordinator(&self) -> Vec<Result<(), ResponseError>> {
         let verify_only = self.protocol() == TxnProtocol::Explicit;
-        if self.waiting.is_empty() || verify_only && !verifies_partitions(self.context) {
+        if self.waiting.is_empty() || !is_verified(self.context) {
             return vec![Ok(()); self.waiting.len()];
         }
         let mut partitions = Vec::with_capacity(self.waiting.len());
@@ -135,6 +135,11 @@ impl<'a> Transaction<'a> {
             TxnProtocol::Explicit
         }
     }
+}
+
+/// Whether a batch of this Produce request needs the coordinator to open a transaction in its partition.
+pub(super) fn is_verified(context: &RequestContext) -> bool {
+    context.version >= IMPLICIT_VERSION || verifies_partitions(context)
 }
 
 /// The current value of `transaction.partition.verification.enable`.

@@ -48,7 +48,7 @@ pub(super) async fn change(
         for (topic, indexes) in partitions {
             indexes
                 .iter()
-                .try_for_each(|index| context.admit_marker(producer.id, topic, *index))?;
+                .try_for_each(|index| context.admit_marker((id, producer.id), topic, *index))?;
         }
     }
     let sender = Some(&context.caller.principal);

@@ -141,7 +141,7 @@ async fn commit(
     };
     let mut response = call(None).await?;
     if let Response::VerifyTransaction(ticket) = response {
-        context.admit_marker(producer_id, OFFSETS_TOPIC, shard.0)?;
+        context.admit_marker((&request.transactional_id, producer_id), OFFSETS_TOPIC, shard.0)?;
         let registration = Registration {
             principal: Some(context.caller.principal.as_str()),
             transactional_id: &request.transactional_id,

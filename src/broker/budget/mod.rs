@@ -141,6 +141,22 @@ impl Budget {
         Err(self.reject(sender, object))
     }
 
+    /// Admits a new object that `replicas` nodes will hold, the others without its owner. Each of
+    /// them admits objects too, so each grants only its part of the owner's share.
+    pub(crate) fn admit_replicated(
+        &self,
+        sender: &Sender,
+        object: &str,
+        bytes: u64,
+        replicas: u64,
+    ) -> Result<(), Exceeded> {
+        let held = self.usage.lock().of(sender.owner);
+        if (held + bytes).saturating_mul(replicas) > Need::New.share(self.limit()) {
+            return Err(self.reject(sender, object));
+        }
+        self.admit(sender, object, bytes, Need::New)
+    }
+
     /// Counts and logs a rejection.
     pub(crate) fn reject(&self, sender: &Sender, object: &str) -> Exceeded {
         self.rejected.fetch_add(1, Relaxed);

@@ -35,6 +35,15 @@ pub(crate) enum Need {
     Growth,
 }
 
+impl Need {
+    pub(super) const fn share(self, left_bytes: u64) -> u64 {
+        match self {
+            Self::New => left_bytes / 4 * 3,
+            Self::Growth => left_bytes / 8 * 7,
+        }
+    }
+}
+
 /// Bytes by owner. A clone shares its structure, so state that is checkpointed can contain one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
@@ -94,12 +103,7 @@ impl Usage {
             let unknown = if owner == Owner::UNKNOWN { 0 } else { self.of(Owner::UNKNOWN) };
             others -= (largest + unknown).saturating_sub(counted_max);
         }
-        let left = limit.saturating_sub(others);
-        let share = match need {
-            Need::New => left / 4 * 3,
-            Need::Growth => left / 8 * 7,
-        };
-        share.saturating_sub(own)
+        need.share(limit.saturating_sub(others)).saturating_sub(own)
     }
 
     /// Whether `other` is an unchanged clone.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{error::Damage, segment::AbortedTxn};
+use super::{error::Damage, segment::AbortedTxn, skipped::Skipped};
 use crate::{
     base::{Offset, ProducerId},
     protocol::batch::{
@@ -119,6 +119,8 @@ pub(super) struct Filter {
     pub(super) last: LastOfProducers,
     /// Producers that the log still knows.
     pub(super) active: BTreeSet<ProducerId>,
+    /// These may be live too, and a new replica learns of them only from their batches.
+    pub(super) skipped: Skipped,
     pub(super) aborted: AbortedRanges,
     /// From this offset on, tombstones stay beyond their delete horizon.
     pub(super) keeps_tombstones_from: Offset,
@@ -157,13 +159,17 @@ impl Filter {
         Ok(outcome)
     }
 
+    fn may_be_live(&self, producer: ProducerId) -> bool {
+        self.active.contains(&producer) || self.skipped.contains(producer)
+    }
+
     fn decide_marker(&mut self, batch: &Batch, last: bool) -> Result<Outcome, Damage> {
         let producer = batch.producer_id();
         if batch.count() == 0 {
             return Ok(if last { Outcome::Kept } else { Outcome::Dropped });
         }
         let has_data = self.with_data.remove(&producer);
-        let is_last = self.active.contains(&producer)
+        let is_last = self.may_be_live(producer)
             && self.last.markers.get(&producer) == Some(&batch.base_offset());
         if has_data || is_last {
             return Ok(Outcome::Kept);
@@ -187,7 +193,7 @@ impl Filter {
     fn decide_data(&mut self, batch: &Batch, last: bool) -> Result<Outcome, Damage> {
         let producer = batch.producer_id();
         let is_last = producer != ProducerId::NONE
-            && self.active.contains(&producer)
+            && self.may_be_live(producer)
             && self.last.data.get(&producer) == Some(&batch.base_offset());
         let horizon = horizon_ms(batch);
         let mut kept = Vec::new();

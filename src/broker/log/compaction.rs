@@ -290,6 +290,7 @@ impl Compaction {
             newest: NewestOffsets::new(self.how.max_map_bytes),
             last: LastOfProducers::default(),
             active: log.active_producers().iter().map(|producer| producer.producer_id).collect(),
+            skipped: log.state.read().producers.skipped.clone(),
             aborted: AbortedRanges::new(&aborted),
             keeps_tombstones_from: floor,
             // Any record that this log has compacted may have replaced a transaction's data. A

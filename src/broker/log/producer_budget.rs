@@ -6,8 +6,8 @@
 //!
 //! A replica that replays a log or catches up also meets producers that expired long ago. If the budget
 //! is more than half used, it skips those whose records are older than the expiration time, unless it
-//! knows that they are live. A skipped producer could still be live and write old timestamps, so the log
-//! then rejects what may be its retries. Snapshots store that restriction with the state that needs it.
+//! knows that they are live. A skipped producer could still be live, so the log keeps its ID in `skipped`
+//! and rejects what may be its retries. Snapshots store those IDs, so skipping needs metadata level 4.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,17 +15,27 @@ use super::{
     directory::LogDirectory, partition::Log, producer_owners::OwnerFile, producers::Producers,
 };
 use crate::{
-    base::{Clock, ProducerId},
-    budget::{Account, Budget, Exceeded, Need, Owner, Sender},
+    base::{ProducerId, TopicPartition},
+    budget::{Account, Budget, Exceeded, Owner, Sender},
     protocol::batch::Header,
     security::Principal,
 };
 
 /// One producer in one partition: its entry, its last five batches, and its owner.
-pub(crate) const PRODUCER_BYTES: u64 = 400;
+pub(super) const PRODUCER_BYTES: u64 = 400;
 
-/// The admitted producers, with the time of admission. Their first batch may be in flight.
+/// The admitted producers, with the time of their last admission. Their first batch may be in flight.
+/// Negative IDs stand for [reservations](Log::reserve_producer).
 pub(super) type Owners = BTreeMap<ProducerId, (Owner, i64)>;
+
+/// The circumstances of a producer's admission to a partition.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Admission<'a> {
+    pub(crate) principal: &'a Principal,
+    /// The partition's replica count.
+    pub(crate) replicas: usize,
+    pub(crate) now_ms: i64,
+}
 
 /// What one log holds of the budget.
 #[derive(Debug, Default)]
@@ -51,43 +61,67 @@ impl LogDirectory {
 }
 
 impl Log {
-    /// Admits a client's batch that has a producer id.
-    pub(crate) fn admit_batch(
+    /// Admits a client's batch that has a producer id. `is_verified` returns whether its coordinator has
+    /// to confirm a transaction. A known producer needs neither function.
+    pub(crate) fn admit_batch<'a>(
         &self,
         header: &Header,
-        principal: &Principal,
-        clock: &dyn Clock,
+        is_verified: impl FnOnce() -> bool,
+        admission: impl FnOnce() -> Admission<'a>,
     ) -> Result<(), Exceeded> {
         let (is_tracked, may_be_retry) = {
             let producers = &self.state.read().producers;
             (producers.contains(header.producer_id), producers.may_repeat_skipped(header))
         };
+        // Only ended transactions are skipped, and the coordinator rejects their batches.
+        let may_be_retry = may_be_retry && !(header.is_transactional() && is_verified());
         match self.disk.producer_budget.get() {
             Some(budget) if may_be_retry => {
-                Err(budget.reject(&Sender::new(principal.clone()), &self.name))
+                Err(budget.reject(&Sender::new(admission().principal.clone()), &self.name))
             }
             _ if is_tracked => Ok(()),
-            _ => self.admit_producer(header.producer_id, principal, clock.wall_ms()),
+            _ => self.admit_producer(header.producer_id, admission()),
         }
     }
 
-    /// Charges the producer's entry to `principal`, unless it exists or was admitted before.
+    /// Charges the producer's entry to the principal, unless it exists or was admitted before.
     pub(crate) fn admit_producer(
         &self,
         id: ProducerId,
-        principal: &Principal,
-        now_ms: i64,
+        admission: Admission<'_>,
     ) -> Result<(), Exceeded> {
-        let Some(budget) = self.disk.producer_budget.get() else { return Ok(()) };
         if self.state.read().producers.contains(id) {
             return Ok(());
         }
+        self.charge_owner(id, &self.name, admission)
+    }
+
+    /// Charges the principal for a producer's entry in a partition of `topic` that this node does not
+    /// store. The reservation is stored and expires like an admitted producer of this log.
+    pub(crate) fn reserve_producer(
+        &self,
+        id: ProducerId,
+        (topic, at): (&str, TopicPartition),
+        admission: Admission<'_>,
+    ) -> Result<(), Exceeded> {
+        let hash = Owner::named(&format!("{} {} {}", id.0, at.topic.0, at.partition.0)).0;
+        self.charge_owner(ProducerId(hash.cast_signed() | i64::MIN), topic, admission)
+    }
+
+    fn charge_owner(
+        &self,
+        id: ProducerId,
+        object: &str,
+        Admission { principal, replicas, now_ms }: Admission<'_>,
+    ) -> Result<(), Exceeded> {
+        let Some(budget) = self.disk.producer_budget.get() else { return Ok(()) };
         let ProducerCharges { account, owners, file } = &mut *self.producer_charges.lock();
-        if owners.contains_key(&id) {
+        if let Some((_, admitted_ms)) = owners.get_mut(&id) {
+            *admitted_ms = now_ms.max(*admitted_ms);
             return Ok(());
         }
         let sender = Sender::new(principal.clone());
-        budget.admit(&sender, &self.name, PRODUCER_BYTES, Need::New)?;
+        budget.admit_replicated(&sender, object, PRODUCER_BYTES, replicas as u64)?;
         owners.insert(id, (sender.owner, now_ms));
         account.get_or_insert_with(|| Account::new(budget)).resize(sender.owner, 0, PRODUCER_BYTES);
         file.handle_admitted(id, &self.disk);
@@ -140,6 +174,7 @@ impl Log {
 
     pub(super) fn producer_pressure(&self) -> Option<Pressure<'_>> {
         let budget = self.disk.producer_budget.get().filter(|it| it.used() > it.limit() / 2)?;
-        Some(Pressure { budget, expiration_ms: self.config().producer_id_expiration_ms })
+        let expiration_ms = self.config().producer_id_expiration_ms;
+        self.disk.repairs().then_some(Pressure { budget, expiration_ms })
     }
 }

@@ -1,8 +1,9 @@
 //! Stores whom a log's producers are charged to, so that a restart gives no principal a new share.
 //!
-//! The file exists from metadata level 4, and only while the budget is in demand. It is written in the
-//! background and never synced, because a lost entry only leaves a producer without an owner. An entry
-//! has the producer ID, the owner, the time of admission and a CRC-32C, all big-endian.
+//! The file exists from metadata level 4, and only while the budget is in demand or the log has
+//! reservations. It is written in the background and never synced, because a lost entry only leaves a
+//! producer without an owner. An entry has the producer ID, the owner, the time of admission and a
+//! CRC-32C, all big-endian.
 
 use std::{io::IoSlice, mem, sync::atomic::Ordering};
 
@@ -45,7 +46,7 @@ impl OwnerFile {
     pub(super) fn handle_admitted(&mut self, id: ProducerId, disk: &Disk) {
         if let Self::Appendable { unsaved, .. } = self {
             unsaved.push(id);
-        } else if !disk.stores_owners() {
+        } else if !disk.stores_owner(id) {
             return;
         }
         disk.has_unsaved_owners.store(true, Ordering::Release);
@@ -65,13 +66,14 @@ impl OwnerFile {
 
 impl ProducerCharges {
     /// Assumes that the caller applies the result.
-    fn take_update(&mut self, stores_owners: bool) -> Option<Update> {
+    fn take_update(&mut self, disk: &Disk) -> Option<Update> {
+        let stores_owners = self.owners.keys().next().is_some_and(|id| disk.stores_owner(*id));
         let (position, bytes) = match &mut self.file {
             OwnerFile::Appendable { len_bytes, unsaved } => {
                 let ids = mem::take(unsaved);
                 (*len_bytes, encode(ids.iter().filter_map(|id| self.owners.get_key_value(id))))
             }
-            _ if stores_owners && !self.owners.is_empty() => (0, encode(self.owners.iter())),
+            _ if stores_owners => (0, encode(self.owners.iter())),
             OwnerFile::Absent => return None,
             OwnerFile::Outdated => {
                 self.file = OwnerFile::Absent;
@@ -85,8 +87,10 @@ impl ProducerCharges {
 }
 
 impl Disk {
-    fn stores_owners(&self) -> bool {
-        self.repairs() && self.producer_budget.get().is_some_and(|budget| budget.stores_owners())
+    /// A producer without an owner is still charged after a restart, but a reservation would be lost.
+    fn stores_owner(&self, id: ProducerId) -> bool {
+        let is_in_demand = self.producer_budget.get().is_some_and(|budget| budget.stores_owners());
+        self.repairs() && (id.0 < 0 || is_in_demand)
     }
 }
 
@@ -113,7 +117,7 @@ impl Log {
     /// The caller holds `cutting`. If the disk is full, a later call writes the file.
     pub(super) fn save_producer_owners(&self) -> Result<(), LogError> {
         self.check_open()?;
-        let update = self.producer_charges.lock().take_update(self.disk.stores_owners());
+        let update = self.producer_charges.lock().take_update(&self.disk);
         let Some(update) = update else { return Ok(()) };
         let path = format!("{}/{PRODUCER_OWNERS}", self.name);
         let result = self.disk.run(Operation::Write, &path, |dir| match update {

@@ -12,6 +12,7 @@ use super::{
     header::EndMarker,
     producer_budget::Pressure,
     segment::AbortedTxn,
+    skipped::Skipped,
 };
 use crate::{
     base::{Offset, ProducerEpoch, ProducerId},
@@ -144,32 +145,8 @@ pub(crate) struct Producers {
     completed: BTreeMap<Offset, Offset>,
     /// Set if a damaged segment hides batches. A transaction may then be open from this offset on.
     unknown_from: Option<Offset>,
-    /// Set if producers were left out for lack of memory.
-    skipped: Option<Skipped>,
-}
-
-/// What is known of the producers that [`Producers::skip_expired`] left out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Skipped {
-    /// The newest timestamp of their batches.
-    timestamp_ms: i64,
-    /// When the last one was skipped.
-    at_ms: i64,
-}
-
-impl Skipped {
-    /// A snapshot stores this as an entry of [`ProducerId::NONE`], which no producer can have. Kafka's
-    /// format is unchanged, and other readers expire the entry like any other.
-    fn encode(self, bytes: &mut Vec<u8>) {
-        let entry = Entry { seen_ms: self.at_ms, ..Entry::new() };
-        let last_offset = Offset(self.timestamp_ms.max(0));
-        let batch = BatchMeta { last_sequence: 0, last_offset, offset_delta: 0, timestamp_ms: -1 };
-        encode_entry(bytes, ProducerId::NONE, &entry, Some(&batch), None);
-    }
-
-    fn decode(entry: &Entry) -> Option<Self> {
-        Some(Self { timestamp_ms: entry.batches.back()?.last_offset.0, at_ms: entry.seen_ms })
-    }
+    /// The producers that [`Self::skip_expired`] left out, wholly or with their earlier batches.
+    pub(super) skipped: Skipped,
 }
 
 /// The effect of batches that are not written yet.
@@ -216,36 +193,31 @@ impl Producers {
                 && *entry != Entry::new()
                 && now_ms.saturating_sub(newest_ms) >= pressure.expiration_ms
             {
-                self.note_skipped(Skipped { timestamp_ms: newest_ms, at_ms: now_ms });
+                self.skipped.insert(id.0..=id.0, now_ms);
                 *entry = Entry::new();
                 pressure.budget.count_eviction();
             }
         }
     }
 
-    /// Keeps rejecting the retries that `former` rejected, because their batches may be deleted.
-    pub(super) fn inherit_skipped(&mut self, former: &Self) {
-        if let Some(skipped) = former.skipped {
-            self.note_skipped(skipped);
-        }
-    }
-
-    fn note_skipped(&mut self, new: Skipped) {
-        let known = self.skipped.get_or_insert(new);
-        known.timestamp_ms = known.timestamp_ms.max(new.timestamp_ms);
-        known.at_ms = known.at_ms.max(new.at_ms);
-    }
-
-    /// Whether `header` could be the retry of a batch that was skipped. A retry has the timestamps of
-    /// its original, and does not continue its producer's sequence.
+    /// Whether `header` could be the retry of a batch that was skipped. Timestamps prove nothing here,
+    /// because compaction and `LogAppendTime` change the stored ones.
     pub(super) fn may_repeat_skipped(&self, header: &Header) -> bool {
-        let continues = |entry: &Entry| {
-            entry.epoch != header.producer_epoch
-                || header.base_sequence == add_sequence(entry.last_sequence(), 1)
-        };
-        self.skipped.is_some_and(|skipped| header.max_timestamp_ms <= skipped.timestamp_ms)
-            && !self.entries.get(&header.producer_id).is_some_and(continues)
-            && self.duplicate_of(header).is_none()
+        if !self.skipped.contains(header.producer_id) {
+            return false;
+        }
+        let Some(entry) = self.entries.get(&header.producer_id) else { return true };
+        if entry.batches.len() == BATCHES {
+            return false;
+        }
+        if entry.epoch != header.producer_epoch {
+            // If one retry is rejected, an idempotent producer resends the others in a new epoch.
+            return !header.is_transactional();
+        }
+        // A batch that is ahead may follow one that is admitted but not appended yet.
+        let is_behind = add_sequence(entry.last_sequence(), header.base_sequence.wrapping_neg())
+            <= i32::MAX / 2;
+        is_behind && self.duplicate_of(header).is_none()
     }
 
     /// Merges the oldest completed transactions until at most `count` are left. The last stable offset
@@ -458,7 +430,7 @@ impl Producers {
     // Differs from Kafka: there the timestamp of the producer's last record counts, so that one
     // that writes old records is forgotten while it writes, and what it repeats is written twice.
     pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
-        self.skipped.take_if(|skipped| now_ms.saturating_sub(skipped.at_ms) >= expiration_ms);
+        self.skipped.expire(now_ms, expiration_ms);
         self.entries.retain(|_, entry| {
             entry.txn_first_offset.is_some() || now_ms.saturating_sub(entry.seen_ms) < expiration_ms
         });
@@ -467,7 +439,7 @@ impl Producers {
     /// When any of them last wrote.
     pub(crate) fn last_seen_ms(&self) -> i64 {
         let times = self.entries.values().map(|entry| entry.seen_ms);
-        times.chain(self.skipped.map(|skipped| skipped.at_ms)).max().unwrap_or(-1)
+        times.chain(self.skipped.at_ms()).max().unwrap_or(-1)
     }
 
     pub(crate) fn active(&self) -> Vec<ActiveProducer> {
@@ -486,9 +458,7 @@ impl Producers {
     // which Kafka keeps the last.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut entries = Vec::with_capacity(self.entries.len() * SNAPSHOT_ENTRY_BYTES);
-        if let Some(skipped) = self.skipped {
-            skipped.encode(&mut entries);
-        }
+        encode_skipped(&mut entries, &self.skipped);
         for (producer_id, entry) in &self.entries {
             let earlier = entry.batches.len().saturating_sub(1);
             for batch in entry.batches.iter().take(earlier) {
@@ -522,12 +492,19 @@ impl Producers {
         if computed != stored {
             return Err(Damage::Crc { stored, computed });
         }
-        let mut producers = Self::default();
+        let (mut producers, mut first_skipped) = (Self::default(), None);
         for bytes in entries.chunks_exact(SNAPSHOT_ENTRY_BYTES) {
             let producer_id = ProducerId(i64::from_be_bytes(array(bytes, 0)));
             let mut entry = decode_entry(bytes);
             if producer_id == ProducerId::NONE {
-                producers.skipped = Skipped::decode(&entry);
+                let id = i64::from_be_bytes(array(bytes, 14));
+                match first_skipped.take() {
+                    None => first_skipped = Some(id),
+                    Some(first) if first <= id => {
+                        producers.skipped.insert(first..=id, entry.seen_ms)
+                    }
+                    Some(_) => return Err(Damage::Format),
+                }
                 continue;
             }
             let former = producers.entries.remove(&producer_id);
@@ -541,6 +518,16 @@ impl Producers {
             producers.entries.insert(producer_id, entry);
         }
         Ok(producers)
+    }
+}
+
+/// Writes two entries of [`ProducerId::NONE`] for each range. Their last offsets are its bounds.
+fn encode_skipped(bytes: &mut Vec<u8>, skipped: &Skipped) {
+    let entry = Entry { seen_ms: skipped.at_ms().unwrap_or(-1), ..Entry::new() };
+    for id in skipped.ranges().iter().flat_map(|ids| [*ids.start(), *ids.end()]) {
+        let last_offset = Offset(id);
+        let batch = BatchMeta { last_sequence: 0, last_offset, offset_delta: 0, timestamp_ms: -1 };
+        encode_entry(bytes, ProducerId::NONE, &entry, Some(&batch), None);
     }
 }
 

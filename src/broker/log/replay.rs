@@ -76,7 +76,8 @@ impl Log {
         }
         replay.advance_to(end)?;
         let mut state = self.state.write();
-        replay.producers.inherit_skipped(&state.producers);
+        // The batches of skipped producers may have been deleted since.
+        replay.producers.skipped.extend(&state.producers.skipped);
         state.producers = replay.producers;
         self.charge_producers(&state.producers);
         Ok(())

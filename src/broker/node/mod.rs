@@ -473,7 +473,6 @@ impl Node {
         let host = Host::new(seams.registry.clone(), &seams.directories, seams.metadata.clone());
         context.host.get_or_init(|| host);
         context.telemetry.register(&seams.registry);
-        tasks.spawn(context.expire_remote_producers());
         context.error_counts.register(&seams.registry);
         if let Some(log_level) = &seams.operator.log_level {
             context.log_level.get_or_init(|| log_level.clone());

@@ -6,6 +6,7 @@ mod combined;
 mod failover;
 mod requests;
 mod server;
+mod shares;
 
 use std::{ops::Range, time::Duration};
 
@@ -79,7 +80,7 @@ impl State {
 
     async fn create(self, stream: &mut TcpStream, id: usize, size: usize) -> Outcome {
         retry(async || match self {
-            Producers => produce(stream, id, size).await,
+            Producers => produce(stream, id, 0..size as i32).await,
             Markers => add_partitions(stream, id, size).await,
             TransactionalIds => init_transactions(stream, id, size).await.map(drop),
             PendingOffsets => commit_pending(stream, id, size).await,

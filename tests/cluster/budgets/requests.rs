@@ -1,10 +1,12 @@
 //! The requests that create each kind of state.
 
+use std::ops::Range;
+
 use kafka_protocol::{
     messages::{
         create_acls_request::AclCreation,
         create_delegation_token_request::CreatableRenewers,
-        create_topics_request::CreatableTopic,
+        create_topics_request::{CreatableReplicaAssignment, CreatableTopic},
         incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
         join_group_request::JoinGroupRequestProtocol,
         offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
@@ -49,6 +51,25 @@ pub(super) async fn create_topic(stream: &mut TcpStream, name: &str, partitions:
         .with_name(TopicName(name.to_owned().into()))
         .with_num_partitions(partitions as i32)
         .with_replication_factor(1);
+    create(stream, topic).await
+}
+
+/// Creates [`TOPIC`] with these replicas for each partition.
+pub(super) async fn create_topic_on(stream: &mut TcpStream, replicas: &[&[i32]]) -> Outcome {
+    let assignments = (0..).zip(replicas).map(|(index, nodes)| {
+        CreatableReplicaAssignment::default()
+            .with_partition_index(index)
+            .with_broker_ids(nodes.iter().copied().map(BrokerId).collect())
+    });
+    let topic = CreatableTopic::default()
+        .with_name(topic())
+        .with_num_partitions(-1)
+        .with_replication_factor(-1)
+        .with_assignments(assignments.collect());
+    create(stream, topic).await
+}
+
+async fn create(stream: &mut TcpStream, topic: CreatableTopic) -> Outcome {
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(60_000);
     outcome([call(stream, &request, 5).await.topics[0].error_code])
 }
@@ -77,13 +98,13 @@ pub(super) async fn configure(
     outcome([call(stream, &request, 1).await.responses[0].error_code])
 }
 
-pub(super) async fn produce(stream: &mut TcpStream, id: usize, partitions: usize) -> Outcome {
+pub(super) async fn produce(stream: &mut TcpStream, id: usize, partitions: Range<i32>) -> Outcome {
     let (id, epoch) = (base::ProducerId(id as i64), base::ProducerEpoch(0));
     let producer = Producer { id, epoch, base_sequence: 0 };
     let mut batch = BatchBuilder::new(BatchOptions { producer, ..BatchOptions::default() });
     batch.push(&NewRecord { timestamp_ms: SystemClock.wall_ms(), ..NewRecord::default() });
     let records = batch.build().unwrap().bytes().clone();
-    let partitions = (0..partitions as i32).map(|index| {
+    let partitions = partitions.map(|index| {
         PartitionProduceData::default().with_index(index).with_records(Some(records.clone()))
     });
     let data =

@@ -1,13 +1,17 @@
 //! Seeded crashes: what was flushed is there, in order, once, in its leader epoch; the producers' state is
-//! a replay.
+//! a replay, and a retry is not appended again.
 
 use proptest::prelude::*;
 
-use super::*;
+use super::{
+    producer_budget::{DAY_MS, apply_pressure, is_admitted},
+    *,
+};
+use crate::{budget::Account, protocol::batch::Header};
 
 #[derive(Debug, Clone)]
 enum Step {
-    Append { records: usize, size: usize, producer: Option<i64> },
+    Append { records: usize, size: usize, producer: Option<i64>, looks_expired: bool },
     Elect,
     Flush,
     Commit,
@@ -22,8 +26,10 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        8 => (1..5usize, 1..900usize, prop::option::of(0..3i64))
-            .prop_map(|(records, size, producer)| Step::Append { records, size, producer }),
+        8 => (1..5usize, 1..900usize, prop::option::of(0..3i64), any::<bool>())
+            .prop_map(|(records, size, producer, looks_expired)| {
+                Step::Append { records, size, producer, looks_expired }
+            }),
         2 => Just(Step::Elect),
         1 => Just(Step::Flush),
         5 => Just(Step::Commit),
@@ -46,14 +52,25 @@ struct Model {
     epoch: i32,
     /// Ends of batches: a cut falls on one of these.
     ends: Vec<usize>,
+    /// The batches that have a producer, as it sent them, with their ends.
+    sent: Vec<(Header, usize)>,
     flushed: usize,
     written: u8,
+}
+
+impl Model {
+    /// The batches of a producer, newest first.
+    fn sent_by(&self, id: i64) -> impl Iterator<Item = &Header> {
+        self.sent.iter().rev().map(|(header, _)| header).filter(move |it| it.producer_id.0 == id)
+    }
 }
 
 struct World {
     dir: SimDir,
     is_level_4: bool,
     directory: Option<LogDirectory>,
+    /// Set if the node is short of memory, so that a replay skips producers.
+    pressure: Option<Account>,
     log: Arc<Log>,
     model: Model,
 }
@@ -63,16 +80,19 @@ fn open(dir: &SimDir, is_level_4: bool) -> LogDirectory {
 }
 
 impl World {
-    fn new(is_level_4: bool) -> Self {
+    fn new(is_level_4: bool, has_pressure: bool) -> Self {
         let dir = SimDir::new();
         let directory = open(&dir, is_level_4);
+        let pressure = has_pressure.then(|| apply_pressure(&directory));
         let log = create(&directory, small());
-        Self { dir, is_level_4, directory: Some(directory), log, model: Model::default() }
+        Self { dir, is_level_4, directory: Some(directory), pressure, log, model: Model::default() }
     }
 
     fn step(&mut self, step: &Step) {
         match step {
-            Step::Append { records, size, producer } => self.append(*records, *size, *producer),
+            Step::Append { records, size, producer, looks_expired } => {
+                self.append(*records, *size, *producer, *looks_expired);
+            }
             Step::Upgrade => {
                 self.is_level_4 = true;
                 self.directory.as_ref().unwrap().enable_repair();
@@ -119,30 +139,33 @@ impl World {
         }
     }
 
-    fn append(&mut self, records: usize, size: usize, producer: Option<i64>) {
+    fn append(&mut self, records: usize, size: usize, producer: Option<i64>, looks_expired: bool) {
         self.model.written = self.model.written.wrapping_add(1);
         let values = vec![vec![self.model.written; size]; records];
         let producer = producer.map(|id| (id, self.next_sequence(id)));
-        let how = Append { leader_epoch: LeaderEpoch(self.model.epoch), ..client() };
-        let appended = self.log.append(&[batch(&values, producer)], how).unwrap();
+        let log_append_time_ms =
+            (looks_expired && self.pressure.is_some()).then_some(NOW_MS - 2 * DAY_MS);
+        let how =
+            Append { leader_epoch: LeaderEpoch(self.model.epoch), log_append_time_ms, ..client() };
+        let batch = batch(&values, producer);
+        let header = Header::parse(&batch).unwrap();
+        let appended = self.log.append(&[batch], how).unwrap();
         assert_eq!(appended.first_offset.0, self.model.records.len() as i64);
         self.model.records.extend(values);
         self.model.epochs.resize(self.model.records.len(), how.leader_epoch);
         self.model.ends.push(self.model.records.len());
+        self.model.sent.extend(producer.map(|_| (header, self.model.records.len())));
     }
 
     fn next_sequence(&self, id: i64) -> i32 {
-        let active = self.log.active_producers();
-        active
-            .iter()
-            .find(|producer| producer.producer_id.0 == id)
-            .map_or(0, |producer| producer.last_sequence + 1)
+        self.model.sent_by(id).next().map_or(0, |header| header.last_sequence() + 1)
     }
 
     fn reopen(&mut self) {
         let offline = offline::inspect(Arc::new(self.dir.clone()), Some("t-0")).unwrap();
         assert!(offline.problems.is_empty(), "{offline:?}");
         let directory = open(&self.dir, self.is_level_4);
+        self.pressure = self.pressure.take().map(|_| apply_pressure(&directory));
         self.log = match directory.found().first().cloned() {
             Some(name) => directory.load(&name, small(), NOW_MS).unwrap().0,
             None => create(&directory, small()),
@@ -164,6 +187,7 @@ impl World {
         self.model.records.truncate(end);
         self.model.epochs.truncate(end);
         self.model.ends.retain(|at| *at <= end);
+        self.model.sent.retain(|(_, at)| *at <= end);
     }
 
     fn check(&self) {
@@ -184,8 +208,17 @@ impl World {
         for (at, epoch) in (0..).zip(&self.model.epochs) {
             assert_eq!(self.log.state.read().epochs.of(Offset(at)), Some(*epoch), "at {at}");
         }
-        let before = self.log.active_producers();
-        assert_eq!(replayed(&self.log).active(), before, "the producers are not a replay");
+        let may_skip = self.pressure.is_some() && self.is_level_4;
+        for retry in (0..3).flat_map(|id| self.model.sent_by(id).take(5)) {
+            let is_known = self.log.state.read().producers.duplicate_of(retry).is_some();
+            let is_rejected = || may_skip && !is_admitted(&self.log, "alice", retry);
+            assert!(is_known || is_rejected(), "the retry of {retry:?} is not detected");
+        }
+        // A snapshot does not keep the old timestamps that are written under pressure.
+        if self.pressure.is_none() {
+            let before = self.log.active_producers();
+            assert_eq!(replayed(&self.log).active(), before, "the producers are not a replay");
+        }
     }
 }
 
@@ -196,8 +229,9 @@ proptest! {
     fn what_was_flushed_survives_every_crash(
         steps in prop::collection::vec(step(), 1..60),
         is_level_4 in any::<bool>(),
+        has_pressure in any::<bool>(),
     ) {
-        let mut world = World::new(is_level_4);
+        let mut world = World::new(is_level_4, has_pressure);
         for step in &steps {
             world.step(step);
             if !matches!(step, Step::Append { .. }) {

@@ -2,13 +2,14 @@
 
 use super::*;
 use crate::{
-    base::SystemClock,
-    budget::{Budget, Budgets, Kind},
+    base::TopicPartition,
+    budget::{Account, Budget, Budgets, Kind, Owner},
+    log::producer_budget::PRODUCER_BYTES,
     protocol::batch::Header,
     security::Principal,
 };
 
-const DAY_MS: i64 = 86_400_000;
+pub(super) const DAY_MS: i64 = 86_400_000;
 const OWNERS: &str = "t-0/ottla-producer-owners";
 
 /// A directory with a budget for 40 producers.
@@ -19,6 +20,21 @@ fn limited(dir: &SimDir) -> (LogDirectory, Arc<Budget>) {
     (directory, Arc::clone(budget))
 }
 
+/// Gives `directory` a budget that is more than half used for as long as the result lives.
+pub(super) fn apply_pressure(directory: &LogDirectory) -> Account {
+    let budgets = Budgets::limiting(Kind::Producers, 1_000 * PRODUCER_BYTES);
+    directory.set_producer_budget(budgets.of(Kind::Producers));
+    let mut account = budgets.account(Kind::Producers);
+    account.set(Owner::UNKNOWN, 600 * PRODUCER_BYTES);
+    account
+}
+
+pub(super) fn is_admitted(log: &Log, user: &str, header: &Header) -> bool {
+    let principal = &Principal::user(user);
+    log.admit_batch(header, || true, || Admission { principal, replicas: 1, now_ms: NOW_MS })
+        .is_ok()
+}
+
 fn batch_at(producer: i64, base_sequence: i32, timestamp_ms: i64) -> Bytes {
     let producer = Producer { id: ProducerId(producer), epoch: ProducerEpoch(0), base_sequence };
     build(BatchOptions { producer, ..BatchOptions::default() }, &[vec![1]], timestamp_ms)
@@ -26,8 +42,8 @@ fn batch_at(producer: i64, base_sequence: i32, timestamp_ms: i64) -> Bytes {
 
 /// Appends as a leader does. `None` if the batch is rejected.
 fn produce(log: &Log, user: &str, batch: Bytes) -> Option<Appended> {
-    log.admit_batch(&Header::parse(&batch).unwrap(), &Principal::user(user), &SystemClock).ok()?;
-    Some(log.append(&[batch], client()).unwrap())
+    let is_admitted = is_admitted(log, user, &Header::parse(&batch).unwrap());
+    is_admitted.then(|| log.append(&[batch], client()).unwrap())
 }
 
 #[test]
@@ -166,14 +182,21 @@ fn follower(is_backlog: bool) -> (LogDirectory, Arc<Log>, Arc<Budget>) {
     let (_source, leader) = history(&SimDir::new());
     let (directory, budget) = limited(&SimDir::new());
     let log = create(&directory, Arc::default());
-    let copy = Append { origin: Origin::Replication, ..client() };
-    let slice = leader.read(Offset::ZERO, leader.log_end_offset(), 1 << 20, true).unwrap().unwrap();
-    let mut bytes = vec![0; slice.len_bytes as usize];
-    slice.read_at(0, &mut bytes).unwrap();
-    for batch in Batches::parse_stored(bytes.into()).unwrap() {
-        log.append_batches(&[batch.bytes().clone()], copy, is_backlog).unwrap();
-    }
+    copy(&leader, &log, is_backlog);
     (directory, log, budget)
+}
+
+fn copy(leader: &Log, follower: &Log, is_backlog: bool) {
+    let how = Append { origin: Origin::Replication, ..client() };
+    let end = leader.log_end_offset();
+    while follower.log_end_offset() < end {
+        let slice = leader.read(follower.log_end_offset(), end, 1 << 20, true).unwrap().unwrap();
+        let mut bytes = vec![0; slice.len_bytes as usize];
+        slice.read_at(0, &mut bytes).unwrap();
+        for batch in Batches::parse_stored(bytes.into()).unwrap() {
+            follower.append_batches(&[batch.bytes().clone()], how, is_backlog).unwrap();
+        }
+    }
 }
 
 #[test]
@@ -187,4 +210,140 @@ fn an_in_sync_follower_keeps_producers_with_old_timestamps() {
     let (_directory, log, budget) = follower(false);
     assert_eq!(budget.evicted(), 0);
     assert!(produce(&log, "alice", batch_at(399, 0, NOW_MS - 2 * DAY_MS)).unwrap().duplicate);
+}
+
+/// A new replica that has caught up with `leader` while it was short of memory.
+fn caught_up(leader: &Log) -> (LogDirectory, Arc<Log>) {
+    let directory = directory(&SimDir::new());
+    let _pressure = apply_pressure(&directory);
+    let log = create(&directory, leader.config());
+    copy(leader, &log, true);
+    (directory, log)
+}
+
+#[test]
+fn a_retry_is_rejected_if_its_log_append_time_looks_expired() {
+    let source = directory(&SimDir::new());
+    let leader = create(&source, Arc::default());
+    let how = Append { log_append_time_ms: Some(NOW_MS - 2 * DAY_MS), ..client() };
+    for id in [5, 1_005] {
+        leader.append(&[batch_at(id, 0, NOW_MS)], how).unwrap();
+    }
+    let (_directory, log) = caught_up(&leader);
+    assert_eq!(produce(&log, "alice", batch_at(5, 0, NOW_MS)), None);
+    assert!(produce(&log, "alice", batch_at(6, 0, NOW_MS - 3 * DAY_MS)).is_some());
+}
+
+/// A batch with one key for each timestamp.
+fn keyed(producer: i64, timestamps_ms: &[i64]) -> Bytes {
+    let producer = Producer { id: ProducerId(producer), epoch: ProducerEpoch(0), base_sequence: 0 };
+    let mut builder = BatchBuilder::new(BatchOptions { producer, ..BatchOptions::default() });
+    for (key, &timestamp_ms) in (0..).zip(timestamps_ms) {
+        let key = Some(&[key][..]);
+        builder.push(&NewRecord { timestamp_ms, key, value: key, ..NewRecord::default() });
+    }
+    builder.build().unwrap().bytes().clone()
+}
+
+/// Appends `batch`, and compacts everything up to its end.
+fn append_and_compact(log: &Arc<Log>, batch: Bytes) {
+    log.append(&[batch], client()).unwrap();
+    let stable_offset = log.log_end_offset();
+    log.roll(stable_offset, NOW_MS).unwrap();
+    log.flush().unwrap();
+    let how = Compact { now_ms: NOW_MS, stable_offset, max_map_bytes: 1 << 20 };
+    let mut compaction = log.begin_compaction(how).unwrap();
+    while compaction.step().unwrap().done.is_none() {}
+}
+
+#[test]
+fn compaction_does_not_let_a_retry_be_appended_again() {
+    let source = directory(&SimDir::new());
+    let config = LogConfig { compact: true, delete: false, ..LogConfig::default() };
+    let leader = create(&source, Arc::new(config));
+    let original = keyed(1, &[NOW_MS, NOW_MS - 2 * DAY_MS]);
+    leader.append(std::slice::from_ref(&original), client()).unwrap();
+    append_and_compact(&leader, keyed(2, &[NOW_MS]));
+    assert_eq!(read_all(&leader).len(), 2);
+    let (_directory, second) = caught_up(&leader);
+    assert_eq!(produce(&second, "alice", original.clone()), None);
+
+    // The next replica can only learn of the producer from the batches.
+    append_and_compact(&second, keyed(3, &[NOW_MS, NOW_MS]));
+    assert_eq!(read_all(&second).len(), 2);
+    let (_directory, third) = caught_up(&second);
+    assert!(produce(&third, "alice", original).is_none_or(|it| it.duplicate));
+}
+
+#[test]
+fn a_partly_skipped_producer_continues_but_cannot_repeat_a_batch() {
+    let source = directory(&SimDir::new());
+    let leader = create(&source, Arc::default());
+    let old = Append { log_append_time_ms: Some(NOW_MS - 2 * DAY_MS), ..client() };
+    leader.append(&[batch_at(1, i32::MAX, NOW_MS)], old).unwrap();
+    leader.append(&[batch_at(1, 0, NOW_MS)], client()).unwrap();
+    let (_directory, log) = caught_up(&leader);
+    let admits = |epoch, base_sequence| {
+        let header = Header::parse(&batch_at(1, base_sequence, NOW_MS)).unwrap();
+        is_admitted(&log, "alice", &Header { producer_epoch: ProducerEpoch(epoch), ..header })
+    };
+    // A batch is admitted before the ones ahead of it are appended.
+    assert_eq!([i32::MAX, 0, 1, 3].map(|sequence| admits(0, sequence)), [false, true, true, true]);
+    assert!(!admits(1, 0), "after a rejection, a client resends its other batches in a new epoch");
+    for sequence in 1..5 {
+        produce(&log, "alice", batch_at(1, sequence, NOW_MS)).unwrap();
+    }
+    assert!(admits(1, 0));
+}
+
+#[test]
+fn snapshots_keep_the_released_format_below_level_4() {
+    let (_source, leader) = history(&SimDir::new());
+    let dir = SimDir::new();
+    let directory = directory_below_level_4(&dir);
+    let _pressure = apply_pressure(&directory);
+    copy(&leader, &create(&directory, Arc::default()), true);
+    drop(directory);
+
+    let directory = directory_below_level_4(&dir);
+    let _pressure = apply_pressure(&directory);
+    directory.load("t-0", Arc::default(), NOW_MS).unwrap();
+    directory.close().unwrap();
+    let snapshot = dir.backup().content("t-0/00000000000000000501.snapshot").unwrap().to_vec();
+    let id = |entry: &[u8]| i64::from_be_bytes(entry[..8].try_into().unwrap());
+    let ids: Vec<_> = snapshot[10..].chunks(46).map(id).collect();
+    assert_eq!(ids, (0..500).chain([999]).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_skipped_producer_can_start_a_transaction_that_its_coordinator_verifies() {
+    let (_directory, log, _) = follower(true);
+    let header = Header::parse(&batch_at(399, 0, NOW_MS)).unwrap();
+    let header = Header { attributes: header.attributes.with_transactional(true), ..header };
+    let admission = Admission { principal: &Principal::user("alice"), replicas: 1, now_ms: NOW_MS };
+    let admits = |is_verified| log.admit_batch(&header, || is_verified, || admission).is_ok();
+    assert_eq!([false, true].map(admits), [false, true]);
+}
+
+#[test]
+fn a_reservation_survives_a_crash_and_lasts_until_the_remote_entry_has_expired() {
+    let reserve = |log: &Log, id, now_ms| {
+        let at = TopicPartition { topic: TopicId::NONE, partition: PartitionIndex(0) };
+        let admission = Admission { principal: &Principal::user("alice"), replicas: 10, now_ms };
+        log.reserve_producer(ProducerId(id), ("remote", at), admission).is_ok()
+    };
+    let dir = SimDir::new();
+    {
+        let (directory, _) = limited(&dir);
+        assert!(reserve(&create(&directory, Arc::default()), 1, NOW_MS));
+        directory.save_producer_owners();
+    }
+    let (directory, budget) = limited(&dir);
+    let (log, _) = directory.load("t-0", Arc::default(), NOW_MS).unwrap();
+    assert_eq!([2, 3, 4].map(|id| reserve(&log, id, NOW_MS)), [true, true, false]);
+    assert!(reserve(&log, 1, NOW_MS + 1));
+    log.expire_producers(NOW_MS + DAY_MS);
+    assert_eq!(budget.used(), PRODUCER_BYTES);
+    log.expire_producers(NOW_MS + DAY_MS + 1);
+    assert_eq!(budget.used(), 0);
 }
