@@ -23,6 +23,8 @@ use crate::check::{Anomaly, Kind};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node serves a batch from the page cache without verification for a second after its append.
 const TAIL_AGE: Duration = Duration::from_millis(1_100);
+/// A node stores the owners of new producers every second.
+const OWNERS_SAVE_DELAY: Duration = Duration::from_millis(1_500);
 /// How many more steps are written for a file that is missing or a sync that has not failed yet.
 const EXTRA_STEPS_MAX: u32 = 24;
 const EXTRA_STEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -162,6 +164,13 @@ impl<S: Storage> Course<'_, S> {
             if file == FileKind::LeaderEpochs {
                 self.move_leaders(2..3).await?;
                 self.step().await?;
+                self.move_leaders(distances.clone()).await?;
+            } else if file == FileKind::ProducerOwners {
+                // Only the leader that admits a producer stores its owner.
+                self.move_leaders(0..1).await?;
+                self.workload.replace_producer();
+                self.step().await?;
+                self.cluster.pause(OWNERS_SAVE_DELAY).await?;
                 self.move_leaders(distances.clone()).await?;
             } else if extra > 0 {
                 self.cluster.pause(EXTRA_STEP_INTERVAL).await?;

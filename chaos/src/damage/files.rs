@@ -19,6 +19,7 @@ pub(super) enum FileKind {
     TimeIndex,
     TransactionIndex,
     ProducerSnapshot,
+    ProducerOwners,
     LeaderEpochs,
     PartitionMetadata,
     OwnerMarker,
@@ -49,12 +50,13 @@ pub(super) enum FileKind {
 }
 
 /// A part of the name of each kind of file in a partition's directory.
-const IN_PARTITION: [(&str, FileKind); 10] = [
+const IN_PARTITION: [(&str, FileKind); 11] = [
     (".log", FileKind::ClosedSegment),
     (".index", FileKind::OffsetIndex),
     (".timeindex", FileKind::TimeIndex),
     (".txnindex", FileKind::TransactionIndex),
     (".snapshot", FileKind::ProducerSnapshot),
+    ("ottla-producer-owners", FileKind::ProducerOwners),
     ("leader-epoch-checkpoint", FileKind::LeaderEpochs),
     ("partition.metadata", FileKind::PartitionMetadata),
     ("ottla-owner.", FileKind::OwnerMarker),

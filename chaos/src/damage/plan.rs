@@ -14,6 +14,8 @@ use super::{
 const ORDERS: [[u32; 3]; 6] = [[0, 1, 2], [1, 2, 0], [1, 0, 2], [0, 2, 1], [2, 1, 0], [2, 0, 1]];
 /// Long enough for the other nodes to elect leaders.
 const LONG_OUTAGE: Duration = Duration::from_secs(3);
+/// A budget for 40 producers in a partition. Nodes store their owners from the third one on.
+const PRODUCER_BUDGET_BYTES: u32 = 40 * 400;
 /// Files that have an older version only if the node was restarted.
 const CHANGED_BY_RESTART: [FileKind; 5] = [
     FileKind::OffsetIndex,
@@ -249,7 +251,12 @@ impl Plan {
             ("ottla.log.scrub.interval.ms", 4_000),
             ("ottla.log.dir.replacement.grace.ms", 20_000),
         ];
-        numbers.map(|(name, value)| (name.to_owned(), value.to_string())).into()
+        let mut injuries = self.rounds.iter().flat_map(|round| &round.cell.injuries);
+        let budget = injuries.any(|injury| injury.file == FileKind::ProducerOwners).then(|| {
+            ("ottla.budget.producers.bytes", PRODUCER_BUDGET_BYTES * self.partitions as u32)
+        });
+        let settings = numbers.into_iter().chain(budget);
+        settings.map(|(name, value)| (name.to_owned(), value.to_string())).collect()
     }
 }
 

@@ -19,8 +19,8 @@ const COVERING: [&str; 8] = [
      +recovery-points:unreadable+metadata-log:flip/follower/all-killed",
     "partition:remove+offset-index:flip+time-index:zero+transactions-segment:unreadable\
      +high-watermarks:truncate+log-list:zero+metadata-store:remove/leader/killed",
-    "partition-metadata:flip+owner-marker:remove+meta-properties:zero+directory-marker:remove\
-     +clean-shutdown:truncate+directory-state:flip/follower/clean",
+    "partition-metadata:flip+owner-marker:remove+producer-owners:flip+meta-properties:zero\
+     +directory-marker:remove+clean-shutdown:truncate+directory-state:flip/follower/clean",
     "log-directory:older+checkpoint-copy:flip/follower/killed",
     "closed-segment:flip/all/all-killed",
     "active-segment:failed-sync+manifest-stamp:remove/leader/clean/running",

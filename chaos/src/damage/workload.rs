@@ -64,19 +64,22 @@ pub(super) async fn create_topic(client: &Client, partitions: i32) -> anyhow::Re
     }
 }
 
+fn producer_config() -> ProducerConfig {
+    ProducerConfig { delivery_timeout: CLIENT_TIMEOUT, ..Default::default() }
+}
+
 impl Workload {
     pub(super) async fn start(
         client: Client,
         partitions: i32,
         now_ms: i64,
     ) -> anyhow::Result<Self> {
-        let producer = ProducerConfig { delivery_timeout: CLIENT_TIMEOUT, ..Default::default() };
         let mut config = TransactionConfig::new("damage");
         config.timeout = CLIENT_TIMEOUT;
-        config.producer = producer.clone();
+        config.producer = producer_config();
         Ok(Self {
             transactional: TransactionalProducer::init(client.clone(), config).await?,
-            producer: Producer::new(client.clone(), producer),
+            producer: Producer::new(client.clone(), producer_config()),
             client,
             expected: vec![BTreeMap::new(); partitions as usize],
             log_start_offset: 0,
@@ -97,6 +100,11 @@ impl Workload {
     /// Makes the next record of each partition start a segment.
     pub(super) const fn roll(&mut self) {
         self.timestamp_ms += 2 * SEGMENT_MS;
+    }
+
+    /// Makes the next records come from a new producer ID. No record may be in flight.
+    pub(super) fn replace_producer(&mut self) {
+        self.producer = Producer::new(self.client.clone(), producer_config());
     }
 
     /// Writes a record to each partition, and commits an offset for a new group.
