@@ -54,6 +54,34 @@ fn one_node_at_metadata_version_4_opens() {
     check_fixture("metadata-version-4-1-node", 1, 4);
 }
 
+/// One principal wrote the fixture, so a rejection must report that it holds all of the budget's use.
+#[test]
+fn producers_and_groups_at_metadata_version_4_keep_their_owner() {
+    let dir = unpack_fixture("metadata-version-4-1-node");
+    let cluster = Cluster::start(&current_binary(), dir.path(), 1);
+    let groups = ["assigned", "copier", "static-classic", "static-consumer", "subscribed"];
+    let groups = json!([groups.map(|group| json!({ "group": group }))]);
+    check_contents(&cluster, &[("group list".to_owned(), groups)]);
+    fs::write(dir.path().join("input"), "new").unwrap();
+
+    for (budget, request) in [
+        ("producers", "produce idempotent --file input"),
+        ("groups", "consume plain --group new --from-beginning --max-records 1"),
+    ] {
+        let key = format!("ottla.budget.{budget}.bytes");
+        cluster.must(&format!("config set --brokers {key}=0"));
+        let warning = eventually(|| {
+            let error = cluster.command(request).err().ok_or("the request was admitted")?;
+            let log = fs::read_to_string(dir.path().join("stderr.log")).unwrap();
+            let is_warning = |line: &&str| line.contains("WARN") && line.contains(&key);
+            log.lines().find(is_warning).map(str::to_owned).ok_or(error)
+        });
+        let field = |name| warning.split(' ').find_map(|word| word.strip_prefix(name));
+        let used = field("used_bytes=").expect("the warning has the budget's use");
+        assert_eq!(field("principal_bytes="), Some(used), "{warning}");
+    }
+}
+
 /// `OTTLA_OTHER_BIN` is built from the same sources, but links the other RocksDB build.
 #[test]
 #[ignore = "needs OTTLA_OTHER_BIN"]

@@ -50,6 +50,7 @@ has_subscriptions() { "$binary" config get --client-metrics name --help >/dev/nu
 has_transactions() { "$binary" txn --help >/dev/null 2>&1; }
 has_users() { "$binary" user --help >/dev/null 2>&1; }
 has_storage_limits() { "$binary" tenant create name --storage-limit none --help >/dev/null 2>&1; }
+has_budgets() { grep -qaF ottla.budget.producers.bytes "$binary"; }
 
 ottla() { "$binary" --bootstrap-server "$bootstrap" "$@"; }
 
@@ -116,6 +117,25 @@ for end in (producer.commit_transaction, producer.abort_transaction):
     producer.flush()
     end(60)
 consumer.close()
+EOF
+}
+
+# Leaves a static member in a group of each protocol. These groups have no offsets, so only their own
+# records have their owner.
+write_members() {
+    "$PYTHON" - "$bootstrap" <<'EOF'
+import sys
+from confluent_kafka import Consumer
+
+settings = {"bootstrap.servers": sys.argv[1], "auto.offset.reset": "earliest", "enable.auto.commit": False}
+for protocol, session in {"classic": {"session.timeout.ms": 300_000}, "consumer": {}}.items():
+    group = {"group.protocol": protocol, "group.id": f"static-{protocol}", "group.instance.id": "member"}
+    consumer = Consumer({**settings, **session, **group})
+    consumer.subscribe(["gzip"])
+    record = consumer.poll(60)
+    if record is None or record.error():
+        sys.exit(f"the {protocol} member received no record")
+    consumer.close()
 EOF
 }
 
@@ -195,6 +215,10 @@ topics=(plain compacted idempotent "${codecs[@]}")
 
 start
 ottla config set --brokers log.retention.ms=-1 log.cleaner.backoff.ms=500 ottla.balancer.enable=false
+if has_budgets; then
+    # A node stores the owners of producers and groups while a sixteenth of their budget is used.
+    ottla config set --brokers ottla.budget.producers.bytes=32768 ottla.budget.groups.bytes=65536
+fi
 ottla config set --group subscribed consumer.session.timeout.ms=50000
 if has_subscriptions; then ottla config set --client-metrics stored metrics=a match=client_id=b; fi
 ottla topic create plain --partitions 3 --config retention.ms=-1 --config max.message.bytes=500000
@@ -223,6 +247,7 @@ eventually is_compacted
 ottla config unset --topic compacted segment.ms
 ottla consume plain --group subscribed --from-beginning --max-records 18 >/dev/null
 if has_transactions; then write_transactions; fi
+if has_budgets; then write_members; fi
 
 # The restart flushes RocksDB's write-ahead log to SST files. Later changes stay in the new log.
 stop
