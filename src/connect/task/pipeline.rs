@@ -14,9 +14,12 @@ use super::{
     keys,
     supervisor::Run,
 };
-use crate::api::{
-    ConfigDef, Converter, Data, Error, Header, Origin, Part, Plugin, Predicate, RawConfig, Record,
-    Result, Transform, with_prefix,
+use crate::{
+    api::{
+        ConfigDef, Converter, Data, Error, Header, Origin, Part, Plugin, Predicate, RawConfig,
+        Record, Result, Transform, with_prefix,
+    },
+    transform::java_regex::changed_pattern,
 };
 
 const DEFAULT_HEADER_CONVERTER: &str = "org.apache.kafka.connect.storage.SimpleHeaderConverter";
@@ -243,9 +246,12 @@ fn create<T: ?Sized>(
     part: Part,
 ) -> Result<Instance<T>> {
     let plugin = plugin.ok_or_else(|| Error::fatal(format!("{name} names no known class")))?;
-    let config = (plugin.definition)().parse(section);
-    let created = config.and_then(|it| (plugin.create)(&it, part, &run.runtime.0.environment));
+    let config = (plugin.definition)().parse(section).map_err(|error| error.context(name))?;
     let class = plugin.classes.first().copied().unwrap_or_default();
+    if let Some(warning) = changed_pattern(class, name, &config) {
+        tracing::warn!(task = %run.reporter.id, "{warning}");
+    }
+    let created = (plugin.create)(&config, part, &run.runtime.0.environment);
     Ok(Instance { class, plugin: created.map_err(|error| error.context(name))? })
 }
 

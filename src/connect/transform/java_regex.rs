@@ -1,8 +1,10 @@
 //! The regular expressions of transforms and predicates.
 
 pub(super) use ottla_core::base::java_regex::Replacement;
-use ottla_core::base::java_regex::{compile, whole};
-use regex::Regex;
+use ottla_core::base::java_regex::{Names, compile, search_warning};
+use regex::{Regex, RegexBuilder};
+
+use crate::api::Config;
 
 const MAX_COMPILED_BYTES: usize = 10 << 20;
 
@@ -14,7 +16,9 @@ pub(super) struct JavaRegex {
 impl JavaRegex {
     pub(super) fn new(pattern: &str) -> Result<Self, String> {
         let anywhere = compile(pattern, MAX_COMPILED_BYTES).map_err(invalid)?;
-        Ok(Self { anywhere, whole: whole(pattern).map_err(invalid)? })
+        // Built from the same translation, so that both read the pattern alike.
+        let mut whole = RegexBuilder::new(&format!(r"\A(?:{anywhere})\z"));
+        Ok(Self { whole: whole.size_limit(MAX_COMPILED_BYTES).build().map_err(invalid)?, anywhere })
     }
 
     pub(super) fn check(pattern: &str) -> Result<(), String> {
@@ -35,6 +39,16 @@ impl JavaRegex {
         };
         self.anywhere.replace(text, expand).into_owned()
     }
+}
+
+/// The warning for the plugin `alias`, if its pattern has another meaning than in Ottla 0.2.0.
+pub(crate) fn changed_pattern(class: &str, alias: &str, config: &Config) -> Option<String> {
+    let (section, key) = match class.strip_prefix("org.apache.kafka.connect.transforms.")? {
+        "RegexRouter" => ("transforms", "regex"),
+        "predicates.TopicNameMatches" => ("predicates", "pattern"),
+        _ => return None,
+    };
+    search_warning(&format!("{section}.{alias}.{key}"), config.text(key), Names::Ascii)
 }
 
 fn invalid(error: regex::Error) -> String {

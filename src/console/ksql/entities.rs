@@ -62,6 +62,15 @@ pub fn sources(entities: &[Value]) -> Vec<Source> {
 /// An unknown kind of object is shown as JSON.
 #[must_use]
 pub fn blocks(entity: &Value) -> Vec<Block> {
+    // A statement that was skipped repeats its status as a warning.
+    let warnings = items(&entity["warnings"])
+        .map(|warning| &warning["message"])
+        .filter(|message| **message != entity["commandStatus"]["message"])
+        .map(|message| Block::Text(format!("Warning: {}", plain(message))));
+    contents(entity).into_iter().chain(warnings).collect()
+}
+
+fn contents(entity: &Value) -> Vec<Block> {
     match entity["@type"].as_str().unwrap_or_default() {
         "currentStatus" => vec![Block::Text(plain(&entity["commandStatus"]["message"]))],
         kind @ ("streams" | "tables") => vec![table(&entity[kind], SOURCE_FIELDS)],

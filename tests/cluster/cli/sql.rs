@@ -59,6 +59,10 @@ async fn scripts_print_results_and_locate_errors() {
     assert!(table.contains(" a;\\t  12345678901234567890.10\n"), "{table}");
     assert!(table.contains("STRING KEY") && table.contains("DECIMAL(22, 2)"), "{table}");
 
+    let explain = "EXPLAIN SELECT REGEXP_REPLACE(k, '.*', 'x') FROM s EMIT CHANGES;";
+    let plan = sql(&format!("-e \"{explain}\"")).await.ok();
+    assert!(plan.contains("Warning: REGEXP_REPLACE: the pattern '.*'"), "{plan}");
+
     let failing = sql("-e 'SHOW TABLES; DESCRIBE nothing; DROP STREAM s;'").await;
     failing.reports(1, "error: line 1:23: ");
     failing.reports(1, &format!("DROP STREAM s;\n  {}^\n", " ".repeat(22)));

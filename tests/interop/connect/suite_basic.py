@@ -294,6 +294,23 @@ def files_and_generated_data_flow() -> None:
         expect_true(all("userid" in payload(record) for record in read(topic, 20)), "a record has no user ID")
 
 
+def changed_patterns_are_logged() -> None:
+    """a starting task names each pattern whose meaning differs from that in Ottla 0.2.0"""
+    topic, package = unique("lines"), "org.apache.kafka.connect.transforms"
+    (FILES / topic).write_text("one\n")
+    config = {"connector.class": FILE_SOURCE, "file": str(FILES / topic), "topic": topic, "transforms": "changed,same"}
+    for alias, regex in [("changed", "a{2}{3}"), ("same", r"\Qa\E\w+")]:
+        router = {"type": f"{package}.RegexRouter", "regex": regex, "replacement": "b", "predicate": "named"}
+        config |= {f"transforms.{alias}.{key}": value for key, value in router.items()}
+    predicate = {"type": f"{package}.predicates.TopicNameMatches", "pattern": "b{2}{3}"}
+    config |= {"predicates": "named"} | {f"predicates.named.{key}": value for key, value in predicate.items()}
+    with WORKER.connector("patterns", config) as name:
+        read(topic, 1)
+    log = "".join(line for line in WORKER.log.read_text().splitlines() if name in line)
+    keys = ["transforms.changed.regex", "predicates.named.pattern", "transforms.same.regex"]
+    expect([f"{key}: the pattern" in log for key in keys], [True, True, False], f"warnings for {keys}")
+
+
 CHECKS = [
     replication_survives_a_killed_worker,
     s3_objects_are_readable,
@@ -303,6 +320,7 @@ CHECKS = [
     sandbox_limits_files_and_hosts,
     secrets_are_never_returned,
     files_and_generated_data_flow,
+    changed_patterns_are_logged,
 ]
 
 if __name__ == "__main__":

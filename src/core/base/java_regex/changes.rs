@@ -3,9 +3,16 @@
 use regex_syntax::hir::{Capture, Class, ClassUnicode, Hir, HirKind, Look, Repetition};
 
 use super::{
-    Reading, classes, read_setting,
+    MAX_PATTERN_BYTES, Reading, classes, read_setting, released,
     translate::{Engine, SyntaxError, translate},
 };
+
+const CHANGED: &str =
+    "has Java's meaning, as in Kafka, and can match differently than in Ottla 0.2.0";
+const CHANGED_OUTSIDE_ASCII: &str = "has Java's meaning, as in Kafka, and matches characters \
+                                     outside ASCII differently than in Ottla 0.2.0";
+const MATCHES_AGAIN: &str = "can match the empty text directly after another match, as in Kafka \
+                             but not in Ottla 0.2.0";
 
 /// The names that a setting's pattern is matched against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,19 +48,47 @@ fn describe(key: &str, pattern: &str, names: Names, engine: Engine) -> Option<St
         Reading::Rust(cause) => {
             &format!("is read in Rust's syntax and can match differently in Kafka, because {cause}")
         }
-        Reading::Java(_) if has_changed(Names::Ascii) => {
-            "has Java's meaning, as in Kafka, and can match differently than in Ottla 0.2.0"
-        }
+        Reading::Java(_) if has_changed(Names::Ascii) => CHANGED,
         Reading::Java(java) if java.has_empty_loop && engine == Engine::Backtracking => {
             "repeats a part that can match nothing, so it can give another name than in Kafka"
         }
-        Reading::Java(_) if has_changed(names) => {
-            "has Java's meaning, as in Kafka, and matches characters outside ASCII differently than \
-             in Ottla 0.2.0"
-        }
+        Reading::Java(_) if has_changed(names) => CHANGED_OUTSIDE_ASCII,
         Reading::Java(_) => return None,
     };
     Some(format!("{key}: the pattern '{pattern}' {change}; check the names that it matches"))
+}
+
+/// The warning for a pattern of [`super::compile`] that has another meaning than in Ottla 0.2.0.
+/// `user` names its setting or function.
+#[must_use]
+pub fn search_warning(user: &str, pattern: &str, names: Names) -> Option<String> {
+    describe_search(user, pattern, names, false)
+}
+
+/// The [`search_warning`] of a pattern that is used with [`super::find_all`].
+#[must_use]
+pub fn find_all_warning(user: &str, pattern: &str) -> Option<String> {
+    describe_search(user, pattern, Names::Unicode, true)
+}
+
+fn describe_search(user: &str, pattern: &str, names: Names, finds_all: bool) -> Option<String> {
+    super::check_length(pattern, MAX_PATTERN_BYTES).ok()?;
+    let old = released::translate(pattern)?;
+    // A pattern that Java rejects keeps its translation.
+    let new = translate(pattern, Engine::Linear).ok();
+    let has_changed = |names| new.as_ref().is_some_and(|it| !is_equivalent(&old, &it.text, names));
+    let is_always_empty =
+        || regex_syntax::parse(&old).is_ok_and(|hir| hir.properties().maximum_len() == Some(0));
+    let change = if has_changed(Names::Ascii) {
+        CHANGED
+    } else if finds_all && may_match_again(&old) && !is_always_empty() {
+        MATCHES_AGAIN
+    } else if has_changed(names) {
+        CHANGED_OUTSIDE_ASCII
+    } else {
+        return None;
+    };
+    Some(format!("{user}: the pattern '{pattern}' {change}; check its results"))
 }
 
 /// Whether two expressions in Rust's syntax have the same structure and classes.

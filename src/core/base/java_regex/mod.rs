@@ -2,11 +2,12 @@
 //!
 //! Kafka uses them everywhere except in subscriptions and in filters for transactional IDs, which
 //! are RE2 (see `Pattern`). A pattern is translated for the `regex` crate and matches in linear
-//! time. Only the rules for principals may backtrack. A pattern that Java rejects is read in the
-//! crate's own syntax, which Ottla 0.2.0 used.
+//! time. Only the rules for principals may backtrack. A pattern that Java rejects is read as in
+//! Ottla 0.2.0, which used the crate's own syntax.
 
 mod changes;
 mod classes;
+mod released;
 mod replacement;
 mod rule;
 #[cfg(test)]
@@ -22,7 +23,7 @@ pub(crate) use self::{
     rule::{RulePattern, TooComplex},
 };
 pub use self::{
-    changes::{Names, log_warning},
+    changes::{Names, find_all_warning, log_warning, search_warning},
     replacement::Replacement,
 };
 
@@ -32,7 +33,8 @@ const MAX_PATTERN_BYTES: usize = 8 << 10;
 const MAX_SETTING_BYTES: usize = 256 << 10;
 const MAX_COMPILED_SETTING_BYTES: usize = 10 << 20;
 
-/// Compiles a pattern of at most 8 KiB that searches a text.
+/// Compiles a pattern of at most 8 KiB that searches a text. Report its [`search_warning`] when it
+/// takes effect.
 ///
 /// # Errors
 /// If the pattern is invalid, too large, or needs backtracking.
@@ -40,7 +42,10 @@ pub fn compile(pattern: &str, max_compiled_bytes: usize) -> Result<Regex, Error>
     check_length(pattern, MAX_PATTERN_BYTES)?;
     match translate::translate(pattern, Engine::Linear) {
         Ok(translation) => build(&translation.text, max_compiled_bytes),
-        Err(SyntaxError::Invalid(_)) if is_rust(pattern) => build(pattern, max_compiled_bytes),
+        Err(error @ SyntaxError::Invalid(_)) => {
+            let own = || is_rust(pattern).then(|| pattern.to_owned());
+            build(&released::translate(pattern).or_else(own).ok_or(error)?, max_compiled_bytes)
+        }
         Err(error) => Err(error.into()),
     }
 }

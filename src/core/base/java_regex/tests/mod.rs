@@ -85,6 +85,39 @@ fn a_changed_meaning_is_reported() {
 }
 
 #[test]
+fn a_changed_search_is_reported() {
+    let reported = |pattern| {
+        let [ascii, unicode] =
+            [Names::Ascii, Names::Unicode].map(|names| search_warning("k", pattern, names));
+        [ascii, unicode, find_all_warning("k", pattern)].map(|warning| warning.is_some())
+    };
+    // Release 0.2.0 already translated these, or rejected them.
+    for pattern in [
+        r"(\w+)\.(?<n>\d{2,})\s\S",
+        r"(?i)orders-[a-k]+|\Q1.*\E\Z",
+        r"[[:alpha:]~~]\p{Alpha}\P{Lu}[^]\-\W]",
+        r"(?m)^.+$",
+        r"^\s*",
+        r"\b",
+        "",
+        r"(?iu)é\h*",
+    ] {
+        assert_eq!(reported(pattern), [false; 3], "{pattern}");
+    }
+    assert_eq!(reported("a{2}{3}"), [true; 3]);
+    assert_eq!(reported("(?i)é"), [false, true, true]);
+    assert_eq!(reported("(.*)"), [false, false, true]);
+}
+
+#[test]
+fn a_search_that_java_rejects_keeps_its_meaning() {
+    let pattern = r"\b{start}\w\Q.\E";
+    let regex = compile(pattern, 1 << 20).unwrap();
+    assert!(regex.is_match("a.") && !regex.is_match("é.") && !regex.is_match("ab"));
+    assert_eq!(find_all_warning("k", pattern), None);
+}
+
+#[test]
 fn errors_name_the_cause_or_the_limit() {
     let nested = |depth| format!("{}a{}", "(a|b".repeat(depth), ")*".repeat(depth));
     assert!(compile(&nested(50), 1 << 20).is_ok());
