@@ -2,6 +2,7 @@
 
 import os
 import random
+import shutil
 import socket
 import subprocess
 import sys
@@ -11,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, TypeVar
 
-from checks import Failed, chosen, outcome
+from checks import Failed, chosen, outcome, unique
 
 T = TypeVar("T")
 Json = Any
@@ -19,7 +20,7 @@ WORK = Path(os.environ["SUITE_DIR"])
 
 
 class Skipped(Exception):
-    """A check needs a server that this machine cannot run."""
+    """A check needs a server or a tool that this machine cannot run."""
 
 
 def wait_for(what: str, probe: Callable[[], T | None], seconds: float = 90) -> T:
@@ -57,10 +58,29 @@ def free_port() -> int:
         return port
 
 
-def spawn(command: Iterable[str], log: Path) -> subprocess.Popen[bytes]:
+def spawn(command: Iterable[str], log: Path, variables: dict[str, str] | None = None) -> subprocess.Popen[bytes]:
     """Starts a process that appends its output to `log`. `run` kills any that outlive the suite."""
     with log.open("ab") as output:
-        return subprocess.Popen(list(command), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        environment = os.environ | (variables or {})
+        return subprocess.Popen(list(command), stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment)
+
+
+def jks_trust_store(certificate: Path, prefix: str = "") -> dict[str, str]:
+    """Returns the settings of a new JKS trust store with one certificate."""
+    if not shutil.which("keytool"):
+        raise Skipped("needs Java's keytool")
+    path, password = WORK / f"{unique('trust')}.jks", unique("password")
+    options = ["-storetype", "JKS", "-keystore", str(path), "-storepass", password, "-file", str(certificate)]
+    subprocess.run(["keytool", "-importcert", "-noprompt", *options], check=True, capture_output=True)
+    values = {"type": "JKS", "location": str(path), "password": password}
+    return {f"{prefix}ssl.truststore.{key}": value for key, value in values.items()}
+
+
+def jaas_variables(user: str, password: str) -> dict[str, str]:
+    """Returns the variable that names a new JAAS file with a client's SCRAM login."""
+    path, module = WORK / f"{unique('jaas')}.conf", "org.apache.kafka.common.security.scram.ScramLoginModule"
+    path.write_text(f'KafkaClient {{\n  {module} required\n  username="{user}"\n  password="{password}";\n}};\n')
+    return {"KAFKA_OPTS": f"-Djava.security.auth.login.config={path}"}
 
 
 def run_suite(checks: Sequence[Callable[[], None]], concurrency: int = 1, label: str = "connect") -> int:

@@ -16,7 +16,7 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 from database import SERVER, Database
-from support import WORK, run_suite, wait_for
+from support import WORK, jaas_variables, jks_trust_store, run_suite, wait_for
 from topics import CLIENT, create_topic, read, scan
 from workers import FILE_SOURCE, FILES, Config, Worker, basic, group_settings
 
@@ -156,6 +156,17 @@ def stored_secrets_are_encrypted() -> None:
         expect_no_secret(worker.log.read_bytes(), f"the log of {worker.id}")
 
 
+def java_files_configure_a_worker() -> None:
+    """a worker logs in with a JAAS file and trusts a JKS store"""
+    shared = {key: SETTINGS[key] for key in ("security.protocol", "sasl.mechanism", "ottla.connect.secret.key")}
+    worker = Worker(group_settings(shared | jks_trust_store(NODE / "tls/ca.crt")), ("admin", PASSWORD))
+    worker.variables = jaas_variables("admin", PASSWORD)
+    topic = unique("lines")
+    with worker, worker.connector("in", file_source(topic)):
+        expect(len(read(topic, 1)), 1, "records")
+    expect_no_secret(worker.log.read_bytes(), "the log")
+
+
 def expect_no_secret(data: bytes, what: str) -> None:
     for secret in (SERVER["password"], PASSWORD, "password-", SETTINGS["ottla.connect.secret.key"]):
         expect_true(secret.encode() not in data, f"{what} contains a secret")
@@ -166,6 +177,7 @@ CHECKS = [
     only_administrators_change_connectors,
     connectors_run_as_their_creator,
     stored_secrets_are_encrypted,
+    java_files_configure_a_worker,
 ]
 
 if __name__ == "__main__":

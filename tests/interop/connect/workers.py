@@ -71,6 +71,7 @@ class Worker:
         self.settings = settings
         self.login = login
         self.binary: str | None = None
+        self.variables: Config = {}
         self.log = WORK / f"worker-{self.kind}-{self.port}.log"
         self.properties = self.log.with_suffix(".properties")
         lines = self.all_settings() | {"listeners": f"http://{self.id}"}
@@ -91,7 +92,7 @@ class Worker:
 
     def start(self) -> Self:
         """Starts the process and waits until it is a healthy member of its group."""
-        self.process = spawn(self.command(), self.log)
+        self.process = spawn(self.command(), self.log, self.variables)
         end = time.monotonic() + 180
         while self.process.poll() is None and time.monotonic() < end:
             try:

@@ -34,6 +34,7 @@ class Server:
         self.url = f"http://127.0.0.1:{self.port}"
         self.login = login
         self.binary = os.environ["OTTLA_SQL_BIN"]
+        self.variables: dict[str, str] = {}
         self.log = WORK / f"sql-{self.port}.log"
         self.state = WORK / f"state-{self.port}"
         self.properties = self.log.with_suffix(".properties")
@@ -50,7 +51,7 @@ class Server:
         self.kill()
 
     def start(self) -> None:
-        self.process = spawn([self.binary, str(self.properties)], self.log)
+        self.process = spawn([self.binary, str(self.properties)], self.log, self.variables)
 
         def probe() -> bool:
             if self.process.poll() is not None:

@@ -6,7 +6,7 @@ import sys
 
 from checks import BOOTSTRAP, expect, expect_true, unique
 from server import Server, service_settings
-from support import WORK, run_suite, wait_for
+from support import WORK, jaas_variables, jks_trust_store, run_suite, wait_for
 
 NODE = WORK / "ottla"
 SERVICE = "secure_"
@@ -200,6 +200,23 @@ def revocation() -> None:
     expect_true(PASSWORD not in SERVER.log.read_text(), "the log has a password")
 
 
+def java_files() -> None:
+    """a server logs in with a JAAS file and trusts JKS stores"""
+    settings = {key: value for key, value in SETTINGS.items() if key not in ("sasl.username", "sasl.password")}
+    for prefix in ("", "ksql.schema.registry."):
+        settings |= jks_trust_store(NODE / "tls/ca.crt", prefix)
+    server = Server(service_settings(settings), ALICE)
+    server.variables = jaas_variables("sql", PASSWORD)
+    with server:
+        server.execute(
+            "CREATE STREAM java (n INT) WITH (KAFKA_TOPIC='alice.java', VALUE_FORMAT='AVRO', PARTITIONS=1);"
+            "INSERT INTO java VALUES (1);"
+        )
+        expect(server.rows("SELECT * FROM java;"), [[1]], "the rows")
+    expect_true(PASSWORD not in server.log.read_text(), "the log has a password")
+
+
 if __name__ == "__main__":
     with SERVER:
-        sys.exit(run_suite([logins, own_topics, other_users, subjects, foreign_schema, revocation], label="sql"))
+        checks = [logins, own_topics, other_users, subjects, foreign_schema, revocation, java_files]
+        sys.exit(run_suite(checks, label="sql"))
