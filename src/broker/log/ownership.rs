@@ -211,10 +211,12 @@ impl LogDirectory {
         topic_id: TopicId,
     ) -> Result<bool, LogError> {
         let contents = self.contents(path)?;
+        let is_blank = contents.entries.is_empty() && path == future_name(name, topic_id);
         if contents.topic_id == Some(topic_id) {
             self.write_marker(path, name, topic_id)?;
-        } else if self.marked_topic(&contents, name) == Some(topic_id) {
-            // A power cut before the first flush has torn the file.
+        } else if is_blank || self.marked_topic(&contents, name) == Some(topic_id) {
+            // A power cut before the first flush has torn or removed the files.
+            self.write_marker(path, name, topic_id)?;
             let text = encode_partition_metadata(topic_id);
             self.disk.replace(&format!("{path}/{PARTITION_METADATA}"), text.as_bytes())?;
         } else if !self.is_own(&contents, path, name) {

@@ -213,6 +213,7 @@ impl World {
         });
         if let Ok(log) = swapped {
             assert!(published.is_some_and(|published| Arc::ptr_eq(&published, &log)));
+            assert_eq!(log.topic_id(), self.log.topic_id());
             assert_eq!(log.active_producers(), self.log.active_producers());
             assert_eq!(log.leader_epochs(), self.log.leader_epochs());
             assert_eq!(log.log_start_offset(), self.log.log_start_offset());
@@ -341,6 +342,17 @@ fn a_copy_that_lost_its_topic_id_in_a_power_cut_keeps_its_later_commits() {
             world.step(step);
             world.check();
         }
+    }
+}
+
+#[test]
+fn a_copy_that_lost_all_its_files_in_a_power_cut_gets_its_topic_id_again() {
+    for seed in (0..64).chain([726_144_278_040_164_071]) {
+        let mut world = World::new();
+        for step in [Step::Begin, Step::Crash { seed }, Step::Swap] {
+            world.step(&step);
+        }
+        assert_ne!(world.log.topic_id(), TopicId::NONE, "seed {seed}");
     }
 }
 
