@@ -174,7 +174,8 @@ pub(super) fn run(command: Profile, shared: &Shared, out: &mut Out) -> Result<()
 }
 
 /// The settings of a new profile, checked without connecting. Environment variables are ignored,
-/// because they usually describe another cluster. Only a missing login comes from the JAAS file.
+/// because they usually describe another cluster. Only a missing login or trust store comes from the
+/// JVM options.
 fn assemble(args: &Create, shared: &Shared) -> Result<Properties, Failure> {
     let is_kept = |key: &str| KEPT.iter().any(|prefix| key.starts_with(prefix));
     let imported = match &shared.settings_args.command_config {
@@ -217,6 +218,9 @@ fn assemble(args: &Create, shared: &Shared) -> Result<Properties, Failure> {
     }
     if settings::add_jaas_login(&mut profile)? {
         warn("the profile stores the login of the JAAS file's KafkaClient section");
+    }
+    if settings::add_jvm_trust_store(&mut profile) {
+        warn("the profile uses the trust store of -Djavax.net.ssl.trustStore");
     }
     // The profile is used from other working directories.
     for (key, value) in profile.clone().iter().filter(|(key, _)| key.ends_with(".location")) {

@@ -16,12 +16,13 @@ use super::{
     failure::Failure,
     help,
     operator::HTTP_VARIABLE,
+    output::warn,
     profile_store::{Name, ProfileStore},
 };
 use crate::{
     client::{ClientSecurity, SettingsError},
     config::{
-        jaas_file,
+        jaas_file, jvm_stores,
         properties::{self, PropertiesError},
     },
     security::Properties,
@@ -189,6 +190,7 @@ impl Settings {
         // A profile is complete, and the environment may describe another cluster.
         if source.profile.is_none() {
             add_jaas_login(&mut file)?;
+            add_jvm_trust_store(&mut file);
         }
         settings.security = ClientSecurity::from_settings(file.iter())
             .map_err(|source| SettingsFileError::Invalid { path, source })?;
@@ -242,7 +244,12 @@ impl Settings {
 }
 
 pub(super) fn read(path: &Path) -> Result<Properties, SettingsFileError> {
-    properties::read(path).map_err(|source| SettingsFileError::Read { path: path.into(), source })
+    let (file, warnings) = properties::read_client(path)
+        .map_err(|source| SettingsFileError::Read { path: path.into(), source })?;
+    for warning in &warnings {
+        warn(warning);
+    }
+    Ok(file)
 }
 
 /// Adds the login of the JAAS file in `KAFKA_OPTS` to settings that use SASL and have none. Returns
@@ -253,6 +260,20 @@ pub(super) fn add_jaas_login(settings: &mut Properties) -> Result<bool, Failure>
     let Some(entry) = entry else { return Ok(false) };
     settings.insert(jaas_file::KEY, entry);
     Ok(true)
+}
+
+/// Adds the trust store in `KAFKA_OPTS` to settings that use TLS and have none. Returns whether it
+/// did.
+pub(super) fn add_jvm_trust_store(settings: &mut Properties) -> bool {
+    let lookup = |name: &str| std::env::var(name).ok();
+    if let Some(warning) = jvm_stores::client_warning(settings, lookup) {
+        warn(&warning);
+    }
+    let added = jvm_stores::client_settings(settings, lookup);
+    for (key, value) in added.iter() {
+        settings.insert(key, value);
+    }
+    added != Properties::default()
 }
 
 /// The file's bootstrap servers. Kafka's clients ignore a prefix such as `SASL_SSL://`.

@@ -5,7 +5,7 @@
 //! identical on every voter. Each node with the setting requests it, and the controller applies the
 //! first request. From then on no node reads the password file.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::{
     task::JoinSet,
@@ -43,7 +43,7 @@ impl PendingUser {
         image: &MetadataImage,
         blocking: &Blocking,
     ) -> Result<Vec<Self>, StartError> {
-        let mut users: Vec<(String, Option<Secret>)> = Vec::new();
+        let mut users: Vec<(String, BTreeMap<ScramHash, Secret>)> = Vec::new();
         let name = config.bootstrap_superuser_name();
         if let Some(name) = name.filter(|name| !image.has_bootstrapped_superuser(name)) {
             let mut superuser = None;
@@ -52,28 +52,31 @@ impl PendingUser {
                 let read = blocking.run(move || config.bootstrap_superuser()).await?;
                 superuser = read.map_err(|error| StartError::Security(error.into()))?;
             }
-            users.push((name.to_owned(), superuser.map(|user| user.password)));
+            let passwords = superuser
+                .into_iter()
+                .flat_map(|user| ScramHash::ALL.map(|hash| (hash, user.password.clone())));
+            users.push((name.to_owned(), passwords.collect()));
         }
-        for (name, password) in config.bootstrap_scram_users() {
+        for (name, passwords) in config.bootstrap_scram_users() {
             if !image.has_bootstrapped_superuser(&name) {
-                users.push((name, Some(password)));
+                users.push((name, passwords));
             }
         }
         let mut pending = Vec::new();
-        for (name, password) in users {
-            pending.push(blocking.run(move || Self::new(name, password.as_ref())).await?);
+        for (name, passwords) in users {
+            pending.push(blocking.run(move || Self::new(name, &passwords)).await?);
         }
         Ok(pending)
     }
 
     /// A user that already exists needs no password.
-    fn new(name: String, password: Option<&Secret>) -> Self {
-        let record = |hash: ScramHash| {
+    fn new(name: String, passwords: &BTreeMap<ScramHash, Secret>) -> Self {
+        let record = |(&hash, password): (&ScramHash, &Secret)| {
             let credential =
-                ScramCredential::from_password(hash, password?.expose(), ITERATIONS_MIN);
-            Some(UserScramCredentialRecord::new(&name, hash, Some(&credential)))
+                ScramCredential::from_password(hash, password.expose(), ITERATIONS_MIN);
+            UserScramCredentialRecord::new(&name, hash, Some(&credential))
         };
-        let credentials = ScramHash::ALL.into_iter().filter_map(record).collect();
+        let credentials = passwords.iter().map(record).collect();
         Self(BootstrapSuperuserRequest { name, credentials })
     }
 

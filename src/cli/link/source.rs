@@ -46,6 +46,9 @@ impl SourceProperties {
         if settings::add_jaas_login(&mut properties)? {
             warn("the link logs in to its source with the JAAS file's KafkaClient section");
         }
+        if settings::add_jvm_trust_store(&mut properties) {
+            warn("the link uses the trust store of -Djavax.net.ssl.trustStore");
+        }
         if !self.node_files {
             properties = inline_stores(&properties)?;
         }

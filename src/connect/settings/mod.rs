@@ -18,7 +18,7 @@ use std::{
 use ottla_client::{ClientSecurity, SettingsError as ClientSettingsError};
 use ottla_core::{
     config::{
-        jaas_file,
+        jaas_file, jvm_stores,
         properties::{self, PropertiesError},
         read_password,
     },
@@ -268,7 +268,7 @@ impl Settings {
 }
 
 /// Merges a properties file, the variables that `key_of` maps to a key, and `KEY=VALUE` overrides.
-/// If those use SASL and have no login, it comes from the JAAS file in `KAFKA_OPTS`.
+/// A missing SASL login or trust store comes from the JVM options in `KAFKA_OPTS`.
 pub fn read(
     file: Option<&Path>,
     variables: &BTreeMap<String, String>,
@@ -277,8 +277,11 @@ pub fn read(
 ) -> Result<RawConfig, SettingsError> {
     let mut raw = RawConfig::new();
     if let Some(path) = file {
-        let read = properties::read(path)
+        let (read, warnings) = properties::read_client(path)
             .map_err(|cause| SettingsError::File { path: path.to_owned(), cause })?;
+        for warning in warnings {
+            tracing::warn!("{warning}");
+        }
         raw.extend(read.iter().map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
     raw.extend(variables.iter().filter_map(|(name, it)| Some((key_of(name)?, it.clone()))));
@@ -288,9 +291,16 @@ pub fn read(
         raw.insert(key.trim().to_owned(), value.to_owned());
     }
     let settings: Properties = raw.iter().collect();
-    let login = jaas_file::client_entry(&settings, |name| variables.get(name).cloned())
+    let lookup = |name: &str| variables.get(name).cloned();
+    let login = jaas_file::client_entry(&settings, lookup)
         .map_err(|error| invalid(jaas_file::KEY, format!("is not set, and Ottla {error}")))?;
     raw.extend(login.map(|entry| (jaas_file::KEY.to_owned(), entry)));
+    let settings: Properties = raw.iter().collect();
+    if let Some(warning) = jvm_stores::client_warning(&settings, lookup) {
+        tracing::warn!("{warning}");
+    }
+    let store = jvm_stores::client_settings(&settings, lookup);
+    raw.extend(store.iter().map(|(key, value)| (key.to_owned(), value.to_owned())));
     Ok(raw)
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs::File, io, io::Read as _, time::Duration};
 use super::{BrokerLayers, NodeConfig, SecurityProtocol, Value};
 use crate::{
     base::text,
-    security::{Mechanism, Properties, Secret},
+    security::{Mechanism, Properties, Secret, scram::ScramHash},
 };
 
 pub(super) const SCRAM_USERS: &str = "ottla.bootstrap.scram.users";
@@ -16,6 +16,9 @@ pub(super) const FAILED_LOGIN_DELAY: &str = "connection.failed.authentication.de
 
 const PASSWORD_MAX_BYTES: u64 = 1 << 10;
 const SCRAM_USERS_MAX: usize = 1_000;
+
+/// Passwords by user and mechanism.
+type ScramUsers = BTreeMap<String, BTreeMap<ScramHash, Secret>>;
 
 /// The user that a new cluster starts with.
 #[derive(Debug, Clone)]
@@ -66,10 +69,10 @@ impl NodeConfig {
         )
     }
 
-    /// The passwords of `ottla.bootstrap.scram.users`, by name.
+    /// The passwords of `ottla.bootstrap.scram.users`, by name and mechanism.
     #[doc(hidden)]
     #[must_use]
-    pub fn bootstrap_scram_users(&self) -> BTreeMap<String, Secret> {
+    pub fn bootstrap_scram_users(&self) -> ScramUsers {
         // Startup rejects a malformed list.
         self.settings.get(SCRAM_USERS).and_then(|text| parse_users(text)).unwrap_or_default()
     }
@@ -97,13 +100,19 @@ impl NodeConfig {
 }
 
 /// Parses a value of [`SCRAM_USERS`].
-pub(super) fn parse_users(text: &str) -> Option<BTreeMap<String, Secret>> {
-    let mut users = BTreeMap::new();
+pub(super) fn parse_users(text: &str) -> Option<ScramUsers> {
+    let mut users = ScramUsers::new();
     for entry in text.split([',', '\n']).map(str::trim).filter(|entry| !entry.is_empty()) {
         let (name, password) = entry.split_once('=')?;
-        let (name, password) = (name.trim_end(), password.trim_start());
-        let fits = users.len() < SCRAM_USERS_MAX && entry.len() as u64 <= PASSWORD_MAX_BYTES;
-        let is_repeated = users.insert(name.to_owned(), Secret::new(password)).is_some();
+        let (hashes, name) = match name.split_once(':').map(|(start, rest)| (start.parse(), rest)) {
+            Some((Ok(Mechanism::Scram(hash)), rest)) => (vec![hash], rest),
+            _ => (ScramHash::ALL.to_vec(), name),
+        };
+        let (name, password) = (name.trim(), password.trim_start());
+        let own = users.entry(name.to_owned()).or_default();
+        let is_repeated =
+            hashes.into_iter().any(|hash| own.insert(hash, Secret::new(password)).is_some());
+        let fits = users.len() <= SCRAM_USERS_MAX && entry.len() as u64 <= PASSWORD_MAX_BYTES;
         if !fits || is_repeated || name.is_empty() || password.is_empty() {
             return None;
         }

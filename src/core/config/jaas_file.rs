@@ -215,12 +215,12 @@ fn expand(
         result.push_str(before);
         if name.starts_with('{') {
             result.extend(["${", name, end]);
-        } else if name == "/" {
-            result.push('/');
         } else {
-            let property = properties.get(name).ok_or_else(|| Cause::Undefined(place.into()))?;
-            *budget = budget.checked_sub(property.value.len()).ok_or(Cause::TooLarge)?;
-            result.push_str(&property.value);
+            let value = properties.get(name).map(|property| property.value.clone());
+            let value = value.or_else(|| jvm::built_in(name));
+            let value = value.ok_or_else(|| Cause::Undefined(place.into()))?;
+            *budget = budget.checked_sub(value.len()).ok_or(Cause::TooLarge)?;
+            result.push_str(&value);
         }
         text = rest;
     }
@@ -273,6 +273,19 @@ mod tests {
         assert!(password(b"{", &options, &[]).unwrap_err().contains("client.conf: line 1"));
         assert!(password(b"", &options, &[]).unwrap_err().contains("no section KafkaClient"));
         assert_eq!(password(&file("p"), &options, &[("sasl.mechanism", "OAUTHBEARER")]), Ok(None));
+    }
+
+    #[test]
+    fn the_accounts_properties_need_no_variable() {
+        let expanded = |text| password(&file(text), &format!("-D{PROPERTY}=FILE"), &[]).ok()?;
+        let directory = std::env::current_dir().unwrap();
+        assert_eq!(expanded("${user.dir}").as_deref(), directory.to_str());
+        // The account may have no name, as in some containers.
+        let id = std::process::Command::new("id").arg("-un").output().unwrap();
+        let name = String::from_utf8(id.stdout).unwrap().trim().to_owned();
+        let accounts = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+        let is_listed = accounts.lines().any(|line| line.starts_with(&format!("{name}:")));
+        assert_eq!(expanded("${user.name}"), is_listed.then_some(name));
     }
 
     #[test]

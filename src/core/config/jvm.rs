@@ -45,6 +45,24 @@ pub(super) fn system_properties(lookup: impl Fn(&str) -> Option<String>) -> Syst
     properties
 }
 
+/// A property that a JVM has without any option. Containers and services often lack `USER`.
+pub(super) fn built_in(name: &str) -> Option<String> {
+    let account = |field| {
+        let id = rustix::process::getuid().as_raw().to_string();
+        let accounts = std::fs::read_to_string("/etc/passwd").ok()?;
+        let own = accounts.lines().find(|line| line.split(':').nth(2) == Some(id.as_str()))?;
+        own.split(':').nth(field).map(str::to_owned)
+    };
+    match name {
+        "/" | "file.separator" => Some("/".to_owned()),
+        "java.io.tmpdir" => Some("/tmp".to_owned()),
+        "user.dir" => std::env::current_dir().ok()?.into_os_string().into_string().ok(),
+        "user.home" => account(5),
+        "user.name" => account(0),
+        _ => None,
+    }
+}
+
 pub(super) fn trim_quotes(text: &str) -> &str {
     text.trim_matches(['"', '\''])
 }

@@ -13,7 +13,7 @@
 //! `rules` and `security` reject it, or `audit` names it as ignored.
 //!
 //! It must not read a clock or keep state; the only I/O is reading a node's `sources`, properties
-//! files and JAAS files.
+//! files, JAAS files and the name of the process's account.
 //!
 //! References: KIP-226 (dynamic broker configuration), KIP-339 (incremental changes).
 
@@ -39,6 +39,8 @@ mod http;
 #[doc(hidden)]
 pub mod jaas_file;
 mod jvm;
+#[doc(hidden)]
+pub mod jvm_stores;
 mod keys;
 mod layers;
 mod link;

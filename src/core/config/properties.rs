@@ -21,6 +21,11 @@ use crate::{
 /// The largest file that is accepted. It leaves space for inline PEM trust stores.
 pub const MAX_BYTES: usize = 4 << 20;
 
+/// The warning about a value that Java reads differently.
+pub(super) const NOT_ASCII: &str = "Ottla reads the non-ASCII characters as UTF-8, but Java reads \
+                                    them as Latin-1; write each as \\uXXXX, here and in the \
+                                    settings of Java clients";
+
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
 /// Why a properties file cannot be used.
@@ -49,9 +54,45 @@ pub enum PropertiesError {
 /// # Errors
 /// See [`PropertiesError`].
 pub fn read(path: &Path) -> Result<Properties, PropertiesError> {
+    parse(&read_bytes(path)?)
+}
+
+/// Like [`read`], with a warning for each security value that a Java client would read differently.
+///
+/// # Errors
+/// See [`PropertiesError`].
+pub fn read_client(path: &Path) -> Result<(Properties, Vec<String>), PropertiesError> {
+    let bytes = read_bytes(path)?;
+    let is_security = |key: &str| {
+        let words = ["auth", "password", "sasl", "secret", "ssl"];
+        // Java reads neither of these, and librdkafka has no escapes.
+        !["sasl.username", "sasl.password"].contains(&key)
+            && key.contains('.')
+            && key.split('.').any(|word| words.contains(&word))
+    };
+    let misread = misread_by_java(&bytes).into_iter().filter(|(_, key)| is_security(key));
+    let warn = |(line, key): (usize, String)| {
+        format!("{}, line {line}: {}: {NOT_ASCII}", path.display(), key.escape_debug())
+    };
+    Ok((parse(&bytes)?, misread.map(warn).collect()))
+}
+
+fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    parse(&bytes)
+    Ok(bytes)
+}
+
+/// The line and the key of each entry of a UTF-8 file whose value has unescaped non-ASCII text.
+pub(super) fn misread_by_java(bytes: &[u8]) -> Vec<(usize, String)> {
+    let Some(text) = str::from_utf8(bytes).ok().filter(|text| !text.is_ascii()) else {
+        return Vec::new();
+    };
+    // Only such a value changes if those characters are replaced.
+    let ascii = text.trim_start_matches('\u{feff}').replace(|it: char| !it.is_ascii(), "?");
+    let entries = |bytes| parse_lines(bytes).unwrap_or_default();
+    let pairs = entries(bytes).into_iter().zip(entries(ascii.as_bytes()));
+    pairs.filter(|(own, other)| own.2 != other.2).map(|((line, key, _), _)| (line, key)).collect()
 }
 
 /// Parses the contents of a file. If a key is repeated, its last value applies.
@@ -240,6 +281,22 @@ mod tests {
         for bytes in [marked.as_bytes(), &marked.as_bytes()[3..], &utf16, b"a=caf\xe9\n"] {
             assert_eq!(entries(bytes), one("a", "caf\u{e9}"));
         }
+    }
+
+    #[test]
+    fn a_client_is_warned_of_security_values_that_java_reads_differently() {
+        let directory = tempfile::TempDir::new().unwrap();
+        let path = directory.path().join("client.properties");
+        let warnings = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            read_client(&path).unwrap().1
+        };
+        let text = "\u{feff}# \u{e4}\nclient.id=\u{e4}\nssl.key.password=\\u00e4\n\
+                    sasl.password=\u{e4}\nsasl.jaas.config=a \\\n hunter2\u{e4}";
+        let [warning] = &warnings(text.as_bytes())[..] else { panic!() };
+        assert!(warning.contains("line 5: sasl.jaas.config") && warning.contains(r"\uXXXX"));
+        assert!(!warning.contains("hunter2"));
+        assert_eq!(warnings(b"ssl.key.password=\xe4"), [""; 0]);
     }
 
     #[test]

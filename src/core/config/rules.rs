@@ -81,8 +81,8 @@ pub enum Violation {
     AuditExclusion(String),
     /// `ottla.bootstrap.scram.users` is malformed.
     #[error(
-        "ottla.bootstrap.scram.users: must list at most 1,000 different users as NAME=PASSWORD, \
-         each in at most 1 KiB and separated by commas or line breaks"
+        "ottla.bootstrap.scram.users: must list at most 1,000 different users as \
+         [MECHANISM:]NAME=PASSWORD, each in at most 1 KiB and separated by commas or line breaks"
     )]
     ScramUsers,
     /// The node has two sources for its certificate.
@@ -105,7 +105,7 @@ pub enum Violation {
     )]
     VotersWithoutSeeds,
     /// A security setting would be ignored.
-    #[error("{key}: {consequence}. Remove this key, and run Ottla only on a trusted network")]
+    #[error("{key}: {consequence}. Remove this key, and {}", super::security::remedy(.key))]
     Unenforced {
         /// The key.
         key: String,

@@ -7,7 +7,7 @@ use super::audit_log;
 use super::authentication;
 use super::authorizer::{self, STANDARD_AUTHORIZER};
 use super::definition::Scope;
-use super::keys::definition;
+use super::keys::{definition, unprefixed};
 use super::rules::Violation;
 
 /// The authentication and quota keys that have an effect.
@@ -58,6 +58,18 @@ const KEYS: [(&str, &str); 4] = [
     ),
     ("security.providers", "Ottla cannot load Java classes, so their checks would not apply"),
 ];
+
+/// What to do after removing a key that cannot be enforced.
+pub(super) fn remedy(name: &str) -> &'static str {
+    match unprefixed(name) {
+        "principal.builder.class" => {
+            "derive the names with ssl.principal.mapping.rules or \
+             sasl.kerberos.principal.to.local.rules, or change the ACLs and super.users to the \
+             default names"
+        }
+        _ => "run Ottla only on a trusted network",
+    }
+}
 
 /// Rejects a broker setting that requests a protection which is not implemented. `name` may have a
 /// listener prefix.

@@ -94,6 +94,11 @@ pub(super) fn listener_of(name: &str) -> Option<&str> {
     Some(name.strip_prefix("listener.name.")?.split_once('.')?.0)
 }
 
+/// A broker key without the prefixes of a listener and a mechanism.
+pub(super) fn unprefixed(name: &str) -> &str {
+    definition(Scope::Broker, name).map_or(name, |key| key.name)
+}
+
 fn may_be_of_one_listener(name: &str) -> bool {
     const OTHERS: [&str; 7] = [
         "connections.max.reauth.ms",

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{
-    Draft, Origin, Reason, SettingError, jaas, kraft, protection, secrets,
+    Draft, Origin, Reason, SettingError, jaas, kraft, protection, secrets, strays,
     variables::{BITNAMI, Variables},
 };
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
         jvm::{SystemProperties, SystemProperty},
         properties,
     },
-    security::jaas::format_entry,
+    security::{jaas::format_entry, scram::ScramHash},
 };
 
 const ALLOW_PLAINTEXT: &str = "ALLOW_PLAINTEXT_LISTENER";
@@ -55,6 +55,15 @@ const FROM_FILES: [&str; 7] = [
     "KAFKA_OPTS",
 ];
 
+/// Old names of variables, each with its current name. In the image, the old name wins.
+const ALIASES: [(&str, &str); 5] = [
+    ("KAFKA_BROKER_PASSWORD", PASSWORDS),
+    ("KAFKA_BROKER_USER", USERS),
+    ("KAFKA_LOGS_DIRS", "KAFKA_CFG_LOG_DIRS"),
+    ("KAFKA_MAX_MESSAGE_BYTES", "KAFKA_CFG_MESSAGE_MAX_BYTES"),
+    ("KAFKA_SEGMENT_BYTES", "KAFKA_CFG_LOG_SEGMENT_BYTES"),
+];
+
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const DEFAULT: Origin = Origin::Derived("the defaults of Bitnami's image");
 
@@ -84,6 +93,26 @@ pub(super) fn read_files(draft: &mut Draft, variables: &mut Variables) {
     }
 }
 
+/// Replaces each of [`ALIASES`] with its current name. Outside of a Bitnami setup, these names can
+/// mean anything.
+pub(super) fn rename_aliases(draft: &mut Draft, variables: &mut Variables) {
+    if !is_in_use(variables) {
+        return;
+    }
+    for (old, name) in ALIASES {
+        let Some(value) = variables.remove(old) else { continue };
+        let verb = match variables.insert(name.to_owned(), value) {
+            Some(_) => "replaces",
+            None => "is read as",
+        };
+        draft.warn(&origin(old), format!("{verb} {name}, as in Bitnami's image"));
+    }
+}
+
+fn is_in_use(variables: &Variables) -> bool {
+    variables.keys().any(|name| name.starts_with(BITNAMI) || is_own(name))
+}
+
 /// Adds the image's settings, if any variable is in its style. `file` is the node's file.
 pub(super) fn apply(
     draft: &mut Draft,
@@ -91,7 +120,7 @@ pub(super) fn apply(
     file: Option<&Path>,
     jvm: &mut SystemProperties,
 ) {
-    if !variables.keys().any(|name| name.starts_with(BITNAMI) || is_own(name)) {
+    if !is_in_use(variables) {
         return;
     }
     let image = Image { variables, listeners: draft.listeners() };
@@ -99,6 +128,7 @@ pub(super) fn apply(
         protection::check_mounted_file(draft, Path::new(&mounted), file);
     }
     image.client_auth(draft);
+    strays::check(draft, variables);
     if image.listeners.iter().any(|one| one.protocol.has_tls()) {
         draft.set_from_image(protection::CLIENT_AUTH, "required", &DEFAULT);
         image.stores(draft);
@@ -247,7 +277,16 @@ impl Image<'_> {
                 set(draft, &jaas::key(&listener.name, "plain"), &entry, variable);
             }
         }
-        let users = with_peer(peer_mechanism.contains("SCRAM"));
+        // Clients get a credential for each enabled mechanism, and the peer only for its own.
+        let mut users = Vec::new();
+        for hash in ScramHash::ALL.map(ScramHash::name) {
+            let is_peers = peer_mechanism == hash;
+            let own = match mechanisms.contains(hash) {
+                true => with_peer(is_peers),
+                false => Vec::from_iter(peer.filter(|_| is_peers)),
+            };
+            users.extend(own.into_iter().map(|(name, it)| (format!("{hash}:{name}"), it)));
+        }
         if !mechanisms.contains("SCRAM") || users.is_empty() {
             if !has_plain && !clients.is_empty() {
                 draft.warn(&origin(PASSWORDS), "ignored, because no enabled mechanism uses it");

@@ -30,8 +30,9 @@ pub(super) enum Reason {
     #[error("not valid TOML: {0}")]
     Toml(String),
     #[error(
-        "expected KEY=VALUE with a known key. Start a comment with #; to continue a value, end the \
-         previous line with a backslash and nothing after it"
+        "unknown key, not shown because the line may be part of a password; 'ottla config explain' \
+         lists all keys. Start a comment with #; to continue a value, end the previous line with a \
+         backslash and nothing after it"
     )]
     NotASetting,
     #[error(
@@ -82,6 +83,20 @@ pub(super) enum Reason {
         "differs from {0}, and the images disagree on which one applies; remove one of the two"
     )]
     Differs(Origin),
+    #[error(
+        "Kafka ignores this key, because its prefix is not in lower case; remove it to admit the \
+         same clients as Kafka, or write {} to apply it",
+        .0.escape_debug()
+    )]
+    UpperCasePrefix(String),
+    #[error(
+        "Bitnami's image does not read this variable, and it could admit more clients; remove it, \
+         or set the key with the prefix KAFKA_CFG_. If the setup is for another image, remove its \
+         KAFKA_CFG_* variables and Bitnami's own instead"
+    )]
+    Stray,
+    #[error("is empty, so Kafka would reject every certificate; set it to DEFAULT or list rules")]
+    NoRules,
     #[error(r"has an invalid \uXXXX escape; write a literal backslash as \\")]
     Escape,
     #[error(

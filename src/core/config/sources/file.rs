@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use super::{Draft, Origin, Reason, SettingError, typing};
+use super::{Draft, Origin, Reason, SettingError, protection, target, typing};
 use crate::{
     base::text::decode_file,
     config::{
@@ -27,6 +27,12 @@ pub(super) fn add(draft: &mut Draft, path: &Path) -> Result<(), LoadError> {
             let is_blank = key.trim().is_empty() && value.trim().is_empty();
             if !is_blank {
                 draft.add(&key, Some(value), Origin::Properties(path.to_owned(), line));
+            }
+        }
+        for (line, key) in properties::misread_by_java(&bytes) {
+            if target(&key).is_some_and(|(key, _)| protection::is_security_key(key)) {
+                let origin = Origin::Properties(path.to_owned(), line);
+                draft.warn(&origin, format!("{key}: {}", properties::NOT_ASCII));
             }
         }
         return Ok(());

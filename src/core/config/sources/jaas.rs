@@ -10,6 +10,7 @@ use crate::{
     config::{
         jaas_file::{JaasFile, KEY, Module, PLAIN_MODULE, PROPERTY, login_module},
         jvm::SystemProperties,
+        keys::unprefixed,
     },
     security::{Mechanism, Properties, jaas::format_entry},
 };
@@ -70,6 +71,29 @@ pub(super) fn apply(draft: &mut Draft, properties: &SystemProperties) {
     }
 }
 
+/// Warns about logins that are configured although no listener requests one.
+pub(super) fn report_unused(draft: &mut Draft) {
+    let unused = draft.origins.iter().filter(|(key, origin)| {
+        (draft.is_from_kafka(origin) || draft.from_image.contains(*key)) && is_unused(draft, key)
+    });
+    let unused: Vec<_> = unused.map(|(key, origin)| format!("{key} ({origin})")).collect();
+    if !unused.is_empty() {
+        draft.warnings.push(format!(
+            "no client listener uses SASL, so clients connect without a SASL login despite {}; \
+             to require one, change listeners or listener.security.protocol.map",
+            unused.join(", ")
+        ));
+    }
+}
+
+/// Whether `key` configures logins and no listener uses SASL.
+pub(super) fn is_unused(draft: &Draft, key: &str) -> bool {
+    [KEY, "sasl.enabled.mechanisms"].contains(&unprefixed(key)) && {
+        let listeners = draft.listeners();
+        !listeners.is_empty() && !listeners.iter().any(|one| one.protocol.has_sasl())
+    }
+}
+
 /// The key of one mechanism of a listener.
 pub(super) fn key(listener: &str, mechanism: &str) -> String {
     format!("listener.name.{listener}.{mechanism}.{KEY}").to_lowercase()
@@ -105,12 +129,19 @@ fn apply_section(draft: &mut Draft, listener: &str, modules: &[Module], origin: 
 /// The users of all PLAIN modules. The first module that lists a user sets the password.
 fn plain_entry(modules: &[Module]) -> String {
     let modules = modules.iter().rev().filter(|module| module.class == PLAIN_MODULE);
-    let options = modules.flat_map(|module| module.options.iter());
+    users_entry(PLAIN_MODULE, modules.flat_map(|module| module.options.iter()))
+}
+
+/// A PLAIN entry that admits only the users among `options`.
+pub(super) fn users_entry<'a>(
+    module: &str,
+    options: impl Iterator<Item = (&'a str, &'a str)>,
+) -> String {
     let mut users: Properties = options.filter(|(name, _)| name.starts_with("user_")).collect();
     if users.iter().next().is_none() {
         // Kafka rejects every login, but Ottla would fall back to the SCRAM users. This placeholder
         // prevents that, and its empty password never matches.
         users.insert("user_", "");
     }
-    format_entry(PLAIN_MODULE, users.iter())
+    format_entry(module, users.iter())
 }

@@ -9,6 +9,7 @@
 //! No password has the origin [`Origin::Derived`], because a node logs those values.
 
 mod bitnami;
+mod differences;
 mod error;
 mod file;
 mod jaas;
@@ -17,8 +18,10 @@ mod leftovers;
 mod memory;
 mod protection;
 mod secrets;
+mod strays;
 #[cfg(test)]
 mod tests;
+mod trust_store;
 mod typing;
 mod variables;
 
@@ -207,6 +210,7 @@ impl Sources {
             file::add(&mut draft, path).map_err(|error| Rejected { error, remainder: None })?;
         }
         draft.is_toml = draft.entries.values().any(|it| matches!(it.origin, Origin::Toml(..)));
+        draft.is_properties = file.is_some() && !draft.is_toml;
         let variables = variables::add(&mut draft, &self.variables, file);
         for (name, text) in &self.overrides {
             draft.add(name, Some(text.clone()), Origin::Override);
@@ -222,13 +226,16 @@ impl Sources {
         if !draft.is_toml {
             bitnami::apply(&mut draft, &variables, file, &mut jvm);
         }
+        differences::apply(&mut draft);
         jaas::apply(&mut draft, &jvm);
+        trust_store::apply(&mut draft, &jvm);
         protection::check(&mut draft, &jvm);
         kraft::translate(&mut draft);
         memory::apply_limit(&mut draft, self.memory_limit);
         for default in defaults::fitted(&draft.settings) {
             draft.set_default(default.key, default.value, Origin::Derived(default.cause));
         }
+        jaas::report_unused(&mut draft);
         draft.report_new_settings();
         draft.finish(file)
     }
@@ -259,6 +266,7 @@ struct Draft {
     retired: Vec<leftovers::Retired>,
     unread: Vec<protection::Unread>,
     is_toml: bool,
+    is_properties: bool,
     errors: Vec<SettingError>,
     warnings: Vec<String>,
     is_standalone: bool,
@@ -358,6 +366,15 @@ impl Draft {
         Some((self.settings.get(key)?, origin))
     }
 
+    /// Whether Kafka would read this source too.
+    fn is_from_kafka(&self, origin: &Origin) -> bool {
+        match origin {
+            Origin::Properties(..) => true,
+            Origin::Override => self.is_properties,
+            _ => origin.is_kafka_variable(),
+        }
+    }
+
     fn is_rejected(&self, key: &str) -> bool {
         self.errors.iter().any(|error| error.concerns(key))
     }
@@ -386,7 +403,8 @@ impl Draft {
         let new = self
             .origins
             .iter()
-            .filter(|(key, it)| it.is_bitnami() || self.from_image.contains(*key));
+            .filter(|(key, it)| it.is_bitnami() || self.from_image.contains(*key))
+            .filter(|(key, _)| !jaas::is_unused(self, key));
         let new: Vec<_> = new.map(|(key, origin)| format!("{key} ({origin})")).collect();
         if !new.is_empty() {
             let text = "these settings apply as in Kafka's images, but Ottla 0.2.0 ignored them";

@@ -7,8 +7,10 @@ use std::path::Path;
 
 use super::{Draft, Origin, Reason, SettingError};
 use crate::config::{
-    HttpListener, Listener, ListenerSet, Scope, definition, jvm::SystemProperties,
-    keys::listener_of, nearest,
+    HttpListener, Listener, ListenerSet, Scope, definition,
+    jvm::SystemProperties,
+    keys::{listener_of, unprefixed},
+    nearest,
 };
 
 pub(super) const CLIENT_AUTH: &str = "ssl.client.auth";
@@ -113,6 +115,11 @@ pub(super) struct Unread {
 /// Whether the key decides who may connect or what a client may do.
 pub(super) fn affects_security(key: &str) -> bool {
     has_security_word(key) || BROKER_KEYS.contains(&key) || ListenerSet::KEYS.contains(&key)
+}
+
+/// Like [`affects_security`], for a known key. A listener's name does not count, and a secret does.
+pub(super) fn is_security_key(key: &str) -> bool {
+    affects_security(unprefixed(key)) || super::is_password(key)
 }
 
 /// Whether replacing the value `old` with `new` switches a protection off.

@@ -16,7 +16,9 @@ use super::{
     target,
 };
 use crate::{
-    config::{ProblemReason, Scope, definition, jaas_file, jvm, node::unknown_key, properties},
+    config::{
+        ProblemReason, Scope, definition, jaas_file, jvm, jvm_stores, node::unknown_key, properties,
+    },
     security::Mechanism,
 };
 
@@ -84,6 +86,7 @@ pub(super) fn add(
     });
     if !draft.is_toml {
         bitnami::read_files(draft, &mut variables);
+        bitnami::rename_aliases(draft, &mut variables);
         choose_image_files(draft, &mut variables);
     }
     let mut own: Vec<_> =
@@ -185,6 +188,9 @@ fn unescape(draft: &mut Draft, origin: &Origin, key: &str, text: &str) -> Result
         }
         draft.warn(origin, format!("{key}: all lines apply, but Kafka would read only the first"));
     }
+    if !text.is_ascii() && protection::is_security_key(key) {
+        draft.warn(origin, format!("{key}: {}", properties::NOT_ASCII));
+    }
     if text.contains('\\') {
         let text = "backslashes are escapes, as in a properties file. Ottla 0.2.0 kept them; an \
                     OTTLA_* variable still does";
@@ -259,10 +265,14 @@ fn ignore(draft: &mut Draft, variables: &Variables, name: &str, keys: &[String])
     let (origin, value) = (Origin::Variable(name.to_owned()), &variables[name]);
     let key = &keys[keys.len() - 1];
     if name.ends_with("_OPTS") || name.contains("_JMX_") || name.contains("_LOG4J_") {
-        if !value.contains(jaas_file::PROPERTY) || !jvm::VARIABLES.contains(&name) {
+        let is_read = |option: &str| {
+            [jaas_file::PROPERTY, jvm_stores::PROPERTY].iter().any(|it| option.contains(it))
+        };
+        if !is_read(value) || !jvm::VARIABLES.contains(&name) {
             draft.warn(&origin, "ignored, because Ottla has no JVM");
-        } else if value.split_whitespace().count() > 1 {
-            draft.warn(&origin, "only its JAAS file applies, because Ottla has no JVM");
+        } else if !value.split_whitespace().all(is_read) {
+            let text = "only a JAAS file and a trust store apply, because Ottla has no JVM";
+            draft.warn(&origin, text);
         }
         return;
     }

@@ -6,6 +6,18 @@ const TLS: (&str, &str) = ("KAFKA_LISTENERS", "SSL://h:1");
 const BITNAMI_TLS: (&str, &str) = ("KAFKA_CFG_LISTENERS", "SSL://h:1");
 const BITNAMI_SASL: (&str, &str) = ("KAFKA_CFG_LISTENERS", "SASL_PLAINTEXT://h:1");
 
+/// Each credential as `NAME BITS PASSWORD`.
+fn scram_users(config: &NodeConfig) -> Vec<String> {
+    let mut credentials = Vec::new();
+    for (name, passwords) in config.bootstrap_scram_users() {
+        for (hash, password) in passwords {
+            let bits = hash.name().trim_start_matches("SCRAM-SHA-");
+            credentials.push(format!("{name} {bits} {}", password.expose()));
+        }
+    }
+    credentials
+}
+
 #[test]
 fn bitnamis_spelling_sets_keys_and_is_named_as_a_change() {
     let loaded = environment(&[
@@ -284,11 +296,17 @@ fn bitnamis_users_log_in_with_plain_and_scram() {
     let loaded = with(&[]).unwrap();
     assert_eq!(plain_users(&loaded, "CLIENT"), ["ann=hunter2", "bob=b=\""]);
     assert_eq!(plain_users(&loaded, "INTERNAL"), ["ann=hunter2", "bob=b=\"", "peer=p"]);
-    assert_eq!(loaded.config.settings[SCRAM], "ann=hunter2,bob=b=\"");
+    let clients = ["ann 256 hunter2", "ann 512 hunter2", "bob 256 b=\"", "bob 512 b=\""];
+    assert_eq!(scram_users(&loaded.config), clients);
     assert_warns(&loaded, &["0.2.0", SCRAM]);
 
-    let peer = with(&[("KAFKA_CFG_SASL_MECHANISM_INTER_BROKER_PROTOCOL", "SCRAM-SHA-512")]);
-    assert!(peer.unwrap().config.settings[SCRAM].ends_with(",peer=p"));
+    let peer = ("KAFKA_CFG_SASL_MECHANISM_INTER_BROKER_PROTOCOL", "SCRAM-SHA-512");
+    let users = |more: Pairs<'_>| scram_users(&with(more).unwrap().config);
+    assert_eq!(users(&[peer]), [&clients[..], &["peer 512 p"]].concat());
+    let same_name = users(&[peer, ("KAFKA_INTER_BROKER_USER", "ann")]);
+    assert_eq!(same_name[..2], ["ann 256 hunter2", "ann 512 p"]);
+    let one = ("KAFKA_CFG_SASL_ENABLED_MECHANISMS", "SCRAM-SHA-256");
+    assert_eq!(users(&[one]), [clients[0], clients[2]]);
     let plain = with(&[("KAFKA_CFG_SASL_ENABLED_MECHANISMS", "PLAIN")]).unwrap();
     assert!(!plain.config.settings.contains_key(SCRAM));
     assert_rejected(with(&[("KAFKA_CLIENT_PASSWORDS", "hunter2")]), "one password for each user");
@@ -310,12 +328,53 @@ fn bitnamis_controller_bootstraps_alone_only_if_it_names_no_others() {
 #[test]
 fn the_first_scram_users_are_a_bounded_list_of_names_and_passwords() {
     let config = |text: &str| environment(&[("OTTLA_BOOTSTRAP_SCRAM_USERS", text)]).unwrap().config;
-    let users = config("ann=a=, bob = b\r\ncy=c").bootstrap_scram_users();
-    let users: Vec<_> = users.iter().map(|(name, it)| (name.as_str(), it.expose())).collect();
-    assert_eq!(users, [("ann", "a="), ("bob", "b"), ("cy", "c")]);
+    let users = scram_users(&config("ann=a=, b:b = b\r\nSCRAM-SHA-512:cy=c"));
+    assert_eq!(users, ["ann 256 a=", "ann 512 a=", "b:b 256 b", "b:b 512 b", "cy 512 c"]);
     let many = Vec::from_iter((0..=1_000).map(|number| format!("u{number}=p"))).join(",");
-    for text in ["ann", "=a", "ann=", "a=1,a=2", &format!("a={}", "p".repeat(1_024)), &many] {
+    let long = format!("a={}", "p".repeat(1_024));
+    for text in ["ann", "=a", "ann=", "a=1,a=2", "a=1,SCRAM-SHA-512:a=2", &long, &many] {
         let violations = crate::config::check_startup(&config(text));
         assert_eq!(violations, [crate::config::Violation::ScramUsers]);
     }
+}
+
+#[test]
+fn a_variable_that_bitnami_does_not_read_must_not_admit_more_clients() {
+    let listeners = ("KAFKA_CFG_LISTENERS", "SSL://h:1,SASL_SSL://h:2");
+    for (rest, value) in [
+        ("ALLOW_EVERYONE_IF_NO_ACL_FOUND", "true"),
+        ("LISTENER_NAME_SSL_SSL_CLIENT_AUTH", "none"),
+        ("SASL_JAAS_CONFIG", "hunter2"),
+        ("SSL_CLIENT_AUTH", "requested"),
+        ("SSL_PRINCIPAL_MAPPING_RULES", "RULE:.*/admin/"),
+        ("SSL_TRUSTSTORE_LOCATION", "/a"),
+        ("SUPER_USERS", "User:ANONYMOUS"),
+    ] {
+        let [stray, read, own] = ["KAFKA_", "KAFKA_CFG_", "OTTLA_"].map(|it| format!("{it}{rest}"));
+        assert_rejected(environment(&[listeners, (&stray, value)]), "image does not read");
+        environment(&[listeners, (&stray, value), (&read, value)]).unwrap();
+        environment(&[listeners, (&own, value)]).unwrap();
+        environment(&[TLS, (&stray, value)]).unwrap();
+    }
+    let none = ("KAFKA_SSL_CLIENT_AUTH", "none");
+    for harmless in [
+        &[listeners, ("KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND", "false")][..],
+        &[listeners, ("KAFKA_SSL_CLIENT_AUTH", "required")],
+        &[listeners, ("KAFKA_SSL_KEYSTORE_LOCATION", "/a")],
+        &[listeners, none, ("KAFKA_TLS_CLIENT_AUTH", "none")],
+        &[BITNAMI_SASL, none],
+    ] {
+        assert_warns(&environment(harmless).unwrap(), &[harmless[1].0, "applies, although"]);
+    }
+}
+
+#[test]
+fn bitnamis_old_names_win_and_apply_only_in_its_setups() {
+    let old = [("KAFKA_BROKER_USER", "ann"), ("KAFKA_BROKER_PASSWORD", "hunter2")];
+    let more = [BITNAMI_SASL, ("KAFKA_CLIENT_USERS", "bob"), ("KAFKA_MAX_MESSAGE_BYTES", "5000")];
+    let loaded = environment(&[&old[..], &more].concat()).unwrap();
+    assert_eq!(plain_users(&loaded, "SASL_PLAINTEXT"), ["ann=hunter2"]);
+    assert_eq!(loaded.config.settings["message.max.bytes"], "5000");
+    assert_warns(&loaded, &["KAFKA_BROKER_USER", "replaces KAFKA_CLIENT_USERS"]);
+    assert_warns(&environment(&old).unwrap(), &["KAFKA_BROKER_USER", "names no key"]);
 }

@@ -88,3 +88,14 @@ fn bitnamis_mounted_file_replaces_its_plain_users() {
     ]);
     assert_eq!(plain_users(&loaded.unwrap(), "SASL_PLAINTEXT"), ["ann=a"]);
 }
+
+#[test]
+fn users_without_a_sasl_listener_are_reported_as_unused() {
+    let file = format!("KafkaServer {{ {PLAIN} user_ann=hunter2; }};");
+    let open = ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "A:PLAINTEXT,B:PLAINTEXT");
+    let loaded = with_file(&file, &[open]).unwrap();
+    let keys = ["sasl.jaas.config (variable KAFKA_OPTS)", "sasl.enabled.mechanisms"];
+    assert_warns(&loaded, &["no client listener uses SASL", keys[0], keys[1]]);
+    assert!(!loaded.warnings.concat().contains("these settings apply"));
+    assert!(!with_file(&file, &[]).unwrap().warnings.concat().contains("no client listener"));
+}

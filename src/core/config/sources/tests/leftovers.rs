@@ -15,6 +15,9 @@ fn retired_keys_and_vendors_keys_warn_unless_they_affect_security() {
         "max.request.size",
         "authorizer.zookeeper.url",
         "log.cleanup.interval.mins",
+        "log.default.flush.interval.ms",
+        "brokerid",
+        "zk.connect",
         "kafka.timeline.metrics.truststore.path",
         "rsm.config.encryption.enabled",
     ] {

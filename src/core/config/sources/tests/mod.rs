@@ -1,5 +1,6 @@
 //! Precedence, variables, secrets and memory bounds.
 
+mod differences;
 mod images;
 mod jaas;
 mod kraft;
@@ -130,7 +131,7 @@ fn every_error_names_its_source_its_reason_and_the_nearest_key() {
 fn no_message_contains_a_password() {
     for (name, text, expected) in [
         ("a.toml", "node.id = 1\nssl.key.password = hunter2", "a.toml, line 2: not valid TOML"),
-        ("a.properties", "node.id=1\nssl.keystore.key=A \\ \nhunter2+Zz", "line 3: expected KEY="),
+        ("a.properties", "node.id=1\nssl.keystore.key=A \\ \nhunter2+Zz", "line 3: unknown key"),
         ("a.properties", "node.id=1\nottla1.AAAAAAAAAAAAQ.hunter2BwcHBw", "line 2: expected a key"),
     ] {
         let error = load(name, text, Sources::default()).unwrap_err();
