@@ -72,7 +72,8 @@ pub enum TlsError {
     Rustls(#[from] rustls::Error),
     #[error(
         "{origin} has no trusted certificate; add the CA's with `keytool -importcert`, or use a PEM \
-         file. As in Kafka, a CA that `openssl pkcs12 -export` added is not trusted"
+         file with `BEGIN CERTIFICATE` sections, as `openssl x509` and `openssl pkcs7 -print_certs` \
+         write them. As in Kafka, a CA that `openssl pkcs12 -export` added is not trusted"
     )]
     NoTrustedEntry { origin: String },
 }

@@ -4,6 +4,7 @@
 //! does not use this module.
 
 mod certificate;
+mod client_identity;
 mod error;
 mod pkix;
 mod principal;
@@ -22,13 +23,14 @@ use rustls::{
     ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
     crypto::CryptoProvider,
     pki_types::CertificateDer,
-    server::{NoServerSessionStorage, WebPkiClientVerifier},
+    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::SingleCertAndKey,
     version::{TLS12, TLS13},
 };
 
 use crate::security::Properties;
 pub use certificate::{CertificateInfo, ReplacementError};
+use client_identity::ClientIdentities;
 pub use error::TlsError;
 #[doc(hidden)]
 pub use pkix::certificate_problem;
@@ -59,23 +61,10 @@ pub struct ServerTls {
 /// # Errors
 /// If a setting or a file is missing or invalid.
 pub fn server_config(properties: &Properties) -> Result<ServerTls, TlsError> {
-    let factory = properties.get("ssl.engine.factory.class");
-    if factory.is_some_and(|class| !ENGINE_FACTORIES.contains(&class)) {
-        return Err(TlsError::EngineFactory);
-    }
+    check_engine(properties)?;
     let (provider, versions) = algorithms(properties)?;
     let identity = stores::identity(properties, &provider)?.ok_or(TlsError::NoKeyStore)?;
-    let client_auth = properties.get("ssl.client.auth").unwrap_or("none").to_ascii_lowercase();
-    let (verifier, trusted) = match client_auth.as_str() {
-        "none" => (WebPkiClientVerifier::no_client_auth(), Vec::new()),
-        "required" | "requested" => {
-            // Differs from Kafka, which then accepts every certificate of a public CA.
-            let trusted = stores::trusted(properties)?.ok_or(TlsError::NoTrustStore)?;
-            let verifier = ClientVerifier::new(&trusted, client_auth == "required")?;
-            (Arc::new(verifier) as _, trusted)
-        }
-        _ => return Err(TlsError::ClientAuth),
-    };
+    let (verifier, trusted) = client_verifier(properties)?;
     let chain = identity.cert.clone();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)?
@@ -87,6 +76,45 @@ pub fn server_config(properties: &Properties) -> Result<ServerTls, TlsError> {
         config.send_tls13_tickets = 0;
     }
     Ok(ServerTls { config: Arc::new(config), chain, trusted })
+}
+
+/// Every reason why [`server_config`] or [`PrincipalMapper::new`] rejects these settings.
+#[doc(hidden)]
+#[must_use]
+pub fn server_problems(properties: &Properties) -> Vec<TlsError> {
+    let identity = stores::identity(properties, &rustls::crypto::ring::default_provider());
+    let rules = properties.get(principal::RULES).unwrap_or_default();
+    let problems = [
+        check_engine(properties).err(),
+        algorithms(properties).err(),
+        identity.and_then(|found| found.ok_or(TlsError::NoKeyStore)).err(),
+        client_verifier(properties).err(),
+        PrincipalMapper::new(rules).err().map(TlsError::from),
+    ];
+    problems.into_iter().flatten().collect()
+}
+
+fn check_engine(properties: &Properties) -> Result<(), TlsError> {
+    match properties.get("ssl.engine.factory.class") {
+        Some(class) if !ENGINE_FACTORIES.contains(&class) => Err(TlsError::EngineFactory),
+        _ => Ok(()),
+    }
+}
+
+/// A server's verifier of clients, and the certificates that it trusts.
+fn client_verifier(
+    properties: &Properties,
+) -> Result<(Arc<dyn ClientCertVerifier>, Vec<CertificateDer<'static>>), TlsError> {
+    let client_auth = properties.get("ssl.client.auth").unwrap_or("none").to_ascii_lowercase();
+    match client_auth.as_str() {
+        "none" => Ok((WebPkiClientVerifier::no_client_auth(), Vec::new())),
+        "required" | "requested" => {
+            // Differs from Kafka, which then accepts every certificate of a public CA.
+            let trusted = stores::trusted(properties)?.ok_or(TlsError::NoTrustStore)?;
+            Ok((Arc::new(ClientVerifier::new(&trusted, client_auth == "required")?), trusted))
+        }
+        _ => Err(TlsError::ClientAuth),
+    }
 }
 
 /// Builds a client's configuration. Without a trust store it trusts the system's CAs.
@@ -105,12 +133,9 @@ pub fn client_config(properties: &Properties) -> Result<Arc<ClientConfig>, TlsEr
         .with_protocol_versions(&versions)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ServerVerifier { trust, checks_name }));
-    Ok(Arc::new(match stores::identity(properties, &provider)? {
-        Some(identity) => {
-            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
-        }
-        None => builder.with_no_client_auth(),
-    }))
+    let identities = stores::identities(properties, &provider)?;
+    let identities = ClientIdentities(identities.into_iter().map(Arc::new).collect());
+    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(identities))))
 }
 
 /// The warnings that a server logs when it loads these settings. Invalid settings have none.

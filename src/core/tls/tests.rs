@@ -407,3 +407,49 @@ fn inlined_stores_hold_the_same_identity_and_name_no_file() {
         assert!(matches!(error, TlsError::Password { .. }), "{name}: {error}");
     }
 }
+
+#[test]
+fn a_client_with_several_keys_sends_the_one_whose_issuer_the_server_requests() {
+    let authorities = ["first", "second", "other"].map(|name| self_signed(ca_params(name)));
+    let [(key_a, a), (key_b, b)] =
+        [0, 1].map(|at| issue(&authorities[at], &params(&format!("user{at}"), &[])));
+    let settings = inline(key_a + &key_b, a + &b);
+    let inlined = inline_stores(&merged(std::slice::from_ref(&settings))).unwrap();
+    let own = |key| inlined.get(key).unwrap().to_owned();
+    let inlined = inline(own("ssl.keystore.key"), own("ssl.keystore.certificate.chain"));
+    for settings in [settings, inlined] {
+        for version in VERSIONS {
+            let settings = [settings.clone(), set("ssl.enabled.protocols", version)];
+            let results = authorities.each_ref().map(|ca| login(&requiring(&ca.pem()), &settings));
+            let unknown = Err(CertificateError::UnknownIssuer.into());
+            assert_eq!(results, [Ok("CN=user0".to_owned()), Ok("CN=user1".to_owned()), unknown]);
+        }
+    }
+}
+
+#[test]
+fn independent_problems_of_a_server_are_reported_together() {
+    let settings = merged(&[
+        set("ssl.engine.factory.class", "com.example.Factory"),
+        set("ssl.enabled.protocols", "SSLv3"),
+        key_store("keytool.jks", "wrong"),
+        set("ssl.client.auth", "required"),
+        set("ssl.truststore.location", &path("missing.jks")),
+        set("ssl.principal.mapping.rules", "RULE:(/x/"),
+    ]);
+    let problems = server_problems(&settings);
+    assert!(
+        matches!(
+            problems[..],
+            [
+                TlsError::EngineFactory,
+                TlsError::NoAlgorithms { .. },
+                TlsError::Password { .. },
+                TlsError::Read { .. },
+                TlsError::Mapping(_)
+            ]
+        ),
+        "{problems:?}"
+    );
+    assert!(server_problems(&merged(&[identity("server")])).is_empty());
+}

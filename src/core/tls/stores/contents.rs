@@ -60,15 +60,17 @@ impl Contents {
         Ok(self.certificates.len() - 1)
     }
 
-    /// The first key that has a certificate, or else the first key.
-    pub(super) fn key(&self) -> Option<&KeyEntry> {
-        self.keys.iter().find(|entry| entry.leaf.is_some()).or(self.keys.first())
+    /// The keys, starting with those that have a certificate.
+    pub(super) fn ordered_keys(&self) -> Vec<&KeyEntry> {
+        let mut keys = Vec::from_iter(&self.keys);
+        keys.sort_by_key(|entry| entry.leaf.is_none());
+        keys
     }
 
-    /// The certificates that may form the chain of [`Self::key`], with its own first.
-    pub(super) fn chain_candidates(&self) -> Vec<CertificateDer<'static>> {
-        let leaf = self.key().and_then(|entry| entry.leaf);
-        let chain = self.key().and_then(|entry| entry.chain.clone());
+    /// The certificates that may form the chain of `key`, with its own first.
+    pub(super) fn chain_candidates(&self, key: Option<&KeyEntry>) -> Vec<CertificateDer<'static>> {
+        let leaf = key.and_then(|entry| entry.leaf);
+        let chain = key.and_then(|entry| entry.chain.clone());
         let others = chain.unwrap_or(0..self.certificates.len()).filter(|at| Some(*at) != leaf);
         leaf.into_iter().chain(others).map(|at| self.certificates[at].clone()).collect()
     }

@@ -6,6 +6,7 @@ mod ber;
 mod contents;
 mod ec_key;
 mod encryption;
+mod identity;
 mod jks;
 mod p521_key;
 mod pem;
@@ -15,16 +16,13 @@ mod tests;
 
 use std::{collections::BTreeSet, fs::File, io::Read as _};
 
-use rustls::{
-    crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer},
-    sign::CertifiedKey,
-};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+pub(super) use self::identity::{identities, identity};
 use self::{
-    contents::{Contents, MAX_ENTRIES, StoreError, StoredKey},
+    contents::{Contents, KeyEntry, MAX_ENTRIES, StoreError, StoredKey},
     encryption::MAX_ITERATIONS,
+    identity::Identity,
 };
 use super::{TlsError, distinguished_name};
 use crate::security::Properties;
@@ -52,23 +50,6 @@ fn log(warning: String) {
     tracing::warn!("{warning}");
 }
 
-/// The private key and its chain, if the settings name any.
-pub(super) fn identity(
-    properties: &Properties,
-    provider: &CryptoProvider,
-) -> Result<Option<CertifiedKey>, TlsError> {
-    let Some(found) = Identity::load(properties, &mut log)? else { return Ok(None) };
-    let load = |key| provider.key_provider.load_private_key(key).ok();
-    let completed =
-        found.certificates.iter().filter_map(|it| ec_key::with_public_key(&found.key, it));
-    let key = [found.key.clone_key()].into_iter().chain(completed).find_map(load);
-    let key = key.or_else(|| p521_key::load(&found.key));
-    let key = key.ok_or(TlsError::UnsupportedKey { origin: found.key_origin })?;
-    let chain = key.public_key().and_then(|public| chain_of(&public, &found.certificates));
-    let chain = chain.ok_or(TlsError::NoCertificate { origin: found.chain_origin })?;
-    Ok(Some(CertifiedKey::new(chain, key)))
-}
-
 /// The trusted certificates, if the settings name a trust store. The list is never empty.
 pub(super) fn trusted(
     properties: &Properties,
@@ -80,7 +61,7 @@ pub(super) fn trusted(
 pub(super) fn warnings(properties: &Properties, uses_trust_store: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut collect = |warning| warnings.push(warning);
-    drop(Identity::load(properties, &mut collect));
+    drop(Identity::of_server(properties, &mut collect));
     if uses_trust_store {
         drop(load_trusted(properties, &mut collect));
     }
@@ -104,14 +85,23 @@ pub fn inline_stores(properties: &Properties) -> Result<Properties, TlsError> {
     if let Some(certificates) = trusted(properties)? {
         inlined.insert(TRUSTED, encode(&certificates));
     }
-    if let Some(Identity { key, certificates, .. }) = Identity::load(properties, &mut log)? {
+    let (mut keys, mut chains) = (String::new(), String::new());
+    for Identity { key, certificates, .. } in Identity::of_client(properties, &mut log)? {
         let label = match key {
             PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
             _ => "PRIVATE KEY",
         };
-        inlined.insert(KEY, pem::encode(label, key.secret_der()));
-        inlined.insert(CHAIN, encode(&certificates));
+        keys.push_str(&pem::encode(label, key.secret_der()));
+        for certificate in certificates.chunks(1).map(encode) {
+            if !chains.contains(&certificate) {
+                chains.push_str(&certificate);
+            }
+        }
+    }
+    if !keys.is_empty() {
+        inlined.insert(KEY, keys);
+        inlined.insert(CHAIN, chains);
     }
     Ok(inlined)
 }
@@ -153,26 +143,6 @@ fn load_trusted(
     Ok(Some(trusted))
 }
 
-/// A decrypted key, and the certificates from which its chain is built.
-struct Identity {
-    key: PrivateKeyDer<'static>,
-    key_origin: String,
-    certificates: Vec<CertificateDer<'static>>,
-    chain_origin: String,
-}
-
-impl Identity {
-    fn load(properties: &Properties, warn: Warn<'_>) -> Result<Option<Self>, TlsError> {
-        let chain = Store::load(properties, CHAIN, KEY_STORE, KEY_STORE_PASSWORD)?;
-        let own_key = Store::load(properties, KEY, KEY_FILE, KEY_STORE_PASSWORD)?;
-        let Some(store) = own_key.as_ref().or(chain.as_ref()) else { return Ok(None) };
-        let (key, key_origin) = (store.key(properties, warn)?, store.origin.describe());
-        let chain = chain.ok_or_else(|| TlsError::NoCertificate { origin: KEY_STORE.into() })?;
-        let certificates = chain.contents.chain_candidates();
-        Ok(Some(Self { key, key_origin, certificates, chain_origin: chain.origin.describe() }))
-    }
-}
-
 /// The contents of one setting or file.
 struct Store {
     origin: Origin,
@@ -206,14 +176,11 @@ impl Store {
     /// Decrypts the key with `ssl.key.password`, or with the store's password if that is not set.
     fn key(
         &self,
+        entry: &KeyEntry,
         properties: &Properties,
         warn: Warn<'_>,
     ) -> Result<PrivateKeyDer<'static>, TlsError> {
         let origin = self.origin.describe();
-        let Some(entry) = self.contents.key() else { return Err(TlsError::NoKey { origin }) };
-        if self.contents.keys.len() > 1 {
-            warn(format!("{origin} has several keys, and Ottla uses the first; remove the others"));
-        }
         let of_store = properties.raw(KEY_STORE_PASSWORD).unwrap_or_default();
         let own = properties.raw(KEY_PASSWORD).filter(|text| !text.is_empty()).unwrap_or(of_store);
         let decrypted = match &entry.key {
@@ -237,7 +204,10 @@ impl Store {
                 decrypted => decrypted,
             },
         };
-        let key = decrypted.map_err(|error| self.origin.error(error, KEY_PASSWORD))?;
+        // A JKS file opens without its password, which is usually the key's too.
+        let lacks_both = own.is_empty() && matches!(entry.key, StoredKey::Jks(_));
+        let password_key = if lacks_both { KEY_STORE_PASSWORD } else { KEY_PASSWORD };
+        let key = decrypted.map_err(|error| self.origin.error(error, password_key))?;
         Ok(PrivateKeyDer::Pkcs8(key.into()))
     }
 }
@@ -297,27 +267,6 @@ impl Origin {
         };
         TlsError::Malformed { origin, cause }
     }
-}
-
-/// The certificate of a public key, then its issuers. A store may list them in any order.
-fn chain_of(
-    public_key: &[u8],
-    certificates: &[CertificateDer<'static>],
-) -> Option<Vec<CertificateDer<'static>>> {
-    let parse = |der| Some((X509Certificate::from_der(CertificateDer::as_ref(der)).ok()?.1, der));
-    let mut rest: Vec<_> = certificates.iter().filter_map(parse).collect();
-    let leaf = rest.iter().position(|(one, _)| one.public_key().raw == public_key)?;
-    let mut chain = vec![rest.remove(leaf)];
-    while let Some(issuer) = rest.iter().position(|(one, _)| {
-        chain
-            .iter()
-            .any(|(child, _)| child.issuer() == one.subject() && child.issuer() != child.subject())
-    }) {
-        chain.push(rest.remove(issuer));
-    }
-    let mut chain: Vec<_> = chain.into_iter().map(|(_, der)| der.clone()).collect();
-    chain.dedup();
-    Some(chain)
 }
 
 fn read(path: &str) -> std::io::Result<Vec<u8>> {

@@ -120,6 +120,7 @@ fn an_error_names_the_file_and_the_cause() {
     for (name, password, key_password, expected) in [
         ("shared.jks", wrong, Some(PASSWORD), "ssl.keystore.password is missing or wrong"),
         ("shared.p12", wrong, Some(PASSWORD), "ssl.keystore.password is missing or wrong"),
+        ("shared.jks", "", None, "ssl.keystore.password is missing or wrong"),
         ("shared.jks", PASSWORD, Some(wrong), "ssl.key.password is missing or wrong"),
         ("key-password.jks", PASSWORD, None, "ssl.key.password is missing or wrong"),
         ("key-password.p12", PASSWORD, None, "ssl.key.password is missing or wrong"),
@@ -153,7 +154,7 @@ fn warnings_name_what_a_store_does_not_use() {
         (trusting("shared.p12", "required"), r#"shared.p12) does not trust ["CN=company"]"#),
         (trusting("shared.jks", "requested"), r#"shared.jks) does not trust ["CN=company"]"#),
         (trusting("unmarked.p12", "required"), "Ottla trusts all of them, and Java none"),
-        (with_key("two-keys.p12", None), "two-keys.p12) has several keys"),
+        (with_key("two-keys.p12", None), r#"the first, with the certificate "CN=server""#),
         (with_key("shared.p12", Some("wrong")), "correct or remove ssl.key.password"),
     ] {
         let found = server_warnings(&settings);
