@@ -616,7 +616,7 @@ fn compare_min_isr(config: &NodeConfig, image: &MetadataImage) {
 fn check_config(config: &NodeConfig) -> io::Result<()> {
     let mut reasons: Vec<_> = check_startup(config).iter().map(ToString::to_string).collect();
     let tls = Source::all(config.layers(&(), &()), &config.listeners);
-    reasons.extend(tls.into_iter().filter_map(|source| Some(source.check().err()?.to_string())));
+    reasons.extend(tls.into_iter().flat_map(Source::problems).map(|error| error.to_string()));
     if reasons.is_empty() {
         return Ok(());
     }

@@ -62,9 +62,14 @@ impl Source {
         listeners.iter().filter_map(source).collect()
     }
 
-    /// Checks that the listener could start with these settings. Blocks.
-    pub(crate) fn check(self) -> Result<(), ListenError> {
-        self.load().map(drop)
+    /// Every reason why the listener could not start with these settings. Blocks.
+    pub(crate) fn problems(self) -> Vec<ListenError> {
+        let Err(first) = self.clone().load() else { return Vec::new() };
+        let all = tls::server_problems(&self.properties);
+        if all.is_empty() {
+            return vec![first];
+        }
+        all.into_iter().map(|error| self.error(error)).collect()
     }
 
     /// Whether one of these broker keys is a TLS setting of the listener.
