@@ -5,10 +5,8 @@
 
 pub mod api;
 pub mod catalog;
-pub mod client;
 pub mod connect;
 mod error;
-pub mod format;
 mod records;
 pub mod service;
 pub mod state;
@@ -16,4 +14,5 @@ pub mod store;
 #[cfg(test)]
 mod testing;
 pub mod validation;
-pub mod wire;
+
+pub use ottla_schema::{client, format, wire};

@@ -1,4 +1,4 @@
-// Reports what Java Avro makes of schemas and payloads, for the tests of src/registry/format/avro.
+// Reports what Java Avro makes of schemas and payloads, for the tests of src/schema/format/avro.
 //
 // Each line of the input file is a JSON object. "reader" and "writer" are lists of schema texts, in
 // which the last text refers to the others. "payload" is a value of the writer, in base64. Only

@@ -1,51 +1,17 @@
-//! Subject names and contexts.
+//! Scopes, and the rules for new names.
 //!
-//! A subject outside the default context is written `:.context:name`. With an empty name, that form
-//! is the *scope* of a whole context in configs and modes. The empty string is the global scope.
+//! `:.context:` is the *scope* of a whole context in configs and modes. The empty string is the
+//! global scope.
+
+pub use ottla_schema::subject::{DEFAULT_CONTEXT, context_of, qualify};
+pub(crate) use ottla_schema::subject::{bare, name_of};
 
 use crate::error::{ApiError, code};
 
 /// A qualified subject name.
 const SUBJECT_BYTES: usize = 1_024;
-/// The name of the default context.
-pub const DEFAULT_CONTEXT: &str = ".";
 /// Confluent's scope for the settings that all contexts inherit.
 pub(super) const ALL_CONTEXTS: &str = ":.__GLOBAL:";
-
-/// Splits a subject into its explicit context, with the leading dot, and its name.
-fn split(subject: &str) -> Option<(&str, &str)> {
-    let rest = subject.strip_prefix(':').filter(|rest| rest.starts_with('.'))?;
-    Some(rest.split_once(':').unwrap_or((rest, "")))
-}
-
-/// The context of a qualified subject: `.` or `.name`.
-#[must_use]
-pub fn context_of(subject: &str) -> &str {
-    split(subject).map_or(DEFAULT_CONTEXT, |(context, _)| context)
-}
-
-/// A qualified subject without its context.
-pub(crate) fn name_of(subject: &str) -> &str {
-    split(subject).map_or(subject, |(_, name)| name)
-}
-
-/// A context's name without its leading dot. Empty for the default context.
-pub(super) fn bare(context: &str) -> &str {
-    context.strip_prefix('.').unwrap_or(context)
-}
-
-/// The one spelling of `subject` that the state and the ACLs use. A context in `subject` overrides
-/// `context`.
-#[must_use]
-pub fn qualify(context: &str, subject: &str) -> String {
-    let (mut context, mut name) = split(subject).unwrap_or((context, subject));
-    // Otherwise `:.::.a:b` would be in the default context, but spelled like a subject of `.a`.
-    while bare(context).is_empty() {
-        let Some(inner) = split(name) else { return name.to_owned() };
-        (context, name) = inner;
-    }
-    format!(":.{}:{name}", bare(context))
-}
 
 /// Whether the settings of `scope` apply to every context.
 pub(crate) fn is_global(scope: &str) -> bool {

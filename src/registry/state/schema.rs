@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+pub use ottla_schema::subject::Reference;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -11,15 +12,6 @@ use crate::format::Format;
 
 /// The version number that stands for a subject's latest version.
 pub(crate) const LATEST: i32 = -1;
-
-/// A schema's use of another one.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Reference {
-    pub name: String,
-    /// Relative to the context of the schema that has the reference.
-    pub subject: String,
-    pub version: i32,
-}
 
 /// A SHA-256 hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

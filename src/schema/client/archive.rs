@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Config, RegistryClient, RegistryError, SubjectVersion};
-use crate::state::{DEFAULT_CONTEXT, context_of, qualify};
+use crate::subject::{DEFAULT_CONTEXT, context_of, qualify};
 
 /// The contents of a registry, or of some of its subjects.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]

@@ -24,9 +24,9 @@ pub use transport::{Http, RegistryError};
 use transport::{Transport, escape};
 
 use crate::{
-    catalog::code,
+    error::code,
     format::{Dependency, Format, Schema, limits},
-    state::{Reference, context_of, qualify},
+    subject::{Reference, context_of, qualify},
 };
 
 /// The `subjectPrefix` that matches the subjects of all contexts.

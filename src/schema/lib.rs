@@ -1,0 +1,8 @@
+//! Schemas for every part of Ottla: the three formats, Confluent's wire format and a client of the
+//! Schema Registry. This crate is internal.
+
+pub mod client;
+pub mod error;
+pub mod format;
+pub mod subject;
+pub mod wire;
