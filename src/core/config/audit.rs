@@ -100,7 +100,9 @@ pub(super) fn is_unused_in_file(layers: BrokerLayers<'_>, name: &str) -> bool {
         authorizer::SUPER_USERS | authorizer::ALLOW_IF_NO_ACL => {
             layers.file.value(authorizer::CLASS).is_none_or(|class| class.trim().is_empty())
         }
-        "ottla.registry.listener" | "ottla.registry.tls.enable" => {
+        "ottla.registry.listener"
+        | "ottla.registry.tls.enable"
+        | super::node::COUNT_MAP_ENTRIES => {
             !super::http::is_enabled(layers.file, super::node::REGISTRY_ENABLED)
         }
         _ if super::console::is_unused(layers.file, name) => true,

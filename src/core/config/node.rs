@@ -30,6 +30,7 @@ use crate::base::{NodeId, host_port};
 
 const ELECTION_TIMEOUT: &str = "ottla.quorum.election.timeout.ms";
 pub(super) const REGISTRY_ENABLED: &str = "ottla.registry.enabled";
+pub(super) const COUNT_MAP_ENTRIES: &str = "ottla.registry.protobuf.count.map.entries";
 const REGISTRY_LISTENER: &str = HttpListener::REGISTRY.address_key;
 
 /// A node's static configuration: its identity, listeners and directories.
@@ -289,6 +290,7 @@ impl NodeConfig {
         "ottla.quorum.voters.target",
         "ottla.registry.enabled",
         "ottla.registry.listener",
+        "ottla.registry.protobuf.count.map.entries",
         "ottla.seeds",
     ];
 
@@ -328,6 +330,13 @@ impl NodeConfig {
         let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
         address(&reader.text(REGISTRY_LISTENER)?)
             .filter(|_| is_enabled(&self.settings, REGISTRY_ENABLED))
+    }
+
+    /// `ottla.registry.protobuf.count.map.entries`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn registry_counts_map_entries(&self) -> bool {
+        is_enabled(&self.settings, COUNT_MAP_ENTRIES)
     }
 
     /// Reads and checks a TOML file, without the other sources that `ottla server` reads.

@@ -199,6 +199,9 @@ definitions! {
         "Run the Schema Registry and the HTTP API for records on this node";
     "ottla.registry.listener": String = Some("127.0.0.1:8081"), Any, High, ReadOnly,
         "Listen address of the Schema Registry, as HOST:PORT";
+    "ottla.registry.protobuf.count.map.entries": Boolean = Some("false"), Any, Low, ReadOnly,
+        "Count each map field as a nested message in Protobuf message indexes, as Ottla 0.2.0 \
+         did; set it alike on all nodes";
     "ottla.registry.tls.enable": Boolean = Some("false"), Any, High, ReadOnly,
         "Serve HTTPS on ottla.registry.listener, with the file's ssl.* keys; the prefix \
          listener.name.ottla_registry. overrides them";
