@@ -16,6 +16,24 @@ use ottla::{
 
 /// The name of the crate in `src/link`, because core also has a module `link`.
 const LINK_SERVICE: &str = "link_service";
+/// The name of the crate in `src/service`, because core also has a module `service`.
+const SERVICE_LAYER: &str = "service_layer";
+
+/// Each crate of `src/`, and the others that it may depend on, also in its tests. No service is in
+/// another's list.
+const CRATES: &[(&str, &[&str])] = &[
+    ("core", &[]),
+    ("client", &["core"]),
+    ("broker", &["core"]),
+    ("service", &["core", "client"]),
+    ("schema", &["core", "client"]),
+    ("data", &["core", "client", "service", "schema"]),
+    ("registry", &["core", "client", "service", "schema"]),
+    ("console", &["core", "client", "service", "schema"]),
+    ("link", &["core", "client", "service"]),
+    ("connect", &["core", "client", "service", "schema", "data"]),
+    ("sql", &["core", "client", "service", "schema", "data"]),
+];
 
 /// Every module of `src/`, and what it may import besides itself. A module stands below those that
 /// it imports, so the table cannot hold a cycle.
@@ -119,6 +137,9 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("client", &["base", "protocol", "security", "tls", "kerberos", "service", "link"]),
+    (SERVICE_LAYER, &[]),
+    ("schema", &[]),
+    ("data", &[]),
     ("registry", &[]),
     ("console", &[]),
     (LINK_SERVICE, &[]),
@@ -230,6 +251,9 @@ impl Source {
         if self.path.starts_with("link") {
             return Some(LINK_SERVICE);
         }
+        if self.path.starts_with("service") {
+            return Some(SERVICE_LAYER);
+        }
         let mut parts = self.module_path().iter();
         let first = parts.next()?.to_str()?;
         parts.next().map(|_| first)
@@ -336,9 +360,8 @@ fn modules_import_only_what_the_table_allows() {
         let path = source.path.display();
         for import in imports(&source.text) {
             // In a crate of its own, `crate::` names its submodules or those of core.
-            let is_own = import == module
-                || ["client", "registry", "console", "connect", "sql", LINK_SERVICE]
-                    .contains(&module);
+            let is_own =
+                import == module || (module != "cli" && source.module_path() == source.path);
             // An item at the crate root, such as a macro, is not a module.
             if is_own || !table.contains_key(import.as_str()) {
                 continue;
@@ -359,28 +382,38 @@ fn modules_import_only_what_the_table_allows() {
 }
 
 #[test]
-fn crates_depend_only_on_core_and_client() {
+fn crates_depend_only_on_the_layers_below_them() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut crates = BTreeSet::new();
+    let mut table: BTreeMap<&str, &[&str]> = CRATES.iter().copied().collect();
     for entry in fs::read_dir(root).unwrap() {
         let entry = entry.unwrap();
         let Ok(manifest) = fs::read_to_string(entry.path().join("Cargo.toml")) else { continue };
         let manifest: toml::Table = manifest.parse().unwrap();
         let name = entry.file_name().into_string().unwrap();
-        let allowed: &[&str] = match name.as_str() {
-            "core" => &[],
-            "client" | "broker" => &["ottla-core"],
-            "connect" => &["ottla-core", "ottla-client", "ottla-registry"],
-            "sql" => &["ottla-core", "ottla-client", "ottla-registry", "ottla-connect"],
-            _ => &["ottla-core", "ottla-client"],
-        };
-        let dependencies = manifest["dependencies"].as_table().unwrap().keys();
-        for dependency in dependencies.filter(|dependency| dependency.starts_with("ottla")) {
-            assert!(allowed.contains(&dependency.as_str()), "{name} depends on {dependency}");
+        let allowed = table.remove(&*name).unwrap_or_else(|| panic!("{name} is not in the table"));
+        let sections = ["dependencies", "dev-dependencies", "build-dependencies"];
+        let lists = sections.into_iter().filter_map(|section| manifest.get(section)?.as_table());
+        for dependency in lists.flat_map(toml::Table::keys) {
+            let is_allowed = match dependency.strip_prefix("ottla") {
+                Some(rest) => allowed.contains(&rest.trim_start_matches('-')),
+                None => true,
+            };
+            assert!(is_allowed, "{name} depends on {dependency}");
         }
-        crates.insert(name);
     }
-    assert!(["broker", "client", "core"].iter().all(|name| crates.contains(*name)), "{crates:?}");
+    assert!(table.is_empty(), "these crates do not exist: {table:?}");
+}
+
+#[test]
+fn no_service_depends_on_another_or_on_the_broker() {
+    let services = ["registry", "console", "link", "connect", "sql"];
+    for service in services {
+        let tree = dependency_tree(&format!("ottla-{service}"));
+        assert!(tree.contains("ottla-client"), "the lock file lacks {service}");
+        for other in services.into_iter().chain(["broker"]).filter(|other| *other != service) {
+            assert!(!tree.contains(&format!("ottla-{other}")), "{service} depends on {other}");
+        }
+    }
 }
 
 /// The packages that `root` needs, directly or not, for its build or its tests.

@@ -11,16 +11,28 @@ pub mod distributed;
 pub mod file;
 pub mod http_sink;
 pub mod jdbc;
-pub mod logging;
 pub mod plugins;
 pub mod postgres;
-pub mod process;
 mod rest;
 pub mod s3;
 pub mod security;
 pub mod settings;
 pub mod task;
-pub mod topic_log;
 pub mod transform;
 mod validate;
 pub mod worker;
+
+pub use ottla_service::process;
+
+/// The log on standard error.
+pub mod logging {
+    pub(crate) use ottla_service::logging::Logger;
+    pub use ottla_service::logging::Loggers;
+}
+
+/// The compacted topics that hold a cluster's configs, offsets and statuses.
+pub mod topic_log {
+    pub use ottla_service::topic_log::{
+        TopicLog, client_error, create_if_missing, ensure_compacted, exists, transaction_error,
+    };
+}

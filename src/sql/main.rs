@@ -13,7 +13,7 @@ use std::{
 use anyhow::Context as _;
 use clap::Parser;
 use metrics_exporter_prometheus::PrometheusBuilder;
-use ottla_connect::{logging::Loggers, process::stop_requested};
+use ottla_service::{logging::Loggers, process::stop_requested};
 use ottla_sql::{
     server::Server,
     settings::{self, Settings},

@@ -14,16 +14,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use axum::http::HeaderMap;
 use ottla_client::{Client, ClientError};
-use ottla_connect::{
-    api::{self, Clients},
-    security::{ClusterAccess, Owner, Right, Service},
-};
 use ottla_core::{
     http::{
         Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy, unlisted_host,
     },
     security::Principal,
 };
+use ottla_service::security::{Clients, ClusterAccess, Owner, Right, Service};
 use tracing::debug;
 
 use crate::{
@@ -126,7 +123,7 @@ impl Authority for Security {
 
     async fn clients(&self, user: &User) -> Result<Arc<dyn Clients>> {
         if !self.is_secured().await? {
-            return Ok(self.access.own_clients(Some(api::Error::fatal(NO_OWNER))));
+            return Ok(self.access.own_clients(Some(ottla_service::Error::fatal(NO_OWNER))));
         }
         if !self.has_key {
             return Err(Error::fatal(NEEDS_KEY));
@@ -142,9 +139,9 @@ impl Authority for Security {
     }
 }
 
-fn converted(error: api::Error) -> Error {
+fn converted(error: ottla_service::Error) -> Error {
     match error {
-        api::Error::Retriable(message) => Error::retriable(message),
+        ottla_service::Error::Retriable(message) => Error::retriable(message),
         other => Error::fatal(other),
     }
 }

@@ -1,27 +1,20 @@
-//! The traits of connectors, converters, transforms and predicates.
+//! The traits of connectors, transforms and predicates.
 //!
 //! Recovery has one form. If a task returns [`Error::Retriable`], the runtime drops it, waits, and
 //! starts a new one from the committed offsets. A task may be dropped at any `await`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use ottla_client::Partition;
-use ottla_core::base::{Clock, TopicId};
+use ottla_core::base::TopicId;
+use ottla_data::api::is_named;
 
 use super::{
-    Config, ConfigDef, Data, Error, Origin, Problem, RawConfig, Record, Result, Sandbox, Schema,
-    SchemaRef, SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets, SourcePartition,
+    Config, ConfigDef, Converter, Environment, Error, Origin, Plugin, Problem, RawConfig, Record,
+    Result, SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets, SourcePartition,
     TaskId,
 };
-
-/// What a worker offers to its plugins.
-#[derive(Clone)]
-pub struct Environment {
-    pub sandbox: Arc<Sandbox>,
-    pub clock: Arc<dyn Clock>,
-}
 
 /// What a task starts with.
 #[derive(Clone)]
@@ -173,44 +166,6 @@ pub trait SinkTask: Send {
     }
 }
 
-/// The part of a record that a converter handles.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
-    Key,
-    Value,
-    Header,
-}
-
-/// Converts between [`Data`] and the bytes in a topic. An unreachable registry is retriable.
-pub trait Converter: Send {
-    fn serialize<'a>(
-        &'a mut self,
-        topic: &'a str,
-        data: &'a Data,
-    ) -> BoxFuture<'a, Result<Option<Bytes>>>;
-
-    fn deserialize<'a>(
-        &'a mut self,
-        topic: &'a str,
-        bytes: Option<Bytes>,
-    ) -> BoxFuture<'a, Result<Data>>;
-
-    /// The text of the registry schema that values of `schema` are written with.
-    fn derive_schema(&self, _schema: &Schema) -> Result<String> {
-        Err(Error::fatal("the converter does not use a Schema Registry"))
-    }
-
-    /// The schema of the values that have a schema ID. If that ID has several types, the name of
-    /// `like` selects one. `None` if the values have no fixed type.
-    fn registered_schema<'a>(
-        &'a mut self,
-        _id: i32,
-        _like: Option<&'a Schema>,
-    ) -> BoxFuture<'a, Result<Option<SchemaRef>>> {
-        Box::pin(async { Ok(None) })
-    }
-}
-
 pub trait Transform: Send {
     /// Returns the changed record, or `None` to drop it.
     fn apply(&mut self, record: Record) -> Result<Option<Record>>;
@@ -218,15 +173,6 @@ pub trait Transform: Send {
 
 pub trait Predicate: Send {
     fn test(&self, record: &Record) -> bool;
-}
-
-/// A converter, transform or predicate that a config can name.
-pub struct Plugin<T: ?Sized> {
-    /// The class name, such as `org.apache.kafka.connect.transforms.Cast$Key`, then its aliases.
-    pub classes: &'static [&'static str],
-    pub definition: fn() -> ConfigDef,
-    /// Creates an instance without I/O on the network. Only converters use the part.
-    pub create: fn(&Config, Part, &Environment) -> Result<Box<T>>,
 }
 
 #[derive(Clone)]
@@ -275,11 +221,4 @@ impl Catalog {
     pub fn predicate(&self, name: &str) -> Option<&Plugin<dyn Predicate>> {
         self.predicates.iter().find(|plugin| is_named(plugin.classes, name, "Predicate"))
     }
-}
-
-fn is_named(classes: &[&str], name: &str, suffix: &str) -> bool {
-    classes.iter().any(|class| {
-        let simple = class.rsplit('.').next().unwrap_or(class);
-        *class == name || simple == name || simple.strip_suffix(suffix) == Some(name)
-    })
 }

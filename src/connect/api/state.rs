@@ -3,10 +3,9 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use futures::future::BoxFuture;
-use ottla_client::Client;
 use serde::{Deserialize, Serialize};
 
-use super::{RawConfig, Result};
+use super::{Clients, RawConfig, Result};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TaskId {
@@ -61,14 +60,6 @@ pub struct StoredConfig {
     /// The principal that the connector runs as, on a secured cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-}
-
-/// Creates clients with a connector's rights.
-pub trait Clients: Send + Sync {
-    fn client<'a>(&'a self, client_id: &'a str) -> BoxFuture<'a, Result<Client>>;
-
-    /// Completes if the connector may no longer run, because its owner lost the right to.
-    fn revoked(&self) -> BoxFuture<'_, super::Error>;
 }
 
 /// A connector's config with its secrets, and its access to the cluster.

@@ -9,9 +9,8 @@ use futures::future::BoxFuture;
 use ottla_core::security::Principal;
 
 use super::{
-    NEEDS_KEY, Security,
+    NEEDS_KEY, Owner, Security,
     masking::{MASK, Masker, Redactor, changed_destination},
-    owners::Owner,
     providers::Resolved,
 };
 use crate::{
@@ -122,8 +121,7 @@ impl Security {
     ) -> Result<StoredConfig> {
         let mut owner = None;
         if self.access.is_secured().await? {
-            let is_user =
-                self.needs_token(caller).await? && self.access.owners.is_user(caller).await?;
+            let is_user = self.needs_token(caller).await? && self.access.is_user(caller).await?;
             self.clients(Some(owner.insert(Owner { principal: caller.clone(), is_user }))).await?;
         }
         Ok(self.seal(name, submission, owner.as_ref(), previous))

@@ -6,6 +6,7 @@
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use ottla_core::security::{Secret, random_bytes};
+use ottla_service::security::join;
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hkdf::{HKDF_SHA256, Salt},
@@ -84,16 +85,6 @@ fn decrypt(keys: &Keys, place: [&str; 2], sealed: &str) -> Option<String> {
     let nonce = Nonce::assume_unique_for_key(*nonce);
     let plain = keys.encryption.open_in_place(nonce, Aad::from(join(&place)), ciphertext).ok()?;
     str::from_utf8(plain).ok().map(str::to_owned)
-}
-
-/// Prefixes each part with its length, so that different parts never give the same bytes.
-pub(super) fn join(parts: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for part in parts.iter().map(AsRef::as_ref) {
-        bytes.extend((part.len() as u64).to_be_bytes());
-        bytes.extend(part);
-    }
-    bytes
 }
 
 #[cfg(test)]

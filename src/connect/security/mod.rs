@@ -8,13 +8,10 @@
 //! - A caller's credentials are never stored or forwarded.
 //! - Neither a secret nor a resolved reference appears in a response, a status or a log.
 
-mod access;
 mod callers;
-mod cluster;
 mod configs;
 mod keyring;
 mod masking;
-mod owners;
 mod providers;
 #[cfg(test)]
 mod tests;
@@ -22,18 +19,11 @@ mod tests;
 use std::sync::Arc;
 
 use ottla_client::{Client, ClientError};
+pub use ottla_service::security::{AccessSettings, ClusterAccess, Owner, Right, Service};
 
 use self::keyring::Keyring;
-pub use self::{
-    access::{AccessSettings, ClusterAccess, Service},
-    cluster::Right,
-    owners::Owner,
-};
 pub(crate) use self::{
-    callers::Forwarded,
-    configs::Submission,
-    masking::MASK,
-    providers::{ProviderError, Providers},
+    callers::Forwarded, configs::Submission, masking::MASK, providers::Providers,
 };
 use crate::{
     api::{Catalog, Environment, RawConfig},
@@ -64,6 +54,7 @@ pub(crate) struct Security {
     /// The worker's converters and client settings.
     defaults: RawConfig,
     group: String,
+    client_id: String,
     runs_as_worker: bool,
 }
 
@@ -92,12 +83,13 @@ impl Security {
             providers: settings.providers.clone(),
             defaults: settings.connector_defaults(),
             group: settings.group_id().to_owned(),
+            client_id: settings.client_id().to_owned(),
             runs_as_worker: settings.runs_as_worker(),
         })
     }
 
     /// A new client with the worker's own rights.
     pub(crate) fn worker_client(&self) -> Result<Client, ClientError> {
-        self.access.own_client(&self.access.cluster.worker.config().client_id)
+        self.access.own_client(&self.client_id)
     }
 }

@@ -18,6 +18,7 @@ use ottla_core::{
     base::java_regex::{self, Names},
     config::properties,
 };
+use ottla_service::settings::ProviderError;
 use regex::Regex;
 
 use crate::{
@@ -35,25 +36,6 @@ const USUAL_NAMES: [&str; 4] = ["file", "dir", "directory", "env"];
 /// Responses show these values, or the names of keys that are derived from them.
 const LITERAL_KEYS: [&str; 5] =
     ["name", "connector.class", "transforms", "predicates", "topic.creation.groups"];
-
-/// Why the worker's providers, or a reference in its own settings, cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum ProviderError {
-    #[error(
-        "config.providers.{0}.class must be FileConfigProvider, DirectoryConfigProvider or \
-         EnvVarConfigProvider of the package org.apache.kafka.common.config.provider"
-    )]
-    Class(String),
-    #[error(
-        "config.providers.{name}.param.{parameter} must be set, because it limits what a \
-         connector's config can read"
-    )]
-    Unrestricted { name: String, parameter: &'static str },
-    #[error("config.providers.{0}.param.allowlist.pattern is not a regular expression")]
-    Pattern(String),
-    #[error("{}", .0.message)]
-    Reference(Problem),
-}
 
 #[derive(Debug, Clone)]
 enum Provider {

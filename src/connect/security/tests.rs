@@ -2,7 +2,7 @@
 
 use ottla_core::{base::TokioClock, security::Principal};
 
-use super::{access::Mode, *};
+use super::*;
 use crate::api::{Preparer as _, StoredConfig};
 
 pub(super) const KEY: &str = "ottla.connect.secret.key=0123456789abcdef0123456789abcdef";
@@ -12,11 +12,15 @@ pub(super) fn config(pairs: &[(&str, &str)]) -> RawConfig {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-pub(super) fn security(entries: &[&str]) -> Security {
+/// The security of a worker that has not reached the cluster.
+fn starting(entries: &[&str]) -> Security {
     let environment = Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
-    let security = Security::new(&Settings::of(entries).unwrap(), Arc::default(), environment);
-    let security = security.unwrap();
-    security.access.mode.send_replace(Mode::Unsecured);
+    Security::new(&Settings::of(entries).unwrap(), Arc::default(), environment).unwrap()
+}
+
+pub(super) fn security(entries: &[&str]) -> Security {
+    let security = starting(entries);
+    security.access.set_secured(false);
     security
 }
 
@@ -82,7 +86,7 @@ fn a_mask_keeps_the_secret_only_for_the_same_destination() {
 #[tokio::test]
 async fn a_config_that_was_changed_in_the_topic_does_not_run() {
     let security = security(&[KEY, AS_WORKER]);
-    security.access.mode.send_replace(Mode::Secured);
+    security.access.set_secured(true);
     let genuine = stored(&security, Some("alice"));
     assert!(security.prepare("c", &genuine).await.is_ok());
     let (mut moved, mut stolen, mut unsigned) = (genuine.clone(), genuine.clone(), genuine.clone());
@@ -101,7 +105,7 @@ async fn a_connector_without_an_owner_stops_when_the_cluster_becomes_secured() {
     let security = security(&[KEY]);
     let stored = stored(&security, None);
     let prepared = security.prepare("c", &stored).await.unwrap();
-    security.access.mode.send_replace(Mode::Secured);
+    security.access.set_secured(true);
     assert!(prepared.clients.revoked().await.to_string().contains("has no owner"));
     assert!(failure(&security, "c", &stored).await.contains("has no owner"));
 }
@@ -109,14 +113,16 @@ async fn a_connector_without_an_owner_stops_when_the_cluster_becomes_secured() {
 #[tokio::test(start_paused = true)]
 async fn the_api_is_open_only_if_the_cluster_is_known_to_be_unsecured() {
     use ottla_core::http::{Guard as _, Policy};
-    for (entries, mode, expected) in [
-        (&[][..], Mode::Unsecured, Some(Policy::Open)),
-        (&[], Mode::Unknown, None),
-        (&[], Mode::Secured, None),
-        (&[KEY], Mode::Secured, Some(Policy::Authenticated)),
+    for (entries, is_secured, expected) in [
+        (&[][..], Some(false), Some(Policy::Open)),
+        (&[], None, None),
+        (&[], Some(true), None),
+        (&[KEY], Some(true), Some(Policy::Authenticated)),
     ] {
-        let security = security(entries);
-        security.access.mode.send_replace(mode);
+        let security = starting(entries);
+        if let Some(is_secured) = is_secured {
+            security.access.set_secured(is_secured);
+        }
         assert_eq!(security.policy(Right::Describe).await.ok(), expected);
     }
 }

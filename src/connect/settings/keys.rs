@@ -1,6 +1,6 @@
 //! The table of the worker's keys.
 
-use std::fmt::Write as _;
+use ottla_service::settings::describe;
 
 use crate::api::{
     ConfigDef, Key,
@@ -165,29 +165,4 @@ pub(super) fn definition() -> ConfigDef {
 #[must_use]
 pub fn help() -> String {
     describe(&definition(), &FAMILIES)
-}
-
-/// Formats keys for `--help`. `families` has the names and descriptions of further keys.
-#[must_use]
-pub fn describe(definition: &ConfigDef, families: &[(&str, &str)]) -> String {
-    let (mut text, mut group) = (String::new(), "");
-    for key in &definition.keys {
-        if std::mem::replace(&mut group, key.group) != key.group {
-            let _ = writeln!(text, "\n{group} keys:");
-        }
-        let _ = write!(text, "  {}", key.name);
-        if let Some(default) = key.default {
-            let _ = write!(text, "={default}");
-        }
-        let _ = write!(text, "\n      {}", key.doc);
-        if !key.choices.is_empty() {
-            let _ = write!(text, " One of: {}", key.choices.join(", "));
-        }
-        text.push('\n');
-    }
-    text.push_str("\nOther keys:\n");
-    for (names, doc) in families {
-        let _ = writeln!(text, "  {names}\n      {doc}");
-    }
-    text.trim_start().to_owned()
 }

@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use futures::{FutureExt as _, future::BoxFuture};
 use kafka_protocol::messages::DescribeClusterRequest;
 use ottla_client::{Client, Lane, Producer, ProducerConfig, Target, retrying};
-use ottla_connect::api::{self, Clients};
 use ottla_core::{base::TopicId, security::Operation};
+use ottla_service::security::Clients;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -351,14 +351,14 @@ impl Grant {
 }
 
 impl Clients for Grant {
-    fn client<'a>(&'a self, client_id: &'a str) -> BoxFuture<'a, api::Result<Client>> {
+    fn client<'a>(&'a self, client_id: &'a str) -> BoxFuture<'a, ottla_service::Result<Client>> {
         self.access.clients.client(client_id)
     }
 
-    fn revoked(&self) -> BoxFuture<'_, api::Error> {
+    fn revoked(&self) -> BoxFuture<'_, ottla_service::Error> {
         Box::pin(self.lost().map(|error| match error.kind {
-            ErrorKind::Retriable => api::Error::Retriable(error.message),
-            _ => api::Error::Fatal(error.message),
+            ErrorKind::Retriable => ottla_service::Error::Retriable(error.message),
+            _ => ottla_service::Error::Fatal(error.message),
         }))
     }
 }

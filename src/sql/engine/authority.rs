@@ -4,8 +4,8 @@ use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
 use ottla_client::Client;
-use ottla_connect::api::Clients;
 use ottla_core::security::Principal;
+use ottla_service::security::Clients;
 use serde::{Deserialize, Serialize};
 
 use crate::model::Result;

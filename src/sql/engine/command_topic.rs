@@ -11,7 +11,7 @@ use ottla_client::{
     Client, ConsumedRecord, GroupMetadata, NewTopic, Record, TransactionConfig, TransactionError,
     TransactionalProducer,
 };
-use ottla_connect::topic_log::{TopicLog, create_if_missing, transaction_error};
+use ottla_service::topic_log::{TopicLog, create_if_missing, transaction_error};
 use tokio::{
     sync::{Mutex, mpsc, oneshot, watch},
     time::{sleep, timeout},

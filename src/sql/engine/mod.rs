@@ -42,8 +42,8 @@ mod with;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_client::{Client, ClientError, WireError};
-use ottla_connect::{api, topic_log};
 use ottla_core::{base::Clock, security::Principal};
+use ottla_service::topic_log;
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -221,11 +221,11 @@ impl Engine {
     }
 }
 
-fn connect_error(error: api::Error) -> Error {
+fn connect_error(error: ottla_service::Error) -> Error {
     match error {
-        api::Error::Data(message) => Error::data(message),
-        api::Error::Retriable(message) => Error::retriable(message),
-        api::Error::Fatal(message) => Error::fatal(message),
+        ottla_service::Error::Data(message) => Error::data(message),
+        ottla_service::Error::Retriable(message) => Error::retriable(message),
+        ottla_service::Error::Fatal(message) => Error::fatal(message),
     }
 }
 
@@ -241,7 +241,7 @@ fn client_error(error: &ClientError) -> Error {
     );
     match topic_log::client_error(error) {
         _ if is_denied => Error::forbidden(error),
-        api::Error::Retriable(message) => Error::retriable(message),
+        ottla_service::Error::Retriable(message) => Error::retriable(message),
         // A token that expired early is replaced at the next check.
         _ if error.authentication().is_some() => Error::retriable(error),
         _ => Error::statement(error),

@@ -6,7 +6,7 @@ use futures::{StreamExt as _, stream};
 use ottla_client::{
     BatchError, ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Partition, RawBatch,
 };
-use ottla_connect::api::Clients as _;
+use ottla_service::security::Clients as _;
 
 use super::{
     QueryKind, ResultRow, Rows, Session, access::Needs, client_error, connect_error,

@@ -76,7 +76,7 @@ impl Session {
         let slot = self.shared.transients.admit(QueryKind::AdHoc)?;
         // The brokers authorize each of its requests, because it reads with the user's client.
         let grant = self.access.grant(Needs::default()).await?;
-        let client = ottla_connect::api::Clients::client(&grant, "ottla-sql-adhoc").await;
+        let client = ottla_service::security::Clients::client(&grant, "ottla-sql-adhoc").await;
         let mut catalog = state.catalog.clone();
         let topics = state.catalog.sources.values().map(|source| source.topic.as_str());
         let visible = self.access.visible(topics.collect()).await?;

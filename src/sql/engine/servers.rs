@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, env, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::{StreamExt as _, future::BoxFuture};
 use ottla_client::{Client, ClientConfig, Resource, TcpConnect};
-use ottla_connect::api::{self, Clients};
 use ottla_core::{base::SystemClock, security::Principal};
+use ottla_service::security::Clients;
 use tempfile::TempDir;
 use tokio::{
     sync::watch,
@@ -59,14 +59,14 @@ impl Authority for Everyone {
 }
 
 impl Clients for Everyone {
-    fn client<'a>(&'a self, id: &'a str) -> BoxFuture<'a, api::Result<Client>> {
+    fn client<'a>(&'a self, id: &'a str) -> BoxFuture<'a, ottla_service::Result<Client>> {
         Box::pin(async { Ok(client(id)) })
     }
 
-    fn revoked(&self) -> BoxFuture<'_, api::Error> {
+    fn revoked(&self) -> BoxFuture<'_, ottla_service::Error> {
         Box::pin(async {
             drop(self.is_revoked.subscribe().wait_for(|is_revoked| *is_revoked).await);
-            api::Error::fatal("the user was deleted")
+            ottla_service::Error::fatal("the user was deleted")
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla_connect::{
+use ottla_data::{
     api::Converter,
     converter::{
         json::{DecimalFormat, Style, write_value},

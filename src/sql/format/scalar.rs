@@ -7,7 +7,7 @@ use base64::{
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
 use jiff::{Timestamp, civil, tz::Offset};
-use ottla_connect::converter::text::float64;
+use ottla_data::converter::text::float64;
 
 use crate::model::{Error, SqlType, Value};
 

@@ -5,7 +5,7 @@ use std::{env, sync::Arc, time::Duration};
 use bytes::Bytes;
 use ottla_client::{ClientSecurity, Record};
 use ottla_core::security::{Operation, random_bytes};
-use ottla_registry::client::{Definition, RegistryClient};
+use ottla_schema::client::{Definition, RegistryClient};
 use serde_json::json;
 
 use super::{

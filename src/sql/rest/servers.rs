@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ottla_connect::process::Socket;
 use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Policy, Server, Streaming},
     security::Principal,
 };
+use ottla_service::process::Socket;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

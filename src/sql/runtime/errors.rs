@@ -1,7 +1,6 @@
 //! Classifies the errors of the Kafka client.
 
 use ottla_client::{ClientError, TransactionError, WireError};
-use ottla_connect::api;
 
 use crate::model::{Error, ErrorKind};
 
@@ -40,8 +39,8 @@ pub(super) fn transaction(error: &TransactionError) -> Error {
 }
 
 /// The error of an owner's `Clients`.
-pub(super) fn owner(error: &api::Error) -> Error {
-    let is_retriable = matches!(error, api::Error::Retriable(_));
+pub(super) fn owner(error: &ottla_service::Error) -> Error {
+    let is_retriable = matches!(error, ottla_service::Error::Retriable(_));
     let kind = if is_retriable { ErrorKind::Retriable } else { ErrorKind::Forbidden };
     Error::new(kind, error)
 }

@@ -45,8 +45,8 @@ use std::{
 };
 
 use ottla_client::{Client, NewTopic, OffsetSpec};
-use ottla_connect::api::Clients;
 use ottla_core::base::Clock;
+use ottla_service::security::Clients;
 use parking_lot::Mutex;
 use tokio::{
     sync::oneshot,

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration}
 
 use async_trait::async_trait;
 use ottla_client::Partition;
-use ottla_connect::api::Clients;
 use ottla_core::security::random_bytes;
+use ottla_service::security::Clients;
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_client::{Client, Partition};
-use ottla_connect::api::Clients;
+use ottla_service::security::Clients;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},

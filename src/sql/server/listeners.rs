@@ -3,13 +3,13 @@
 use std::{io, net, time::Duration};
 
 use futures::future::join_all;
-use ottla_connect::{
-    process::Socket,
-    settings::{self as shared, Listener},
-};
 use ottla_core::{
     base::Blocking,
     http::{Limits, Routes, Server, Streaming, Tls},
+};
+use ottla_service::{
+    process::Socket,
+    settings::{self as shared, Listener},
 };
 use tokio::{
     net::{TcpListener, TcpSocket, lookup_host},

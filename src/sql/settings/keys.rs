@@ -1,10 +1,8 @@
 //! The table of the server's keys.
 
-use ottla_connect::{
-    api::{
-        ConfigDef, Key,
-        KeyType::{List, Long, Password, String as Text},
-    },
+use ottla_service::{
+    ConfigDef, Key,
+    KeyType::{List, Long, Password, String as Text},
     settings::describe,
 };
 

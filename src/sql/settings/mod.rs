@@ -9,12 +9,13 @@ pub(crate) mod tests;
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use ottla_client::ClientSecurity;
-use ottla_connect::{
-    api::{Config, KeyType, with_prefix},
+use ottla_core::security::Secret;
+use ottla_service::{
+    Config, KeyType,
     security::{AccessSettings, Service},
     settings::{self as shared, Listener, SettingsError},
+    with_prefix,
 };
-use ottla_core::security::Secret;
 
 pub use self::keys::help;
 use crate::{format::Registry, runtime::Resources};

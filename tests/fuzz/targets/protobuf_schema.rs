@@ -4,7 +4,7 @@
 #[expect(dead_code, reason = "each target uses one of the checks")]
 mod formats;
 
-use ottla_registry::format::{Format, Schema};
+use ottla_schema::format::{Format, Schema};
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     formats::check_schema(Format::Protobuf, input);

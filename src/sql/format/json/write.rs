@@ -1,6 +1,6 @@
 //! Writes values as JSON.
 
-use ottla_connect::converter::json::write_string;
+use ottla_data::converter::json::write_string;
 
 use crate::{
     format::scalar,

@@ -9,19 +9,20 @@ mod write;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use ottla_connect::{
-    api::{self, Catalog, Converter, Environment, Sandbox},
+use ottla_core::{base::SystemClock, security::Operation};
+use ottla_data::{
+    api::{self, Converter, Environment},
     converter::{
         self,
         registry::{classify, connection},
     },
 };
-use ottla_core::{base::SystemClock, security::Operation};
-use ottla_registry::{
+use ottla_schema::{
     client::{RegistryClient, RegistryError, SubjectVersion, VersionName},
     format::Format as SchemaType,
-    state::{DEFAULT_CONTEXT, context_of, qualify},
+    subject::{DEFAULT_CONTEXT, context_of, qualify},
 };
+use ottla_service::Sandbox;
 
 pub use self::rights::{RecordedNeeds, SubjectNeed, SubjectRights};
 pub(super) use self::{read::Reader, rights::IdGuard, write::Writer};
@@ -262,9 +263,7 @@ impl Connection {
         let mut settings = (*self.settings).clone();
         let added = common.iter().chain(&own).chain(more);
         settings.extend(added.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
-        let mut catalog = Catalog::default();
-        converter::register(&mut catalog);
-        let plugin = catalog.converter(class).expect("Connect has a converter for each format");
+        let plugin = converter::find(class).expect("each format has a converter");
         let config = (plugin.definition)().parse(settings).map_err(converted)?;
         let part = if part == Part::Key { api::Part::Key } else { api::Part::Value };
         (plugin.create)(&config, part, &self.environment).map_err(converted)
@@ -299,15 +298,15 @@ fn found<T>(result: Result<T, RegistryError>) -> Result<Option<T>> {
     }
 }
 
-fn converted(error: api::Error) -> Error {
+fn converted(error: ottla_service::Error) -> Error {
     match error {
         // A statement cannot configure the converter.
-        api::Error::Data(message) => Error::data(message.replace(
+        ottla_service::Error::Data(message) => Error::data(message.replace(
             "set the converter's scrub.invalid.names=true",
             "rename the column or field, or use JSON or JSON_SR",
         )),
-        api::Error::Retriable(message) => Error::retriable(message),
-        api::Error::Fatal(message) => Error::fatal(message),
+        ottla_service::Error::Retriable(message) => Error::retriable(message),
+        ottla_service::Error::Fatal(message) => Error::fatal(message),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads AVRO, PROTOBUF and JSON_SR. Each record has its own schema, which is mapped to the columns.
 
 use bytes::Bytes;
-use ottla_connect::{
+use ottla_data::{
     api::{self, Converter, Schema, SchemaCache, SchemaRef, Type, logical},
     converter::json::{self as connect_json, DecimalFormat, Style},
 };

@@ -11,12 +11,12 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ottla_connect::converter::registry::classify;
 use ottla_core::security::Operation;
-use ottla_registry::{
+use ottla_data::converter::registry::classify;
+use ottla_schema::{
     client::{Definition, RegistryError, VersionName},
     format::limits,
-    state::{context_of, qualify},
+    subject::{context_of, qualify},
     wire,
 };
 use parking_lot::Mutex;

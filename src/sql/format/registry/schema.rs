@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ottla_connect::{
+use ottla_data::{
     api::{Converter, Field, Schema, SchemaRef, Type, logical},
     converter::{avro, json},
 };

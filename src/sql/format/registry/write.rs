@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use bigdecimal::num_bigint::BigInt;
-use ottla_connect::{
+use ottla_core::security::Operation;
+use ottla_data::{
     api::{self, Converter, Data, Schema, SchemaRef},
     converter::registry::classify,
 };
-use ottla_core::security::Operation;
-use ottla_registry::client::Definition;
+use ottla_schema::client::Definition;
 
 use super::{Connection, Registry, converted, found, schema, schema_type, subject};
 use crate::{

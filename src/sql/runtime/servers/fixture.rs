@@ -10,7 +10,6 @@ use ottla_client::{
     ClientConfig, Committed, ConsumedRecord, Consumer, ConsumerConfig, Producer, ProducerConfig,
     Record, TcpConnect,
 };
-use ottla_connect::api;
 use ottla_core::base::SystemClock;
 use tokio::time::Instant;
 
@@ -88,16 +87,16 @@ impl SubjectRights for User {
 }
 
 impl Clients for User {
-    fn client<'a>(&'a self, _: &'a str) -> BoxFuture<'a, api::Result<Client>> {
+    fn client<'a>(&'a self, _: &'a str) -> BoxFuture<'a, ottla_service::Result<Client>> {
         Box::pin(async { Ok(client()) })
     }
 
-    fn revoked(&self) -> BoxFuture<'_, api::Error> {
+    fn revoked(&self) -> BoxFuture<'_, ottla_service::Error> {
         Box::pin(async {
             while !self.0.load(Ordering::Relaxed) {
                 sleep(Duration::from_millis(10)).await;
             }
-            api::Error::fatal("revoked")
+            ottla_service::Error::fatal("revoked")
         })
     }
 }

@@ -7,7 +7,7 @@ mod parse;
 
 use std::sync::Arc;
 
-use ottla_registry::format::Format;
+use ottla_schema::format::Format;
 
 use super::{
     json::{self, Json, Reader, Style, Writer},

@@ -45,7 +45,9 @@ impl Listener {
     }
 }
 
-pub(super) fn is_host(host: &str) -> bool {
+/// Whether the text is a host name or an IP address, without a port.
+#[must_use]
+pub fn is_host(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok()
         || host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }

@@ -1,6 +1,6 @@
 //! The mappings of the three registry formats, with schemas that other producers wrote.
 
-use ottla_registry::{
+use ottla_schema::{
     format::{Format, Schema as Registered},
     wire,
 };

@@ -11,7 +11,7 @@ use ottla_client::{
 };
 use tokio::time::Instant;
 
-use crate::api::{Error, Result};
+use crate::{Error, Result};
 
 /// How long a read to the end waits without progress. It exceeds the default transaction timeout.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);

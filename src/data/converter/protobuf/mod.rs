@@ -11,7 +11,7 @@ mod parse;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ottla_registry::format::Format;
+use ottla_schema::format::Format;
 use prost::encoding::WireType;
 use prost_reflect::MessageDescriptor;
 

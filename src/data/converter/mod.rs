@@ -20,19 +20,20 @@ mod values;
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 
-pub(crate) use self::header::infer;
-use crate::api::{Catalog, ConfigDef, Converter, Data, Result};
+pub use self::header::infer;
+use crate::api::{ConfigDef, Converter, Data, Plugin, Result, is_named};
 
-/// Adds every converter.
-pub fn register(catalog: &mut Catalog) {
-    catalog.converters.extend(primitive::plugins());
-    catalog.converters.extend([
-        header::PLUGIN,
-        json::PLUGIN,
-        avro::PLUGIN,
-        protobuf::PLUGIN,
-        json_schema::PLUGIN,
-    ]);
+/// Every converter.
+pub fn plugins() -> impl Iterator<Item = Plugin<dyn Converter>> {
+    let others =
+        [header::PLUGIN, json::PLUGIN, avro::PLUGIN, protobuf::PLUGIN, json_schema::PLUGIN];
+    primitive::plugins().into_iter().chain(others)
+}
+
+/// Finds a converter by its class, its simple name, or that name without `Converter`.
+#[must_use]
+pub fn find(name: &str) -> Option<Plugin<dyn Converter>> {
+    plugins().find(|plugin| is_named(plugin.classes, name, "Converter"))
 }
 
 /// The keys that every converter accepts.

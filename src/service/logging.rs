@@ -15,12 +15,18 @@ const ROOT: &str = "root";
 const LOGGERS_MAX: usize = 256;
 /// These libraries log statements and their parameters at the debug level.
 const CAPPED: [&str; 1] = ["tokio_postgres"];
+/// Modules that moved to this crate. A logger also applies to the modules that it once covered.
+const MOVED: [(&str, &str); 2] = [
+    ("ottla_connect::security", "ottla_service::security"),
+    ("ottla_connect::topic_log", "ottla_service::topic_log"),
+];
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Logger {
-    pub(crate) level: LevelFilter,
+#[non_exhaustive]
+pub struct Logger {
+    pub level: LevelFilter,
     /// When the REST API last set it, in milliseconds since the Unix epoch.
-    pub(crate) modified_ms: Option<i64>,
+    pub modified_ms: Option<i64>,
 }
 
 /// The levels of the log.
@@ -55,12 +61,14 @@ impl Loggers {
         Ok(Self { handle: Some(handle), ..loggers })
     }
 
-    pub(crate) fn all(&self) -> BTreeMap<String, Logger> {
+    #[doc(hidden)]
+    pub fn all(&self) -> BTreeMap<String, Logger> {
         self.by_name.lock().clone()
     }
 
     /// Sets a logger and those below it, and returns their names. `None` if there are too many.
-    pub(crate) fn set(&self, name: &str, level: LevelFilter, now_ms: i64) -> Option<Vec<String>> {
+    #[doc(hidden)]
+    pub fn set(&self, name: &str, level: LevelFilter, now_ms: i64) -> Option<Vec<String>> {
         let mut by_name = self.by_name.lock();
         if by_name.len() >= LOGGERS_MAX && !by_name.contains_key(name) {
             return None;
@@ -91,8 +99,17 @@ fn targets_of(by_name: &BTreeMap<String, Logger>) -> Targets {
             ROOT => targets.with_default(logger.level),
             _ => targets.with_target(name, logger.level),
         };
+        targets = targets.with_targets(moved(name).map(|target| (target, logger.level)));
     }
     targets.with_targets(CAPPED.map(|library| (library, LevelFilter::WARN)))
+}
+
+/// The present targets of the moved modules that the logger `name` covers by their former paths.
+fn moved(name: &str) -> impl Iterator<Item = String> {
+    MOVED.into_iter().filter_map(move |(former, present)| match name.strip_prefix(former) {
+        Some(rest) => Some(format!("{present}{rest}")),
+        None => (former.starts_with(name) && !present.starts_with(name)).then(|| present.into()),
+    })
 }
 
 #[cfg(test)]
@@ -115,5 +132,19 @@ mod tests {
         assert!(
             (0..LOGGERS_MAX).any(|n| loggers.set(&n.to_string(), LevelFilter::OFF, 5).is_none())
         );
+    }
+
+    #[test]
+    fn a_logger_covers_the_modules_that_moved_away_from_it() {
+        let loggers = Loggers::default();
+        let enables = |target| targets_of(&loggers.all()).would_enable(target, &Level::DEBUG);
+        let (owners, callers) =
+            ("ottla_service::security::owners", "ottla_service::security::callers");
+        loggers.set("ottla_connect::task", LevelFilter::DEBUG, 1);
+        assert!(!enables(owners));
+        loggers.set("ottla_connect", LevelFilter::DEBUG, 2);
+        assert!(enables(owners) && enables(callers) && enables("ottla_service::topic_log"));
+        loggers.set("ottla_connect::security::owners", LevelFilter::WARN, 3);
+        assert!(!enables(owners) && enables(callers));
     }
 }

@@ -1,4 +1,4 @@
-//! A service's access to the cluster, as itself and as its users. The SQL server shares it.
+//! A service's access to the cluster, as itself and as its users.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -12,11 +12,12 @@ use tokio::{
 use tracing::info;
 
 use super::{
+    Clients,
     callers::Callers,
     cluster::{Cluster, Right},
     owners::{Owner, Owners},
 };
-use crate::api::{Clients, Error, Result};
+use crate::{Error, Result};
 
 /// How long a request waits for the first contact with the cluster.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
@@ -57,7 +58,7 @@ pub struct AccessSettings {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+enum Mode {
     Unknown,
     Unsecured,
     Secured,
@@ -66,7 +67,7 @@ pub(super) enum Mode {
 /// Authenticates callers, as a `Guard`, and creates clients with their rights.
 pub struct ClusterAccess {
     pub(super) cluster: Arc<Cluster>,
-    pub(super) mode: watch::Sender<Mode>,
+    mode: watch::Sender<Mode>,
     pub(super) callers: Callers,
     pub(super) owners: Arc<Owners>,
     pub(super) interval: Duration,
@@ -120,7 +121,15 @@ impl ClusterAccess {
         Ok(Owner { principal: caller.clone(), is_user })
     }
 
-    pub(super) async fn is_own(&self, principal: &Principal) -> Result<bool> {
+    /// Whether the principal has SCRAM credentials. The result is not cached.
+    #[doc(hidden)]
+    pub async fn is_user(&self, principal: &Principal) -> Result<bool> {
+        self.owners.is_user(principal).await
+    }
+
+    /// Whether the principal is the service's own.
+    #[doc(hidden)]
+    pub async fn is_own(&self, principal: &Principal) -> Result<bool> {
         Ok(self.cluster.principal().await.map_err(Error::retriable)? == Some(principal))
     }
 
@@ -157,13 +166,19 @@ impl ClusterAccess {
             };
             if has_authorizer {
                 info!("the cluster has an authorizer, so the REST API requires authentication");
-                self.mode.send_replace(Mode::Secured);
+                self.set_secured(true);
                 break;
             }
-            self.mode.send_replace(Mode::Unsecured);
+            self.set_secured(false);
             sleep(self.interval).await;
         }
         std::future::pending().await
+    }
+
+    /// Records what [`watch_cluster`](Self::watch_cluster) found. Tests call it instead of that.
+    #[doc(hidden)]
+    pub fn set_secured(&self, is_secured: bool) {
+        self.mode.send_replace(if is_secured { Mode::Secured } else { Mode::Unsecured });
     }
 
     /// Expires the owners' delegation tokens. Call it after their clients have stopped.

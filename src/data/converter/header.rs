@@ -46,7 +46,8 @@ impl Local for SimpleHeader {
 }
 
 /// Infers a typed value from text. Returns `None` for a plain string.
-pub(crate) fn infer(text: &str) -> Option<Data> {
+#[must_use]
+pub fn infer(text: &str) -> Option<Data> {
     let mut parser = Parser(text.trim());
     if text.len() > MAX_INFERRED_BYTES {
         None

@@ -168,7 +168,7 @@ proptest! {
     fn another_avro_implementation_accepts_the_output(
         (schema, value) in schemas(false).prop_flat_map(|s| (Just(s.clone()), values(&s))),
     ) {
-        use ottla_registry::format::{Format, Schema};
+        use ottla_schema::format::{Format, Schema};
         let encoder = avro::Encoder::new(Some(&schema.into()), avro::Options::default()).unwrap();
         let mut payload = Vec::new();
         encoder.write(&mut payload, &value).unwrap();

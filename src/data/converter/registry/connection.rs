@@ -8,7 +8,7 @@ use ottla_core::{
     security::{Properties, Secret},
     tls,
 };
-use ottla_registry::client::{Http, RegistryClient};
+use ottla_schema::client::{Http, RegistryClient};
 use reqwest::{
     Method, RequestBuilder, StatusCode, Url,
     header::{CONTENT_TYPE, HeaderMap, HeaderValue},

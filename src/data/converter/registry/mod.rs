@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use ottla_registry::{
+use ottla_schema::{
     client::{Definition, RegistryClient, RegistryError, VersionName},
     format::{self, Dependency, Format},
     wire,

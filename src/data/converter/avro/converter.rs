@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ottla_registry::format::Format;
+use ottla_schema::format::Format;
 
 use super::{Node, Options, decode, derive, encode, parse};
 use crate::{

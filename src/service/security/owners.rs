@@ -22,10 +22,10 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{
-    Service,
+    Clients, Service,
     cluster::{Cluster, Right, right_of},
 };
-use crate::api::{Clients, Error, Result};
+use crate::{Error, Result};
 
 /// How long a lease outlives its last user, so that a task that restarts needs no new token.
 const LINGER: Duration = Duration::from_secs(120);

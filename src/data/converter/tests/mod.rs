@@ -13,8 +13,7 @@ use bytes::Bytes;
 use ottla_core::base::SystemClock;
 
 use crate::api::{
-    Catalog, Converter, Data, Environment, Error, Field, Part, Result, Sandbox, Schema, Type,
-    Value, logical,
+    Converter, Data, Environment, Error, Field, Part, Result, Sandbox, Schema, Type, Value, logical,
 };
 
 const REGISTRY_CONVERTERS: [&str; 3] = ["Avro", "Protobuf", "JsonSchema"];
@@ -27,9 +26,7 @@ fn try_create(
     part: Part,
     sandbox: Sandbox,
 ) -> Result<Box<dyn Converter>> {
-    let mut catalog = Catalog::default();
-    super::register(&mut catalog);
-    let plugin = catalog.converter(class).unwrap();
+    let plugin = super::find(class).unwrap();
     let raw = settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
     let environment = Environment { sandbox: Arc::new(sandbox), clock: Arc::new(SystemClock) };
     (plugin.create)(&(plugin.definition)().parse(raw.collect())?, part, &environment)

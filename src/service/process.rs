@@ -1,4 +1,4 @@
-//! A service's sockets and stop signals. The SQL server shares them.
+//! A service's sockets and stop signals.
 
 use std::{io, net::SocketAddr, thread};
 

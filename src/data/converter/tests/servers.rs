@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ottla_client::ClientSecurity;
-use ottla_registry::{
+use ottla_schema::{
     client::{Definition, RegistryClient},
     format::Format,
-    state::Reference,
+    subject::Reference,
     wire,
 };
 

@@ -1,0 +1,72 @@
+//! The trait of converters, and how a config names and creates a plugin.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use ottla_core::base::Clock;
+
+use super::{Config, ConfigDef, Data, Error, Result, Sandbox, Schema, SchemaRef};
+
+/// What a worker offers to its plugins.
+#[derive(Clone)]
+pub struct Environment {
+    pub sandbox: Arc<Sandbox>,
+    pub clock: Arc<dyn Clock>,
+}
+
+/// The part of a record that a converter handles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    Key,
+    Value,
+    Header,
+}
+
+/// Converts between [`Data`] and the bytes in a topic. An unreachable registry is retriable.
+pub trait Converter: Send {
+    fn serialize<'a>(
+        &'a mut self,
+        topic: &'a str,
+        data: &'a Data,
+    ) -> BoxFuture<'a, Result<Option<Bytes>>>;
+
+    fn deserialize<'a>(
+        &'a mut self,
+        topic: &'a str,
+        bytes: Option<Bytes>,
+    ) -> BoxFuture<'a, Result<Data>>;
+
+    /// The text of the registry schema that values of `schema` are written with.
+    fn derive_schema(&self, _schema: &Schema) -> Result<String> {
+        Err(Error::fatal("the converter does not use a Schema Registry"))
+    }
+
+    /// The schema of the values that have a schema ID. If that ID has several types, the name of
+    /// `like` selects one. `None` if the values have no fixed type.
+    fn registered_schema<'a>(
+        &'a mut self,
+        _id: i32,
+        _like: Option<&'a Schema>,
+    ) -> BoxFuture<'a, Result<Option<SchemaRef>>> {
+        Box::pin(async { Ok(None) })
+    }
+}
+
+/// A converter, transform or predicate that a config can name.
+pub struct Plugin<T: ?Sized> {
+    /// The class name, such as `org.apache.kafka.connect.transforms.Cast$Key`, then its aliases.
+    pub classes: &'static [&'static str],
+    pub definition: fn() -> ConfigDef,
+    /// Creates an instance without I/O on the network. Only converters use the part.
+    pub create: fn(&Config, Part, &Environment) -> Result<Box<T>>,
+}
+
+/// Whether `name` is one of the classes, its simple name, or that name without `suffix`.
+#[must_use]
+pub fn is_named(classes: &[&str], name: &str, suffix: &str) -> bool {
+    classes.iter().any(|class| {
+        let simple = class.rsplit('.').next().unwrap_or(class);
+        *class == name || simple == name || simple.strip_suffix(suffix) == Some(name)
+    })
+}

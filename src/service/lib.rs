@@ -1,0 +1,17 @@
+//! What Ottla's services share: key definitions, errors, settings, logging, their access to the
+//! cluster, and state topics. This crate is internal.
+
+mod config;
+mod error;
+pub mod logging;
+pub mod process;
+mod sandbox;
+pub mod security;
+pub mod settings;
+pub mod topic_log;
+
+pub use config::{
+    Config, ConfigDef, Importance, Key, KeyType, Problem, RawConfig, Validation, with_prefix,
+};
+pub use error::{Error, Result};
+pub use sandbox::Sandbox;
