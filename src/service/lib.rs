@@ -8,6 +8,7 @@ pub mod process;
 mod sandbox;
 pub mod security;
 pub mod settings;
+pub mod state_topic;
 pub mod topic_log;
 
 pub use config::{

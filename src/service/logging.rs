@@ -16,9 +16,10 @@ const LOGGERS_MAX: usize = 256;
 /// These libraries log statements and their parameters at the debug level.
 const CAPPED: [&str; 1] = ["tokio_postgres"];
 /// Modules that moved to this crate. A logger also applies to the modules that it once covered.
-const MOVED: [(&str, &str); 2] = [
+const MOVED: [(&str, &str); 3] = [
     ("ottla_connect::security", "ottla_service::security"),
     ("ottla_connect::topic_log", "ottla_service::topic_log"),
+    ("ottla_connect::topic_log", "ottla_service::state_topic"),
 ];
 
 #[derive(Debug, Clone, Copy)]

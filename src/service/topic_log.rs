@@ -7,11 +7,14 @@ use std::{collections::BTreeMap, time::Duration};
 
 use ottla_client::{
     Client, ClientError, ConsumedRecord, Consumer, ConsumerConfig, NewTopic, OffsetSpec, Partition,
-    Resource, TransactionError, WireError, retrying,
+    TransactionError, WireError, retrying,
 };
 use tokio::time::Instant;
 
-use crate::{Error, Result};
+use crate::{
+    Error, Result,
+    state_topic::{self, Retention},
+};
 
 /// How long a read to the end waits without progress. It exceeds the default transaction timeout.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
@@ -82,42 +85,20 @@ pub async fn exists(client: &Client, topic: &str) -> Result<bool> {
     }
 }
 
-/// Creates a compacted topic unless it exists, and returns its partition count. An existing topic
-/// is rejected if retention could delete its records.
+/// Creates a compacted state topic unless it exists, and returns its partition count. An existing
+/// topic is rejected if retention could delete its records.
 pub async fn ensure_compacted(client: &Client, topic: &NewTopic) -> Result<usize> {
-    const POLICY: &str = "cleanup.policy";
     let mut topic = topic.clone();
-    topic.configs.retain(|(key, _)| key != POLICY);
-    topic.configs.push((POLICY.to_owned(), "compact".to_owned()));
     if !topic.configs.iter().any(|(key, _)| key == "segment.bytes") {
         // The active segment is never compacted, and every reader starts at the beginning.
         topic.configs.push(("segment.bytes".to_owned(), (16 << 20).to_string()));
     }
-    let count = create_if_missing(client, &topic).await?;
-    let name = &topic.name;
-    let resource = Resource::Topic(name.clone());
-    let entries = match client.describe_configs(&resource, Some(&[POLICY.to_owned()]), false).await
-    {
-        Ok(entries) => entries,
-        // Kafka Connect does not require DescribeConfigs either.
-        Err(error) if error.wire() == Some(WireError::TopicAuthorizationFailed) => {
-            tracing::warn!(topic = name, %error, "cannot verify that the topic is compacted");
-            return Ok(count);
-        }
-        Err(error) => {
-            return Err(client_error(&error).context(format!("cannot describe topic '{name}'")));
-        }
-    };
-    match entries.into_iter().find(|entry| entry.name == POLICY).and_then(|entry| entry.value) {
-        Some(policy) if policy.trim() != "compact" => Err(Error::fatal(format!(
-            "topic '{name}' has cleanup.policy={policy}, so retention could delete the state of \
-             connectors; set cleanup.policy=compact on it, or configure another topic"
-        ))),
-        _ => Ok(count),
-    }
+    let count = state_topic::create_if_missing(client, &topic, Retention::Compacted).await?;
+    state_topic::check_retention(client, &topic.name, Retention::Compacted).await?;
+    Ok(count)
 }
 
-async fn partitions(client: &Client, topic: &str) -> Result<Vec<Partition>> {
+pub(crate) async fn partitions(client: &Client, topic: &str) -> Result<Vec<Partition>> {
     let view = retrying!(client, client.deadline(), client.topic(topic)).map_err(|error| {
         client_error(&error).context(format!("cannot describe topic '{topic}'"))
     })?;

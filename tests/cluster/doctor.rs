@@ -10,6 +10,10 @@ use ottla::{
     log::{Dir as _, SimFault, SimOperation},
     metadata::Release,
 };
+use ottla_service::{
+    state_topic::{self, Retention},
+    topic_log::ensure_compacted,
+};
 use serde_json::{Value, json};
 use tokio::{
     net::TcpSocket,
@@ -117,6 +121,65 @@ async fn a_healthy_cluster_has_no_findings() {
         output = doctor(nodes[0].address, "").await;
     }
     assert_eq!(output, (0, "No problems found: 14 check(s) passed on 3 node(s).\n".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_state_topics_are_safe_and_the_doctors_commands_fix_old_ones() {
+    // The default replication factor is 1.
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.three(&[("ottla.balancer.enable", "false")]).await;
+    let (client, address) = (&nodes[0].shared_client, nodes[0].address);
+    let topic = |name: &str, replication_factor| NewTopic {
+        name: name.to_owned(),
+        partitions: Some(2),
+        replication_factor,
+        configs: Vec::new(),
+    };
+    for name in ["new-configs", "new-offsets", "new-status"] {
+        assert_eq!(ensure_compacted(client, &topic(name, None)).await, Ok(2));
+    }
+    let commands = topic("_ottla-sql-new-commands", None);
+    state_topic::create_if_missing(client, &commands, Retention::Unlimited).await.unwrap();
+    for (name, explicit, replicas) in [("two", 2, 2), ("brokers", state_topic::BROKER_DEFAULT, 1)] {
+        ensure_compacted(client, &topic(name, Some(explicit))).await.unwrap();
+        let created = client.describe_topics(&[name.to_owned()]).await.unwrap();
+        assert_eq!(created[0].partitions[0].replicas.len(), replicas, "{name}");
+    }
+
+    let old = topic("_ottla-sql-old-commands", None);
+    let configs = vec![("unclean.leader.election.enable".to_owned(), "true".to_owned())];
+    client.create_topic(&NewTopic { configs, ..old.clone() }, false).await.unwrap();
+    assert_eq!(state_topic::create_if_missing(client, &old, Retention::Unlimited).await, Ok(2));
+    let retention = || state_topic::check_retention(client, &old.name, Retention::Unlimited);
+    assert!(retention().await.unwrap_err().to_string().contains("retention.ms=-1"));
+
+    let unsafe_ones = |report: &Value| -> Vec<Value> {
+        let findings = report["findings"].as_array().unwrap().iter();
+        findings.filter(|it| it["id"] == "state-topic-unsafe").cloned().collect()
+    };
+    let report = until(address, "--only settings", 4, |it| unsafe_ones(it).len() == 4).await;
+    for finding in unsafe_ones(&report) {
+        assert_eq!(finding["object"], "topic _ottla-sql-old-commands");
+        let quoted = finding["next"].as_str().unwrap().split('\'').nth(1).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
+        command.env("OTTLA_PROFILE", "").args(quoted.split(' ').skip(1)).kill_on_drop(true);
+        let output = command.args(["-b", &address.to_string()]).output();
+        let output = timeout(LONG, output).await.unwrap().unwrap();
+        assert!(output.status.success(), "{quoted}: {output:?}");
+    }
+    until(address, "--only settings", 4, |report| unsafe_ones(report).is_empty()).await;
+    assert_eq!(retention().await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_topic_never_has_fewer_replicas_than_the_default() {
+    let topic = NewTopic { name: "state".to_owned(), ..NewTopic::default() };
+    let single = TestCluster::standalone(&Machine::default(), &[]).await;
+    assert_eq!(ensure_compacted(&single.shared_client, &topic).await, Ok(1));
+
+    let first = TestCluster::standalone(&Machine::default(), &SAFE[..1]).await;
+    let error = ensure_compacted(&first.shared_client, &topic).await.unwrap_err();
+    assert!(error.to_string().contains("only 1 broker(s)"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -95,6 +95,7 @@ faults! {
     MinIsrHigh: Settings, Warning;
     UncleanElectionEnabled: Settings, Warning;
     UnflushedSingleReplica: Settings, Warning;
+    StateTopicUnsafe: Settings, Warning;
     MixedReleases: Upgrade, Warning;
     UpgradeNotFinalized: Upgrade, Warning;
     LinkSourceUnusable: Links, Warning;

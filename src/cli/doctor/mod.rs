@@ -16,6 +16,7 @@ mod limits;
 mod links;
 mod print;
 mod settings;
+mod state_topics;
 #[cfg(test)]
 mod tests;
 

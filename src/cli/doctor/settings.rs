@@ -20,7 +20,7 @@ pub(super) const REDUNDANT_NODES: usize = 3;
 
 pub(super) const MIN_ISR: &str = "min.insync.replicas";
 pub(super) const VOTERS_TARGET: &str = "ottla.quorum.voters.target";
-const UNCLEAN: &str = "unclean.leader.election.enable";
+pub(super) const UNCLEAN: &str = "unclean.leader.election.enable";
 const FLUSH: &str = "flush.messages";
 const DEFAULT_FACTOR: &str = "default.replication.factor";
 const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
@@ -32,7 +32,8 @@ const HTTP_TLS: &str = "ottla.http.tls.enable";
 const METADATA_DIR: &str = "metadata.log.dir";
 
 /// The topic configs that the checks read.
-pub(super) const TOPIC_KEYS: &[&str] = &[MIN_ISR, UNCLEAN, FLUSH];
+pub(super) const TOPIC_KEYS: &[&str] =
+    &[MIN_ISR, UNCLEAN, FLUSH, "cleanup.policy", "retention.ms", "retention.bytes"];
 
 const UNCLEAN_CAUSE: &str = "unclean.leader.election.enable is true, so a replica that lacks \
                              acknowledged records can become leader";
@@ -66,13 +67,14 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
     for topic in topics(Check::Settings, facts, out) {
         durability(facts, topic, is_redundant, out);
     }
+    super::state_topics::check(facts, out);
 }
 
 fn is_temporary(path: &str) -> bool {
     ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|root| Path::new(path).starts_with(root))
 }
 
-fn is_enabled(settings: &Settings, key: &str) -> bool {
+pub(super) fn is_enabled(settings: &Settings, key: &str) -> bool {
     settings.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 

@@ -319,6 +319,17 @@ const CASES: &[Case] = &[
         f.keep_one_replica();
         f.set_for_topic("flush.messages", "9223372036854775807");
     }),
+    (StateTopicUnsafe, "topic _schemas", "_schemas --replicas 2,3,1 --execute", |f| {
+        f.topic().description.name = "_schemas".into();
+        f.set_for_topic("min.insync.replicas", "");
+        (f.partition().replicas, f.partition().isr) = (vec![2, 3], vec![2, 3]);
+    }),
+    (StateTopicUnsafe, "topic _ottla-sql-a-commands", "retention.ms=-1 retention.bytes=-1", |f| {
+        f.topic().description.name = "_ottla-sql-a-commands".into();
+        f.set_for_topic("cleanup.policy", "delete");
+        f.set_for_topic("retention.ms", "1000");
+        f.set_for_topic("retention.bytes", "-1");
+    }),
     (MixedReleases, "node 2", "up to level 2", |f| f.set_features(2, [3, 2, 3])),
     (MixedReleases, "cluster", "1.0.0, 1.0.1", |f| f.report().version = "1.0.1".into()),
     (UpgradeNotFinalized, "cluster", "version 2 of 3", |f| f.set_features(2, [3; 3])),

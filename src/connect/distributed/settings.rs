@@ -39,6 +39,7 @@ pub struct Settings {
 pub struct StorageTopic {
     pub name: String,
     pub partitions: Option<i32>,
+    /// -1 is the broker's default, and `None` that of state topics.
     pub replication_factor: Option<i16>,
 }
 

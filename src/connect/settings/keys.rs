@@ -61,7 +61,8 @@ fn cluster() -> Vec<Key> {
 
 fn storage() -> Vec<Key> {
     let partitions = |name| Key::new(name, Int, "Its partition count.").check(count_or_default);
-    let factor = |name| Key::new(name, Short, "Its replication factor.").check(count_or_default);
+    let doc = "Its replication factor; -1 is the broker's. Default: one per broker, up to 3";
+    let factor = |name| Key::new(name, Short, doc).check(count_or_default);
     vec![
         Key::new("config.storage.topic", Text, "The topic of configs. Default: GROUP-configs"),
         factor("config.storage.replication.factor"),

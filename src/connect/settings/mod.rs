@@ -215,7 +215,7 @@ impl Settings {
                 name.clone_into(&mut topic.name);
             }
             let factor = config.text(&format!("{store}.storage.replication.factor"));
-            topic.replication_factor = factor.parse().ok().filter(|factor| *factor > 0);
+            topic.replication_factor = factor.parse().ok();
             if store != "config" {
                 let count = config.text(&format!("{store}.storage.partitions"));
                 topic.partitions = count.parse().ok().filter(|count| *count > 0);

@@ -17,6 +17,7 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, TopicId, host_port},
     service::{Actor, Host, ServiceName},
 };
+use ottla_service::state_topic::{self, REPLICAS, Retention};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
@@ -27,7 +28,6 @@ use crate::connect::client_with;
 
 pub(super) const TOPIC: &str = ServiceName::Registry.state_topic();
 pub(super) const MESSAGE_BYTES: usize = 8 << 20;
-const REPLICATION_FACTOR: i16 = 3;
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 const TOPIC_RESOURCE: i8 = 2;
 
@@ -149,48 +149,35 @@ impl Topic {
         Failure::check(api, result.error_code)?;
         let value = |key: &str| {
             let config = result.configs.iter().find(|config| config.name.as_str() == key);
-            config.and_then(|config| config.value.as_deref()).ok_or(Failure::Incomplete(api))
+            config.and_then(|config| config.value.as_deref())
         };
-        let limits = [value("retention.ms")?, value("retention.bytes")?];
-        check_retention(value("cleanup.policy")?, limits)?;
-        value("max.message.bytes")?.parse().map_err(|_| Failure::Incomplete(api))
+        if state_topic::can_delete(value).ok_or(Failure::Incomplete(api))? {
+            return Err(Unsuitable::Retention.into());
+        }
+        let limit = value("max.message.bytes").and_then(|limit| limit.parse().ok());
+        limit.ok_or(Failure::Incomplete(api))
     }
 }
 
 /// Creates the topic with as many replicas as the controller can place, unless it exists.
 pub(super) async fn create(host: &Arc<dyn Host>) -> Result<(), Failure> {
     let client = client_with(host, Actor::Service, client_config())?;
-    let mut replicas = REPLICATION_FACTOR;
-    while let Err(error) = client.create_topic(&new_topic(replicas), false).await {
-        match error.wire() {
-            Some(WireError::TopicAlreadyExists) => return Ok(()),
-            Some(WireError::InvalidReplicationFactor) if replicas > 1 => replicas -= 1,
-            _ => return Err(error.into()),
-        }
-    }
-    tracing::info!(
-        topic = TOPIC,
-        replicas,
-        "created the Schema Registry's topic; it has one replica per broker, up to \
-         {REPLICATION_FACTOR}, and grows with the cluster"
-    );
-    Ok(())
-}
-
-fn new_topic(replicas: i16) -> NewTopic {
-    let configs = [
-        ("cleanup.policy", "compact".to_owned()),
-        ("max.message.bytes", MESSAGE_BYTES.to_string()),
-        // The broker caps this at the replication factor, so it also suits a topic that grows.
-        ("min.insync.replicas", "2".to_owned()),
-        ("unclean.leader.election.enable", "false".to_owned()),
-    ];
-    NewTopic {
+    let topic = NewTopic {
         name: TOPIC.to_owned(),
         partitions: Some(1),
-        replication_factor: Some(replicas),
-        configs: configs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
+        replication_factor: None,
+        configs: vec![("max.message.bytes".to_owned(), MESSAGE_BYTES.to_string())],
+    };
+    let created = state_topic::create_growing(&client, &topic, Retention::Compacted).await?;
+    if let Some(replicas) = created {
+        tracing::info!(
+            topic = TOPIC,
+            replicas,
+            "created the Schema Registry's topic; it has one replica per broker, up to \
+             {REPLICAS}, and grows with the cluster"
+        );
     }
+    Ok(())
 }
 
 fn name() -> TopicName {
@@ -213,13 +200,6 @@ fn location(response: &MetadataResponse) -> Result<Option<Location>, Failure> {
         leader_epoch: LeaderEpoch(partition.leader_epoch),
         leader: leader.map(|broker| host_port(&broker.host, broker.port)),
     }))
-}
-
-/// `limits` are the values of `retention.ms` and `retention.bytes`. Negative means unlimited.
-fn check_retention(cleanup_policy: &str, limits: [&str; 2]) -> Result<(), Unsuitable> {
-    let deletes = cleanup_policy.split(',').any(|policy| policy.trim() == "delete");
-    let is_unlimited = limits.iter().all(|limit| limit.starts_with('-'));
-    if deletes && !is_unlimited { Err(Unsuitable::Retention) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -257,13 +237,5 @@ mod tests {
     fn several_partitions_are_rejected() {
         let error = location(&metadata(0, &[1, 1])).unwrap_err();
         assert!(matches!(error, Failure::Unsuitable(Unsuitable::Partitions(2))), "{error}");
-    }
-
-    #[test]
-    fn retention_is_rejected_only_if_it_can_delete() {
-        assert_eq!(check_retention("compact", ["1000", "1000"]), Ok(()));
-        assert_eq!(check_retention("delete", ["-1", "-1"]), Ok(()));
-        assert_eq!(check_retention("delete", ["-1", "1000"]), Err(Unsuitable::Retention));
-        assert_eq!(check_retention("compact, delete", ["0", "-1"]), Err(Unsuitable::Retention));
     }
 }

@@ -11,7 +11,10 @@ use ottla_client::{
     Client, ConsumedRecord, GroupMetadata, NewTopic, Record, TransactionConfig, TransactionError,
     TransactionalProducer,
 };
-use ottla_service::topic_log::{TopicLog, create_if_missing, transaction_error};
+use ottla_service::{
+    state_topic::{Retention, check_retention, create_if_missing},
+    topic_log::{TopicLog, transaction_error},
+};
 use tokio::{
     sync::{Mutex, mpsc, oneshot, watch},
     time::{sleep, timeout},
@@ -89,22 +92,21 @@ impl CommandTopic {
         codec: Codec,
     ) -> Result<(Self, Follower)> {
         let name = name(service_id);
-        let configs = [
-            ("cleanup.policy", "delete".to_owned()),
-            ("retention.ms", "-1".to_owned()),
-            ("retention.bytes", "-1".to_owned()),
-            ("max.message.bytes", (2 * MAX_BYTES).to_string()),
-            ("unclean.leader.election.enable", "false".to_owned()),
-        ];
-        let configs = configs.map(|(key, value)| (key.to_owned(), value)).to_vec();
+        let configs = vec![("max.message.bytes".to_owned(), (2 * MAX_BYTES).to_string())];
         let topic =
             NewTopic { name: name.clone(), partitions: Some(1), replication_factor, configs };
-        let partitions = create_if_missing(&client, &topic).await.map_err(connect_error)?;
+        let partitions = create_if_missing(&client, &topic, Retention::Unlimited)
+            .await
+            .map_err(connect_error)?;
         if partitions != 1 {
             return Err(Error::fatal(format!(
                 "the command topic '{name}' has {partitions} partitions, but must have one; use \
                  another ksql.service.id"
             )));
+        }
+        // Only a warning, because 0.2.0 started with such a topic.
+        if let Err(error) = check_retention(&client, &name, Retention::Unlimited).await {
+            warn!(%error, "the command topic may lose commands");
         }
         let mut log = TopicLog::open(&client, &name).await.map_err(connect_error)?;
         let (codec, (published, state)) = (Arc::new(codec), watch::channel(Arc::default()));

@@ -63,7 +63,8 @@ fn check_service_id(id: &str) -> Result<(), String> {
 }
 
 fn cluster() -> Vec<Key> {
-    let replicas = "Of the command topic and the processing log. Default: the broker's";
+    let replicas = "Of the command topic and the processing log. Default: one per broker up to 3 \
+                    for the command topic, and the broker's for the log";
     let state = "The directory of local state. Default: one in the temporary directory";
     vec![
         Key::new("bootstrap.servers", List, "The brokers, as HOST:PORT.").default("127.0.0.1:9092"),
