@@ -3,6 +3,7 @@
 
 mod config;
 mod error;
+mod host_guard;
 pub mod logging;
 pub mod process;
 mod sandbox;
@@ -15,4 +16,5 @@ pub use config::{
     Config, ConfigDef, Importance, Key, KeyType, Problem, RawConfig, Validation, with_prefix,
 };
 pub use error::{Error, Result};
+pub use host_guard::HostGuard;
 pub use sandbox::Sandbox;

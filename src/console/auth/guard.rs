@@ -1,42 +1,4 @@
-//! Authenticates the console's callers through the node.
-
-use std::{sync::Arc, time::Duration};
-
-use ottla_core::{
-    http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
-    security::Principal,
-    service::Host,
-};
-
-/// It checks no right: the brokers and the handlers do that, because only they know the resource.
-pub(super) struct HostGuard(pub(super) Arc<dyn Host>);
-
-impl Guard for HostGuard {
-    type Right = ();
-
-    async fn policy(&self, (): ()) -> Result<Policy, HttpError> {
-        self.0.policy()
-    }
-
-    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
-        self.0.authenticate(credentials).await
-    }
-
-    fn authorize(&self, _: &Caller, (): ()) -> Result<(), HttpError> {
-        Ok(())
-    }
-
-    fn audit(&self, event: Event) {
-        let is_rejection = matches!(event.outcome, Outcome::LoginFailed | Outcome::Denied);
-        if is_rejection || is_administrative(&event.action) {
-            self.0.audit(event);
-        }
-    }
-
-    fn failure_delay(&self) -> Duration {
-        self.0.failure_delay()
-    }
-}
+//! Which of the console's requests are audited as changes.
 
 /// The ends of POST routes that are not audited as changes. Previews, checks and reads change
 /// nothing, and produced records are not audited on any listener.
@@ -51,7 +13,7 @@ const UNAUDITED: [&str; 8] = [
     "/records/tail",
 ];
 
-fn is_administrative(action: &str) -> bool {
+pub(super) fn is_administrative(action: &str) -> bool {
     !(action.starts_with("POST ") && UNAUDITED.iter().any(|end| action.ends_with(end)))
 }
 

@@ -31,11 +31,12 @@ use ottla_core::{
     security::Principal,
     service::{ConsoleSettings, Host},
 };
+use ottla_service::HostGuard;
 
 use self::{
     admission::Capacity,
     cookies::Cookie,
-    guard::HostGuard,
+    guard::is_administrative,
     oidc::Oidc,
     sessions::{Activity, SessionKey, Sessions},
 };
@@ -197,7 +198,7 @@ impl Visit {
     }
 
     fn guard(&self) -> HostGuard {
-        HostGuard(Arc::clone(&self.shared.host))
+        HostGuard { host: Arc::clone(&self.shared.host), is_administrative }
     }
 
     fn audit(&self, principal: Principal, detail: &str) {

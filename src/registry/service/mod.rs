@@ -11,13 +11,14 @@ use ottla_core::{
     http::{Accept, Limits, Server, Tls},
     service::{Host, Service},
 };
+use ottla_service::HostGuard;
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
     api, catalog::Catalog, records, state::State, store::TopicStore, validation::Validator,
 };
-use guard::HostGuard;
+use guard::is_administrative;
 use middleware::{BODY_BYTES, Middleware};
 
 /// Every application that serializes keeps a connection.
@@ -47,7 +48,8 @@ impl Registry {
         host.set_record_validator(Arc::new(Validator::new(catalog.clone())));
         let (stopping, mut stop) = watch::channel(false);
         let middleware = Arc::new(Middleware::new(tls.is_some(), BODIES_MAX_BYTES));
-        let routes = api::routes::<_, ()>(Arc::new(HostGuard(host)), (), catalog.clone());
+        let guard = Arc::new(HostGuard { host, is_administrative });
+        let routes = api::routes::<_, ()>(guard, (), catalog.clone());
         let routes = records::add_routes(routes, catalog.clone(), stop.clone())
             .wrap(move |request, next| Arc::clone(&middleware).handle(request, next));
         let stopped = async move { drop(stop.wait_for(|stopping| *stopping).await) };
