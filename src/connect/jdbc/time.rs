@@ -1,22 +1,15 @@
-//! Converts between PostgreSQL's ISO text and counts since the Unix epoch.
-//!
-//! The calendar arithmetic is done here because PostgreSQL's years exceed jiff's ±9999.
+//! Time zones, and PostgreSQL's ISO text for counts since the Unix epoch.
 
 use jiff::{
     Timestamp,
     tz::{Offset, TimeZone},
 };
 
-pub(super) const MICROS_PER_SECOND: i64 = 1_000_000;
-pub(super) const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
-
-/// The numbers with which the JDBC driver and Debezium represent infinite timestamps.
-pub(super) const INFINITY: i64 = 9_223_372_036_825_200_000;
-pub(super) const NEGATIVE_INFINITY: i64 = -9_223_372_036_832_400_000;
-
-/// The days from 0000-03-01 to the epoch, and in the calendar's cycle of 400 years.
-const EPOCH_DAYS: i64 = 719_468;
-const CYCLE_DAYS: i64 = 146_097;
+use crate::postgres::calendar::civil_from_days;
+pub(super) use crate::postgres::calendar::{
+    INFINITY, MICROS_PER_DAY, MICROS_PER_SECOND, NEGATIVE_INFINITY, parse_date, parse_time,
+    parse_timestamp,
+};
 
 pub(super) fn check_zone(name: &str) -> Result<(), String> {
     TimeZone::get(name).map(drop).map_err(|_| "Expected a time zone such as Europe/Paris".into())
@@ -42,59 +35,9 @@ pub(super) fn to_instant(zone: &TimeZone, local_micros: i64) -> i64 {
     local_micros + instant.map_or(0, |at| (at.as_second() - seconds) * MICROS_PER_SECOND)
 }
 
-/// Parses `2024-02-29` or `0044-03-15 BC` into days.
-pub(super) fn parse_date(text: &str) -> Option<i64> {
-    let (text, is_bc) = without_era(text);
-    days(text, is_bc)
-}
-
-fn without_era(text: &str) -> (&str, bool) {
-    text.strip_suffix(" BC").map_or((text, false), |text| (text, true))
-}
-
-fn days(date: &str, is_bc: bool) -> Option<i64> {
-    let mut parts = date.splitn(3, '-').map(|part| part.parse::<u32>().ok().map(i64::from));
-    let (year, month, day) = (parts.next()??, parts.next()??, parts.next()??);
-    // Years start in March here, so that a leap day is the last of its year.
-    let year = if is_bc { 1 - year } else { year } - i64::from(month <= 2);
-    let (cycle, year) = (year.div_euclid(400), year.rem_euclid(400));
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    Some(cycle * CYCLE_DAYS + year * 365 + year / 4 - year / 100 + day_of_year - EPOCH_DAYS)
-}
-
-/// Parses `HH[:MM[:SS[.ffffff]]]` into microseconds.
-pub(super) fn parse_time(text: &str) -> Option<i64> {
-    let (clock, fraction) = text.split_once('.').unwrap_or((text, "0"));
-    let scale = 10_i64.pow(6_u32.checked_sub(fraction.len().try_into().ok()?)?);
-    let mut micros = i64::from(fraction.parse::<u32>().ok()?) * scale;
-    for (part, seconds) in clock.splitn(3, ':').zip([3600, 60, 1]) {
-        micros += i64::from(part.parse::<u8>().ok()?) * seconds * MICROS_PER_SECOND;
-    }
-    Some(micros)
-}
-
-/// Parses a finite timestamp into microseconds. One without an offset is read as UTC.
-pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
-    let (text, is_bc) = without_era(text);
-    let (date, time) = text.split_once(' ')?;
-    let time = match (time.split_once('+'), time.split_once('-')) {
-        (Some((time, offset)), _) => parse_time(time)? - parse_time(offset)?,
-        (_, Some((time, offset))) => parse_time(time)? + parse_time(offset)?,
-        _ => parse_time(time)?,
-    };
-    days(date, is_bc)?.checked_mul(MICROS_PER_DAY)?.checked_add(time)
-}
-
 /// The date and its era's suffix.
 fn civil(days: i64) -> (String, &'static str) {
-    let days = days + EPOCH_DAYS;
-    let (cycle, day) = (days.div_euclid(CYCLE_DAYS), days.rem_euclid(CYCLE_DAYS));
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = (month + 2) % 12 + 1;
-    let year = cycle * 400 + year + i64::from(month <= 2);
+    let (year, month, day) = civil_from_days(days);
     let (year, era) = if year > 0 { (year, "") } else { (1 - year, " BC") };
     (format!("{year:04}-{month:02}-{day:02}"), era)
 }

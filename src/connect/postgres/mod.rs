@@ -1,5 +1,6 @@
 //! PostgreSQL connections, quoting and errors, for the connectors in `cdc` and `jdbc`.
 
+pub(crate) mod calendar;
 mod client;
 mod error;
 mod quote;

@@ -1,15 +1,16 @@
 //! Parses PostgreSQL's ISO output of dates and times, and formats them as Java does.
-//!
-//! The calendar arithmetic is here because PostgreSQL's years exceed the range of `jiff`.
 
 use std::fmt::Write;
 
-const SECOND_US: i64 = 1_000_000;
-const DAY_US: i64 = 86_400 * SECOND_US;
+pub(super) use crate::postgres::calendar::{
+    INFINITY, NEGATIVE_INFINITY as MINUS_INFINITY, parse_time as time,
+};
+use crate::postgres::calendar::{
+    MICROS_PER_DAY as DAY_US, MICROS_PER_SECOND as SECOND_US, civil_from_days, days_from_civil,
+    parse_date, parse_timestamp, parse_zoned_time,
+};
 
 /// The markers that Debezium inherits from the JDBC driver.
-pub(super) const INFINITY: i64 = 9_223_372_036_825_200_000;
-pub(super) const MINUS_INFINITY: i64 = -9_223_372_036_832_400_000;
 const INFINITY_DAYS: i64 = days_from_civil(-5_877_611, 6, 21);
 const MINUS_INFINITY_DAYS: i64 = days_from_civil(-5_877_611, 6, 22);
 
@@ -18,86 +19,27 @@ pub(super) fn date(text: &str) -> Option<i64> {
     match text {
         "infinity" => Some(INFINITY_DAYS),
         "-infinity" => Some(MINUS_INFINITY_DAYS),
-        _ => {
-            let (text, is_bc) = era(text);
-            civil(text, is_bc)
-        }
+        _ => parse_date(text),
     }
-}
-
-/// Microseconds since midnight, up to and including 24:00.
-pub(super) fn time(text: &str) -> Option<i64> {
-    let (clock, fraction) = text.split_once('.').unwrap_or((text, ""));
-    Some(seconds(clock)? * SECOND_US + micros(fraction)?)
 }
 
 /// Microseconds since midnight in UTC.
 pub(super) fn zoned_time(text: &str) -> Option<i64> {
-    let (local, offset) = time_with_offset(text)?;
+    let (local, offset) = parse_zoned_time(text)?;
     Some(if offset == 0 { local } else { (local - offset).rem_euclid(DAY_US) })
 }
 
 /// Microseconds since the Unix epoch, which the last years of PostgreSQL's range exceed.
 pub(super) fn timestamp(text: &str) -> Option<i64> {
     match text {
-        "infinity" => return Some(INFINITY),
-        "-infinity" => return Some(MINUS_INFINITY),
-        _ => {}
+        "infinity" => Some(INFINITY),
+        "-infinity" => Some(MINUS_INFINITY),
+        _ => parse_timestamp(text),
     }
-    let (text, is_bc) = era(text);
-    let (date, time) = text.split_once(' ')?;
-    let (local, offset) = time_with_offset(time)?;
-    civil(date, is_bc)?.checked_mul(DAY_US)?.checked_add(local - offset)
-}
-
-fn era(text: &str) -> (&str, bool) {
-    text.strip_suffix(" BC").map_or((text, false), |text| (text, true))
-}
-
-fn civil(text: &str, is_bc: bool) -> Option<i64> {
-    let mut parts = text.split('-').map(|part| part.parse::<u32>().ok().map(i64::from));
-    let (year, month, day) = (parts.next()??, parts.next()??, parts.next()??);
-    Some(days_from_civil(if is_bc { 1 - year } else { year }, month, day))
-}
-
-fn time_with_offset(text: &str) -> Option<(i64, i64)> {
-    let Some(sign) = text.bytes().position(|byte| byte == b'+' || byte == b'-') else {
-        return Some((time(text)?, 0));
-    };
-    let offset = seconds(&text[sign + 1..])? * SECOND_US;
-    Some((time(&text[..sign])?, if text.as_bytes()[sign] == b'-' { -offset } else { offset }))
-}
-
-/// Parses `HH[:MM[:SS]]`.
-fn seconds(text: &str) -> Option<i64> {
-    let part = |(part, unit): (&str, i64)| Some(i64::from(part.parse::<u8>().ok()?) * unit);
-    text.split(':').zip([3600, 60, 1]).map(part).sum()
-}
-
-fn micros(fraction: &str) -> Option<i64> {
-    if fraction.is_empty() {
-        return Some(0);
-    }
-    let missing = 6_u32.checked_sub(fraction.len().try_into().ok()?)?;
-    Some(i64::from(fraction.parse::<u32>().ok()?) * 10_i64.pow(missing))
-}
-
-/// Counts in 400-year cycles of the proleptic Gregorian calendar, with years that start in March.
-const fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let year_of_cycle = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_cycle = year_of_cycle * 365 + year_of_cycle / 4 - year_of_cycle / 100 + day_of_year;
-    year.div_euclid(400) * 146_097 + day_of_cycle - 719_468
 }
 
 pub(super) fn format_date(days: i64) -> String {
-    let (cycle, day) = ((days + 719_468).div_euclid(146_097), (days + 719_468).rem_euclid(146_097));
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day_of_year = day - (365 * year + year / 4 - year / 100);
-    let march_month = (5 * day_of_year + 2) / 153;
-    let (month, day) = ((march_month + 2) % 12 + 1, day_of_year - (153 * march_month + 2) / 5 + 1);
-    let year = year + cycle * 400 + i64::from(month <= 2);
+    let (year, month, day) = civil_from_days(days);
     let sign = match year {
         ..0 => "-",
         0..10_000 => "",
