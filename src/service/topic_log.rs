@@ -19,10 +19,10 @@ use crate::{
 /// How long a read to the end waits without progress. It exceeds the default transaction timeout.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Classifies a client's error. It is fatal only if a retry with a new client cannot help.
+/// Whether a retry with a new client can help.
 #[must_use]
-pub fn client_error(error: &ClientError) -> Error {
-    let is_transient = error.is_retriable()
+pub fn is_transient(error: &ClientError) -> bool {
+    error.is_retriable()
         || error.is_unreachable()
         || matches!(
             error,
@@ -43,8 +43,13 @@ pub fn client_error(error: &ClientError) -> Error {
                     | WireError::ProducerFenced
                     | WireError::UnknownServerError
             )
-        );
-    if is_transient { Error::retriable(error) } else { Error::fatal(error) }
+        )
+}
+
+/// Classifies a client's error. It is fatal only if a retry with a new client cannot help.
+#[must_use]
+pub fn client_error(error: &ClientError) -> Error {
+    if is_transient(error) { Error::retriable(error) } else { Error::fatal(error) }
 }
 
 /// Classifies a transactional producer's error. Fencing is retriable, because a transaction timeout

@@ -1,6 +1,7 @@
 //! Classifies the errors of the Kafka client.
 
 use ottla_client::{ClientError, TransactionError, WireError};
+use ottla_service::topic_log::is_transient;
 
 use crate::model::{Error, ErrorKind};
 
@@ -13,18 +14,11 @@ pub(super) fn client(error: &ClientError) -> Error {
             | E::TransactionalIdAuthorizationFailed
             | E::ClusterAuthorizationFailed,
         ) => ErrorKind::Forbidden,
-        Some(
-            E::IllegalGeneration
-            | E::UnknownMemberId
-            | E::RebalanceInProgress
-            | E::ProducerFenced
-            | E::InvalidProducerEpoch
-            | E::InvalidProducerIdMapping
-            | E::InvalidTxnState
-            | E::TransactionAbortable,
-        ) => ErrorKind::Retriable,
+        Some(E::IllegalGeneration | E::UnknownMemberId | E::RebalanceInProgress) => {
+            ErrorKind::Retriable
+        }
         _ if error.authentication().is_some() => ErrorKind::Forbidden,
-        _ if error.is_retriable() || error.is_unreachable() => ErrorKind::Retriable,
+        _ if is_transient(error) => ErrorKind::Retriable,
         _ => ErrorKind::Fatal,
     };
     Error::new(kind, error)
@@ -53,5 +47,31 @@ pub(super) trait During<T> {
 impl<T> During<T> for Result<T, ClientError> {
     fn during(self, operation: &str) -> Result<T, Error> {
         self.map_err(|error| client(&error).context(format_args!("cannot {operation}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::ApiKey;
+
+    use super::*;
+
+    #[test]
+    fn a_query_restarts_if_a_new_producer_can_help() {
+        for (error, kind) in [
+            (WireError::UnknownProducerId, ErrorKind::Retriable),
+            (WireError::ProducerFenced, ErrorKind::Retriable),
+            (WireError::IllegalGeneration, ErrorKind::Retriable),
+            (WireError::TopicAuthorizationFailed, ErrorKind::Forbidden),
+            (WireError::MessageTooLarge, ErrorKind::Fatal),
+        ] {
+            let failed = ClientError::Refused {
+                api: ApiKey::Produce,
+                subject: "t".into(),
+                error,
+                message: None,
+            };
+            assert_eq!(client(&failed).kind, kind, "{error:?}");
+        }
     }
 }
