@@ -3,3 +3,4 @@
 
 pub mod api;
 pub mod converter;
+pub mod date_pattern;

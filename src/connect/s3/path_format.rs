@@ -4,11 +4,11 @@ use std::fmt::Write;
 
 use jiff::civil::DateTime;
 use object_store::path::Path;
+use ottla_data::date_pattern::{MAX_PATTERN_BYTES, Token, tokens};
 
 use crate::api::Problem;
 
 const KEY: &str = "path.format";
-const MAX_PATTERN_BYTES: usize = 256;
 
 enum Item {
     Literal(char),
@@ -22,18 +22,14 @@ pub(super) struct PathFormat(Vec<Item>);
 
 impl PathFormat {
     pub(super) fn parse(pattern: &str, locale: &str) -> Result<Self, Problem> {
-        let mut items = Vec::new();
-        let (mut input, mut is_quoted) = (pattern.chars().peekable(), false);
-        while let Some(c) = input.next() {
-            if c == '\'' && input.next_if_eq(&'\'').is_none() {
-                is_quoted = !is_quoted;
-            } else if is_quoted || !c.is_ascii_alphabetic() {
-                items.push(Item::Literal(c));
-            } else {
-                let width = 1 + std::iter::from_fn(|| input.next_if_eq(&c)).count();
-                items.push(field(c, width).ok_or_else(|| {
+        let (mut items, mut is_quoted) = (Vec::new(), false);
+        for token in tokens(pattern) {
+            match token {
+                Token::Symbol(c) | Token::Quoted(c) => items.push(Item::Literal(c)),
+                Token::Field(c, width) => items.push(field(c, width).ok_or_else(|| {
                     Problem::new(KEY, format!("{KEY} does not support '{c}'; quote literal text"))
-                })?);
+                })?),
+                Token::OpenQuote => is_quoted = true,
             }
         }
         let language = locale.split(['-', '_']).next().unwrap_or_default();

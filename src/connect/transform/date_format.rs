@@ -8,24 +8,16 @@ use std::fmt::Write as _;
 
 use jiff::{
     SignedDuration,
-    civil::{Date, DateTime, date},
+    civil::{Date, DateTime},
 };
+pub(super) use ottla_data::date_pattern::MILLIS_PER_DAY;
+use ottla_data::date_pattern::{DAYS, EPOCH, MAX_PATTERN_BYTES, MONTHS, Token, tokens};
 
 use crate::api::{Error, Result};
 
-pub(super) const MILLIS_PER_DAY: i64 = 86_400_000;
-const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
-const MAX_PATTERN_BYTES: usize = 256;
 const LETTERS: &str = "GyYMLwWDdFEuaHkKhmsSzZX";
 /// The letters that depend on the week, which are not parsed.
 const WEEK_LETTERS: &str = "YwWF";
-#[rustfmt::skip]
-const MONTHS: [&str; 12] = [
-    "January", "February", "March", "April", "May", "June", "July", "August", "September",
-    "October", "November", "December",
-];
-const DAYS: [&str; 7] =
-    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
 #[derive(Clone, Copy)]
 enum Item {
@@ -51,21 +43,15 @@ impl DateFormat {
         if pattern.len() > MAX_PATTERN_BYTES {
             return Err(format!("The pattern is longer than {MAX_PATTERN_BYTES} bytes"));
         }
-        let (mut items, mut input, mut is_quoted) = (Vec::new(), pattern.chars().peekable(), false);
-        while let Some(c) = input.next() {
-            if c == '\'' && input.next_if_eq(&'\'').is_none() {
-                is_quoted = !is_quoted;
-            } else if is_quoted || !c.is_ascii_alphabetic() {
-                items.push(Item::Literal(c));
-            } else {
-                let width = 1 + std::iter::from_fn(|| input.next_if_eq(&c)).count();
-                if !LETTERS.contains(c) || (c == 'X' && width > 3) {
-                    return Err(format!("Illegal pattern character '{c}'; quote literal text"));
-                }
-                items.push(Item::Field(c, width));
+        let item = |token| match token {
+            Token::Symbol(c) | Token::Quoted(c) => Ok(Item::Literal(c)),
+            Token::Field(c, width) if !LETTERS.contains(c) || (c == 'X' && width > 3) => {
+                Err(format!("Illegal pattern character '{c}'; quote literal text"))
             }
-        }
-        if is_quoted { Err("Unterminated quote".to_owned()) } else { Ok(Self(items)) }
+            Token::Field(c, width) => Ok(Item::Field(c, width)),
+            Token::OpenQuote => Err("Unterminated quote".to_owned()),
+        };
+        tokens(pattern).into_iter().map(item).collect::<Result<_, _>>().map(Self)
     }
 
     pub(super) fn check(pattern: &str) -> Result<(), String> {

@@ -11,30 +11,15 @@ mod parse;
 mod tests;
 mod zone;
 
-use std::{iter::Peekable, str::Chars};
-
-use jiff::{
-    SignedDuration,
-    civil::{DateTime, date},
-    tz::TimeZone,
-};
+use jiff::{SignedDuration, civil::DateTime, tz::TimeZone};
+pub use ottla_data::date_pattern::MILLIS_PER_DAY;
+use ottla_data::date_pattern::{DAYS, EPOCH, MAX_PATTERN_BYTES, MONTHS, Token, tokens};
 
 pub use self::{
     format::Fields,
     zone::{instant_millis, time_zone},
 };
 use crate::model::{Error, Result};
-
-pub const MILLIS_PER_DAY: i64 = 86_400_000;
-const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
-const MAX_PATTERN_BYTES: usize = 256;
-#[rustfmt::skip]
-const MONTHS: [&str; 12] = [
-    "January", "February", "March", "April", "May", "June", "July", "August", "September",
-    "October", "November", "December",
-];
-const DAYS: [&str; 7] =
-    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
 #[derive(Debug, Clone)]
 enum Item {
@@ -54,7 +39,7 @@ impl DatePattern {
         let items = if pattern.len() > MAX_PATTERN_BYTES {
             Err(format!("it is longer than {MAX_PATTERN_BYTES} bytes"))
         } else {
-            items(&mut pattern.chars().peekable(), false)
+            items(&mut tokens(pattern).into_iter(), false)
         };
         items.map(Self).map_err(|cause| Error::statement(format!("invalid date pattern: {cause}")))
     }
@@ -96,28 +81,20 @@ fn out_of_range() -> Error {
     Error::data("the time is outside the years -9999 to 9999; check its unit")
 }
 
-fn items(input: &mut Peekable<Chars<'_>>, is_optional: bool) -> Result<Vec<Item>, String> {
+fn items(input: &mut impl Iterator<Item = Token>, is_optional: bool) -> Result<Vec<Item>, String> {
     let mut parsed = Vec::new();
-    while let Some(next) = input.next() {
-        match next {
-            '\'' if input.next_if_eq(&'\'').is_some() => parsed.push(Item::Literal('\'')),
-            '\'' => loop {
-                let quoted = input.next().ok_or("a quote is not closed")?;
-                if quoted == '\'' && input.next_if_eq(&'\'').is_none() {
-                    break;
-                }
-                parsed.push(Item::Literal(quoted));
-            },
-            '[' => parsed.push(Item::Optional(items(input, true)?)),
-            ']' if is_optional => break,
-            ']' => return Err("] has no matching [".to_owned()),
-            '{' | '}' | '#' => return Err(format!("{next} is reserved; quote it")),
-            _ if next.is_ascii_alphabetic() => {
-                let count = 1 + std::iter::from_fn(|| input.next_if_eq(&next)).count();
-                parsed.push(field(next, count)?);
+    while let Some(token) = input.next() {
+        parsed.push(match token {
+            Token::Symbol('[') => Item::Optional(items(input, true)?),
+            Token::Symbol(']') if is_optional => break,
+            Token::Symbol(']') => return Err("] has no matching [".to_owned()),
+            Token::Symbol(c @ ('{' | '}' | '#')) => {
+                return Err(format!("{c} is reserved; quote it"));
             }
-            _ => parsed.push(Item::Literal(next)),
-        }
+            Token::Symbol(c) | Token::Quoted(c) => Item::Literal(c),
+            Token::Field(letter, count) => field(letter, count)?,
+            Token::OpenQuote => return Err("a quote is not closed".to_owned()),
+        });
     }
     Ok(parsed)
 }
