@@ -22,7 +22,10 @@ pub mod transform;
 mod validate;
 pub mod worker;
 
-pub use ottla_service::process;
+/// The worker's sockets and stop signals.
+pub mod process {
+    pub use ottla_service::process::{Socket, stop_requested};
+}
 
 /// The log on standard error.
 pub mod logging {

@@ -3,23 +3,19 @@
 //! Unlike a node, it does not abort on a panic: a plugin's panic fails only its task or request.
 
 use std::{
-    env,
     io::{self, Write as _},
     path::PathBuf,
     process::ExitCode,
-    time::Duration,
 };
 
 use anyhow::Context as _;
 use clap::Parser;
 use metrics_exporter_prometheus::PrometheusBuilder;
-use ottla_connect::{
-    logging::Loggers, plugins, process::stop_requested, settings, settings::Settings,
-    worker::Worker,
+use ottla_connect::{plugins, settings, settings::Settings, worker::Worker};
+use ottla_service::{
+    logging::Loggers,
+    process::{exit_code, run_to_end, stop_requested, variables},
 };
-
-/// How long the exit waits for blocked threads, such as a DNS lookup.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a connector worker with Kafka Connect's REST API.
 ///
@@ -43,29 +39,19 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    match run(&Arguments::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(io::stderr(), "error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code(run(&Arguments::parse()))
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let loggers = Loggers::install(&arguments.log_level).context("invalid --log-level")?;
-    let variables = (env::vars_os())
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let settings = Settings::load(arguments.file.as_deref(), variables.collect(), &arguments.set)?;
+    let settings = Settings::load(arguments.file.as_deref(), variables(), &arguments.set)?;
     let metrics = PrometheusBuilder::new().install_recorder()?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the worker's threads")?;
-    let result = runtime.block_on(async {
+    run_to_end(runtime, async {
         let stop = stop_requested(arguments.exit_with_stdin)?;
         let worker = Worker::bind(settings, plugins::catalog(), loggers, metrics).await?;
         // A closed standard output does not stop the worker.
         let _ = writeln!(io::stdout(), "ottla-connect listening on {}", worker.url());
         anyhow::Ok(worker.run(stop).await?)
-    });
-    runtime.shutdown_timeout(EXIT_TIMEOUT);
-    result
+    })
 }

@@ -1,13 +1,25 @@
-//! A service's sockets and stop signals.
+//! The process of a service with a binary of its own: its sockets, signals and exit.
 
-use std::{io, net::SocketAddr, thread};
+use std::{
+    collections::BTreeMap,
+    env,
+    io::{self, Write as _},
+    net::SocketAddr,
+    process::ExitCode,
+    thread,
+    time::Duration,
+};
 
 use ottla_core::http::Accept;
 use tokio::{
     net::{TcpListener, TcpStream},
+    runtime::Runtime,
     signal::unix::{SignalKind, signal},
     sync::oneshot,
 };
+
+/// How long the exit waits for blocked threads, such as a DNS lookup.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The listener of a REST API.
 pub struct Socket(pub TcpListener);
@@ -41,4 +53,27 @@ pub fn stop_requested(with_stdin: bool) -> io::Result<impl Future<Output = ()>> 
             _ = closed, if with_stdin => {}
         }
     })
+}
+
+/// The environment variables that are valid Unicode.
+#[must_use]
+pub fn variables() -> BTreeMap<String, String> {
+    env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
+/// Runs the service, and then stops the runtime.
+pub fn run_to_end<T>(runtime: Runtime, service: impl Future<Output = T>) -> T {
+    let result = runtime.block_on(service);
+    runtime.shutdown_timeout(EXIT_TIMEOUT);
+    result
+}
+
+/// Prints an error to standard error.
+#[must_use]
+pub fn exit_code(result: anyhow::Result<()>) -> ExitCode {
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    let _ = writeln!(io::stderr(), "error: {error:#}");
+    ExitCode::FAILURE
 }

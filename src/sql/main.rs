@@ -3,17 +3,18 @@
 //! Unlike a node, it does not abort on a panic: a panic fails only its query or request.
 
 use std::{
-    env,
     io::{self, Write as _},
     path::PathBuf,
     process::ExitCode,
-    time::Duration,
 };
 
 use anyhow::Context as _;
 use clap::Parser;
 use metrics_exporter_prometheus::PrometheusBuilder;
-use ottla_service::{logging::Loggers, process::stop_requested};
+use ottla_service::{
+    logging::Loggers,
+    process::{exit_code, run_to_end, stop_requested, variables},
+};
 use ottla_sql::{
     server::Server,
     settings::{self, Settings},
@@ -23,8 +24,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// How long the exit waits for blocked threads, such as a DNS lookup.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Planning recurses over a statement. Only the pages that a thread uses take memory.
 const STACK_BYTES: usize = 16 << 20;
 
@@ -50,20 +49,12 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    match run(&Arguments::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(io::stderr(), "error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code(run(&Arguments::parse()))
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
     Loggers::install(&arguments.log_level).context("invalid --log-level")?;
-    let variables = (env::vars_os())
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let settings = Settings::load(arguments.file.as_deref(), &variables.collect(), &arguments.set)?;
+    let settings = Settings::load(arguments.file.as_deref(), &variables(), &arguments.set)?;
     // Connections and state stores exceed the usual soft limit. If this fails, that limit stays.
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
@@ -73,14 +64,12 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         .thread_stack_size(STACK_BYTES)
         .build();
     let runtime = runtime.context("cannot start the server's threads")?;
-    let result = runtime.block_on(async {
+    run_to_end(runtime, async {
         let stop = stop_requested(arguments.exit_with_stdin)?;
         let server = Server::bind(settings, metrics).await?;
         let url = server.url();
         // A closed standard output does not stop the server.
         let on_ready = || drop(writeln!(io::stdout(), "ottla-sql listening on {url}"));
         anyhow::Ok(server.run(on_ready, stop).await?)
-    });
-    runtime.shutdown_timeout(EXIT_TIMEOUT);
-    result
+    })
 }
