@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use time::{Date, Month, OffsetDateTime};
+
 use crate::base::{Clock as _, SystemClock};
 
 /// The time `age` before now in milliseconds since the Unix epoch, or 0 if that is earlier.
@@ -80,8 +82,9 @@ pub(super) fn timestamp_ms(text: &str) -> Result<i64, String> {
     };
     let read: toml::value::Datetime = text.parse().map_err(|_| wrong())?;
     let date = read.date.ok_or_else(wrong)?;
-    let days = days_since_epoch(i64::from(date.year), date.month.into(), date.day.into());
-    let mut seconds = days * 86_400;
+    let date = Month::try_from(date.month)
+        .and_then(|month| Date::from_calendar_date(date.year.into(), month, date.day));
+    let mut seconds = date.map_err(|_| wrong())?.midnight().assume_utc().unix_timestamp();
     let mut millis = 0;
     if let Some(time) = read.time {
         seconds += i64::from(time.hour) * 3600 + i64::from(time.minute) * 60;
@@ -123,26 +126,12 @@ fn check_unit(number: i64) -> Result<(), String> {
 /// Formats milliseconds since the epoch as `2026-01-31T12:00:00Z`. A time outside the years 1970 to
 /// 9999 stays a number.
 pub(super) fn utc(ms: i64) -> String {
-    let (days, seconds) = (ms / 86_400_000, ms / 1000 % 86_400);
-    if ms < 0 || days >= days_since_epoch(10_000, 1, 1) {
+    let time = OffsetDateTime::from_unix_timestamp(ms / 1000).ok();
+    let Some(time) = time.filter(|time| ms >= 0 && time.year() <= 9999) else {
         return ms.to_string();
-    }
-    let has_started = |year, month| days_since_epoch(year, month, 1) <= days;
-    let year = (1970..=1970 + days / 365).rfind(|year| has_started(*year, 1)).unwrap_or(1970);
-    let month = (1..=12).rfind(|month| has_started(year, *month)).unwrap_or(1);
-    let day = days - days_since_epoch(year, month, 1) + 1;
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
-}
-
-/// Howard Hinnant's days_from_civil, for the Gregorian calendar.
-const fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
+    };
+    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
+    format!("{year}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z", u8::from(month))
 }
 
 #[cfg(test)]
