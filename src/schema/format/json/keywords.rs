@@ -1,9 +1,26 @@
 //! The keywords of each draft, and the check of one subschema against its meta-schema.
 
+use std::collections::BTreeSet;
+
 use jsonschema::Draft;
 use serde_json::{Map, Value, json};
 
 use super::{index::Fault, value::excerpt};
+
+/// Keywords that never affect validation, so they may have a value of any type.
+const ANNOTATIONS: [&str; 11] = [
+    "$comment",
+    "contentEncoding",
+    "contentMediaType",
+    "contentSchema",
+    "deprecated",
+    "description",
+    "examples",
+    "format",
+    "readOnly",
+    "title",
+    "writeOnly",
+];
 
 /// What a keyword's value holds.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,6 +101,9 @@ pub(super) fn subschemas(draft: Draft, schema: &Map<String, Value>) -> Vec<&Valu
 
 /// Checks the keywords of one subschema, but not the subschemas below it.
 ///
+/// Breaches that leave no doubt about the meaning pass, as in Confluent's registry: annotations of
+/// the wrong type, and lists of names that are empty or repeat a name.
+///
 /// On a whole document, the meta-schema's `anyOf` would hide the place of an error and collect an
 /// unbounded number of others, and its `uniqueItems` can take quadratic time.
 pub(super) fn check(draft: Draft, schema: &Value) -> Result<(), Fault<'_>> {
@@ -95,7 +115,10 @@ pub(super) fn check(draft: Draft, schema: &Value) -> Result<(), Fault<'_>> {
     };
     let mut shallow = Map::new();
     for (keyword, value) in members.iter().filter(|(keyword, _)| applies(draft, keyword)) {
-        shallow.insert(keyword.clone(), shallow_copy(keyword, value)?);
+        let is_empty_list = keyword == "required" && value.as_array().is_some_and(Vec::is_empty);
+        if !is_empty_list && !ANNOTATIONS.contains(&keyword.as_str()) {
+            shallow.insert(keyword.clone(), shallow_copy(keyword, value)?);
+        }
     }
     let shallow = Value::Object(shallow);
     let (name, result) = match draft {
@@ -120,7 +143,10 @@ fn shallow_copy<'a>(keyword: &str, value: &'a Value) -> Result<Value, Fault<'a>>
     };
     let names = |list: &'a [Value]| match list.iter().find(|name| !name.is_string()) {
         Some(other) => Err(Fault::at(other, format!("`{keyword}` must list strings"))),
-        None => Ok(Value::from(list)),
+        None => {
+            let distinct: BTreeSet<_> = list.iter().filter_map(Value::as_str).collect();
+            Ok(if distinct.len() == list.len() { list.into() } else { Value::from_iter(distinct) })
+        }
     };
     match (Shape::of(keyword), value) {
         (Shape::Schemas, Value::Array(items)) => items.iter().map(emptied).collect(),
@@ -130,6 +156,7 @@ fn shallow_copy<'a>(keyword: &str, value: &'a Value) -> Result<Value, Fault<'a>>
         }
         (Shape::SchemaMap, Value::Object(members)) => {
             let copy = |(name, member): (&String, &'a Value)| match member {
+                Value::Array(list) if list.is_empty() => Ok((name.clone(), json!([""]))),
                 Value::Array(list) => Ok((name.clone(), names(list)?)),
                 _ if keyword == "dependentRequired" => Ok((name.clone(), Value::Null)),
                 _ => Ok((name.clone(), emptied(member)?)),

@@ -4,13 +4,16 @@
 //! keyword can pay for it in advance. Once the steps are used up, every remaining subschema is
 //! skipped, and the caller discards the result. A step takes some tens of nanoseconds.
 
-use std::{cell::Cell, collections::BTreeSet};
+use std::{cell::Cell, collections::BTreeSet, sync::Arc};
 
-use jsonschema::{Keyword, ValidationError, ValidationOptions, paths::Location};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use jsonschema::{Keyword, ValidationError, ValidationOptions};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
 
-use super::{pattern::Cost, value::identity};
+use super::{
+    pattern::{Cost, Probe},
+    value::identity,
+};
 
 /// Takes a [`Price`], and matches if it could be paid.
 pub(super) const METER: &str = "ottla:meter";
@@ -43,19 +46,18 @@ fn pay(steps: u64) -> bool {
     STEPS.get() > 0
 }
 
-pub(super) fn with_keywords(options: ValidationOptions<'_>) -> ValidationOptions<'_> {
-    options.with_keyword(METER, compile::<Price>).with_keyword(ASSERT, compile::<Assertion>)
+pub(super) fn with_keywords(
+    options: ValidationOptions<'_>,
+    probes: Arc<[Probe]>,
+) -> ValidationOptions<'_> {
+    let options = options.with_keyword(METER, move |_, value, _| {
+        Ok(Box::new(Meter { price: read(value)?, probes: Arc::clone(&probes) }))
+    });
+    options.with_keyword(ASSERT, |_, value, _| Ok(Box::new(read::<Assertion>(value)?)))
 }
 
-fn compile<'a, K: for<'i> Keyword<'i> + for<'de> Deserialize<'de> + 'static>(
-    _parent: &'a Map<String, Value>,
-    value: &'a Value,
-    _location: Location,
-) -> Result<Box<dyn for<'i> Keyword<'i>>, ValidationError<'a>> {
-    match K::deserialize(value) {
-        Ok(keyword) => Ok(Box::new(keyword)),
-        Err(error) => Err(ValidationError::schema(error.to_string())),
-    }
+fn read<K: DeserializeOwned>(value: &Value) -> Result<K, ValidationError<'static>> {
+    K::deserialize(value).map_err(|error| ValidationError::schema(error.to_string()))
 }
 
 /// The work of one subschema's own keywords.
@@ -69,24 +71,31 @@ pub(super) struct Price {
     pub(super) visits_items: bool,
 }
 
-impl Price {
-    fn of(&self, instance: &Value) -> u64 {
-        let read = |cost: Cost, text: &str| {
-            cost.steps(text.len()).saturating_add(1 + text.len() as u64 / 64)
+struct Meter {
+    price: Price,
+    probes: Arc<[Probe]>,
+}
+
+impl Meter {
+    fn pay_for(&self, instance: &Value) -> bool {
+        let read = |cost: &Cost, text: &str| {
+            let steps = cost.measure(text, &self.probes, STEPS.get());
+            pay(steps.saturating_add(1 + text.len() as u64 / 64))
         };
-        let variable = match (instance, self.string, self.names) {
-            (Value::String(string), Some(cost), _) => read(cost, string),
-            (Value::Object(members), _, Some(cost)) => {
-                members.keys().map(|name| read(cost, name)).fold(0, u64::saturating_add)
+        let Price { fixed, string, names, visits_items } = &self.price;
+        pay(*fixed)
+            && match (instance, string, names) {
+                (Value::String(string), Some(cost), _) => read(cost, string),
+                (Value::Object(members), _, Some(cost)) => {
+                    members.keys().all(|name| read(cost, name))
+                }
+                (Value::Array(items), ..) if *visits_items => pay(items.len() as u64),
+                _ => true,
             }
-            (Value::Array(items), ..) if self.visits_items => items.len() as u64,
-            _ => 0,
-        };
-        variable.saturating_add(self.fixed)
     }
 }
 
-impl<'i> Keyword<'i> for Price {
+impl<'i> Keyword<'i> for Meter {
     fn validate(&self, instance: &'i Value) -> Result<(), ValidationError<'i>> {
         self.is_valid(instance).then_some(()).ok_or_else(|| ValidationError::custom("out of steps"))
     }
@@ -96,7 +105,7 @@ impl<'i> Keyword<'i> for Price {
             return false;
         }
         let has_stack = stacker::remaining_stack().is_none_or(|left| left > STACK_RESERVE);
-        pay(if has_stack { self.of(instance) } else { u64::MAX })
+        if has_stack { self.pay_for(instance) } else { pay(u64::MAX) }
     }
 }
 

@@ -2,7 +2,10 @@
 //!
 //! A schema uses the linear-time engine unless one of its patterns needs backtracking.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock},
+};
 
 use jsonschema::{Draft, PatternCache, PatternOptions, ValidationOptions};
 use serde::{Deserialize, Serialize};
@@ -23,47 +26,92 @@ const TOTAL_BYTES: usize = 64 << 20;
 const AUTOMATON_BYTES: usize = 10 << 20;
 /// The backtracking steps of one match.
 const BACKTRACKS: u64 = 10_000;
+/// The lower limits within which most matches finish.
+const PROBED_BACKTRACKS: [u64; 2] = [32, 512];
 
 /// What matching a text against some patterns may cost.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Cost {
     /// The automaton states that can be active at the same time.
     states: u64,
-    /// The patterns that backtrack.
-    backtracking: u64,
+    /// The patterns that backtrack, as indexes into [`Patterns::probes`].
+    backtracking: Vec<usize>,
 }
 
 impl Cost {
-    pub(super) fn plus(self, other: Self) -> Self {
-        Self {
-            states: self.states.saturating_add(other.states),
-            backtracking: self.backtracking + other.backtracking,
-        }
+    pub(super) fn plus(mut self, other: &Self) -> Self {
+        self.states = self.states.saturating_add(other.states);
+        self.backtracking.extend(&other.backtracking);
+        self
     }
 
-    /// The steps for a text of this length.
-    pub(super) fn steps(self, bytes: usize) -> u64 {
+    /// The most steps for a text of this length.
+    pub(super) fn steps(&self, bytes: usize) -> u64 {
+        self.steps_with(bytes, self.backtracking.len() as u64 * BACKTRACKS)
+    }
+
+    /// The steps for this text, which are at most [`Self::steps`]. Measures nothing if even a match
+    /// without backtracking needs `available` steps.
+    pub(super) fn measure(&self, text: &str, probes: &[Probe], available: u64) -> u64 {
+        let mut backtracks = 0;
+        for index in &self.backtracking {
+            if self.steps_with(text.len(), backtracks) >= available {
+                break;
+            }
+            backtracks += probes[*index].backtracks(text);
+        }
+        self.steps_with(text.len(), backtracks)
+    }
+
+    fn steps_with(&self, bytes: usize, backtracks: u64) -> u64 {
         let bytes = bytes as u64 + 1;
-        let backtracks = self.backtracking * BACKTRACKS / 4;
-        (self.states.saturating_mul(bytes) / 8).saturating_add(backtracks * (1 + bytes / 64))
+        (self.states.saturating_mul(bytes) / 8).saturating_add(backtracks / 4 * (1 + bytes / 64))
+    }
+}
+
+/// Finds out how much a pattern backtracks on a text. The engine reports only whether a match
+/// exceeds its limit, so this tries lower limits first.
+pub(super) struct Probe {
+    source: String,
+    automaton_bytes: usize,
+    /// One for each of [`PROBED_BACKTRACKS`], compiled on first use.
+    matchers: [OnceLock<Option<jsonschema::Validator>>; 2],
+}
+
+impl Probe {
+    /// A bound on the backtracking of this probe and of the match that follows it.
+    fn backtracks(&self, text: &str) -> u64 {
+        let finishes = |(limit, matcher): &(u64, &OnceLock<_>)| {
+            let matcher: &Option<_> = matcher.get_or_init(|| {
+                matcher_for(&engine_options(Some(*limit), self.automaton_bytes), &self.source)
+            });
+            matcher.as_ref().is_some_and(|matcher| matches(matcher, text).is_some())
+        };
+        let lowest = PROBED_BACKTRACKS.into_iter().zip(&self.matchers).find(finishes);
+        lowest.map_or(BACKTRACKS, |(limit, _)| 2 * limit)
     }
 }
 
 pub(super) struct Pattern {
     pub(super) cost: Cost,
+    /// The pattern in a spelling that the engine accepts. No two patterns have the same.
+    pub(super) source: String,
     matcher: jsonschema::Validator,
 }
 
 impl Pattern {
     /// Returns `None` if the match exceeds the limit on backtracking.
     pub(super) fn matches(&self, text: &str) -> Option<bool> {
-        match self.matcher.validate(&Value::from(text)) {
-            Ok(()) => Some(true),
-            Err(error) => {
-                let kind = error.kind();
-                matches!(kind, jsonschema::error::ValidationErrorKind::Pattern { .. })
-                    .then_some(false)
-            }
+        matches(&self.matcher, text)
+    }
+}
+
+fn matches(matcher: &jsonschema::Validator, text: &str) -> Option<bool> {
+    match matcher.validate(&Value::from(text)) {
+        Ok(()) => Some(true),
+        Err(error) => {
+            let kind = error.kind();
+            matches!(kind, jsonschema::error::ValidationErrorKind::Pattern { .. }).then_some(false)
         }
     }
 }
@@ -73,6 +121,7 @@ pub(super) struct Patterns {
     cache: PatternCache,
     automaton_bytes: usize,
     pub(super) backtracking: bool,
+    pub(super) probes: Arc<[Probe]>,
 }
 
 impl Patterns {
@@ -97,21 +146,35 @@ impl Patterns {
             cache: PatternCache::new(),
             automaton_bytes: AUTOMATON_BYTES.min(TOTAL_BYTES / automata.max(1)),
             backtracking: false,
+            probes: Arc::new([]),
         };
         let needs_backtracking =
             |(text, scan): &(&str, Scan)| scan.assertions > 0 && patterns.matcher(text).is_none();
         patterns.backtracking = scans.iter().any(needs_backtracking);
+        let mut sources: BTreeSet<_> = places.keys().map(|text| (*text).to_owned()).collect();
+        let (automaton_bytes, mut probes) = (patterns.automaton_bytes, Vec::new());
         for (text, scan) in scans {
-            let matcher = patterns.matcher(text).ok_or_else(|| {
-                let limit = patterns.automaton_bytes;
+            let as_written = patterns.matcher(text).map(|matcher| (text.to_owned(), matcher));
+            let compiled = as_written.or_else(|| {
+                let mut source = with_literal_hyphens(text)?;
+                while !sources.insert(source.clone()) {
+                    source.push_str("(?:)");
+                }
+                patterns.matcher(&source).map(|matcher| (source, matcher))
+            });
+            let (source, matcher) = compiled.ok_or_else(|| {
                 let problem = "is not a regular expression, or compiles to more than";
-                fault(text, &format!("{problem} {limit} bytes; correct or simplify it"))
+                fault(text, &format!("{problem} {automaton_bytes} bytes; correct or simplify it"))
             })?;
-            let backtracking = u64::from(patterns.backtracking && scan.assertions > 0);
-            let cost = Cost { states: scan.states, backtracking };
-            patterns.compiled.insert(text.to_owned(), Pattern { cost, matcher });
+            let mut cost = Cost { states: scan.states, backtracking: Vec::new() };
+            if patterns.backtracking && scan.assertions > 0 {
+                cost.backtracking.push(probes.len());
+                let (source, matchers) = (source.clone(), Default::default());
+                probes.push(Probe { source, automaton_bytes, matchers });
+            }
+            patterns.compiled.insert(text.to_owned(), Pattern { cost, source, matcher });
         }
-        Ok(patterns)
+        Ok(Self { probes: probes.into(), ..patterns })
     }
 
     /// A pattern of this schema.
@@ -121,20 +184,62 @@ impl Patterns {
 
     /// Options for a validator that shares the compiled patterns.
     pub(super) fn options(&self) -> ValidationOptions<'static> {
-        let options = jsonschema::options().with_draft(Draft::Draft202012).offline();
-        let options = options.with_pattern_cache(self.cache.clone());
-        let (size, cache_size) = (self.automaton_bytes, self.automaton_bytes.min(2 << 20));
-        if self.backtracking {
-            let engine = PatternOptions::fancy_regex().backtrack_limit(BACKTRACKS as usize);
-            options.with_pattern_options(engine.size_limit(size).dfa_size_limit(cache_size))
-        } else {
-            let engine = PatternOptions::regex();
-            options.with_pattern_options(engine.size_limit(size).dfa_size_limit(cache_size))
-        }
+        let options = engine_options(self.backtracking.then_some(BACKTRACKS), self.automaton_bytes);
+        options.with_pattern_cache(self.cache.clone())
     }
 
     fn matcher(&self, text: &str) -> Option<jsonschema::Validator> {
-        self.options().build(&json!({ "pattern": text })).ok()
+        matcher_for(&self.options(), text)
+    }
+}
+
+/// Without a limit on `backtracks`, this selects the linear-time engine.
+fn engine_options(backtracks: Option<u64>, size: usize) -> ValidationOptions<'static> {
+    let options = jsonschema::options().with_draft(Draft::Draft202012).offline();
+    let cache_size = size.min(2 << 20);
+    if let Some(limit) = backtracks {
+        let engine = PatternOptions::fancy_regex().backtrack_limit(limit as usize);
+        options.with_pattern_options(engine.size_limit(size).dfa_size_limit(cache_size))
+    } else {
+        let engine = PatternOptions::regex();
+        options.with_pattern_options(engine.size_limit(size).dfa_size_limit(cache_size))
+    }
+}
+
+fn matcher_for(options: &ValidationOptions<'_>, text: &str) -> Option<jsonschema::Validator> {
+    options.build(&json!({ "pattern": text })).ok()
+}
+
+/// Escapes each hyphen that joins a class such as `\w` to its neighbour, as in `[\w-.]`. It cannot
+/// form a range, so ECMA-262's Annex B reads it as a character. `None` if the pattern has none.
+fn with_literal_hyphens(pattern: &str) -> Option<String> {
+    let starts_with_class = |text: &str| {
+        let escaped = text.strip_prefix('\\');
+        escaped.is_some_and(|name| name.starts_with(['d', 'D', 's', 'S', 'w', 'W', 'p', 'P']))
+    };
+    let (mut out, mut rest) = (String::new(), pattern);
+    let (mut in_brackets, mut after_class) = (false, false);
+    loop {
+        let atom = rest;
+        match take_character(&mut rest) {
+            None => return (out != pattern).then_some(out),
+            Some('-') if in_brackets && (after_class || starts_with_class(rest)) => {
+                out.push_str(r"\x2D");
+                after_class = false;
+                continue;
+            }
+            Some('\\') => {
+                let is_property = matches!(take_character(&mut rest), Some('p' | 'P'));
+                if is_property && rest.starts_with('{') {
+                    rest = rest.split_once('}').map_or("", |(_, after)| after);
+                }
+            }
+            Some('[') => in_brackets = true,
+            Some(']') => in_brackets = false,
+            Some(_) => {}
+        }
+        out.push_str(&atom[..atom.len() - rest.len()]);
+        after_class = starts_with_class(atom);
     }
 }
 

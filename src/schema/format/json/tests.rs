@@ -163,6 +163,56 @@ fn each_draft_has_its_own_keywords() {
 }
 
 #[test]
+fn harmless_breaches_of_the_meta_schema_are_accepted() {
+    let cases = [
+        (json!({ "$schema": DRAFT_4, "type": "object", "required": [] }), json!({}), json!(1)),
+        (
+            json!({ "$schema": DRAFT_4, "type": "object", "dependencies": { "a": [] } }),
+            json!({ "a": 1 }),
+            json!(1),
+        ),
+        (json!({ "required": ["a", "a"] }), json!({ "a": 1 }), json!({})),
+        (json!({ "type": ["null", "null"] }), json!(null), json!(1)),
+        (json!({ "type": "string", "examples": "a", "title": 1 }), json!("a"), json!(1)),
+    ];
+    for (schema, valid, invalid) in cases {
+        let parsed = parse(&schema);
+        assert!(accepts(&parsed, &valid) && !accepts(&parsed, &invalid), "{schema}");
+    }
+}
+
+#[test]
+fn a_hyphen_beside_a_class_is_a_character() {
+    for pattern in [r"^[\w-.]+$", r"^[.-\w]+$", r"^(?!x)[\d-\p{L}.]+$", r"^[a-c\s-.1]+$"] {
+        let schema = parse(&json!({ "pattern": pattern }));
+        assert!(accepts(&schema, &json!("b-1.")) && !accepts(&schema, &json!("a/")), "{pattern}");
+    }
+    let names = json!({ r"^[\w-.]$": { "minimum": 1 }, r"^[\w\x2D.]$": { "maximum": 1 } });
+    let schema = parse(&json!({ "patternProperties": names }));
+    assert_eq!([0, 1, 2].map(|n| accepts(&schema, &json!({ "-": n }))), [false, true, false]);
+    assert_rejected(&json!({ "pattern": r"[\w-.z-a]" }), "not a regular expression");
+}
+
+#[test]
+fn a_pattern_is_charged_for_the_backtracking_that_it_needs() {
+    for pattern in ["^(?!tmp)", "^((?!tmp).)*$", r"^(?=.*\d)(?!.*tmp).{2,}$", r"\bname"] {
+        let list =
+            parse(&json!({ "type": "array", "items": { "type": "string", "pattern": pattern } }));
+        let map =
+            parse(&json!({ "patternProperties": { pattern: {} }, "additionalProperties": false }));
+        for count in [25, 5_000] {
+            let mut names: Vec<_> = (0..count).map(|n| format!("name{n}")).collect();
+            let members = |names: &[String]| names.iter().map(|name| (name.as_str(), 1)).collect();
+            assert!(accepts(&list, &json!(names)) && accepts(&map, &members(&names)), "{pattern}");
+            names.push("tmp".into());
+            let error = list.encode(&json!(names), None).unwrap_err();
+            assert!(error.message.starts_with(&format!("#/{count}: ")), "{error}");
+            assert!(!accepts(&map, &members(&names)), "{pattern}");
+        }
+    }
+}
+
+#[test]
 fn references_resolve_by_name_uri_and_fragment() {
     let target = json!({
         "$id": "https://example.com/ids/target.json",
@@ -342,7 +392,9 @@ fn patterns_have_bounded_size_and_work() {
     let backtracking = json!({ "pattern": "^(a|aa)+\\1(?<!a)$" });
     assert!(!accepts(&parse(&backtracking), &json!("a".repeat(60))));
     assert!(!accepts(&parse(&json!({ "not": backtracking })), &json!("a".repeat(60))));
-    assert_exceeds_limit(&json!({ "items": { "pattern": "(a)\\1" } }), &json!(vec!["aa"; 1_000]));
+    let each = json!({ "items": { "not": { "pattern": "^(a|aa)+\\1b" } } });
+    assert!(accepts(&parse(&each), &json!(vec!["a".repeat(14); 3])));
+    assert_exceeds_limit(&each, &json!(vec!["a".repeat(14); 1_000]));
     assert_rejected(&json!({ "pattern": "((a{1000}){1000}){1000}" }), "compiles to more than");
     assert_rejected(&json!({ "pattern": "a".repeat(9_000) }), "longer than");
     assert_rejected(&json!({ "pattern": "(a)\\g<1>" }), "pattern");

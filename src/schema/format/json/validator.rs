@@ -35,7 +35,8 @@ impl Validator {
             let id = generator.pending.pop()?;
             Some((id, generator.definition(&graph[id], false)))
         });
-        let options = meter::with_keywords(graph.patterns.options());
+        let options =
+            meter::with_keywords(graph.patterns.options(), Arc::clone(&graph.patterns.probes));
         let subschemas = Subschemas::compile(options, graph.patterns.backtracking, definitions);
         let subschemas = subschemas.map_err(|error| {
             PayloadError::new(format!("cannot compile the schema: {}", excerpt(error)))
@@ -116,6 +117,7 @@ impl Generator<'_> {
         }
         let mut keywords = Keywords::default();
         scalar_keywords(node, &mut keywords);
+        keywords.set("pattern", node.pattern.as_ref().map(|pattern| self.source(pattern)));
         self.container_keywords(node, &mut keywords);
         keywords.set("dependentSchemas", self.map(&node.dependencies, inline));
         keywords.set("allOf", Some(self.conjuncts(node, inline)).filter(|all| !all.is_empty()));
@@ -143,7 +145,9 @@ impl Generator<'_> {
             keywords.set_count("minContains", "maxContains", node.contains_count);
         }
         keywords.set("properties", self.map(&node.properties, false));
-        keywords.set("patternProperties", self.map(&node.pattern_properties, false));
+        let patterns = node.pattern_properties.iter();
+        let patterns = patterns.map(|(pattern, id)| (self.source(pattern), *id)).collect();
+        keywords.set("patternProperties", self.map(&patterns, false));
         let required: Vec<_> = node.required.iter().map(String::as_str).collect();
         keywords.set("required", Some(required).filter(|names| !names.is_empty()));
         keywords.set_count("minProperties", "maxProperties", node.property_count);
@@ -182,8 +186,12 @@ impl Generator<'_> {
         all
     }
 
+    fn source(&self, pattern: &str) -> String {
+        self.graph.patterns.get(pattern).source.clone()
+    }
+
     fn price(&self, node: &Node) -> Price {
-        let cost = |pattern: &String| self.graph.patterns.get(pattern).cost;
+        let cost = |pattern: &String| &self.graph.patterns.get(pattern).cost;
         let reads_string = node.pattern.is_some() || node.length != Count::default();
         let for_all_members =
             node.additional_properties.or(node.property_names).or(node.unevaluated_properties);
@@ -195,7 +203,8 @@ impl Generator<'_> {
         let entries = required + node.prefix_items.len() + node.in_place().count();
         Price {
             fixed: 2 + entries as u64 / 2,
-            string: reads_string.then(|| node.pattern.as_ref().map(cost).unwrap_or_default()),
+            string: reads_string
+                .then(|| node.pattern.as_ref().map(cost).cloned().unwrap_or_default()),
             names: visits_members.then_some(names),
             visits_items: node.items.or(node.contains).or(node.unevaluated_items).is_some(),
         }
@@ -215,5 +224,4 @@ fn scalar_keywords(node: &Node, keywords: &mut Keywords) {
     }
     keywords.set("multipleOf", node.multiple_of.clone());
     keywords.set_count("minLength", "maxLength", node.length);
-    keywords.set("pattern", node.pattern.as_deref());
 }
