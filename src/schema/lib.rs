@@ -4,5 +4,8 @@
 pub mod client;
 pub mod error;
 pub mod format;
+pub mod quoted;
 pub mod subject;
 pub mod wire;
+
+pub use format::contract::{Tags, has_field, lenient_incompatibilities, retag};

@@ -13,6 +13,7 @@ pub struct Reference {
     pub name: String,
     /// Relative to the context of the schema that has the reference.
     pub subject: String,
+    #[serde(deserialize_with = "crate::quoted::deserialize")]
     pub version: i32,
 }
 

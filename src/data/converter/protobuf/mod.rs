@@ -13,7 +13,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_schema::format::Format;
 use prost::encoding::WireType;
-use prost_reflect::MessageDescriptor;
 
 use super::{
     avro::write_long,
@@ -97,7 +96,7 @@ impl Mapping for Options {
     }
 
     fn codec(&self, parsed: &Arc<Parsed>, indexes: &[usize]) -> Result<Arc<dyn Codec>> {
-        let descriptor = message_at(parsed, indexes)
+        let descriptor = (parsed.schema.message(indexes))
             .ok_or_else(|| Error::data("the message indexes select no message of the schema"))?;
         let (schema, root) = parse::parse(&descriptor, *self)?;
         let mut prefix = Vec::new();
@@ -126,12 +125,6 @@ impl Mapping for Options {
         let mut messages = parsed.schema.descriptor().into_iter().flat_map(|file| file.messages());
         vec![messages.position(|message| Some(message.name()) == name).unwrap_or(0)]
     }
-}
-
-fn message_at(parsed: &Parsed, indexes: &[usize]) -> Option<MessageDescriptor> {
-    let (first, nested) = indexes.split_first()?;
-    let top = parsed.schema.descriptor()?.messages().nth(*first)?;
-    nested.iter().try_fold(top, |message, index| message.child_messages().nth(*index))
 }
 
 struct ProtobufCodec {

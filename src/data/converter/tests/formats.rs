@@ -180,9 +180,10 @@ async fn protobuf_oneofs_enums_maps_and_well_known_types() {
     }
     let written = converter.serialize("t", &data).await.unwrap();
     assert_eq!(converter.deserialize("t", written).await, Ok(data));
-    // Other.Inner, with an unknown field, and with a message in two parts.
-    let data = read(&mut converter, b"\x04\x00\x02\x78\x01\x12\x02\x08\x01\x12\x02\x10\x02").await;
+    // Other.Inner, which follows a map, with an unknown field, and with a message in two parts.
+    let data = read(&mut converter, b"\x04\x00\x00\x78\x01\x12\x02\x08\x01\x12\x02\x10\x02").await;
     assert_eq!(plain(&data.unwrap()), r#"{"s":"","p":{"a":1,"b":2}}"#);
+    assert_data_error(read(&mut converter, b"\x04\x00\x02").await, "select no message");
     assert_data_error(read(&mut converter, b"\x02\x08").await, "select no message");
 }
 

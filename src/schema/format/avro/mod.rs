@@ -22,6 +22,7 @@ mod names;
 mod parse;
 mod print;
 mod syntax;
+mod tags;
 #[cfg(test)]
 mod tests;
 
@@ -60,12 +61,22 @@ impl AvroSchema {
         self.violation.clone().map_or(Ok(()), Err)
     }
 
+    pub(super) fn has_field(&self, name: &str) -> bool {
+        let root = &self.graph[self.graph.root].kind;
+        matches!(root, model::Kind::Record(record) if record.fields.contains_key(name))
+    }
+
     pub(super) fn canonical(&self) -> &str {
         &self.canonical
     }
 
     pub(super) fn normalized(&self) -> String {
         print::print(&self.graph, Style::Normalized)
+    }
+
+    pub(super) fn lookup_text(&self, normalize: bool) -> Option<String> {
+        let style = if normalize { Style::ResolvedNormalized } else { Style::Resolved };
+        Some(print::print(&self.graph, style))
     }
 
     pub(super) fn formatted(&self, format: &str) -> Option<String> {

@@ -18,6 +18,8 @@ pub(super) enum Style {
     Normalized,
     /// Types of referenced schemas are defined in place.
     Resolved,
+    /// Both resolved and normalized.
+    ResolvedNormalized,
 }
 
 pub(super) fn print(graph: &Graph, style: Style) -> String {
@@ -85,8 +87,9 @@ impl<'a> Printer<'a> {
     fn start_type(&mut self, id: TypeId, enclosing: &'a str) {
         let current = &self.graph[id];
         let named = current.named.as_deref();
+        let is_resolved = matches!(self.style, Style::Resolved | Style::ResolvedNormalized);
         if let Some(named) = named
-            && (self.defined[id.0] || (named.imported && self.style != Style::Resolved))
+            && (self.defined[id.0] || (named.imported && !is_resolved))
         {
             return self.string(name_in(&named.name, enclosing));
         }
@@ -194,7 +197,7 @@ impl<'a> Printer<'a> {
 
     fn ordered<T>(&self, items: impl IntoIterator<Item = T>, key: fn(&T) -> &str) -> Vec<T> {
         let mut items: Vec<T> = items.into_iter().collect();
-        if self.style == Style::Normalized {
+        if matches!(self.style, Style::Normalized | Style::ResolvedNormalized) {
             items.sort_by(|a, b| key(a).cmp(key(b)));
         }
         items

@@ -61,6 +61,10 @@ impl JsonSchema {
         text::normalized(&self.canonical)
     }
 
+    pub(super) fn lookup_text(&self, _normalize: bool) -> Option<String> {
+        None
+    }
+
     pub(super) fn formatted(&self, _format: &str) -> Option<String> {
         None
     }
@@ -70,7 +74,17 @@ impl JsonSchema {
     }
 
     pub(super) fn incompatibilities(&self, writer: &Self) -> Vec<Incompatibility> {
-        compatibility::check(&self.graph, &writer.graph)
+        compatibility::check(&self.graph, &writer.graph, false)
+    }
+
+    pub(super) fn lenient_incompatibilities(&self, writer: &Self) -> Vec<Incompatibility> {
+        compatibility::check(&self.graph, &writer.graph, true)
+    }
+
+    pub(super) fn has_field(&self, name: &str) -> bool {
+        let root = &self.graph[self.graph.root];
+        let mut parts = root.conjuncts().map(|id| &self.graph[id]).chain([root]);
+        parts.any(|part| part.properties.contains_key(name))
     }
 
     pub(super) fn validate(&self, payload: &[u8]) -> Result<(), PayloadError> {

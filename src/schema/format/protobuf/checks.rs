@@ -18,17 +18,18 @@ const EXTENSIONS: usize = 2_000;
 /// The numbers of the fields of `descriptor.proto`, which form the path to a declaration.
 pub(super) mod tag {
     pub(in crate::format) const FILE_IMPORT: i32 = 3;
-    pub(super) const FILE_MESSAGE: i32 = 4;
-    pub(super) const FILE_ENUM: i32 = 5;
-    pub(super) const FILE_SERVICE: i32 = 6;
-    pub(super) const FILE_EXTENSION: i32 = 7;
-    pub(super) const MESSAGE_FIELD: i32 = 2;
-    pub(super) const MESSAGE_NESTED: i32 = 3;
-    pub(super) const MESSAGE_ENUM: i32 = 4;
-    pub(super) const MESSAGE_EXTENSION: i32 = 6;
-    pub(super) const MESSAGE_ONEOF: i32 = 8;
-    pub(super) const ENUM_VALUE: i32 = 2;
-    pub(super) const SERVICE_METHOD: i32 = 2;
+    pub(in crate::format) const FILE_MESSAGE: i32 = 4;
+    pub(in crate::format) const FILE_ENUM: i32 = 5;
+    pub(in crate::format) const FILE_SERVICE: i32 = 6;
+    pub(in crate::format) const FILE_EXTENSION: i32 = 7;
+    pub(in crate::format) const MESSAGE_FIELD: i32 = 2;
+    pub(in crate::format) const MESSAGE_NESTED: i32 = 3;
+    pub(in crate::format) const MESSAGE_ENUM: i32 = 4;
+    pub(in crate::format) const MESSAGE_RANGE: i32 = 5;
+    pub(in crate::format) const MESSAGE_EXTENSION: i32 = 6;
+    pub(in crate::format) const MESSAGE_ONEOF: i32 = 8;
+    pub(in crate::format) const ENUM_VALUE: i32 = 2;
+    pub(in crate::format) const SERVICE_METHOD: i32 = 2;
 }
 
 /// An error in the declaration at a path of `SourceCodeInfo`.

@@ -7,10 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost_reflect::{FileDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 
-use super::field::{Field, type_name};
+use super::{
+    compile::ROOT,
+    field::{Field, type_name},
+};
 use crate::format::{Incompatibility, limits};
 
-/// The fields that one check compares. Only maps that become messages make it more than linear.
+/// The fields that one check compares. Only types that change their name make it more than linear.
 const WORK: usize = 5_000_000;
 
 pub(super) fn check(reader: &FileDescriptor, writer: &FileDescriptor) -> Vec<Incompatibility> {
@@ -119,7 +122,7 @@ impl Check {
             _ if reader.is_group() != writer.is_group() => "FIELD_KIND_CHANGED",
             (Kind::Message(ours), Kind::Message(theirs)) => {
                 // The name of a map's entry type follows the field's name, and is not in the data.
-                if reader.is_map() || writer.is_map() || ours.full_name() == theirs.full_name() {
+                if reader.is_map() || writer.is_map() || is_same_type(&ours, &theirs) {
                     return self.enqueue(ours, theirs);
                 }
                 "FIELD_NAMED_TYPE_CHANGED"
@@ -161,7 +164,8 @@ impl Check {
         }
     }
 
-    /// A `oneof` that lacks one of the writer's cases reads that case as not set.
+    /// A `oneof` that lacks one of the writer's cases reads that case as not set. A field that only
+    /// moves out of it is still read.
     fn shrunk_oneofs(&mut self, pair: &Pair, ours: &Fields) {
         let by_name: BTreeMap<_, _> =
             declared_oneofs(&pair.reader).map(|oneof| (oneof.name().to_owned(), oneof)).collect();
@@ -172,7 +176,7 @@ impl Check {
                 continue;
             };
             for field in oneof.fields() {
-                if oneof_of(field.number()).as_ref() != Some(&successor) {
+                if !ours.contains_key(&field.number()) {
                     let (name, case) = (successor.name(), field.name());
                     let description =
                         format!("the reader's oneof '{name}' lacks the writer's field '{case}'");
@@ -182,6 +186,16 @@ impl Check {
             }
         }
     }
+}
+
+/// An imported message may move to another package, because its name is not in the data.
+fn is_same_type(ours: &MessageDescriptor, theirs: &MessageDescriptor) -> bool {
+    let imported_name = |message: &MessageDescriptor| {
+        let name = message.full_name().strip_prefix(message.package_name())?;
+        (message.parent_file().name() != ROOT).then(|| name.trim_start_matches('.').to_owned())
+    };
+    ours.full_name() == theirs.full_name()
+        || imported_name(ours).is_some_and(|name| Some(name) == imported_name(theirs))
 }
 
 fn declared_oneofs(message: &MessageDescriptor) -> impl Iterator<Item = OneofDescriptor> {

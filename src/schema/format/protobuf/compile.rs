@@ -11,19 +11,23 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use prost::Message;
 use prost_reflect::{DescriptorPool, FileDescriptor, ReflectMessage};
-use prost_types::{FileDescriptorProto, source_code_info::Location};
+use prost_types::{
+    DescriptorProto, FileDescriptorProto, MessageOptions, source_code_info::Location,
+};
 
 use super::{
     builtin,
     checks::{self, Problem, Size, tag},
+    maps::Shorthand,
     scan::{self, error_at},
+    undeclared::{self, Undeclared},
     validate::{Budget, Validator},
     wire,
 };
 use crate::format::{Dependency, SchemaError, limits, without_bom};
 
 /// The name of the schema's own file in the pool.
-const ROOT: &str = "<schema>";
+pub(super) const ROOT: &str = "<schema>";
 /// The name of the schema's own file in `format=serialized`. Clients replace it.
 const SERIALIZED_NAME: &str = "default";
 /// The fields of `FileDescriptorProto` with its name, its imports and its source positions.
@@ -47,10 +51,15 @@ pub(super) struct Import {
 }
 
 /// A linked schema.
+#[derive(Clone)]
 pub(super) struct Compiled {
     pub(super) file: FileDescriptor,
     /// As declared. The imports of `file` are flattened.
     pub(super) imports: Vec<Import>,
+    pub(super) shorthand: Shorthand,
+    pub(super) undeclared: Undeclared,
+    /// Whether the source was a descriptor.
+    pub(super) was_encoded: bool,
 }
 
 impl Compiled {
@@ -67,7 +76,14 @@ impl Compiled {
             weak_dependency: indexes(ImportKind::Weak),
             ..Default::default()
         };
-        with_header(&header, &self.file.encode_to_vec())
+        with_header(&header, &self.shorthand.encode(&self.file))
+    }
+
+    /// The same file with all maps as `map<>`, or with all of them counted in message indexes.
+    /// Returns `None` if that changes nothing.
+    pub(super) fn respelled(&self, uses_shorthand: bool) -> Option<Self> {
+        let shorthand = Shorthand::of(&self.file, |_| uses_shorthand);
+        (shorthand != self.shorthand).then(|| Self { shorthand, ..self.clone() })
     }
 
     /// The full names of the file's messages, each parent before its children.
@@ -89,11 +105,22 @@ pub(super) fn compile(text: &str, dependencies: &[Dependency]) -> Result<Compile
         exports: BTreeMap::new(),
         chain: Vec::new(),
         total: Size::default(),
+        missing: None,
     };
-    let imports = linker.link(ROOT, Source::parse(text)?)?;
+    let source = Source::parse(text)?;
+    let was_encoded = source.encoded.is_some();
+    // The parser sets this option for `map<>`. If the text has it, it is not interpreted yet.
+    let is_generated = |message: &DescriptorProto| {
+        !was_encoded && message.options.as_ref().is_some_and(MessageOptions::map_entry)
+    };
+    let messages = undeclared::messages(&source.descriptor).into_iter();
+    let generated: BTreeSet<_> =
+        messages.filter_map(|(name, message)| is_generated(message).then_some(name)).collect();
+    let (imports, undeclared) = linker.link(ROOT, source)?;
     let file = linker.pool.get_file_by_name(ROOT);
     let file = file.ok_or_else(|| SchemaError::new("the schema is missing after linking"))?;
-    Ok(Compiled { file, imports })
+    let shorthand = Shorthand::of(&file, |name| generated.contains(name));
+    Ok(Compiled { file, imports, shorthand, undeclared, was_encoded })
 }
 
 /// One parsed file.
@@ -154,7 +181,8 @@ impl<'a> Source<'a> {
 
     fn from_encoded(encoded: Vec<u8>) -> Result<Self, SchemaError> {
         static DESCRIPTORS: LazyLock<Validator> = LazyLock::new(|| {
-            Validator::new(&FileDescriptorProto::default().descriptor().parent_file())
+            let file = FileDescriptorProto::default().descriptor().parent_file();
+            Validator::new(&file, &Shorthand::default())
         });
         let invalid = |cause: &dyn std::fmt::Display| {
             SchemaError::new(format!("the base64 text is not a valid FileDescriptorProto: {cause}"))
@@ -223,15 +251,12 @@ fn as_base64(text: &str) -> Option<Vec<u8>> {
 fn with_header(header: &FileDescriptorProto, encoded: &[u8]) -> Vec<u8> {
     let mut output = header.encode_to_vec();
     let mut reader = wire::Reader(encoded);
-    loop {
-        let start = reader.0;
-        let Ok(tag) = reader.tag().and_then(|tag| reader.skip(tag, 0).map(|()| tag)) else {
-            return output;
-        };
-        if !HEADER_FIELDS.contains(&tag.number) {
-            output.extend_from_slice(&start[..start.len() - reader.0.len()]);
+    while let Some((number, field)) = reader.field() {
+        if !HEADER_FIELDS.contains(&number) {
+            output.extend_from_slice(field);
         }
     }
+    output
 }
 
 pub(super) fn shorten(message: &str) -> String {
@@ -250,14 +275,20 @@ struct Linker<'a> {
     chain: Vec<String>,
     /// Of all linked files.
     total: Size,
+    /// The first import that was not found. That is an error only if a type of it is used.
+    missing: Option<String>,
 }
 
 impl Linker<'_> {
-    /// Adds a file to the pool after its imports, and returns those.
+    /// Adds a file to the pool after its imports, and returns those and its undeclared options.
     ///
     /// The pool gets every visible file as a plain import. Its own handling of `import public`
     /// misses indirect files and can take exponential time.
-    fn link(&mut self, name: &str, mut source: Source<'_>) -> Result<Vec<Import>, SchemaError> {
+    fn link(
+        &mut self,
+        name: &str,
+        mut source: Source<'_>,
+    ) -> Result<(Vec<Import>, Undeclared), SchemaError> {
         let size = checks::check(&mut source.descriptor)
             .map_err(|Problem { message, path }| source.spans.error(&path, message))?;
         let imports = source.imports();
@@ -276,12 +307,33 @@ impl Linker<'_> {
                 exported.extend(files);
             }
         }
+        self.import_confluent_options(&mut source, &mut visible).map_err(SchemaError::new)?;
         self.chain.pop();
         self.charge_options(&source, &size)?;
+        let undeclared = undeclared::take(&mut source.descriptor, &self.pool, &visible);
         exported.insert(self.pool.files().len());
         self.add(name, source, &visible)?;
         self.exports.insert(name.to_owned(), exported);
-        Ok(imports)
+        Ok((imports, undeclared))
+    }
+
+    /// Confluent's converter uses these options without an import.
+    fn import_confluent_options(
+        &mut self,
+        source: &mut Source<'_>,
+        visible: &mut BTreeSet<usize>,
+    ) -> Result<(), String> {
+        if source.descriptor.package() == "confluent" {
+            return Ok(());
+        }
+        for name in undeclared::confluent_options(&mut source.descriptor) {
+            if self.pool.get_extension_by_name(name).is_none() {
+                self.import("confluent/meta.proto")?;
+            }
+            let option = self.pool.get_extension_by_name(name);
+            visible.extend(option.map(|option| option.parent_file().index()));
+        }
+        Ok(())
     }
 
     fn charge_options(&mut self, source: &Source<'_>, size: &Size) -> Result<(), SchemaError> {
@@ -319,7 +371,15 @@ impl Linker<'_> {
                 ..source.descriptor
             })
         };
-        added.map_err(|error| source.spans.error(error.path().unwrap_or_default(), &error))
+        added.map_err(|error| {
+            let mut error = source.spans.error(error.path().unwrap_or_default(), &error);
+            if let Some(path) = &self.missing {
+                let path = shorten(path);
+                error.message +=
+                    &format!("; the import {path:?} is not found; add a reference of that name");
+            }
+            error
+        })
     }
 
     fn import(&mut self, path: &str) -> Result<(), String> {
@@ -339,7 +399,8 @@ impl Linker<'_> {
         } else if let Some(text) = self.dependencies.get(path).copied().or(common.as_deref()) {
             Source::parse(without_bom(text))
         } else {
-            return Err(format!("the import {path:?} is not found; add a reference of that name"));
+            self.missing.get_or_insert_with(|| path.to_owned());
+            return Ok(());
         };
         match source.and_then(|source| self.link(path, source)) {
             Ok(_) => Ok(()),

@@ -59,6 +59,27 @@ impl Field {
             Self::Extension(_) => None,
         }
     }
+
+    /// The message that the syntax of a map or a group can declare next to the field.
+    pub(super) fn implicit_message(&self) -> Option<MessageDescriptor> {
+        let Kind::Message(message) = self.kind() else { return None };
+        let (parent, file) = match self {
+            Self::Own(field) => (Some(field.parent_message().clone()), field.parent_file()),
+            Self::Extension(extension) => (extension.parent_message(), extension.parent_file()),
+        };
+        let is_map = || {
+            matches!(self, Self::Own(_))
+                && self.is_map()
+                && message.name() == camel_case(self.name(), true) + "Entry"
+        };
+        let is_sibling = message.parent_message() == parent && message.parent_file() == file;
+        (is_sibling && (self.is_group() || is_map())).then_some(message)
+    }
+
+    /// The place of [`Self::implicit_message`] among its siblings in the descriptor.
+    pub(super) fn implicit_index(&self) -> Option<usize> {
+        usize::try_from(*self.implicit_message()?.path().last()?).ok()
+    }
 }
 
 /// A type as .proto text names it. Named types are absolute, so that no scope can shadow them.
@@ -83,4 +104,15 @@ pub(super) fn type_name(kind: &Kind) -> String {
         Kind::Bytes => "bytes",
     };
     scalar.to_owned()
+}
+
+pub(super) fn camel_case(name: &str, mut capitalize: bool) -> String {
+    let mut out = String::new();
+    for c in name.chars() {
+        if c != '_' {
+            out.push(if capitalize { c.to_ascii_uppercase() } else { c });
+        }
+        capitalize = c == '_';
+    }
+    out
 }

@@ -1,13 +1,13 @@
 //! Confluent's message indexes, which select the message type at the start of a payload.
 //!
 //! They are a count and then one index per level of nesting, all as zigzag varints. A single zero
-//! stands for the first message. The indexes are those of the descriptor, so they count the entry
-//! messages of maps.
+//! stands for the first message. The indexes count the messages of the text, so `map<>` does not
+//! count and an entry message that is spelled out does.
 
 use prost::encoding::encode_varint;
 use prost_reflect::{FileDescriptor, MessageDescriptor};
 
-use super::wire::Reader;
+use super::{compile::Compiled, maps::Shorthand, wire::Reader};
 use crate::format::PayloadError;
 
 /// Reads the count or one index.
@@ -16,10 +16,25 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Option<usize> {
     usize::try_from(zigzag >> 1).ok()
 }
 
-pub(super) fn encode(message: &MessageDescriptor) -> Vec<u8> {
-    // A descriptor's path alternates between field numbers and indexes.
-    let indexes = message.path().iter().skip(1).step_by(2);
-    let indexes: Vec<_> = indexes.map(|index| u64::from(index.unsigned_abs())).collect();
+/// The message that `indexes` select.
+pub(super) fn select(schema: &Compiled, indexes: &[usize]) -> Option<MessageDescriptor> {
+    let (first, nested) = indexes.split_first()?;
+    let top_level = schema.file.messages().nth(*first)?;
+    let child = |parent, index: &usize| schema.shorthand.indexed(&parent).nth(*index);
+    nested.iter().try_fold(top_level, child).filter(|message| !message.is_map_entry())
+}
+
+pub(super) fn encode(message: &MessageDescriptor, shorthand: &Shorthand) -> Vec<u8> {
+    let index = |message: MessageDescriptor| {
+        let is_other = |sibling: &MessageDescriptor| *sibling != message;
+        match message.parent_message() {
+            Some(parent) => shorthand.indexed(&parent).take_while(is_other).count() as u64,
+            None => message.parent_file().messages().take_while(is_other).count() as u64,
+        }
+    };
+    let outwards = std::iter::successors(Some(message.clone()), MessageDescriptor::parent_message);
+    let mut indexes: Vec<_> = outwards.map(index).collect();
+    indexes.reverse();
     if indexes == [0] {
         return vec![0];
     }

@@ -12,10 +12,12 @@ mod field;
 mod indexes;
 mod json;
 mod literal;
+mod maps;
 mod print;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod undeclared;
 mod validate;
 mod wire;
 
@@ -31,6 +33,8 @@ use super::{Dependency, Incompatibility, PayloadError, SchemaError, limits};
 pub(super) struct ProtobufSchema {
     compiled: Compiled,
     canonical: String,
+    /// Whether [`Self::counting_map_entries`] has changed the text.
+    is_respelled: bool,
     /// Built for the first payload. Most schemas never see one.
     validator: OnceLock<Validator>,
 }
@@ -50,7 +54,31 @@ impl ProtobufSchema {
         if canonical != text {
             compiled = recompile(&compiled, &canonical, dependencies)?;
         }
-        Ok(Self { compiled, canonical, validator: OnceLock::new() })
+        Ok(Self { compiled, canonical, is_respelled: false, validator: OnceLock::new() })
+    }
+
+    pub(super) fn counting_map_entries(self) -> Self {
+        let Some(compiled) = self.compiled.respelled(false) else { return self };
+        let canonical = print::print(&compiled, Order::Declared);
+        Self { compiled, canonical, is_respelled: true, validator: OnceLock::new() }
+    }
+
+    pub(super) fn respelled(&self) -> Option<&str> {
+        self.is_respelled.then_some(&self.canonical)
+    }
+
+    pub(super) fn with_map_shorthand(&self) -> Option<String> {
+        let compiled = self.compiled.respelled(true).filter(|source| !source.was_encoded)?;
+        Some(print::print(&compiled, Order::Declared))
+    }
+
+    pub(super) fn lookup_text(&self, normalize: bool) -> Option<String> {
+        let order = if normalize { Order::Normalized } else { Order::Declared };
+        Some(print::reprint(&self.compiled, order))
+    }
+
+    pub(super) fn message(&self, indexes: &[usize]) -> Option<prost_reflect::MessageDescriptor> {
+        indexes::select(&self.compiled, indexes)
     }
 
     pub(super) fn canonical(&self) -> &str {
@@ -94,7 +122,7 @@ impl ProtobufSchema {
         message: Option<&str>,
     ) -> Result<Vec<u8>, PayloadError> {
         let message = indexes::find(&self.compiled.file, message)?;
-        let mut payload = indexes::encode(&message);
+        let mut payload = indexes::encode(&message, &self.compiled.shorthand);
         json::encode(self.validator(), &message, value, &mut payload)?;
         // The JSON mapping does not check required fields.
         self.validate(&payload)?;
@@ -102,7 +130,7 @@ impl ProtobufSchema {
     }
 
     fn validator(&self) -> &Validator {
-        self.validator.get_or_init(|| Validator::new(&self.compiled.file))
+        self.validator.get_or_init(|| Validator::new(&self.compiled.file, &self.compiled.shorthand))
     }
 }
 
@@ -123,5 +151,5 @@ fn recompile(
     if !same_order || print::print(&compiled, Order::Declared) != canonical {
         return Err(failed("its meaning would change; generate the descriptor with protoc"));
     }
-    Ok(compiled)
+    Ok(Compiled { was_encoded: original.was_encoded, ..compiled })
 }

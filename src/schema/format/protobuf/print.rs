@@ -1,8 +1,8 @@
 //! Prints a linked schema as .proto text. The text is the schema's identity: a change to this
 //! output makes registered schemas look new.
 //!
-//! A map or a group declares a nested message implicitly, and that message has an index like any
-//! other. So explicit messages are interleaved with such fields in their original order.
+//! A map or a group declares a nested message implicitly. Explicit messages are interleaved with
+//! such fields in their original order.
 
 use std::{
     cell::OnceCell,
@@ -17,8 +17,9 @@ use prost_reflect::{
 use prost_types::DescriptorProto;
 
 use super::{
+    checks::tag,
     compile::{Compiled, ImportKind},
-    field::{Field, type_name},
+    field::{Field, camel_case, type_name},
     literal::{OptionPrinter, quote, write_value},
     wire,
 };
@@ -35,16 +36,28 @@ pub(super) enum Order {
 
 /// The output stops soon after it exceeds the size limit of a schema.
 pub(super) fn print(schema: &Compiled, order: Order) -> String {
+    run(schema, order, false)
+}
+
+/// Like [`print()`], but the same for a text and for Java's reprint of it, which has plain imports
+/// before public ones, and plain fields before oneofs before nested types.
+pub(super) fn reprint(schema: &Compiled, order: Order) -> String {
+    run(schema, order, true)
+}
+
+fn run(schema: &Compiled, order: Order, is_reprint: bool) -> String {
     let mut printer = Printer {
+        schema,
         out: String::new(),
         depth: 0,
         order,
+        is_reprint,
         syntax: schema.file.syntax(),
         options: OptionPrinter::new(schema.file.parent_pool()),
         separate: false,
         encoded: OnceCell::new(),
     };
-    printer.file(schema);
+    printer.file();
     printer.out
 }
 
@@ -52,12 +65,6 @@ pub(super) fn print(schema: &Compiled, order: Order) -> String {
 struct Member {
     oneof: Option<OneofDescriptor>,
     fields: Vec<Field>,
-}
-
-impl Member {
-    fn first_implicit(&self) -> Option<usize> {
-        self.fields.iter().find_map(implicit_index)
-    }
 }
 
 /// The messages and extensions of a file or a message that are not printed yet.
@@ -69,10 +76,12 @@ struct Pending {
     groups: VecDeque<usize>,
 }
 
-struct Printer {
+struct Printer<'a> {
+    schema: &'a Compiled,
     out: String,
     depth: usize,
     order: Order,
+    is_reprint: bool,
     syntax: Syntax,
     options: OptionPrinter,
     /// Whether a blank line is due before the next line.
@@ -81,8 +90,9 @@ struct Printer {
     encoded: OnceCell<Vec<u8>>,
 }
 
-impl Printer {
-    fn file(&mut self, schema: &Compiled) {
+impl Printer<'_> {
+    fn file(&mut self) {
+        let schema = self.schema;
         let file = &schema.file;
         let syntax = if self.syntax == Syntax::Proto3 { "proto3" } else { "proto2" };
         self.line(&format!("syntax = \"{syntax}\";"));
@@ -90,7 +100,11 @@ impl Printer {
             self.line(&format!("package {};", file.package_name()));
         }
         self.separate = true;
-        for import in self.sorted(schema.imports.iter(), |import| import.path.clone()) {
+        let mut imports = self.sorted(schema.imports.iter(), |import| import.path.clone());
+        if self.is_reprint {
+            imports.sort_by_key(|import| import.kind as u8);
+        }
+        for import in imports {
             let kind = match import.kind {
                 ImportKind::Plain => "",
                 ImportKind::Public => "public ",
@@ -99,7 +113,7 @@ impl Printer {
             self.line(&format!("import {kind}{};", quote(import.path.as_bytes())));
         }
         self.separate = true;
-        self.option_statements(&file.options());
+        self.option_statements(&[], &file.options());
         // Messages come first: the JavaScript client takes the first declaration as the record.
         self.declarations(Vec::new(), file.messages(), file.extensions());
         self.enums(file.enums());
@@ -109,7 +123,7 @@ impl Printer {
     }
 
     fn message_body(&mut self, message: &MessageDescriptor) {
-        self.option_statements(&message.options());
+        self.option_statements(message.path(), &message.options());
         let proto = message.descriptor_proto();
         let reserved = proto.reserved_range.iter().map(|range| range.start()..=range.end() - 1);
         self.reserved(reserved, &proto.reserved_name, MAX_FIELD_NUMBER);
@@ -138,10 +152,29 @@ impl Printer {
             }
         }
         for member in &mut members {
-            restore_message_order(&mut member.fields, implicit_index);
+            restore_message_order(&mut member.fields, |field| self.anchor(field));
         }
-        restore_message_order(&mut members, Member::first_implicit);
+        if self.is_reprint {
+            members.sort_by_key(|member| member.oneof.is_some());
+        }
+        restore_message_order(&mut members, |member| self.first_anchor(member));
         members
+    }
+
+    /// The message that `field` declares in the text.
+    fn declared_by(&self, field: &Field) -> Option<MessageDescriptor> {
+        let message = field.implicit_message()?;
+        (field.is_group() || self.schema.shorthand.declares(&message)).then_some(message)
+    }
+
+    /// The place of the message that `field` declares, if the text keeps that place.
+    fn anchor(&self, field: &Field) -> Option<usize> {
+        self.declared_by(field)?;
+        field.implicit_index().filter(|_| field.is_group() || !self.is_reprint)
+    }
+
+    fn first_anchor(&self, member: &Member) -> Option<usize> {
+        member.fields.iter().find_map(|field| self.anchor(field))
     }
 
     fn declarations(
@@ -155,16 +188,17 @@ impl Printer {
         };
         let mut extensions: Vec<_> =
             self.sorted(extensions, key).into_iter().map(Field::Extension).collect();
-        restore_message_order(&mut extensions, implicit_index);
+        restore_message_order(&mut extensions, Field::implicit_index);
         let mut messages: BTreeMap<_, _> = messages.enumerate().collect();
         let fields = members.iter().flat_map(|member| &member.fields).chain(&extensions);
-        for index in fields.filter_map(implicit_index) {
+        let declaring = fields.filter(|field| self.declared_by(field).is_some());
+        for index in declaring.filter_map(Field::implicit_index) {
             messages.remove(&index);
         }
-        let groups = extensions.iter().filter_map(implicit_index).collect();
+        let groups = extensions.iter().filter_map(Field::implicit_index).collect();
         let mut pending = Pending { messages, extensions: extensions.into(), groups };
         for member in members {
-            if let Some(index) = member.first_implicit() {
+            if let Some(index) = self.first_anchor(&member) {
                 self.declare_before(index, &mut pending);
             }
             self.member(&member);
@@ -181,7 +215,7 @@ impl Printer {
             for message in std::mem::replace(&mut pending.messages, later).values() {
                 self.block(&format!("message {}", message.name()), |p| p.message_body(message));
             }
-            let declares = |field: &Field| implicit_index(field) == group;
+            let declares = |field: &Field| field.implicit_index() == group;
             let at = group.and_then(|_| pending.extensions.iter().position(declares));
             let Some(at) = at else { return };
             self.extensions(&pending.extensions.drain(..=at).collect::<Vec<_>>());
@@ -201,7 +235,7 @@ impl Printer {
         let fields = |printer: &mut Self| member.fields.iter().for_each(|f| printer.field(f));
         match &member.oneof {
             Some(oneof) => self.block(&format!("oneof {}", oneof.name()), |printer| {
-                printer.option_statements(&oneof.options());
+                printer.option_statements(oneof.path(), &oneof.options());
                 fields(printer);
             }),
             None => fields(self),
@@ -211,7 +245,7 @@ impl Printer {
     fn field(&mut self, field: &Field) {
         let (name, number, label) = (field.name(), field.number(), self.label(field));
         let options = bracketed(&self.field_options(field));
-        match implicit_message(field) {
+        match self.declared_by(field) {
             Some(group) if field.is_group() => {
                 let head = format!("{label}group {} = {number}{options}", group.name());
                 self.block(&head, |printer| printer.message_body(&group));
@@ -252,18 +286,19 @@ impl Printer {
         if matches!(field, Field::Own(_)) && field.json_name() != camel_case(field.name(), false) {
             options.push(format!("json_name = {}", quote(field.json_name().as_bytes())));
         }
-        options.extend(self.assignments(&field.options()));
+        options.extend(self.assignments(field.path(), &field.options()));
         options
     }
 
     fn extension_ranges(&mut self, message: &MessageDescriptor) {
         let ranges = &message.descriptor_proto().extension_range;
-        for (index, range) in self.sorted(ranges.iter().enumerate(), |(_, range)| range.start()) {
+        for (index, range) in self.sorted((0..).zip(ranges), |(_, range)| range.start()) {
+            let path = [message.path(), &[tag::MESSAGE_RANGE, index]].concat();
             let options = range.options.as_ref().and_then(|_| {
                 let file = self.encoded.get_or_init(|| message.parent_file().encode_to_vec());
-                range_options(file, message, index)
+                range_options(file, message, &path)
             });
-            let options = options.map(|options| self.assignments(&options)).unwrap_or_default();
+            let options = options.map(|each| self.assignments(&path, &each)).unwrap_or_default();
             let (start, end) = (range.start(), range.end() - 1);
             // The parser does not accept options after a single number.
             let range = if start == end && !options.is_empty() {
@@ -307,7 +342,7 @@ impl Printer {
     }
 
     fn enum_body(&mut self, enumeration: &EnumDescriptor) {
-        self.option_statements(&enumeration.options());
+        self.option_statements(enumeration.path(), &enumeration.options());
         let names = &enumeration.enum_descriptor_proto().reserved_name;
         self.reserved(enumeration.reserved_ranges(), names, i32::MAX);
         let mut values: Vec<_> = enumeration.values().collect();
@@ -317,7 +352,7 @@ impl Printer {
             rest.sort_by_key(|value| value.number());
         }
         for value in values {
-            let options = bracketed(&self.assignments(&value.options()));
+            let options = bracketed(&self.assignments(value.path(), &value.options()));
             self.line(&format!("{} = {}{options};", value.name(), value.number()));
         }
     }
@@ -327,28 +362,36 @@ impl Printer {
             format!("({}.{})", if streaming { "stream " } else { "" }, message.full_name())
         };
         self.block(&format!("service {}", service.name()), |printer| {
-            printer.option_statements(&service.options());
+            printer.option_statements(service.path(), &service.options());
             for method in printer.sorted(service.methods(), |method| method.name().to_owned()) {
                 let input = argument(method.is_client_streaming(), method.input());
                 let output = argument(method.is_server_streaming(), method.output());
                 let head = format!("rpc {}{input} returns {output}", method.name());
-                if printer.assignments(&method.options()).is_empty() {
+                if printer.assignments(method.path(), &method.options()).is_empty() {
                     printer.line(&format!("{head};"));
                 } else {
-                    printer.block(&head, |printer| printer.option_statements(&method.options()));
+                    printer.block(&head, |printer| {
+                        printer.option_statements(method.path(), &method.options())
+                    });
                 }
             }
         });
     }
 
-    fn option_statements(&mut self, options: &DynamicMessage) {
-        for assignment in self.assignments(options) {
+    fn option_statements(&mut self, path: &[i32], options: &DynamicMessage) {
+        for assignment in self.assignments(path, options) {
             self.line(&format!("option {assignment};"));
         }
     }
 
-    fn assignments(&self, options: &DynamicMessage) -> Vec<String> {
-        if self.is_full() { Vec::new() } else { self.options.assignments(options) }
+    /// The options of the declaration at `path`.
+    fn assignments(&self, path: &[i32], options: &DynamicMessage) -> Vec<String> {
+        if self.is_full() {
+            return Vec::new();
+        }
+        let undeclared = self.schema.undeclared.get(path).into_iter().flatten().cloned();
+        let name = |assignment: &String| assignment.split(' ').next().map(str::to_owned);
+        [self.options.assignments(options), self.sorted(undeclared, name)].concat()
     }
 
     fn sorted<T, K: Ord>(&self, items: impl Iterator<Item = T>, key: impl Fn(&T) -> K) -> Vec<T> {
@@ -389,26 +432,6 @@ impl Printer {
     }
 }
 
-/// The message that the syntax of a map or a group declares next to `field`.
-fn implicit_message(field: &Field) -> Option<MessageDescriptor> {
-    let Kind::Message(message) = field.kind() else { return None };
-    let (parent, file) = match field {
-        Field::Own(field) => (Some(field.parent_message().clone()), field.parent_file()),
-        Field::Extension(extension) => (extension.parent_message(), extension.parent_file()),
-    };
-    let is_map = || {
-        matches!(field, Field::Own(_))
-            && field.is_map()
-            && message.name() == camel_case(field.name(), true) + "Entry"
-    };
-    let is_sibling = message.parent_message() == parent && message.parent_file() == file;
-    (is_sibling && (field.is_group() || is_map())).then_some(message)
-}
-
-fn implicit_index(field: &Field) -> Option<usize> {
-    usize::try_from(*implicit_message(field)?.path().last()?).ok()
-}
-
 /// Reorders the items that declare a message by its index. The other items keep their places.
 fn restore_message_order<T>(items: &mut Vec<T>, index: impl Fn(&T) -> Option<usize>) {
     let declares: Vec<_> = items.iter().map(|item| index(item).is_some()).collect();
@@ -422,15 +445,13 @@ fn restore_message_order<T>(items: &mut Vec<T>, index: impl Fn(&T) -> Option<usi
 
 /// The options of an extension range. `prost-reflect` has no accessor for them, and its
 /// `prost-types` descriptors lack custom options, so they are read from the encoded file.
-fn range_options(file: &[u8], message: &MessageDescriptor, index: usize) -> Option<DynamicMessage> {
-    const EXTENSION_RANGE: i32 = 5;
+fn range_options(file: &[u8], message: &MessageDescriptor, path: &[i32]) -> Option<DynamicMessage> {
     const OPTIONS: i32 = 3;
     let name = "google.protobuf.ExtensionRangeOptions";
     let builtin =
         || DescriptorProto::default().descriptor().parent_pool().get_message_by_name(name);
     let descriptor = message.parent_pool().get_message_by_name(name).or_else(builtin)?;
-    let path =
-        [message.path(), &[EXTENSION_RANGE, i32::try_from(index).ok()?, OPTIONS, 0]].concat();
+    let path = [path, &[OPTIONS, 0]].concat();
     DynamicMessage::decode(descriptor, wire::descend(file, &path)?).ok()
 }
 
@@ -444,15 +465,4 @@ fn range_text(range: &RangeInclusive<i32>, max: i32) -> String {
 
 fn bracketed(options: &[String]) -> String {
     if options.is_empty() { String::new() } else { format!(" [{}]", options.join(", ")) }
-}
-
-fn camel_case(name: &str, mut capitalize: bool) -> String {
-    let mut out = String::new();
-    for c in name.chars() {
-        if c != '_' {
-            out.push(if capitalize { c.to_ascii_uppercase() } else { c });
-        }
-        capitalize = c == '_';
-    }
-    out
 }

@@ -10,6 +10,7 @@ use prost_reflect::{FileDescriptor, Kind, MessageDescriptor};
 use super::{
     field::Field,
     indexes,
+    maps::Shorthand,
     wire::{DEPTH, Reader, Tag, WireError, WireType},
 };
 use crate::format::PayloadError;
@@ -109,6 +110,7 @@ struct MessageTable {
     /// Sorted by number.
     fields: Vec<FieldTable>,
     required: usize,
+    /// By message index.
     nested: Vec<usize>,
     /// The decoder searches all extensions for each field that is not the message's own.
     extensions: usize,
@@ -168,7 +170,7 @@ pub(super) struct Validator {
 }
 
 impl Validator {
-    pub(super) fn new(file: &FileDescriptor) -> Self {
+    pub(super) fn new(file: &FileDescriptor, shorthand: &Shorthand) -> Self {
         let pool = file.parent_pool();
         let names = pool.all_messages().map(|message| message.full_name().to_owned());
         let by_name: BTreeMap<_, _> = names.zip(0..).collect();
@@ -176,7 +178,8 @@ impl Validator {
             let longest = enumeration.values().map(|value| value.name().len()).max();
             (enumeration.full_name().to_owned(), longest.unwrap_or(0))
         });
-        let builder = Builder { by_name: &by_name, longest_names: longest_names.collect() };
+        let builder =
+            Builder { by_name: &by_name, shorthand, longest_names: longest_names.collect() };
         let messages = pool.all_messages().map(|message| builder.message(message)).collect();
         let top_level = file.messages().map(|message| builder.index(&message)).collect();
         let steps = pool.all_messages().map(|message| {
@@ -242,6 +245,7 @@ impl Validator {
 
 struct Builder<'a> {
     by_name: &'a BTreeMap<String, usize>,
+    shorthand: &'a Shorthand,
     /// The length of the longest value name of each enum.
     longest_names: BTreeMap<String, usize>,
 }
@@ -259,7 +263,7 @@ impl Builder<'_> {
             required += usize::from(field.is_required());
         }
         fields.sort_by_key(|field| field.number);
-        let nested = descriptor.child_messages().map(|child| self.index(&child)).collect();
+        let nested = self.shorthand.indexed(&descriptor).map(|child| self.index(&child)).collect();
         let extensions = descriptor.extensions().len();
         MessageTable { descriptor, fields, required, nested, extensions }
     }

@@ -80,6 +80,14 @@ impl<'a> Reader<'a> {
         self.0.split_off(..length).ok_or(WireError::Truncated)
     }
 
+    /// The number and all bytes of the next field of a valid message.
+    pub(super) fn field(&mut self) -> Option<(u32, &'a [u8])> {
+        let start = self.0;
+        let tag = self.tag().ok()?;
+        self.skip(tag, 0).ok()?;
+        Some((tag.number, &start[..start.len() - self.0.len()]))
+    }
+
     /// Skips the value that follows `tag` in a message at `depth`.
     #[inline]
     pub(super) fn skip(&mut self, tag: Tag, depth: usize) -> Result<(), WireError> {

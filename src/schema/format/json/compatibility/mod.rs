@@ -35,13 +35,14 @@ const STEPS: u64 = 10_000_000;
 /// Nested comparisons, including those through references.
 const DEPTH: usize = 2_000;
 
-pub(super) fn check(reader: &Graph, writer: &Graph) -> Vec<Incompatibility> {
+pub(super) fn check(reader: &Graph, writer: &Graph, is_lenient: bool) -> Vec<Incompatibility> {
     if reader.root == writer.root && reader.nodes == writer.nodes {
         return Vec::new();
     }
     let mut checker = Checker {
         reader,
         writer,
+        is_lenient,
         mode: Mode::default(),
         steps: STEPS,
         depth: 0,
@@ -137,6 +138,8 @@ enum Aspect {
 struct Checker<'a> {
     reader: &'a Graph,
     writer: &'a Graph,
+    /// Whether the reader may add a property to the writer's open content model.
+    is_lenient: bool,
     mode: Mode,
     steps: u64,
     depth: usize,

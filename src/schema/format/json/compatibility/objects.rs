@@ -84,6 +84,16 @@ impl Checker<'_> {
             return Ok(findings);
         }
         let written = self.written_property(writer, name)?;
+        if self.is_lenient
+            && !self.mode.strict
+            && !in_writer
+            && reader.properties.contains_key(name)
+        {
+            let is_required = writer.nodes(self.writer).any(|part| part.required.contains(name));
+            if !is_required && written.is_unconstrained(self.writer) {
+                return Ok(findings);
+            }
+        }
         for id in ids {
             let nested = self.compare(id, &written)?;
             if nested.is_empty() {

@@ -118,11 +118,17 @@ fn oneofs() {
         ["int32 a = 1;", two, OK, OK],
         ["int32 a = 1; int32 b = 2;", two, "MULTIPLE_FIELDS_MOVED_TO_ONEOF", OK],
         ["optional int32 a = 1; optional int32 b = 2;", two, "MULTIPLE_FIELDS_MOVED_TO_ONEOF", OK],
-        ["oneof o { int32 a = 1; } int32 b = 2;", two, MOVED_IN, CASE_REMOVED],
-        ["oneof o { int32 a = 1; } oneof p { int32 b = 2; }", two, MOVED_IN, CASE_REMOVED],
+        ["oneof o { int32 a = 1; } int32 b = 2;", two, MOVED_IN, OK],
+        ["oneof o { int32 a = 1; } oneof p { int32 b = 2; }", two, MOVED_IN, OK],
         [two, "oneof renamed { int32 a = 1; int32 b = 2; }", OK, OK],
         [two, "oneof renamed { int32 a = 1; }", CASE_REMOVED, OK],
         [one, "oneof o { int32 b = 2; }", CASE_REMOVED, CASE_REMOVED],
+        [
+            "oneof how { string card = 1; string note = 2; }",
+            "oneof how { string card = 1; } string note = 2;",
+            OK,
+            MOVED_IN,
+        ],
         [one, "oneof o { string a = 1; }", SCALAR, SCALAR],
     ];
     check(with_fields, &cases);
@@ -202,6 +208,24 @@ fn imported_messages_count_if_a_field_reaches_them() {
     let importing = parse_with(&importing, &[("n.proto", "message N {}")]);
     assert_eq!(rules(&importing, &inline), OK);
     assert_eq!(rules(&inline, &importing), OK);
+}
+
+#[test]
+fn an_imported_message_may_move_to_another_package() {
+    let schema = |case: &str| {
+        let (name, fields) = case.split_once(' ').unwrap();
+        let (package, message) = name.split_once('.').unwrap();
+        let imported = proto3(&format!("package {package}; message {message} {{ {fields} }}"));
+        let root = proto3(&format!("import 'money.proto'; message M {{ {name} price = 1; }}"));
+        parse_with(&root, &[("money.proto", &imported)])
+    };
+    let old = "v1.Money int64 units = 1; Money tax = 2;";
+    let cases = [
+        [old, "v2.Money int64 units = 1; Money tax = 2;", OK, OK],
+        [old, "v2.Money string units = 1;", SCALAR, SCALAR],
+        [old, "v2.Weight int64 units = 1;", NAMED, NAMED],
+    ];
+    check(schema, &cases);
 }
 
 #[test]

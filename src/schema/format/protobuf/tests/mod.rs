@@ -4,6 +4,7 @@ mod compatibility;
 mod parsing;
 mod payloads;
 mod printing;
+mod spellings;
 
 use crate::format::{Dependency, Format, Schema, SchemaError};
 

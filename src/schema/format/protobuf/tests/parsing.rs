@@ -26,8 +26,8 @@ fn errors_have_a_position() {
         ("message M { reserved 'a';\n optional int32 a = 1; }", "reserved", 2, 2),
         ("\nmessage M { reserved 1 to 5, 5; }", "two ranges", 2, 1),
         ("\nmessage M { option map_entry = true; }", "map entry", 2, 1),
-        ("\noption (nope) = 1;", "nope", 2, 1),
-        ("\nimport 'other.proto';", "add a reference", 2, 1),
+        ("\noption java_package = 1;", "string", 2, 1),
+        ("import 'other.proto'; message M {\noptional Other a = 1; }", "add a reference", 2, 10),
         ("import 'google/type/date.proto';\nimport 'google/type/date.proto';", "twice", 2, 1),
         ("option a = 'b;\n", "not closed", 1, 12),
         ("option a = '\\q';", "escape", 1, 12),
@@ -48,7 +48,8 @@ fn imports_never_come_from_the_file_system() {
     std::fs::write(&path, "message Local {}").unwrap();
     assert_rejected(&format!("import '{}';", path.display()), &[], "must be relative");
     assert!(std::path::Path::new("Cargo.toml").exists());
-    assert_rejected("import 'Cargo.toml';", &[], "is not found");
+    let text = "import 'Cargo.toml'; message M { optional Local a = 1; }";
+    assert_rejected(text, &[], "\"Cargo.toml\" is not found");
 }
 
 #[test]

@@ -33,10 +33,10 @@ fn first_message(body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn indexes_select_the_message_and_count_map_entries() {
+fn indexes_select_the_message() {
     let schema = shop();
     let cases: [(&[u8], _); 3] =
-        [(&[0], "shop.Order"), (&[2, 2], "shop.Refund"), (&[4, 0, 2], "shop.Order.Line")];
+        [(&[0], "shop.Order"), (&[2, 2], "shop.Refund"), (&[4, 0, 0], "shop.Order.Line")];
     for (indexes, name) in cases {
         assert_eq!(schema.record_name(indexes).as_deref(), Some(name));
         for name in [name, &format!(".{name}"), &name["shop.".len()..]] {
@@ -45,7 +45,7 @@ fn indexes_select_the_message_and_count_map_entries() {
     }
     assert_eq!(schema.record_name(&[]).as_deref(), Some("shop.Order"));
     assert_eq!(schema.record_name(&[2, 0]).as_deref(), Some("shop.Order"));
-    let invalid: [&[u8]; 6] = [&[], &[1], &[2], &[2, 4], &[4, 0, 0], &[0xfe, 0xff, 0xff, 0x7f, 0]];
+    let invalid: [&[u8]; 6] = [&[], &[1], &[2], &[2, 4], &[4, 0, 2], &[0xfe, 0xff, 0xff, 0x7f, 0]];
     for indexes in invalid {
         assert!(schema.validate(indexes).unwrap_err().message.contains("indexes"), "{indexes:?}");
     }

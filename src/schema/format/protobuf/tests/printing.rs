@@ -148,7 +148,7 @@ fn without_empty_options(mut messages: Vec<DescriptorProto>) -> Vec<DescriptorPr
 /// All forms of a schema are the same schema, with the same message indexes.
 fn assert_round_trips(schema: &Schema) {
     assert_eq!(parse(schema.canonical()).canonical(), schema.canonical());
-    assert_eq!(parse(&serialized(schema)).canonical(), schema.canonical());
+    assert_eq!(parse(&serialized(schema)).lookup_text(false), schema.lookup_text(false));
     let text = schema.normalized().unwrap();
     let normalized = parse(&text);
     assert_eq!(normalized.canonical(), text);
@@ -221,12 +221,12 @@ fn normalizing_keeps_message_indexes_and_enum_defaults() {
     );
     assert_round_trips(&schema);
     let normalized = descriptor(&parse(&schema.normalized().unwrap()));
-    assert_eq!(outline(&normalized.message_type), "Z(BEntry()N()AEntry()A())A()");
+    assert_eq!(outline(&normalized.message_type), "Z(N()A()BEntry()AEntry())A()");
     assert_eq!(normalized.enum_type[0].value[0].name(), "HIGH");
 }
 
 #[test]
-fn a_map_entry_that_is_spelled_out_is_a_map() {
+fn a_spelled_out_map_entry_that_no_message_follows_is_a_map() {
     let spelled_out = "message M { repeated TagsEntry tags = 1;
         message TagsEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
     let map = parse(&proto3("message M { map<string, int32> tags = 1; }"));
@@ -241,6 +241,70 @@ fn confluent_options_resolve_in_a_package_that_shadows_them() {
     ));
     assert!(schema.canonical().contains(r#"[(.confluent.field_meta) = { tags: "PII" }]"#));
     assert_round_trips(&schema);
+}
+
+#[test]
+fn confluent_options_need_no_import() {
+    let row = proto3(r#"message Row { int32 n = 1 [(confluent.field_meta) = {doc: "x"}]; }"#);
+    let schema = parse(&row);
+    assert!(schema.canonical().contains(r#"n = 1 [(confluent.field_meta) = { doc: "x" }];"#));
+    assert!(descriptor(&schema).dependency.is_empty());
+    let options = schema.message(&[0]).unwrap().get_field(1).unwrap().options();
+    assert_eq!(options.extensions().next().unwrap().0.full_name(), "confluent.field_meta");
+    // Here an import has loaded the options, but does not export them.
+    let outer = "import 'row'; message M { option (confluent.message_meta).doc = 'y'; }";
+    let outer = parse_with(outer, &[("row", &row)]);
+    assert!(outer.canonical().contains(r#"(confluent.message_meta) = { doc: "y" }"#));
+}
+
+const UNDECLARED: &str = r#"syntax = "proto2";
+
+import "validate/validate.proto";
+
+option java_package = "a";
+option unknown = -1e999;
+
+message M {
+  option (z) = { a: -1.5 b: [{ c: "é \" x" }, { }] [d.e]: < f: G > };
+  option (a).b.(c) = "\377";
+  extensions 5 to 5 [(range) = 1];
+  optional int32 n = 1 [deprecated = true, (my.opt) = true];
+  map<int32, int32> m = 2 [(map) = 2.5];
+
+  oneof o {
+    option (choice) = -3;
+    int32 p = 3;
+  }
+
+  extend .M {
+    optional int32 e = 5 [(.inner) = 1];
+  }
+
+  enum E {
+    option (kind) = X;
+    A = 0 [(value) = 18446744073709551615];
+  }
+}
+
+service S {
+  option (service) = { };
+
+  rpc Get(.M) returns (.M) {
+    option (google.api.http) = { get: "/v1" };
+  }
+}
+"#;
+
+#[test]
+fn undeclared_options_and_unused_imports_are_kept() {
+    let schema = parse(UNDECLARED);
+    assert_eq!(schema.canonical(), UNDECLARED);
+    let punctuated = UNDECLARED.replace("-1.5 b", "-1.5, // x\n b").replace("]: <", "] <");
+    assert_eq!(parse(&punctuated).canonical(), UNDECLARED);
+    let normalized = schema.normalized().unwrap();
+    assert!(normalized.find("(a).b").unwrap() < normalized.find("(z)").unwrap());
+    assert_eq!(schema.validate(&[0, 8, 1]), Ok(()));
+    assert_eq!(descriptor(&schema).message_type[0].field.len(), 3);
 }
 
 #[test]
