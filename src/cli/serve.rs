@@ -108,7 +108,8 @@ pub(super) fn server(args: ServerCommand, log_level: Option<&str>) -> Result<(),
     let loaded = sources.load().map_err(ProcessError::from)?;
     let announce = |node: &node::Ready| print(&Addresses::from(node).announcement());
     node::restart_for_repairs();
-    Ok(node::run_node_with(loaded, log_level, launchers(args.any_service_port), announce)?)
+    let launchers = launchers(&loaded.config, args.any_service_port);
+    Ok(node::run_node_with(loaded, log_level, launchers, announce)?)
 }
 
 pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), Failure> {
@@ -165,7 +166,7 @@ pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
     if args.nodes == 1 {
         loaded.is_standalone = true;
         let ready = |node: &node::Ready| ready(&node.into());
-        let mut launchers = launchers(has_default_port);
+        let mut launchers = launchers(&loaded.config, has_default_port);
         if !workers.is_empty() {
             let workers = Arc::clone(&workers);
             launchers.before_stop = Some(Box::new(move || workers.iter().for_each(Worker::stop)));

@@ -9,6 +9,7 @@ use ottla_registry::service::Registry;
 use super::console::{LocalRegistry, extra_tools, tools};
 use crate::{
     client::TcpConnect,
+    config::NodeConfig,
     node::{ConsoleParts, Launcher, Launchers, Ready},
     service::{ConsoleSettings, ServiceName},
 };
@@ -20,13 +21,14 @@ pub(super) const REGISTRY_LISTENER: &str = "ottla.registry.listener";
 const REGISTRY_DEFAULT_PORT: u16 = 8081;
 
 /// With `accepts_any_port`, a service whose port is taken uses a free one.
-pub(super) fn launchers(accepts_any_port: bool) -> Launchers {
+pub(super) fn launchers(config: &NodeConfig, accepts_any_port: bool) -> Launchers {
+    let counts_map_entries = config.registry_counts_map_entries();
     let local = Arc::new(LocalRegistry::default());
     let for_console = Arc::clone(&local);
     let registry = Launcher {
         name: ServiceName::Registry,
         start: Box::new(move |host, listener, tls| {
-            let registry = Registry::start(host, listener, tls);
+            let registry = Registry::start_with_indexes(host, listener, tls, counts_map_entries);
             local.set(Arc::clone(&registry));
             registry
         }),

@@ -9,6 +9,7 @@
 //!   state then, with a warning.
 
 mod cache;
+mod spelling;
 mod subjects;
 
 use std::{fmt, sync::Arc};
@@ -47,6 +48,8 @@ struct Shared {
     cache: RwLock<Cache>,
     admitted: Arc<Semaphore>,
     running: Arc<Semaphore>,
+    /// `ottla.registry.protobuf.count.map.entries`.
+    counts_map_entries: bool,
 }
 
 impl fmt::Debug for Catalog {
@@ -62,12 +65,21 @@ fn unavailable(cause: &str) -> ApiError {
 impl Catalog {
     #[must_use]
     pub fn new(host: Arc<dyn Host>, store: Arc<dyn Store<State>>) -> Self {
+        Self::with_indexes(host, store, false)
+    }
+
+    pub(crate) fn with_indexes(
+        host: Arc<dyn Host>,
+        store: Arc<dyn Store<State>>,
+        counts_map_entries: bool,
+    ) -> Self {
         Self(Arc::new(Shared {
             host,
             store,
             cache: RwLock::default(),
             admitted: Arc::new(Semaphore::new(JOBS_ADMITTED)),
             running: Arc::new(Semaphore::new(JOBS_RUNNING)),
+            counts_map_entries,
         }))
     }
 
@@ -106,17 +118,22 @@ impl Catalog {
             return Ok(schema);
         }
         let (catalog, state, version) = (self.clone(), state.clone(), version.clone());
-        self.run(move || {
-            // Another job may have parsed it while this one waited.
-            if let Some(schema) = catalog.cached(&state, &version) {
-                return Ok(schema);
-            }
-            let schema = Arc::new(state.parse(&version)?);
-            let text_bytes = state.resolved_bytes(&version);
-            catalog.0.cache.write().insert(&version, Arc::clone(&schema), text_bytes);
-            Ok(schema)
-        })
-        .await?
+        self.run(move || catalog.parse(&state, &version)).await?
+    }
+
+    /// The blocking part of [`Self::parsed`].
+    fn parse(&self, state: &State, version: &Version) -> Result<Arc<Schema>, ApiError> {
+        // Another job may have parsed it while this one waited.
+        if let Some(schema) = self.cached(state, version) {
+            return Ok(schema);
+        }
+        let mut schema = state.parse(version)?;
+        if self.0.counts_map_entries {
+            schema = schema.counting_map_entries().map_err(ApiError::invalid_schema)?;
+        }
+        let (schema, text_bytes) = (Arc::new(schema), state.resolved_bytes(version));
+        self.0.cache.write().insert(version, Arc::clone(&schema), text_bytes);
+        Ok(schema)
     }
 
     /// Runs a long computation on the blocking pool. Fails if too many are waiting.
@@ -252,7 +269,8 @@ impl Catalog {
         let prepare = move || -> Result<Registration, ApiError> {
             request.check()?;
             catalog.authorize_references(&caller, &state, &name, &request.references)?;
-            if let Some(known) = state.registered(&state.candidate(&name, &request, normalize)?) {
+            let candidate = catalog.candidate(&state, &name, &request, normalize)?;
+            if let Some(known) = state.registered(&candidate) {
                 return Ok(Registration::Known(known.clone()));
             }
             Ok(Registration::New(Command::Register { subject: name, request, normalize }))

@@ -93,7 +93,8 @@ impl Call {
         let Path(path) = path.map_err(|error| rejected(error.status(), error.body_text()))?;
         let Query(query) = Query::try_from_uri(&head.uri)
             .map_err(|error| rejected(error.status(), error.body_text()))?;
-        let is_extended = head.headers.contains_key(ACCEPTS_UNKNOWN);
+        let is_extended = head.headers.contains_key(ACCEPTS_UNKNOWN)
+            || catalog.store().local().is_ok_and(|state| state.matches_confluent());
         let content_type = check_content_type(&head.headers);
         let body = if head.method.is_safe() {
             Bytes::new()
@@ -170,13 +171,13 @@ impl Call {
         !is_deleted || self.flag("deleted")
     }
 
-    /// The items that `offset` and `limit` select. A negative number means no bound.
+    /// The items that `offset` and `limit` select. A limit below 1 means no bound.
     pub(super) fn page<T>(&self, items: impl Iterator<Item = T>) -> Result<Vec<T>, ApiError> {
         let number = |name| match self.parameter(name).map(str::parse::<i64>).transpose() {
             Ok(number) => Ok(number.and_then(|number| usize::try_from(number).ok())),
             Err(_) => Err(ApiError::new(code::BAD_REQUEST, format!("{name} must be an integer"))),
         };
-        let (offset, limit) = (number("offset")?, number("limit")?);
+        let (offset, limit) = (number("offset")?, number("limit")?.filter(|limit| *limit > 0));
         Ok(items.skip(offset.unwrap_or(0)).take(limit.unwrap_or(usize::MAX)).collect())
     }
 

@@ -93,7 +93,7 @@ pub(super) struct SchemaBody<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    guid: Option<String>,
+    pub(super) guid: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     schema_type: Option<Format>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -131,6 +131,11 @@ impl<'a> SchemaBody<'a> {
         }
     }
 
+    /// The schema with one of the versions that have it.
+    pub(super) fn located(version: &'a Version, text: &'a str) -> Self {
+        Self { id: None, deleted: None, ..Self::version(version, text, true) }
+    }
+
     /// The schema with its subject, version and ID.
     pub(super) fn version(version: &'a Version, text: &'a str, is_extended: bool) -> Self {
         Self {
@@ -152,8 +157,16 @@ pub(super) async fn formatted(
     state: &State,
     version: &Version,
 ) -> Result<Arc<str>, ApiError> {
-    let stored = Arc::clone(&version.schema.text);
-    let Some(format) = call.parameter("format").map(str::to_owned) else { return Ok(stored) };
+    let stored = call.catalog.text(version).await?;
+    // Decided before the parse, which a mirrored schema may fail.
+    let applies = |format: &&str| match version.schema.format {
+        Format::Avro => format.eq_ignore_ascii_case("resolved"),
+        Format::Protobuf => format.eq_ignore_ascii_case("serialized"),
+        Format::Json => false,
+    };
+    let Some(format) = call.parameter("format").filter(applies).map(str::to_owned) else {
+        return Ok(stored);
+    };
     let Call { catalog, caller, .. } = call;
     // The result may contain the referenced schemas.
     catalog.authorize_references(caller, state, &version.subject, &version.schema.references)?;

@@ -35,6 +35,14 @@ impl Name {
         let guid = || call.segment("guid").and_then(|guid| guid.parse().ok()).map(Self::Guid);
         id.or_else(guid).ok_or_else(|| ApiError::schema_not_found(label(call)))
     }
+
+    /// A schema may have two GUIDs. A response has the one that the request named.
+    const fn guid(self, version: &Version) -> Uuid {
+        match self {
+            Self::Id(_) => version.guid,
+            Self::Guid(guid) => guid,
+        }
+    }
 }
 
 fn label(call: &Call) -> &str {
@@ -97,7 +105,18 @@ async fn find(call: &Call) -> Result<Found, ApiError> {
 pub(super) async fn get(call: Call) -> Reply {
     let Found { state, version } = find(&call).await?;
     let text = formatted(&call, &state, &version).await?;
-    let mut body = SchemaBody::schema(&version, &text, call.is_extended);
+    let name = Name::of(&call)?;
+    let mut body = match name {
+        Name::Id(id) if call.is_extended => {
+            let hint = hint(&call);
+            let hinted = state.uses_under(&hint, id, false).last().filter(|hinted| {
+                hinted.guid == version.guid && call.allows(Operation::Read, &hinted.subject)
+            });
+            SchemaBody::located(hinted.unwrap_or(&version), &text)
+        }
+        _ => SchemaBody::schema(&version, &text, call.is_extended),
+    };
+    body.guid = call.is_extended.then(|| name.guid(&version).to_string());
     body.max_id = call.flag("fetchMaxId").then(|| state.max_id(context_of(&version.subject)));
     json(&body)
 }
@@ -139,7 +158,7 @@ pub(super) async fn versions_of_id(call: Call) -> Reply {
 pub(super) async fn ids_of_guid(call: Call) -> Reply {
     let Found { state, version } = find_latest(&call, Name::of(&call)?).await?;
     call.offload(move |call| {
-        let uses = state.versions_of_guid(version.guid);
+        let uses = state.versions_of_guid(Name::of(call)?.guid(&version));
         let uses = uses.filter(|found| call.allows(Operation::Read, &found.subject));
         let ids = uses.map(|found| (context_of(&found.subject).to_owned(), found.id));
         array(call.page(ids.collect::<BTreeSet<_>>().into_iter())?, |(context, id)| {
@@ -168,8 +187,10 @@ pub(super) async fn list(call: Call) -> Reply {
             let wanted = call.parameter("ruleType");
             wanted.is_none_or(|wanted| rules.is_some_and(|rules| rules.has_type(wanted)))
         };
-        array(call.page(versions.filter(has_rule).cloned())?, move |version| {
-            to_json(&SchemaBody::version(version, &version.schema.text, is_extended))
+        let page = call.page(versions.filter(has_rule).cloned())?.into_iter();
+        let page = page.map(|version| (call.catalog.text_in(&state, &version), version));
+        array(page.collect(), move |(text, version)| {
+            to_json(&SchemaBody::version(version, text, is_extended))
         })
     })
     .await

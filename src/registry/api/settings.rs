@@ -2,7 +2,7 @@
 
 use axum::{http::StatusCode, response::IntoResponse as _};
 use ottla_core::security::{Operation, Resource};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{
@@ -12,21 +12,16 @@ use super::{
 use crate::{
     catalog::{ApiError, code},
     state::{
-        Command, Config, DEFAULT_CONTEXT, Level, Mode, ModeBody, State, context_of, describe,
-        name_of, qualify,
+        Command, DEFAULT_CONTEXT, Level, Mode, ModeBody, Patch, Settings, State, context_of,
+        describe, name_of, qualify,
     },
 };
 
 const MODES: &str = "READWRITE, READONLY, READONLY_OVERRIDE or IMPORT";
-
-/// The body of `PUT /config`, in which the level has another name than in a response to GET.
-#[derive(Serialize, Deserialize)]
-struct ConfigUpdate<L> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    compatibility: Option<L>,
-    #[serde(flatten)]
-    rest: Config,
-}
+/// The level's name in `PUT /config`.
+const LEVEL_IN_UPDATE: &str = "compatibility";
+/// Its name in a record and in a response to GET, which PUT also accepts.
+const LEVEL: &str = "compatibilityLevel";
 
 #[derive(Deserialize)]
 struct ModeUpdate {
@@ -61,31 +56,39 @@ fn not_set(code: u32, setting: &str, scope: &str) -> ApiError {
 }
 
 /// A scope's own config. Clients expect a level, so an absent one is inherited.
-fn own_config(state: &State, scope: &str) -> Option<Config> {
-    let own = state.own_config(scope)?.clone();
-    Some(Config { compatibility_level: state.config(scope).compatibility_level, ..own })
+fn own_config(state: &State, scope: &str) -> Option<Settings> {
+    let mut own = state.own_settings(scope)?.clone();
+    own.config.compatibility_level = state.config(scope).compatibility_level;
+    Some(own)
 }
 
 pub(super) async fn config(call: Call) -> Reply {
     let scope = authorized_scope(&call, Operation::DescribeConfigs)?;
     let state = call.catalog.latest().await?;
     let config =
-        if inherits(&call) { Some(state.config(&scope)) } else { own_config(&state, &scope) };
+        if inherits(&call) { Some(state.settings(&scope)) } else { own_config(&state, &scope) };
     json(&config.ok_or_else(|| not_set(code::CONFIG_NOT_FOUND, "config", &scope))?)
 }
 
 pub(super) async fn update_config(call: Call) -> Reply {
     let scope = scope_to_change(&call, "change the config")?;
-    let ConfigUpdate::<String> { compatibility, mut rest } = call.json().await?;
-    let level = compatibility.map(|name| name.parse::<Level>()).transpose()?;
-    let level = level.or(rest.compatibility_level.take());
-    let update = Config { compatibility_level: level, ..rest.clone() };
-    update.check()?;
-    if let Some(level) = level {
-        call.audit(format!("set the level of {} to {level}", describe(&scope)));
+    let mut patch: Patch = call.json().await?;
+    let names = [patch.remove(LEVEL_IN_UPDATE), patch.remove(LEVEL)];
+    if let Some(name) = names.into_iter().flatten().min_by_key(Value::is_null) {
+        let level = (!name.is_null()).then(|| name.as_str().unwrap_or_default().parse::<Level>());
+        let level = level.transpose()?;
+        if let Some(level) = level {
+            call.audit(format!("set the level of {} to {level}", describe(&scope)));
+        }
+        patch.insert(LEVEL.to_owned(), serde_json::json!(level));
     }
-    call.catalog.submit(&Command::UpdateConfig { scope, update }).await?;
-    json(&ConfigUpdate { compatibility: level, rest })
+    let mut patch = Settings::check_patch(&scope, patch)?;
+    call.catalog.submit(&Command::configure(scope, patch.clone())).await?;
+    if let Some(level) = patch.remove(LEVEL) {
+        patch.insert(LEVEL_IN_UPDATE.to_owned(), level);
+    }
+    patch.retain(|_, value| !value.is_null());
+    json(&patch)
 }
 
 /// The settings that a deletion removes. A context or the registry always has some.
@@ -97,7 +100,7 @@ fn previous<T>(scope: &str, own: Option<T>, inherited: T) -> Result<T, ApiError>
 pub(super) async fn delete_config(call: Call) -> Reply {
     let scope = scope_to_change(&call, "delete the config")?;
     let state = call.catalog.latest().await?;
-    let config = previous(&scope, own_config(&state, &scope), state.config(&scope))?;
+    let config = previous(&scope, own_config(&state, &scope), state.settings(&scope))?;
     call.catalog.submit(&Command::DeleteConfig { scope }).await?;
     json(&config)
 }

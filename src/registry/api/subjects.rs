@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     catalog::{ApiError, code},
-    state::{Command, SchemaRequest, Seen, State, to_json},
+    state::{Command, LATEST, SchemaRequest, Seen, State, TaggedRequest, to_json},
 };
 
 pub(super) async fn list(call: Call) -> Reply {
@@ -30,7 +30,10 @@ pub(super) async fn versions(call: Call) -> Reply {
     let (live, deleted) = (call.lists(false), call.lists(true));
     let listed =
         state.versions(&subject).filter(|found| if found.deleted { deleted } else { live });
-    json(&call.page(listed.map(|found| found.version))?)
+    let sign = if call.flag("deletedAsNegative") { -1 } else { 1 };
+    json(&call.page(
+        listed.map(|found| found.version.saturating_mul(if found.deleted { sign } else { 1 })),
+    )?)
 }
 
 pub(super) async fn version(call: Call) -> Reply {
@@ -83,7 +86,13 @@ pub(super) async fn register(call: Call) -> Reply {
     call.audit(format!("register a schema under subject {subject:?}"));
     // Before the body is parsed, so that a caller without rights costs little.
     call.catalog.authorize(&call.caller, Operation::Write, &subject)?;
-    let (request, normalize) = (call.json().await?, call.flag("normalize"));
+    let (tagged, normalize): (TaggedRequest, _) = (call.json().await?, call.flag("normalize"));
+    let request = if tagged.edits_tags() {
+        let (state, subject) = call.open(Operation::Write).await?;
+        prepare(&call, &state, &subject, tagged).await?
+    } else {
+        tagged.request
+    };
     let version = call.catalog.register(&call.caller, &subject, request, normalize).await?;
     let (subject, number, id) = (&version.subject, version.version, version.id);
     call.audit(format!("register schema {id} as version {number} of subject {subject:?}"));
@@ -94,25 +103,35 @@ pub(super) async fn register(call: Call) -> Reply {
     if !call.allows(Operation::Read, subject) {
         return json(&json!({ "id": id, "version": number, "guid": version.guid.to_string() }));
     }
-    json(&SchemaBody::version(&version, &version.schema.text, true))
+    // Java takes its message indexes from this text.
+    json(&SchemaBody::version(&version, &call.catalog.text(&version).await?, true))
 }
 
-/// The request's schema, once its sizes and the rights on its references are checked.
+/// Checks a request's sizes and the rights on its references, and applies its tags.
+async fn prepare(
+    call: &Call,
+    state: &Arc<State>,
+    subject: &str,
+    tagged: TaggedRequest,
+) -> Result<SchemaRequest, ApiError> {
+    let (catalog, caller) = (call.catalog.clone(), call.caller.clone());
+    let (state, subject) = (Arc::clone(state), subject.to_owned());
+    let check = move || {
+        tagged.request.check()?;
+        catalog.authorize_references(&caller, &state, &subject, &tagged.request.references)?;
+        state.apply_tags(&subject, tagged)
+    };
+    call.catalog.run(check).await?
+}
+
+/// The schema of a lookup or a compatibility check.
 async fn schema_request(
     call: &Call,
     state: &Arc<State>,
     subject: &str,
 ) -> Result<SchemaRequest, ApiError> {
-    let mut request: SchemaRequest = call.json().await?;
-    (request.id, request.version) = (None, None);
-    let (catalog, caller) = (call.catalog.clone(), call.caller.clone());
-    let (state, subject) = (Arc::clone(state), subject.to_owned());
-    let check = move || {
-        request.check()?;
-        catalog.authorize_references(&caller, &state, &subject, &request.references)?;
-        Ok(request)
-    };
-    call.catalog.run(check).await?
+    let request = prepare(call, state, subject, call.json().await?).await?;
+    Ok(SchemaRequest { id: None, version: None, ..request })
 }
 
 pub(super) async fn look_up(call: Call) -> Reply {
@@ -120,9 +139,9 @@ pub(super) async fn look_up(call: Call) -> Reply {
     let (deleted, normalize) = (call.flag("deleted"), call.flag("normalize"));
     state.check_exists(&subject, deleted)?;
     let request = schema_request(&call, &state, &subject).await?;
-    let searched = Arc::clone(&state);
+    let (catalog, searched) = (call.catalog.clone(), Arc::clone(&state));
     let search = move || {
-        let candidate = searched.candidate(&subject, &request, normalize)?;
+        let candidate = catalog.candidate(&searched, &subject, &request, normalize)?;
         searched.look_up(&candidate, deleted).cloned().ok_or_else(|| not_under(&subject))
     };
     let version = call.catalog.run(search).await??;
@@ -131,19 +150,38 @@ pub(super) async fn look_up(call: Call) -> Reply {
 
 /// Checks a schema against the version in the path, or against those that the level selects.
 pub(super) async fn check(call: Call) -> Reply {
+    let is_verbose = call.flag("verbose");
+    let messages = match incompatibilities(call).await {
+        Err(error) if is_verbose && error.code == code::INVALID_SCHEMA => vec![error.message],
+        other => other?,
+    };
+    if is_verbose {
+        json(&json!({ "is_compatible": messages.is_empty(), "messages": messages }))
+    } else {
+        json(&json!({ "is_compatible": messages.is_empty() }))
+    }
+}
+
+async fn incompatibilities(call: Call) -> Result<Vec<String>, ApiError> {
     let (state, subject) = call.open(Operation::Write).await?;
     let request = schema_request(&call, &state, &subject).await?;
     call.offload(move |call| {
-        let only = call.segment("version").map(|_| state.select(&subject, call.version()?, false));
-        let only = only.transpose()?;
+        let only = match call.segment("version").map(|_| call.version()).transpose()? {
+            None => None,
+            // A subject without versions accepts any schema.
+            Some(LATEST) => state.latest(&subject),
+            Some(number) => {
+                let found = state.version(&subject, number).filter(|found| !found.deleted);
+                Some(found.ok_or_else(|| {
+                    let message =
+                        format!("Version {number} not found. Subject '{subject}' lacks it.");
+                    ApiError::new(code::VERSION_NOT_FOUND, message)
+                })?)
+            }
+        };
         let candidate = state.candidate(&subject, &request, call.flag("normalize"))?;
         candidate.check_new()?;
-        let messages = state.incompatibilities(&candidate, only);
-        if call.flag("verbose") {
-            json(&json!({ "is_compatible": messages.is_empty(), "messages": messages }))
-        } else {
-            json(&json!({ "is_compatible": messages.is_empty() }))
-        }
+        Ok(state.incompatibilities(&candidate, only))
     })
     .await
 }

@@ -22,11 +22,11 @@ const EXPANSION: usize = 16;
 /// The estimated memory of the smallest parsed schema.
 const OVERHEAD_BYTES: usize = 4 << 10;
 
-/// Never stale: the content covers the text, and the ID and GUID fix what its references mean.
+/// Never stale: the content covers the text, and the ID and 0.2.0's GUID fix what its references mean.
 type Key = (i32, Digest, Uuid);
 
 fn key(version: &Version) -> Key {
-    (version.id, version.schema.content, version.guid)
+    (version.id, version.schema.content, version.schema.former_guid.unwrap_or(version.guid))
 }
 
 struct Cached {

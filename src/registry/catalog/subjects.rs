@@ -13,7 +13,7 @@ use crate::{
     format::Format,
     records::{DECODED_BYTES, STRUCTURED_BYTES},
     state::{
-        Command, Config, LATEST, Level, Outcome, SchemaRequest, Seen, State, Version, describe,
+        Command, LATEST, Level, Outcome, Patch, SchemaRequest, Seen, Settings, State, Version,
         is_global,
     },
     wire,
@@ -62,24 +62,18 @@ impl Catalog {
         level: Option<Level>,
     ) -> Result<(), ApiError> {
         self.authorize_scope(caller, Operation::AlterConfigs, &scope)?;
-        let only = |compatibility_level| Config { compatibility_level, ..Config::default() };
-        if level.is_some() {
-            let command = Command::UpdateConfig { scope, update: only(level) };
-            return self.submit(&command).await.map(drop);
-        }
-        let state = self.latest().await?;
-        let own = state.own_config(&scope).filter(|own| own.compatibility_level.is_some());
-        match own {
-            None => Ok(()),
-            Some(own) if *own == only(own.compatibility_level) => {
-                self.submit(&Command::DeleteConfig { scope }).await.map(drop)
+        if level.is_none() {
+            let state = self.latest().await?;
+            let Some(mut rest) = state.own_settings(&scope).cloned() else { return Ok(()) };
+            if rest.config.compatibility_level.take().is_none() {
+                return Ok(());
             }
-            Some(_) => Err(ApiError::not_permitted(format!(
-                "Removing the level of {} would remove its other settings too; choose a level, or \
-                 delete its config through the REST API",
-                describe(&scope)
-            ))),
+            if rest == Settings::default() {
+                return self.submit(&Command::DeleteConfig { scope }).await.map(drop);
+            }
         }
+        let patch = Patch::from_iter([("compatibilityLevel".to_owned(), serde_json::json!(level))]);
+        self.submit(&Command::configure(scope, patch)).await.map(drop)
     }
 
     /// Soft-deletes one version or all, and returns their numbers. Checks the caller's rights.

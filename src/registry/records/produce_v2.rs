@@ -59,8 +59,10 @@ impl Embedded {
 #[serde(deny_unknown_fields)]
 struct Request {
     key_schema: Option<String>,
+    #[serde(default, deserialize_with = "ottla_schema::quoted::deserialize")]
     key_schema_id: Option<i32>,
     value_schema: Option<String>,
+    #[serde(default, deserialize_with = "ottla_schema::quoted::deserialize")]
     value_schema_id: Option<i32>,
     #[serde(deserialize_with = "bounded")]
     records: Vec<Item>,
@@ -242,5 +244,17 @@ fn report(outcome: Result<Delivery, ApiError>) -> Value {
             let code = if code == KAFKA_RETRIABLE { 2 } else { 1 };
             json!({ "partition": null, "offset": null, "error_code": code, "error": message })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_schema_id_may_be_quoted() {
+        let request: Request =
+            serde_json::from_str(r#"{"value_schema_id":"7","records":[]}"#).unwrap();
+        assert_eq!((request.key_schema_id, request.value_schema_id), (None, Some(7)));
     }
 }

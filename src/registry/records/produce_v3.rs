@@ -54,7 +54,9 @@ struct Datum {
     kind: Option<Kind>,
     subject: Option<String>,
     subject_name_strategy: Option<Strategy>,
+    #[serde(default, deserialize_with = "ottla_schema::quoted::deserialize")]
     schema_id: Option<i32>,
+    #[serde(default, deserialize_with = "ottla_schema::quoted::deserialize")]
     schema_version: Option<i32>,
     schema: Option<String>,
     // Differs from Confluent: this selects a Protobuf message other than the first.
@@ -377,4 +379,16 @@ fn report(cluster_id: &str, topic: &str, delivery: Delivery, echo: Echo) -> Valu
         }
     }
     report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_schema_id_or_version_may_be_quoted() {
+        let datum: Datum =
+            serde_json::from_str(r#"{"schema_id":"7","schema_version":"2"}"#).unwrap();
+        assert_eq!((datum.schema_id, datum.schema_version), (Some(7), Some(2)));
+    }
 }

@@ -43,8 +43,20 @@ impl Registry {
         listener: impl Accept + 'static,
         tls: Option<Tls>,
     ) -> Arc<Self> {
+        Self::start_with_indexes(host, listener, tls, false)
+    }
+
+    /// Like [`Self::start`], with the value of `ottla.registry.protobuf.count.map.entries`.
+    #[doc(hidden)]
+    pub fn start_with_indexes(
+        host: Arc<dyn Host>,
+        listener: impl Accept + 'static,
+        tls: Option<Tls>,
+        counts_map_entries: bool,
+    ) -> Arc<Self> {
         let store = TopicStore::start(Arc::clone(&host));
-        let catalog = Catalog::new(Arc::clone(&host), Arc::clone(&store) as _);
+        let catalog =
+            Catalog::with_indexes(Arc::clone(&host), Arc::clone(&store) as _, counts_map_entries);
         host.set_record_validator(Arc::new(Validator::new(catalog.clone())));
         let (stopping, mut stop) = watch::channel(false);
         let middleware = Arc::new(Middleware::new(tls.is_some(), BODIES_MAX_BYTES));

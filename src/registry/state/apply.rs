@@ -10,20 +10,25 @@ use uuid::Uuid;
 
 use super::{
     Context, IdUse, ModeBody, Slot, State, Version, context_of,
+    guid::guid_pairs,
     names::{bare, is_within},
     qualify,
     record::{DeletedThrough, Key, RetiredId, SchemaValue},
 };
 use crate::store::{Decision, Entry, Machine};
 
-/// The unreadable records that are logged.
-const WARNINGS: usize = 20;
+/// The unreadable records that are logged, and the overruled ones.
+pub(super) const WARNINGS: usize = 20;
 
 impl Machine for State {
     fn apply(&mut self, entry: &Entry) {
+        self.apply_at(entry, None);
+    }
+
+    fn apply_at(&mut self, entry: &Entry, timestamp_ms: Option<i64>) {
         let applied = Key::decode(&entry.key).and_then(|key| {
             self.track_spelling(&key, entry);
-            self.apply_value(key, entry.value.as_deref())
+            self.apply_value(key, entry.value.as_deref(), timestamp_ms)
         });
         if let Err(error) = applied {
             self.skipped += 1;
@@ -69,10 +74,15 @@ impl State {
         }
     }
 
-    fn apply_value(&mut self, key: Key, value: Option<&[u8]>) -> serde_json::Result<()> {
+    fn apply_value(
+        &mut self,
+        key: Key,
+        value: Option<&[u8]>,
+        timestamp_ms: Option<i64>,
+    ) -> serde_json::Result<()> {
         match (key, value) {
             (Key::Schema { subject, version }, value) => {
-                self.apply_schema(Slot { subject: subject.into(), version }, value)?;
+                self.apply_schema(Slot { subject: subject.into(), version }, value, timestamp_ms)?;
             }
             (Key::Config { subject }, Some(value)) => {
                 self.configs
@@ -107,7 +117,12 @@ impl State {
         Ok(())
     }
 
-    fn apply_schema(&mut self, slot: Slot, value: Option<&[u8]>) -> serde_json::Result<()> {
+    fn apply_schema(
+        &mut self,
+        slot: Slot,
+        value: Option<&[u8]>,
+        timestamp_ms: Option<i64>,
+    ) -> serde_json::Result<()> {
         #[derive(Deserialize)]
         struct OnlyId {
             id: i32,
@@ -119,9 +134,13 @@ impl State {
             }
         })?;
         self.cleared.remove(&slot);
-        self.remove(&slot);
-        if let Some(value) = parsed {
-            self.insert(value.into_version(slot.subject, slot.version));
+        let released = self.release(&slot);
+        if let Some(mut value) = parsed {
+            value.ts = value.ts.or(timestamp_ms);
+            self.admit(value.into_version(Arc::clone(&slot.subject), slot.version));
+        }
+        if let Some(id) = released {
+            self.reinstate(context_of(&slot.subject), id);
         }
         Ok(())
     }
@@ -138,12 +157,14 @@ impl State {
         let subjects = self.subjects_with_prefix(scope).filter(|name| is_within(name, scope));
         let deleted = subjects.flat_map(|name| self.versions(name)).filter(|found| found.deleted);
         for slot in deleted.map(|version| Slot::of(version)).collect::<Vec<_>>() {
-            self.remove(&slot);
+            if let Some(id) = self.release(&slot) {
+                self.reinstate(context_of(&slot.subject), id);
+            }
             self.cleared.insert(slot);
         }
     }
 
-    fn context_mut(&mut self, context: &str) -> &mut Context {
+    pub(super) fn context_mut(&mut self, context: &str) -> &mut Context {
         self.contexts.entry(bare(context).into()).or_default()
     }
 
@@ -154,7 +175,7 @@ impl State {
     }
 
     /// The version's slot must be free.
-    fn insert(&mut self, mut version: Version) {
+    pub(super) fn insert(&mut self, mut version: Version) {
         if let Some((name, _)) = self.subjects.get_key_value(&*version.subject) {
             version.subject = Arc::clone(name);
         }
@@ -163,7 +184,7 @@ impl State {
             version.schema = Arc::clone(&twin.schema);
         }
         let version = Arc::new(version);
-        self.guids.insert((version.guid, Some(Slot::of(&version))));
+        self.guids.extend(guid_pairs(&version));
         self.referrers.extend(reference_pairs(&version));
 
         let context = self.reserve(context_of(&version.subject), version.id);
@@ -176,7 +197,7 @@ impl State {
         subject.versions.insert(version.version, version);
     }
 
-    fn remove(&mut self, slot: &Slot) {
+    pub(super) fn remove(&mut self, slot: &Slot) {
         let Some(subject) = self.subjects.get_mut(&*slot.subject) else { return };
         let Some(version) = subject.versions.remove(&slot.version) else { return };
         subject.live -= usize::from(!version.deleted);
@@ -192,7 +213,9 @@ impl State {
             context.contents.insert(content, count - 1);
         }
 
-        self.guids.remove(&(version.guid, Some(slot.clone())));
+        for pair in guid_pairs(&version) {
+            self.guids.remove(&pair);
+        }
         for pair in reference_pairs(&version) {
             self.referrers.remove(&pair);
         }

@@ -8,10 +8,14 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use serde::{Deserialize, Serialize};
+use ottla_schema::quoted;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use uuid::Uuid;
 
 use super::{
-    Contract, Digest, Metadata, Reference, RuleSet, State, StoredSchema, Version, context_of,
+    Contract, Digest, LATEST, Matching, Metadata, Reference, RuleSet, Settings, State,
+    StoredSchema, Version, context_of,
+    guid::confluent_guid,
     record::or_default,
     references::too_many_references,
     schema::{Form, Respelled},
@@ -37,8 +41,11 @@ pub struct SchemaRequest {
     pub metadata: Option<Box<Metadata>>,
     pub rule_set: Option<Box<RuleSet>>,
     /// For IMPORT mode. A negative ID counts as absent.
+    #[serde(deserialize_with = "quoted::deserialize")]
     pub id: Option<i32>,
-    /// A number below 1 counts as absent.
+    /// Without an ID, -1 requires the schema to be the latest version. Any other number below 1
+    /// counts as absent.
+    #[serde(deserialize_with = "quoted::deserialize")]
     pub version: Option<i32>,
 }
 
@@ -78,7 +85,7 @@ impl SchemaRequest {
                 )));
             }
         }
-        self.contract().check()
+        self.contract().check_size()
     }
 }
 
@@ -88,31 +95,54 @@ pub(crate) struct Candidate<'a> {
     pub(super) subject: &'a str,
     pub(super) id: Option<i32>,
     pub(super) version: Option<i32>,
-    pub(super) parsed: Schema,
+    /// Whether an equal version counts only if it is the latest.
+    must_be_latest: bool,
+    /// Only a text that is already stored, or being imported, may fail to parse.
+    pub(super) parsed: Result<Schema, ApiError>,
+    /// The settings that apply to the subject.
+    pub(super) settings: Settings,
+    /// The GUID that Confluent would give it.
+    pub(super) guid: Uuid,
     /// What a registration would store. Its contract includes inherited and configured parts.
     pub(super) schema: Arc<StoredSchema>,
     /// The contract as the request has it.
     pub(super) requested: Contract,
     /// The digest of the text as the request has it, unless the request normalizes.
     verbatim: Option<Digest>,
+    pub(crate) matching: Matching,
 }
 
 impl Candidate<'_> {
     /// Applies the rules from which existing and imported schemas are exempt.
     pub(crate) fn check_new(&self) -> Result<(), ApiError> {
-        self.parsed.check_new().map_err(ApiError::invalid_schema)
+        self.schema.contract.check_rules(self.settings.config.validate_rules)?;
+        match &self.parsed {
+            Ok(parsed) if self.settings.validate_new_schemas != Some(false) => {
+                parsed.check_new().map_err(ApiError::invalid_schema)
+            }
+            _ => Ok(()),
+        }
     }
 }
 
 /// The format, the text and the references of a request.
-struct Source<'a> {
-    format: Format,
-    text: &'a str,
-    references: Vec<Reference>,
+pub(super) struct Source<'a> {
+    pub(super) format: Format,
+    pub(super) text: &'a str,
+    pub(super) references: Vec<Reference>,
+}
+
+/// Whether another registry may have accepted a text that Ottla cannot parse. It keeps a damaged
+/// file from being imported.
+fn looks_whole(format: Format, text: &str) -> bool {
+    match format {
+        Format::Avro | Format::Json => serde_json::from_str::<IgnoredAny>(text).is_ok(),
+        Format::Protobuf => text.trim_end().ends_with(['}', ';']),
+    }
 }
 
 impl State {
-    fn source<'a>(
+    pub(super) fn source<'a>(
         &'a self,
         subject: &str,
         request: &'a SchemaRequest,
@@ -145,18 +175,38 @@ impl State {
         let is_importing = self.mode(subject) == super::Mode::Import;
         // Some clients send 0 for "none".
         let id = request.id.filter(|id| *id > 0 || (*id == 0 && is_importing));
-        let (config, requested) = (self.config(subject), request.contract());
-        let Source { format, text, mut references } = self.source(subject, request)?;
-        let parsed = self.parse_text(subject, format, text, &references)?;
+        let (settings, requested) = (self.settings(subject), request.contract());
+        let config = &settings.config;
+        let Source { format, text: sent, mut references } = self.source(subject, request)?;
+        let mut parsed = self.parse_text(subject, format, sent, &references);
+        // A Java serializer that asks for normalization does not count map entries in its indexes.
+        if normalize
+            && id.is_none()
+            && let Ok(schema) = &parsed
+            && let Some(text) = schema.with_map_shorthand().map_err(ApiError::invalid_schema)?
+        {
+            parsed = self.parse_text(subject, format, &text, &references);
+        }
+        let as_sent = Digest::of_content(subject, format, sent, &references);
+        // An imported text is the one from which its registry computed the GUID.
+        let imported_guid = id.map(|_| confluent_guid(sent, &references, &requested));
 
         // An import keeps its text and contract, whatever the config is.
         let normalize = normalize || (id.is_none() && config.normalize == Some(true));
-        let verbatim = (!normalize).then(|| Digest::of_content(subject, format, text, &references));
-        let (form, text): (_, Arc<str>) = if normalize {
-            references.sort();
-            (Form::Normalized, parsed.normalized().map_err(ApiError::invalid_schema)?.into())
-        } else {
-            (Form::Canonical, parsed.canonical().into())
+        let verbatim = (!normalize).then_some(as_sent);
+        let (form, text): (_, Arc<str>) = match &parsed {
+            Ok(parsed) if normalize => {
+                references.sort();
+                (Form::Normalized, parsed.normalized().map_err(ApiError::invalid_schema)?.into())
+            }
+            Ok(parsed) => (Form::Canonical, parsed.canonical().into()),
+            Err(error) => {
+                let is_imported = is_importing && id.is_some() && looks_whole(format, sent);
+                if !is_imported && self.ids_with_content(subject, as_sent).is_empty() {
+                    return Err(error.clone());
+                }
+                (Form::Foreign, sent.into())
+            }
         };
         let contract = if id.is_some() {
             Contract::merge(&[&requested])
@@ -166,10 +216,34 @@ impl State {
             Contract::merge(&[&config.defaults(), &own, &config.overrides()])
         };
         let content = Digest::of_content(subject, format, &text, &references);
-        let respelled = OnceLock::new();
-        let schema = StoredSchema { format, text, references, contract, content, form, respelled };
-        let version = request.version.filter(|version| *version > 0);
-        Ok(Candidate { subject, id, version, parsed, schema: schema.into(), requested, verbatim })
+        let guid = imported_guid.unwrap_or_else(|| confluent_guid(&text, &references, &contract));
+        let (respelled, lookup, former_guid) = (OnceLock::new(), OnceLock::new(), None);
+        let mut schema = StoredSchema {
+            format,
+            text,
+            references,
+            contract,
+            content,
+            form,
+            former_guid,
+            respelled,
+            lookup,
+        };
+        schema.former_guid =
+            Some(self.identity(subject, &schema, if id.is_some() { as_sent } else { content }));
+        Ok(Candidate {
+            subject,
+            id,
+            version: request.version.filter(|version| *version > 0),
+            must_be_latest: id.is_none() && request.version == Some(LATEST),
+            parsed,
+            settings,
+            guid,
+            schema: schema.into(),
+            requested,
+            verbatim,
+            matching: Matching::Exact,
+        })
     }
 
     /// The content digest of a version in at least this form. `None` if it does not parse.
@@ -235,9 +309,11 @@ impl State {
             contract if *contract == requested => Some(1),
             _ => (candidate.requested.is_absent() && candidate.id.is_none()).then_some(2),
         };
-        let eligible = self.same_content(candidate).into_iter().filter(|found| is_eligible(found));
-        let ranked = eligible.filter_map(|found| Some(((found.deleted, rank(found)?), found)));
-        ranked.min_by_key(|(rank, _)| *rank).map(|(_, found)| found)
+        [Self::same_content, Self::equivalents].into_iter().find_map(|search| {
+            let eligible = search(self, candidate).into_iter().filter(|found| is_eligible(found));
+            let ranked = eligible.filter_map(|found| Some(((found.deleted, rank(found)?), found)));
+            ranked.min_by_key(|(rank, _)| *rank).map(|(_, found)| found)
+        })
     }
 
     /// The result of a lookup. Soft-deleted versions count with `deleted`.
@@ -249,6 +325,7 @@ impl State {
     pub(crate) fn registered(&self, candidate: &Candidate<'_>) -> Option<&Version> {
         self.best_match(candidate, |found| {
             !found.deleted
+                && (!candidate.must_be_latest || self.latest(candidate.subject) == Some(found))
                 && candidate.id.is_none_or(|id| id == found.id)
                 && candidate.version.is_none_or(|version| version == found.version)
         })

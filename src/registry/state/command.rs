@@ -6,8 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Config, Mode, SchemaRequest, Seen, State,
+    Config, Mode, Patch, SchemaRequest, Seen, State,
     record::{SchemaValue, to_json},
+    settings::members,
 };
 use crate::{
     error::{ApiError, code},
@@ -21,10 +22,22 @@ pub(crate) enum Command {
     DeleteVersion { subject: String, seen: Seen, permanent: bool },
     DeleteSubject { subject: String, seen: Seen, permanent: bool },
     UpdateConfig { scope: String, update: Config },
+    PatchConfig { scope: String, patch: Patch },
     DeleteConfig { scope: String },
     SetMode { scope: String, mode: Mode, force: bool },
     DeleteMode { scope: String },
     DeleteContext { context: String },
+}
+
+impl Command {
+    /// A writer of release 0.2.0 would drop parts of an `UpdateConfig` that it does not know, but
+    /// rejects a `PatchConfig`.
+    pub(crate) fn configure(scope: String, patch: Patch) -> Self {
+        match serde_json::from_value::<Config>(patch.clone().into()) {
+            Ok(update) if members(&update) == patch => Self::UpdateConfig { scope, update },
+            _ => Self::PatchConfig { scope, patch },
+        }
+    }
 }
 
 /// The result of a command that succeeded.
@@ -64,7 +77,10 @@ impl State {
     pub(super) fn decide_encoded(&self, command: &[u8], now_ms: i64) -> Decision {
         let command = serde_json::from_slice(command).map_err(|_| unreadable("the command"));
         let (entries, result) = match command.and_then(|command| self.change(command, now_ms)) {
-            Ok(Change { entries, outcome }) => (self.with_foreign_tombstones(entries), Ok(outcome)),
+            Ok(Change { entries, outcome }) => {
+                let settled = self.settle_conflicts(&entries);
+                ([settled, self.with_foreign_tombstones(entries)].concat(), Ok(outcome))
+            }
             Err(error) => (Vec::new(), Err(error)),
         };
         Decision { entries, response: to_json(&result).into() }
@@ -81,7 +97,10 @@ impl State {
             Command::DeleteVersion { subject, seen, permanent } => {
                 self.delete_version(&subject, seen, permanent)?
             }
-            Command::UpdateConfig { scope, update } => self.update_config(&scope, update)?,
+            Command::UpdateConfig { scope, update } => {
+                self.update_config(&scope, members(&update))?
+            }
+            Command::PatchConfig { scope, patch } => self.update_config(&scope, patch)?,
             Command::DeleteConfig { scope } => self.delete_config(&scope)?,
             Command::SetMode { scope, mode, force } => self.set_mode(&scope, mode, force)?,
             Command::DeleteMode { scope } => self.delete_mode(&scope),

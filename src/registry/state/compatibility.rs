@@ -2,6 +2,7 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
+use ottla_schema::{has_field, lenient_incompatibilities};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -74,11 +75,28 @@ impl fmt::Display for Level {
     }
 }
 
-fn explain(reader: &Schema, writer: &Schema, roles: &str) -> Vec<String> {
+fn explain(reader: &Schema, writer: &Schema, is_lenient: bool, roles: &str) -> Vec<String> {
     let describe = |Incompatibility { rule, path, description }| {
         format!("{rule} at {path}: {description} ({roles})")
     };
-    reader.incompatibilities(writer).into_iter().map(describe).collect()
+    let check = if is_lenient { lenient_incompatibilities } else { Schema::incompatibilities };
+    check(reader, writer).into_iter().map(describe).collect()
+}
+
+/// How the candidate violates `confluent:reserved`: its own, or that of the latest version.
+fn reserved_fields(candidate: &Candidate<'_>, latest: Option<&Version>) -> Vec<String> {
+    let reserved = candidate.schema.contract.reserved_fields();
+    let before = latest.map(|old| old.schema.contract.reserved_fields()).unwrap_or_default();
+    let removed = before.difference(&reserved).map(|name| {
+        format!("RESERVED_FIELD_REMOVED at /: keep {name:?} in the property confluent:reserved")
+    });
+    let used = reserved
+        .iter()
+        .filter(|name| candidate.parsed.as_ref().is_ok_and(|schema| has_field(schema, name)));
+    let used = used.map(|name| {
+        format!("RESERVED_FIELD_USED at /: the field {name:?} is in confluent:reserved; rename it")
+    });
+    removed.chain(used).take(limits::INCOMPATIBILITIES).collect()
 }
 
 impl State {
@@ -89,7 +107,14 @@ impl State {
         candidate: &Candidate<'_>,
         only: Option<&Version>,
     ) -> Vec<String> {
-        let config = self.config(candidate.subject);
+        let config = &candidate.settings.config;
+        if config.validate_fields == Some(true) {
+            let messages =
+                reserved_fields(candidate, only.or_else(|| self.latest(candidate.subject)));
+            if !messages.is_empty() {
+                return messages;
+            }
+        }
         let level = config.compatibility_level.unwrap_or_default();
         let is_in_group = |version: &&Version| {
             config.compatibility_group.as_deref().is_none_or(|group| {
@@ -108,7 +133,7 @@ impl State {
                     old.version
                 )];
             }
-            let messages = self.compare(&candidate.parsed, old, level);
+            let messages = self.compare(candidate, old, level);
             if !messages.is_empty() {
                 return messages;
             }
@@ -116,8 +141,18 @@ impl State {
         Vec::new()
     }
 
-    fn compare(&self, new: &Schema, old: &Version, level: Level) -> Vec<String> {
-        let number = old.version;
+    fn compare(&self, candidate: &Candidate<'_>, old: &Version, level: Level) -> Vec<String> {
+        let (number, is_lenient) = (old.version, candidate.settings.is_lenient());
+        let new = match &candidate.parsed {
+            Ok(new) => new,
+            Err(_) if candidate.schema.content == old.schema.content => return Vec::new(),
+            Err(error) => {
+                return vec![format!(
+                    "NEW_SCHEMA_INVALID at /: cannot compare it with version {number}; correct it \
+                     or set the level to NONE. {error}"
+                )];
+            }
+        };
         let old = match self.parse(old) {
             Ok(old) => old,
             Err(error) => {
@@ -130,11 +165,11 @@ impl State {
         let mut messages = Vec::new();
         if level.is_backward() {
             let roles = format!("{level}; reader: the new schema, writer: version {number}");
-            messages.extend(explain(new, &old, &roles));
+            messages.extend(explain(new, &old, is_lenient, &roles));
         }
         if level.is_forward() {
             let roles = format!("{level}; reader: version {number}, writer: the new schema");
-            messages.extend(explain(&old, new, &roles));
+            messages.extend(explain(&old, new, is_lenient, &roles));
         }
         messages.truncate(limits::INCOMPATIBILITIES);
         messages

@@ -128,6 +128,9 @@ impl State {
             // Compaction drops the previous marker, so this one covers soft-deleted versions too.
             let version = self.versions(subject).next_back().map(|last| last.version);
             entries.push(marker.entry(&Scoped::new(subject, DeletedThrough { version })));
+        }
+        // Confluent keeps a subject's settings until its permanent deletion.
+        if permanent == self.matches_confluent() {
             entries.extend(self.delete_config(subject)?);
             entries.extend(self.delete_mode(subject));
         }

@@ -14,14 +14,19 @@ mod apply;
 mod candidate;
 mod command;
 mod compatibility;
+mod conflicts;
 mod contract;
 mod delete;
+mod equivalent;
+mod guid;
+mod md5;
 mod names;
 mod record;
 mod references;
 mod register;
 mod schema;
 mod settings;
+mod tags;
 #[cfg(test)]
 mod tests;
 
@@ -31,19 +36,22 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
+pub(crate) use candidate::Candidate;
 pub use candidate::SchemaRequest;
 pub(crate) use command::{Command, Outcome};
 pub use compatibility::Level;
 pub use contract::{Contract, Metadata, RuleSet};
 pub(crate) use delete::Seen;
+pub(crate) use equivalent::Matching;
 use names::bare;
 pub use names::{DEFAULT_CONTEXT, context_of, qualify};
 pub(crate) use names::{describe, is_global, name_of};
 pub(crate) use record::to_json;
 pub(crate) use schema::{Digest, LATEST};
 pub use schema::{Reference, StoredSchema, Version};
-pub(crate) use settings::ModeBody;
 pub use settings::{Config, Mode};
+pub(crate) use settings::{ModeBody, Patch, Settings};
+pub(crate) use tags::TaggedRequest;
 
 use crate::error::ApiError;
 
@@ -86,6 +94,8 @@ struct Context {
     contents: OrdMap<(Digest, i32), usize>,
     /// The identity of each ID that has lost a version permanently.
     retired: OrdMap<i32, Uuid>,
+    /// The versions as their records have them, if those gave an ID a second schema.
+    overruled: OrdMap<(i32, Slot), Arc<Version>>,
     max_id: i32,
     /// Whether it has a CONTEXT record.
     is_declared: bool,
@@ -102,7 +112,7 @@ pub struct State {
     guids: OrdSet<(Uuid, Option<Slot>)>,
     /// Pairs of a referenced version and a version that refers to it.
     referrers: OrdSet<(Slot, Option<Slot>)>,
-    configs: OrdMap<Arc<str>, Arc<Config>>,
+    configs: OrdMap<Arc<str>, Arc<Settings>>,
     modes: OrdMap<Arc<str>, Mode>,
     /// Pairs of Ottla's spelling of a key and another registry's. Compaction keeps a record for
     /// each spelling, so a deletion needs a tombstone for each.
@@ -111,12 +121,15 @@ pub struct State {
     cleared: OrdSet<Slot>,
     /// The number of unreadable records.
     skipped: usize,
+    /// The number of records that were overruled.
+    conflicts: usize,
 }
 
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut state = f.debug_struct("State");
-        state.field("subjects", &self.subjects.len()).field("versions", &self.guids.len());
+        let versions: usize = self.contexts.values().map(|context| context.uses.len()).sum();
+        state.field("subjects", &self.subjects.len()).field("versions", &versions);
         state.finish_non_exhaustive()
     }
 }
@@ -171,12 +184,6 @@ impl State {
     #[must_use]
     pub fn is_live_under(&self, subject: &str, id: i32) -> bool {
         self.uses_under(subject, id, false).next().is_some()
-    }
-
-    /// The versions with this GUID, in all contexts.
-    pub fn versions_of_guid(&self, guid: Uuid) -> impl Iterator<Item = &Version> {
-        let uses = self.guids.range((guid, None)..).take_while(move |(other, _)| *other == guid);
-        uses.filter_map(|(_, slot)| self.at(slot.as_ref()?))
     }
 
     /// The highest ID that the context has used.

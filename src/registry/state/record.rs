@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::{
     Contract, Metadata, Reference, RuleSet, StoredSchema, Version,
+    guid::confluent_guid,
     names::bare,
     qualify,
     schema::{Digest, Form},
@@ -192,11 +193,14 @@ pub(crate) struct SchemaValue {
     rule_set: Option<Box<RuleSet>>,
     schema: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    ts: Option<i64>,
+    pub(super) ts: Option<i64>,
     #[serde(default, deserialize_with = "or_default")]
     deleted: bool,
     #[serde(default)]
     ottla_form: Form,
+    /// See [`StoredSchema::former_guid`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ottla_guid: Option<String>,
 }
 
 fn is_avro(format: &Format) -> bool {
@@ -219,6 +223,7 @@ impl SchemaValue {
             ts: version.timestamp_ms,
             deleted: version.deleted,
             ottla_form: schema.form,
+            ottla_guid: schema.former_guid.map(|guid| guid.to_string()),
         }
     }
 
@@ -230,14 +235,22 @@ impl SchemaValue {
     pub(crate) fn into_version(self, subject: Arc<str>, version: i32) -> Version {
         let content =
             Digest::of_content(&subject, self.schema_type, &self.schema, &self.references);
-        let contract =
-            Contract::merge(&[&Contract { metadata: self.metadata, rule_set: self.rule_set }]);
-        let guid = self.guid.and_then(|guid| Uuid::try_parse(&guid).ok());
+        let recorded = Contract { metadata: self.metadata, rule_set: self.rule_set };
+        let contract = Contract::merge(&[&recorded]);
+        let parse = |guid: Option<String>| Uuid::try_parse(&guid?).ok();
+        let (mut guid, mut former_guid) = (parse(self.guid), parse(self.ottla_guid));
+        if former_guid.is_none() && (guid.is_none() || self.ottla_form == Form::Foreign) {
+            former_guid = Some(content.identity(&contract.as_released(), &[]));
+            // 0.2.0 stored its own GUID whenever it copied a mirrored record.
+            guid = guid.filter(|guid| Some(*guid) != former_guid);
+        }
+        let guid =
+            guid.unwrap_or_else(|| confluent_guid(&self.schema, &self.references, &recorded));
         Version {
             subject,
             version,
             id: self.id,
-            guid: guid.unwrap_or_else(|| content.identity(&contract, &[])),
+            guid,
             deleted: self.deleted,
             timestamp_ms: self.ts,
             schema: Arc::new(StoredSchema {
@@ -247,7 +260,9 @@ impl SchemaValue {
                 contract,
                 content,
                 form: self.ottla_form,
+                former_guid,
                 respelled: OnceLock::new(),
+                lookup: OnceLock::new(),
             }),
         }
     }

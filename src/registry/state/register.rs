@@ -43,7 +43,7 @@ impl State {
         }
         check_subject(subject)?;
         self.check_writable(subject)?;
-        candidate.schema.contract.check()?;
+        candidate.schema.contract.check_size()?;
         let Placement { version, id, twin } = match (self.mode(subject), candidate.id) {
             (Mode::Import, Some(id)) => self.place_import(&candidate, id)?,
             (Mode::Import, None) => {
@@ -59,7 +59,7 @@ impl State {
             (_, None) => self.place_next(&candidate)?,
         };
         let schema = Arc::clone(twin.map_or(&candidate.schema, |twin| &twin.schema));
-        let guid = twin.map_or_else(|| self.identity(subject, &schema, schema.content), |t| t.guid);
+        let guid = twin.map_or_else(|| self.new_guid(&candidate), |twin| twin.guid);
         let (subject, timestamp_ms) = (subject.into(), Some(now_ms));
         self.add(&Version { subject, version, id, guid, deleted: false, timestamp_ms, schema })
     }

@@ -43,8 +43,8 @@ impl Digest {
         Self::of(&[format.name().as_bytes(), text.as_bytes(), &references])
     }
 
-    /// Extends a content digest to a contract and the IDs of the direct references. GUIDs and
-    /// retired IDs store the result, so its input must never change.
+    /// Extends a content digest to a contract and the IDs of the direct references. Retired IDs
+    /// and the GUIDs of release 0.2.0 are the result, so its input must never change.
     pub(super) fn identity(self, contract: &Contract, reference_ids: &[i32]) -> Uuid {
         let Self(hash) = Self::of(&[&self.0, &to_json(&(contract, reference_ids))]);
         Uuid::from_bytes(std::array::from_fn(|index| hash[index]))
@@ -57,7 +57,7 @@ impl Digest {
 pub(super) enum Form {
     Canonical = 1,
     Normalized = 2,
-    /// Another registry wrote it.
+    /// Another registry wrote it, or it does not parse.
     #[default]
     #[serde(other)]
     Foreign = 0,
@@ -80,14 +80,19 @@ pub struct StoredSchema {
     /// Covers the format, the text and the references.
     pub(crate) content: Digest,
     pub(super) form: Form,
+    /// The GUID that release 0.2.0 computes, unless that release stored it.
+    pub(crate) former_guid: Option<Uuid>,
     /// Computed on first use, because that needs a parse.
     pub(super) respelled: OnceLock<Respelled>,
+    /// Computed on first use too.
+    pub(super) lookup: OnceLock<Box<super::equivalent::LookupDigests>>,
 }
 
 impl PartialEq for StoredSchema {
     fn eq(&self, other: &Self) -> bool {
         self.content == other.content
             && self.form == other.form
+            && self.former_guid == other.former_guid
             && self.references == other.references
             && self.contract == other.contract
     }

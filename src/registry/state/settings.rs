@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use ottla_schema::quoted;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use super::{
-    Contract, Level, Metadata, RuleSet, State, context_of,
-    names::{ALL_CONTEXTS, bare, check_scope, describe, is_within},
+    Contract, DEFAULT_CONTEXT, Level, Metadata, RuleSet, State, context_of,
+    names::{ALL_CONTEXTS, bare, check_scope, describe, is_within, name_of},
     qualify,
     record::{Key, Scoped},
 };
@@ -44,12 +46,23 @@ pub(crate) struct ModeBody {
 pub struct Config {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alias: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "quoted::deserialize",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub normalize: Option<bool>,
-    // Differs from Confluent: these two are stored, but have no effect.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "quoted::deserialize",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub validate_fields: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "quoted::deserialize",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub validate_rules: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compatibility_level: Option<Level>,
@@ -67,11 +80,11 @@ pub struct Config {
 }
 
 impl Config {
-    /// Takes each absent setting from `other`.
-    fn or(self, other: &Self) -> Self {
+    /// Takes each absent setting from `other`, except for the alias.
+    fn inheriting(self, other: &Self) -> Self {
         let other = other.clone();
         Self {
-            alias: self.alias.or(other.alias),
+            alias: self.alias,
             normalize: self.normalize.or(other.normalize),
             validate_fields: self.validate_fields.or(other.validate_fields),
             validate_rules: self.validate_rules.or(other.validate_rules),
@@ -98,39 +111,146 @@ impl Config {
         }
     }
 
-    pub(crate) fn check(&self) -> Result<(), ApiError> {
+    fn check(&self) -> Result<(), ApiError> {
         self.alias.as_deref().map_or(Ok(()), check_scope)?;
         if self.compatibility_group.as_ref().is_some_and(|group| group.len() > GROUP_BYTES) {
             let message = format!("compatibilityGroup may have at most {GROUP_BYTES} bytes");
             return Err(ApiError::new(code::UNPROCESSABLE, message));
         }
-        self.defaults().check()?;
-        self.overrides().check()
+        [self.defaults(), self.overrides()].iter().try_for_each(|contract| {
+            contract.check_size()?;
+            contract.check_rules(None)
+        })
     }
 }
 
-/// The scopes whose settings apply to `scope`, narrowest first.
-fn lineage(scope: &str) -> impl Iterator<Item = String> {
-    let wider = [qualify(context_of(scope), ""), String::new(), ALL_CONTEXTS.to_owned()];
-    let skipped = if scope == ALL_CONTEXTS { wider.len() } else { 0 };
-    [scope.to_owned()].into_iter().chain(wider.into_iter().skip(skipped))
+/// A change to a scope's settings, by their names in a record. `null` removes a setting.
+pub(crate) type Patch = Map<String, Value>;
+
+/// A [`Config`], with the settings that its released struct cannot gain.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Settings {
+    #[serde(flatten)]
+    pub(crate) config: Config,
+    /// Text, because a mirrored record may have a policy that Ottla lacks. That counts as `STRICT`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compatibility_policy: Option<String>,
+    #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
+    pub(super) validate_new_schemas: Option<bool>,
+    /// Selects Confluent's behaviour wherever release 0.2.0 documented another. Only the registry's
+    /// own config has it.
+    #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
+    ottla_match_confluent: Option<bool>,
+}
+
+fn unprocessable(cause: impl std::fmt::Display) -> ApiError {
+    ApiError::new(code::UNPROCESSABLE, format!("Invalid config: {cause}"))
+}
+
+/// The settings that are present.
+pub(super) fn members(settings: &impl Serialize) -> Patch {
+    match serde_json::to_value(settings) {
+        Ok(Value::Object(members)) => members,
+        _ => Patch::new(),
+    }
+}
+
+impl Settings {
+    fn inheriting(self, wider: &Self) -> Self {
+        Self {
+            config: self.config.inheriting(&wider.config),
+            compatibility_policy: self
+                .compatibility_policy
+                .or_else(|| wider.compatibility_policy.clone()),
+            validate_new_schemas: self.validate_new_schemas.or(wider.validate_new_schemas),
+            ottla_match_confluent: self.ottla_match_confluent,
+        }
+    }
+
+    pub(super) fn is_lenient(&self) -> bool {
+        self.compatibility_policy.as_deref() == Some("LENIENT")
+    }
+
+    fn from_members(members: Patch) -> Result<Self, ApiError> {
+        serde_json::from_value(members.into()).map_err(unprocessable)
+    }
+
+    /// Gives each value its stored spelling. Rejects a setting that would have no effect on `scope`.
+    pub(crate) fn check_patch(scope: &str, mut patch: Patch) -> Result<Patch, ApiError> {
+        let mut given = Self::from_members(patch.clone())?;
+        given.config.check()?;
+        if let Some(policy) = &mut given.compatibility_policy {
+            policy.make_ascii_uppercase();
+            if !matches!(policy.as_str(), "STRICT" | "LENIENT") {
+                let message = "Invalid compatibility policy; use STRICT or LENIENT";
+                return Err(ApiError::new(code::INVALID_COMPATIBILITY, message));
+            }
+        }
+        if given.ottla_match_confluent.is_some() && !scope.is_empty() {
+            return Err(unprocessable(
+                "ottlaMatchConfluent applies to the registry; set it on /config",
+            ));
+        }
+        if name_of(scope).is_empty() && given.config.alias.as_ref().is_some_and(|to| !to.is_empty())
+        {
+            return Err(unprocessable(
+                "only a subject can have an alias; set it on /config/SUBJECT",
+            ));
+        }
+        let mut known = members(&given);
+        let is_unknown =
+            |(name, value): &(&String, &Value)| !value.is_null() && !known.contains_key(*name);
+        if let Some((name, _)) = patch.iter().find(is_unknown) {
+            return Err(unprocessable(format!("Ottla has no setting {name:?}; remove it")));
+        }
+        patch.append(&mut known);
+        Ok(patch)
+    }
 }
 
 impl State {
+    /// Whether `ottlaMatchConfluent` is set.
+    pub(crate) fn matches_confluent(&self) -> bool {
+        self.own_settings("").is_some_and(|own| own.ottla_match_confluent == Some(true))
+    }
+
+    /// Whether the registry's config and mode apply to `scope`.
+    fn inherits_from_registry(&self, scope: &str) -> bool {
+        scope != ALL_CONTEXTS && (context_of(scope) == DEFAULT_CONTEXT || !self.matches_confluent())
+    }
+
+    /// The scopes whose settings apply to `scope`, narrowest first.
+    fn lineage(&self, scope: &str) -> impl Iterator<Item = String> {
+        let registry = self.inherits_from_registry(scope).then(String::new);
+        let narrow = [scope.to_owned(), qualify(context_of(scope), "")];
+        narrow.into_iter().chain(registry).chain([ALL_CONTEXTS.to_owned()])
+    }
+
+    pub(crate) fn own_settings(&self, scope: &str) -> Option<&Settings> {
+        self.configs.get(scope).map(|settings| &**settings)
+    }
+
+    /// The settings that apply to a scope. They always have a compatibility level.
+    pub(crate) fn settings(&self, scope: &str) -> Settings {
+        let mut settings = self.own_settings(scope).cloned().unwrap_or_default();
+        for wider in self.lineage(scope).skip(1).filter_map(|scope| self.own_settings(&scope)) {
+            settings = settings.inheriting(wider);
+        }
+        settings.config.compatibility_level.get_or_insert_default();
+        settings
+    }
+
     /// The config that was set for exactly this scope.
     #[must_use]
     pub fn own_config(&self, scope: &str) -> Option<&Config> {
-        self.configs.get(scope).map(|config| &**config)
+        self.own_settings(scope).map(|settings| &settings.config)
     }
 
     /// The config that applies to a scope. It always has a compatibility level.
     #[must_use]
     pub fn config(&self, scope: &str) -> Config {
-        let layers = lineage(scope).filter_map(|scope| self.own_config(&scope));
-        let mut config = layers.fold(Config::default(), Config::or);
-        config.alias = self.own_config(scope).and_then(|own| own.alias.clone());
-        config.compatibility_level.get_or_insert_default();
-        config
+        self.settings(scope).config
     }
 
     /// The mode that was set for exactly this scope.
@@ -142,7 +262,7 @@ impl State {
     /// The mode that applies to a scope.
     #[must_use]
     pub fn mode(&self, scope: &str) -> Mode {
-        let modes = lineage(scope).filter_map(|scope| self.own_mode(&scope));
+        let modes = self.lineage(scope).filter_map(|scope| self.own_mode(&scope));
         let prevailing = |narrow, wide| if wide == Mode::ReadOnlyOverride { wide } else { narrow };
         modes.reduce(prevailing).unwrap_or_default()
     }
@@ -157,23 +277,21 @@ impl State {
         }
     }
 
-    /// Changes the settings that `update` has. An empty alias or group removes that setting.
-    pub(super) fn update_config(
-        &self,
-        scope: &str,
-        update: Config,
-    ) -> Result<Vec<Entry>, ApiError> {
+    /// Changes the settings that `patch` has. An empty alias or group also removes that setting.
+    pub(super) fn update_config(&self, scope: &str, patch: Patch) -> Result<Vec<Entry>, ApiError> {
         check_scope(scope)?;
-        update.check()?;
+        let mut patch = Settings::check_patch(scope, patch)?;
         self.check_writable(scope)?;
-        let current = self.own_config(scope);
-        let mut config = update.or(current.unwrap_or(&Config::default()));
-        config.alias.take_if(|alias| alias.is_empty());
-        config.compatibility_group.take_if(|group| group.is_empty());
-        if current == Some(&config) {
+        let current = self.own_settings(scope);
+        let mut merged = current.map(members).unwrap_or_default();
+        merged.append(&mut patch);
+        let mut settings = Settings::from_members(merged)?;
+        settings.config.alias.take_if(|alias| alias.is_empty());
+        settings.config.compatibility_group.take_if(|group| group.is_empty());
+        if current == Some(&settings) {
             return Ok(Vec::new());
         }
-        Ok(vec![Key::config(scope).entry(&Scoped::new(scope, config))])
+        Ok(vec![Key::config(scope).entry(&Scoped::new(scope, settings))])
     }
 
     pub(super) fn delete_config(&self, scope: &str) -> Result<Vec<Entry>, ApiError> {
@@ -191,7 +309,11 @@ impl State {
         if self.own_mode(scope) == Some(mode) {
             return Ok(Vec::new());
         }
-        let is_in_use = |subject: &Arc<str>| is_within(subject, scope) && self.is_live(subject);
+        let is_in_use = |subject: &Arc<str>| {
+            is_within(subject, scope)
+                && (!scope.is_empty() || self.inherits_from_registry(subject))
+                && self.is_live(subject)
+        };
         let starts_import = mode == Mode::Import && self.mode(scope) != Mode::Import;
         if starts_import && !force && self.subjects.keys().any(is_in_use) {
             return Err(ApiError::not_permitted(format!(

@@ -51,6 +51,12 @@ pub trait Machine: Clone + Default + Send + Sync + 'static {
     /// bytes are slices of a fetch response, so a machine copies what it keeps.
     fn apply(&mut self, entry: &Entry);
 
+    /// [`Self::apply`] for a record that may have a timestamp.
+    #[doc(hidden)]
+    fn apply_at(&mut self, entry: &Entry, _timestamp_ms: Option<i64>) {
+        self.apply(entry);
+    }
+
     /// Decides a command on the writer. It may take long, and a command may arrive twice.
     fn decide(&self, command: &[u8], now_ms: i64) -> Decision;
 }

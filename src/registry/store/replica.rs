@@ -51,7 +51,8 @@ impl<M: Machine> Replica<M> {
         let last_epoch = last.header()?.leader_epoch;
         for record in fetched.raw_records()? {
             if let Some(key) = record.key {
-                self.state.apply(&Entry { key, value: record.value });
+                let timestamp_ms = Some(record.timestamp_ms).filter(|ms| *ms >= 0);
+                self.state.apply_at(&Entry { key, value: record.value }, timestamp_ms);
             }
         }
         (self.next.offset, self.last_epoch) = (Offset(last.last_offset + 1), last_epoch);
@@ -133,6 +134,16 @@ mod tests {
         replica.apply(&fetched(&[record(1, 7, "b"), marker(2, 7)], vec![])).unwrap();
         assert_eq!(keys(&replica.snapshot(Offset(3)).unwrap()), ["a", "b"]);
         assert_eq!(replica.last_epoch(), LeaderEpoch(4));
+    }
+
+    #[test]
+    fn the_machine_receives_the_timestamps() {
+        let key = r#"{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}"#;
+        let value = Some(Bytes::from(r#"{"id":1,"schema":"\"int\""}"#));
+        let mut replica = Replica::<crate::state::State>::new(START, Offset::ZERO);
+        let log = [Record { value, timestamp: 1_234, ..record(0, 7, key) }, marker(1, 7)];
+        replica.apply(&fetched(&log, vec![])).unwrap();
+        assert_eq!(replica.state.latest("s").unwrap().timestamp_ms, Some(1_234));
     }
 
     #[test]

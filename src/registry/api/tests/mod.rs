@@ -1,7 +1,10 @@
 //! The API over HTTP on loopback, with an in-memory store.
 
+mod contracts;
+mod migration;
 mod rights;
 mod settings;
+mod spellings;
 mod subjects;
 
 use ottla_core::security::Operation;
@@ -178,6 +181,7 @@ async fn lists_are_filtered_and_paged() {
         ("deletedOnly=true", json!(["ac"])),
         ("offset=1&limit=1", json!(["ab"])),
         ("offset=2&limit=-1", json!(["b"])),
+        ("limit=0", json!([":.c:ad", "ab", "b"])),
     ];
     for (query, expected) in subjects {
         assert_eq!(api.get(&format!("/subjects?{query}")).await, expected, "{query}");

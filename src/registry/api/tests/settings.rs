@@ -138,3 +138,106 @@ async fn contexts_have_their_own_subjects_and_ids() {
     assert_eq!(api.get("/contexts").await, json!(["."]));
     assert_eq!(api.register(":.c:base", schema(&[])).await, 3);
 }
+
+#[tokio::test]
+async fn a_setting_is_stored_cleared_or_rejected() {
+    let api = Api::start().await;
+    let all = json!({
+        "alias": "t", "normalize": true, "validateFields": true, "validateRules": true,
+        "validateNewSchemas": false, "compatibilityPolicy": "LENIENT", "compatibilityGroup": "g",
+        "defaultMetadata": {}, "overrideMetadata": {}, "defaultRuleSet": {}, "overrideRuleSet": {},
+    });
+    assert_eq!(api.ok("PUT /config/s", all.clone()).await, all);
+    let mut expected = with(all.clone(), "compatibilityLevel", json!("BACKWARD"));
+    api.ok("PUT /config/s", json!({ "compatibility": "FULL" })).await;
+    api.fixture.catalog.set_level(&crate::testing::caller(), "s".into(), None).await.unwrap();
+    assert_eq!(api.get("/config/s").await, expected);
+    api.ok("PUT /config/s", json!({ "compatibility": "FULL" })).await;
+    for name in
+        ["compatibility"].into_iter().chain(all.as_object().unwrap().keys().map(|name| &**name))
+    {
+        api.ok("PUT /config/s", json!({ name: null })).await;
+        expected.as_object_mut().unwrap().remove(name);
+        assert_eq!(api.get("/config/s").await, expected, "{name}");
+    }
+
+    let length = api.fixture.store.log().len();
+    for (path, body, code) in [
+        ("/s", json!({ "normalise": true }), 422),
+        ("/s", json!({ "normalize": "yes" }), 422),
+        ("/s", json!({ "compatibilityPolicy": "LOGICAL" }), 42203),
+        ("/s", json!({ "ottlaMatchConfluent": true }), 422),
+        ("", json!({ "alias": "s" }), 422),
+    ] {
+        api.rejects(&format!("PUT /config{path}"), body, code).await;
+    }
+    assert_eq!(api.fixture.store.log().len(), length);
+}
+
+#[tokio::test]
+async fn the_lenient_policy_lets_an_open_json_schema_gain_optional_properties() {
+    let api = Api::start().await;
+    let object = |properties: &Value, required: &[&str]| {
+        let text = json!({ "type": "object", "properties": properties, "required": required });
+        json!({ "schemaType": "JSON", "schema": text.to_string() })
+    };
+    let first = json!({ "a": { "type": ["object", "null"] } });
+    let added = with(first.clone(), "b", json!({ "type": "string" }));
+    let nested = json!({ "a": { "anyOf": [{ "type": "null" }, { "type": "object", "properties": added }] } });
+    api.register("s", object(&first, &["a"])).await;
+    let post = "POST /subjects/s/versions";
+    api.rejects(post, object(&added, &["a"]), 409).await;
+    api.ok("PUT /config", json!({ "compatibilityPolicy": "lenient", "compatibility": "FULL" }))
+        .await;
+    api.rejects(post, object(&added, &["a", "b"]), 409).await;
+    api.rejects(post, object(&json!({ "a": { "type": "string" } }), &["a"]), 409).await;
+    for properties in [added, nested, first] {
+        api.register("s", object(&properties, &["a"])).await;
+    }
+    api.ok("PUT /config/s", json!({ "compatibilityPolicy": "STRICT" })).await;
+    api.rejects(post, object(&json!({ "c": { "type": "null" } }), &["a"]), 409).await;
+}
+
+#[tokio::test]
+async fn contexts_can_inherit_as_in_confluent() {
+    let api = Api::start().await;
+    let (int, string) = (json!({ "schema": "\"int\"" }), json!({ "schema": "\"string\"" }));
+    api.ok("PUT /config", json!({ "compatibility": "NONE" })).await;
+    api.register(":.c:released", int.clone()).await;
+    api.register(":.c:released", string.clone()).await;
+
+    api.ok("PUT /config", json!({ "ottlaMatchConfluent": true })).await;
+    assert_eq!(api.get("/config").await["ottlaMatchConfluent"], true);
+    let inherited = api.get("/config/s?defaultToGlobal=true").await;
+    assert_eq!(inherited, json!({ "compatibilityLevel": "NONE" }));
+    api.ok("PUT /mode", json!({ "mode": "IMPORT" })).await;
+    api.register(":.c:s", int).await;
+    api.rejects("POST /subjects/:.c:s/versions", string.clone(), 409).await;
+    api.ok("PUT /config/:.__GLOBAL:", json!({ "compatibility": "NONE" })).await;
+    api.register(":.c:s", string).await;
+    api.ok("PUT /mode/:.__GLOBAL:", json!({ "mode": "READONLY" })).await;
+    api.rejects("POST /subjects/:.c:s/versions", schema(&[]), 42205).await;
+}
+
+#[tokio::test]
+async fn deletions_and_lookups_can_be_as_in_confluent() {
+    let api = Api::start().await;
+    api.ok("PUT /config", json!({ "ottlaMatchConfluent": true })).await;
+    for subject in ["s", "t"] {
+        api.register(subject, json!({ "schema": "\"int\"" })).await;
+    }
+    let expected = json!({
+        "subject": "s", "version": 1, "guid": "ef524ea1-b91e-7317-3d93-8ade36c1db32",
+        "schemaType": "AVRO", "schema": "\"int\"", "ts": 1_000,
+    });
+    assert_eq!(api.get("/schemas/ids/1").await, expected);
+    assert_eq!(api.get("/schemas/ids/1?subject=t").await["subject"], "t");
+    api.fixture.host.deny(Operation::Read, "t");
+    assert_eq!(api.get("/schemas/ids/1?subject=t").await["subject"], "s");
+
+    api.ok("PUT /config/s", json!({ "compatibility": "FULL" })).await;
+    api.delete("/subjects/s").await;
+    assert_eq!(api.get("/config/s").await["compatibilityLevel"], "FULL");
+    api.delete("/subjects/s?permanent=true").await;
+    api.fails("GET /config/s", 40408).await;
+}

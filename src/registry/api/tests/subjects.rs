@@ -65,7 +65,9 @@ async fn incompatibilities_name_the_rule_and_the_path() {
     let required = json!({ "schema": text(&["x"]).replace(r#","default":0"#, "") });
     let check = "POST /compatibility/subjects/s/versions";
     assert_eq!(api.ok(check, required.clone()).await, json!({ "is_compatible": true }));
-    api.rejects(&format!("{check}/latest"), required.clone(), 40401).await;
+    let latest = api.ok(&format!("{check}/latest"), required.clone()).await;
+    assert_eq!(latest, json!({ "is_compatible": true }));
+    api.rejects(&format!("{check}/1"), required.clone(), 40402).await;
     api.register("s", schema(&[])).await;
 
     let message = api.rejects("POST /subjects/s/versions", required.clone(), 409).await;
@@ -82,6 +84,11 @@ async fn incompatibilities_name_the_rule_and_the_path() {
     }
     api.rejects(&format!("{check}/3"), required, 40402).await;
     api.rejects(check, json!({ "schema": "?" }), 42201).await;
+    for invalid in [json!({ "schema": "?" }), referring("missing", 1)] {
+        let verdict = api.ok(&format!("{check}/latest?verbose=true"), invalid).await;
+        assert_eq!(verdict["is_compatible"], false);
+        assert!(verdict["messages"][0].as_str().unwrap().starts_with("Invalid schema: "));
+    }
 }
 
 #[tokio::test]
@@ -113,6 +120,8 @@ async fn deletion_is_soft_first_and_then_permanent() {
     api.fails("GET /subjects/s/versions/3", 40402).await;
     assert_eq!(api.get("/subjects/s/versions").await, json!([1, 2]));
     assert_eq!(api.get("/subjects/s/versions?deletedOnly=true").await, json!([3]));
+    let signed = api.get("/subjects/s/versions?deleted=true&deletedAsNegative=true").await;
+    assert_eq!(signed, json!([1, 2, -3]));
     assert_eq!(api.get("/subjects/s/versions/3?deleted=true").await["deleted"], true);
     api.rejects("POST /subjects/s", schema(&["c"]), 40403).await;
     assert_eq!(api.ok("POST /subjects/s?deleted=true", schema(&["c"])).await["version"], 3);
@@ -126,6 +135,8 @@ async fn deletion_is_soft_first_and_then_permanent() {
     api.fails("DELETE /subjects/s", 40404).await;
     api.fails("GET /subjects/s/versions", 40401).await;
     api.fails("GET /config/s", 40408).await;
+    let check = api.ok("POST /compatibility/subjects/s/versions/latest", schema(&[])).await;
+    assert_eq!(check["is_compatible"], true);
     assert_eq!(api.register("s", schema(&["a"])).await, 1);
     assert_eq!(api.delete("/subjects/s").await, json!([3]));
     assert_eq!(api.delete("/subjects/s?permanent=true").await, json!([1, 2, 3]));
@@ -208,4 +219,39 @@ async fn only_new_avro_schemas_need_valid_names_and_defaults() {
     assert_eq!(api.ok("POST /subjects/s", legacy.clone()).await["id"], 7);
     assert_eq!(api.register("s", legacy).await, 7);
     assert_eq!(api.register("s", record("service", json!(""))).await, 8);
+
+    api.ok("PUT /config", json!({ "validateNewSchemas": false })).await;
+    assert_eq!(api.register("t", record("my-svc", json!(""))).await, 9);
+    assert_eq!(api.register("u", record("service", Value::Null)).await, 10);
+    api.ok("PUT /config/v", json!({ "validateNewSchemas": true })).await;
+    api.rejects("POST /subjects/v/versions", record("my-svc", json!("")), 42201).await;
+}
+
+#[tokio::test]
+async fn version_minus_one_makes_an_older_schema_the_latest() {
+    let api = Api::start().await;
+    api.register("s", schema(&["x"])).await;
+    api.register("s", schema(&["y"])).await;
+    for _ in 0..2 {
+        assert_eq!(api.register("s", with(schema(&["x"]), "version", json!(-1))).await, 1);
+        assert_eq!(api.get("/subjects/s/versions").await, json!([1, 2, 3]));
+    }
+    assert_eq!(api.ok("POST /subjects/s", schema(&["x"])).await["version"], 3);
+}
+
+#[tokio::test]
+async fn numbers_and_booleans_may_be_quoted() {
+    let api = Api::start().await;
+    api.register("base", with(schema(&[]), "version", json!("1"))).await;
+    let mut user = referring("base", 1);
+    user["references"][0]["version"] = json!("1");
+    assert_eq!(api.register("user", user.clone()).await, 2);
+    assert_eq!(api.get("/schemas/ids/2").await, referring("base", 1));
+    for invalid in [json!("one"), json!("true"), json!([1]), json!("2147483648")] {
+        user["references"][0]["version"] = invalid;
+        api.rejects("POST /subjects/user/versions", user.clone(), 422).await;
+    }
+    let echo = api.ok("PUT /config/s", json!({ "normalize": "true" })).await;
+    assert_eq!(echo, json!({ "normalize": true }));
+    assert_eq!(api.get("/config/s").await["normalize"], true);
 }

@@ -1,6 +1,7 @@
 //! Decisions and records, without HTTP.
 
 mod compaction;
+mod conflicts;
 mod mirrored;
 
 use std::collections::BTreeMap;
@@ -136,7 +137,7 @@ fn records_have_confluents_keys_and_values() {
     let lines = registry.log.iter().map(|Entry { key, value }| {
         format!("{} {}\n", text(key), value.as_deref().map_or("null".into(), text))
     });
-    // The GUID is part of the stored format: a retired ID is compared with it.
+    // The GUID of 0.2.0 is part of the stored format: a retired ID is compared with it.
     assert_eq!(lines.collect::<String>(), include_str!("written.txt"));
 }
 
@@ -264,22 +265,43 @@ fn a_late_duplicate_does_not_delete_a_newer_version() {
 
 #[test]
 fn references_are_resolved_once_in_order_and_cycles_end() {
-    let version = |subject: &str, uses: &[&str]| {
+    let version = |id: i32, subject: &str, uses: &[&str]| {
         let references: Vec<_> = uses.iter().map(|name| reference(name, name, 1)).collect();
-        let value = json!({ "id": 1, "schema": "?", "references": references });
+        let value = json!({ "id": id, "schema": "?", "references": references });
         record::Key::schema(subject, 1).entry(&value)
     };
-    let log = vec![version("a", &["b", "c"]), version("b", &["c"]), version("c", &["a"])];
+    let log = vec![version(1, "a", &["b", "c"]), version(2, "b", &["c"]), version(3, "c", &["a"])];
     let state = Registry::load(log).state;
     let references = [reference("a", "a", 1)];
     let resolved = state.resolve("s", &references).unwrap();
     let order: Vec<&str> = resolved.iter().map(|found| &*found.version.subject).collect();
     assert_eq!(order, ["c", "b", "a"]);
 
-    let link = |n: i32| version(&n.to_string(), &[&(n + 1).to_string()]);
+    let link = |n: i32| version(n, &n.to_string(), &[&(n + 1).to_string()]);
     let state = Registry::load((0..1_100).map(link).collect()).state;
     let error = state.resolve("s", &[reference("0", "0", 1)]).unwrap_err();
     assert!(error.message.contains("more than 1000"), "{error}");
+}
+
+#[test]
+fn a_config_change_that_the_released_writer_would_truncate_is_a_new_command() {
+    let is_released = |patch: Value| {
+        let command = Command::configure(String::new(), serde_json::from_value(patch).unwrap());
+        matches!(command, Command::UpdateConfig { .. })
+    };
+    assert!(is_released(json!({ "compatibilityLevel": "FULL", "normalize": true })));
+    assert!(!is_released(json!({ "normalize": null })));
+    assert!(!is_released(json!({ "normalize": true, "validateNewSchemas": false })));
+}
+
+#[test]
+fn a_version_without_a_time_has_that_of_its_record() {
+    let mut state = State::default();
+    for (version, ts, expected) in [(1, None, 5), (2, Some(3), 3)] {
+        let value = json!({ "id": 1, "schema": "\"int\"", "ts": ts });
+        state.apply_at(&record::Key::schema("s", version).entry(&value), Some(5));
+        assert_eq!(state.latest("s").unwrap().timestamp_ms, Some(expected));
+    }
 }
 
 #[test]

@@ -1,0 +1,71 @@
+//! GUIDs, which name a schema in every context.
+//!
+//! A schema has Confluent's GUID, unless release 0.2.0 registered it. The GUID that 0.2.0 would
+//! have given it also resolves, because records may carry that one in a header.
+
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::{
+    Contract, Digest, Reference, Slot, State, StoredSchema, Version, candidate::Candidate, md5::md5,
+};
+
+/// The GUID that Confluent computes. An empty part of `contract` differs from an absent one.
+pub(super) fn confluent_guid(text: &str, references: &[Reference], contract: &Contract) -> Uuid {
+    let mut input = text.as_bytes().to_vec();
+    for Reference { name, subject, version } in references {
+        input.extend(name.bytes().chain(subject.bytes()).chain(version.to_be_bytes()));
+    }
+    contract.append_guid_input(&mut input);
+    Uuid::from_bytes(md5(input))
+}
+
+/// The entries of [`State::guids`] for a version.
+pub(super) fn guid_pairs(version: &Version) -> impl Iterator<Item = (Uuid, Option<Slot>)> {
+    guids_of(version).map(|guid| (guid, Some(Slot::of(version))))
+}
+
+fn guids_of(version: &Version) -> impl Iterator<Item = Uuid> {
+    [version.guid].into_iter().chain(version.schema.former_guid)
+}
+
+impl State {
+    /// The versions with this GUID, in all contexts.
+    pub fn versions_of_guid(&self, guid: Uuid) -> impl Iterator<Item = &Version> {
+        let uses = self.guids.range((guid, None)..).take_while(move |(other, _)| *other == guid);
+        uses.filter_map(move |(_, slot)| {
+            let served = self.at(slot.as_ref()?)?;
+            if guids_of(served).any(|own| own == guid) {
+                Some(served)
+            } else {
+                self.overruled(served)
+            }
+        })
+    }
+
+    /// The GUID of a schema that gets a new ID. Confluent's covers neither the format nor what the
+    /// references mean, and MD5 has collisions, so another schema may already have it.
+    pub(super) fn new_guid(&self, candidate: &Candidate<'_>) -> Uuid {
+        let Candidate { subject, schema, guid, .. } = candidate;
+        match self.versions_of_guid(*guid).next() {
+            Some(other) if !self.means_the_same(other, subject, schema) => {
+                self.identity(subject, schema, schema.content)
+            }
+            _ => *guid,
+        }
+    }
+
+    fn means_the_same(&self, other: &Version, subject: &str, schema: &StoredSchema) -> bool {
+        let StoredSchema { format, text, references, contract, form, .. } = schema;
+        let referenced = |subject: &str, references: &[Reference]| -> Option<Vec<Arc<str>>> {
+            let resolved = self.resolve(subject, references).ok()?;
+            Some(resolved.iter().map(|found| Arc::clone(&found.version.schema.text)).collect())
+        };
+        let content = Digest::of_content(&other.subject, *format, text, references);
+        other.schema.contract == *contract
+            && self.content_in(other, *form) == Some(content)
+            && referenced(&other.subject, &other.schema.references)
+                == referenced(subject, references)
+    }
+}
