@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use md5::{Digest as _, Md5};
 use uuid::Uuid;
 
 use super::{
-    Contract, Digest, Reference, Slot, State, StoredSchema, Version, candidate::Candidate, md5::md5,
+    Contract, Digest, Reference, Slot, State, StoredSchema, Version, candidate::Candidate,
 };
 
 /// The GUID that Confluent computes. An empty part of `contract` differs from an absent one.
@@ -18,7 +19,7 @@ pub(super) fn confluent_guid(text: &str, references: &[Reference], contract: &Co
         input.extend(name.bytes().chain(subject.bytes()).chain(version.to_be_bytes()));
     }
     contract.append_guid_input(&mut input);
-    Uuid::from_bytes(md5(input))
+    Uuid::from_bytes(Md5::digest(input).into())
 }
 
 /// The entries of [`State::guids`] for a version.

@@ -19,7 +19,6 @@ mod contract;
 mod delete;
 mod equivalent;
 mod guid;
-mod md5;
 mod names;
 mod record;
 mod references;
