@@ -7,7 +7,13 @@
 pub const AUDIT_TARGET: &str = "ottla_broker::audit";
 
 /// Public path prefix and target prefix. The first match applies.
-const PREFIXES: [(&str, &str); 7] = [
+const PREFIXES: [(&str, &str); 12] = [
+    // These keep the names that they had before `api` was divided into folders.
+    ("ottla::api::handler", "ottla_broker::api::pipeline::handler"),
+    ("ottla::api::reply", "ottla_broker::api::pipeline::reply"),
+    ("ottla::api::throttler", "ottla_broker::api::pipeline::throttler"),
+    ("ottla::api::log_dirs", "ottla_broker::api::admin::log_dirs"),
+    ("ottla::api::loggers", "ottla_broker::api::admin::loggers"),
     ("ottla::base", "ottla_core::base"),
     ("ottla::config", "ottla_core::config"),
     ("ottla::http", "ottla_core::http"),
@@ -20,7 +26,8 @@ const PREFIXES: [(&str, &str); 7] = [
 /// Rewrites the public paths in comma-separated directives to targets.
 #[must_use]
 pub fn to_targets(directives: &str) -> String {
-    replace_prefixes(directives, PREFIXES)
+    // An earlier release's target is first read as a public path, because its module may have moved.
+    replace_prefixes(&to_public_paths(directives), PREFIXES)
 }
 
 /// Rewrites the targets in comma-separated directives to public paths.
@@ -52,5 +59,14 @@ mod tests {
         assert_eq!(to_targets(public), targets);
         assert_eq!(to_targets(targets), targets);
         assert_eq!(to_public_paths(targets), public);
+    }
+
+    #[test]
+    fn a_moved_module_keeps_its_released_names() {
+        let target = "ottla_broker::api::pipeline::handler=debug";
+        for name in ["ottla::api::handler=debug", "ottla_broker::api::handler=debug", target] {
+            assert_eq!(to_targets(name), target);
+        }
+        assert_eq!(to_public_paths(target), "ottla::api::handler=debug");
     }
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 use crate::{
-    api::{Context, traffic},
+    api::{Context, records::traffic},
     base::{PartitionIndex, TopicPartition},
     group::CommittedOffsets,
     metadata::MetadataImage,

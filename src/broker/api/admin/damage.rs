@@ -1,0 +1,140 @@
+//! Authorizes, audits and serves the requests of [`crate::cluster::damage`].
+//!
+//! A report needs Describe on the cluster, and names only topics that the caller may describe.
+//! Accepting a loss needs Alter on the cluster, as an unclean leader election does.
+
+use std::{ops::Range, time::Duration};
+
+use tokio::time::Instant;
+
+use crate::{
+    api::{
+        each_once,
+        pipeline::{audit::PendingEntry, error::WireError, request::RequestContext},
+    },
+    audit::{Entry, Kind, Outcome, resource_name},
+    base::{NodeId, Offset, PartitionIndex, TopicPartition},
+    cluster::{
+        DamageSurvey, ReplicaCallError,
+        damage::{PARTITIONS_MAX, Report, Request},
+    },
+    metadata::MetadataImage,
+    protocol::ResponseError,
+    security::{Operation, Resource},
+};
+
+const REQUEST_MAX_BYTES: usize = 512 << 10;
+const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+
+/// Serves the tagged field of a DescribeQuorum request, and returns the result as JSON.
+pub(in crate::api) async fn execute(
+    context: &RequestContext,
+    field: &[u8],
+) -> Result<Vec<u8>, WireError> {
+    context.authorize(Operation::Describe, Resource::CLUSTER)?;
+    let request = (field.len() <= REQUEST_MAX_BYTES).then(|| serde_json::from_slice(field).ok());
+    let json = match request.flatten() {
+        Some(Request::Problems { topic, timeout_ms }) => {
+            serde_json::to_vec(&problems(context, topic.as_deref(), deadline(timeout_ms)).await?)
+        }
+        Some(Request::Describe { partitions, timeout_ms })
+            if partitions.len() <= PARTITIONS_MAX =>
+        {
+            serde_json::to_vec(&describe(context, partitions, deadline(timeout_ms)).await?)
+        }
+        Some(Request::AcceptLoss { topic, partition, node, ranges, timeout_ms }) => {
+            let (node, deadline) = (NodeId(node), deadline(timeout_ms));
+            let lost = accept_loss(context, &topic, partition, node, &ranges, deadline).await?;
+            serde_json::to_vec(&lost)
+        }
+        _ => {
+            let message = "the request is malformed or too large; use the cluster's release";
+            return Err(WireError::new(ResponseError::InvalidRequest, message));
+        }
+    };
+    json.map_err(|error| WireError::new(ResponseError::UnknownServerError, error.to_string()))
+}
+
+fn deadline(timeout_ms: u32) -> Instant {
+    Instant::now() + Duration::from_millis(timeout_ms.into()).min(TIMEOUT_MAX)
+}
+
+fn find(image: &MetadataImage, topic: &str, partition: i32) -> Option<TopicPartition> {
+    let (topic, partition) = (image.topic_by_name(topic)?, PartitionIndex(partition));
+    topic.partition(partition).map(|_| TopicPartition { topic: topic.id, partition })
+}
+
+async fn problems(
+    context: &RequestContext,
+    topic: Option<&str>,
+    deadline: Instant,
+) -> Result<Report, WireError> {
+    let image = context.image();
+    let topic = match topic {
+        Some(name) => {
+            context.authorize(Operation::Describe, Resource::topic(name))?;
+            Some(image.topic_by_name(name).ok_or(ResponseError::UnknownTopicOrPartition)?)
+        }
+        None => None,
+    };
+    let is_visible = |name: &str| context.may(Operation::Describe, Resource::topic(name));
+    Ok(DamageSurvey::new(&context.cluster, &image, deadline).problems(topic, is_visible).await)
+}
+
+async fn describe(
+    context: &RequestContext,
+    partitions: Vec<(String, i32)>,
+    deadline: Instant,
+) -> Result<Report, WireError> {
+    let (image, mut ids) = (context.image(), Vec::new());
+    for (topic, partition) in each_once(partitions, Clone::clone) {
+        context.authorize(Operation::Describe, Resource::topic(&topic))?;
+        ids.extend(find(&image, &topic, partition));
+    }
+    Ok(DamageSurvey::new(&context.cluster, &image, deadline).describe(&ids).await)
+}
+
+async fn accept_loss(
+    context: &RequestContext,
+    topic: &str,
+    partition: i32,
+    node: NodeId,
+    ranges: &[Range<i64>],
+    deadline: Instant,
+) -> Result<Vec<Range<i64>>, WireError> {
+    use ResponseError as E;
+    let entry = |kind, outcome, detail| Entry {
+        resource: resource_name("topic", topic),
+        detail,
+        ..Entry::new(kind, outcome, "AcceptLoss")
+    };
+    let detail = format!("partition={partition}, node={node}, offsets={ranges:?}");
+    if !context.may(Operation::Alter, Resource::CLUSTER) {
+        let detail = format!("operation={}, {detail}", Operation::Alter);
+        context.record(entry(Kind::Denial, Outcome::Failure, detail));
+        return Err(E::ClusterAuthorizationFailed.into());
+    }
+    context.authorize(Operation::Describe, Resource::topic(topic))?;
+    let mut audit = PendingEntry::start(context, entry(Kind::Change, Outcome::Unknown, detail));
+    let result = async {
+        let id = find(&context.image(), topic, partition).ok_or(E::UnknownTopicOrPartition)?;
+        let ranges = ranges.iter().map(|range| Offset(range.start)..Offset(range.end)).collect();
+        match context.cluster.accept_loss(node, id, ranges, deadline).await {
+            Ok(lost) => Ok(lost.into_iter().map(|range| range.start.0..range.end.0).collect()),
+            Err(ReplicaCallError::NothingLost { .. }) => Ok(Vec::new()),
+            Err(error @ ReplicaCallError::Unreachable { .. }) => {
+                Err(WireError::new(E::RequestTimedOut, error.to_string()))
+            }
+            Err(error) => Err(WireError::new(E::InvalidRequest, error.to_string())),
+        }
+    }
+    .await;
+    let code = result.as_ref().err().map(|error| error.code);
+    let outcome = match code {
+        None => Outcome::Success,
+        Some(E::RequestTimedOut) => Outcome::Unknown,
+        Some(_) => Outcome::Failure,
+    };
+    audit.set(outcome, code);
+    result
+}

@@ -1,0 +1,173 @@
+//! Creates the [`NodeReport`] that `ottla doctor` requests through DescribeLogDirs.
+//!
+//! Most facts are read from the node's metrics, so the doctor and the alerts agree. One report is
+//! created at a time, so requests cannot occupy more than one blocking thread.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::{sync::Mutex, time::timeout};
+
+use crate::{
+    api::pipeline::request::RequestContext,
+    budget::Kind,
+    config::{BudgetConfig, HTTP_LISTENER},
+    log::Dir,
+    metadata::ConfigResource,
+    observability::Registry,
+    protocol::node_report::{
+        BudgetUsage, Certificate, CertificateRole, Health, NodeReport, Volume,
+    },
+    security::{Operation, Resource},
+};
+
+/// How long a request waits for its report.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The sources of the facts about a node's host.
+#[derive(Debug, Clone)]
+pub(crate) struct Host {
+    registry: Registry,
+    /// Any log directory. They share the open file limit.
+    logs: Option<Arc<dyn Dir>>,
+    /// The metadata directory, if it is not also a log directory.
+    metadata: Option<Arc<dyn Dir>>,
+    in_progress: Arc<Mutex<()>>,
+}
+
+impl Host {
+    pub(crate) fn new(
+        registry: Registry,
+        logs: &[Arc<dyn Dir>],
+        metadata: Option<Arc<dyn Dir>>,
+    ) -> Self {
+        Self { registry, logs: logs.first().cloned(), metadata, in_progress: Arc::default() }
+    }
+
+    /// The fields of a report that describe the host. Blocks.
+    fn inspect(&self, budgets: &BudgetConfig) -> (NodeReport, Health) {
+        let metrics = self.registry.snapshot();
+        let mut health = Health::default();
+        let stalled = metrics.gauges("ottla_stalled").filter(|(_, value)| *value > 0.0);
+        health.stalled = stalled.map(|(component, _)| component.to_owned()).collect();
+        let budget = |kind: Kind| {
+            let value = |metric: &str| {
+                let found = metrics.gauges(metric).find(|(name, _)| *name == kind.name());
+                found.map_or(0, |(_, value)| value as u64)
+            };
+            let mut usage = BudgetUsage::default();
+            kind.name().clone_into(&mut usage.name);
+            usage.used_bytes = value("ottla_budget_used_bytes");
+            usage.limit_bytes = value("ottla_budget_limit_bytes");
+            usage.rejected = value("ottla_budget_rejected_total");
+            usage.next = budget_remedy(kind, &usage, kind.limit(budgets));
+            usage
+        };
+        health.budgets = Kind::ALL.map(budget).into();
+        let udp_buffer = |direction: &str| {
+            let mut buffers = metrics.gauges("ottla_cluster_udp_buffer_bytes");
+            buffers.find(|(label, _)| *label == direction).map(|(_, bytes)| bytes as u64)
+        };
+        let cluster = metrics.gauges("ottla_certificate_expiry_timestamp_seconds");
+        let cluster = cluster.map(|(label, seconds)| match label {
+            "ca" => (CertificateRole::ClusterCa, seconds),
+            _ => (CertificateRole::Node, seconds),
+        });
+        let listeners = metrics.gauges("ottla_tls_certificate_expiry_timestamp_seconds");
+        let listeners = listeners.map(|(label, seconds)| match label {
+            HTTP_LISTENER => (CertificateRole::OperatorApi, seconds),
+            name => (CertificateRole::Listener(name.to_owned()), seconds),
+        });
+        // A gauge is 0 until it is first set.
+        let certificates = cluster.chain(listeners).filter(|(_, seconds)| *seconds > 0.0);
+        let certificates = certificates
+            .map(|(role, seconds)| Certificate { role, expires_ms: (seconds * 1e3) as i64 })
+            .collect();
+        let open_files = metrics.gauges("process_open_fds").next().map(|(_, count)| count as u64);
+        let report = NodeReport {
+            open_files_max: self.logs.as_ref().and_then(|dir| dir.open_files_max()),
+            open_files,
+            udp_receive_bytes: udp_buffer("receive"),
+            udp_send_bytes: udp_buffer("send"),
+            metadata_volume: self.metadata.as_deref().map(volume),
+            certificates,
+            ..NodeReport::default()
+        };
+        (report, health)
+    }
+}
+
+/// Suggests a limit of which at most half is used.
+fn budget_remedy(kind: Kind, usage: &BudgetUsage, configured_bytes: u64) -> String {
+    // A coordinator has only a part of the configured limit in force.
+    let scale = configured_bytes.div_ceil(usage.limit_bytes.max(1)).max(1);
+    let bytes = configured_bytes.max(usage.used_bytes.saturating_mul(scale)).saturating_mul(2);
+    format!(
+        "{}, or, if the nodes have the memory, run 'ottla config set --brokers {}={}MiB'",
+        kind.remedy(),
+        kind.key(),
+        bytes.div_ceil(1 << 20).max(1)
+    )
+}
+
+fn budget_config(context: &RequestContext) -> BudgetConfig {
+    let image = context.image();
+    let own = image.config(&ConfigResource::broker(context.node_id()));
+    let cluster_default = image.config(&ConfigResource::all_brokers());
+    BudgetConfig::resolve(context.node.layers(&own, &cluster_default))
+}
+
+fn volume(dir: &dyn Dir) -> Volume {
+    let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+    let (total_bytes, usable_bytes) =
+        dir.space().map_or((-1, -1), |space| (bytes(space.total_bytes), bytes(space.usable_bytes)));
+    Volume { path: dir.location(), total_bytes, usable_bytes }
+}
+
+/// The value of the tagged field: a report, or nothing if it could not be created in time.
+pub(in crate::api) async fn encoded(context: &RequestContext) -> Bytes {
+    let report = timeout(TIMEOUT, report(context)).await.ok().flatten();
+    report.map(|(report, health)| health.encode_with(&report)).unwrap_or_default()
+}
+
+async fn report(context: &RequestContext) -> Option<(NodeReport, Health)> {
+    let host = context.host.get()?.clone();
+    // The job holds the lock, because it continues after a timeout.
+    let in_progress = Arc::clone(&host.in_progress).lock_owned().await;
+    let budgets = budget_config(context);
+    let inspect = move || {
+        let _in_progress = in_progress;
+        host.inspect(&budgets)
+    };
+    let (of_host, mut health) = context.partitions.blocking().run(inspect).await.ok()?;
+    let clock = context.cluster.clock();
+    health.clock_problem = clock.and_then(|clock| clock.problem());
+    let directories = context.partitions.working_directories();
+    let full = directories.filter_map(|one| Some((one.location(), one.shortage()?.to_string())));
+    health.full_directories = full.collect();
+    let image = context.image();
+    if context.may(Operation::DescribeConfigs, Resource::CLUSTER) {
+        let full = image.quotas().storage_limits().filter_map(|(name, limit)| {
+            let used = context.partitions.tenant_bytes(name);
+            (used >= limit).then(|| (name.to_owned(), used, limit))
+        });
+        health.full_tenants = full.collect();
+    }
+    let hidden = image
+        .topics()
+        .filter(|topic| !context.may(Operation::Describe, Resource::topic(&topic.name)));
+    let unlisted = image.brokers().filter(|broker| broker.endpoint(context.listener()).is_none());
+    let report = NodeReport {
+        node: context.node_id().wire(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        has_quorum_leader: context.quorum.status().leader().is_some(),
+        replicas: image.replica_count(context.node_id()) as u64,
+        disk_hangs: context.partitions.disk_hangs(),
+        nodes_without_listener: unlisted.map(|broker| broker.id.wire()).collect(),
+        hidden_topics: hidden.count() as u64,
+        // The host's time, because the node's clock hides an error that it can correct.
+        wall_ms: clock.map_or_else(|| context.clock.wall_ms(), |clock| clock.read().wall_ms),
+        ..of_host
+    };
+    Some((report, health))
+}

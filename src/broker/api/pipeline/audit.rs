@@ -1,0 +1,213 @@
+//! The request pipeline's audit events: denials, and the outcomes of admin changes.
+//!
+//! The table wraps each handler in a [`PendingChange`], after the access rule has removed what the
+//! caller may not do. That needs an [`Audited`] implementation in `changes`, so an API cannot be
+//! added without stating whether it changes anything.
+
+use std::{future, mem, sync::Arc};
+
+use kafka_protocol::protocol::Request;
+
+use super::request::RequestContext;
+use crate::{
+    audit::{Audit, DETAIL_MAX_BYTES, Entry, Kind, Outcome, resource_name, truncate},
+    protocol::{CONTROLLER_ID_NOT_REGISTERED, Key, ResponseError},
+    security::{Operation, Resource},
+};
+
+/// Separates the items of an event's detail.
+const SEPARATOR: &str = ", ";
+
+/// Describes what a request changes.
+pub(in crate::api) trait Audited: Request<Response: Default> + Clone {
+    /// Whether the request is an admin change. A validate-only request is not.
+    fn is_change(&self) -> bool;
+
+    /// The name of a resource that the request identifies only by a secret.
+    fn resolve(&self, _: &RequestContext) -> impl Future<Output = Option<Arc<str>>> + Send {
+        future::ready(None)
+    }
+
+    /// Adds each changed resource to `changes`. It must add no secret. If the handler was cancelled,
+    /// `response` is empty.
+    fn describe(&self, response: &Self::Response, changes: &Changes<'_>);
+}
+
+/// A request whose handler is running. If it is dropped, for example because the connection closed,
+/// its changes are recorded with an unknown outcome.
+#[must_use]
+pub(in crate::api) struct PendingChange<Q: Audited>(Option<Box<Started<Q>>>);
+
+struct Started<Q> {
+    context: RequestContext,
+    request: Q,
+    resolved: Option<Arc<str>>,
+}
+
+impl<Q: Audited> PendingChange<Q> {
+    pub(in crate::api) async fn start(context: &RequestContext, request: &Q) -> Self {
+        let principal = context.caller.principal.as_str();
+        if !request.is_change() || !context.audit.wants(Kind::Change, principal) {
+            return Self(None);
+        }
+        let resolved = request.resolve(context).await;
+        let (context, request) = (context.clone(), request.clone());
+        Self(Some(Box::new(Started { context, request, resolved })))
+    }
+
+    /// Records the outcome, and returns `response`.
+    pub(in crate::api) fn finish(mut self, response: Q::Response) -> Q::Response {
+        self.record(Some(&response));
+        response
+    }
+
+    fn record(&mut self, response: Option<&Q::Response>) {
+        let Some(started) = self.0.take() else { return };
+        let changes = Changes {
+            context: &started.context,
+            key: Key::from_code(Q::KEY).unwrap_or(started.context.key),
+            has_response: response.is_some(),
+            resolved: started.resolved.as_deref(),
+        };
+        started.request.describe(response.unwrap_or(&Default::default()), &changes);
+    }
+}
+
+impl<Q: Audited> Drop for PendingChange<Q> {
+    fn drop(&mut self) {
+        self.record(None);
+    }
+}
+
+/// The event of a change that no Kafka API describes. It is recorded when it is dropped, so a
+/// cancelled change keeps its initial outcome. The default records nothing.
+#[derive(Default)]
+#[must_use]
+pub(in crate::api) struct PendingEntry(Option<(Audit, Entry, u16)>);
+
+impl PendingEntry {
+    pub(in crate::api) fn start(context: &RequestContext, entry: Entry) -> Self {
+        Self(Some((context.audit.clone(), context.identify(entry), context.caller.address.port())))
+    }
+
+    /// `error` is a variant of an enum.
+    pub(in crate::api) fn set(&mut self, outcome: Outcome, error: Option<impl std::fmt::Debug>) {
+        if let Some((_, entry, _)) = &mut self.0 {
+            entry.outcome = outcome;
+            entry.error = error.map(constant_name).unwrap_or_default();
+        }
+    }
+}
+
+impl Drop for PendingEntry {
+    fn drop(&mut self) {
+        if let Some((audit, entry, port)) = self.0.take() {
+            audit.record_entry(entry, Some(port));
+        }
+    }
+}
+
+/// Records the changes of one request.
+pub(in crate::api) struct Changes<'a> {
+    context: &'a RequestContext,
+    /// Differs from the context's API if a topic is created automatically.
+    key: Key,
+    has_response: bool,
+    /// The result of [`Audited::resolve`].
+    pub(in crate::api) resolved: Option<&'a str>,
+}
+
+impl Changes<'_> {
+    /// Whether the handler returned a response.
+    pub(in crate::api) const fn has_response(&self) -> bool {
+        self.has_response
+    }
+
+    /// Records a change to `resource` with the error code of its result, if the response has one.
+    ///
+    /// Items that exceed the length of a detail continue in further events, so padding a request
+    /// hides nothing.
+    pub(in crate::api) fn add(
+        &self,
+        resource: &str,
+        code: Option<i16>,
+        items: impl IntoIterator<Item = String>,
+    ) {
+        use ResponseError as E;
+        let (outcome, error) = match code.filter(|_| self.has_response).map(E::try_from_code) {
+            None => (Outcome::Unknown, None),
+            Some(None) => (Outcome::Success, None),
+            Some(error @ Some(E::RequestTimedOut)) => (Outcome::Unknown, error),
+            // The handler has recorded a denial.
+            Some(Some(E::TopicAuthorizationFailed | E::GroupAuthorizationFailed)) => return,
+            Some(error) => (Outcome::Failure, error),
+        };
+        let record = |detail| {
+            let (resource, error) =
+                (resource.to_owned(), error.map(error_name).unwrap_or_default());
+            let entry = Entry::new(Kind::Change, outcome, format!("{:?}", self.key));
+            self.context.record(Entry { resource, detail, error, ..entry });
+        };
+        let automatic = (self.key != self.context.key).then(|| "automatic".to_owned());
+        let mut detail = String::new();
+        for item in automatic.into_iter().chain(items) {
+            if detail.is_empty() {
+                detail = item;
+            } else if detail.len() + SEPARATOR.len() + item.len() > DETAIL_MAX_BYTES {
+                record(mem::replace(&mut detail, item));
+            } else {
+                detail.extend([SEPARATOR, &item]);
+            }
+        }
+        record(detail);
+    }
+}
+
+impl RequestContext {
+    /// Records that the caller was denied `operation` on `resource`.
+    pub(in crate::api) fn record_denial(&self, operation: Operation, resource: Resource<'_>) {
+        if self.audit.wants(Kind::Denial, self.caller.principal.as_str()) {
+            self.record(Entry {
+                resource: resource_name(resource.kind.name(), resource.name),
+                detail: format!("operation={operation}"),
+                ..Entry::new(Kind::Denial, Outcome::Failure, format!("{:?}", self.key))
+            });
+        }
+    }
+
+    /// Records an entry with the caller's identity.
+    pub(in crate::api) fn record(&self, entry: Entry) {
+        self.audit.record_entry(self.identify(entry), Some(self.caller.address.port()));
+    }
+
+    /// Adds the caller's identity to an entry.
+    pub(in crate::api) fn identify(&self, entry: Entry) -> Entry {
+        Entry {
+            principal: truncate(self.caller.principal.as_str()).into(),
+            address: Some(self.caller.address.ip().to_canonical()),
+            listener: self.listener().to_owned(),
+            client_id: truncate(&self.client_id).into(),
+            ..entry
+        }
+    }
+}
+
+/// Kafka's name of an error code. The message is left out, because it can quote a config value.
+fn error_name(error: ResponseError) -> String {
+    if error == CONTROLLER_ID_NOT_REGISTERED {
+        return "CONTROLLER_ID_NOT_REGISTERED".to_owned();
+    }
+    constant_name(error)
+}
+
+/// The name of an enum's variant in upper case with underscores.
+fn constant_name(variant: impl std::fmt::Debug) -> String {
+    let mut name = String::new();
+    for letter in format!("{variant:?}").chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.push(letter.to_ascii_uppercase());
+    }
+    name
+}

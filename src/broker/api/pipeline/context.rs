@@ -1,0 +1,259 @@
+//! The state and handles that request handlers share. Background tasks do not use it.
+
+use std::{
+    ops::Deref,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use tokio::{sync::watch, time::Instant};
+
+use super::{
+    error::WireError, error_counts::ErrorCounts, throttler::Throttler, undecodable::UndecodableLog,
+};
+use crate::{
+    api::{
+        admin::{links::LinkCommands, liveness::OutOfReach, node_report::Host, probes::Probes},
+        groups::commit_throttle::CommitThrottle,
+        records::{
+            fetch_session::{FetchSessions, Limits},
+            traffic::Traffic,
+            validate::{DefaultProduceConfig, ValidationSlots},
+        },
+        transactions::producers::ProducerIds,
+    },
+    audit::Audit,
+    auth::{Authenticator, Tokens},
+    base::{Clock, NodeId},
+    budget::{self, Budgets, Kind},
+    cluster::{
+        Cluster, Controllers, LeaderError,
+        view::{DynamicConfig, Published, RecentlyFenced},
+    },
+    config::{BrokerConfig, BudgetConfig, NodeConfig, TelemetryConfig},
+    controller::{ControllerRequest, Request, Requester},
+    group::Groups,
+    metadata::{MetadataImage, features},
+    net::ListenerControl,
+    observability::LogLevel,
+    protocol::ResponseError,
+    quorum,
+    replication::Partitions,
+    security::acl::Authorizer,
+    service::RecordValidator,
+    telemetry::Telemetry,
+    txn_channel::TxnChannel,
+};
+
+/// The parts of a node that requests are answered from.
+#[derive(Debug)]
+pub struct ContextParts {
+    /// The node's file.
+    pub node: Arc<NodeConfig>,
+    /// Tells the time.
+    pub clock: Arc<dyn Clock>,
+    /// The image that clients are served from.
+    pub published: Published,
+    /// The metadata quorum.
+    pub quorum: quorum::Handle<MetadataImage>,
+    /// The active controller, wherever it is.
+    pub controllers: Controllers,
+    /// This node's part in the cluster.
+    pub cluster: Cluster,
+    /// The replicas of this node.
+    pub partitions: Arc<Partitions>,
+    /// The group coordinator.
+    pub groups: Groups,
+    /// The ids of fetch sessions are drawn from a generator with this seed.
+    pub seed: u64,
+}
+
+/// What every answer may look at. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Context(Arc<Shared>);
+
+/// See [`Context`].
+#[derive(Debug)]
+pub struct Shared {
+    parts: ContextParts,
+    config: DynamicConfig,
+    /// Unset if the context does not belong to a `Node`.
+    pub(crate) listeners: OnceLock<ListenerControl>,
+    /// Unset if the context does not belong to a `Node`.
+    pub(crate) txn_channel: OnceLock<TxnChannel>,
+    /// Unset if the context does not belong to a `Node`.
+    pub(crate) host: OnceLock<Host>,
+    /// Unset if the application that embeds the node owns the log.
+    pub(crate) log_level: OnceLock<LogLevel>,
+    /// Set once the Schema Registry runs on this node.
+    pub(crate) record_validator: OnceLock<Arc<dyn RecordValidator>>,
+    pub(crate) link_commands: LinkCommands,
+    pub(crate) telemetry: Arc<Telemetry>,
+    /// `None` if every operation is allowed.
+    pub(in crate::api) authorizer: Option<Authorizer>,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) audit: Audit,
+    /// `None` if delegation tokens are disabled.
+    pub(crate) tokens: Option<Tokens>,
+    pub(in crate::api) fetch_sessions: FetchSessions,
+    pub(in crate::api) producer_ids: ProducerIds,
+    pub(in crate::api) recently_fenced: RecentlyFenced,
+    pub(in crate::api) out_of_reach: OutOfReach,
+    pub(in crate::api) probes: Probes,
+    pub(in crate::api) undecodable: UndecodableLog,
+    pub(in crate::api) validation_slots: ValidationSlots,
+    pub(in crate::api) default_produce_config: DefaultProduceConfig,
+    pub(in crate::api) throttler: Throttler,
+    pub(in crate::api) commit_throttle: CommitThrottle,
+    pub(in crate::api) traffic: Traffic,
+    pub(crate) error_counts: Arc<ErrorCounts>,
+}
+
+impl Deref for Context {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+impl Deref for Shared {
+    type Target = ContextParts;
+
+    fn deref(&self) -> &ContextParts {
+        &self.parts
+    }
+}
+
+impl Context {
+    /// A context over the parts of a node.
+    #[must_use]
+    pub fn new(parts: ContextParts) -> Self {
+        let config = DynamicConfig::new(Arc::clone(&parts.node), &parts.published.image());
+        let (authenticator, audit) = Default::default();
+        let (fenced, budgets) = (RecentlyFenced::default(), Budgets::default());
+        let limits = BudgetConfig::resolve(parts.node.layers(&(), &()));
+        budgets.of(Kind::Telemetry).set_limit(Kind::Telemetry.limit(&limits));
+        Self::with_state(parts, config, fenced, authenticator, audit, &budgets)
+    }
+
+    /// Creates a context that reads state which the metadata publisher keeps up to date.
+    pub(crate) fn with_state(
+        parts: ContextParts,
+        config: DynamicConfig,
+        recently_fenced: RecentlyFenced,
+        authenticator: Authenticator,
+        audit: Audit,
+        budgets: &Budgets,
+    ) -> Self {
+        let slots = config.current().max_incremental_fetch_session_cache_slots;
+        let memory = budget::memory_limit(&BudgetConfig::resolve(parts.node.layers(&(), &())));
+        // At about 150 bytes each, both limits together take at most a twentieth of the memory.
+        let partitions = usize::try_from(memory / 4096).unwrap_or(usize::MAX).min(1_000_000);
+        let limits = Limits {
+            slots: usize::try_from(slots).unwrap_or(0),
+            partitions,
+            connection_partitions: partitions / 4,
+            eviction_ms: 120_000,
+        };
+        let fetch_sessions = FetchSessions::new(limits, parts.seed);
+        let producer_ids = ProducerIds::default();
+        let telemetry = TelemetryConfig::resolve(parts.node.layers(&(), &()));
+        Self(Arc::new(Shared {
+            log_level: OnceLock::new(),
+            record_validator: OnceLock::new(),
+            link_commands: LinkCommands::default(),
+            // Another seed, so that instance ids are independent of fetch session ids.
+            telemetry: Arc::new(Telemetry::new(&telemetry, budgets, !parts.seed)),
+            throttler: Throttler::new(&parts.node),
+            commit_throttle: CommitThrottle::default(),
+            traffic: Traffic::new(),
+            error_counts: Arc::default(),
+            authorizer: parts.node.authorizer(),
+            authenticator,
+            audit,
+            tokens: Tokens::new(&parts.node),
+            parts,
+            config,
+            listeners: OnceLock::new(),
+            txn_channel: OnceLock::new(),
+            host: OnceLock::new(),
+            fetch_sessions,
+            producer_ids,
+            recently_fenced,
+            out_of_reach: OutOfReach::default(),
+            probes: Probes::default(),
+            undecodable: UndecodableLog::default(),
+            validation_slots: ValidationSlots::default(),
+            default_produce_config: DefaultProduceConfig::default(),
+        }))
+    }
+
+    /// Returns a weak reference, as a function that upgrades it.
+    pub fn weakly(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
+        let shared = Arc::downgrade(&self.0);
+        move || shared.upgrade().map(Self)
+    }
+
+    /// This node.
+    #[must_use]
+    pub fn node_id(&self) -> NodeId {
+        self.node.node_id
+    }
+
+    /// The image that this answer is made from.
+    #[must_use]
+    pub fn image(&self) -> Arc<MetadataImage> {
+        self.published.image()
+    }
+
+    /// The settings of this broker that are in force.
+    #[must_use]
+    pub fn broker_config(&self) -> Arc<BrokerConfig> {
+        self.config.current()
+    }
+
+    /// Reloads the dynamic broker configuration from the published image.
+    pub fn configs_changed(&self) {
+        self.config.reload(&self.image());
+    }
+
+    /// Tells whenever settings of this broker may have changed.
+    #[must_use]
+    pub fn config_changes(&self) -> watch::Receiver<()> {
+        self.config.subscribe()
+    }
+
+    /// Has the controller decide a request, and waits until this node has applied the decision.
+    /// `requester` is `None` for the node's own requests.
+    pub(in crate::api) async fn call_controller<Q: ControllerRequest>(
+        &self,
+        request: Q,
+        requester: Option<Requester>,
+        timeout_ms: i32,
+    ) -> Result<Q::Response, WireError> {
+        // A controller of an older release cannot read the requester.
+        let requester = requester.filter(|_| self.image().metadata_version() >= features::SECURITY);
+        let request = requester.into_iter().fold(request.into_request(), Request::on_behalf_of);
+        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
+        let deadline = Instant::now() + timeout;
+        let id = Some(self.controllers.new_id());
+        let answer = self.controllers.request(request, id, deadline).await;
+        let (response, index) = answer.map_err(|error| {
+            let code = match error {
+                LeaderError::NoLeader | LeaderError::NoCluster => ResponseError::NotController,
+                LeaderError::Unknown => ResponseError::RequestTimedOut,
+            };
+            WireError::new(code, error.to_string())
+        })?;
+        // Too late is no failure: the change has happened, and is about to be seen here.
+        let _ = tokio::time::timeout_at(deadline, self.follows(index)).await;
+        Q::from_response(response).ok_or_else(|| ResponseError::UnknownServerError.into())
+    }
+
+    /// Waits until clients are served from all that this node has applied up to the entry at
+    /// `index`.
+    pub async fn follows(&self, index: u64) {
+        self.published.catch_up(&self.quorum, index).await;
+    }
+}

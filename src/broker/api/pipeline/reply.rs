@@ -1,0 +1,100 @@
+//! Encodes the outcome of a handler for the connection, with its throttle time, and counts its
+//! error codes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_protocol::messages::ResponseKind;
+use tracing::error;
+
+use super::{meter::Meter, request::RequestContext, table};
+use crate::{
+    api::records::fetch::FileRecords,
+    net::{CloseReason, Part, Reply, Response},
+    protocol::{
+        api::{self, Body},
+        fetch_response::{self, FetchResponse},
+        frame, generated,
+    },
+    quota::throttle_time_ms,
+    replication::Records,
+};
+
+/// The result of a request, before it is encoded.
+pub(in crate::api) enum Outcome {
+    Response(ResponseKind),
+    /// The response of a handler that uses the generated types.
+    Generated(generated::ResponseKind),
+    /// A Fetch response, whose records stay in their files.
+    Fetch(FetchResponse<Records>),
+    /// No response: Produce with `acks=0`.
+    Silent,
+    Close(CloseReason),
+}
+
+impl RequestContext {
+    pub(in crate::api) fn reply(&self, mut outcome: Outcome) -> Reply {
+        if let Some(meter) = &self.meter {
+            throttle(meter, &mut outcome);
+        }
+        let Self { key, version, correlation_id, .. } = *self;
+        let encode = |body| {
+            api::encode_response_body(key, version, correlation_id, &body).map(|frame| {
+                let response = without_length(frame);
+                self.error_counts.count_response(key, version, &response);
+                response.into()
+            })
+        };
+        let encoded = match outcome {
+            Outcome::Response(response) => encode(Body::Codec(response)),
+            Outcome::Generated(response) => encode(Body::Generated(response)),
+            Outcome::Fetch(response) => {
+                self.error_counts.count_fetch(key, &response);
+                fetch_response::encode(version, correlation_id, response).map(from_parts)
+            }
+            Outcome::Silent => return Reply::Silent,
+            Outcome::Close(reason) => return Reply::Close(reason),
+        };
+        encoded.map_or_else(
+            |error| {
+                error!(api = ?key, version, %error, "cannot encode a response");
+                Reply::Close(CloseReason::UnencodableResponse)
+            },
+            Reply::Send,
+        )
+    }
+}
+
+/// Charges what the outcome has cost, and sets its throttle time.
+fn throttle(meter: &Meter, outcome: &mut Outcome) {
+    let field = match outcome {
+        Outcome::Response(response) => table::throttle_time_field(response),
+        Outcome::Generated(response) => table::generated_throttle_time_field(response),
+        Outcome::Fetch(response) => {
+            meter.charge_fetch(response);
+            Some(&mut response.throttle_time_ms)
+        }
+        Outcome::Silent | Outcome::Close(_) => None,
+    };
+    if let Some(from_controller) = field.as_deref() {
+        meter.apply_controller_throttle(*from_controller);
+    }
+    let throttle_ms = throttle_time_ms(meter.finish());
+    if let Some(field) = field {
+        *field = throttle_ms.max(*field);
+    }
+}
+
+fn from_parts(parts: Vec<fetch_response::Part<Records>>) -> Response {
+    let parts = parts.into_iter().enumerate().map(|(index, part)| match part {
+        fetch_response::Part::Bytes(bytes) if index == 0 => Part::Bytes(without_length(bytes)),
+        fetch_response::Part::Bytes(bytes) => Part::Bytes(bytes),
+        fetch_response::Part::Records(records) => Part::Records(Arc::new(FileRecords(records))),
+    });
+    Response::new(parts.collect())
+}
+
+/// Removes the length prefix, which the connection adds.
+pub(in crate::api) fn without_length(frame: Bytes) -> Bytes {
+    frame.slice(frame::LENGTH_BYTES..)
+}

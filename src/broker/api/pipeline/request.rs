@@ -1,0 +1,182 @@
+//! The context of one request: who sent it, how it arrived, and what its sender may do.
+
+use std::{net::SocketAddr, ops::Deref, sync::Arc};
+
+use super::{error::WireError, meter::Meter, reject::Reject, table};
+use crate::{
+    api::{
+        Context,
+        records::fetch_session::ConnectionFetches,
+        security::{grants::Grants, service_rights::service_may},
+    },
+    config::SecurityProtocol,
+    controller::{ControllerRequest, Requester},
+    group::Groups,
+    net::Origin,
+    protocol::Key,
+    replication::Carrier,
+    security::{Operation, Principal, Resource, ResourceType},
+    telemetry::ClientSoftware,
+};
+
+/// The client at the other end of a connection.
+#[derive(Debug)]
+pub(in crate::api) struct Caller {
+    pub(in crate::api) principal: Principal,
+    pub(in crate::api) address: SocketAddr,
+    /// The name of the listener that accepted the connection.
+    pub(in crate::api) listener: Arc<str>,
+    pub(in crate::api) protocol: SecurityProtocol,
+    /// Whether the client logged in with a delegation token.
+    pub(in crate::api) is_token: bool,
+    pub(in crate::api) origin: Origin,
+    pub(in crate::api) grants: Grants,
+    pub(in crate::api) fetches: ConnectionFetches,
+    pub(in crate::api) software: Arc<ClientSoftware>,
+}
+
+/// The first argument of every handler. It dereferences to the node's [`Context`].
+#[derive(Debug, Clone)]
+pub(in crate::api) struct RequestContext {
+    pub(in crate::api) shared: Context,
+    pub(in crate::api) caller: Arc<Caller>,
+    pub(in crate::api) client_id: Arc<str>,
+    pub(in crate::api) key: Key,
+    pub(in crate::api) version: i16,
+    pub(in crate::api) correlation_id: i32,
+    /// The buffer that the records of a Produce request are slices of.
+    pub(in crate::api) carrier: Carrier,
+    /// `None` if no quota applies to the request.
+    pub(in crate::api) meter: Option<Arc<Meter>>,
+}
+
+impl Deref for RequestContext {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.shared
+    }
+}
+
+impl RequestContext {
+    /// The name of the listener, which selects the endpoints in a response.
+    pub(in crate::api) fn listener(&self) -> &str {
+        &self.caller.listener
+    }
+
+    /// The group coordinator, which charges what a request creates to the caller.
+    pub(in crate::api) fn groups_of_caller(&self) -> Groups {
+        self.groups.on_behalf_of(self.caller.principal.clone())
+    }
+
+    /// Releases the request's buffer, for a context that is kept until the response is sent.
+    pub(in crate::api) fn without_carrier(self) -> Self {
+        Self { carrier: Carrier::default(), ..self }
+    }
+
+    /// Sends a request to the controller on behalf of the caller, who must be authorized already.
+    ///
+    /// # Errors
+    /// If no controller responded in time.
+    pub(in crate::api) async fn try_forward<Q: ControllerRequest>(
+        &self,
+        request: Q,
+        timeout_ms: i32,
+    ) -> Result<Q::Response, WireError> {
+        let requester = Requester {
+            principal: self.caller.principal.clone(),
+            client_id: Arc::clone(&self.client_id),
+            enforcement: table::quota_class(self.key).enforcement(self.version),
+        };
+        self.call_controller(request, Some(requester), timeout_ms).await
+    }
+
+    /// The same, but a failure becomes an error response.
+    pub(in crate::api) async fn forward<Q>(
+        &self,
+        request: Q,
+        timeout_ms: i32,
+    ) -> <Q as ControllerRequest>::Response
+    where
+        Q: Clone
+            + Reject
+            + ControllerRequest<Response = <Q as kafka_protocol::protocol::Request>::Response>,
+    {
+        let result = self.try_forward(request.clone(), timeout_ms).await;
+        result.unwrap_or_else(|error| request.reject(self.version, &error))
+    }
+
+    /// Whether the caller may perform `operation` on `resource`. Use it to filter a listing or to
+    /// try an alternative right; use [`Self::authorize`] if `false` would reject something.
+    pub(in crate::api) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let Caller { principal, address, grants, origin, .. } = &*self.caller;
+        if let Origin::Service(service) = *origin {
+            return service_may(service, self.key, operation, resource);
+        }
+        self.authorizer.as_ref().is_none_or(|authorizer| {
+            let image = self.image();
+            grants.allows(image.applied_index(), operation, resource, || {
+                image.allows(authorizer, principal, address.ip(), operation, resource)
+            })
+        })
+    }
+
+    /// Whether the caller may perform `operation` on at least one resource of a type.
+    pub(in crate::api) fn may_any(&self, operation: Operation, kind: ResourceType) -> bool {
+        let Caller { principal, address, origin, .. } = &*self.caller;
+        if let Origin::Service(service) = *origin {
+            let state_topic = Resource { kind, name: service.state_topic() };
+            return service_may(service, self.key, operation, state_topic);
+        }
+        self.authorizer.as_ref().is_none_or(|authorizer| {
+            let image = self.image();
+            authorizer.allows_any(image.acls(), principal, Some(address.ip()), operation, kind)
+        })
+    }
+
+    /// Checks an operation that the caller requested, and records a denial.
+    ///
+    /// # Errors
+    /// The authorization error for the resource's type. It does not name the resource, because the
+    /// caller may have given only a topic id.
+    pub(in crate::api) fn authorize(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<(), WireError> {
+        if self.may(operation, resource) {
+            return Ok(());
+        }
+        self.record_denial(operation, resource);
+        let principal = &self.caller.principal;
+        let kind = resource.kind;
+        let message = if self.image().belongs_to_service(resource) {
+            let readers = match kind {
+                ResourceType::Topic => ", but ClusterAction on the cluster allows reading it",
+                _ => "",
+            };
+            format!(
+                "this {kind} belongs to the Schema Registry; only superusers may use it{readers}"
+            )
+        } else {
+            format!("{principal} needs an ACL for {operation} on this {kind}")
+        };
+        Err(WireError::new(resource.kind.denied(), message))
+    }
+
+    /// The `authorized_operations` bit field for a resource (KIP-430).
+    pub(in crate::api) fn authorized_operations(&self, resource: Resource<'_>) -> i32 {
+        let operations = resource.kind.operations().iter();
+        let allowed = operations.filter(|operation| self.may(**operation, resource));
+        allowed.fold(0, |bits, operation| bits | 1 << operation.code())
+    }
+
+    /// The same for the cluster, whose bits are shown only to a caller that may describe it.
+    pub(in crate::api) fn cluster_operations(&self) -> i32 {
+        if self.may(Operation::Describe, Resource::CLUSTER) {
+            self.authorized_operations(Resource::CLUSTER)
+        } else {
+            0
+        }
+    }
+}

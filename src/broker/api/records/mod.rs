@@ -1,0 +1,20 @@
+//! The APIs that write, read and delete records, and that look up their offsets.
+
+pub(super) mod delete_records;
+pub(super) mod fetch;
+pub(super) mod fetch_poll;
+pub(super) mod fetch_session;
+pub(super) mod fetch_table;
+#[cfg(test)]
+mod fetch_tests;
+pub(super) mod leadership;
+pub(super) mod mirrors;
+pub(super) mod offsets;
+pub(super) mod produce;
+pub(super) mod produce_transaction;
+pub(super) mod producer_budget;
+pub(super) mod schema_validation;
+pub(super) mod timestamps;
+pub(super) mod topics;
+pub(crate) mod traffic;
+pub(super) mod validate;

@@ -1,0 +1,72 @@
+//! DescribeUserScramCredentials and AlterUserScramCredentials. The node answers the first from its
+//! image, and the controller decides the second.
+//!
+//! References: KIP-554.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::messages::{
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
+    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+    describe_user_scram_credentials_response::{
+        CredentialInfo, DescribeUserScramCredentialsResult,
+    },
+};
+
+use crate::{
+    api::pipeline::{error::WireError, reject::Reject, request::RequestContext},
+    controller::require_user_records,
+    metadata::MetadataImage,
+    protocol::ResponseError,
+    security::scram::ScramHash,
+};
+
+/// DescribeUserScramCredentials 0. A request without names describes every user.
+pub(in crate::api) async fn describe_credentials(
+    context: &RequestContext,
+    request: DescribeUserScramCredentialsRequest,
+) -> DescribeUserScramCredentialsResponse {
+    let image = context.image();
+    let mut is_repeated = BTreeMap::new();
+    for user in request.users.iter().flatten() {
+        is_repeated.entry(user.name.as_str()).and_modify(|again| *again = true).or_insert(false);
+    }
+    if is_repeated.is_empty() {
+        is_repeated.extend(image.scram_users().map(|user| (user, false)));
+    }
+    let results = is_repeated.into_iter().map(|(user, again)| describe(&image, user, again));
+    DescribeUserScramCredentialsResponse::default().with_results(results.collect())
+}
+
+fn describe(
+    image: &MetadataImage,
+    user: &str,
+    is_repeated: bool,
+) -> DescribeUserScramCredentialsResult {
+    let result = DescribeUserScramCredentialsResult::default().with_user(user.to_owned().into());
+    let (error, message) = if is_repeated {
+        (ResponseError::DuplicateResource, "The request names this user twice.")
+    } else if image.has_scram_user(user) {
+        let infos = ScramHash::ALL.into_iter().filter_map(|hash| {
+            let iterations = image.scram_credential(user, hash)?.iterations;
+            let info = CredentialInfo::default().with_mechanism(hash.code());
+            Some(info.with_iterations(i32::try_from(iterations).unwrap_or(i32::MAX)))
+        });
+        return result.with_credential_infos(infos.collect());
+    } else {
+        (ResponseError::ResourceNotFound, "The user has no SCRAM credentials.")
+    };
+    result.with_error_code(error.code()).with_error_message(Some(message.into()))
+}
+
+/// AlterUserScramCredentials 0.
+pub(in crate::api) async fn alter_credentials(
+    context: &RequestContext,
+    request: AlterUserScramCredentialsRequest,
+) -> AlterUserScramCredentialsResponse {
+    // Checked here too, because a controller of an older release does not know the API.
+    if let Err(refusal) = require_user_records(&context.image()) {
+        return request.reject(context.version, &WireError::new(refusal.error, refusal.message));
+    }
+    context.forward(request, context.broker_config().request_timeout_ms).await
+}

@@ -1,0 +1,149 @@
+//! Producer ids: InitProducerId and DescribeProducers.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::messages::{
+    AllocateProducerIdsRequest, DescribeProducersRequest, DescribeProducersResponse,
+    InitProducerIdRequest, InitProducerIdResponse,
+    describe_producers_response::{PartitionResponse, ProducerState, TopicResponse},
+};
+use uuid::Uuid;
+
+use crate::{
+    api::{
+        Context,
+        admin::discovery::unknown_topic,
+        pipeline::{error::WireError, reject::Reject, request::RequestContext},
+        transactions,
+    },
+    base::{PartitionIndex, ProducerId},
+    protocol::ResponseError,
+    security::{Operation, Resource, ResourceType},
+    transaction::{self, Producer},
+};
+
+/// How long a producer waits for the controller, before it is told to ask again.
+const ALLOCATE_TIMEOUT_MS: i32 = 5_000;
+
+/// Ids that the controller gave to this node and that no producer has yet (KIP-730).
+#[derive(Debug, Default)]
+pub(in crate::api) struct ProducerIds(tokio::sync::Mutex<std::ops::Range<i64>>);
+
+impl ProducerIds {
+    /// An id that no producer has had.
+    pub(in crate::api) async fn next(&self, context: &Context) -> Result<ProducerId, WireError> {
+        // Controller failures are temporary, but the Java client treats most of their codes as fatal.
+        let retriable =
+            |error| WireError { code: ResponseError::CoordinatorLoadInProgress, ..error };
+        self.allocate(context).await.map_err(retriable)
+    }
+
+    async fn allocate(&self, context: &Context) -> Result<ProducerId, WireError> {
+        let mut block = self.0.lock().await;
+        if let Some(id) = block.next() {
+            return Ok(ProducerId(id));
+        }
+        let image = context.image();
+        let epoch = image.broker(context.node_id()).map_or(-1, |broker| broker.epoch.0);
+        let request = AllocateProducerIdsRequest::default()
+            .with_broker_id(context.node_id().wire().into())
+            .with_broker_epoch(epoch);
+        let response = context.call_controller(request, None, ALLOCATE_TIMEOUT_MS).await?;
+        if let Some(error) = ResponseError::try_from_code(response.error_code) {
+            return Err(error.into());
+        }
+        let start = response.producer_id_start.0;
+        *block = start..start + i64::from(response.producer_id_len);
+        block.next().map(ProducerId).ok_or(ResponseError::CoordinatorNotAvailable.into())
+    }
+}
+
+/// InitProducerId 0–5.
+pub(in crate::api) async fn init_producer_id(
+    context: &RequestContext,
+    request: InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    if let Err(error) = authorize_producer(context, &request) {
+        return request.reject(context.version, &error);
+    }
+    let current = Producer::new(request.producer_id.0, request.producer_epoch);
+    let producer = match (&request.transactional_id, current.id.0, current.epoch.0) {
+        (None, ..) => {
+            let id = context.producer_ids.next(context).await;
+            id.map(|id| Producer::new(id.0, 0)).map_err(|error| error.code)
+        }
+        // Differs from Kafka, which also rejects this from a producer without a transactional id.
+        (Some(_), id, epoch) if (id == -1) != (epoch == -1) => Err(ResponseError::InvalidRequest),
+        (Some(transactional_id), id, _) => {
+            let operation = transaction::Operation::Init {
+                timeout_ms: request.transaction_timeout_ms,
+                current: (id != -1).then_some(current),
+            };
+            transactions::change(context, transactional_id, operation).await
+        }
+    };
+    match producer {
+        Ok(Producer { id, epoch }) => InitProducerIdResponse::default()
+            .with_producer_id(id.0.into())
+            .with_producer_epoch(epoch.0),
+        Err(error) => {
+            let error = transactions::for_client(error, context.version >= 4);
+            request.reject(context.version, &error.into())
+        }
+    }
+}
+
+/// An idempotent producer needs WRITE on any topic, or IDEMPOTENT_WRITE on the cluster (KIP-679).
+fn authorize_producer(
+    context: &RequestContext,
+    request: &InitProducerIdRequest,
+) -> Result<(), WireError> {
+    match &request.transactional_id {
+        Some(id) => context.authorize(Operation::Write, Resource::transactional_id(id)),
+        None if context.may_any(Operation::Write, ResourceType::Topic) => Ok(()),
+        None => context.authorize(Operation::IdempotentWrite, Resource::CLUSTER),
+    }
+}
+
+/// DescribeProducers 0.
+pub(in crate::api) async fn describe_producers(
+    context: &RequestContext,
+    request: DescribeProducersRequest,
+) -> DescribeProducersResponse {
+    // Each partition is described once, so that repetition cannot multiply the response.
+    let mut described = BTreeSet::new();
+    let topics = request.topics.into_iter().map(|topic| {
+        let reference = context.topic_ref(false, Uuid::nil(), &topic.name);
+        let indexes = topic.partition_indexes.into_iter();
+        let indexes = indexes.filter(|index| described.insert((topic.name.clone(), *index)));
+        let partitions = indexes.map(|index| {
+            let answer = PartitionResponse::default().with_partition_index(index);
+            match context.leader_partition(&reference, PartitionIndex(index)) {
+                Ok(partition) => {
+                    let producers = partition.log().active_producers();
+                    let producers = producers.iter().map(|producer| {
+                        ProducerState::default()
+                            .with_producer_id(producer.producer_id.0.into())
+                            .with_producer_epoch(i32::from(producer.epoch.0))
+                            .with_last_sequence(producer.last_sequence)
+                            .with_last_timestamp(producer.last_timestamp_ms)
+                            .with_coordinator_epoch(producer.coordinator_epoch)
+                            .with_current_txn_start_offset(
+                                producer.txn_first_offset.map_or(-1, |first| first.0),
+                            )
+                    });
+                    answer.with_active_producers(producers.collect())
+                }
+                Err(error) if error.code == ResponseError::UnknownTopicOrPartition => {
+                    answer.with_error_code(unknown_topic(&topic.name).code())
+                }
+                Err(error) => answer
+                    .with_error_code(error.code.code())
+                    .with_error_message(error.message.map(Into::into)),
+            }
+        });
+        let partitions = partitions.collect();
+        TopicResponse::default().with_name(topic.name).with_partitions(partitions)
+    });
+    DescribeProducersResponse::default().with_topics(topics.collect())
+}
