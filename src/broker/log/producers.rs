@@ -501,7 +501,7 @@ impl Producers {
                 match first_skipped.take() {
                     None => first_skipped = Some(id),
                     Some(first) if first <= id => {
-                        producers.skipped.insert(first..=id, entry.seen_ms)
+                        producers.skipped.insert(first..=id, entry.seen_ms);
                     }
                     Some(_) => return Err(Damage::Format),
                 }

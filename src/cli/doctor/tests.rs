@@ -426,7 +426,7 @@ fn a_missing_fact_skips_the_checks_that_need_it() {
         (&[Check::Quorum], |f| f.quorum = Quorum::Unknown(gap())),
         (&[Check::Quorum, Nodes, Partitions], |f| f.quorum = Quorum::NoResponse),
         (&[Addresses, Disks, Files, Udp, Certificates, Check::Limits], |f| {
-            f.nodes[1].report = Err(gap())
+            f.nodes[1].report = Err(gap());
         }),
         (&[Disks, Check::Settings], |f| f.nodes[1].directories = Err(gap())),
         (&[Disks], |f| f.directory().usable_bytes = -1),

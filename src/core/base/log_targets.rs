@@ -27,16 +27,16 @@ const PREFIXES: [(&str, &str); 12] = [
 #[must_use]
 pub fn to_targets(directives: &str) -> String {
     // An earlier release's target is first read as a public path, because its module may have moved.
-    replace_prefixes(&to_public_paths(directives), PREFIXES)
+    replace_prefixes(&to_public_paths(directives), &PREFIXES)
 }
 
 /// Rewrites the targets in comma-separated directives to public paths.
 #[must_use]
 pub fn to_public_paths(directives: &str) -> String {
-    replace_prefixes(directives, PREFIXES.map(|(public, target)| (target, public)))
+    replace_prefixes(directives, &PREFIXES.map(|(public, target)| (target, public)))
 }
 
-fn replace_prefixes(directives: &str, prefixes: [(&str, &str); PREFIXES.len()]) -> String {
+fn replace_prefixes(directives: &str, prefixes: &[(&str, &str)]) -> String {
     let replace = |directive: &str| {
         prefixes
             .iter()

@@ -558,7 +558,7 @@ pub(in crate::api) mod tests {
     }
 
     /// Broker 1 is alive, 2 is fenced; `orders` has a partition without a leader.
-    pub(in super::super) fn image() -> MetadataImage {
+    pub(in crate::api) fn image() -> MetadataImage {
         let mut records = Release::THIS.bootstrap(ClusterId(Uuid::from_u128(9))).records;
         records.extend([broker(1, false), broker(2, true)]);
         records.extend(topic("orders", 7, &[Some(1), None]));

@@ -166,8 +166,8 @@ fn coordinator(key: &StrBytes, found: Result<Found<'_>, WireError>) -> Coordinat
 mod tests {
     use kafka_protocol::messages::{ApiKey, ResponseKind};
 
-    use super::{super::discovery::tests::image, *};
-    use crate::protocol::api;
+    use super::*;
+    use crate::{api::admin::discovery::tests::image, protocol::api};
 
     #[test]
     fn the_leader_of_its_partition_coordinates_a_group() {

@@ -371,7 +371,7 @@ impl Printer<'_> {
                     printer.line(&format!("{head};"));
                 } else {
                     printer.block(&head, |printer| {
-                        printer.option_statements(method.path(), &method.options())
+                        printer.option_statements(method.path(), &method.options());
                     });
                 }
             }
