@@ -6,6 +6,7 @@ import random
 import socket
 import struct
 import sys
+import threading
 
 from checks import BOOTSTRAP, REPLICAS, Failed, deadline, expect, unique
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -27,8 +28,10 @@ def consume(subscription: str, protocol: str) -> str:
     group = unique("group")
     settings = {"group.id": group, "group.protocol": protocol, "auto.offset.reset": "earliest"}
     # The client's own log shows whether it or a node caused a failure.
-    recent, logger = logging.handlers.BufferingHandler(sys.maxsize), logging.Logger(group)
-    logger.addHandler(recent)
+    recent = logging.handlers.BufferingHandler(sys.maxsize)
+    logger = logging.getLogger(threading.current_thread().name)
+    logger.handlers, logger.propagate = [recent], False
+    logger.setLevel(logging.DEBUG)
     diagnosis = {"logger": logger, "debug": "broker,cgrp,protocol"}
     consumer = Consumer(CLIENT | settings | diagnosis | {"client.id": group, "enable.auto.commit": False})
     try:
