@@ -141,8 +141,8 @@ def slow_client() -> None:
 def restart() -> None:
     """the catalog and the queries survive a controlled shutdown, and a changed pattern is reported again"""
     _, created = SERVER.execute(
-        "CREATE STREAM words (word STRING) WITH (KAFKA_TOPIC='words', VALUE_FORMAT='JSON', PARTITIONS=1);"
-        "CREATE STREAM masked AS SELECT REGEXP_REPLACE(word, '.*', 'x') AS word FROM words;"
+        "CREATE STREAM terms (word STRING) WITH (KAFKA_TOPIC='terms', VALUE_FORMAT='JSON', PARTITIONS=1);"
+        "CREATE STREAM masked AS SELECT REGEXP_REPLACE(word, '.*', 'x') AS word FROM terms;"
     )
     warning = "REGEXP_REPLACE: the pattern '.*'"
     expect([warning in one["message"] for one in created["warnings"]], [True], "the statement's warnings")
