@@ -12,6 +12,8 @@ use super::{Grid, grid::FINE_STEP_MS};
 
 /// Beyond this many partitions, those that are no longer sampled are evicted.
 const PARTITIONS_MAX: usize = 20_000;
+/// The same, for the bytes of their names. The budgets bound only the names of groups that exist.
+const NAMES_MAX_BYTES: usize = 8 << 20;
 const CHANGES_MAX: usize = 300_000;
 const SHARE_MIN: usize = CHANGES_MAX / PARTITIONS_MAX;
 const SHARE_MAX: usize = 1_080;
@@ -84,7 +86,8 @@ impl LagStore {
         let count: usize = self.groups.values().map(BTreeMap::len).sum();
         let share = (CHANGES_MAX / count.max(1)).clamp(SHARE_MIN, SHARE_MAX);
         let oldest_ms = at_ms - Grid::RANGE_MAX_MS;
-        let evicted_before_ms = if count > PARTITIONS_MAX { at_ms } else { oldest_ms };
+        let is_full = count > PARTITIONS_MAX || self.name_bytes() > NAMES_MAX_BYTES;
+        let evicted_before_ms = if is_full { at_ms } else { oldest_ms };
         self.groups.retain(|_, group| {
             group.retain(|_, series| {
                 if series.sampled_ms != at_ms {
@@ -97,6 +100,11 @@ impl LagStore {
             });
             !group.is_empty()
         });
+    }
+
+    fn name_bytes(&self) -> usize {
+        let topics = self.groups.values().flat_map(BTreeMap::keys).map(|(topic, _)| topic);
+        self.groups.keys().chain(topics).map(|name| name.len()).sum()
     }
 
     pub(super) fn group(&self, group: &str, grid: Grid) -> GroupChanges {
@@ -180,5 +188,16 @@ mod tests {
         store.push(5_000, (0..20_000).map(|partition| reading(partition, 1)).collect(), false);
         store.push(10_000, vec![reading(20_000, 1)], false);
         assert_eq!(store.groups["g"].len(), 1);
+    }
+
+    #[test]
+    fn the_long_names_of_deleted_groups_do_not_accumulate() {
+        let mut store = LagStore::default();
+        for sample in 1..=600 {
+            let group = format!("{sample}{}", "g".repeat(32_000)).into();
+            store.push(sample * 5_000, vec![Reading { group, ..reading(0, 1) }], false);
+            assert!(store.groups.keys().map(|name| name.len()).sum::<usize>() <= NAMES_MAX_BYTES);
+        }
+        assert!(store.groups.keys().any(|name| name.starts_with("600g")));
     }
 }
