@@ -10,6 +10,8 @@ CACHE=$(realpath -ms -- "${OTTLA_CACHE:-$HOME/.cache/ottla}")
 if [ -n "${OTTLA_CACHE:-}" ]; then export OTTLA_CACHE=$CACHE; fi
 KAFKA_VERSION=4.4.0
 SPRING_KAFKA_VERSION=4.2.0
+FLINK_VERSION=2.2.1
+FLINK_KAFKA_VERSION=5.0.0-2.2
 AVRO_VERSION=1.12.1
 PYTHON_CLIENTS=(
   'confluent-kafka[avro,json,protobuf]==2.16.1' aiokafka==0.14.0 cramjam==2.14.0
@@ -306,6 +308,16 @@ need_java_frameworks() {
   need_kafka_jars && maven_fetch "$streams" "org.apache.kafka:kafka-streams:$KAFKA_VERSION" &&
     maven_fetch "$spring" "org.springframework.kafka:spring-kafka:$SPRING_KAFKA_VERSION" || return 1
   export JAVA_LIBS="$KAFKA_LIB/*:$streams/*:$spring/*"
+}
+
+# Fetches Flink with the Kafka connector of its SQL client, and sets FLINK_LIBS to a class path. The
+# connector has its own, relocated Kafka client. The other one is for the drivers.
+need_flink_jars() {
+  local dir=$CACHE/flink-$FLINK_VERSION-kafka-$FLINK_KAFKA_VERSION
+  need_kafka_jars && maven_fetch "$dir" \
+    org.apache.flink:flink-{clients,connector-base,json,table-{api-java,planner-loader,runtime}}:"$FLINK_VERSION" \
+    "org.apache.flink:flink-sql-connector-kafka:$FLINK_KAFKA_VERSION" org.slf4j:slf4j-simple:1.7.36 || return 1
+  export FLINK_LIBS="$dir/*:$KAFKA_LIB/kafka-clients-$KAFKA_VERSION.jar"
 }
 
 # start_node BINARY DIRECTORY [NODES [OPTION…]]: starts `ottla dev` on free ports and waits until it
