@@ -15,6 +15,12 @@ use super::{Error, Result, Row};
 pub trait Projection: Debug + Send + Sync {
     /// Returns one row of results for each row.
     fn evaluate(&self, rows: &[&Row], errors: &mut Vec<Error>) -> Option<Vec<Row>>;
+
+    /// The expressions that compute the results for a stream's tombstone from its key, if any.
+    #[doc(hidden)]
+    fn for_tombstones(&self) -> Option<&dyn Projection> {
+        None
+    }
 }
 
 /// The table functions of one query, such as `EXPLODE`.

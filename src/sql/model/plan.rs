@@ -84,7 +84,8 @@ pub struct Join {
 
 #[derive(Debug)]
 pub enum Node {
-    /// The events of `Stage::inputs[input]`. A stream drops tombstones, and a table drops null keys.
+    /// The events of `Stage::inputs[input]`. A table drops null keys. A stream's tombstones pass
+    /// only through `Project` and `Rekey`.
     Input {
         input: usize,
         kind: SourceKind,
@@ -113,6 +114,7 @@ pub enum Node {
     },
     /// Replaces the key. For a table, a change of the key becomes an event with only `old`, followed
     /// by one with only `row`. With `drops_null_keys`, a row with a null in its key is dropped.
+    /// So is a stream's tombstone, unless `key` is that of a `PARTITION BY`.
     Rekey {
         input: Box<Self>,
         kind: SourceKind,

@@ -54,12 +54,19 @@ pub(super) trait Operator: Send {
 pub(super) struct Pipeline {
     input: usize,
     kind: SourceKind,
+    keeps_stream_tombstones: bool,
     operators: Vec<Box<dyn Operator>>,
 }
 
 impl Pipeline {
     pub(super) const fn new(input: usize, kind: SourceKind) -> Self {
-        Self { input, kind, operators: Vec::new() }
+        Self { input, kind, keeps_stream_tombstones: true, operators: Vec::new() }
+    }
+
+    /// A join ignores a stream's records without a value.
+    pub(super) const fn without_stream_tombstones(mut self) -> Self {
+        self.keeps_stream_tombstones = false;
+        self
     }
 
     /// Reads the input as a stream. A subscription with a null foreign key still needs a response.
@@ -83,6 +90,7 @@ impl Pipeline {
         self.for_each(store, sink, |operator, context| operator.begin(inputs, context))?;
         let mut batch = inputs.get_mut(self.input).map(mem::take).unwrap_or_default();
         match self.kind {
+            SourceKind::Stream if self.keeps_stream_tombstones => {}
             SourceKind::Stream => batch.retain(|(_, event)| event.row.is_some()),
             SourceKind::Table => batch.retain(|(_, event)| !is_null_key(&event.key)),
         }

@@ -112,15 +112,34 @@ pub(super) struct Rekey {
     pub(super) drops_null_keys: bool,
 }
 
+impl Rekey {
+    /// The new keys of a stream's tombstones, if they are kept. `None` if the batch must be split.
+    fn tombstone_keys(&self, batch: &Batch, errors: &mut Vec<Error>) -> Option<Vec<Row>> {
+        let Some(projection) = self.key.for_tombstones() else { return Some(Vec::new()) };
+        let tombstones = batch.iter().filter(|(_, event)| event.row.is_none());
+        let keys = Vec::from_iter(tombstones.map(|(_, event)| &event.key));
+        if keys.is_empty() { Some(Vec::new()) } else { projection.evaluate(&keys, errors) }
+    }
+}
+
 impl Operator for Rekey {
     fn process(&mut self, batch: Batch, context: &mut Context<'_>) -> Result<()> {
+        let mut errors = Vec::new();
+        let Some(tombstone_keys) = self.tombstone_keys(&batch, &mut errors) else {
+            return self.process_halves(batch, context);
+        };
         let Some(mut keys) = Evaluated::new(&*self.key, &batch, context) else {
             return self.process_halves(batch, context);
         };
+        errors.into_iter().for_each(|error| context.reject(error));
+        let mut tombstone_keys = tombstone_keys.into_iter();
         let is_dropped = |key: &mut Row| self.drops_null_keys && key.iter().any(Value::is_null);
         let mut rekeyed = Vec::with_capacity(batch.len());
         for (sequence, mut event) in batch {
             let (mut new_key, mut old_key) = keys.next(&event);
+            if event.row.is_none() {
+                new_key = tombstone_keys.next();
+            }
             if new_key.take_if(is_dropped).is_some() {
                 context.reject(null_key());
             }

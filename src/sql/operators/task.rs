@@ -244,7 +244,8 @@ impl Builder {
     }
 
     fn join(&self, join: &Join, matcher: impl Matcher + 'static) -> Pipeline {
-        self.build(&join.left, false).then(Merge::new(self.build(&join.right, false), matcher))
+        let side = |node: &Node| self.build(node, false).without_stream_tombstones();
+        side(&join.left).then(Merge::new(side(&join.right), matcher))
     }
 
     fn coalesced(&self, table: Pipeline, coalesces: bool, emits_old: bool) -> Pipeline {

@@ -106,7 +106,7 @@ pub(super) fn plan(
     let mut scope = flow.scope();
     if let Some(new_key) = &new_key {
         keys = Key::of_clause(new_key, &scope, "PARTITION BY")?;
-        flow = flow.rekey(new_key, false)?;
+        flow = flow.partition_by(new_key, names.sources[0].source.keys.len())?;
         builder
             .stored
             .push(format!("results keyed by ({})", list(new_key.iter().map(syntax::text))));

@@ -5,11 +5,12 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::{
     error_at, list,
     names::{Aliased, Reference, column},
+    tombstones,
 };
 use crate::{
     expression::{self, Expression, Scope},
     model::{
-        Column, Result, Semantics, SourceKind, SqlType, WindowKind, Windowing,
+        Column, Projection, Result, Semantics, SourceKind, SqlType, WindowKind, Windowing,
         ast::Expr,
         plan::{Input, Node, Partitioning, Stage, StateId},
     },
@@ -294,13 +295,28 @@ impl Flow {
         Ok(self.then(line, |input| Node::Filter { input, kind, predicate }))
     }
 
-    pub(super) fn rekey(mut self, key: &[Expr], drops_null_keys: bool) -> Result<Self> {
+    /// Like [`rekey`](Self::rekey), but keeps tombstones. The source has `keys` key columns.
+    pub(super) fn partition_by(self, key: &[Expr], keys: usize) -> Result<Self> {
+        let compiled = tombstones::keeping(self.compile(key)?, &self, keys, key)?;
+        Ok(self.key_by(key, compiled, false))
+    }
+
+    pub(super) fn rekey(self, key: &[Expr], drops_null_keys: bool) -> Result<Self> {
+        let compiled = self.compile(key)?;
+        Ok(self.key_by(key, compiled, drops_null_keys))
+    }
+
+    pub(super) fn compile(&self, expressions: &[Expr]) -> Result<Arc<dyn Projection>> {
         let scope = self.scope();
-        let compiled = key.iter().map(|expr| scope.compile(expr)).collect::<Result<_>>()?;
-        let line = format!("Key by ({})", list(key.iter().map(syntax::text)));
-        let (kind, key) = (self.kind, expression::projection(compiled)?);
+        let compiled = expressions.iter().map(|expr| scope.compile(expr));
+        expression::projection(compiled.collect::<Result<_>>()?)
+    }
+
+    fn key_by(mut self, stated: &[Expr], key: Arc<dyn Projection>, drops_null_keys: bool) -> Self {
+        let (kind, line) =
+            (self.kind, format!("Key by ({})", list(stated.iter().map(syntax::text))));
         self.placement = None;
-        Ok(self.then(line, |input| Node::Rekey { input, kind, key, drops_null_keys }))
+        self.then(line, |input| Node::Rekey { input, kind, key, drops_null_keys })
     }
 
     /// Appends the results of table functions.

@@ -18,6 +18,7 @@ mod pull;
 mod select;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod upgrade;
 
 use std::{fmt::Display, ops::RangeInclusive, sync::Arc};
