@@ -262,3 +262,41 @@ async fn every_use_of_the_registry_needs_the_users_right() {
     user(&[(Delete, &own)]).delete_subjects(&source).await.unwrap();
     assert_eq!(decode(&reader, &source, &record).await.unwrap(), "[7]");
 }
+
+#[tokio::test]
+#[ignore = "needs a Schema Registry"]
+async fn narrower_types_are_written_back() {
+    let (registry, client) = registry();
+    let mut source =
+        on_new_topic(source((FormatKind::Kafka, Vec::new()), (FormatKind::Avro, Vec::new())));
+    let schema = r#"{"type":"record","name":"N","fields":[
+        {"name":"f","type":{"type":"array","items":{"type":"map","values":["null","float"]}}},
+        {"name":"u","type":["string","float"]},
+        {"name":"b","type":{"type":"int","connect.type":"int8"}},
+        {"name":"d","type":{"type":"bytes","logicalType":"decimal","precision":50,"scale":40}}]}"#;
+    let definition = Definition { schema: schema.into(), ..Definition::default() };
+    client.register(&format!("{}-value", source.topic), &definition, false).await.unwrap();
+    let inferred = registry.infer(&source.topic, Part::Value, &source.value_format).await;
+    source.values = inferred.unwrap().unwrap().columns;
+    source.values[1].sql_type = SqlType::Double;
+    let write = async |row: &str| {
+        let row = json::read_row(row.as_bytes(), &source.values).unwrap();
+        encode(&registry, &source, &[], &row).await
+    };
+    let record = write(r#"{"f":[{"k":0.1234567890123}],"u":10.01,"b":-128,"d":"1.5"}"#).await;
+    let (record, mut out) = (record.unwrap(), Vec::new());
+    let mut decoder = Decoder::new(source.clone().into(), &registry).unwrap();
+    decoder.decode(0, &[consumed(record.clone())], &mut out).await.unwrap();
+    let row = out.remove(0).unwrap().row.unwrap();
+    assert_eq!(row[1], Value::Double(10.01_f32.into()));
+    assert_eq!(encode(&registry, &source, &[], &row[..4]).await, Ok(record));
+    for row in [
+        r#"{"f":[],"u":1e39,"b":0,"d":"1"}"#,
+        r#"{"f":[],"u":1e-46,"b":0,"d":"1"}"#,
+        r#"{"f":[],"u":1,"b":128,"d":"1"}"#,
+        r#"{"f":[],"u":1,"b":0,"d":"x"}"#,
+        r#"{"f":[],"u":1,"b":0,"d":"1e-41"}"#,
+    ] {
+        assert_eq!(write(row).await.unwrap_err().kind, ErrorKind::Data, "{row}");
+    }
+}

@@ -145,6 +145,15 @@ pub(super) fn is_union(schema: &Schema) -> bool {
     schema.is_named(avro::UNION) || schema.is_named(json::UNION)
 }
 
+/// Whether a floating-point number can be written to `schema` only with 32 bits.
+fn takes_only_floats(schema: &Schema) -> bool {
+    let has = |kind: Type| {
+        schema.kind == kind
+            || (is_union(schema) && schema.fields().iter().any(|it| it.schema.kind == kind))
+    };
+    has(Type::Float32) && !has(Type::Float64)
+}
+
 /// The schema with which values of `own` are handed to a converter that writes `target`. It has the
 /// target's names. Fails if a column has no field, or if a required field has no column.
 pub(super) fn aligned(own: &SqlType, target: &Schema) -> Result<Schema> {
@@ -168,6 +177,13 @@ pub(super) fn aligned(own: &SqlType, target: &Schema) -> Result<Schema> {
         (SqlType::Array(own), Type::Array(target)) => Type::Array(aligned(own, target)?.into()),
         (SqlType::Map(own_key, own), Type::Map { key, value }) => {
             Type::Map { key: aligned(own_key, key)?.into(), value: aligned(own, value)?.into() }
+        }
+        (SqlType::Double, _) if takes_only_floats(target) => {
+            return Ok(Schema::new(Type::Float32).with_optional(true));
+        }
+        // A decimal that no `DECIMAL` can hold is read as text.
+        (SqlType::String, Type::Bytes) if sql_type(target, false) == SqlType::String => {
+            return Ok(Schema { default: None, ..target.clone() }.with_optional(true));
         }
         _ if is_union(target) || target.is_named(json::UNTYPED) => {
             return Ok(connect_schema(own, None));

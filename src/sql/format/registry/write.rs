@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use bigdecimal::num_bigint::BigInt;
+use bigdecimal::{BigDecimal, num_bigint::BigInt};
 use ottla_core::security::Operation;
 use ottla_data::{
-    api::{self, Converter, Data, Schema, SchemaRef},
+    api::{self, Converter, Data, Field, Schema, SchemaRef, Type, logical},
     converter::registry::classify,
 };
 use ottla_schema::client::Definition;
@@ -19,6 +19,9 @@ use crate::{
     format::{Part, bare_column},
     model::{Error, ErrorKind, Result, Source, Value},
 };
+
+/// Parsing a number takes quadratic time.
+const DECIMAL_TEXT_BYTES: usize = 16 << 10;
 
 pub(in crate::format) struct Writer {
     connection: Arc<Connection>,
@@ -59,8 +62,8 @@ impl Writer {
         };
         let (format, columns) = self.part.of(&self.source);
         let value = match (bare_column(format, columns), values) {
-            (Some(_), [value]) => connect_value(value),
-            _ => api::Value::Struct(values.iter().map(connect_value).collect()),
+            (Some(_), [value]) => connect_value(value, schema)?,
+            _ => connect_struct(values, schema)?,
         };
         let data = Data::new(schema.clone(), value);
         let bytes = converter.serialize(&self.source.topic, &data).await.map_err(converted)?;
@@ -188,24 +191,55 @@ impl<'a> Subject<'a> {
     }
 }
 
-fn connect_value(value: &Value) -> api::Value {
-    match value {
-        Value::Null => api::Value::Null,
-        Value::Boolean(flag) => api::Value::Boolean(*flag),
-        Value::Integer(number) | Value::Date(number) | Value::Time(number) => {
+/// `schema` is derived from the value's type, or aligned with it.
+fn connect_value(value: &Value, schema: &Schema) -> Result<api::Value> {
+    Ok(match (value, &schema.kind) {
+        (Value::Null, _) => api::Value::Null,
+        (Value::Boolean(flag), _) => api::Value::Boolean(*flag),
+        (Value::Integer(number) | Value::Date(number) | Value::Time(number), _) => {
             api::Value::Int32(*number)
         }
-        Value::Bigint(number) | Value::Timestamp(number) => api::Value::Int64(*number),
-        Value::Double(number) => api::Value::Float64(*number),
-        Value::Decimal { unscaled, .. } => {
+        (Value::Bigint(number) | Value::Timestamp(number), _) => api::Value::Int64(*number),
+        (Value::Double(number), Type::Float32) => api::Value::Float32(nearest_float(*number)?),
+        (Value::Double(number), _) => api::Value::Float64(*number),
+        (Value::Decimal { unscaled, .. }, _) => {
             api::Value::Bytes(BigInt::from(*unscaled).to_signed_bytes_be().into())
         }
-        Value::String(text) => api::Value::String(Arc::clone(text)),
-        Value::Bytes(bytes) => api::Value::Bytes(bytes.to_vec().into()),
-        Value::Array(items) => api::Value::Array(items.iter().map(connect_value).collect()),
-        Value::Map(entries) => api::Value::Map(
-            entries.iter().map(|(key, value)| (connect_value(key), connect_value(value))).collect(),
+        (Value::String(text), Type::Bytes) => decimal(text, schema)?,
+        (Value::String(text), _) => api::Value::String(Arc::clone(text)),
+        (Value::Bytes(bytes), _) => api::Value::Bytes(bytes.to_vec().into()),
+        (Value::Array(items), Type::Array(item)) => api::Value::Array(
+            items.iter().map(|it| connect_value(it, item)).collect::<Result<_>>()?,
         ),
-        Value::Struct(values) => api::Value::Struct(values.iter().map(connect_value).collect()),
+        (Value::Map(entries), Type::Map { key, value }) => {
+            let entry = |it: &(Value, Value)| {
+                Ok((connect_value(&it.0, key)?, connect_value(&it.1, value)?))
+            };
+            api::Value::Map(entries.iter().map(entry).collect::<Result<_>>()?)
+        }
+        (Value::Struct(values), _) => connect_struct(values, schema)?,
+        _ => return Err(Error::fatal("a value does not have its type; please report this bug")),
+    })
+}
+
+fn connect_struct(values: &[Value], schema: &Schema) -> Result<api::Value> {
+    let fields = values.iter().zip(schema.fields()).map(|(value, Field { name, schema })| {
+        connect_value(value, schema).map_err(|error| error.context(format_args!("field {name}")))
+    });
+    fields.collect::<Result<_>>().map(api::Value::Struct)
+}
+
+fn nearest_float(number: f64) -> Result<f32> {
+    let float = number as f32;
+    if (float.is_infinite() && number.is_finite()) || (float == 0.0 && number != 0.0) {
+        return Err(Error::data("it is outside the range of a float; use a schema with a double"));
     }
+    Ok(float)
+}
+
+fn decimal(text: &str, schema: &Schema) -> Result<api::Value> {
+    let number = Some(text).filter(|it| it.len() <= DECIMAL_TEXT_BYTES);
+    let number: BigDecimal = (number.and_then(|it| it.parse().ok()))
+        .ok_or_else(|| Error::data("it is not a decimal number"))?;
+    logical::from_decimal(&number, logical::scale(schema).map_err(converted)?).map_err(converted)
 }
