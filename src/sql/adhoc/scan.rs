@@ -314,9 +314,6 @@ impl Cursor {
         record: &ConsumedRecord,
         mut event: Event,
     ) -> FusionResult<()> {
-        if event.key.iter().all(Value::is_null) {
-            return Ok(());
-        }
         let mut key = encoding::encode_key(&event.key);
         if let Some(window) = event.window {
             key.extend([window.start_ms, window.end_ms].into_iter().flat_map(i64::to_be_bytes));

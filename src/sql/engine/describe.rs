@@ -24,7 +24,7 @@ use crate::{
         Error, Result, Source, SourceKind,
         ast::{Listing, Name},
     },
-    runtime::{Failure, PartitionProgress, QueryState, QueryStatus},
+    runtime::{Failure, PartitionProgress, QueryState, QueryStatus, StageProgress},
 };
 
 /// How long a listing waits for the offsets of all its queries.
@@ -134,14 +134,22 @@ impl Session {
         }
     }
 
-    /// The progress of persistent queries by group, as far as the cluster reports it in time.
     async fn progress(&self, queries: &[QueryListing]) -> BTreeMap<String, Vec<PartitionProgress>> {
+        let groups = self.stage_progress(queries).await.into_iter();
+        groups.map(|(group, all)| (group, all.into_iter().map(|it| it.1).collect())).collect()
+    }
+
+    /// The progress of persistent queries by group, as far as the cluster reports it in time.
+    pub(super) async fn stage_progress(
+        &self,
+        queries: &[QueryListing],
+    ) -> BTreeMap<String, Vec<StageProgress>> {
         let deadline = Instant::now() + PROGRESS_TIMEOUT;
         let mut requests = Vec::new();
         for query in queries {
             requests.push(async move {
                 let group = query.group.clone()?;
-                let progress = self.shared.options.runtime.progress(&query.id);
+                let progress = self.shared.options.runtime.stage_progress(&query.id);
                 Some((group, timeout_at(deadline, progress).await.ok()?.ok()?))
             });
         }
@@ -256,6 +264,7 @@ impl Session {
 fn list_transient(query: &Transient) -> QueryListing {
     let mut status = QueryStatus { state: QueryState::Running, ..QueryStatus::default() };
     status.counters.produced = query.rows.load(Ordering::Relaxed);
+    status.counters.rejected = query.statistics.errors();
     QueryListing {
         id: query.id.clone(),
         statement: query.statement.clone(),

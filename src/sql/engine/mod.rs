@@ -12,6 +12,7 @@
 //! - A request cannot change an address, a path or a credential.
 
 mod access;
+mod activity;
 mod assertion;
 mod authority;
 mod change;
@@ -62,6 +63,11 @@ use self::{
     access::Users, command::Codec, command_topic::CommandTopic, properties::Properties,
     state::State, threads::StatementThreads, transient::Transients,
 };
+pub(crate) use self::{
+    activity::Activity,
+    session::Answer,
+    workers::{CONNECT_URL, Workers},
+};
 pub use self::{
     authority::{Authority, User},
     insert::{Inserter, Pending},
@@ -71,10 +77,6 @@ pub use self::{
     },
     session::{Executed, Failed, Session},
     with::format_name,
-};
-pub(crate) use self::{
-    session::Answer,
-    workers::{CONNECT_URL, Workers},
 };
 use crate::{
     format::Registry,
@@ -132,6 +134,7 @@ struct Shared {
     transients: Arc<Transients>,
     threads: StatementThreads,
     workers: OnceLock<Arc<Workers>>,
+    host: OnceLock<String>,
     /// Held while a command is decided and written.
     deciding: tokio::sync::Mutex<()>,
     /// The number of commands that the runtime follows.
@@ -169,6 +172,7 @@ impl Engine {
             transients: Arc::new(Transients::new(&options)),
             threads: StatementThreads::new(),
             workers: OnceLock::new(),
+            host: OnceLock::new(),
             deciding: tokio::sync::Mutex::default(),
             reconciled: watch::Sender::new(0),
             unplanned: Mutex::default(),
@@ -194,6 +198,11 @@ impl Engine {
     /// Enables the connector statements. Only the first call has an effect.
     pub(crate) fn use_workers(&self, workers: Arc<Workers>) {
         self.shared.workers.get_or_init(|| workers);
+    }
+
+    /// Sets the host and port that name this server in statistics. Only the first call has an effect.
+    pub(crate) fn set_host(&self, host: String) {
+        self.shared.host.get_or_init(|| host);
     }
 
     /// Stops following the command topic and ends the transient queries. Call it before the

@@ -109,6 +109,7 @@ impl Session {
             statement: origin.text.to_owned(),
             sources,
             rows: 0.into(),
+            statistics: Default::default(),
             closed: tokio::sync::Notify::new(),
         }
     }
@@ -181,7 +182,8 @@ impl Session {
         };
         let events = self.shared.options.runtime.push(request).await?;
         let sources = relations(query).map(|name| name.text.clone()).collect();
-        let listing = Some(self.listing(&id, origin, sources));
+        let statistics = events.statistics.clone();
+        let listing = Some(Transient { statistics, ..self.listing(&id, origin, sources) });
         let supervision = Supervision { slot: Some(slot), grant, listing, limit: query.limit };
         let batches = result_rows(events, &result, has_tombstones);
         let batches = self.shared.transients.supervise(batches, supervision);

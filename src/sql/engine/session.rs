@@ -10,7 +10,7 @@ use ottla_core::security::Operation;
 use reqwest::header::HeaderValue;
 
 use super::{
-    CommandStatus, Outcome, Shared, access::Access, connectors::ConnectorOutcome,
+    Activity, CommandStatus, Outcome, Shared, access::Access, connectors::ConnectorOutcome,
     properties::Properties, state::State, within,
 };
 use crate::{
@@ -55,7 +55,7 @@ pub struct Executed {
 /// The result of any statement.
 #[derive(Debug)]
 pub(crate) enum Answer {
-    Sql(Executed),
+    Sql(Executed, Activity),
     Connector { statement: String, outcome: ConnectorOutcome },
 }
 
@@ -130,7 +130,7 @@ impl Session {
         let mut answers = Vec::new();
         let result = self.answer(text, &mut answers).await;
         let executed = answers.into_iter().map(|answer| match answer {
-            Answer::Sql(executed) => executed,
+            Answer::Sql(executed, _) => executed,
             Answer::Connector { statement, .. } => Executed { statement, outcome: Outcome::Done },
         });
         match result {
@@ -168,7 +168,7 @@ impl Session {
         for piece in &pieces {
             size.check(answers).map_err(|error| Failed::at(error, piece))?;
             match self.execute_one(piece).await.map_err(|error| Failed::at(error, piece))? {
-                Answer::Sql(Executed { outcome: Outcome::Done, .. }) => {}
+                Answer::Sql(Executed { outcome: Outcome::Done, .. }, _) => {}
                 answer => answers.push(answer),
             }
         }
@@ -294,7 +294,8 @@ impl Session {
             }
             _ => self.change(&statement, origin).await.map(Outcome::Command),
         }?;
-        Ok(Answer::Sql(Executed { statement: text, outcome }))
+        let activity = self.activity(&outcome).await;
+        Ok(Answer::Sql(Executed { statement: text, outcome }, activity))
     }
 }
 

@@ -17,7 +17,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 use super::{Batch, Ending, Options, QueryKind, ResultRow, User, access::Grant};
-use crate::model::{Error, Result};
+use crate::{
+    model::{Error, Result},
+    runtime::SharedStatistics,
+};
 
 /// A place among the concurrent queries of one kind.
 pub(super) type Slot = OwnedSemaphorePermit;
@@ -46,6 +49,7 @@ pub(super) struct Transient {
     pub(super) sources: Vec<String>,
     /// The rows that were sent.
     pub(super) rows: AtomicU64,
+    pub(super) statistics: SharedStatistics,
     pub(super) closed: Notify,
 }
 

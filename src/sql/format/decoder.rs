@@ -10,7 +10,7 @@ use super::{
     timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Error, ErrorKind, Event, FormatKind, Rejected, RejectedAt, Result, Source,
+    Error, ErrorKind, Event, FormatKind, Rejected, RejectedAt, Result, Source, SourceKind,
     THROW_ON_INVALID_TIMESTAMP, Value,
 };
 
@@ -164,6 +164,12 @@ impl Decoder {
                     &mut event.key,
                 )
                 .await?;
+        }
+        if source.kind == SourceKind::Table && event.key.iter().all(Value::is_null) {
+            return Err(Error::data(format!(
+                "a record of table {} has no key; produce it with one, or declare a stream",
+                source.name
+            )));
         }
         if let Some(bytes) = &record.value {
             let mut row = Vec::with_capacity(self.needed.len());

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use super::{
-    join::{Matcher, Shape, Side},
+    join::{Matcher, Shape, Side, null_join_key},
     pipeline::{Batch, Context, Operator, is_null_key},
     state::{self, Counters, Pages, Prefix, Space, prefix_end},
     stateless::{Evaluated, is_same_key},
@@ -211,7 +211,12 @@ impl Respond {
         let (is_outer, is_null) = (self.shape.is_outer(Side::Left), is_null_key(&event.key));
         // For an inner join, a row with a null foreign key does not exist.
         let action = match (action, is_outer) {
-            (_, false) if is_null => return Ok(()),
+            (_, false) if is_null => {
+                if left_row.is_some() {
+                    context.reject(null_join_key());
+                }
+                return Ok(());
+            }
             (Action::MoveInFromNull, false) => Action::Upsert,
             (Action::MoveOutToNull, false) => Action::Delete,
             (action, _) => action,

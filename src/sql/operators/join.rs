@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::pipeline::{Batch, Context, Operator, Pipeline, Sink};
 use crate::model::{
-    Event, Rejected, Result, Row, Store, Value,
+    Error, Event, Rejected, Result, Row, Store, Value,
     plan::{Join, JoinKind},
 };
 
@@ -63,6 +63,10 @@ impl Shape {
             row
         })
     }
+}
+
+pub(super) fn null_join_key() -> Error {
+    Error::data("skipped a row because its join key is null; use an outer join to keep such rows")
 }
 
 /// A join's logic. It receives the events of both sides in the order of the task's input.

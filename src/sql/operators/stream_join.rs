@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::{
-    join::{Matcher, Shape, Side},
+    join::{Matcher, Shape, Side, null_join_key},
     pipeline::{Context, is_null_key},
     state::{self, Counters, DEFAULT_LIFETIME_MS, NO_TIME, Pages, Prefix, Space, prefix_end},
     timeline::Timeline,
@@ -254,7 +254,11 @@ impl Matcher for StreamJoin {
         self.counters.values[STREAM_TIME] = stream_time_ms;
         let is_outer = self.shape.is_outer(side);
         if is_null_key(&event.key) {
-            return if is_outer { self.emit_unmatched(side, event, context) } else { Ok(()) };
+            if is_outer {
+                return self.emit_unmatched(side, event, context);
+            }
+            context.reject(null_join_key());
+            return Ok(());
         }
         if event.timestamp_ms == stream_time_ms
             && self.counters.values[CHECKPOINT] < self.open_from_ms(side)

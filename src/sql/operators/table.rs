@@ -2,7 +2,7 @@
 
 use super::{
     cache::Cache,
-    join::{Matcher, Shape, Side},
+    join::{Matcher, Shape, Side, null_join_key},
     pipeline::{Batch, Context, Operator, is_null_key},
     state::{Prefix, Space, Stamped, write_identity},
 };
@@ -118,8 +118,11 @@ impl Matcher for StreamTableJoin {
             }
             return Ok(());
         }
-        let right =
-            if is_null_key(&event.key) { None } else { self.look_up(&event, context.store)? };
+        let is_null = is_null_key(&event.key);
+        if is_null && !self.shape.is_outer(side) {
+            context.reject(null_join_key());
+        }
+        let right = if is_null { None } else { self.look_up(&event, context.store)? };
         event.row = self.shape.join(side, event.row, right);
         if event.row.is_some() { context.emit(event) } else { Ok(()) }
     }

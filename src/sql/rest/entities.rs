@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use super::statistics;
 use crate::{
     engine::{
-        CommandStatus, Executed, Explanation, Outcome, Property, QueryKind, QueryListing,
+        Activity, CommandStatus, Executed, Explanation, Outcome, Property, QueryKind, QueryListing,
         SourceDescription, TopicListing, format_name,
     },
     expression,
@@ -15,11 +16,13 @@ use crate::{
         Column, ErrorKind, Source, SourceKind, SqlType, WindowKind,
         ast::{Asserted, Assertion},
     },
-    runtime::{Counters, Failure, PartitionProgress, QueryState},
+    runtime::{Failure, PartitionProgress, QueryState},
 };
 
 /// The result of one statement. `None` if the statement returns nothing.
-pub(super) fn entity(executed: &Executed) -> Option<Value> {
+pub(super) fn entity(executed: &Executed, activity: &Activity) -> Option<Value> {
+    let description = |it: &SourceDescription| description(it, activity);
+    let explanation = |it: &Explanation| explanation(it, activity);
     let (kind, mut entity) = match &executed.outcome {
         Outcome::Done => return None,
         Outcome::Command(status) => ("currentStatus", command(status)),
@@ -170,7 +173,7 @@ fn fields(keys: &[Column], values: &[Column]) -> Vec<Value> {
     keys.iter().map(key).chain(values.iter().map(field)).collect()
 }
 
-fn description(described: &SourceDescription) -> Value {
+fn description(described: &SourceDescription, activity: &Activity) -> Value {
     let SourceDescription { source, readers, writers, details } = described;
     let mut fields = fields(&source.keys, &source.values);
     for header in &source.headers {
@@ -179,16 +182,7 @@ fn description(described: &SourceDescription) -> Value {
         field["headerKey"] = header.header.as_deref().into();
         fields.push(field);
     }
-    let total = |queries: &[QueryListing], counter: fn(&Counters) -> u64| -> u64 {
-        queries.iter().map(|query| counter(&query.status.counters)).sum()
-    };
-    let (statistics, errors) = details.as_ref().map_or_else(Default::default, |_| {
-        let (read, written) = (total(readers, |it| it.consumed), total(writers, |it| it.produced));
-        (
-            format!("consumer-total-messages: {read} total-messages: {written}"),
-            format!("failed-messages: {}", total(writers, |it| it.rejected)),
-        )
-    });
+    let [traffic, errors] = statistics::of_source(described, activity);
     let offsets = details.iter().flat_map(|details| &details.progress);
     let dependents = readers.iter().filter_map(|query| query.sink.as_ref());
     json!({
@@ -199,8 +193,8 @@ fn description(described: &SourceDescription) -> Value {
         "writeQueries": list(writers, running_query),
         "fields": fields,
         "timestamp": source.timestamp.as_ref().map_or("", |column| column.name.as_str()),
-        "statistics": statistics,
-        "errorStats": errors,
+        "statistics": traffic.text,
+        "errorStats": errors.text,
         "extended": details.is_some(),
         "keyFormat": format_name(source.key_format.kind),
         "valueFormat": format_name(source.value_format.kind),
@@ -210,8 +204,8 @@ fn description(described: &SourceDescription) -> Value {
         "statement": source.statement,
         "queryOffsetSummaries": Value::from_iter(offsets.map(|(group, it)| group_offsets(group, it))),
         "sourceConstraints": Value::from_iter(dependents.map(|sink| sink.name.as_str())),
-        "clusterStatistics": [],
-        "clusterErrorStats": [],
+        "clusterStatistics": traffic.list,
+        "clusterErrorStats": errors.list,
     })
 }
 
@@ -263,8 +257,9 @@ fn running_query(query: &QueryListing) -> Value {
     })
 }
 
-fn explanation(explanation: &Explanation) -> Value {
+fn explanation(explanation: &Explanation, activity: &Activity) -> Value {
     let query = explanation.query.as_ref();
+    let progress = query.and_then(|query| activity.progress.get(query.group.as_ref()?));
     let failures = query.map_or(&[][..], |query| &query.status.failures);
     let failure = |failure: &Failure| {
         let kind = if failure.error.kind == ErrorKind::Retriable { "SYSTEM" } else { "USER" };
@@ -281,14 +276,14 @@ fn explanation(explanation: &Explanation) -> Value {
         "topology": explanation.plan,
         "executionPlan": explanation.plan,
         "overriddenProperties": explanation.properties,
-        "ksqlHostQueryStatus": {},
+        "ksqlHostQueryStatus": Map::from_iter(query.map(|it| (activity.host.clone(), state(it).into()))),
         "queryType": match explanation.kind {
             QueryKind::Persistent => "PERSISTENT",
             QueryKind::Push | QueryKind::Print => "PUSH",
             QueryKind::Pull | QueryKind::AdHoc => "PULL",
         },
         "queryErrors": list(failures, failure),
-        "tasksMetadata": [],
+        "tasksMetadata": statistics::tasks(progress.map_or(&[], Vec::as_slice)),
         "consumerGroupId": query.and_then(|query| query.group.as_deref()).unwrap_or(""),
         "state": query.map(state),
     })

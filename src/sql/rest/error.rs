@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::entities;
 use crate::{
-    engine::Failed,
+    engine::{Activity, Failed},
     model::{Error, ErrorKind},
 };
 
@@ -80,7 +80,8 @@ impl From<Failed> for ApiError {
         let mut error = Self::from(failed.error);
         error.body["@type"] = "statement_error".into();
         error.body["statementText"] = failed.statement.into();
-        error.body["entities"] = failed.executed.iter().filter_map(entities::entity).collect();
+        let entity = |executed| entities::entity(executed, &Activity::default());
+        error.body["entities"] = failed.executed.iter().filter_map(entity).collect();
         if failed.is_query { error.with_code(QUERY_ENDPOINT) } else { error }
     }
 }

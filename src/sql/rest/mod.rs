@@ -14,6 +14,7 @@ mod rows;
 #[cfg(test)]
 mod servers;
 mod statements;
+mod statistics;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -199,6 +199,7 @@ async fn the_routes_have_ksqldbs_shapes() {
     assert_eq!(pushed[0]["header"]["schema"], "`K` STRING");
     assert_eq!(pushed[1], json!({ "row": { "columns": ["a"] } }));
     assert_eq!(pushed[2], json!({ "finalMessage": "Limit Reached" }));
+    check_statistics(&api, &server.prefix).await;
     server.stop().await;
 }
 
@@ -212,4 +213,45 @@ async fn a_warning_about_a_query_is_a_header() {
     let warning = response.headers()["warning"].to_str().unwrap();
     assert!(warning.starts_with(r#"299 - "ROUND has DataFusion's meaning"#), "{warning}");
     server.stop().await;
+}
+
+/// Stream S has three records.
+async fn check_statistics(api: &Api, topic: &str) {
+    let run = async |text: &str| {
+        let (status, mut entities) = api.post("/ksql", json!({ "ksql": text })).await;
+        assert_eq!(status, 200, "{entities}");
+        entities[0].take()
+    };
+    run(&format!(
+        "INSERT INTO s (d) VALUES (1.0);
+         CREATE TABLE t (k STRING PRIMARY KEY, d DOUBLE) WITH (KAFKA_TOPIC='{topic}', \
+             VALUE_FORMAT='JSON');
+         CREATE TABLE u AS SELECT * FROM t;"
+    ))
+    .await;
+    while api.get("/queries").await["queries"][0]["records"] != 4 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    for (source, text, list, name, value) in [
+        ("t", "statistics", "clusterStatistics", "consumer-total-messages", 4),
+        ("t", "statistics", "clusterStatistics", "consumer-total-bytes", 41),
+        ("t", "errorStats", "clusterErrorStats", "consumer-failed-messages", 1),
+        ("u", "statistics", "clusterStatistics", "total-messages", 3),
+        ("u", "statistics", "clusterStatistics", "total-bytes", 32),
+        ("u", "errorStats", "clusterErrorStats", "failed-messages", 1),
+        ("u", "errorStats", "clusterErrorStats", "late-messages", 0),
+    ] {
+        let described = &run(&format!("DESCRIBE {source} EXTENDED;")).await["sourceDescription"];
+        let text = format!(" {} ", described[text].as_str().unwrap());
+        assert!(text.contains(&format!(" {name}: {value} ")), "{name} in {text}");
+        let entry = described[list].as_array().unwrap().iter().find(|it| it["name"] == name);
+        assert_eq!(entry.unwrap()["value"], value);
+        assert_eq!(entry.unwrap()["host"], "localhost");
+    }
+    let query = &run("SHOW QUERIES EXTENDED;").await["queryDescriptions"][0];
+    assert_eq!(query["ksqlHostQueryStatus"], json!({ "localhost": "RUNNING" }));
+    let partition = json!({ "topic": topic, "partition": 0 });
+    let offsets =
+        json!({ "topicPartitionEntity": partition, "endOffset": 4, "committedOffset": 4 });
+    assert_eq!(query["tasksMetadata"], json!([{ "taskId": "0_0", "topicOffsets": [offsets] }]));
 }

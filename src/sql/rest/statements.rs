@@ -14,7 +14,7 @@ use super::{
     error::{ApiError, Reply},
     request::{self, Statements},
 };
-use crate::engine::{Answer, Executed, Outcome};
+use crate::engine::{Activity, Answer, Executed, Outcome};
 
 pub(super) async fn execute(
     State(app): State<App>,
@@ -43,7 +43,7 @@ pub(super) async fn execute(
 
 fn entity(answer: Answer) -> Option<Value> {
     let (statement, outcome) = match answer {
-        Answer::Sql(executed) => return entities::entity(&executed),
+        Answer::Sql(executed, activity) => return entities::entity(&executed, &activity),
         Answer::Connector { statement, outcome } => (statement, outcome),
     };
     let mut entity = outcome.fields;
@@ -52,7 +52,8 @@ fn entity(answer: Answer) -> Option<Value> {
     entity["warnings"] = outcome.warnings.iter().map(|it| json!({ "message": it })).collect();
     if let Some(sources) = outcome.sources {
         let description = |outcome| {
-            let mut described = entities::entity(&Executed { statement: String::new(), outcome })?;
+            let executed = Executed { statement: String::new(), outcome };
+            let mut described = entities::entity(&executed, &Activity::default())?;
             Some(described["sourceDescription"].take())
         };
         entity["sources"] = sources.into_iter().filter_map(description).collect();
@@ -63,10 +64,12 @@ fn entity(answer: Answer) -> Option<Value> {
 /// The IDs of the commands. A statement's text can hold a user's data.
 fn changes(answers: &[Answer]) -> String {
     let ids = answers.iter().filter_map(|answer| match answer {
-        Answer::Sql(Executed { outcome: Outcome::Command(status), .. }) if !status.is_skipped => {
+        Answer::Sql(Executed { outcome: Outcome::Command(status), .. }, _)
+            if !status.is_skipped =>
+        {
             Some(status.id.as_str())
         }
-        Answer::Sql(_) => None,
+        Answer::Sql(..) => None,
         Answer::Connector { outcome, .. } => outcome.change.as_deref(),
     });
     Vec::from_iter(ids).join(" ")

@@ -10,19 +10,22 @@ use tokio::time::Instant;
 
 use super::{
     PersistentQuery, TaskId,
-    backlog::Backlog,
+    backlog::{Backlog, Gate},
     compute::{Background, Compute, Worker},
     database::Keyspace,
     fetcher::{self, Arrivals, Assignment},
+    input::Origin,
     layout::Layout,
     metadata::Topic,
     output::{Route, SinkLimits, TopicOutput},
+    placement::Placement,
     protocol::Checkpoint,
     provision::INTERNAL_BATCH_BYTES,
     shuffle::{self, Partitioner},
+    statistics::Traffic,
     store::TaskStore,
     supervisor::Context,
-    task::{self, Origin, Runner},
+    task::{self, Runner},
     writer::{EndOffsets, Outbox},
 };
 use crate::{
@@ -67,8 +70,9 @@ impl Task {
 #[derive(Default)]
 pub(super) struct Sealed {
     pub(super) offsets: BTreeMap<Partition, i64>,
-    pub(super) consumed: u64,
-    pub(super) produced: u64,
+    /// One entry for each source of each task, with its topic.
+    pub(super) consumed: Vec<(Arc<str>, Traffic)>,
+    pub(super) produced: Traffic,
     pub(super) at_ms: i64,
 }
 
@@ -100,7 +104,7 @@ impl Environment<'_> {
             },
         };
         let (outbox, clock) = (Arc::clone(&self.outbox), Arc::clone(&shared.clock));
-        Ok(TopicOutput { route, topic, outbox, clock, produced: 0 })
+        Ok(TopicOutput { route, topic, outbox, clock, produced: Traffic::default() })
     }
 }
 
@@ -148,9 +152,9 @@ impl ActiveTasks {
         let (mut background, mut backlogs) = (vec![source_fetcher, fetcher], BTreeMap::new());
         for &id in ids {
             let stage = &stages[id.stage];
-            let waits = query.settings.max_task_idle.is_some() && task::joins_a_stream(stage);
-            let mut origins = Vec::new();
-            for input in &stage.inputs {
+            let waits = task::awaits_shuffles(stage, &query.settings);
+            let (mut origins, mut gates) = (Vec::new(), Vec::new());
+            for (index, input) in stage.inputs.iter().enumerate() {
                 let origin = match input {
                     Input::Source(source) => {
                         let decoder = Box::new(Decoder::new(Arc::clone(source), &registry)?);
@@ -162,8 +166,14 @@ impl ActiveTasks {
                             entry.insert(backlog);
                             background.push(watcher);
                         }
-                        let backlog = backlogs.get(from).cloned();
-                        repartitions.next().map(|reader| Origin::Repartition(reader, backlog))
+                        let reader = repartitions.next();
+                        if let (Some(backlog), Some(reader)) = (backlogs.get(from), &reader) {
+                            gates.push((
+                                index,
+                                Gate::new(Arc::clone(backlog), reader.partition.clone()),
+                            ));
+                        }
+                        reader.map(Origin::Repartition)
                     }
                 };
                 origins.push(origin.ok_or_else(|| Error::fatal("an input has no reader"))?);
@@ -173,6 +183,8 @@ impl ActiveTasks {
                 shared.resources.uncommitted_bytes.saturating_add(query.settings.cache_bytes);
             let parts = task::Parts {
                 origins,
+                gates,
+                placement: Placement::new(stage, &registry)?,
                 store: keyspace.map(|keyspace| TaskStore::durable(keyspace, expected_bytes)),
                 destination: environment.output(id)?,
                 log: Arc::clone(&context.log),
@@ -210,8 +222,10 @@ impl ActiveTasks {
         for Task { runner, .. } in self.tasks.iter_mut().filter(|task| task.is_sealed) {
             // All of a task's offsets are pending until the commit ends, which blocks a new owner.
             sealed.offsets.extend(runner.positions());
-            sealed.consumed += std::mem::take(&mut runner.consumed);
-            sealed.produced += std::mem::take(&mut runner.destination.produced);
+            sealed.consumed.extend(runner.take_consumed());
+            let produced = std::mem::take(&mut runner.destination.produced);
+            sealed.produced.records += produced.records;
+            sealed.produced.bytes += produced.bytes;
         }
         Ok(sealed)
     }

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::sync::mpsc;
 
-use super::{compute::Worker, processing_log::Logger, task::Destination};
+use super::{SharedStatistics, compute::Worker, processing_log::Logger, task::Destination};
 use crate::model::{Error, Event, Result};
 
 const QUEUE_BATCHES: usize = 2;
@@ -19,16 +19,19 @@ const QUEUE_BATCHES: usize = 2;
 /// The results of a transient query, in batches. An error is the last item. The query waits while
 /// the stream is not polled, and is cancelled when it is dropped.
 #[derive(Debug)]
-pub struct Events(Option<mpsc::Receiver<Result<Vec<Event>>>>);
+pub struct Events {
+    receiver: Option<mpsc::Receiver<Result<Vec<Event>>>>,
+    pub(crate) statistics: SharedStatistics,
+}
 
 impl futures::Stream for Events {
     type Item = Result<Vec<Event>>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(receiver) = &mut self.0 else { return Poll::Ready(None) };
+        let Some(receiver) = &mut self.receiver else { return Poll::Ready(None) };
         let item = std::task::ready!(receiver.poll_recv(context));
         if !matches!(item, Some(Ok(_))) {
-            self.0 = None;
+            self.receiver = None;
         }
         Poll::Ready(item)
     }
@@ -44,10 +47,11 @@ pub(super) struct ClientOutput {
 }
 
 impl ClientOutput {
-    pub(super) fn new(limit: Option<u64>, keeps_tombstones: bool) -> (Self, Events) {
+    pub(super) fn new(limit: Option<u64>, keeps_tombstones: bool, log: &Logger) -> (Self, Events) {
         let (sender, receiver) = mpsc::channel(QUEUE_BATCHES);
         let remaining = Arc::new(AtomicU64::new(limit.unwrap_or(u64::MAX)));
-        (Self { sender, remaining, keeps_tombstones }, Events(Some(receiver)))
+        let events = Events { receiver: Some(receiver), statistics: log.statistics.clone() };
+        (Self { sender, remaining, keeps_tombstones }, events)
     }
 
     /// Whether the limit is reached or the client is gone.

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -129,6 +130,8 @@ struct Queue {
     bytes: usize,
     /// Unknown before the first fetch and after a failed one.
     last_stable_offset: Option<i64>,
+    /// The offsets that were deleted before they were fetched.
+    deleted: Vec<Range<i64>>,
 }
 
 /// Reads the committed records of one partition.
@@ -165,6 +168,11 @@ impl Reader {
     pub(super) fn lag(&self) -> Option<i64> {
         let end = self.queue.lock().last_stable_offset?;
         Some((end.min(self.end_offset) - self.position).max(0))
+    }
+
+    /// The offsets that it has skipped or will skip because they were deleted. Each is returned once.
+    pub(super) fn take_deleted(&self) -> Vec<Range<i64>> {
+        std::mem::take(&mut self.queue.lock().deleted)
     }
 
     /// Returns up to `limit` records, which may be none although the position advances.
@@ -444,6 +452,8 @@ impl Fetcher {
             return self.fail(index, Error::fatal(message));
         }
         tracing::warn!(%partition, offset, start, "skipping records that retention has deleted");
+        let end = feed.assignment.end_offset.map_or(start, |end| end.min(start));
+        feed.queue.lock().deleted.push(offset..end);
         feed.enqueue(node, epoch, PartitionData::default(), start);
         Ok(())
     }

@@ -12,11 +12,13 @@ mod database;
 mod errors;
 mod events;
 mod fetcher;
+mod input;
 mod layout;
 mod leftovers;
 mod membership;
 mod metadata;
 mod output;
+mod placement;
 mod processing_log;
 mod protocol;
 mod provision;
@@ -30,6 +32,7 @@ mod servers;
 mod shuffle;
 #[cfg(test)]
 mod simulation;
+mod statistics;
 mod status;
 mod store;
 mod supervisor;
@@ -70,6 +73,10 @@ pub use self::{
         Counters, Failure, Incarnation, OffsetReset, Owner, PartitionProgress, PersistentQuery,
         PullQuery, PushQuery, QuerySettings, QueryState, QueryStatus, Start, StartOffsets, TaskId,
     },
+};
+pub(crate) use self::{
+    query::StageProgress,
+    statistics::{Errors, Meter, SharedStatistics, Statistics},
 };
 use crate::{
     format::Registry,
@@ -340,16 +347,27 @@ impl Runtime {
         self.0.queries.lock().get(id).map(Supervisor::status)
     }
 
+    /// `None` if the query was not started.
+    pub(crate) fn statistics(&self, id: &str) -> Option<Statistics> {
+        self.0.queries.lock().get(id).map(Supervisor::statistics)
+    }
+
     /// Reads the group's offsets and the ends of its input partitions from the cluster.
     pub async fn progress(&self, id: &str) -> Result<Vec<PartitionProgress>> {
+        Ok(self.stage_progress(id).await?.into_iter().map(|(_, progress)| progress).collect())
+    }
+
+    pub(crate) async fn stage_progress(&self, id: &str) -> Result<Vec<StageProgress>> {
         let definition = self.0.queries.lock().get(id).map(Supervisor::definition);
         let definition = definition
             .ok_or_else(|| Error::statement(format_args!("query {id} is not running")))?;
         let names = definition.names(&self.0.shared);
         let client = self.0.shared.client(&names.group)?;
-        let inputs = definition.query.topology.stages.iter().flat_map(|stage| &stage.inputs);
-        let inputs: Vec<String> = inputs.map(|input| names.input(input)).collect();
-        let wanted: Vec<_> = inputs.iter().map(|topic| (&**topic, None)).collect();
+        let mut stages = BTreeMap::new();
+        for (index, stage) in definition.query.topology.stages.iter().enumerate() {
+            stages.extend(stage.inputs.iter().map(|input| (names.input(input), index)));
+        }
+        let wanted: Vec<_> = stages.keys().map(|topic| (&**topic, None)).collect();
         let topics = metadata::describe(&client, &wanted).await?;
         let partitions: Vec<_> = topics.iter().flat_map(metadata::Topic::all_partitions).collect();
         let committed =
@@ -365,7 +383,7 @@ impl Runtime {
             end_offset: ends[partition],
             committed_offset: committed.get(partition).map(|committed| committed.offset),
         });
-        Ok(progress.collect())
+        Ok(progress.map(|progress| (stages[&*progress.topic], progress)).collect())
     }
 
     /// Starts a push query. It misses no record that is written after this call returns.

@@ -12,6 +12,7 @@ use super::{
     processing_log::Logger,
     provision::INTERNAL_BATCH_BYTES,
     shuffle::Partitioner,
+    statistics::Traffic,
     task::Destination,
     writer::{Outbox, RECORD_OVERHEAD_BYTES},
 };
@@ -86,7 +87,7 @@ pub(super) struct TopicOutput {
     pub(super) outbox: Arc<Outbox>,
     pub(super) clock: Arc<dyn Clock>,
     /// The records written to the sink. The owner resets it.
-    pub(super) produced: u64,
+    pub(super) produced: Traffic,
 }
 
 impl Destination for TopicOutput {
@@ -116,7 +117,9 @@ impl Destination for TopicOutput {
                         )),
                     }
                 }
-                self.produced += records.len() as u64;
+                let parts = records.iter().flat_map(|(_, key, value, ..)| key.iter().chain(value));
+                self.produced.bytes += parts.map(|part| part.len() as u64).sum::<u64>();
+                self.produced.records += records.len() as u64;
                 worker.wait(self.outbox.append(topic, limits.max_batch_bytes, records.into_iter()))
             }
             Route::Repartition(partitioner) => {

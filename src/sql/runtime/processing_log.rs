@@ -1,15 +1,9 @@
 //! Writes the processing log. It is best-effort: entries above a rate limit are only counted.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use metrics::{Counter, counter};
-use ottla_client::{Client, Producer, ProducerConfig, Record};
+use ottla_client::{Client, Partition, Producer, ProducerConfig, Record};
 use ottla_core::base::{Clock, LogLimit};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -18,7 +12,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::compute::Background;
+use super::{Errors, SharedStatistics, compute::Background, statistics::Traffic};
 use crate::model::{Error, Rejected, RejectedAt};
 
 /// The columns of the processing log's stream. Its values are JSON, and it has no key.
@@ -32,6 +26,8 @@ pub const PROCESSING_LOG_COLUMNS: &str = "logger VARCHAR, level VARCHAR, time BI
 
 /// The limit of each persistent query, and of all transient queries together.
 const ENTRIES_PER_SECOND: u32 = 100;
+/// Late records are logged only below this limit, so that they do not displace other errors.
+const LATE_ENTRIES_PER_SECOND: u32 = 10;
 const QUEUE_ENTRIES: usize = 1024;
 const MESSAGE_BYTES: usize = 2048;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,7 +72,7 @@ impl ProcessingLog {
             queue: self.queue.clone(),
             clock: Arc::clone(&self.clock),
             limit,
-            rejected: AtomicU64::new(0),
+            statistics: SharedStatistics::default(),
             metric: counter!("ottla_sql_records_rejected_total", "query" => label.to_owned()),
             late: counter!("ottla_sql_records_late_total", "query" => label.to_owned()),
         })
@@ -124,12 +120,13 @@ struct RateLimit {
 }
 
 impl RateLimit {
-    fn permits(&mut self, now: Instant) -> bool {
+    fn permits(&mut self, now: Instant, limit: u32) -> bool {
         if self.second.is_none_or(|start| now - start >= Duration::from_secs(1)) {
             *self = Self { second: Some(now), entries: 0 };
         }
-        self.entries = self.entries.saturating_add(1);
-        self.entries <= ENTRIES_PER_SECOND
+        let permits = self.entries < limit;
+        self.entries += u32::from(permits);
+        permits
     }
 }
 
@@ -139,38 +136,83 @@ pub(super) struct Logger {
     queue: mpsc::Sender<Command>,
     clock: Arc<dyn Clock>,
     limit: Arc<Mutex<RateLimit>>,
-    rejected: AtomicU64,
+    pub(super) statistics: SharedStatistics,
     metric: Counter,
     late: Counter,
 }
 
 impl Logger {
-    pub(super) fn rejected(&self) -> u64 {
-        self.rejected.load(Ordering::Relaxed)
-    }
-
     pub(super) fn reject(&self, rejected: &Rejected) {
-        self.rejected.fetch_add(1, Ordering::Relaxed);
-        self.metric.increment(1);
-        self.write(|| rejection(rejected));
+        self.report(rejected, 1);
     }
 
-    /// A late record is not an error, so it gets no entry.
     pub(super) fn count_late(&self) {
         self.late.increment(1);
+        self.count(1, |errors| errors.late += 1);
+        self.write(LATE_ENTRIES_PER_SECOND, || {
+            rejection(&processing(
+                "a record came too late for a window or a join, which skipped it; raise the GRACE \
+                 PERIOD",
+                None,
+            ))
+        });
+    }
+
+    pub(super) fn deleted(&self, partition: &Partition, offsets: Range<i64>) {
+        let count = offsets.end.abs_diff(offsets.start);
+        self.statistics.0.lock().errors.deleted += count;
+        let message = format!(
+            "skipped {count} offsets that were deleted before the query read them; raise the \
+             topic's retention"
+        );
+        self.report(&processing(&message, Some((partition, offsets.start))), count);
+    }
+
+    pub(super) fn misplaced(&self, partition: &Partition, offset: i64) {
+        self.statistics.0.lock().errors.misplaced += 1;
+        let message = "a join can miss this record, because it expects its key in another \
+                       partition; write all joined topics with Java's partitioner \
+                       (partitioner=murmur2_random in librdkafka), or join a copy that CREATE … AS \
+                       SELECT has written";
+        self.report(&processing(message, Some((partition, offset))), 1);
+    }
+
+    pub(super) fn stalled(&self, stage: usize) {
+        tracing::warn!(query = self.query, stage, "a join stopped waiting for a stalled stage");
+        let message = format!(
+            "a join can miss recent rows, because it stopped waiting for stage {stage}, which makes \
+             no progress; check the query on every server"
+        );
+        self.reject(&processing(&message, None));
     }
 
     /// Logs an error that stopped the query.
     pub(super) fn fail(&self, error: &Error) {
-        self.write(|| {
+        self.write(ENTRIES_PER_SECOND, || {
             let details =
                 json!({"errorMessage": shorten(&error.message), "threadName": self.query, "cause": []});
             json!({"type": 4, "kafkaStreamsThreadError": details})
         });
     }
 
-    fn write(&self, message: impl FnOnce() -> serde_json::Value) {
-        if !self.limit.lock().permits(Instant::now()) {
+    fn report(&self, rejected: &Rejected, records: u64) {
+        self.metric.increment(records);
+        self.count(records, |errors| {
+            if let Some((topic, ..)) = &rejected.origin {
+                *errors.by_topic.entry(topic.clone()).or_default() += records;
+            }
+        });
+        self.write(ENTRIES_PER_SECOND, || rejection(rejected));
+    }
+
+    fn count(&self, records: u64, classify: impl FnOnce(&mut Errors)) {
+        let errors = &mut self.statistics.0.lock().errors;
+        errors.all.add(Traffic { records, bytes: 0 }, self.clock.wall_ms());
+        classify(errors);
+    }
+
+    fn write(&self, limit: u32, message: impl FnOnce() -> serde_json::Value) {
+        if !self.limit.lock().permits(Instant::now(), limit) {
             return dropped();
         }
         let timestamp_ms = self.clock.wall_ms();
@@ -183,6 +225,11 @@ impl Logger {
             dropped();
         }
     }
+}
+
+fn processing(message: &str, origin: Option<(&Partition, i64)>) -> Rejected {
+    let origin = origin.map(|(from, offset)| (from.topic.to_string(), from.partition, offset));
+    Rejected { at: RejectedAt::Processing, error: Error::data(message), origin }
 }
 
 fn shorten(message: &str) -> &str {
@@ -214,8 +261,11 @@ mod tests {
     #[test]
     fn the_rate_limit_applies_to_each_second() {
         let (mut limit, start) = (RateLimit::default(), Instant::now());
-        let mut permitted =
-            |ms| (0..500).filter(|_| limit.permits(start + Duration::from_millis(ms))).count();
+        let mut permitted = |ms| {
+            (0..500)
+                .filter(|_| limit.permits(start + Duration::from_millis(ms), ENTRIES_PER_SECOND))
+                .count()
+        };
         assert_eq!([0, 999, 1000].map(&mut permitted), [100, 0, 100]);
     }
 }

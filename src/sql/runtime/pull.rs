@@ -22,11 +22,12 @@ pub(super) fn start(shared: &Shared, query: PullQuery, rows: Arc<Rows>) -> Resul
     let [stage] = &query.topology.stages[..] else {
         return Err(Error::fatal("the plan of a pull query must have one stage"));
     };
-    let (output, events) = ClientOutput::new(query.limit, false);
+    let log = shared.processing_log.transient(&query.id);
+    let (output, events) = ClientOutput::new(query.limit, false, &log);
     let is_short = query.keys.as_ref().is_some_and(|keys| keys.len() <= KEYS_PER_PAGE);
     let mut pull = Pull {
         operators: operators::Task::new(Arc::clone(stage), operators::Options::default()),
-        log: shared.processing_log.transient(&query.id),
+        log,
         output: output.clone(),
         query,
     };

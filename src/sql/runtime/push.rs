@@ -16,14 +16,16 @@ use super::{
     errors,
     events::{ClientOutput, Events},
     fetcher::{self, Arrivals, Assignment, Reader},
+    input::{Mailbox, Origin},
     layout,
     metadata::{self, Right},
+    placement::Placement,
     processing_log::Logger,
     provision,
     shuffle::{self, Partitioner},
     status::Counted,
     store::TaskStore,
-    task::{self, Destination, Mailbox, Origin, Runner},
+    task::{self, Destination, Runner},
 };
 use crate::{
     format::Decoder,
@@ -118,9 +120,10 @@ pub(super) async fn start(shared: &Shared, query: PushQuery, is_scan: bool) -> R
     }
     let arrivals = Arc::new(Arrivals::default());
     let (fetcher, readers) = fetcher::spawn(client, assignments, &arrivals);
-    let (output, events) = ClientOutput::new(query.limit, !is_scan);
+    let log = shared.processing_log.transient(&query.id);
+    let (output, events) = ClientOutput::new(query.limit, !is_scan, &log);
     let execution = Execution {
-        stages: build(shared, &query, &partitions, readers, &output)?,
+        stages: build(shared, &query, &partitions, readers, &output, &log)?,
         compute: shared.compute.clone(),
         arrivals,
         output: output.clone(),
@@ -142,8 +145,9 @@ fn build(
     partitions: &[i32],
     readers: Vec<Reader>,
     output: &ClientOutput,
+    log: &Arc<Logger>,
 ) -> Result<Vec<LocalStage>> {
-    let (topology, log) = (&query.topology, shared.processing_log.transient(&query.id));
+    let topology = &query.topology;
     let mut readers: BTreeMap<_, _> =
         readers.into_iter().map(|it| (it.partition.clone(), it)).collect();
     let stateful = topology.stages.iter().zip(partitions).filter(|(stage, _)| is_stateful(stage));
@@ -183,7 +187,9 @@ fn build(
             let store = is_stateful(stage).then(|| {
                 TaskStore::temporary(shared.database.temporary(), BUFFERED_STATE_BYTES / stateful)
             });
-            let parts = task::Parts { origins, store, destination, log: Arc::clone(&log) };
+            let (placement, log) = (Placement::new(stage, &registry)?, Arc::clone(log));
+            let parts =
+                task::Parts { origins, gates: Vec::new(), placement, store, destination, log };
             tasks.push(Runner::new(stage, parts, &query.settings, stateful));
         }
         stages.push(LocalStage { tasks, mailboxes });

@@ -202,6 +202,9 @@ pub struct PartitionProgress {
     pub committed_offset: Option<i64>,
 }
 
+/// A stage, and the progress in one partition that it reads.
+pub(crate) type StageProgress = (usize, PartitionProgress);
+
 impl PartitionProgress {
     #[must_use]
     pub fn lag(&self) -> i64 {

@@ -345,7 +345,9 @@ impl Run<'_> {
 
     async fn apply(&mut self) -> Result<()> {
         let (context, sealed) = (self.environment.context, std::mem::take(&mut self.sealed));
-        context.reporter.committed(sealed.consumed, sealed.produced, sealed.at_ms);
+        context.log.statistics.committed(&sealed);
+        let consumed = sealed.consumed.iter().map(|(_, traffic)| traffic.records).sum();
+        context.reporter.committed(consumed, sealed.produced.records, sealed.at_ms);
         active(&mut self.active)?.apply(&sealed, std::mem::take(&mut self.end_offsets)).await?;
         let sources = &self.environment.layout.sources;
         let is_repartition =

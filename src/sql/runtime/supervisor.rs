@@ -8,8 +8,9 @@ use tokio::{
 };
 
 use super::{
-    Failure, PersistentQuery, QueryState, QueryStatus, Shared, Start, compute::Background,
-    layout::Names, membership::Membership, processing_log::Logger, run, status::Reporter,
+    Failure, PersistentQuery, QueryState, QueryStatus, Shared, Start, Statistics,
+    compute::Background, layout::Names, membership::Membership, processing_log::Logger, run,
+    status::Reporter,
 };
 use crate::model::ErrorKind;
 
@@ -80,13 +81,17 @@ impl Supervisor {
 
     pub(super) fn status(&self) -> QueryStatus {
         let mut status = self.status.borrow().clone();
-        status.counters.rejected = self.log.rejected();
+        status.counters.rejected = self.log.statistics.errors();
         status.state = match (self.commands.borrow().is_paused, status.state) {
             (true, _) => QueryState::Paused,
             (false, QueryState::Paused) => QueryState::Rebalancing,
             (false, state) => state,
         };
         status
+    }
+
+    pub(super) fn statistics(&self) -> Statistics {
+        self.log.statistics.0.lock().clone()
     }
 
     pub(super) fn replace(&self, definition: Definition, is_paused: bool) {

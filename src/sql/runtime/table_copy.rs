@@ -297,7 +297,9 @@ impl FollowedPartition {
         worker.wait(self.decoder.decode(partition, self.reader.read(PAGE)?, &mut decoded))?;
         let events =
             decoded.into_iter().filter_map(|event| event.inspect_err(|it| log.reject(it)).ok());
-        let events: Vec<_> = events.filter(|event| !event.key.iter().all(Value::is_null)).collect();
+        let events: Vec<_> = events.collect();
+        let deleted = self.reader.take_deleted();
+        deleted.into_iter().for_each(|offsets| log.deleted(&self.reader.partition, offsets));
         self.written += events.len();
         rows.write(partition, &events)
     }

@@ -1,20 +1,24 @@
-//! Feeds one task: decodes its inputs, merges them by timestamp and runs its operators.
+//! Feeds one task: merges its inputs by timestamp and runs its operators.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use ottla_client::Partition;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    QuerySettings, backlog::Backlog, compute::Worker, fetcher::Reader, processing_log::Logger,
+    QuerySettings,
+    backlog::Gate,
+    compute::Worker,
+    fetcher::Reader,
+    input::{Head, Input, Origin},
+    placement::Placement,
+    processing_log::Logger,
+    statistics::Traffic,
     store::TaskStore,
 };
 use crate::{
-    encoding,
-    format::Decoder,
     model::{
-        Event, Rejected, Result, SourceKind, Store, event_size,
+        Event, Rejected, Result, SourceKind, Store,
         plan::{Aggregation, Node, Stage},
     },
     operators::{self, MemoryStore},
@@ -23,8 +27,6 @@ use crate::{
 /// The range of the number of events that the operators receive at a time.
 const MIN_CHUNK: usize = 16;
 const MAX_CHUNK: usize = 1024;
-/// The size of an input's decoded events at which it decodes no more.
-const WAITING_BYTES: usize = 4 << 20;
 /// How long a task runs before it lets others run, and a commit start.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 /// The memory for live aggregates that a query's tasks share, if it has no cache.
@@ -34,137 +36,6 @@ const LIVE_STATE_BYTES: usize = 8 << 20;
 pub(super) trait Destination: Send + 'static {
     /// May block for back-pressure. It reports the events that it cannot deliver to `log`.
     fn send(&mut self, events: Vec<Event>, log: &Logger, worker: &mut Worker) -> Result<()>;
-}
-
-/// The events of an in-memory shuffle that wait for one task.
-#[derive(Default)]
-pub(super) struct Mailbox {
-    events: VecDeque<Event>,
-    bytes: usize,
-    /// Whether the upstream stage has input that it has not processed.
-    pub(super) is_lagging: bool,
-}
-
-impl Mailbox {
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    pub(super) fn push(&mut self, event: Event) {
-        self.bytes += event_size(&event);
-        self.events.push_back(event);
-    }
-
-    /// Removes up to `limit` events, and stops once they have [`WAITING_BYTES`].
-    fn take(&mut self, limit: usize) -> impl Iterator<Item = Event> {
-        let before = self.bytes;
-        let next = move || {
-            let event =
-                (before - self.bytes < WAITING_BYTES).then(|| self.events.pop_front())??;
-            self.bytes -= event_size(&event);
-            Some(event)
-        };
-        std::iter::from_fn(next).take(limit)
-    }
-}
-
-pub(super) enum Origin {
-    Source(Reader, Box<Decoder>),
-    /// With a backlog, it lags until it has read that.
-    Repartition(Reader, Option<Backlog>),
-    Memory(Arc<Mutex<Mailbox>>),
-}
-
-struct Input {
-    origin: Origin,
-    /// A table's record precedes a stream's record with the same timestamp.
-    is_table: bool,
-    /// Each event with its offset.
-    decoded: VecDeque<(i64, Event)>,
-}
-
-impl Input {
-    const fn reader(&self) -> Option<&Reader> {
-        match &self.origin {
-            Origin::Source(reader, _) | Origin::Repartition(reader, _) => Some(reader),
-            Origin::Memory(_) => None,
-        }
-    }
-
-    fn has_undecoded(&self) -> bool {
-        match &self.origin {
-            Origin::Source(reader, _) | Origin::Repartition(reader, _) => reader.has_data(),
-            Origin::Memory(mailbox) => !mailbox.lock().events.is_empty(),
-        }
-    }
-
-    /// How many records to decode to fill a chunk. One read has a bounded size, but the events of
-    /// an input that waits for another would add up.
-    fn wanted(&self, chunk: usize) -> usize {
-        let bytes = || self.decoded.iter().map(|(_, event)| event_size(event)).sum::<usize>();
-        let missing = chunk.saturating_sub(self.decoded.len());
-        if missing > 0 && self.has_undecoded() && bytes() < WAITING_BYTES { missing } else { 0 }
-    }
-
-    fn head(&self) -> Head {
-        if let Some((_, event)) = self.decoded.front() {
-            return Head::Event { timestamp_ms: event.timestamp_ms, is_table: self.is_table };
-        }
-        let is_lagging = match &self.origin {
-            Origin::Repartition(reader, Some(backlog))
-                if backlog.remains(&reader.partition, reader.position()) =>
-            {
-                true
-            }
-            Origin::Source(reader, _) | Origin::Repartition(reader, _) => reader.lag() != Some(0),
-            Origin::Memory(mailbox) => mailbox.lock().is_lagging,
-        };
-        if is_lagging || self.has_undecoded() { Head::Lagging } else { Head::CaughtUp }
-    }
-
-    /// Returns the number of source records that it rejected.
-    fn decode(&mut self, limit: usize, log: &Logger, worker: &mut Worker) -> Result<u64> {
-        let mut rejections = 0;
-        match &mut self.origin {
-            Origin::Source(reader, decoder) => {
-                let partition = reader.partition.partition;
-                let records = reader.read(limit)?;
-                let mut events = Vec::with_capacity(records.len());
-                worker.wait(decoder.decode(partition, records, &mut events))?;
-                for (record, event) in records.iter().zip(events) {
-                    match event {
-                        Ok(event) => self.decoded.push_back((record.offset, event)),
-                        Err(rejected) => {
-                            log.reject(&rejected);
-                            rejections += 1;
-                        }
-                    }
-                }
-            }
-            Origin::Repartition(reader, _) => {
-                for record in reader.read(limit)? {
-                    let event =
-                        encoding::decode_event(record.value.as_deref().unwrap_or_default())?;
-                    self.decoded.push_back((record.offset, event));
-                }
-            }
-            Origin::Memory(mailbox) => {
-                self.decoded.extend(mailbox.lock().take(limit).map(|it| (-1, it)));
-            }
-        }
-        Ok(rejections)
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Head {
-    Event {
-        timestamp_ms: i64,
-        is_table: bool,
-    },
-    /// It has no event, but has or may have unread records.
-    Lagging,
-    CaughtUp,
 }
 
 /// Chooses the input to process next, as Kafka Streams does (KIP-695).
@@ -214,9 +85,12 @@ fn is_table(node: &Node, index: usize) -> bool {
     }
 }
 
-/// Whether the stage's final results depend on the order in which it reads its inputs.
-pub(super) fn joins_a_stream(stage: &Stage) -> bool {
-    stage.inputs.len() > 1 && (0..stage.inputs.len()).any(|index| !is_table(&stage.root, index))
+/// Whether the stage's tasks wait for repartitioned inputs, because the final results depend on the
+/// order in which they read their inputs.
+pub(super) fn awaits_shuffles(stage: &Stage, settings: &QuerySettings) -> bool {
+    settings.max_task_idle.is_some()
+        && stage.inputs.len() > 1
+        && (0..stage.inputs.len()).any(|index| !is_table(&stage.root, index))
 }
 
 /// How long each of `ready` tasks runs, so that one round does not delay a commit much.
@@ -227,6 +101,9 @@ pub(super) fn time_slice(ready: usize) -> Duration {
 pub(super) struct Parts<D> {
     /// One for each input of the stage.
     pub(super) origins: Vec<Origin>,
+    /// Each with the index of its repartitioned input.
+    pub(super) gates: Vec<(usize, Gate)>,
+    pub(super) placement: Option<Placement>,
     pub(super) store: Option<TaskStore>,
     pub(super) destination: D,
     pub(super) log: Arc<Logger>,
@@ -236,6 +113,10 @@ pub(super) struct Runner<D> {
     operators: operators::Task,
     inputs: Vec<Input>,
     merge: Merge,
+    gates: Vec<(usize, Gate)>,
+    /// Whether a gate holds back the next event. An arrival then wakes the task.
+    is_gated: bool,
+    placement: Option<Placement>,
     chunk: usize,
     log: Arc<Logger>,
     /// `None` for a stateless stage.
@@ -243,8 +124,6 @@ pub(super) struct Runner<D> {
     pub(super) destination: D,
     /// Whether it has run since it was last flushed.
     pub(super) is_dirty: bool,
-    /// The source records that it has processed or rejected. The owner resets it.
-    pub(super) consumed: u64,
 }
 
 impl<D: Destination> Runner<D> {
@@ -255,12 +134,12 @@ impl<D: Destination> Runner<D> {
         settings: &QuerySettings,
         stateful_tasks: usize,
     ) -> Self {
-        let Parts { origins, store, destination, log } = parts;
-        let inputs = origins.into_iter().enumerate().map(|(index, origin)| Input {
-            origin,
-            is_table: is_table(&stage.root, index),
-            decoded: VecDeque::new(),
-        });
+        let Parts { origins, gates, placement, store, destination, log } = parts;
+        let is_awaited = awaits_shuffles(stage, settings);
+        let inputs = origins
+            .into_iter()
+            .enumerate()
+            .map(|(index, origin)| Input::new(origin, is_table(&stage.root, index), is_awaited));
         let options = operators::Options {
             cache_bytes: settings.cache_bytes.div_ceil(stateful_tasks.max(1)),
             live_state_bytes: LIVE_STATE_BYTES / stateful_tasks.max(1),
@@ -269,24 +148,26 @@ impl<D: Destination> Runner<D> {
             operators: operators::Task::new(Arc::clone(stage), options),
             inputs: inputs.collect(),
             merge: Merge { max_idle: settings.max_task_idle, idle_since: None },
+            gates,
+            is_gated: false,
+            placement,
             chunk: MIN_CHUNK,
             log,
             store,
             destination,
             is_dirty: false,
-            consumed: 0,
         }
     }
 
     /// Whether [`step`](Self::step) would advance.
     pub(super) fn is_ready(&mut self, now: Instant) -> bool {
-        self.inputs.iter().any(|input| input.decoded.is_empty() && input.has_undecoded())
-            || self.merge.choose(&self.heads(), now).is_some()
+        self.inputs.iter().any(|input| input.needs_records() && input.has_undecoded())
+            || self.choose(&self.heads(), now).is_some()
     }
 
     /// When it stops waiting for an idle input.
     pub(super) fn wake_at(&self) -> Option<Instant> {
-        Some(self.merge.idle_since? + self.merge.max_idle?)
+        Some(self.merge.idle_since.filter(|_| !self.is_gated)? + self.merge.max_idle?)
     }
 
     /// Whether any input has or may have unprocessed records.
@@ -297,12 +178,16 @@ impl<D: Destination> Runner<D> {
     /// Whether every input has reached its end offset.
     pub(super) fn is_finished(&self) -> bool {
         let is_read = |input: &Input| input.reader().is_some_and(Reader::is_finished);
-        self.inputs.iter().all(|input| input.decoded.is_empty() && is_read(input))
+        self.inputs.iter().all(|input| input.next_offset().is_none() && is_read(input))
     }
 
     pub(super) fn lag(&self) -> u64 {
-        let lag = |input: &Input| input.reader().and_then(Reader::lag).unwrap_or(0).unsigned_abs();
-        self.inputs.iter().map(|input| lag(input) + input.decoded.len() as u64).sum()
+        self.inputs.iter().map(Input::lag).sum()
+    }
+
+    /// What it has read from each source's topic since the last call.
+    pub(super) fn take_consumed(&mut self) -> impl Iterator<Item = (Arc<str>, Traffic)> {
+        self.inputs.iter_mut().filter_map(Input::take_consumed)
     }
 
     pub(super) fn uncommitted_bytes(&self) -> usize {
@@ -313,7 +198,7 @@ impl<D: Destination> Runner<D> {
     pub(super) fn positions(&self) -> impl Iterator<Item = (Partition, i64)> {
         self.inputs.iter().filter_map(|input| {
             let reader = input.reader()?;
-            let offset = input.decoded.front().map_or(reader.position(), |(offset, _)| *offset);
+            let offset = input.next_offset().unwrap_or(reader.position());
             Some((reader.partition.clone(), offset))
         })
     }
@@ -357,21 +242,35 @@ impl<D: Destination> Runner<D> {
         self.inputs.iter().map(Input::head).collect()
     }
 
+    /// The input whose event is next, unless a repartitioned input may yet receive an earlier one.
+    fn choose(&mut self, heads: &[Head], now: Instant) -> Option<usize> {
+        self.is_gated = false;
+        let (chosen, inputs) = (self.merge.choose(heads, now)?, &self.inputs);
+        for (index, gate) in &mut self.gates {
+            let input = &inputs[*index];
+            if *index != chosen && input.needs_records() {
+                let (next, position) = (inputs[chosen].next_offset()?, input.reader()?.position());
+                let known_ends = || inputs.iter().map(Input::known_end).collect();
+                self.is_gated |= !gate.admits((chosen, next), position, known_ends);
+            }
+        }
+        (!self.is_gated).then_some(chosen)
+    }
+
     fn next_chunk(&mut self, now: Instant, worker: &mut Worker) -> Result<Vec<(usize, Event)>> {
         for input in &mut self.inputs {
             let limit = input.wanted(self.chunk);
             if limit > 0 {
-                self.consumed += input.decode(limit, &self.log, worker)?;
+                input.decode(limit, self.placement.as_mut(), &self.log, worker)?;
             }
         }
         let (mut heads, mut events) = (self.heads(), Vec::with_capacity(self.chunk));
         while events.len() < self.chunk
-            && let Some(index) = self.merge.choose(&heads, now)
+            && let Some(index) = self.choose(&heads, now)
             && let input = &mut self.inputs[index]
-            && let Some((_, event)) = input.decoded.pop_front()
+            && let Some(event) = input.pop()
         {
             events.push((index, event));
-            self.consumed += u64::from(matches!(input.origin, Origin::Source(..)));
             heads[index] = input.head();
         }
         Ok(events)
@@ -421,24 +320,6 @@ mod tests {
         Head::{CaughtUp, Lagging},
         *,
     };
-
-    #[test]
-    fn a_waiting_input_is_bounded_by_bytes() {
-        let row = Some(vec!["x".repeat(WAITING_BYTES / 4).as_str().into()]);
-        let event = Event { row, ..Event::default() };
-        let mailbox = Arc::new(Mutex::new(Mailbox::default()));
-        (0..100).for_each(|_| mailbox.lock().push(event.clone()));
-        let origin = Origin::Memory(Arc::clone(&mailbox));
-        let mut input = Input { origin, is_table: false, decoded: VecDeque::new() };
-        for _ in 0..10 {
-            let limit = input.wanted(MAX_CHUNK);
-            input.decoded.extend(mailbox.lock().take(limit).map(|it| (-1, it)));
-        }
-        assert_eq!(input.decoded.len(), 4);
-        assert_eq!(mailbox.lock().bytes(), 96 * event_size(&event));
-        input.decoded.pop_front();
-        assert_eq!(input.wanted(MAX_CHUNK), MAX_CHUNK - 3);
-    }
 
     #[test]
     fn inputs_are_merged_by_timestamp_and_a_lagging_one_is_awaited() {

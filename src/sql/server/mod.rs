@@ -134,6 +134,7 @@ impl Server {
         else {
             return Ok(());
         };
+        engine.set_host(self.listeners.first().authority());
         if let Some(workers) = &self.settings.workers {
             engine.use_workers(Arc::clone(workers));
         }

@@ -190,7 +190,8 @@ async fn deleted_records_and_those_that_the_sink_would_reject_are_skipped() {
     assert!(service.client.delete_records(&first_five).await.values().all(|it| it.is_ok()));
     server.start(query, start, false);
     assert_eq!(service.consume(&sink.topic, 295).await.len(), 295);
-    assert_eq!(status(&server).counters.rejected, 1);
+    let deleted = server.statistics("Q").unwrap().errors.deleted;
+    assert_eq!((status(&server).counters.rejected, deleted), (6, 5));
     server.terminate("Q").await;
 }
 

@@ -1,0 +1,272 @@
+//! One input of a task: its origin, and the events that wait to be merged with the other inputs.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use parking_lot::Mutex;
+
+use super::{
+    compute::Worker, fetcher::Reader, placement::Placement, processing_log::Logger,
+    statistics::Traffic,
+};
+use crate::{
+    encoding,
+    format::Decoder,
+    model::{Event, Result, Value, event_size},
+};
+
+/// The size of an input's decoded events at which it decodes no more.
+const WAITING_BYTES: usize = 4 << 20;
+/// The most events that a [`Lookahead`] covers. With half as many, a task no longer waits for more.
+const LOOKAHEAD_EVENTS: usize = 8192;
+
+/// The events of an in-memory shuffle that wait for one task.
+#[derive(Default)]
+pub(super) struct Mailbox {
+    events: VecDeque<Event>,
+    bytes: usize,
+    /// Whether the upstream stage has input that it has not processed.
+    pub(super) is_lagging: bool,
+}
+
+impl Mailbox {
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn push(&mut self, event: Event) {
+        self.bytes += event_size(&event);
+        self.events.push_back(event);
+    }
+
+    /// Removes up to `limit` events, and stops once they have [`WAITING_BYTES`].
+    fn take(&mut self, limit: usize) -> impl Iterator<Item = Event> {
+        let before = self.bytes;
+        let next = move || {
+            let event =
+                (before - self.bytes < WAITING_BYTES).then(|| self.events.pop_front())??;
+            self.bytes -= event_size(&event);
+            Some(event)
+        };
+        std::iter::from_fn(next).take(limit)
+    }
+}
+
+pub(super) enum Origin {
+    Source(Reader, Box<Decoder>),
+    Repartition(Reader),
+    Memory(Arc<Mutex<Mailbox>>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Head {
+    Event {
+        timestamp_ms: i64,
+        is_table: bool,
+    },
+    /// It has no event, but has or may have unread records.
+    Lagging,
+    CaughtUp,
+}
+
+/// Tracks the lowest timestamp of a repartitioned table's decoded events.
+///
+/// Several tasks write to the table's partition, so a row can follow rows with later timestamps. A
+/// stream's record must not be processed before it.
+#[derive(Default)]
+struct Lookahead {
+    /// The timestamps that no later event undercuts, in order.
+    lowest_ms: VecDeque<i64>,
+    bytes: usize,
+}
+
+pub(super) struct Input {
+    origin: Origin,
+    /// A table's record precedes a stream's record with the same timestamp.
+    is_table: bool,
+    /// Each event with its offset.
+    decoded: VecDeque<(i64, Event)>,
+    lookahead: Option<Lookahead>,
+    /// A source's records that were processed or rejected, and the bytes that were decoded.
+    consumed: Traffic,
+}
+
+impl Input {
+    /// `is_awaited` is whether the task waits for inputs that lag, to join a stream.
+    pub(super) fn new(origin: Origin, is_table: bool, is_awaited: bool) -> Self {
+        let looks_ahead = is_table && is_awaited && !matches!(origin, Origin::Source(..));
+        let lookahead = looks_ahead.then(Lookahead::default);
+        Self { origin, is_table, decoded: VecDeque::new(), lookahead, consumed: Traffic::default() }
+    }
+
+    pub(super) const fn reader(&self) -> Option<&Reader> {
+        match &self.origin {
+            Origin::Source(reader, _) | Origin::Repartition(reader) => Some(reader),
+            Origin::Memory(_) => None,
+        }
+    }
+
+    /// The offset of the first decoded event.
+    pub(super) fn next_offset(&self) -> Option<i64> {
+        self.decoded.front().map(|(offset, _)| *offset)
+    }
+
+    /// The offset after every record that is known to exist.
+    pub(super) fn known_end(&self) -> i64 {
+        self.reader().map_or(0, |reader| reader.position() + reader.lag().unwrap_or(0))
+    }
+
+    pub(super) fn lag(&self) -> u64 {
+        self.reader().and_then(Reader::lag).unwrap_or(0).unsigned_abs() + self.decoded.len() as u64
+    }
+
+    pub(super) fn has_undecoded(&self) -> bool {
+        match &self.origin {
+            Origin::Source(reader, _) | Origin::Repartition(reader) => reader.has_data(),
+            Origin::Memory(mailbox) => !mailbox.lock().events.is_empty(),
+        }
+    }
+
+    /// Whether more records could change its [`head`](Self::head).
+    pub(super) fn needs_records(&self) -> bool {
+        self.lookahead.as_ref().map_or(self.decoded.is_empty(), |lookahead| {
+            self.decoded.len() < LOOKAHEAD_EVENTS / 2 && lookahead.bytes < WAITING_BYTES / 2
+        })
+    }
+
+    /// How many records to decode to fill a chunk. One read has a bounded size, but the events of
+    /// an input that waits for another would add up.
+    pub(super) fn wanted(&self, chunk: usize) -> usize {
+        let bytes = || match &self.lookahead {
+            Some(lookahead) => lookahead.bytes,
+            None => self.decoded.iter().map(|(_, event)| event_size(event)).sum(),
+        };
+        let limit = if self.lookahead.is_some() { LOOKAHEAD_EVENTS } else { chunk };
+        let missing = limit.saturating_sub(self.decoded.len());
+        if missing > 0 && self.has_undecoded() && bytes() < WAITING_BYTES { missing } else { 0 }
+    }
+
+    pub(super) fn head(&self) -> Head {
+        if let Some((_, event)) = self.decoded.front() {
+            let lowest_ms = self.lookahead.as_ref().and_then(|it| it.lowest_ms.front().copied());
+            let timestamp_ms = lowest_ms.unwrap_or(event.timestamp_ms);
+            return Head::Event { timestamp_ms, is_table: self.is_table };
+        }
+        let is_lagging = match &self.origin {
+            Origin::Source(reader, _) | Origin::Repartition(reader) => reader.lag() != Some(0),
+            Origin::Memory(mailbox) => mailbox.lock().is_lagging,
+        };
+        if is_lagging || self.has_undecoded() { Head::Lagging } else { Head::CaughtUp }
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Event> {
+        let (_, event) = self.decoded.pop_front()?;
+        if let Some(lookahead) = &mut self.lookahead {
+            lookahead.bytes -= event_size(&event);
+            if lookahead.lowest_ms.front() == Some(&event.timestamp_ms) {
+                lookahead.lowest_ms.pop_front();
+            }
+        }
+        self.consumed.records += 1;
+        Some(event)
+    }
+
+    /// A source's topic, and what was consumed since the last call.
+    pub(super) fn take_consumed(&mut self) -> Option<(Arc<str>, Traffic)> {
+        let Origin::Source(reader, _) = &self.origin else { return None };
+        Some((Arc::clone(&reader.partition.topic), std::mem::take(&mut self.consumed)))
+    }
+
+    pub(super) fn decode(
+        &mut self,
+        limit: usize,
+        mut placement: Option<&mut Placement>,
+        log: &Logger,
+        worker: &mut Worker,
+    ) -> Result<()> {
+        let before = self.decoded.len();
+        match &mut self.origin {
+            Origin::Source(reader, decoder) => {
+                let (from, deleted) = (reader.partition.clone(), reader.take_deleted());
+                deleted.into_iter().for_each(|offsets| log.deleted(&from, offsets));
+                let records = reader.read(limit)?;
+                let mut events = Vec::with_capacity(records.len());
+                worker.wait(decoder.decode(from.partition, records, &mut events))?;
+                for (record, event) in records.iter().zip(events) {
+                    let bytes = record.key.iter().chain(&record.value).map(|it| it.len() as u64);
+                    self.consumed.bytes += bytes.sum::<u64>();
+                    let Ok(event) = event.inspect_err(|rejected| log.reject(rejected)) else {
+                        self.consumed.records += 1;
+                        continue;
+                    };
+                    if let (Some(placement), Some(key)) = (&mut placement, &record.key)
+                        && !event.key.iter().all(Value::is_null)
+                        && !placement.expects(from.partition, (key, &event), log, worker)?
+                    {
+                        log.misplaced(&from, record.offset);
+                    }
+                    self.decoded.push_back((record.offset, event));
+                }
+            }
+            Origin::Repartition(reader) => {
+                for record in reader.read(limit)? {
+                    let event =
+                        encoding::decode_event(record.value.as_deref().unwrap_or_default())?;
+                    self.decoded.push_back((record.offset, event));
+                }
+            }
+            Origin::Memory(mailbox) => {
+                self.decoded.extend(mailbox.lock().take(limit).map(|it| (-1, it)));
+            }
+        }
+        self.look_ahead(before);
+        Ok(())
+    }
+
+    /// Adds the decoded events from index `from` on.
+    fn look_ahead(&mut self, from: usize) {
+        let Some(Lookahead { lowest_ms, bytes }) = &mut self.lookahead else { return };
+        for (_, event) in self.decoded.range(from..) {
+            *bytes += event_size(event);
+            lowest_ms.truncate(lowest_ms.partition_point(|ms| *ms <= event.timestamp_ms));
+            lowest_ms.push_back(event.timestamp_ms);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiting_input_is_bounded_by_bytes() {
+        let row = Some(vec!["x".repeat(WAITING_BYTES / 4).as_str().into()]);
+        let event = Event { row, ..Event::default() };
+        for (is_table, limit) in [(false, 1024), (true, LOOKAHEAD_EVENTS)] {
+            let mailbox = Arc::new(Mutex::new(Mailbox::default()));
+            (0..100).for_each(|_| mailbox.lock().push(event.clone()));
+            let mut input = Input::new(Origin::Memory(Arc::clone(&mailbox)), is_table, true);
+            for _ in 0..10 {
+                let (limit, before) = (input.wanted(1024), input.decoded.len());
+                input.decoded.extend(mailbox.lock().take(limit).map(|it| (-1, it)));
+                input.look_ahead(before);
+            }
+            assert_eq!((input.decoded.len(), input.needs_records()), (4, false));
+            assert_eq!(mailbox.lock().bytes(), 96 * event_size(&event));
+            input.pop();
+            assert_eq!(input.wanted(1024), limit - 3);
+        }
+    }
+
+    #[test]
+    fn a_repartitioned_table_has_the_lowest_timestamp_of_its_events() {
+        let mut input = Input::new(Origin::Memory(Arc::default()), true, true);
+        let event = |timestamp_ms| (-1, Event { timestamp_ms, ..Event::default() });
+        input.decoded.extend([5, 2, 7, 2, 9, 8].map(event));
+        input.look_ahead(0);
+        for timestamp_ms in [2, 2, 2, 2, 8, 8] {
+            assert_eq!(input.head(), Head::Event { timestamp_ms, is_table: true });
+            input.pop();
+        }
+        assert_eq!(input.head(), Head::CaughtUp);
+    }
+}
