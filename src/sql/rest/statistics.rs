@@ -78,6 +78,7 @@ pub(super) fn of_source(described: &SourceDescription, activity: &Activity) -> [
         ("late-messages", count(writers, &|errors| errors.late)),
         ("deleted-messages", count(writers, &|errors| errors.deleted)),
         ("misplaced-messages", count(writers, &|errors| errors.misplaced)),
+        ("overtaken-messages", count(writers, &|errors| errors.overtaken)),
         ("consumer-failed-messages", count(readers, &unreadable)),
         ("failed-messages-per-sec", rate(&failed)),
     ];

@@ -77,6 +77,9 @@ struct Lookahead {
     /// The timestamps that no later event undercuts, in order.
     lowest_ms: VecDeque<i64>,
     bytes: usize,
+    /// The latest timestamp of a stream's record that was processed while the look-ahead was full.
+    /// It is forgotten when the input catches up.
+    passed_ms: Option<i64>,
 }
 
 pub(super) struct Input {
@@ -145,17 +148,38 @@ impl Input {
         if missing > 0 && self.has_undecoded() && bytes() < WAITING_BYTES { missing } else { 0 }
     }
 
+    /// Notes that the task processes a stream's record, which the undecoded rows may precede.
+    pub(super) fn pass(&mut self, timestamp_ms: i64) {
+        if self.lookahead.is_some()
+            && !self.needs_records()
+            && self.is_behind()
+            && let Some(Lookahead { passed_ms, .. }) = &mut self.lookahead
+        {
+            *passed_ms = (*passed_ms).max(Some(timestamp_ms));
+        }
+    }
+
+    /// Whether it has or may have records that it has not decoded.
+    fn is_behind(&self) -> bool {
+        let is_lagging = match &self.origin {
+            Origin::Source(reader, _) | Origin::Repartition(reader) => reader.lag() != Some(0),
+            Origin::Memory(mailbox) => mailbox.lock().is_lagging,
+        };
+        is_lagging || self.has_undecoded()
+    }
+
     pub(super) fn head(&self) -> Head {
+        // A push query has no gate that would make the task wait for the rows to look at.
+        let is_filled_here = self.lookahead.is_some() && matches!(self.origin, Origin::Memory(_));
+        if is_filled_here && self.needs_records() && self.is_behind() {
+            return Head::Lagging;
+        }
         if let Some((_, event)) = self.decoded.front() {
             let lowest_ms = self.lookahead.as_ref().and_then(|it| it.lowest_ms.front().copied());
             let timestamp_ms = lowest_ms.unwrap_or(event.timestamp_ms);
             return Head::Event { timestamp_ms, is_table: self.is_table };
         }
-        let is_lagging = match &self.origin {
-            Origin::Source(reader, _) | Origin::Repartition(reader) => reader.lag() != Some(0),
-            Origin::Memory(mailbox) => mailbox.lock().is_lagging,
-        };
-        if is_lagging || self.has_undecoded() { Head::Lagging } else { Head::CaughtUp }
+        if self.is_behind() { Head::Lagging } else { Head::CaughtUp }
     }
 
     pub(super) fn pop(&mut self) -> Option<Event> {
@@ -218,18 +242,27 @@ impl Input {
                 self.decoded.extend(mailbox.lock().take(limit).map(|it| (-1, it)));
             }
         }
-        self.look_ahead(before);
+        match self.look_ahead(before) {
+            0 => {}
+            rows => log.overtaken(rows),
+        }
         Ok(())
     }
 
-    /// Adds the decoded events from index `from` on.
-    fn look_ahead(&mut self, from: usize) {
-        let Some(Lookahead { lowest_ms, bytes }) = &mut self.lookahead else { return };
+    /// Adds the decoded events from index `from` on. Returns how many of them should have preceded a
+    /// stream's record that is already processed.
+    fn look_ahead(&mut self, from: usize) -> u64 {
+        let is_caught_up = self.lookahead.is_some() && !self.is_behind();
+        let Some(Lookahead { lowest_ms, bytes, passed_ms }) = &mut self.lookahead else { return 0 };
+        let mut overtaken = 0;
         for (_, event) in self.decoded.range(from..) {
             *bytes += event_size(event);
             lowest_ms.truncate(lowest_ms.partition_point(|ms| *ms <= event.timestamp_ms));
             lowest_ms.push_back(event.timestamp_ms);
+            overtaken += u64::from(Some(event.timestamp_ms) <= *passed_ms);
         }
+        passed_ms.take_if(|_| is_caught_up);
+        overtaken
     }
 }
 
@@ -255,6 +288,34 @@ mod tests {
             input.pop();
             assert_eq!(input.wanted(1024), limit - 3);
         }
+    }
+
+    #[test]
+    fn the_rows_that_a_stream_overtakes_are_counted() {
+        let mailbox = Arc::new(Mutex::new(Mailbox::default()));
+        let mut input = Input::new(Origin::Memory(Arc::clone(&mailbox)), true, true);
+        let send = |timestamp_ms| mailbox.lock().push(Event { timestamp_ms, ..Event::default() });
+        let decode = |input: &mut Input| {
+            let (limit, before) = (input.wanted(1024), input.decoded.len());
+            input.decoded.extend(mailbox.lock().take(limit).map(|it| (-1, it)));
+            input.look_ahead(before)
+        };
+        send(100);
+        mailbox.lock().is_lagging = true;
+        assert_eq!((decode(&mut input), input.head()), (0, Head::Lagging));
+        mailbox.lock().is_lagging = false;
+
+        std::iter::repeat_n(100, LOOKAHEAD_EVENTS).chain([49, 50, 51]).for_each(send);
+        assert_eq!(decode(&mut input), 0);
+        assert_eq!(input.head(), Head::Event { timestamp_ms: 100, is_table: true });
+        input.pass(50);
+        while input.pop().is_some() {}
+        assert_eq!(decode(&mut input), 2);
+
+        // This row did not exist when the stream's records were processed.
+        input.pass(50);
+        send(1);
+        assert_eq!(decode(&mut input), 0);
     }
 
     #[test]

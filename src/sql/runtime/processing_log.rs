@@ -177,6 +177,15 @@ impl Logger {
         self.report(&processing(message, Some((partition, offset))), 1);
     }
 
+    pub(super) fn overtaken(&self, rows: u64) {
+        self.statistics.0.lock().errors.overtaken += rows;
+        let message = format!(
+            "a join can have missed {rows} rows of a table, because repartitioning put them too far \
+             behind later ones; join a copy of the table whose key needs no repartitioning"
+        );
+        self.report(&processing(&message, None), rows);
+    }
+
     pub(super) fn stalled(&self, stage: usize) {
         tracing::warn!(query = self.query, stage, "a join stopped waiting for a stalled stage");
         let message = format!(

@@ -55,6 +55,8 @@ pub(crate) struct Errors {
     pub deleted: u64,
     /// The records whose keys a join expected in another partition.
     pub misplaced: u64,
+    /// The rows of a repartitioned table that a join read after a stream's later records.
+    pub overtaken: u64,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -270,8 +270,12 @@ impl<D: Destination> Runner<D> {
             && let input = &mut self.inputs[index]
             && let Some(event) = input.pop()
         {
+            if let Head::Event { timestamp_ms, is_table: false } =
+                std::mem::replace(&mut heads[index], input.head())
+            {
+                self.inputs.iter_mut().for_each(|input| input.pass(timestamp_ms));
+            }
             events.push((index, event));
-            heads[index] = input.head();
         }
         Ok(events)
     }
