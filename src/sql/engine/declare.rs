@@ -12,7 +12,7 @@ use super::{
     session::Origin,
     state::{PROCESSING_LOG, State, noun},
     topics,
-    with::{With, format_name, plain, prefix},
+    with::{With, prefix},
 };
 use crate::{
     format::{self, Part, Registry},
@@ -137,7 +137,7 @@ impl Session {
                 let rule = "cannot be combined with columns of its own part; remove one of them";
                 return Err(with.invalid(&id_key, rule));
             }
-            if !columns.is_empty() || !format.kind.uses_registry() {
+            if !columns.is_empty() || !format.uses_registry() {
                 wrap(format, part, columns.len(), with, properties)?;
                 continue;
             }
@@ -171,7 +171,7 @@ impl Session {
     /// A user who may not write to a topic or its subjects leaves the subjects alone.
     async fn register_if_writable(&self, source: &Source, replaces: bool) -> Result<()> {
         let formats = [&source.key_format, &source.value_format];
-        if source.is_read_only || !formats.iter().any(|format| format.kind.uses_registry()) {
+        if source.is_read_only || !formats.iter().any(|format| format.uses_registry()) {
             return Ok(());
         }
         let registry = self.registry();
@@ -202,9 +202,10 @@ pub(super) fn stated_source(
     let name = &statement.create.name;
     let missing = |what: &str| Error::statement(format!("the WITH clause needs {what}"));
     let topic = with.topic()?.ok_or_else(|| missing("KAFKA_TOPIC, the name of the topic"))?;
-    let key_kind = with.format_kind(Part::Key)?.unwrap_or_else(|| properties.key_format());
-    let value_kind = with.format_kind(Part::Value)?.or_else(|| properties.value_format());
-    let value_kind = value_kind.ok_or_else(|| missing("VALUE_FORMAT or FORMAT, such as 'JSON'"))?;
+    let key_format = with.format(Part::Key)?.unwrap_or_else(|| properties.key_format());
+    let value_format = with.format(Part::Value)?.or_else(|| properties.value_format());
+    let value_format =
+        value_format.ok_or_else(|| missing("VALUE_FORMAT or FORMAT, such as 'JSON'"))?;
     let mut source = Source {
         name: name.text.clone(),
         kind: statement.create.kind,
@@ -213,8 +214,8 @@ pub(super) fn stated_source(
         keys: Vec::new(),
         values: Vec::new(),
         headers: Vec::new(),
-        key_format: with.format_options(Part::Key, plain(key_kind))?,
-        value_format: with.format_options(Part::Value, plain(value_kind))?,
+        key_format: with.format_options(Part::Key, key_format)?,
+        value_format: with.format_options(Part::Value, value_format)?,
         window: with.window()?,
         timestamp: with.timestamp()?,
         is_read_only: statement.is_read_only,
@@ -315,7 +316,7 @@ pub(super) fn check_source(source: &Source, with: &With<'_>) -> Result<()> {
         return Err(with.invalid("RETENTION_MS", rule));
     }
     format::check_columns(&source.key_format, Part::Key, &source.keys).map_err(|error| {
-        let format = format_name(source.key_format.kind);
+        let format = source.key_format.name();
         error.context(format!("cannot use KEY_FORMAT='{format}'")).at(with.position("KEY_FORMAT"))
     })?;
     format::check_columns(&source.value_format, Part::Value, &source.values)

@@ -251,7 +251,7 @@ impl Session {
         self.check_not_internal(&topic)?;
         let first = &inputs.first;
         let inherited_key = match first.key_format.kind {
-            FormatKind::None if !result.keys.is_empty() => plain(properties.key_format()),
+            FormatKind::None if !result.keys.is_empty() => properties.key_format(),
             _ => first.key_format.clone(),
         };
         let mut sink = Source {
@@ -352,11 +352,11 @@ pub(super) fn check_kind(create: &Create, result: &ResultShape) -> Result<()> {
     Err(Error::statement(message).at(create.name.position))
 }
 
-/// The stated format, or else the source's with its delimiter.
+/// The stated format, or else the source's, with its delimiter and its representation of nulls.
 fn sink_format(with: &With<'_>, part: Part, inherited: &Format) -> Result<Format> {
-    let kind = with.format_kind(part)?.unwrap_or(inherited.kind);
-    let delimiter = inherited.delimiter.filter(|_| kind == inherited.kind);
-    with.format_options(part, Format { delimiter, ..plain(kind) })
+    let unchanged = Format { delimiter: inherited.delimiter, ..plain(inherited.kind) };
+    let stated = with.format(part)?.filter(|stated| stated.name() != inherited.name());
+    with.format_options(part, stated.map_or(unchanged, |it| it.with_nullable(inherited.nullable())))
 }
 
 /// Checks that the result's columns are the first fields of the schema that it is written with.

@@ -4,9 +4,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::with::format_kind;
+use super::with::{named_format, plain};
 use crate::{
-    model::{Error, FormatKind, MATCH_KSQLDB, Result, Semantics, THROW_ON_INVALID_TIMESTAMP},
+    model::{
+        Error, Format, FormatKind, MATCH_KSQLDB, Result, Semantics, THROW_ON_INVALID_TIMESTAMP,
+    },
     runtime::{OffsetReset, QuerySettings},
 };
 
@@ -220,11 +222,11 @@ impl Properties {
         self
     }
 
-    pub(super) fn key_format(&self) -> FormatKind {
-        self.format(KEY_FORMAT).unwrap_or(FormatKind::Kafka)
+    pub(super) fn key_format(&self) -> Format {
+        self.format(KEY_FORMAT).unwrap_or_else(|| plain(FormatKind::Kafka))
     }
 
-    pub(super) fn value_format(&self) -> Option<FormatKind> {
+    pub(super) fn value_format(&self) -> Option<Format> {
         self.format(VALUE_FORMAT)
     }
 
@@ -255,7 +257,7 @@ impl Properties {
                 None => return Err(invalid(&choices.join(" or "))),
             },
             Kind::Format => {
-                format_kind(value).map_err(|error| error.context(format!("invalid '{key}'")))?;
+                named_format(value).map_err(|error| error.context(format!("invalid '{key}'")))?;
                 value.to_ascii_uppercase()
             }
             Kind::TopicPrefix => {
@@ -276,7 +278,7 @@ impl Properties {
         self.text(key)?.parse().ok()
     }
 
-    fn format(&self, key: &str) -> Option<FormatKind> {
-        format_kind(self.text(key)?).ok()
+    fn format(&self, key: &str) -> Option<Format> {
+        named_format(self.text(key)?).ok()
     }
 }

@@ -5,8 +5,8 @@ use std::{fmt::Display, ops::RangeInclusive, str::FromStr};
 use crate::{
     format::Part,
     model::{
-        Error, Format, FormatKind, Position, Result, TimestampColumn, WindowKind, Windowing,
-        ast::Properties,
+        Error, Format, FormatKind, NullableRepresentation, Position, Result, TimestampColumn,
+        WindowKind, Windowing, ast::Properties,
     },
     syntax,
 };
@@ -17,6 +17,7 @@ const CREATE: &[&str] = &[
     "KAFKA_TOPIC",
     "KEY_DELIMITER",
     "KEY_FORMAT",
+    "KEY_PROTOBUF_NULLABLE_REPRESENTATION",
     "KEY_SCHEMA_FULL_NAME",
     "KEY_SCHEMA_ID",
     "PARTITIONS",
@@ -27,31 +28,29 @@ const CREATE: &[&str] = &[
     "VALUE_AVRO_SCHEMA_FULL_NAME",
     "VALUE_DELIMITER",
     "VALUE_FORMAT",
+    "VALUE_PROTOBUF_NULLABLE_REPRESENTATION",
     "VALUE_SCHEMA_FULL_NAME",
     "VALUE_SCHEMA_ID",
     "WRAP_SINGLE_VALUE",
 ];
 
-const FORMATS: [(&str, FormatKind); 7] = [
-    ("AVRO", FormatKind::Avro),
-    ("DELIMITED", FormatKind::Delimited),
-    ("JSON", FormatKind::Json),
-    ("JSON_SR", FormatKind::JsonSr),
-    ("KAFKA", FormatKind::Kafka),
-    ("NONE", FormatKind::None),
-    ("PROTOBUF", FormatKind::Protobuf),
-];
+const KINDS: [FormatKind; 7] = {
+    use FormatKind::{Avro, Delimited, Json, JsonSr, Kafka, Protobuf};
+    [Avro, Delimited, Json, JsonSr, Kafka, FormatKind::None, Protobuf]
+};
 
 /// The name of a format in SQL.
 #[must_use]
 pub fn format_name(kind: FormatKind) -> &'static str {
-    FORMATS.iter().find(|(_, known)| *known == kind).map_or("", |(name, _)| name)
+    plain(kind).name()
 }
 
-pub(super) fn format_kind(name: &str) -> Result<FormatKind> {
-    let found = FORMATS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-    found.map(|(_, kind)| *kind).ok_or_else(|| {
-        let names = FORMATS.map(|(name, _)| name).join(", ");
+/// The format with this name, and the default options.
+pub(super) fn named_format(name: &str) -> Result<Format> {
+    let mut all = Vec::from(KINDS.map(plain));
+    all.push(plain(FormatKind::Protobuf).without_registry());
+    all.iter().find(|format| format.name().eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
+        let names = Vec::from_iter(all.iter().map(Format::name)).join(", ");
         Error::statement(format!("the format '{name}' is not supported; use one of {names}"))
     })
 }
@@ -146,7 +145,7 @@ impl<'a> With<'a> {
     }
 
     /// The format that the clause names for `part`.
-    pub(super) fn format_kind(&self, part: Part) -> Result<Option<FormatKind>> {
+    pub(super) fn format(&self, part: Part) -> Result<Option<Format>> {
         let own = format!("{}_FORMAT", prefix(part));
         let key = match (self.text("FORMAT"), self.text(&own)) {
             (Some(_), Some(_)) => {
@@ -155,12 +154,12 @@ impl<'a> With<'a> {
             (Some(_), None) => "FORMAT",
             (None, _) => &own,
         };
-        let kind = self.text(key).map(format_kind).transpose();
-        match kind.map_err(|error| error.at(self.position(key)))? {
-            Some(FormatKind::None) if part == Part::Value => {
+        let format = self.text(key).map(named_format).transpose();
+        match format.map_err(|error| error.at(self.position(key)))? {
+            Some(Format { kind: FormatKind::None, .. }) if part == Part::Value => {
                 Err(self.invalid(key, "cannot be NONE, which is only for keys"))
             }
-            kind => Ok(kind),
+            format => Ok(format),
         }
     }
 
@@ -169,15 +168,16 @@ impl<'a> With<'a> {
         let key = |suffix: &str| format!("{}_{suffix}", prefix(part));
         let [delimiter, id, name, avro_name] =
             ["DELIMITER", "SCHEMA_ID", "SCHEMA_FULL_NAME", "AVRO_SCHEMA_FULL_NAME"].map(key);
-        let kind = format.kind;
+        let (kind, nullable) = (format.kind, key("PROTOBUF_NULLABLE_REPRESENTATION"));
         for (key, applies) in [
             (&delimiter, kind == FormatKind::Delimited),
-            (&id, kind.uses_registry()),
-            (&name, kind.uses_registry()),
+            (&id, format.uses_registry()),
+            (&name, format.uses_registry()),
             (&avro_name, kind == FormatKind::Avro),
+            (&nullable, kind == FormatKind::Protobuf),
         ] {
             if !applies && self.text(key).is_some() {
-                let rule = format!("does not apply to the format {}", format_name(kind));
+                let rule = format!("does not apply to the format {}", format.name());
                 return Err(self.invalid(key, rule));
             }
         }
@@ -189,6 +189,13 @@ impl<'a> With<'a> {
                 (_, Some(only), None) if !only.is_whitespace() => only,
                 _ => return Err(self.invalid(&delimiter, "must be one character, SPACE or TAB")),
             });
+        }
+        if let Some(text) = self.text(&nullable) {
+            format = format.with_nullable(Some(match &*text.to_ascii_uppercase() {
+                "OPTIONAL" => NullableRepresentation::Optional,
+                "WRAPPER" => NullableRepresentation::Wrapper,
+                _ => return Err(self.invalid(&nullable, "must be OPTIONAL or WRAPPER")),
+            }));
         }
         format.schema_id = self.number(&id, 0..=i32::MAX)?;
         format.schema_name = match (self.text(&name), self.text(&avro_name)) {

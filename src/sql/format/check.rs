@@ -5,7 +5,7 @@ use crate::model::{Column, Error, Format, FormatKind, HeaderColumn, Result, Sour
 
 /// Checks that `format` can hold `columns`: their number, their types and the wrapping.
 pub fn check_columns(format: &Format, part: Part, columns: &[Column]) -> Result<()> {
-    let (kind, name) = (format.kind, name_of(format.kind));
+    let (kind, name) = (format.kind, format.name());
     let fail = |reason: &str| Err(Error::statement(format!("the {part} format {name} {reason}")));
     match kind {
         FormatKind::None if part == Part::Value => return fail("is only for keys"),
@@ -20,25 +20,25 @@ pub fn check_columns(format: &Format, part: Part, columns: &[Column]) -> Result<
         }
         _ => {}
     }
-    match format.delimiter {
+    match format.stated_delimiter() {
         Some(_) if kind != FormatKind::Delimited => return fail("has no delimiter"),
         Some('"' | '\r' | '\n') => return fail("cannot use a quote or a line break as delimiter"),
         _ => {}
     }
-    if !kind.uses_registry() && (format.schema_id.is_some() || format.schema_name.is_some()) {
+    if !format.uses_registry() && (format.schema_id.is_some() || format.schema_name.is_some()) {
         return fail("has no schema ID or schema name; use AVRO, PROTOBUF or JSON_SR");
     }
     for Column { name, sql_type } in columns {
-        if let Some(reason) = unsupported(kind, part, sql_type) {
+        if let Some(reason) = unsupported(format, part, sql_type) {
             return fail(&format!("cannot hold column {name} of type {sql_type}: {reason}"));
         }
     }
     Ok(())
 }
 
-fn unsupported(kind: FormatKind, part: Part, sql_type: &SqlType) -> Option<&'static str> {
+fn unsupported(format: &Format, part: Part, sql_type: &SqlType) -> Option<&'static str> {
     use SqlType::{Array, Bigint, Boolean, Decimal, Integer, Map, Struct};
-    let inner = |sql_type: &SqlType| unsupported(kind, part, sql_type);
+    let (kind, inner) = (format.kind, |sql_type: &SqlType| unsupported(format, part, sql_type));
     match (kind, sql_type) {
         (FormatKind::Kafka, Boolean | Decimal { .. } | Array(_) | Map(..) | Struct(_)) => {
             Some("Kafka has no serializer for it; use JSON or AVRO")
@@ -54,6 +54,9 @@ fn unsupported(kind: FormatKind, part: Part, sql_type: &SqlType) -> Option<&'sta
             Integer | Bigint | Boolean if kind == FormatKind::Protobuf => inner(value),
             _ => Some("the keys of a map must be strings"),
         },
+        (_, Array(element)) if format.is_nosr() && matches!(**element, Array(_) | Map(..)) => {
+            Some("Protobuf has no arrays of arrays or of maps; put the inner one in a STRUCT")
+        }
         (_, Array(element)) => inner(element),
         (_, Struct(fields)) => fields.iter().find_map(|field| inner(&field.sql_type)),
         _ => None,

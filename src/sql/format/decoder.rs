@@ -6,12 +6,12 @@ use bytes::Bytes;
 use ottla_client::{ConsumedRecord, Header};
 
 use super::{
-    Part, Registry, bare_column, delimited, json, kafka, name_of, registry,
+    Part, Registry, bare_column, delimited, json, kafka, protobuf, registry,
     timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Error, ErrorKind, Event, FormatKind, Rejected, RejectedAt, Result, Source, SourceKind,
-    THROW_ON_INVALID_TIMESTAMP, Value,
+    Error, ErrorKind, Event, FormatKind, NullableRepresentation, Rejected, RejectedAt, Result,
+    Source, SourceKind, THROW_ON_INVALID_TIMESTAMP, Value,
 };
 
 /// Reads a source's records.
@@ -30,6 +30,7 @@ enum Reader {
     Kafka,
     Delimited(char),
     Json(json::Reader),
+    Protobuf(Option<NullableRepresentation>),
     Registry(Box<registry::Reader>),
 }
 
@@ -40,6 +41,7 @@ impl Reader {
             _ if columns.is_empty() => Self::Nothing,
             FormatKind::None => Self::Nothing,
             FormatKind::Kafka => Self::Kafka,
+            FormatKind::Protobuf if format.is_nosr() => Self::Protobuf(format.nullable()),
             FormatKind::Delimited => Self::Delimited(format.delimiter.unwrap_or(delimited::COMMA)),
             FormatKind::Json => Self::Json(match bare_column(format, columns) {
                 Some(column) => json::Reader::bare(&column.sql_type),
@@ -68,6 +70,9 @@ impl Reader {
                 out[0] = value;
                 true
             }),
+            Self::Protobuf(nullable) => {
+                protobuf::read(payload, *nullable, columns, needed, out).map(|()| true)
+            }
             Self::Delimited(delimiter) => {
                 delimited::read(payload, *delimiter, columns, needed, out).map(|()| true)
             }
@@ -81,7 +86,7 @@ impl Reader {
 }
 
 fn unreadable(source: &Source, part: Part, error: Error) -> Error {
-    let format = name_of(part.of(source).0.kind);
+    let format = part.of(source).0.name();
     error
         .context(format_args!("cannot read the {part} of a record in {} as {format}", source.topic))
 }

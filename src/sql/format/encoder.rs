@@ -6,11 +6,12 @@ use bytes::{Bytes, BytesMut};
 use ottla_client::{Record, partition_for_key};
 
 use super::{
-    Part, Registry, bare_column, delimited, json, kafka, name_of, registry,
+    Part, Registry, bare_column, delimited, json, kafka, protobuf, registry,
     timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Error, ErrorKind, Event, FormatKind, Rejected, RejectedAt, Result, Row, Source, Value,
+    Error, ErrorKind, Event, FormatKind, NullableRepresentation, Rejected, RejectedAt, Result, Row,
+    Source, Value,
 };
 
 /// The most that is allocated at a time for several keys and values.
@@ -33,6 +34,7 @@ enum Writer {
     Kafka,
     Delimited { delimiter: char, matches_ksqldb: bool },
     Json(json::Writer),
+    Protobuf(Option<NullableRepresentation>),
     Registry(Box<registry::Writer>),
 }
 
@@ -43,6 +45,7 @@ impl Writer {
             _ if columns.is_empty() && part == Part::Key => Self::Nothing,
             FormatKind::None => Self::Nothing,
             FormatKind::Kafka => Self::Kafka,
+            FormatKind::Protobuf if format.is_nosr() => Self::Protobuf(format.nullable()),
             FormatKind::Delimited => Self::Delimited {
                 delimiter: format.delimiter.unwrap_or(delimited::COMMA),
                 matches_ksqldb: part == Part::Key && source.matches_ksqldb(),
@@ -80,6 +83,7 @@ impl Writer {
                 columns.len()
             ))),
             Self::Kafka => values.iter().try_for_each(|value| kafka::write(out, value)),
+            Self::Protobuf(nullable) => protobuf::write(out, *nullable, columns, values),
             Self::Delimited { delimiter, matches_ksqldb } => {
                 delimited::write(out, *delimiter, values, *matches_ksqldb);
                 Ok(())
@@ -91,7 +95,7 @@ impl Writer {
             Self::Registry(writer) => writer.write(out, values, registers).await,
         };
         result.map(|()| true).map_err(|error| {
-            let (topic, format) = (&source.topic, name_of(format.kind));
+            let (topic, format) = (&source.topic, format.name());
             error
                 .context(format_args!("cannot write the {part} of a record in {topic} as {format}"))
         })

@@ -1,6 +1,6 @@
 //! Converts between a topic's records and events, with ksqlDB's formats.
 //!
-//! KAFKA, JSON and DELIMITED convert directly. AVRO, PROTOBUF and JSON_SR use Connect's converters.
+//! AVRO, PROTOBUF and JSON_SR use Connect's converters, and the other formats convert directly.
 //! Records are untrusted, and an error names columns and types but never quotes a record.
 
 mod check;
@@ -10,6 +10,7 @@ mod encoder;
 pub mod json;
 mod kafka;
 mod printer;
+mod protobuf;
 mod records;
 mod registry;
 mod scalar;
@@ -67,6 +68,13 @@ impl Part {
 impl fmt::Display for Part {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if *self == Self::Key { "key" } else { "value" })
+    }
+}
+
+impl Format {
+    /// Its name in SQL.
+    pub(crate) fn name(&self) -> &'static str {
+        if self.is_nosr() { "PROTOBUF_NOSR" } else { name_of(self.kind) }
     }
 }
 

@@ -300,3 +300,36 @@ async fn narrower_types_are_written_back() {
         assert_eq!(write(row).await.unwrap_err().kind, ErrorKind::Data, "{row}");
     }
 }
+
+#[tokio::test]
+#[ignore = "needs a Schema Registry"]
+async fn protobuf_has_the_same_message_with_and_without_a_registry() {
+    use crate::model::NullableRepresentation::{Optional, Wrapper};
+    let ((registry, _), (mut all, mut row)) = (registry(), every_type());
+    let map = SqlType::Map(SqlType::Integer.into(), SqlType::Double.into());
+    all.extend(columns(&[("N", SqlType::Array(SqlType::Bigint.into())), ("Z", map)]));
+    row.push(Value::Array(vec![Value::Bigint(0), Value::Bigint(-1)]));
+    let entries = [(0, Value::Double(0.0)), (1, Value::Null), (-2, Value::Double(-0.0))];
+    row.push(Value::Map(entries.map(|(key, value)| (Value::Integer(key), value)).into()));
+    let zeros = r#"{"b":false,"i":0,"l":0,"f":0,"m":0,"s":"","y":"","d":0,"t":0,"ts":-1,"r":{}}"#;
+    let rows = [row, json::read_row(zeros.as_bytes(), &all).unwrap(), vec![Value::Null; all.len()]];
+    for nullable in [None, Some(Optional), Some(Wrapper)] {
+        let mut with = on_new_topic(source(
+            (FormatKind::Kafka, Vec::new()),
+            (FormatKind::Protobuf, all.clone()),
+        ));
+        with.value_format = with.value_format.with_nullable(nullable);
+        let without = tests::without_registry(with.clone());
+        let mut text = String::new();
+        for row in &rows {
+            let framed = encode(&registry, &with, &[], row).await.unwrap();
+            let plain = encode(&registry, &without, &[], row).await.unwrap();
+            assert_eq!(plain.value.as_ref().unwrap()[..], framed.value.as_ref().unwrap()[6..]);
+            text = decode(&registry, &without, &plain).await.unwrap();
+            assert_eq!(decode(&registry, &with, &framed).await.unwrap(), text, "{nullable:?}");
+        }
+        assert_eq!(text.starts_with("[null,null,null,null,null,null,null,"), nullable.is_some());
+        let inferred = registry.infer(&with.topic, Part::Value, &with.value_format).await;
+        assert_eq!(inferred.unwrap().unwrap().columns, all);
+    }
+}

@@ -408,3 +408,52 @@ proptest! {
         }
     }
 }
+
+pub(super) fn without_registry(source: Source) -> Source {
+    Source { value_format: source.value_format.without_registry(), ..source }
+}
+
+#[test]
+fn protobuf_without_a_registry_follows_the_wire_format() {
+    use SqlType::*;
+    let pair = Struct(columns(&[("A", Integer), ("B", String)]));
+    for (sql_type, value, expected) in [
+        (Integer, &b"\x08\x96\x01"[..], "[150]"),
+        (Integer, b"", "[0]"),
+        (Integer, b"\x08\x01\x12\x01x\x1d\0\0\0\0\x08\x02", "[2]"),
+        (Integer, b"\x08\x80\x80\x80\x80\x10", "field V: it is not a valid INTEGER"),
+        (Integer, b"\x0a\x01x", "field V: it is not a valid INTEGER"),
+        (Double, b"\x0d\0\0\x20\x40", "[2.5]"),
+        (String, b"\x0a\x01\xff", "field V: it is not a valid STRING"),
+        (String, b"\x0a\x05x", "the data ends in the middle of a value"),
+        (Array(Bigint.into()), b"\x08\x01\x0a\x02\x02\x03", "[[1,2,3]]"),
+        (pair.clone(), b"\x0a\x02\x08\x01\x0a\x03\x12\x01x", r#"[{"A":1,"B":"x"}]"#),
+        (pair, b"", "[null]"),
+        (MONEY, b"\x0a\x05\x0a\x01\x0f\x18\x01", "[1.50]"),
+        (MONEY, b"\x0a\x05\x0a\x01\x0f\x18\x03", "field V: it does not fit DECIMAL(6, 2)"),
+        (Date, b"\x0a\x06\x08\x01\x10\x0d\x18\x01", "field V: it is not a valid DATE"),
+    ] {
+        let source = without_registry(keyless(FormatKind::Protobuf, &[("V", sql_type)]));
+        assert_eq!(read(&mut decoder(&source), &source, value), expected, "{value:?}");
+    }
+    let nested = keyless(FormatKind::Protobuf, &[("V", Array(Array(Integer.into()).into()))]);
+    assert!(
+        check_source(&without_registry(nested))
+            .unwrap_err()
+            .message
+            .contains("no arrays of arrays")
+    );
+}
+
+proptest! {
+    #[test]
+    fn a_changed_protobuf_byte_causes_no_panic(index: prop::sample::Index, byte: u8) {
+        let (all, row) = every_type();
+        let source = without_registry(source((Kafka, Vec::new()), (FormatKind::Protobuf, all)));
+        let event = Event { row: Some(row.clone()), ..Event::default() };
+        let (mut value, mut decoder) = (encode(&source, &event).unwrap().value.unwrap().to_vec(), decoder(&source));
+        prop_assert_eq!(read(&mut decoder, &source, &value), text(&source.values, &row));
+        *index.get_mut(&mut value) = byte;
+        read(&mut decoder, &source, &value);
+    }
+}

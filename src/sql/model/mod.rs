@@ -8,6 +8,7 @@ mod evaluate;
 mod event;
 pub mod limits;
 pub mod plan;
+mod protobuf;
 mod semantics;
 mod size;
 mod source;
@@ -18,6 +19,7 @@ mod value;
 pub use error::{Error, ErrorKind, Position, Result};
 pub use evaluate::{AggregateArguments, AggregateState, Aggregates, Projection, TableFunctions};
 pub use event::{Event, Rejected, RejectedAt, Window};
+pub(crate) use protobuf::NullableRepresentation;
 pub(crate) use semantics::{MATCH_KSQLDB, Semantics, THROW_ON_INVALID_TIMESTAMP};
 pub(crate) use size::{event_size, row_size, value_size};
 pub use source::{

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Field, SqlType};
+use super::{Field, SqlType, protobuf::StoredFormat};
 
 pub type Column = Field;
 
@@ -25,6 +25,7 @@ pub enum FormatKind {
     JsonSr,
     Delimited,
     Avro,
+    /// Also `PROTOBUF_NOSR`, although that uses no registry.
     Protobuf,
 }
 
@@ -37,11 +38,12 @@ impl FormatKind {
 
 /// The encoding of a key or a value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredFormat", into = "StoredFormat")]
 pub struct Format {
     pub kind: FormatKind,
     /// Whether a single column is written as a bare value instead of a record with one field.
     pub is_unwrapped: bool,
-    /// For `DELIMITED`. The default is a comma.
+    /// For `DELIMITED`. The default is a comma. For Protobuf, it stands for that format's options.
     pub delimiter: Option<char>,
     /// The registered schema to write with, instead of one derived from the columns.
     pub schema_id: Option<i32>,

@@ -8,7 +8,7 @@ use super::statistics;
 use crate::{
     engine::{
         Activity, CommandStatus, Executed, Explanation, Outcome, Property, QueryKind, QueryListing,
-        SourceDescription, TopicListing, format_name,
+        SourceDescription, TopicListing,
     },
     expression,
     functions::{self, Description},
@@ -141,8 +141,8 @@ fn source(source: &Source) -> Value {
         "type": source_type(source),
         "name": source.name,
         "topic": source.topic,
-        "keyFormat": format_name(source.key_format.kind),
-        "valueFormat": format_name(source.value_format.kind),
+        "keyFormat": source.key_format.name(),
+        "valueFormat": source.value_format.name(),
         "isWindowed": source.window.is_some(),
     })
 }
@@ -196,8 +196,8 @@ fn description(described: &SourceDescription, activity: &Activity) -> Value {
         "statistics": traffic.text,
         "errorStats": errors.text,
         "extended": details.is_some(),
-        "keyFormat": format_name(source.key_format.kind),
-        "valueFormat": format_name(source.value_format.kind),
+        "keyFormat": source.key_format.name(),
+        "valueFormat": source.value_format.name(),
         "topic": source.topic,
         "partitions": details.as_ref().map_or(0, |details| details.partitions),
         "replication": details.as_ref().map_or(0, |details| details.replication_factor),

@@ -70,7 +70,7 @@ impl TableCopies {
         owner: &Arc<dyn Owner>,
     ) -> Result<Arc<Rows>> {
         let formats = [&source.key_format, &source.value_format];
-        let has_schemas = formats.iter().any(|format| format.kind.uses_registry());
+        let has_schemas = formats.iter().any(|format| format.uses_registry());
         let principal = has_schemas.then(|| owner.principal().to_owned());
         let id = CopyId { table: source.name.clone(), principal };
         let (rows, mut state) = {

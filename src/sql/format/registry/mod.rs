@@ -27,7 +27,10 @@ use ottla_service::Sandbox;
 pub use self::rights::{RecordedNeeds, SubjectNeed, SubjectRights};
 pub(super) use self::{read::Reader, rights::IdGuard, write::Writer};
 use super::{Part, name_of};
-use crate::model::{Column, Error, ErrorKind, Format, FormatKind, Result, Source, SqlType, limits};
+use crate::model::{
+    Column, Error, ErrorKind, Format, FormatKind, NullableRepresentation, Result, Source, SqlType,
+    limits,
+};
 
 /// The columns of a registered schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,7 +122,7 @@ impl Registry {
             ))
         };
         connection.require_id(schema_id).await.map_err(failed)?;
-        let mut converter = connection.converter(format.kind, part, &[wrappers(matches_ksqldb)])?;
+        let mut converter = connection.converter_of(format, part, &[wrappers(matches_ksqldb)])?;
         let schema =
             schema::registered(&mut *converter, schema_id, format).await.map_err(failed)?;
         let sql_type =
@@ -256,6 +259,20 @@ impl Connection {
             .map_err(|error| error.context(format_args!("cannot read subject {subject}")))
     }
 
+    /// Like [`converter`](Self::converter), with a source's options, which override `more`.
+    fn converter_of(
+        &self,
+        format: &Format,
+        part: Part,
+        more: &[(&str, &str)],
+    ) -> Result<Box<dyn Converter>> {
+        let nullable = format.nullable().map(|nullable| match nullable {
+            NullableRepresentation::Optional => ("optional.for.nullables", "true"),
+            NullableRepresentation::Wrapper => ("wrapper.for.nullables", "true"),
+        });
+        self.converter(format.kind, part, &[more, nullable.as_slice()].concat())
+    }
+
     /// A converter that never registers a schema.
     fn converter(
         &self,
@@ -284,7 +301,7 @@ impl Connection {
 fn registered_parts(source: &Source) -> Vec<Part> {
     let is_registered = |part: &Part| {
         let (format, columns) = part.of(source);
-        format.kind.uses_registry() && !columns.is_empty()
+        format.uses_registry() && !columns.is_empty()
     };
     [Part::Key, Part::Value].into_iter().filter(is_registered).collect()
 }

@@ -28,8 +28,8 @@ impl Reader {
     pub(in crate::format) fn new(registry: &Registry, source: &Source, part: Part) -> Result<Self> {
         let ((format, columns), sql_type) = (part.of(source), schema::type_of(source, part));
         Ok(Self {
-            converter: registry.connection(format.kind)?.converter(
-                format.kind,
+            converter: registry.connection(format.kind)?.converter_of(
+                format,
                 part,
                 &[wrappers(source.matches_ksqldb())],
             )?,

@@ -112,7 +112,7 @@ struct Subject<'a> {
 
 impl<'a> Subject<'a> {
     fn new(connection: &'a Connection, source: &'a Source, part: Part) -> Result<Self> {
-        let converter = connection.converter(part.of(source).0.kind, part, &[])?;
+        let converter = connection.converter_of(part.of(source).0, part, &[])?;
         let name = subject(&source.topic, part);
         Ok(Self { connection, source, part, name, converter, is_dry_run: false })
     }
@@ -149,7 +149,7 @@ impl<'a> Subject<'a> {
         let format = self.part.of(self.source).0;
         self.connection.require_id(id).await?;
         let settings = [wrappers(self.source.matches_ksqldb())];
-        let mut converter = self.connection.converter(format.kind, self.part, &settings)?;
+        let mut converter = self.connection.converter_of(format, self.part, &settings)?;
         let aligned = match schema::registered(&mut *converter, id, format).await {
             Ok(Some(target)) => schema::aligned(&schema::type_of(self.source, self.part), &target),
             Ok(None) => Ok(schema::derive(self.source, self.part)),
@@ -167,7 +167,7 @@ impl<'a> Subject<'a> {
                 ("id.compatibility.strict", "false"),
                 wrappers(source.matches_ksqldb()),
             ];
-            Ok((connection.converter(format.kind, part, &settings)?, schema.into()))
+            Ok((connection.converter_of(format, part, &settings)?, schema.into()))
         };
         if let Some(id) = format.schema_id {
             return with_id(id, self.aligned(id).await?);
