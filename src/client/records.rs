@@ -147,13 +147,31 @@ pub struct BatchEncoder {
 impl BatchEncoder {
     /// Appends a record without headers.
     pub fn push(&mut self, key: Option<&[u8]>, value: Option<&[u8]>, timestamp_ms: i64) {
+        self.put(&NewRecord { timestamp_ms, key, value, headers: &[] });
+    }
+
+    /// Appends a record.
+    #[doc(hidden)]
+    pub fn push_with_headers(
+        &mut self,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        timestamp_ms: i64,
+        headers: &[Header],
+    ) {
+        let headers =
+            Vec::from_iter(headers.iter().map(|h| (h.name.as_bytes(), h.value.as_deref())));
+        self.put(&NewRecord { timestamp_ms, key, value, headers: &headers });
+    }
+
+    fn put(&mut self, record: &NewRecord<'_>) {
+        let timestamp_ms = record.timestamp_ms;
         if self.is_empty() {
             (self.base_timestamp_ms, self.max_timestamp_ms) = (timestamp_ms, timestamp_ms);
         }
         self.max_timestamp_ms = self.max_timestamp_ms.max(timestamp_ms);
-        let record = NewRecord { timestamp_ms, key, value, headers: &[] };
         let timestamp_delta = timestamp_ms.wrapping_sub(self.base_timestamp_ms);
-        batch::put_record(&mut self.bytes, &record, timestamp_delta, self.count);
+        batch::put_record(&mut self.bytes, record, timestamp_delta, self.count);
         self.count += 1;
     }
 

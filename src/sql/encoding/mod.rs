@@ -8,9 +8,11 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
+use bytes::Bytes;
+use ottla_client::Header;
 pub use reader::Reader;
 
-use crate::model::{Event, Result, Row, Value, Window};
+use crate::model::{Event, Headers, Result, Row, Value, Window};
 
 /// The first byte of every encoded row and event, and of every value in a task's store.
 pub const VERSION: u8 = 1;
@@ -105,6 +107,38 @@ pub fn decode_event(bytes: &[u8]) -> Result<Event> {
     reader.finish().map(|()| event)
 }
 
+/// Appends a version and a row with each header's name and value, unless there are no headers.
+///
+/// They are stored apart from their event, so that a release without them can read the event.
+pub(crate) fn write_headers(headers: &[Header], out: &mut Vec<u8>) {
+    if headers.is_empty() {
+        return;
+    }
+    out.push(VERSION);
+    write_unsigned(2 * headers.len() as u64, out);
+    for Header { name, value } in headers {
+        write_bytes(tag::STRING, name.as_bytes(), out);
+        match value {
+            Some(value) => write_bytes(tag::BYTES, value, out),
+            None => out.push(tag::NULL),
+        }
+    }
+}
+
+pub(crate) fn decode_headers(bytes: &[u8]) -> Result<Headers> {
+    if bytes.is_empty() {
+        return Ok(Headers::default());
+    }
+    let header = |pair: &[Value]| match pair {
+        [Value::String(name), Value::Null] => Ok(Header { name: name.clone(), value: None }),
+        [Value::String(name), Value::Bytes(value)] => {
+            Ok(Header { name: name.clone(), value: Some(Bytes::copy_from_slice(value)) })
+        }
+        _ => Err(reader::corrupt("a header is malformed")),
+    };
+    decode_row(bytes)?.chunks(2).map(header).collect::<Result<_>>().map(Headers::new)
+}
+
 /// Appends a row without a version. [`Reader::row`] reads it.
 pub fn write_row(row: &[Value], out: &mut Vec<u8>) {
     write_values::<false>(row, out);
@@ -136,6 +170,12 @@ fn write_unsigned(mut number: u64, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
+fn write_bytes(tag: u8, bytes: &[u8], out: &mut Vec<u8>) {
+    out.push(tag);
+    write_unsigned(bytes.len() as u64, out);
+    out.extend_from_slice(bytes);
+}
+
 fn write_values<const IS_KEY: bool>(values: &[Value], out: &mut Vec<u8>) {
     write_unsigned(values.len() as u64, out);
     for value in values {
@@ -147,11 +187,6 @@ fn write_value<const IS_KEY: bool>(value: &Value, out: &mut Vec<u8>) {
     fn number(tag: u8, number: impl Into<i64>, out: &mut Vec<u8>) {
         out.push(tag);
         write_signed(number.into(), out);
-    }
-    fn bytes(tag: u8, bytes: &[u8], out: &mut Vec<u8>) {
-        out.push(tag);
-        write_unsigned(bytes.len() as u64, out);
-        out.extend_from_slice(bytes);
     }
     match value {
         Value::Null => out.push(tag::NULL),
@@ -170,8 +205,8 @@ fn write_value<const IS_KEY: bool>(value: &Value, out: &mut Vec<u8>) {
             write_unsigned(zigzag as u64, out);
             write_unsigned((zigzag >> 64) as u64, out);
         }
-        Value::String(text) => bytes(tag::STRING, text.as_bytes(), out),
-        Value::Bytes(data) => bytes(tag::BYTES, data, out),
+        Value::String(text) => write_bytes(tag::STRING, text.as_bytes(), out),
+        Value::Bytes(data) => write_bytes(tag::BYTES, data, out),
         Value::Date(days) => number(tag::DATE, *days, out),
         Value::Time(time_ms) => number(tag::TIME, *time_ms, out),
         Value::Timestamp(timestamp_ms) => number(tag::TIMESTAMP, *timestamp_ms, out),

@@ -149,7 +149,7 @@ fn truncated() -> Error {
 }
 
 #[cold]
-fn corrupt(cause: &str) -> Error {
+pub(super) fn corrupt(cause: &str) -> Error {
     Error::fatal(format_args!(
         "cannot decode a query's state or repartition record, because {cause}; \
          terminate the query and create it again"

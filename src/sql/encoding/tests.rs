@@ -62,6 +62,22 @@ fn bytes_do_not_change() {
 }
 
 #[test]
+fn the_bytes_of_headers_do_not_change() {
+    let header =
+        |value: Option<&'static str>| Header { name: "h".into(), value: value.map(Into::into) };
+    let headers = Headers::new(vec![header(Some("x")), header(None), header(Some(""))]);
+    for (headers, expected) in
+        [(headers, "0106070168080178070168000701680800"), (Headers::default(), "")]
+    {
+        let mut bytes = Vec::new();
+        write_headers(&headers, &mut bytes);
+        assert_eq!(hex(&bytes), expected);
+        assert_eq!(decode_headers(&bytes), Ok(headers));
+    }
+    assert_eq!(decode_headers(&encode_row(&["h".into()])).unwrap_err().kind, ErrorKind::Fatal);
+}
+
+#[test]
 fn equal_keys_have_equal_bytes() {
     let map = |keys: [&str; 2]| Value::Map(keys.map(|key| (key.into(), Value::Null)).into());
     let one = encode_key(&[map(["a", "b"]), Value::Double(f64::NAN)]);

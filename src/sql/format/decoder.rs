@@ -10,8 +10,8 @@ use super::{
     timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Error, ErrorKind, Event, FormatKind, NullableRepresentation, Rejected, RejectedAt, Result,
-    Source, SourceKind, THROW_ON_INVALID_TIMESTAMP, Value,
+    Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Rejected, RejectedAt,
+    Result, Source, SourceKind, THROW_ON_INVALID_TIMESTAMP, Value,
 };
 
 /// Reads a source's records.
@@ -22,6 +22,7 @@ pub struct Decoder {
     timestamp: Option<TimestampReader>,
     /// For each of [`Source::row_columns`].
     needed: Vec<bool>,
+    keeps_headers: bool,
 }
 
 enum Reader {
@@ -98,8 +99,23 @@ impl Decoder {
             value: Reader::new(&source, Part::Value, registry)?,
             timestamp: TimestampReader::new(&source)?,
             needed: vec![true; source.row_columns().len()],
+            keeps_headers: false,
             source,
         })
+    }
+
+    /// Enables [`headers`](Self::headers).
+    pub(crate) const fn with_headers(mut self) -> Self {
+        self.keeps_headers = true;
+        self
+    }
+
+    /// What a record passes on to its results.
+    pub(crate) fn headers(&self, record: &ConsumedRecord) -> Headers {
+        if !self.keeps_headers || record.headers.is_empty() {
+            return Headers::default();
+        }
+        super::headers::read(&self.source, record)
     }
 
     /// Lets the decoder leave a column of [`Source::row_columns`] null if `needed` is false for it.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use ottla_client::{Record, partition_for_key};
+use ottla_client::{Header, Record, partition_for_key};
 
 use super::{
-    Part, Registry, bare_column, delimited, json, kafka, protobuf, registry,
+    Part, Registry, bare_column, delimited, headers, json, kafka, protobuf, registry,
     timestamp::TimestampReader, window,
 };
 use crate::model::{
@@ -135,10 +135,21 @@ impl Encoder {
         events: &[Event],
         out: &mut Vec<Result<Record, Rejected>>,
     ) -> Result<()> {
+        self.encode_with_headers(events, |event| (event, &[]), out).await
+    }
+
+    /// Like [`encode`](Self::encode). `split` returns an item's event and its headers.
+    pub(crate) async fn encode_with_headers<T>(
+        &mut self,
+        events: &[T],
+        split: impl Fn(&T) -> (&Event, &[Header]),
+        out: &mut Vec<Result<Record, Rejected>>,
+    ) -> Result<()> {
         out.reserve(events.len());
         let mut chunks = Chunks { free: BytesMut::new(), events_left: events.len() };
-        for event in events {
-            out.push(match self.record(event, &mut chunks).await {
+        for item in events {
+            let (event, headers) = split(item);
+            out.push(match self.record(event, headers, &mut chunks).await {
                 Ok(record) => Ok(record),
                 Err(error) if error.kind != ErrorKind::Data => return Err(error),
                 Err(error) => Err(Rejected { at: RejectedAt::Serialization, error, origin: None }),
@@ -150,7 +161,12 @@ impl Encoder {
         Ok(())
     }
 
-    async fn record(&mut self, event: &Event, chunks: &mut Chunks) -> Result<Record> {
+    async fn record(
+        &mut self,
+        event: &Event,
+        headers: &[Header],
+        chunks: &mut Chunks,
+    ) -> Result<Record> {
         let has_key = !self.is_null_key(&event.key);
         let Self { source, key, value, timestamp, buffer, .. } = self;
         let mut record = Record { timestamp_ms: event.timestamp_ms, ..Record::default() };
@@ -169,6 +185,9 @@ impl Encoder {
             && value.write(source, Part::Value, row, true, buffer).await?
         {
             record.value = Some(chunks.copy(buffer));
+        }
+        if !headers.is_empty() {
+            record.headers = headers::write(source, headers, &record);
         }
         Ok(record)
     }

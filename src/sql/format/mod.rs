@@ -7,6 +7,7 @@ mod check;
 mod decoder;
 mod delimited;
 mod encoder;
+mod headers;
 pub mod json;
 mod kafka;
 mod printer;

@@ -16,8 +16,8 @@ use super::{
 use crate::{
     encoding,
     model::{
-        AggregateArguments, AggregateState, Aggregates, Event, Result, Row, SourceKind, Store,
-        Value, Window, WindowKind, Windowing, plan::Aggregation, row_size,
+        AggregateArguments, AggregateState, Aggregates, Event, Headers, Result, Row, SourceKind,
+        Store, Value, Window, WindowKind, Windowing, headers_size, plan::Aggregation, row_size,
     },
 };
 
@@ -163,6 +163,8 @@ struct Cached {
     group: Group,
     /// The last emitted row, while an update is held and results need `Event::old`.
     old: Option<Row>,
+    /// Those of the last record, while an update is held.
+    headers: Headers,
 }
 
 /// An event's effect on its groups.
@@ -237,7 +239,8 @@ impl Aggregate {
             if start_ms > self.last_stored_start_ms { None } else { store.get(&self.key)? };
         let group =
             stored.as_ref().map_or_else(|| self.calls.create(), |s| self.calls.restore(s))?;
-        Ok((self.groups.insert(&self.key, Cached { group, old: None }), stored.is_none()))
+        let cached = Cached { group, old: None, headers: Headers::default() };
+        Ok((self.groups.insert(&self.key, cached), stored.is_none()))
     }
 
     fn update(
@@ -252,7 +255,7 @@ impl Aggregate {
         encoding::write_key(&event.key, &mut self.key);
         let (index, is_new) = self.find(start_ms, context.store)?;
         let is_held = self.emits == Emits::OnWriteBack && self.groups.is_dirty(index);
-        let Cached { group, old } = self.groups.value(index);
+        let Cached { group, old, headers } = self.groups.value(index);
         if is_new {
             group.timestamp_ms = event.timestamp_ms;
         }
@@ -269,10 +272,12 @@ impl Aggregate {
             context.tolerate(group.state.add(arguments, row))?;
         }
         group.timestamp_ms = group.timestamp_ms.max(event.timestamp_ms);
-        if self.emits == Emits::EveryUpdate {
-            group.emit(event.key.clone(), window, old.take(), context)?;
+        match self.emits {
+            Emits::EveryUpdate => group.emit(event.key.clone(), window, old.take(), context)?,
+            Emits::OnWriteBack => headers.clone_from(&context.cause.headers),
+            Emits::OnClose => {}
         }
-        let size = group.state.size() + old.as_deref().map_or(0, row_size);
+        let size = group.state.size() + old.as_deref().map_or(0, row_size) + headers_size(headers);
         self.groups.update(index, size);
         self.first_dirty_start_ms = self.first_dirty_start_ms.min(start_ms);
         if self.groups.is_full() {
@@ -285,12 +290,13 @@ impl Aggregate {
     fn write_back(&mut self, context: &mut Context<'_>) -> Result<()> {
         let open_from_ms = self.open_from_ms();
         self.first_dirty_start_ms = i64::MAX;
-        self.groups.write_back(|key, Cached { group, old }| {
+        self.groups.write_back(|key, Cached { group, old, headers }| {
             let mut reader = state::read_key(key);
             let start_ms = reader.ordered()?;
             if self.emits == Emits::OnWriteBack {
                 let window = self.windows.map(|windows| windows.window(start_ms));
-                group.emit(reader.row()?, window, mem::take(old), context)?;
+                let (key, old) = (reader.row()?, old.take());
+                context.with_headers(mem::take(headers), |it| group.emit(key, window, old, it))?;
             }
             if start_ms < open_from_ms && self.emits != Emits::OnClose {
                 return Ok(());
@@ -332,8 +338,8 @@ impl Operator for Aggregate {
             return self.process_halves(batch, context);
         };
         let (mut new_rows, mut old_rows) = (0.., 0..);
-        for (sequence, event) in &batch {
-            context.sequence = *sequence;
+        for (cause, event) in &batch {
+            context.cause = cause.clone();
             let change = Change {
                 added: event.row.as_ref().and_then(|_| Some((&new, new_rows.next()?))),
                 retracted: event

@@ -7,11 +7,11 @@ use super::{
     pipeline::{Batch, Context, Operator},
     state::write_identity,
 };
-use crate::model::{Event, Result, event_size};
+use crate::model::{Event, Headers, Result, event_size, headers_size};
 
 /// Its input must have `Event::old`.
 pub(super) struct Coalesce {
-    updates: Cache<Event>,
+    updates: Cache<(Headers, Event)>,
     emits_old: bool,
     key: Vec<u8>,
 }
@@ -24,17 +24,17 @@ impl Coalesce {
 
 impl Operator for Coalesce {
     fn process(&mut self, batch: Batch, context: &mut Context<'_>) -> Result<()> {
-        for (_, mut event) in batch {
+        for (cause, mut event) in batch {
             self.key.clear();
             write_identity(&event, &mut self.key);
             let index = if let Some(index) = self.updates.find(&self.key) {
-                event.old = self.updates.value(index).old.take();
+                event.old = self.updates.value(index).1.old.take();
                 index
             } else {
-                self.updates.insert(&self.key, Event::default())
+                self.updates.insert(&self.key, Default::default())
             };
-            self.updates.update(index, event_size(&event));
-            *self.updates.value(index) = event;
+            self.updates.update(index, event_size(&event) + headers_size(&cause.headers));
+            *self.updates.value(index) = (cause.headers, event);
             if self.updates.is_full() {
                 self.flush(context)?;
             }
@@ -43,14 +43,14 @@ impl Operator for Coalesce {
     }
 
     fn flush(&mut self, context: &mut Context<'_>) -> Result<()> {
-        self.updates.write_back(|_, event| {
-            let mut event = mem::take(event);
+        self.updates.write_back(|_, update| {
+            let (headers, mut event) = mem::take(update);
             // A row that was created and deleted in the cache was never emitted.
             if event.row.is_none() && event.old.is_none() {
                 return Ok(());
             }
             event.old.take_if(|_| !self.emits_old);
-            context.emit(event)
+            context.with_headers(headers, |context| context.emit(event))
         })?;
         self.updates.clear();
         Ok(())

@@ -2,11 +2,11 @@
 
 use std::{mem, sync::Arc};
 
-use super::{Collected, MemoryStore, Options, Task};
+use super::{Batch, MemoryStore, Options, Sink, Task};
 use crate::{
     encoding,
     model::{
-        Event, Rejected,
+        Event, Headers, Rejected, Result,
         plan::{Input, Stage, Topology},
     },
 };
@@ -35,11 +35,12 @@ impl Driver {
 
     /// Each stage receives one batch: the events of its shuffles first, then those of its sources.
     pub(crate) fn send_batch(&mut self, events: &[(&str, Event)]) -> Vec<Event> {
-        self.run(events, false)
+        let events = events.iter().map(|(name, event)| (*name, Headers::default(), event.clone()));
+        self.run(&Vec::from_iter(events), false).into_iter().map(|(_, event)| event).collect()
     }
 
     pub(crate) fn flush(&mut self) -> Vec<Event> {
-        self.run(&[], true)
+        self.run(&[], true).into_iter().map(|(_, event)| event).collect()
     }
 
     /// Flushes, and replaces the tasks with new ones over the same stores.
@@ -51,33 +52,47 @@ impl Driver {
         results
     }
 
-    fn run(&mut self, events: &[(&str, Event)], flushes: bool) -> Vec<Event> {
-        let mut outputs: Vec<Vec<Event>> = Vec::new();
+    pub(super) fn run(&mut self, events: &[(&str, Headers, Event)], flushes: bool) -> Batch {
+        let mut outputs: Vec<Batch> = Vec::new();
         for ((stage, task), store) in self.stages.iter().zip(&mut self.tasks).zip(&mut self.stores)
         {
             let mut batch = Vec::new();
             for (index, input) in stage.inputs.iter().enumerate() {
                 let Input::Shuffle { stage, .. } = input else { continue };
-                for event in mem::take(&mut outputs[*stage]) {
+                for (cause, event) in mem::take(&mut outputs[*stage]) {
                     let record = encoding::encode_event(&event);
-                    batch.push((index, encoding::decode_event(&record).unwrap()));
+                    batch.push((index, cause.headers, encoding::decode_event(&record).unwrap()));
                 }
             }
-            for (name, event) in events {
+            for (name, headers, event) in events {
                 for (index, input) in stage.inputs.iter().enumerate() {
                     if matches!(input, Input::Source(source) if source.name == *name) {
-                        batch.push((index, event.clone()));
+                        batch.push((index, headers.clone(), event.clone()));
                     }
                 }
             }
-            let mut output = Collected::default();
-            task.process(batch, store, &mut output).unwrap();
+            let mut output = Results(Vec::new(), &mut self.rejected);
+            task.process_into(batch, store, &mut output).unwrap();
             if flushes {
-                task.flush(store, &mut output).unwrap();
+                task.flush_into(store, &mut output).unwrap();
             }
-            self.rejected.append(&mut output.rejected);
-            outputs.push(output.events);
+            outputs.push(output.0);
         }
         outputs.pop().unwrap()
     }
+}
+
+struct Results<'a>(Batch, &'a mut Vec<Rejected>);
+
+impl Sink for Results<'_> {
+    fn emit(&mut self, batch: Batch) -> Result<()> {
+        self.0.extend(batch);
+        Ok(())
+    }
+
+    fn reject(&mut self, rejected: Rejected) {
+        self.1.push(rejected);
+    }
+
+    fn count_late(&mut self) {}
 }

@@ -150,9 +150,9 @@ impl Operator for Subscribe {
         let Some(mut keys) = Evaluated::new(&*self.foreign_key, &batch, context) else {
             return self.process_halves(batch, context);
         };
-        for (sequence, event) in batch {
+        for (cause, event) in batch {
             let (new_key, old_key) = keys.next(&event);
-            context.sequence = sequence;
+            context.cause = cause;
             self.counters.values[0] += 1;
             let [version] = self.counters.values;
             let mut send = |action, foreign_key, left_row| {
@@ -327,7 +327,7 @@ impl Resolve {
 
 impl Operator for Resolve {
     fn process(&mut self, batch: Batch, context: &mut Context<'_>) -> Result<()> {
-        for (sequence, mut event) in batch {
+        for (cause, mut event) in batch {
             let response = Response::parse(event.row.take())?;
             self.prefix.start(&mut self.key);
             encoding::write_key(&event.key, &mut self.key);
@@ -348,7 +348,7 @@ impl Operator for Resolve {
                 resolved.save(&self.key, context.store)?;
             }
             if is_applied {
-                context.sequence = sequence;
+                context.cause = cause;
                 context.emit(Event { row: resolved.row, ..event })?;
             }
         }

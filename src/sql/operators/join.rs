@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::pipeline::{Batch, Context, Operator, Pipeline, Sink};
+use super::pipeline::{Batch, Cause, Context, Operator, Pipeline, Sink};
 use crate::model::{
     Error, Event, Rejected, Result, Row, Store, Value,
     plan::{Join, JoinKind},
@@ -89,7 +89,7 @@ pub(super) trait Matcher: Send {
 /// side multiplies events.
 pub(super) struct Merge<M> {
     right: Pipeline,
-    buffered: VecDeque<(usize, Event)>,
+    buffered: VecDeque<(Cause, Event)>,
     matcher: M,
 }
 
@@ -99,10 +99,10 @@ impl<M: Matcher> Merge<M> {
     }
 
     fn process_right_before(&mut self, bound: usize, context: &mut Context<'_>) -> Result<()> {
-        while self.buffered.front().is_some_and(|(sequence, _)| *sequence < bound)
-            && let Some((sequence, event)) = self.buffered.pop_front()
+        while self.buffered.front().is_some_and(|(cause, _)| cause.sequence < bound)
+            && let Some((cause, event)) = self.buffered.pop_front()
         {
-            context.sequence = sequence;
+            context.cause = cause;
             self.matcher.process(Side::Right, event, context)?;
         }
         Ok(())
@@ -116,9 +116,9 @@ impl<M: Matcher> Operator for Merge<M> {
     }
 
     fn process(&mut self, batch: Batch, context: &mut Context<'_>) -> Result<()> {
-        for (sequence, event) in batch {
-            self.process_right_before(sequence, context)?;
-            context.sequence = sequence;
+        for (cause, event) in batch {
+            self.process_right_before(cause.sequence, context)?;
+            context.cause = cause;
             self.matcher.process(Side::Left, event, context)?;
         }
         Ok(())
@@ -138,7 +138,7 @@ impl<M: Matcher> Operator for Merge<M> {
 }
 
 struct Buffer<'a> {
-    events: &'a mut VecDeque<(usize, Event)>,
+    events: &'a mut VecDeque<(Cause, Event)>,
     log: &'a mut dyn Sink,
 }
 

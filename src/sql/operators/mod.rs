@@ -26,4 +26,5 @@ mod timeline;
 #[cfg(test)]
 pub(crate) use driver::Driver;
 pub use memory_store::MemoryStore;
+pub(crate) use pipeline::{Batch, Sink};
 pub use task::{Collected, Options, Output, Task, is_stateful};

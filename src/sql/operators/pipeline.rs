@@ -7,16 +7,25 @@
 use std::mem;
 
 use crate::model::{
-    Error, ErrorKind, Event, Rejected, RejectedAt, Result, SourceKind, Store, Value, event_size,
+    Error, ErrorKind, Event, Headers, Rejected, RejectedAt, Result, SourceKind, Store, Value,
+    event_size, headers_size,
 };
 
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Events in order. Each has the sequence number of the task's input event that caused it.
-pub(super) type Batch = Vec<(usize, Event)>;
+/// What a result keeps of the task's input event that caused it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Cause {
+    /// The event's position in the task's input batch.
+    pub(super) sequence: usize,
+    pub(crate) headers: Headers,
+}
+
+/// Events in order.
+pub(crate) type Batch = Vec<(Cause, Event)>;
 
 /// The end of a pipeline.
-pub(super) trait Sink {
+pub(crate) trait Sink {
     fn emit(&mut self, batch: Batch) -> Result<()>;
 
     fn reject(&mut self, rejected: Rejected);
@@ -123,8 +132,8 @@ impl Pipeline {
 pub(super) struct Context<'a> {
     pub(super) store: &'a mut dyn Store,
     pub(super) sink: &'a mut dyn Sink,
-    /// The sequence number that [`emit`](Self::emit) assigns.
-    pub(super) sequence: usize,
+    /// What [`emit`](Self::emit) assigns.
+    pub(super) cause: Cause,
     downstream: &'a mut [Box<dyn Operator>],
     chunk: Batch,
     chunk_bytes: usize,
@@ -136,13 +145,25 @@ impl<'a> Context<'a> {
         sink: &'a mut dyn Sink,
         downstream: &'a mut [Box<dyn Operator>],
     ) -> Self {
-        Self { store, sink, sequence: 0, downstream, chunk: Vec::new(), chunk_bytes: 0 }
+        Self { store, sink, cause: Cause::default(), downstream, chunk: Vec::new(), chunk_bytes: 0 }
     }
 
     pub(super) fn emit(&mut self, event: Event) -> Result<()> {
-        self.chunk_bytes += event_size(&event);
-        self.chunk.push((self.sequence, event));
+        self.chunk_bytes += event_size(&event) + headers_size(&self.cause.headers);
+        self.chunk.push((self.cause.clone(), event));
         if self.chunk_bytes < CHUNK_BYTES { Ok(()) } else { self.forward_chunk() }
+    }
+
+    /// Runs `emit` for a result that was held back, and so has an earlier record's headers.
+    pub(super) fn with_headers<T>(
+        &mut self,
+        headers: Headers,
+        emit: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let current = mem::replace(&mut self.cause.headers, headers);
+        let result = emit(self);
+        self.cause.headers = current;
+        result
     }
 
     /// Passes on a whole batch. An operator uses either this or [`emit`](Self::emit).

@@ -363,8 +363,8 @@ impl Operator for Sessions {
         let Some(arguments) = self.calls.arguments(&batch, context)? else {
             return self.process_halves(batch, context);
         };
-        for (row, (sequence, event)) in batch.iter().enumerate() {
-            context.sequence = *sequence;
+        for (row, (cause, event)) in batch.iter().enumerate() {
+            context.cause = cause.clone();
             self.add(event, (&arguments, row), context)?;
             if self.emits_final {
                 self.emit_closed(context)?;

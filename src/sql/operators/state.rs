@@ -30,6 +30,8 @@ pub(super) enum Space {
     SessionEnds = 7,
     Subscriptions = 8,
     Responses = 9,
+    UnmatchedHeaders = 10,
+    RightUnmatchedHeaders = 11,
 }
 
 #[derive(Debug, Clone, Copy)]

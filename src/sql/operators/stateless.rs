@@ -93,9 +93,9 @@ impl Operator for Explode {
             return self.process_halves(batch, context);
         };
         let mut results = results.into_iter();
-        for (sequence, Event { key, window, row, timestamp_ms, .. }) in batch {
+        for (cause, Event { key, window, row, timestamp_ms, .. }) in batch {
             let Some(row) = row else { continue };
-            context.sequence = sequence;
+            context.cause = cause;
             for result in results.next().unwrap_or_default() {
                 let row = Some(row.iter().cloned().chain(result).collect());
                 context.emit(Event { key: key.clone(), window, row, old: None, timestamp_ms })?;
@@ -135,7 +135,7 @@ impl Operator for Rekey {
         let mut tombstone_keys = tombstone_keys.into_iter();
         let is_dropped = |key: &mut Row| self.drops_null_keys && key.iter().any(Value::is_null);
         let mut rekeyed = Vec::with_capacity(batch.len());
-        for (sequence, mut event) in batch {
+        for (cause, mut event) in batch {
             let (mut new_key, mut old_key) = keys.next(&event);
             if event.row.is_none() {
                 new_key = tombstone_keys.next();
@@ -148,11 +148,12 @@ impl Operator for Rekey {
                 let old = event.old.take();
                 if let (Some(key), SourceKind::Table) = (old_key, self.kind) {
                     let Event { window, timestamp_ms, .. } = event;
-                    rekeyed.push((sequence, Event { key, window, row: None, old, timestamp_ms }));
+                    rekeyed
+                        .push((cause.clone(), Event { key, window, row: None, old, timestamp_ms }));
                 }
             }
             if let Some(key) = new_key {
-                rekeyed.push((sequence, Event { key, ..event }));
+                rekeyed.push((cause, Event { key, ..event }));
             }
         }
         context.forward(rekeyed)

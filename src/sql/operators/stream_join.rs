@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     encoding::{self, Reader},
-    model::{Direction, Entry, Event, Result, Store, plan::Join},
+    model::{Direction, Entry, Event, Headers, Result, Store, plan::Join},
 };
 
 /// Expired rows stay until their whole segment expires, which adds this fraction to the state.
@@ -39,6 +39,10 @@ pub(super) struct StreamJoin {
     counters: Counters<5>,
     rows: [Timeline; 2],
     unmatched: [Timeline; 2],
+    /// The headers of the unmatched rows that have some.
+    unmatched_headers: [Prefix; 2],
+    /// If not, there are no headers to look up.
+    may_hold_headers: bool,
     /// The encoded key and window of the current event.
     event_key: Vec<u8>,
 }
@@ -60,8 +64,21 @@ impl StreamJoin {
             counters: Counters::new(join.state, [NO_TIME, NO_TIME, NO_TIME, i64::MAX, 0]),
             rows: [Space::Rows, Space::RightRows].map(timeline),
             unmatched: [Space::Unmatched, Space::RightUnmatched].map(timeline),
+            unmatched_headers: [Space::UnmatchedHeaders, Space::RightUnmatchedHeaders]
+                .map(|space| Prefix::new(join.state, space)),
+            may_hold_headers: false,
             event_key: Vec::new(),
         }
+    }
+
+    fn load(&mut self, store: &mut dyn Store) -> Result<()> {
+        if self.counters.load(store)? && self.holds_unmatched {
+            let ([left, right], mut from) = (self.unmatched_headers, Vec::new());
+            left.start(&mut from);
+            let first = store.scan(&from[..]..&right.end()[..], Direction::Forward, 1)?;
+            self.may_hold_headers = !first.is_empty();
+        }
+        Ok(())
     }
 
     /// The earliest timestamp that a side retains.
@@ -94,6 +111,25 @@ impl StreamJoin {
         key.extend_from_slice(&self.event_key);
         encoding::write_ordered(sequence, &mut key);
         key
+    }
+
+    fn headers_key(&self, side: Side, unmatched_key: &[u8]) -> Vec<u8> {
+        let mut key = Vec::with_capacity(unmatched_key.len());
+        self.unmatched_headers[side as usize].start(&mut key);
+        key.extend_from_slice(state::read_key(unmatched_key).rest());
+        key
+    }
+
+    /// Deletes an unmatched row, and returns its headers.
+    fn release(&self, side: Side, key: &[u8], store: &mut dyn Store) -> Result<Headers> {
+        store.delete(key)?;
+        if !self.may_hold_headers {
+            return Ok(Headers::default());
+        }
+        let key = self.headers_key(side, key);
+        let Some(headers) = store.get(&key)? else { return Ok(Headers::default()) };
+        store.delete(&key)?;
+        encoding::decode_headers(&headers)
     }
 
     /// Emits the event's matches, and returns whether there was one.
@@ -135,7 +171,7 @@ impl StreamJoin {
         if was_held {
             let key = self.unmatched_key(side.other(), timestamp_ms, sequence);
             if context.store.get(&key)?.is_some() {
-                context.store.delete(&key)?;
+                self.release(side.other(), &key, context.store)?;
             }
         }
         context.emit(Event {
@@ -152,9 +188,10 @@ impl StreamJoin {
         side: Side,
         event: &Event,
         is_held: bool,
-        store: &mut dyn Store,
+        context: &mut Context<'_>,
     ) -> Result<()> {
-        let timestamp_ms = event.timestamp_ms;
+        let (timestamp_ms, store, headers) =
+            (event.timestamp_ms, &mut *context.store, &context.cause.headers);
         let counters = &mut self.counters.values;
         counters[side as usize] = counters[side as usize].max(timestamp_ms);
         counters[SEQUENCE] += 1;
@@ -163,6 +200,12 @@ impl StreamJoin {
             counters[CHECKPOINT] = counters[CHECKPOINT].min(timestamp_ms);
             let key = self.unmatched_key(side, timestamp_ms, sequence);
             store.put(&key, encoding::encode_event(event).into())?;
+            if !headers.is_empty() {
+                let mut value = Vec::new();
+                encoding::write_headers(headers, &mut value);
+                store.put(&self.headers_key(side, &key), value.into_boxed_slice().into())?;
+                self.may_hold_headers = true;
+            }
             self.unmatched[side as usize].note(timestamp_ms);
         }
         if timestamp_ms < self.retained_from_ms(side) {
@@ -205,8 +248,10 @@ impl StreamJoin {
             }
             let Some((time_ms, side)) = next else { break };
             if let Some((key, value)) = closed[side as usize].pop_front() {
-                context.store.delete(&key)?;
-                self.emit_unmatched(side, encoding::decode_event(&value)?, context)?;
+                let headers = self.release(side, &key, context.store)?;
+                let event = encoding::decode_event(&value)?;
+                context
+                    .with_headers(headers, |context| self.emit_unmatched(side, event, context))?;
             }
             last_closed_ms = Some(time_ms);
         }
@@ -249,7 +294,7 @@ impl StreamJoin {
 
 impl Matcher for StreamJoin {
     fn process(&mut self, side: Side, event: Event, context: &mut Context<'_>) -> Result<()> {
-        self.counters.load(context.store)?;
+        self.load(context.store)?;
         let stream_time_ms = self.counters.values[STREAM_TIME].max(event.timestamp_ms);
         self.counters.values[STREAM_TIME] = stream_time_ms;
         let is_outer = self.shape.is_outer(side);
@@ -276,12 +321,12 @@ impl Matcher for StreamJoin {
         if event.timestamp_ms < self.retained_from_ms(side) {
             context.sink.count_late();
         }
-        self.store(side, &event, is_held, context.store)?;
+        self.store(side, &event, is_held, context)?;
         if is_unmatched && !is_held { self.emit_unmatched(side, event, context) } else { Ok(()) }
     }
 
     fn end(&mut self, store: &mut dyn Store) -> Result<()> {
-        self.counters.load(store)?;
+        self.load(store)?;
         for side in [Side::Left, Side::Right] {
             let segment = self.segment(self.retained_from_ms(side));
             self.rows[side as usize].expire(segment, store, |key, store| store.delete(key))?;

@@ -61,10 +61,10 @@ impl Materialize {
 
 impl Operator for Materialize {
     fn process(&mut self, batch: Batch, context: &mut Context<'_>) -> Result<()> {
-        for (sequence, mut event) in batch {
+        for (cause, mut event) in batch {
             event.old = self.0.replace(&event, context.store)?;
             if event.row.is_some() || event.old.is_some() {
-                context.sequence = sequence;
+                context.cause = cause;
                 context.emit(event)?;
             }
         }

@@ -7,14 +7,14 @@ use super::{
     coalesce::Coalesce,
     foreign_key,
     join::{Matcher, Merge},
-    pipeline::{Batch, Pipeline, Sink},
+    pipeline::{Batch, Cause, Pipeline, Sink},
     session::Sessions,
     stateless::{Explode, Filter, Project, Rekey},
     stream_join::StreamJoin,
     table::{Materialize, StreamTableJoin, TableJoin},
 };
 use crate::model::{
-    Error, Event, Rejected, Result, Store, WindowKind, Windowing,
+    Error, Event, Headers, Rejected, Result, Store, WindowKind, Windowing,
     plan::{Aggregation, Join, Node, Stage},
 };
 
@@ -109,29 +109,45 @@ impl Task {
     /// Processes events in the given order. Each comes with its index in `Stage::inputs`.
     pub fn process(
         &mut self,
-        mut events: Vec<(usize, Event)>,
+        events: Vec<(usize, Event)>,
         store: &mut dyn Store,
         output: &mut dyn Output,
     ) -> Result<()> {
-        if let Some((input, _)) = events.iter().find(|(input, _)| *input >= self.inputs.len()) {
-            return Err(Error::fatal(format_args!(
-                "a stage has no input {input}; report this bug"
-            )));
-        }
-        if let [only] = &mut self.inputs[..] {
-            events.iter_mut().enumerate().for_each(|(sequence, event)| event.0 = sequence);
-            *only = events;
-        } else {
-            for (sequence, (input, event)) in events.into_iter().enumerate() {
-                self.inputs[input].push((sequence, event));
-            }
-        }
-        self.pipeline.process(&mut self.inputs, store, &mut Results(output))
+        let events = events.into_iter().map(|(input, event)| (input, Headers::default(), event));
+        self.process_into(events.collect(), store, &mut Results(output))
     }
 
     /// Emits coalesced updates, and writes all cached state to the store. Call it before each commit.
     pub fn flush(&mut self, store: &mut dyn Store, output: &mut dyn Output) -> Result<()> {
-        self.pipeline.flush(store, &mut Results(output))
+        self.flush_into(store, &mut Results(output))
+    }
+
+    /// Like [`process`](Self::process). Each result has the headers of the event that caused it.
+    pub(crate) fn process_into(
+        &mut self,
+        events: Vec<(usize, Headers, Event)>,
+        store: &mut dyn Store,
+        sink: &mut dyn Sink,
+    ) -> Result<()> {
+        if let Some((input, ..)) = events.iter().find(|(input, ..)| *input >= self.inputs.len()) {
+            return Err(Error::fatal(format_args!(
+                "a stage has no input {input}; report this bug"
+            )));
+        }
+        let events = events.into_iter().enumerate();
+        let events = events.map(|(sequence, (input, headers, event))| {
+            (input, (Cause { sequence, headers }, event))
+        });
+        if let [only] = &mut self.inputs[..] {
+            *only = events.map(|(_, event)| event).collect();
+        } else {
+            events.for_each(|(input, event)| self.inputs[input].push(event));
+        }
+        self.pipeline.process(&mut self.inputs, store, sink)
+    }
+
+    pub(crate) fn flush_into(&mut self, store: &mut dyn Store, sink: &mut dyn Sink) -> Result<()> {
+        self.pipeline.flush(store, sink)
     }
 }
 

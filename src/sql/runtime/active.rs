@@ -49,7 +49,8 @@ impl Task {
         let Some((store, (topic, _))) = store.as_mut().zip(self.changelog.as_ref()) else {
             return Ok(());
         };
-        let records = store.seal().map(|(key, value)| (self.partition, Some(key), value, now_ms));
+        let records =
+            store.seal().map(|(key, value)| (self.partition, Some(key), value, now_ms, &[][..]));
         worker.wait(destination.outbox.append(topic, INTERNAL_BATCH_BYTES, records))
     }
 
@@ -157,7 +158,8 @@ impl ActiveTasks {
             for (index, input) in stage.inputs.iter().enumerate() {
                 let origin = match input {
                     Input::Source(source) => {
-                        let decoder = Box::new(Decoder::new(Arc::clone(source), &registry)?);
+                        let decoder =
+                            Box::new(Decoder::new(Arc::clone(source), &registry)?.with_headers());
                         sources.next().map(|reader| Origin::Source(reader, decoder))
                     }
                     Input::Shuffle { stage: from, .. } => {

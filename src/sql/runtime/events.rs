@@ -12,7 +12,10 @@ use std::{
 use tokio::sync::mpsc;
 
 use super::{SharedStatistics, compute::Worker, processing_log::Logger, task::Destination};
-use crate::model::{Error, Event, Result};
+use crate::{
+    model::{Error, Event, Result},
+    operators::Batch,
+};
 
 const QUEUE_BATCHES: usize = 2;
 
@@ -74,7 +77,8 @@ impl ClientOutput {
 }
 
 impl Destination for ClientOutput {
-    fn send(&mut self, mut events: Vec<Event>, _: &Logger, worker: &mut Worker) -> Result<()> {
+    fn send(&mut self, events: Batch, _: &Logger, worker: &mut Worker) -> Result<()> {
+        let mut events: Vec<Event> = events.into_iter().map(|(_, event)| event).collect();
         events.retain(|event| self.keeps_tombstones || event.row.is_some());
         let take = |remaining: u64| Some(remaining.saturating_sub(events.len() as u64));
         let (Ok(remaining) | Err(remaining)) =

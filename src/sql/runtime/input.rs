@@ -11,7 +11,7 @@ use super::{
 use crate::{
     encoding,
     format::Decoder,
-    model::{Event, Result, Value, event_size},
+    model::{Event, Headers, Result, Value, event_size, headers_size},
 };
 
 /// The size of an input's decoded events at which it decodes no more.
@@ -82,12 +82,29 @@ struct Lookahead {
     passed_ms: Option<i64>,
 }
 
+/// An event that waits for its turn.
+struct Decoded {
+    /// It is -1 in an in-memory shuffle.
+    offset: i64,
+    headers: Headers,
+    event: Event,
+}
+
+impl Decoded {
+    fn shuffled(event: Event) -> Self {
+        Self { offset: -1, headers: Headers::default(), event }
+    }
+
+    fn size(&self) -> usize {
+        event_size(&self.event) + headers_size(&self.headers)
+    }
+}
+
 pub(super) struct Input {
     origin: Origin,
     /// A table's record precedes a stream's record with the same timestamp.
     is_table: bool,
-    /// Each event with its offset.
-    decoded: VecDeque<(i64, Event)>,
+    decoded: VecDeque<Decoded>,
     lookahead: Option<Lookahead>,
     /// A source's records that were processed or rejected, and the bytes that were decoded.
     consumed: Traffic,
@@ -110,7 +127,7 @@ impl Input {
 
     /// The offset of the first decoded event.
     pub(super) fn next_offset(&self) -> Option<i64> {
-        self.decoded.front().map(|(offset, _)| *offset)
+        self.decoded.front().map(|decoded| decoded.offset)
     }
 
     /// The offset after every record that is known to exist.
@@ -141,7 +158,7 @@ impl Input {
     pub(super) fn wanted(&self, chunk: usize) -> usize {
         let bytes = || match &self.lookahead {
             Some(lookahead) => lookahead.bytes,
-            None => self.decoded.iter().map(|(_, event)| event_size(event)).sum(),
+            None => self.decoded.iter().map(Decoded::size).sum(),
         };
         let limit = if self.lookahead.is_some() { LOOKAHEAD_EVENTS } else { chunk };
         let missing = limit.saturating_sub(self.decoded.len());
@@ -174,7 +191,7 @@ impl Input {
         if is_filled_here && self.needs_records() && self.is_behind() {
             return Head::Lagging;
         }
-        if let Some((_, event)) = self.decoded.front() {
+        if let Some(Decoded { event, .. }) = self.decoded.front() {
             let lowest_ms = self.lookahead.as_ref().and_then(|it| it.lowest_ms.front().copied());
             let timestamp_ms = lowest_ms.unwrap_or(event.timestamp_ms);
             return Head::Event { timestamp_ms, is_table: self.is_table };
@@ -182,16 +199,16 @@ impl Input {
         if self.is_behind() { Head::Lagging } else { Head::CaughtUp }
     }
 
-    pub(super) fn pop(&mut self) -> Option<Event> {
-        let (_, event) = self.decoded.pop_front()?;
+    pub(super) fn pop(&mut self) -> Option<(Headers, Event)> {
+        let decoded = self.decoded.pop_front()?;
         if let Some(lookahead) = &mut self.lookahead {
-            lookahead.bytes -= event_size(&event);
-            if lookahead.lowest_ms.front() == Some(&event.timestamp_ms) {
+            lookahead.bytes -= decoded.size();
+            if lookahead.lowest_ms.front() == Some(&decoded.event.timestamp_ms) {
                 lookahead.lowest_ms.pop_front();
             }
         }
         self.consumed.records += 1;
-        Some(event)
+        Some((decoded.headers, decoded.event))
     }
 
     /// A source's topic, and what was consumed since the last call.
@@ -228,18 +245,21 @@ impl Input {
                     {
                         log.misplaced(&from, record.offset);
                     }
-                    self.decoded.push_back((record.offset, event));
+                    let headers = decoder.headers(record);
+                    self.decoded.push_back(Decoded { offset: record.offset, headers, event });
                 }
             }
             Origin::Repartition(reader) => {
                 for record in reader.read(limit)? {
                     let event =
                         encoding::decode_event(record.value.as_deref().unwrap_or_default())?;
-                    self.decoded.push_back((record.offset, event));
+                    let headers =
+                        encoding::decode_headers(record.key.as_deref().unwrap_or_default())?;
+                    self.decoded.push_back(Decoded { offset: record.offset, headers, event });
                 }
             }
             Origin::Memory(mailbox) => {
-                self.decoded.extend(mailbox.lock().take(limit).map(|it| (-1, it)));
+                self.decoded.extend(mailbox.lock().take(limit).map(Decoded::shuffled));
             }
         }
         match self.look_ahead(before) {
@@ -255,8 +275,8 @@ impl Input {
         let is_caught_up = self.lookahead.is_some() && !self.is_behind();
         let Some(Lookahead { lowest_ms, bytes, passed_ms }) = &mut self.lookahead else { return 0 };
         let mut overtaken = 0;
-        for (_, event) in self.decoded.range(from..) {
-            *bytes += event_size(event);
+        for decoded @ Decoded { event, .. } in self.decoded.range(from..) {
+            *bytes += decoded.size();
             lowest_ms.truncate(lowest_ms.partition_point(|ms| *ms <= event.timestamp_ms));
             lowest_ms.push_back(event.timestamp_ms);
             overtaken += u64::from(Some(event.timestamp_ms) <= *passed_ms);
@@ -280,7 +300,7 @@ mod tests {
             let mut input = Input::new(Origin::Memory(Arc::clone(&mailbox)), is_table, true);
             for _ in 0..10 {
                 let (limit, before) = (input.wanted(1024), input.decoded.len());
-                input.decoded.extend(mailbox.lock().take(limit).map(|it| (-1, it)));
+                input.decoded.extend(mailbox.lock().take(limit).map(Decoded::shuffled));
                 input.look_ahead(before);
             }
             assert_eq!((input.decoded.len(), input.needs_records()), (4, false));
@@ -297,7 +317,7 @@ mod tests {
         let send = |timestamp_ms| mailbox.lock().push(Event { timestamp_ms, ..Event::default() });
         let decode = |input: &mut Input| {
             let (limit, before) = (input.wanted(1024), input.decoded.len());
-            input.decoded.extend(mailbox.lock().take(limit).map(|it| (-1, it)));
+            input.decoded.extend(mailbox.lock().take(limit).map(Decoded::shuffled));
             input.look_ahead(before)
         };
         send(100);
@@ -321,7 +341,7 @@ mod tests {
     #[test]
     fn a_repartitioned_table_has_the_lowest_timestamp_of_its_events() {
         let mut input = Input::new(Origin::Memory(Arc::default()), true, true);
-        let event = |timestamp_ms| (-1, Event { timestamp_ms, ..Event::default() });
+        let event = |timestamp_ms| Decoded::shuffled(Event { timestamp_ms, ..Event::default() });
         input.decoded.extend([5, 2, 7, 2, 9, 8].map(event));
         input.look_ahead(0);
         for timestamp_ms in [2, 2, 2, 2, 8, 8] {

@@ -19,14 +19,15 @@ use super::{
 use crate::{
     encoding,
     format::Encoder,
-    model::{Error, Event, Rejected, RejectedAt, Result},
+    model::{Error, Rejected, RejectedAt, Result, headers_size},
+    operators::Batch,
 };
 
 /// What the sink's topic accepts. The broker would fail the whole transaction for one other record,
 /// again after every restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SinkLimits {
-    max_batch_bytes: usize,
+    pub(super) max_batch_bytes: usize,
     is_compacted: bool,
     before_max_ms: i64,
     after_max_ms: i64,
@@ -57,7 +58,7 @@ impl SinkLimits {
 
     fn violation(&self, record: &Record, now_ms: i64) -> Option<&'static str> {
         let bytes: usize = record.key.iter().chain(&record.value).map(|part| part.len()).sum();
-        if RECORD_OVERHEAD_BYTES + bytes > self.max_batch_bytes {
+        if RECORD_OVERHEAD_BYTES + bytes + headers_size(&record.headers) > self.max_batch_bytes {
             Some("it exceeds the topic's max.message.bytes")
         } else if self.is_compacted && record.key.is_none() {
             Some("its key is null and the topic is compacted")
@@ -91,7 +92,7 @@ pub(super) struct TopicOutput {
 }
 
 impl Destination for TopicOutput {
-    fn send(&mut self, events: Vec<Event>, log: &Logger, worker: &mut Worker) -> Result<()> {
+    fn send(&mut self, events: Batch, log: &Logger, worker: &mut Worker) -> Result<()> {
         let (topic, now_ms) = (&self.topic, self.clock.wall_ms());
         let reject = |cause: &str| {
             let error =
@@ -101,7 +102,11 @@ impl Destination for TopicOutput {
         match &mut self.route {
             Route::Sink { encoder, limits, default_partition } => {
                 let mut encoded = Vec::with_capacity(events.len());
-                worker.wait(encoder.encode(&events, &mut encoded))?;
+                worker.wait(encoder.encode_with_headers(
+                    &events,
+                    |(cause, event)| (event, &cause.headers),
+                    &mut encoded,
+                ))?;
                 let mut records = Vec::with_capacity(encoded.len());
                 for record in &encoded {
                     match record.as_ref().map(|record| (record, limits.violation(record, now_ms))) {
@@ -114,6 +119,7 @@ impl Destination for TopicOutput {
                             record.key.as_deref(),
                             record.value.as_deref(),
                             record.timestamp_ms,
+                            &record.headers[..],
                         )),
                     }
                 }
@@ -124,21 +130,25 @@ impl Destination for TopicOutput {
             }
             Route::Repartition(partitioner) => {
                 let (mut bytes, mut values) = (Vec::new(), Vec::with_capacity(events.len()));
-                for event in &events {
+                for (cause, event) in &events {
                     let Some(partition) = partitioner.partition(event, log, worker)? else {
                         continue;
                     };
                     let start = bytes.len();
+                    encoding::write_headers(&cause.headers, &mut bytes);
+                    let middle = bytes.len();
                     encoding::write_event(event, &mut bytes);
                     if RECORD_OVERHEAD_BYTES + bytes.len() - start > INTERNAL_BATCH_BYTES {
                         reject("it exceeds the topic's max.message.bytes");
                     } else {
-                        values.push((partition, start..bytes.len()));
+                        values.push((partition, start..middle, middle..bytes.len()));
                     }
                 }
                 // The value has the event's key and timestamp, which a broker might not accept.
-                let records =
-                    values.into_iter().map(|(to, value)| (to, None, Some(&bytes[value]), now_ms));
+                let records = values.into_iter().map(|(to, headers, event)| {
+                    let key = Some(&bytes[headers]).filter(|headers| !headers.is_empty());
+                    (to, key, Some(&bytes[event]), now_ms, &[][..])
+                });
                 worker.wait(self.outbox.append(topic, INTERNAL_BATCH_BYTES, records))
             }
         }

@@ -11,7 +11,7 @@ use super::{
     task,
 };
 use crate::{
-    model::{Error, Event, Result},
+    model::{Error, Event, Headers, Result},
     operators::{self, MemoryStore},
 };
 
@@ -77,10 +77,12 @@ impl Pull {
     fn process(&mut self, events: Vec<Event>, worker: &mut Worker) -> Result<()> {
         if !events.is_empty() {
             let mut output = task::Output { destination: &mut self.output, log: &self.log, worker };
-            let (events, mut store) =
-                (events.into_iter().map(|event| (0, event)), MemoryStore::default());
-            self.operators.process(events.collect(), &mut store, &mut output)?;
-            self.operators.flush(&mut store, &mut output)?;
+            let (events, mut store) = (
+                events.into_iter().map(|event| (0, Headers::default(), event)),
+                MemoryStore::default(),
+            );
+            self.operators.process_into(events.collect(), &mut store, &mut output)?;
+            self.operators.flush_into(&mut store, &mut output)?;
         }
         worker.yield_core();
         Ok(())

@@ -29,8 +29,8 @@ use super::{
 };
 use crate::{
     format::Decoder,
-    model::{Error, Event, Result, plan::Input},
-    operators::is_stateful,
+    model::{Error, Result, plan::Input},
+    operators::{Batch, is_stateful},
 };
 
 /// The size of the events in one shuffle at which the stage before it waits.
@@ -48,12 +48,12 @@ enum Results {
 }
 
 impl Destination for Results {
-    fn send(&mut self, events: Vec<Event>, log: &Logger, worker: &mut Worker) -> Result<()> {
+    fn send(&mut self, events: Batch, log: &Logger, worker: &mut Worker) -> Result<()> {
         let (partitioner, mailboxes) = match self {
             Self::Client(client) => return client.send(events, log, worker),
             Self::Shuffle(partitioner, mailboxes) => (partitioner, mailboxes),
         };
-        for event in events {
+        for (_, event) in events {
             let Some(partition) = partitioner.partition(&event, log, worker)? else { continue };
             let mut mailbox = mailboxes[partition as usize].lock();
             if mailbox.bytes() >= MAX_MAILBOX_BYTES {

@@ -18,10 +18,10 @@ use super::{
 };
 use crate::{
     model::{
-        Event, Rejected, Result, SourceKind, Store,
+        Event, Headers, Rejected, Result, SourceKind, Store,
         plan::{Aggregation, Node, Stage},
     },
-    operators::{self, MemoryStore},
+    operators::{self, Batch, MemoryStore, Sink},
 };
 
 /// The range of the number of events that the operators receive at a time.
@@ -35,7 +35,7 @@ const LIVE_STATE_BYTES: usize = 8 << 20;
 /// Where a task's results go.
 pub(super) trait Destination: Send + 'static {
     /// May block for back-pressure. It reports the events that it cannot deliver to `log`.
-    fn send(&mut self, events: Vec<Event>, log: &Logger, worker: &mut Worker) -> Result<()>;
+    fn send(&mut self, events: Batch, log: &Logger, worker: &mut Worker) -> Result<()>;
 }
 
 /// Chooses the input to process next, as Kafka Streams does (KIP-695).
@@ -217,7 +217,7 @@ impl<D: Destination> Runner<D> {
             let events = self.next_chunk(now, worker)?;
             let count = events.len();
             if count > 0 {
-                self.call(worker, |task, store, output| task.process(events, store, output))?;
+                self.call(worker, |task, store, output| task.process_into(events, store, output))?;
             }
             // One event can cause thousands of results, so only cheap events come in large chunks.
             let started = std::mem::replace(&mut now, Instant::now());
@@ -235,7 +235,7 @@ impl<D: Destination> Runner<D> {
     /// Emits the operators' coalesced updates, and writes their cached state to the store.
     pub(super) fn flush(&mut self, worker: &mut Worker) -> Result<()> {
         self.is_dirty = false;
-        self.call(worker, operators::Task::flush)
+        self.call(worker, operators::Task::flush_into)
     }
 
     fn heads(&self) -> Vec<Head> {
@@ -257,7 +257,11 @@ impl<D: Destination> Runner<D> {
         (!self.is_gated).then_some(chosen)
     }
 
-    fn next_chunk(&mut self, now: Instant, worker: &mut Worker) -> Result<Vec<(usize, Event)>> {
+    fn next_chunk(
+        &mut self,
+        now: Instant,
+        worker: &mut Worker,
+    ) -> Result<Vec<(usize, Headers, Event)>> {
         for input in &mut self.inputs {
             let limit = input.wanted(self.chunk);
             if limit > 0 {
@@ -268,14 +272,14 @@ impl<D: Destination> Runner<D> {
         while events.len() < self.chunk
             && let Some(index) = self.choose(&heads, now)
             && let input = &mut self.inputs[index]
-            && let Some(event) = input.pop()
+            && let Some((headers, event)) = input.pop()
         {
             if let Head::Event { timestamp_ms, is_table: false } =
                 std::mem::replace(&mut heads[index], input.head())
             {
                 self.inputs.iter_mut().for_each(|input| input.pass(timestamp_ms));
             }
-            events.push((index, event));
+            events.push((index, headers, event));
         }
         Ok(events)
     }
@@ -283,11 +287,7 @@ impl<D: Destination> Runner<D> {
     fn call(
         &mut self,
         worker: &mut Worker,
-        call: impl FnOnce(
-            &mut operators::Task,
-            &mut dyn Store,
-            &mut dyn operators::Output,
-        ) -> Result<()>,
+        call: impl FnOnce(&mut operators::Task, &mut dyn Store, &mut dyn Sink) -> Result<()>,
     ) -> Result<()> {
         let mut output = Output { destination: &mut self.destination, log: &self.log, worker };
         match &mut self.store {
@@ -304,8 +304,8 @@ pub(super) struct Output<'a, D> {
     pub(super) worker: &'a mut Worker,
 }
 
-impl<D: Destination> operators::Output for Output<'_, D> {
-    fn emit(&mut self, events: Vec<Event>) -> Result<()> {
+impl<D: Destination> Sink for Output<'_, D> {
+    fn emit(&mut self, events: Batch) -> Result<()> {
         self.destination.send(events, self.log, self.worker)
     }
 

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_client::{
-    BatchEncoder, Client, GroupMetadata, Partition, ProducerConfig, TransactionConfig,
+    BatchEncoder, Client, GroupMetadata, Header, Partition, ProducerConfig, TransactionConfig,
     TransactionalProducer,
 };
 use tokio::{
@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{compute::Background, errors, layout::Layout, metadata::Topic};
-use crate::model::{Error, Result};
+use crate::model::{Error, Result, headers_size};
 
 const BATCH_BYTES: usize = 256 << 10;
 /// The size of all open batches at which they are sent.
@@ -22,7 +22,7 @@ const OPEN_BYTES: usize = 2 << 20;
 /// The batches that tasks can produce while a commit is in flight.
 const QUEUE_BATCHES: usize = 16;
 const IN_FLIGHT_BYTES: usize = 4 << 20;
-/// At least what a batch with one record needs besides the key and the value.
+/// At least what a batch with one record needs besides the key, the value and the headers.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 100;
 /// Added to twice the commit interval. It is also how long a killed server blocks its successor.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,8 +37,8 @@ enum Message {
     Commit(BTreeMap<Partition, i64>, GroupMetadata),
 }
 
-/// A partition, a key, a value and a timestamp.
-pub(super) type Outgoing<'a> = (i32, Option<&'a [u8]>, Option<&'a [u8]>, i64);
+/// A partition, a key, a value, a timestamp and headers.
+pub(super) type Outgoing<'a> = (i32, Option<&'a [u8]>, Option<&'a [u8]>, i64, &'a [Header]);
 
 /// The end offset of each partition that a committed transaction wrote to.
 pub(super) type EndOffsets = BTreeMap<Partition, i64>;
@@ -68,9 +68,9 @@ impl Outbox {
         let open = &mut *guard;
         let batches = open.topics.entry(Arc::clone(&topic.name)).or_default();
         batches.resize_with(topic.partitions as usize, BatchEncoder::default);
-        for (partition, key, value, timestamp_ms) in records {
-            let bytes =
-                RECORD_OVERHEAD_BYTES + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+        for (partition, key, value, timestamp_ms, headers) in records {
+            let bytes = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+            let bytes = RECORD_OVERHEAD_BYTES + bytes + headers_size(headers);
             if bytes > max_batch_bytes {
                 return Err(Error::fatal(format_args!(
                     "a record of {bytes} bytes exceeds the limit of {max_batch_bytes} of topic {}; \
@@ -85,7 +85,10 @@ impl Outbox {
                     .await?;
             }
             let before = batch.size_bytes();
-            batch.push(key, value, timestamp_ms);
+            match headers {
+                [] => batch.push(key, value, timestamp_ms),
+                _ => batch.push_with_headers(key, value, timestamp_ms, headers),
+            }
             open.bytes += batch.size_bytes() - before;
         }
         if open.bytes > OPEN_BYTES { self.send_open(open).await } else { Ok(()) }

@@ -5,5 +5,6 @@ mod cases;
 mod examples;
 mod fixtures;
 mod foreign_key;
+mod headers;
 mod properties;
 mod streams_oracle;
