@@ -122,6 +122,22 @@ impl Encoder {
         self
     }
 
+    /// Makes it round a value's `DOUBLE` to a `float` field, instead of rejecting the record. The
+    /// caller reports [`take_rounded`](Self::take_rounded). Keys are never rounded, because
+    /// different ones would become equal.
+    pub(crate) fn with_rounding(mut self) -> Self {
+        if let Writer::Registry(writer) = &mut self.value {
+            writer.rounded = Some(0);
+        }
+        self
+    }
+
+    /// The records with a rounded number since the last call.
+    pub(crate) fn take_rounded(&mut self) -> u64 {
+        let Writer::Registry(writer) = &mut self.value else { return 0 };
+        writer.rounded.as_mut().map_or(0, std::mem::take)
+    }
+
     fn is_null_key(&self, key: &[Value]) -> bool {
         !self.writes_null_columns && key.iter().all(Value::is_null)
     }

@@ -283,7 +283,7 @@ async fn narrower_types_are_written_back() {
         let row = json::read_row(row.as_bytes(), &source.values).unwrap();
         encode(&registry, &source, &[], &row).await
     };
-    let record = write(r#"{"f":[{"k":0.1234567890123}],"u":10.01,"b":-128,"d":"1.5"}"#).await;
+    let record = write(r#"{"f":[{"k":0.1}],"u":10.01,"b":-128,"d":"1.5"}"#).await;
     let (record, mut out) = (record.unwrap(), Vec::new());
     let mut decoder = Decoder::new(source.clone().into(), &registry).unwrap();
     decoder.decode(0, &[consumed(record.clone())], &mut out).await.unwrap();
@@ -291,6 +291,7 @@ async fn narrower_types_are_written_back() {
     assert_eq!(row[1], Value::Double(10.01_f32.into()));
     assert_eq!(encode(&registry, &source, &[], &row[..4]).await, Ok(record));
     for row in [
+        r#"{"f":[{"k":0.1234567890123}],"u":1,"b":0,"d":"1"}"#,
         r#"{"f":[],"u":1e39,"b":0,"d":"1"}"#,
         r#"{"f":[],"u":1e-46,"b":0,"d":"1"}"#,
         r#"{"f":[],"u":1,"b":128,"d":"1"}"#,

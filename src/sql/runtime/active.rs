@@ -98,7 +98,8 @@ impl Environment<'_> {
             None => Route::Sink {
                 encoder: Box::new(
                     Encoder::new(Arc::clone(&self.query.sink), &registry)?
-                        .with_computed_keys(self.query.topology.computes_key()),
+                        .with_computed_keys(self.query.topology.computes_key())
+                        .with_rounding(),
                 ),
                 limits: self.limits,
                 default_partition: task.partition % topic.partitions.max(1),

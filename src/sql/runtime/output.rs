@@ -107,6 +107,10 @@ impl Destination for TopicOutput {
                     |(cause, event)| (event, &cause.headers),
                     &mut encoded,
                 ))?;
+                match encoder.take_rounded() {
+                    0 => {}
+                    records => log.rounded(&topic.name, records),
+                }
                 let mut records = Vec::with_capacity(encoded.len());
                 for record in &encoded {
                     match record.as_ref().map(|record| (record, limits.violation(record, now_ms))) {

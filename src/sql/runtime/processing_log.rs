@@ -26,8 +26,8 @@ pub const PROCESSING_LOG_COLUMNS: &str = "logger VARCHAR, level VARCHAR, time BI
 
 /// The limit of each persistent query, and of all transient queries together.
 const ENTRIES_PER_SECOND: u32 = 100;
-/// Late records are logged only below this limit, so that they do not displace other errors.
-const LATE_ENTRIES_PER_SECOND: u32 = 10;
+/// Late and rounded records are logged only below this limit, so that they displace no other error.
+const FREQUENT_ENTRIES_PER_SECOND: u32 = 10;
 const QUEUE_ENTRIES: usize = 1024;
 const MESSAGE_BYTES: usize = 2048;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -149,7 +149,7 @@ impl Logger {
     pub(super) fn count_late(&self) {
         self.late.increment(1);
         self.count(1, |errors| errors.late += 1);
-        self.write(LATE_ENTRIES_PER_SECOND, || {
+        self.write(FREQUENT_ENTRIES_PER_SECOND, || {
             rejection(&processing(
                 "a record came too late for a window or a join, which skipped it; raise the GRACE \
                  PERIOD",
@@ -184,6 +184,18 @@ impl Logger {
              behind later ones; join a copy of the table whose key needs no repartitioning"
         );
         self.report(&processing(&message, None), rows);
+    }
+
+    pub(super) fn rounded(&self, topic: &str, records: u64) {
+        self.metric.increment(records);
+        self.count(records, |errors| errors.rounded += records);
+        self.write(FREQUENT_ENTRIES_PER_SECOND, || {
+            let message = format!(
+                "rounded a DOUBLE to a float in {records} records of topic {topic}; round it in the \
+                 query, or use a schema with a double"
+            );
+            rejection(&processing(&message, None))
+        });
     }
 
     pub(super) fn stalled(&self, stage: usize) {

@@ -57,6 +57,8 @@ pub(crate) struct Errors {
     pub misplaced: u64,
     /// The rows of a repartitioned table that a join read after a stream's later records.
     pub overtaken: u64,
+    /// The results that were written with a `DOUBLE` rounded to a `float`.
+    pub rounded: u64,
 }
 
 #[derive(Debug, Clone, Default)]

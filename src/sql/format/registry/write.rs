@@ -29,6 +29,8 @@ pub(in crate::format) struct Writer {
     part: Part,
     /// Known after the first record.
     target: Option<(Box<dyn Converter>, SchemaRef)>,
+    /// The records in which it has rounded a number to a float. With `None`, it rejects them.
+    pub(in crate::format) rounded: Option<u64>,
 }
 
 impl Writer {
@@ -38,7 +40,7 @@ impl Writer {
         part: Part,
     ) -> Result<Self> {
         let connection = Arc::clone(registry.connection(part.of(source).0.kind)?);
-        Ok(Self { connection, source: Arc::clone(source), part, target: None })
+        Ok(Self { connection, source: Arc::clone(source), part, target: None, rounded: None })
     }
 
     /// Without `registers`, a subject that has no suitable schema is a data error.
@@ -61,13 +63,18 @@ impl Writer {
             }
         };
         let (format, columns) = self.part.of(&self.source);
+        let mut rounding =
+            if self.rounded.is_some() { Rounding::Allowed } else { Rounding::Forbidden };
         let value = match (bare_column(format, columns), values) {
-            (Some(_), [value]) => connect_value(value, schema)?,
-            _ => connect_struct(values, schema)?,
+            (Some(_), [value]) => connect_value(value, schema, &mut rounding)?,
+            _ => connect_struct(values, schema, &mut rounding)?,
         };
         let data = Data::new(schema.clone(), value);
         let bytes = converter.serialize(&self.source.topic, &data).await.map_err(converted)?;
         out.extend_from_slice(&bytes.unwrap_or_default());
+        if let Some(rounded) = &mut self.rounded {
+            *rounded += u64::from(rounding == Rounding::Done);
+        }
         Ok(())
     }
 }
@@ -191,8 +198,16 @@ impl<'a> Subject<'a> {
     }
 }
 
+/// Whether a `DOUBLE` of one record may lose digits in a `float` field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rounding {
+    Forbidden,
+    Allowed,
+    Done,
+}
+
 /// `schema` is derived from the value's type, or aligned with it.
-fn connect_value(value: &Value, schema: &Schema) -> Result<api::Value> {
+fn connect_value(value: &Value, schema: &Schema, rounding: &mut Rounding) -> Result<api::Value> {
     Ok(match (value, &schema.kind) {
         (Value::Null, _) => api::Value::Null,
         (Value::Boolean(flag), _) => api::Value::Boolean(*flag),
@@ -200,7 +215,9 @@ fn connect_value(value: &Value, schema: &Schema) -> Result<api::Value> {
             api::Value::Int32(*number)
         }
         (Value::Bigint(number) | Value::Timestamp(number), _) => api::Value::Int64(*number),
-        (Value::Double(number), Type::Float32) => api::Value::Float32(nearest_float(*number)?),
+        (Value::Double(number), Type::Float32) => {
+            api::Value::Float32(nearest_float(*number, rounding)?)
+        }
         (Value::Double(number), _) => api::Value::Float64(*number),
         (Value::Decimal { unscaled, .. }, _) => {
             api::Value::Bytes(BigInt::from(*unscaled).to_signed_bytes_be().into())
@@ -209,31 +226,47 @@ fn connect_value(value: &Value, schema: &Schema) -> Result<api::Value> {
         (Value::String(text), _) => api::Value::String(Arc::clone(text)),
         (Value::Bytes(bytes), _) => api::Value::Bytes(bytes.to_vec().into()),
         (Value::Array(items), Type::Array(item)) => api::Value::Array(
-            items.iter().map(|it| connect_value(it, item)).collect::<Result<_>>()?,
+            items.iter().map(|it| connect_value(it, item, rounding)).collect::<Result<_>>()?,
         ),
         (Value::Map(entries), Type::Map { key, value }) => {
             let entry = |it: &(Value, Value)| {
-                Ok((connect_value(&it.0, key)?, connect_value(&it.1, value)?))
+                Ok((connect_value(&it.0, key, rounding)?, connect_value(&it.1, value, rounding)?))
             };
             api::Value::Map(entries.iter().map(entry).collect::<Result<_>>()?)
         }
-        (Value::Struct(values), _) => connect_struct(values, schema)?,
+        (Value::Struct(values), _) => connect_struct(values, schema, rounding)?,
         _ => return Err(Error::fatal("a value does not have its type; please report this bug")),
     })
 }
 
-fn connect_struct(values: &[Value], schema: &Schema) -> Result<api::Value> {
+fn connect_struct(
+    values: &[Value],
+    schema: &Schema,
+    rounding: &mut Rounding,
+) -> Result<api::Value> {
     let fields = values.iter().zip(schema.fields()).map(|(value, Field { name, schema })| {
-        connect_value(value, schema).map_err(|error| error.context(format_args!("field {name}")))
+        connect_value(value, schema, rounding)
+            .map_err(|error| error.context(format_args!("field {name}")))
     });
     fields.collect::<Result<_>>().map(api::Value::Struct)
 }
 
-fn nearest_float(number: f64) -> Result<f32> {
+fn nearest_float(number: f64, rounding: &mut Rounding) -> Result<f32> {
     let float = number as f32;
     if (float.is_infinite() && number.is_finite()) || (float == 0.0 && number != 0.0) {
         return Err(Error::data("it is outside the range of a float; use a schema with a double"));
     }
+    // 0.1 is not rounded, because its float is also displayed as 0.1.
+    let is_same = |other: f64| other.to_bits() == number.to_bits();
+    if number.is_nan() || is_same(float.into()) || format!("{float:e}").parse().is_ok_and(is_same) {
+        return Ok(float);
+    }
+    if *rounding == Rounding::Forbidden {
+        return Err(Error::data(
+            "it has more digits than a float holds; round it, or use a schema with a double",
+        ));
+    }
+    *rounding = Rounding::Done;
     Ok(float)
 }
 
