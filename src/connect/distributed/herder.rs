@@ -34,7 +34,7 @@ use crate::{
 
 type Result<T> = std::result::Result<T, HerderError>;
 
-/// How long a shutdown waits for the last statuses to be written.
+/// How long a shutdown waits for the last statuses, and for a write to the config topic.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,6 +153,8 @@ impl Herder {
         let limit = shared.settings.task_shutdown_timeout + FLUSH_TIMEOUT;
         let _ = timeout(limit, shared.until(|state| state.held.is_empty())).await;
         let _ = timeout(FLUSH_TIMEOUT, shared.until(|state| state.outbox.is_empty())).await;
+        // A transaction that stays open would block the next worker's start until it times out.
+        let _paused = timeout(FLUSH_TIMEOUT, shared.writer.pause()).await;
         loops.shutdown().await;
         self.group.leave().await;
     }

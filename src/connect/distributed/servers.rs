@@ -377,6 +377,21 @@ async fn workers_share_a_connector_through_its_whole_life() {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
+async fn a_shutdown_waits_for_the_write_in_flight() {
+    let cluster = Cluster::new("shutdown").await;
+    let a = cluster.join("a").await;
+    let write = a.shared.writer.pause().await;
+    let mut shutdown = std::pin::pin!(a.shutdown());
+    tokio::select! {
+        biased;
+        () = tokio::time::sleep(Duration::from_millis(300)) => drop(write),
+        () = &mut shutdown => panic!("the shutdown did not wait"),
+    }
+    shutdown.await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
 async fn unsuitable_config_topics_are_rejected_and_left_unchanged() {
     let client = client();
     let error = async |cluster: &Cluster| cluster.start("a").await.err().unwrap().to_string();

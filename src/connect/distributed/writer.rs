@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use ottla_client::{TransactionConfig, TransactionError, TransactionalProducer};
 use tokio::{
-    sync::{Mutex, Notify},
+    sync::{Mutex, MutexGuard, Notify},
     time::{sleep, timeout},
 };
 
@@ -32,6 +32,13 @@ pub(super) struct Writer {
     /// Empty during a write and after a failed one, so that the next write initializes it again.
     producer: Arc<Mutex<Option<TransactionalProducer>>>,
     failed: Notify,
+}
+
+impl Writer {
+    /// Waits for the write in flight. No other write starts until the result is dropped.
+    pub(super) async fn pause(&self) -> MutexGuard<'_, Option<TransactionalProducer>> {
+        self.producer.lock().await
+    }
 }
 
 enum Failure {
