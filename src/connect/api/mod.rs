@@ -3,12 +3,14 @@
 //! It imports no other module of this crate.
 
 mod adjustment;
+mod ignored;
 mod plugin;
 mod record;
 mod report;
 mod state;
 
 pub(crate) use adjustment::Adjustment;
+pub(crate) use ignored::ignored_keys;
 pub use ottla_data::api::{
     Converter, Data, Environment, Field, MAX_DEPTH, Part, Plugin, Schema, SchemaCache, SchemaRef,
     Type, Value, logical,

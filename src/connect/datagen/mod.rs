@@ -4,6 +4,7 @@
 //! resumes exactly from its offset.
 
 mod generator;
+mod ignored;
 mod parse;
 mod pattern;
 mod quickstart;
@@ -21,7 +22,7 @@ use self::{generator::Random, parse::Node};
 use crate::api::{
     Catalog, Config, ConfigDef, Connector, ConnectorKind, Data, Environment, Error, Importance,
     Key, KeyType, Problem, Record, Report, Result, Sandbox, SourceBatch, SourceConnector,
-    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
+    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
 };
 
 const ITERATION: &str = "current.iteration";
@@ -73,6 +74,19 @@ impl Connector for Datagen {
         environment: &'a Environment,
     ) -> BoxFuture<'a, Vec<Problem>> {
         Box::pin(async { Vec::from_iter(DataSet::new(config, &environment.sandbox).err()) })
+    }
+
+    fn review<'a>(
+        &'a self,
+        config: &'a Config,
+        environment: &'a Environment,
+    ) -> BoxFuture<'a, Validation> {
+        Box::pin(async {
+            match DataSet::new(config, &environment.sandbox) {
+                Ok(DataSet { warnings, .. }) => Validation { errors: Vec::new(), warnings },
+                Err(error) => Validation { errors: vec![error], warnings: Vec::new() },
+            }
+        })
     }
 }
 
@@ -131,8 +145,10 @@ fn iteration(offset: &SourceOffset) -> Result<u64> {
 struct DataSet {
     root: Node,
     key_field: Option<String>,
-    /// Has a problem if a part of the schema is ignored.
+    /// Has a problem if the values differ from what the schema requests.
     report: Report,
+    /// About every part of the schema that is ignored.
+    warnings: Vec<Problem>,
 }
 
 impl DataSet {
@@ -159,15 +175,18 @@ impl DataSet {
         };
         let (root, ignored) = parse::parse(&schema).map_err(invalid)?;
         let report = Report::default();
-        if let Some(ignored) = ignored {
-            report.set_problem("schema", format!("the values do not follow {key}: {ignored}"));
+        if !ignored.requests.is_empty() {
+            let notes = ignored.requests.join("; ");
+            report.set_problem("schema", format!("the values do not follow {key}: {notes}"));
         }
+        let notes = ignored.requests.iter().chain(&ignored.attributes);
+        let warnings = notes.map(|note| Problem::new(key, format!("{key}: {note}"))).collect();
         let key_field = config.get("schema.keyfield").or(key_field);
         if let Some(name) = key_field.filter(|name| root.schema.field(name).is_none()) {
             let message = format!("schema.keyfield names '{name}', which the schema does not have");
             return Err(Problem::new("schema.keyfield", message));
         }
-        Ok(Self { root, key_field: key_field.map(str::to_owned), report })
+        Ok(Self { root, key_field: key_field.map(str::to_owned), report, warnings })
     }
 
     /// Returns a key and a value.

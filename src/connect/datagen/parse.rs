@@ -8,11 +8,12 @@ use serde_json::{Map, Value as Json};
 
 use super::{
     generator::{Generator, Number},
+    ignored::Ignored,
     pattern::Pattern,
 };
 use crate::api::{Field, Schema, SchemaRef, Type, Value, logical};
 
-const ARGUMENTS: &str = "arg.properties";
+pub(super) const ARGUMENTS: &str = "arg.properties";
 const UUID: &str = "[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}";
 const MAX_DEPTH: usize = 32;
 const MAX_VALUE_BYTES: usize = 4 << 20;
@@ -40,16 +41,16 @@ impl Node {
     }
 }
 
-/// Also returns the first annotation that has no effect. Such a schema is not rejected, because
-/// connectors of release 0.2.0 may have it.
-pub(super) fn parse(schema: &Json) -> Result<(Node, Option<String>)> {
+/// Also returns the annotations that have no effect.
+pub(super) fn parse(schema: &Json) -> Result<(Node, Ignored)> {
     let mut parser = Parser { reads_field_arguments: true, ..Parser::default() };
     match parser.node(schema, "") {
         Ok(node) => Ok((node, parser.ignored)),
         Err(reason) => {
-            let ignored =
-                format!("{reason}. Until that is fixed, {ARGUMENTS} on fields are ignored");
-            Ok((Parser::default().node(schema, "")?, Some(ignored)))
+            let mut parser = Parser::default();
+            let advice = format!("Until that is fixed, {ARGUMENTS} on fields are ignored");
+            parser.ignored.add(format!("{reason}. {advice}"));
+            Ok((parser.node(schema, "")?, parser.ignored))
         }
     }
 }
@@ -59,7 +60,7 @@ struct Parser {
     /// Complete definitions by full name, so a recursive reference finds nothing.
     named: BTreeMap<String, Node>,
     reads_field_arguments: bool,
-    ignored: Option<String>,
+    ignored: Ignored,
 }
 
 impl Parser {
@@ -105,9 +106,9 @@ impl Parser {
         if let Some(other) = logical_type.filter(|it| !is_generated(kind, it))
             && arguments.is_null()
         {
-            self.ignored.get_or_insert_with(|| {
-                format!("a {kind} with the logicalType '{other}' is random. Give it {ARGUMENTS}")
-            });
+            self.ignored.add(format!(
+                "a {kind} with the logicalType '{other}' is random. Give it {ARGUMENTS}"
+            ));
         }
         let (mut node, accepted): (_, &[&str]) = match kind {
             "string" if logical_type == Some("uuid") && arguments.is_null() => {
@@ -134,6 +135,8 @@ impl Parser {
         if let Some(key) = keys.find(|key| *key != "options" && !accepted.contains(&key.as_str())) {
             return Err(format!("the type {kind} does not support '{key}' in arg.properties"));
         }
+        self.ignored.check_attributes(json);
+        self.ignored.check_arguments(kind, json);
         if let Some(all) = arguments.get("options") {
             // The generated size still counts, because it bounds the size of the schema.
             let chosen = options(node.schema.clone(), all)?;
@@ -159,10 +162,11 @@ impl Parser {
                 return Err(format!("the field '{name}' is defined twice"));
             }
             if field.get("logicalType").is_some() {
-                self.ignored.get_or_insert_with(|| {
-                    format!("a field such as '{name}' has no logicalType. Move it into its type")
-                });
+                self.ignored.add(format!(
+                    "a field such as '{name}' has no logicalType. Move it into its type"
+                ));
             }
+            self.ignored.check_attributes(field);
             let node = match field.get(ARGUMENTS).filter(|_| self.reads_field_arguments) {
                 Some(arguments) => {
                     annotate(&field["type"], arguments).and_then(|it| self.node(&it, namespace))

@@ -150,7 +150,7 @@ fn the_arguments_of_a_field_apply_to_its_type() {
     for kind in [json!("int"), json!({"type": "int"}), json!(["int"])] {
         let schema = record_of(&json!({"name": "a", "type": kind, "arg.properties": arguments}));
         assert_eq!(values(&schema, 1), [Value::Struct(vec![Value::Int32(7)])], "{kind}");
-        assert_eq!(parse::parse(&schema).unwrap().1, None);
+        assert_eq!(parse::parse(&schema).unwrap().1, ignored::Ignored::default());
     }
 }
 
@@ -173,14 +173,49 @@ fn logical_types_get_valid_values() {
 
 #[tokio::test]
 async fn an_annotation_without_effect_is_a_problem() {
+    let typed = |kind: Json| json!({"name": "a", "type": kind});
+    let with = |kind, arguments| typed(json!({"type": kind, "arg.properties": arguments}));
+    let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2,
+        "arg.properties": {"range": {"max": 500}}});
     for (field, expected) in [
         (json!({"name": "a", "type": "int", "arg.properties": {"faker": "age"}}), "'faker'"),
         (json!({"name": "a", "type": "int", "logicalType": "date"}), "into its type"),
         (json!({"name": "a", "type": {"type": "string", "logicalType": "iban"}}), "'iban'"),
+        (typed(json!({"type": "long", "format_as_time": "unix_long"})), "'format_as_time'"),
+        (json!({"name": "a", "type": "string", "format_as_time": "HH:mm"}), "'format_as_time'"),
+        (typed(json!({"type": "string", "session": "true"})), "'session'"),
+        (with("int", json!("range")), "an object"),
+        (with("int", json!({"options": [1], "range": {"min": 5}})), "'range' is ignored"),
+        (with("string", json!({"iteration": {"start": 1}, "regex": "a"})), "'regex' is ignored"),
+        (with("int", json!({"range": {"min": 1, "maximum": 5}})), "'maximum' in 'range'"),
+        (with("int", json!({"iteration": {"start": 1, "end": 5}})), "'end' in 'iteration'"),
+        (with("string", json!({"prefix": 7})), "'prefix'"),
+        (typed(decimal), "±100."),
     ] {
         let config = config(&[("schema.string", &record_of(&field).to_string())]);
         let report = start(&config, 0, SourceOffsets::new()).await.report().unwrap();
         assert!(report.problems()["schema"].contains(expected), "{field}");
+        assert!(warnings(&config).await.contains(expected), "{field}");
+    }
+}
+
+async fn warnings(config: &Config) -> String {
+    let environment = Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
+    let Validation { errors, warnings } = Datagen.review(config, &environment).await;
+    assert_eq!(errors, []);
+    warnings.into_iter().map(|warning| warning.message).collect()
+}
+
+#[tokio::test]
+async fn an_unknown_attribute_is_only_a_warning() {
+    let kind = json!({"type": "map", "values": "int", "arg.property": {},
+        "arg.properties": {"length": 2, "keys": {"length": 3}}});
+    let schema = record_of(&json!({"name": "a", "doc": "", "type": kind})).to_string();
+    let custom = config(&[("schema.string", &schema)]);
+    assert_eq!(warnings(&custom).await, "schema.string: the attribute 'arg.property' is ignored");
+    assert!(start(&custom, 0, SourceOffsets::new()).await.report().unwrap().problems().is_empty());
+    for name in quickstart::NAMES {
+        assert_eq!(warnings(&config(&[("quickstart", name)])).await, "");
     }
 }
 

@@ -7,6 +7,7 @@ use crate::api::{
     Importance::Medium,
     Key,
     KeyType::{Boolean, Int, List, Password, String as Text},
+    Problem, ignored_keys,
 };
 
 const HOUR_MS: i64 = 3_600_000;
@@ -22,6 +23,59 @@ pub(super) fn definition() -> ConfigDef {
         .unsupported("http.proxy.*", &["0"], "the connector connects directly")
         .unsupported("oauth2.jwt.enabled", &["false"], "use a client ID and a secret")
         .unsupported("https.ssl.*", &[], "use the trust store and key store keys")
+}
+
+/// Warns about the keys, and the parts of values, that have no effect in this config.
+pub(super) fn ignored(config: &Config) -> Vec<Problem> {
+    let mut warnings = Vec::new();
+    let mut ignore = |is_ignored: bool, patterns: &[&str], reason: &str| {
+        if is_ignored {
+            warnings.extend(ignored_keys(config, patterns, reason));
+        }
+    };
+    let is_json = config.choice("request.body.format") == "json";
+    let is_batched = config.count("batch.max.size") > 1;
+    let auth = config.choice("auth.type");
+    let is_https = |key| config.text(key).to_ascii_lowercase().starts_with("https:");
+    let uses_tls = is_https("http.api.url") || auth == "OAUTH2" && is_https("oauth2.token.url");
+    ignore(
+        is_json,
+        &["batch.prefix", "batch.separator", "batch.suffix"],
+        "request.body.format is json; to frame JSON text, use the format string and StringConverter",
+    );
+    ignore(!is_json, &["batch.json.as.array"], "request.body.format is not json");
+    ignore(
+        is_json && is_batched && !config.flag("batch.json.as.array"),
+        &["batch.json.as.array"],
+        "batch.max.size is above 1, so every body is an array",
+    );
+    ignore(!is_batched, &["batch.key.pattern"], "batch.max.size is 1");
+    ignore(!is_batched && !is_json, &["batch.separator"], "batch.max.size is 1");
+    ignore(auth != "BASIC", &["connection.user", "connection.password"], "auth.type is not BASIC");
+    ignore(auth != "OAUTH2", &["oauth2.client.*", "oauth2.token.*"], "auth.type is not OAUTH2");
+    ignore(!uses_tls, &["https.*"], "no URL starts with https");
+    ignore(
+        config.count("max.retries") == 0,
+        &["retry.backoff.ms", "retry.on.status.codes"],
+        "max.retries is 0",
+    );
+
+    let mut warn =
+        |key: &str, text: &str| warnings.push(Problem::new(key, format!("{key} {text}")));
+    let pattern = config.text("batch.key.pattern").replace("${topic}", "").replace("${key}", "");
+    if is_batched && pattern.contains("${") {
+        warn("batch.key.pattern", "has a placeholder that is ignored; use ${topic} or ${key}");
+    }
+    let headers = config.text("headers");
+    if headers.contains("${") {
+        warn("headers", "has a placeholder, which is sent as it is; only the URL may have one");
+    }
+    let mut names =
+        headers.split(config.text("header.separator")).filter_map(|it| it.split_once(':'));
+    if auth != "NONE" && names.any(|(name, _)| name.trim().eq_ignore_ascii_case("authorization")) {
+        warn("headers", "has an Authorization header, which auth.type replaces; remove one");
+    }
+    warnings
 }
 
 /// A value in which white space matters, and which may be empty.

@@ -22,6 +22,7 @@ use self::{
 use crate::api::{
     Catalog, Config, ConfigDef, Connector, ConnectorKind, Environment, Error, Problem, Rejected,
     Report, Result, Sandbox, SinkConnector, SinkOffsets, SinkRecord, SinkTask, TaskContext,
+    Validation,
 };
 
 /// The key of the problem that the endpoint accepts no record.
@@ -57,6 +58,17 @@ impl Connector for HttpSink {
                 Error::Retriable(message) => Problem::new("oauth2.token.url", message),
                 error => Problem::new("oauth2.client.secret", error),
             }))
+        })
+    }
+
+    fn review<'a>(
+        &'a self,
+        config: &'a Config,
+        environment: &'a Environment,
+    ) -> BoxFuture<'a, Validation> {
+        Box::pin(async {
+            let errors = self.validate(config, environment).await;
+            Validation { errors, warnings: keys::ignored(config) }
         })
     }
 }

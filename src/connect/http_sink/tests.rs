@@ -272,3 +272,34 @@ async fn skipping_because_of_a_wrong_url_or_method_is_a_problem() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_key_without_effect_is_a_warning() {
+    let basic = "auth.type=BASIC connection.user=u connection.password=p";
+    for (keys, expected) in [
+        ("batch.max.size=2 batch.prefix=< batch.separator=; batch.key.pattern=${key}", ""),
+        ("request.body.format=json batch.json.as.array=false", ""),
+        ("request.body.format=json batch.prefix=< batch.suffix=>", "batch.prefix batch.suffix"),
+        (
+            "request.body.format=json batch.max.size=2 batch.json.as.array=false",
+            "batch.json.as.array",
+        ),
+        ("batch.json.as.array=true", "batch.json.as.array"),
+        ("batch.key.pattern=${key} batch.separator=;", "batch.key.pattern batch.separator"),
+        ("batch.max.size=2 batch.key.pattern=${id}", "batch.key.pattern"),
+        ("connection.user=u oauth2.client.id=c", "connection.user oauth2.client.id"),
+        (basic, ""),
+        (&format!("{basic} headers=a:b|AUTHORIZATION:c"), "headers"),
+        ("headers=authorization:c", ""),
+        ("headers=id:${key}", "headers"),
+        ("https.host.verifier.enabled=true", "https.host.verifier.enabled"),
+        ("max.retries=0", "retry.backoff.ms"),
+    ] {
+        let pairs: Vec<_> = keys.split(' ').filter_map(|pair| pair.split_once('=')).collect();
+        let environment = Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) };
+        // Validation sends no request to the endpoint.
+        let found = HttpSink.review(&config("http://127.0.0.1/", &pairs), &environment).await;
+        let names: Vec<_> = found.warnings.iter().map(|it| &*it.key).collect();
+        assert_eq!((found.errors, &*names.join(" ")), (vec![], expected), "{keys}");
+    }
+}

@@ -3,10 +3,11 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 
 use crate::api::{
-    ConfigDef,
+    Config, ConfigDef,
     Importance::{High, Medium},
     Key,
     KeyType::{Boolean, Class, Int, List, Long, Password, String as Text},
+    Problem, ignored_keys,
 };
 
 pub(super) const BUCKET: &str = "s3.bucket.name";
@@ -76,6 +77,61 @@ pub(super) fn definition() -> ConfigDef {
         .unsupported("store.kafka.headers", &["false"], keys_only)
         .unsupported("directory.delim", &["/"], "directories are separated by '/'")
         .unsupported("file.delim", &["+"], "the parts of a name are separated by '+'")
+}
+
+/// Warns about the keys that have no effect in this config.
+pub(super) fn ignored(config: &Config) -> Vec<Problem> {
+    let mut warnings = Vec::new();
+    let mut ignore = |is_ignored: bool, patterns: &[&str], reason: &str| {
+        if is_ignored {
+            warnings.extend(ignored_keys(config, patterns, reason));
+        }
+    };
+    let class = |key| config.choice(key).rsplit('.').next().unwrap_or_default();
+    let (format, partitioner) = (class("format.class"), class("partitioner.class"));
+    for (owner, patterns) in [
+        ("ParquetFormat", &["parquet.codec"][..]),
+        ("AvroFormat", &["avro.codec", "connect.meta.data", "enhanced.avro.schema.support"]),
+        ("JsonFormat", &["json.decimal.format"]),
+        ("ByteArrayFormat", &["format.bytearray.*"]),
+    ] {
+        ignore(format != owner, patterns, &format!("format.class is not {owner}"));
+    }
+    let has_codec = matches!(format, "ParquetFormat" | "AvroFormat");
+    ignore(has_codec, &["s3.compression.*"], "this format uses parquet.codec or avro.codec");
+    ignore(
+        !has_codec && config.choice("s3.compression.type") != "gzip",
+        &["s3.compression.level"],
+        "s3.compression.type is not gzip",
+    );
+
+    let is_by_time = !matches!(partitioner, "DefaultPartitioner" | "FieldPartitioner");
+    for (owner, patterns) in [
+        ("FieldPartitioner", &["partition.field.name"][..]),
+        ("TimeBasedPartitioner", &["path.format", "partition.duration.ms"]),
+    ] {
+        ignore(partitioner != owner, patterns, &format!("partitioner.class is not {owner}"));
+    }
+    ignore(!is_by_time, &["locale"], "partitioner.class does not use time");
+    ignore(
+        !is_by_time && config.number("rotate.schedule.interval.ms") <= 0,
+        &["timezone"],
+        "partitioner.class does not use time, and rotate.schedule.interval.ms is not set",
+    );
+    let needs_timestamp = is_by_time || config.number("rotate.interval.ms") > 0;
+    ignore(
+        !needs_timestamp,
+        &["timestamp.extractor", "timestamp.field"],
+        "partitioner.class does not use time, and rotate.interval.ms is not set",
+    );
+    ignore(
+        needs_timestamp && config.choice("timestamp.extractor") != "RecordField",
+        &["timestamp.field"],
+        "timestamp.extractor is not RecordField",
+    );
+    let is_plain = config.text(STORE_URL).to_ascii_lowercase().starts_with("http:");
+    ignore(is_plain, &[TRUSTED], "store.url does not start with https");
+    warnings
 }
 
 fn store() -> [Key; 12] {

@@ -32,7 +32,7 @@ use ottla_core::base::run_blocking_inline;
 use self::{commit::Bucket, settings::Settings, task::Task};
 use crate::api::{
     Catalog, Config, ConfigDef, Connector, ConnectorKind, Environment, Error, Problem, Result,
-    SinkConnector, SinkTask, TaskContext,
+    SinkConnector, SinkTask, TaskContext, Validation,
 };
 
 pub fn register(catalog: &mut Catalog) {
@@ -72,6 +72,17 @@ impl Connector for S3Sink {
                 }
                 (settings, store) => settings.err().into_iter().chain(store.err()).collect(),
             }
+        })
+    }
+
+    fn review<'a>(
+        &'a self,
+        config: &'a Config,
+        environment: &'a Environment,
+    ) -> BoxFuture<'a, Validation> {
+        Box::pin(async {
+            let errors = self.validate(config, environment).await;
+            Validation { errors, warnings: keys::ignored(config) }
         })
     }
 }

@@ -386,3 +386,30 @@ async fn a_store_without_conditional_puts_is_rejected_and_its_errors_are_not_quo
     assert!(matches!(error, Error::Fatal(text) if text.contains("If-None-Match")));
     server.abort();
 }
+
+#[tokio::test]
+async fn a_key_without_effect_is_a_warning() {
+    let parquet = format!("format.class={}", format("parquet.Parquet"));
+    let hourly = format!("partitioner.class={}", partitioner("Hourly"));
+    for (keys, expected) in [
+        ("s3.compression.type=gzip s3.compression.level=1 json.decimal.format=NUMERIC", ""),
+        ("s3.compression.level=1", "s3.compression.level"),
+        ("parquet.codec=gzip avro.codec=snappy", "parquet.codec avro.codec"),
+        ("format.bytearray.extension=.txt", "format.bytearray.extension"),
+        (&format!("{parquet} parquet.codec=gzip s3.compression.type=gzip"), "s3.compression.type"),
+        ("partition.field.name=a path.format=YYYY", "partition.field.name path.format"),
+        ("timezone=UTC timestamp.extractor=Record", "timezone timestamp.extractor"),
+        ("timezone=UTC rotate.schedule.interval.ms=9", ""),
+        ("timestamp.extractor=RecordField timestamp.field=a rotate.interval.ms=9", ""),
+        (&format!("{hourly} locale=en timezone=UTC timestamp.extractor=Record"), ""),
+        (&format!("{hourly} path.format=YYYY timestamp.field=a"), "path.format timestamp.field"),
+    ] {
+        let pairs: Vec<_> = keys.split(' ').filter_map(|pair| pair.split_once('=')).collect();
+        let environment =
+            Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
+        // Without credentials, validation sends no request.
+        let found = S3Sink.review(&config(&pairs), &environment).await;
+        let names: Vec<_> = found.warnings.iter().map(|it| &*it.key).collect();
+        assert_eq!(names.join(" "), expected, "{keys}");
+    }
+}
