@@ -3,7 +3,9 @@
 //! One file is read at a time, so that one offset describes the progress. If lines may be missing,
 //! the report has a problem.
 
-use std::{fs::File, io, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap, fs::File, io, os::unix::fs::MetadataExt, sync::Arc, time::Duration,
+};
 
 use tokio::time::Instant;
 
@@ -12,15 +14,16 @@ use super::{
     encoding::{self, Encoding, Line},
     offset::Offset,
     reader::{Reader, is_same_file},
-    rotation::{self, Next},
+    rotation::{self, Doubt, Next},
 };
 use crate::api::{Config, Error, Report, Result, Sandbox};
 
 pub(super) const MAX_LINE_KEY: &str = "ottla.max.line.bytes";
 pub(super) const GRACE_KEY: &str = "ottla.rotation.grace.ms";
-/// The key of the problem that lines may be missing, and how long it is shown.
+/// The keys of the problems that lines may be missing, and how long they are shown.
 const GAP: &str = "gap";
-const GAP_SHOWN: Duration = Duration::from_secs(3600);
+const DOUBT: &str = "doubt";
+const PAST_SHOWN: Duration = Duration::from_secs(3600);
 /// The key of the problem that the new file waits, and after how long beyond the grace period.
 const STALL: &str = "stall";
 const STALL_AFTER: Duration = Duration::from_secs(60);
@@ -50,7 +53,8 @@ pub(super) struct Follower {
     grace: Option<Grace>,
     /// The file before the reader's, and how much of it was read.
     previous: Option<(File, u64)>,
-    gap_at: Option<Instant>,
+    /// The keys of the problems about past events.
+    shown_since: BTreeMap<&'static str, Instant>,
     /// When the task last read new bytes, or started.
     grown_at: Instant,
     pub(super) report: Report,
@@ -70,7 +74,7 @@ impl Follower {
             reader: None,
             grace: None,
             previous: None,
-            gap_at: None,
+            shown_since: BTreeMap::new(),
             grown_at: Instant::now(),
             report: Report::default(),
         })
@@ -84,8 +88,8 @@ impl Follower {
     /// Returns the next lines, if any. After an error the follower must not be used again.
     pub(super) fn read_lines(&mut self) -> Result<Vec<Arc<str>>> {
         self.check_previous();
-        if self.gap_at.take_if(|at| at.elapsed() >= GAP_SHOWN).is_some() {
-            self.report.clear_problem(GAP);
+        for (key, _) in self.shown_since.extract_if(.., |_, at| at.elapsed() >= PAST_SHOWN) {
+            self.report.clear_problem(key);
         }
         let mut lines = Vec::new();
         let reader = match self.reader.take() {
@@ -137,7 +141,8 @@ impl Follower {
             }
             None => rotation::open(&self.path)?.map(|it| self.seek(it, position)).transpose()?,
         };
-        let Some(Next { reader, has_gap }) = next else { return Ok(None) };
+        let Some(Next { reader, has_gap, doubt }) = next else { return Ok(None) };
+        self.report_doubt(doubt);
         if has_gap {
             self.report_gap(format!(
                 "{} was truncated or replaced, and its directory has no uncompressed copy of the \
@@ -162,7 +167,8 @@ impl Follower {
         if !is_valid {
             reader.seek(0).map_err(failed)?;
         }
-        Ok(Next { reader, has_gap: !is_valid })
+        let doubt = (is_valid && position > 0).then_some(Doubt::NoFingerprint);
+        Ok(Next { reader, has_gap: !is_valid, doubt })
     }
 
     /// Moves complete lines from the reader's buffer to `lines`.
@@ -231,6 +237,7 @@ impl Follower {
         let Some(next) = rotation::after(&self.path, &self.sandbox, &reader.file)? else {
             return Ok(None);
         };
+        self.report_doubt(next.doubt);
         if next.has_gap {
             self.report_gap(format!(
                 "{} was rotated again before it was read, and a rotated file was compressed. Its \
@@ -322,9 +329,40 @@ impl Follower {
         }
     }
 
+    fn report_doubt(&mut self, doubt: Option<Doubt>) {
+        let (path, position) = (&self.path, self.offset.position);
+        let advice = "To read them, stop the connector and reset its offsets";
+        let message = match doubt {
+            None => return,
+            Some(Doubt::NoFingerprint) => format!(
+                "the offset does not identify its file, so reading continued at position \
+                 {position} of {path}. If that file was rotated after the offset was stored, its \
+                 earlier lines are missing. {advice}"
+            ),
+            Some(Doubt::SameStart) => format!(
+                "{path} was replaced or copied, but starts like the file that was read up to \
+                 position {position}, so reading continued there. If it is a new file, its earlier \
+                 lines are missing. {advice}"
+            ),
+            Some(Doubt::Copy { name, lines }) => {
+                self.report.add_skipped("possible_copy", lines);
+                format!(
+                    "{name} was skipped as a copy, because it equals the start of the file before \
+                     it. If it is not a copy, its {lines} lines are missing. Rotate less often, \
+                     and keep the last two rotated files uncompressed"
+                )
+            }
+        };
+        self.report_past(DOUBT, message);
+    }
+
     fn report_gap(&mut self, message: String) {
-        self.gap_at = Some(Instant::now());
-        self.report.set_problem(GAP, message);
+        self.report_past(GAP, message);
+    }
+
+    fn report_past(&mut self, key: &'static str, message: String) {
+        self.shown_since.insert(key, Instant::now());
+        self.report.set_problem(key, message);
     }
 
     fn failed(&self, error: &io::Error) -> Error {

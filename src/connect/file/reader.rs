@@ -37,6 +37,22 @@ fn read_at(file: &File, position: u64, length: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// The number of lines in `prefix`, if `whole` starts with all of its bytes.
+pub(super) fn lines_in_prefix(prefix: &File, whole: &File) -> io::Result<Option<u64>> {
+    let (mut position, mut lines) = (0, 0);
+    loop {
+        let bytes = read_at(prefix, position, READ_BYTES)?;
+        if bytes.is_empty() {
+            return Ok(Some(lines.max(u64::from(position > 0))));
+        }
+        if bytes != read_at(whole, position, bytes.len())? {
+            return Ok(None);
+        }
+        lines += bytes.iter().map(|byte| u64::from(*byte == b'\n')).sum::<u64>();
+        position += bytes.len() as u64;
+    }
+}
+
 pub(super) struct Reader {
     pub(super) file: File,
     /// As of the last read.

@@ -2,6 +2,9 @@
 //!
 //! A rotation either renames the log and creates a new one, or copies and truncates it. The first
 //! is recognized by the inode, the second by the checksum. Only the log's directory is searched.
+//!
+//! Two files can start with the same bytes. If neither their contents nor their times show whether
+//! one is a copy of the other, the result has a [`Doubt`].
 
 use std::{
     fs::{File, Metadata},
@@ -12,7 +15,7 @@ use std::{
 use super::{
     confined::ConfinedPath,
     offset::Fingerprint,
-    reader::{Reader, is_same_file, nanos},
+    reader::{Reader, is_same_file, lines_in_prefix, nanos},
 };
 use crate::api::{Result, Sandbox};
 
@@ -85,6 +88,17 @@ pub(super) struct Next {
     pub(super) reader: Reader,
     /// Whether lines before it may be missing.
     pub(super) has_gap: bool,
+    pub(super) doubt: Option<Doubt>,
+}
+
+/// An assumption that skips lines if it is wrong.
+pub(super) enum Doubt {
+    /// An offset without a fingerprint refers to the current file.
+    NoFingerprint,
+    /// The file that an offset refers to was moved or copied, and not replaced by a similar one.
+    SameStart,
+    /// This rotated file is a copy of the finished one.
+    Copy { name: String, lines: u64 },
 }
 
 /// Lists the rotated files, and the file with the inode `wanted` under any name, oldest first.
@@ -114,15 +128,19 @@ pub(super) fn resume(
     let matches = |reader: &mut Reader| {
         Ok(reader.seek(position).map_err(failed)? && reader.checksum() == checksum)
     };
-    let found = |reader| Ok(Some(Next { reader, has_gap: false }));
+    let found = |reader| Ok(Some(Next { reader, has_gap: false, doubt: None }));
     let mut current = open(log)?;
     let has_contents = current.as_mut().map_or(Ok(false), matches)?;
     let has_inode = current.as_ref().is_some_and(|it| it.metadata.ino() == inode);
-    // At position 0 the checksum matches every file.
-    if let Some(reader) = current.take_if(|_| has_inode && has_contents && position > 0) {
-        return found(reader);
-    }
-    let siblings = list(log, sandbox, inode)?;
+    let siblings = match list(log, sandbox, inode) {
+        // The log may be readable in a directory that is not.
+        Err(_) if has_inode && has_contents && position > 0 => Vec::new(),
+        listed => listed?,
+    };
+    let mut later = siblings.iter().filter(|sibling| {
+        sibling.pattern.as_ref().is_some_and(Pattern::is_numbered)
+            && nanos(sibling.metadata.created()) > Some(modified_ns)
+    });
     for renamed in siblings.iter().filter(|it| !has_inode && it.metadata.ino() == inode) {
         let mut reader = renamed.open_listed()?;
         // A new file, such as a compressed one, may have received the inode of a deleted one.
@@ -131,9 +149,27 @@ pub(super) fn resume(
             return found(reader);
         }
     }
+    // At position 0 the checksum matches every file.
     if position > 0 {
         if let Some(reader) = current.take_if(|_| has_contents) {
-            return found(reader);
+            // A new file may have received the inode of a deleted one.
+            let is_new = !has_inode
+                || nanos(reader.metadata.created()) > Some(modified_ns)
+                    && nanos(reader.metadata.modified()) != Some(modified_ns);
+            let mut doubt = is_new.then_some(Doubt::SameStart);
+            // The log may have been rotated by copying, and have started with the same lines again.
+            for copy in later {
+                let Ok(Some(mut copy)) = copy.open() else { continue };
+                if matches(&mut copy)? {
+                    if is_new
+                        || lines_in_prefix(&copy.file, &reader.file).map_err(failed)?.is_none()
+                    {
+                        return found(copy);
+                    }
+                    doubt = Some(Doubt::SameStart);
+                }
+            }
+            return Ok(Some(Next { reader, has_gap: false, doubt }));
         }
         for copy in siblings.iter().rev().filter(|it| it.metadata.len() >= position) {
             // A file that cannot be read ends as a reported gap.
@@ -144,21 +180,21 @@ pub(super) fn resume(
             }
         }
     }
-    let later = siblings.iter().find(|sibling| {
-        sibling.pattern.as_ref().is_some_and(Pattern::is_numbered)
-            && nanos(sibling.metadata.created()) > Some(modified_ns)
-    });
-    let reader = match later {
+    let reader = match later.next() {
         Some(later) => Some(later.open_listed()?),
         None => open(log)?,
     };
-    Ok(reader.map(|reader| Next { reader, has_gap: position > 0 || !has_inode }))
+    Ok(reader.map(|reader| Next { reader, has_gap: position > 0 || !has_inode, doubt: None }))
 }
 
-/// Whether `copy` has the contents that `original` had when it was as long.
-fn is_copy(mut copy: Reader, original: &File) -> io::Result<bool> {
-    let (mut original, end) = (Reader::new(original.try_clone()?)?, copy.metadata.len());
-    Ok(copy.seek(end)? && original.seek(end)? && copy.checksum() == original.checksum())
+/// The number of lines in `sibling`, if it can be a copy of `file`, which has since been removed.
+fn lines_in_copy(sibling: &Reader, file: &File) -> io::Result<Option<u64>> {
+    // The removal was the last change of the inode, and a copy was complete before it.
+    let (removed, copy) = (file.metadata()?, &sibling.metadata);
+    if (copy.mtime(), copy.mtime_nsec()) > (removed.ctime(), removed.ctime_nsec()) {
+        return Ok(None);
+    }
+    lines_in_prefix(&sibling.file, file)
 }
 
 /// Finds the file after the finished `file`, which the log's path no longer names. `None` while
@@ -183,9 +219,17 @@ pub(super) fn after(log: &ConfinedPath, sandbox: &Sandbox, file: &File) -> Resul
     let mut readable = later.clone().filter(is_readable);
     let mut next = readable.next();
     // A move by copying, such as logrotate's `renamecopy`, makes the finished file look newer.
+    let mut doubt = None;
     if let Some(first) = next.filter(|_| own.is_none())
-        && is_copy(first.open_listed()?, file).map_err(|error| log.error("read", &error))?
+        && let Some(lines) =
+            lines_in_copy(&first.open_listed()?, file).map_err(|error| log.error("read", &error))?
     {
+        // A file that was created after the current log was never the log itself.
+        let created = |metadata: &Metadata| nanos(metadata.created());
+        let times =
+            current.as_ref().and_then(|it| created(&it.metadata).zip(created(&first.metadata)));
+        let is_certain = lines == 0 || times.is_some_and(|(log, copy)| log <= copy);
+        doubt = (!is_certain).then(|| Doubt::Copy { name: first.path.to_string(), lines });
         next = readable.next();
     }
     let has_gap = own.is_none()
@@ -194,5 +238,5 @@ pub(super) fn after(log: &ConfinedPath, sandbox: &Sandbox, file: &File) -> Resul
         Some(next) => Some(next.open_listed()?),
         None => current.filter(|current| current.metadata.len() > 0),
     };
-    Ok(reader.map(|reader| Next { reader, has_gap }))
+    Ok(reader.map(|reader| Next { reader, has_gap, doubt }))
 }

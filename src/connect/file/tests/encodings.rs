@@ -92,5 +92,6 @@ async fn a_released_offset_inside_a_utf16_terminator_resumes_at_the_next_line() 
     let mut tail = Tail::new();
     append(&tail.log, &encode("\u{feff}a\r\nb\r\n", "UTF-16LE"));
     tail.resume_at(7);
-    assert_eq!((tail.read(1).await, tail.problems()), ("b".into(), String::new()));
+    assert_eq!(tail.read(1).await, "b");
+    assert!(tail.problems().contains("continued at position 7"));
 }

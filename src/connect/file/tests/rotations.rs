@@ -41,6 +41,15 @@ impl Tail {
         fs::write(&self.log, "").unwrap();
     }
 
+    /// Rotates as logrotate's `renamecopy` does.
+    fn rotate_by_moving(&self) {
+        self.rotate(false);
+        let temporary = self.files.path("allowed/app.log.tmp");
+        fs::rename(self.rotated(1), &temporary).unwrap();
+        fs::copy(&temporary, self.rotated(1)).unwrap();
+        fs::remove_file(temporary).unwrap();
+    }
+
     /// A source that has read `one`.
     async fn started() -> Self {
         let mut tail = Self::new();
@@ -110,17 +119,61 @@ async fn a_file_that_is_moved_by_copying_is_read_once() {
         }
         for text in ["two\n", "between\n"] {
             append(&tail.log, text.as_bytes());
-            // As logrotate's `renamecopy` does.
-            tail.rotate(false);
-            let temporary = tail.files.path("allowed/app.log.tmp");
-            fs::rename(tail.rotated(1), &temporary).unwrap();
-            fs::copy(&temporary, tail.rotated(1)).unwrap();
-            fs::remove_file(temporary).unwrap();
+            tail.rotate_by_moving();
         }
         append(&tail.log, b"new\n");
         assert_eq!(tail.read(30).await, "two|between|new", "{stops}");
-        assert_eq!(tail.problems(), "");
+        // After a second rotation, the first copy could be a log that repeats the lines.
+        assert_eq!(tail.problems().is_empty(), stops);
+
+        tail.task = None;
+        tail.read(1).await;
+        tail.rotate_by_moving();
+        append(&tail.log, b"last\n");
+        assert_eq!((tail.read(30).await, tail.problems()), ("last".into(), String::new()));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_equals_the_start_of_a_deleted_one_is_read_or_reported() {
+    for is_written_after_the_deletion in [true, false] {
+        let mut tail = Tail::started().await;
+        append(&tail.log, b"two\n");
+        tail.rotate(false);
+        let delete = || fs::remove_file(tail.rotated(1)).unwrap();
+        if is_written_after_the_deletion {
+            delete();
+        }
+        tail.tick();
+        append(&tail.log, b"one\n");
+        if !is_written_after_the_deletion {
+            tail.tick();
+            delete();
+        }
+        tail.rotate(false);
+        append(&tail.log, b"new\n");
+        let (lines, problems) = (tail.read(30).await, tail.problems());
+        if is_written_after_the_deletion {
+            assert_eq!((&*lines, &*problems), ("two|one|new", ""));
+        } else {
+            assert!(problems.contains("app.log.1' was skipped as a copy"), "{problems}");
+            assert_eq!((&*lines, tail.report().skipped()["possible_copy"]), ("two|new", 1));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_differs_only_in_its_middle_is_not_a_copy() {
+    let text = |middle| format!("{0}\n{middle}\n{0}\n", "x".repeat(2000));
+    let mut tail = Tail::new();
+    append(&tail.log, text("a").as_bytes());
+    tail.read(1).await;
+    tail.rotate(false);
+    append(&tail.log, text("b").as_bytes());
+    tail.rotate(false);
+    fs::remove_file(tail.rotated(2)).unwrap();
+    append(&tail.log, b"new\n");
+    assert_eq!(tail.read(30).await.replace('x', ""), "|b||new");
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,12 +193,30 @@ async fn a_file_that_is_gone_is_a_problem_and_the_new_one_is_read_whole() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_file_with_the_same_header_is_not_taken_for_the_old_one() {
-    let mut tail = Tail::started().await;
-    tail.task = None;
-    append(&tail.log, b"old\n");
-    tail.rotate(false);
-    append(&tail.log, b"one\nnew\n");
-    assert_eq!(tail.read(10).await, "old|one|new");
+    let rotations: [fn(&Tail); 3] =
+        [|it| it.rotate(false), |it| it.rotate(true), Tail::rotate_by_moving];
+    for rotate in rotations {
+        let mut tail = Tail::started().await;
+        tail.task = None;
+        append(&tail.log, b"old\n");
+        rotate(&tail);
+        append(&tail.log, b"one\nnew\n");
+        assert_eq!((tail.read(10).await, tail.problems()), ("old|one|new".into(), String::new()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_with_the_same_start_and_another_history_is_a_problem() {
+    let changes: [fn(&Tail); 2] = [|it| it.rotate(true), |it| fs::remove_file(&it.log).unwrap()];
+    for change in changes {
+        let mut tail = Tail::started().await;
+        tail.task = None;
+        tail.tick();
+        change(&tail);
+        append(&tail.log, b"one\nnew\n");
+        assert_eq!(tail.read(1).await, "new");
+        assert!(tail.problems().contains("starts like the file that was read up to position 4"));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -154,7 +225,8 @@ async fn a_file_that_was_moved_to_another_disk_resumes() {
     tail.task = None;
     fs::write(tail.files.path("other/copy"), "one\ntwo\n").unwrap();
     fs::rename(tail.files.path("other/copy"), &tail.log).unwrap();
-    assert_eq!((tail.read(1).await, tail.problems()), ("two".into(), String::new()));
+    assert_eq!(tail.read(1).await, "two");
+    assert!(tail.problems().contains("was replaced or copied"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -189,8 +261,11 @@ async fn a_released_offset_resumes_if_a_line_starts_there() {
     for (position, expected) in [(0, all), (6, "second|third"), (19, ""), (10, all), (99, all)] {
         tail.resume_at(position);
         assert_eq!(tail.read(1).await, expected);
-        assert_eq!(tail.problems().is_empty(), ![10, 99].contains(&position));
-        assert!(tail.offsets.values().all(|offset| offset.contains_key("ottla.fingerprint")));
+        let problems = tail.problems();
+        assert_eq!(problems.contains("was truncated or replaced"), [10, 99].contains(&position));
+        assert_eq!(problems.contains("does not identify its file"), [6, 19].contains(&position));
+        tail.task = None;
+        assert_eq!((tail.read(1).await, tail.problems()), Default::default());
     }
 }
 
