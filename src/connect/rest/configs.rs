@@ -84,12 +84,15 @@ impl Posted {
     ) -> Result<(Submission, Checked), ApiError> {
         let app = &call.app;
         let name = self.values.get("name").map_or("", String::as_str);
-        let previous = match previous {
-            Some(stored) => is_authentic(call, name, stored).await?.then_some(stored),
-            None => None,
+        let is_unsigned = match previous {
+            Some(stored) => !is_authentic(call, name, stored).await?,
+            None => false,
         };
         let shared = shared_resource(call, &self.values).await?;
-        let submission = app.security.submit(self.values, previous);
+        let submission = match is_unsigned {
+            true => app.security.submit_over_unsigned(self.values),
+            false => app.security.submit(self.values, previous),
+        };
         let mut checked =
             validate(&app.catalog, &app.environment, app.exactly_once, &submission).await;
         if checked.kind.is_none() {
@@ -244,8 +247,8 @@ pub(super) async fn patch(call: Call) -> Reply {
             if !is_authentic(call, name, &previous.config).await? {
                 return Err(ApiError::bad_request(
                     "the stored config is not signed with this worker's ottla.connect.secret.key, \
-                     so it may have been changed in the config topic; check it, and submit the \
-                     whole config with PUT",
+                     so it is older than the key or was changed in the config topic; check it, and \
+                     submit the whole config with its secrets, with PUT or 'ottla connect apply'",
                 ));
             }
             let mut values = previous.config.properties.clone();

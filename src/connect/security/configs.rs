@@ -21,6 +21,9 @@ use crate::{
 
 /// The entry of [`StoredConfig::sealed`] that holds the signature. No config key is empty.
 const SIGNATURE: &str = "";
+const NO_SECRET: &str = "the worker has no stored secret for this value";
+const UNSIGNED: &str = "the stored config is not signed with this worker's ottla.connect.secret.key, \
+                        so it must be replaced whole, with PUT or 'ottla connect apply'";
 const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "header.converter"];
 
 /// A config that a caller has submitted.
@@ -39,14 +42,26 @@ pub(crate) struct Submission {
 
 impl Security {
     /// Examines a config. A mask in it stands for the secret in `previous`, the stored config.
-    pub(crate) fn submit(
+    pub(crate) fn submit(&self, config: RawConfig, previous: Option<&StoredConfig>) -> Submission {
+        self.examine(config, previous, NO_SECRET)
+    }
+
+    /// Examines a config that replaces one that is not [authentic](Self::is_authentic). The caller
+    /// cannot check a masked value, so none is restored.
+    pub(crate) fn submit_over_unsigned(&self, config: RawConfig) -> Submission {
+        self.examine(config, None, UNSIGNED)
+    }
+
+    /// `missing` is the reason for a mask that has no secret in `previous`.
+    fn examine(
         &self,
         mut config: RawConfig,
         previous: Option<&StoredConfig>,
+        missing: &str,
     ) -> Submission {
         let keys = self.keys(&config);
         let masker = Masker::new(&self.providers, &keys);
-        let mut errors = self.restore(&masker, &mut config, previous);
+        let mut errors = self.restore(&masker, &mut config, previous, missing);
         let (mut masked, mut secrets) = (config.clone(), RawConfig::new());
         for (key, value) in &mut masked {
             if let Some(mask) = masker.mask(key, value) {
@@ -75,6 +90,7 @@ impl Security {
         masker: &Masker<'_>,
         config: &mut RawConfig,
         previous: Option<&StoredConfig>,
+        missing: &str,
     ) -> Vec<Problem> {
         let is_masked = |(key, value): &(&String, &String)| masker.is_masked(key, value);
         let masks: Vec<_> = config.iter().filter(is_masked).map(|(key, _)| key.clone()).collect();
@@ -96,7 +112,7 @@ impl Security {
             };
             match old.get(&key).filter(|_| previous.is_some_and(is_same)) {
                 Some(secret) => restored.push((key, secret.clone())),
-                None => reject(&key, "the worker has no stored secret for this value"),
+                None => reject(&key, missing),
             }
         }
         let mut complete = config.clone();
@@ -229,7 +245,8 @@ impl Security {
         if signed.is_none() && (is_encrypted(stored) || is_secured && stored.owner.is_some()) {
             return Err(Error::fatal(
                 "the connector's config is not signed with this worker's ottla.connect.secret.key; \
-                 give every worker the same key, or submit the config again",
+                 give every worker the same key, or submit the whole config again, with PUT or \
+                 'ottla connect apply'",
             ));
         }
         let owner = signed.flatten().filter(|_| is_secured);
@@ -317,6 +334,7 @@ fn redactor(masker: &Masker<'_>, config: &RawConfig, resolved: Vec<String>) -> R
 fn no_owner() -> Error {
     Error::fatal(
         "the connector has no owner, because it was created before the cluster was secured; \
-         submit its config again as the user that it should run as",
+         submit its whole config again as the user that it should run as, with PUT or \
+         'ottla connect apply'",
     )
 }

@@ -199,6 +199,18 @@ async fn only_an_authentic_config_is_the_base_of_a_new_one() {
 }
 
 #[test]
+fn a_mask_over_an_unsigned_config_is_rejected_with_the_next_step() {
+    let masked = stored(&security(&[]), None).properties;
+    let security = security(&[KEY]);
+    let errors = security.submit_over_unsigned(masked).errors;
+    assert_eq!(errors.len(), 2);
+    assert!(
+        errors.iter().all(|it| it.message.contains("not signed") && it.message.contains("PUT"))
+    );
+    assert_eq!(security.submit_over_unsigned(original()).errors, []);
+}
+
+#[test]
 fn a_task_signature_covers_the_connector_its_config_and_every_task() {
     let keyless = security(&[]);
     let security = security(&[KEY]);
