@@ -1,7 +1,7 @@
 //! The life cycle of a task: runs, restarts with a backoff, pauses, failure and status.
 //!
 //! A *run* lasts from a plugin's start to its stop or its error. Runs share nothing but the
-//! committed offsets, so a restart is the only form of recovery.
+//! committed offsets and a sink's topic IDs, so a restart is the only form of recovery.
 
 use std::{any::Any, collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -176,12 +176,15 @@ pub(super) struct Reporter {
     pub(super) id: TaskId,
     pub(super) counters: Arc<Counters>,
     pub(super) host: Arc<dyn TaskHost>,
+    /// It is here because it must outlast a run.
+    pub(super) incarnations: Mutex<sink::Incarnations>,
     reported: Mutex<Reported>,
 }
 
 impl Reporter {
     pub(super) fn new(id: TaskId, host: Arc<dyn TaskHost>) -> Self {
-        Self { counters: Arc::new(Counters::new(&id)), id, host, reported: Mutex::default() }
+        let (incarnations, reported) = Default::default();
+        Self { counters: Arc::new(Counters::new(&id)), id, host, incarnations, reported }
     }
 
     fn status(&self, state: RunState, error: Option<String>) {

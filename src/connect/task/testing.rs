@@ -50,6 +50,8 @@ pub(super) struct State {
     pub(super) seek: Option<i64>,
     /// The sink task whose `open` does not return yet.
     pub(super) stalled: Option<u32>,
+    /// Whether the sink's `put` of records does not return yet.
+    pub(super) is_put_stalled: bool,
     pub(super) owned: BTreeMap<u32, BTreeSet<Partition>>,
     pub(super) statuses: Vec<(RunState, Option<String>)>,
     pub(super) topics: BTreeSet<String>,
@@ -345,7 +347,7 @@ impl SinkTask for ListWriter {
         records: Vec<SinkRecord>,
         tolerates_errors: bool,
     ) -> BoxFuture<'_, Result<Vec<Rejected>>> {
-        let mut rejected = Vec::new();
+        let (mut rejected, has_records) = (Vec::new(), !records.is_empty());
         for SinkRecord { origin, record } in records {
             match record.value.value.as_str().unwrap() {
                 _ if !tolerates_errors && !rejected.is_empty() => break,
@@ -355,7 +357,12 @@ impl SinkTask for ListWriter {
                 value => self.probe.state.lock().stored.push(value.to_owned()),
             }
         }
-        Box::pin(async { Ok(rejected) })
+        Box::pin(async move {
+            while has_records && self.probe.state.lock().is_put_stalled {
+                sleep(Duration::from_millis(5)).await;
+            }
+            Ok(rejected)
+        })
     }
 
     fn pre_commit<'a>(

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::topic_log::TopicLog;
 
+mod recreated;
 mod reports;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -6,6 +6,7 @@
 //! receives records only if the task still owned their partition after `open` had returned.
 
 mod dead_letters;
+mod incarnations;
 mod inputs;
 mod member;
 mod progress;
@@ -14,11 +15,12 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_client::{
     Client, ClientError, Committed, ConsumedRecord, ConsumerEvent, Fetched, Header, OffsetSpec,
-    Partition, WireError,
+    Partition, WireError, retrying,
 };
 use ottla_core::base::TopicId;
 use tokio::time::Instant;
 
+pub(super) use self::incarnations::Incarnations;
 use self::{
     dead_letters::DeadLetters,
     inputs::{Inputs, TopicIds},
@@ -152,6 +154,14 @@ impl Runner {
         }
         self.release(&self.progress.partitions()).await?;
         self.consumer.leave().await;
+        let recreated = self.run.reporter.incarnations.lock().observe(&topics);
+        if let Some(topic) = recreated.first() {
+            self.show_gap(format!(
+                "topic '{topic}' was deleted and created again, and the sink reads the new one from \
+                 its start. Any records of the old one that the sink had not stored are missing. \
+                 Let the sink's lag reach zero before you delete a topic"
+            ));
+        }
         if !topics.is_empty() {
             let names: Vec<&str> = topics.keys().map(|name| &**name).collect();
             self.consumer.subscribe(&names, self.settings.group.clone());
@@ -185,7 +195,11 @@ impl Runner {
         }
         for (partition, committed) in partitions {
             let assigned = self.consumer.positions().get(&partition).copied().unwrap_or(0);
-            let start = seeks.get(&partition).copied().filter(|it| *it >= 0).unwrap_or(assigned);
+            // All records of such a topic are new to the sink, even with the policy `latest`.
+            let is_new = committed.is_none()
+                && self.run.reporter.incarnations.lock().is_recreated(&partition.topic);
+            let default = if is_new { 0 } else { assigned };
+            let start = seeks.get(&partition).copied().filter(|it| *it >= 0).unwrap_or(default);
             self.consumer.seek(&partition, start);
             // The end of the log must be committed even without records, or the next owner would
             // skip the records in between.
@@ -272,9 +286,13 @@ impl Runner {
                  consumer.override.auto.offset.reset=none to fail instead"
             );
             self.pipeline.report.add_skipped("offset_out_of_range", gap);
-            self.pipeline.report.set_problem(GAP, problem);
-            self.gap_at = Some(Instant::now());
+            self.show_gap(problem);
         }
+    }
+
+    fn show_gap(&mut self, problem: String) {
+        self.pipeline.report.set_problem(GAP, problem);
+        self.gap_at = Some(Instant::now());
     }
 
     async fn stage_record(
@@ -371,6 +389,14 @@ impl Runner {
         let durable = self.task.pre_commit(&self.progress.consumed()).await?;
         self.commit_at = Instant::now() + self.run.flush_interval();
         let mut offsets = self.progress.committable(durable);
+        // A commit names its topics, and one may have been created again during a slow write.
+        let mut names: Vec<&str> = offsets.keys().map(|partition| &*partition.topic).collect();
+        names.dedup();
+        if !names.is_empty() {
+            let client = &self.client;
+            retrying!(client, client.deadline(), client.refresh(&names, false))
+                .map_err(|error| client_error(&error).context("cannot commit offsets"))?;
+        }
         // A commit for a deleted topic would be retried until its deadline.
         let view = self.client.view();
         offsets.retain(|partition, _| view.topic(&partition.topic).is_some());

@@ -1,0 +1,45 @@
+//! A sink reads a topic that was deleted and created again from its start.
+
+use super::*;
+
+impl Fixture {
+    async fn recreate(&self, values: &str) {
+        let deleted = self.client.delete_topics(std::slice::from_ref(&self.name)).await.unwrap();
+        assert!(deleted.into_iter().all(|(_, outcome)| outcome.is_ok()));
+        self.produce("", 1, values).await;
+    }
+
+    /// Waits for the last value and the problem, and returns all values.
+    async fn stored_after_recreation(&self, last: &str) -> String {
+        self.until(|state| state.stored.last().is_some_and(|it| it == last)).await;
+        let stored = self.stored();
+        let is_shown = |trace: &str| trace.contains("Problem: topic '") && trace.contains("again");
+        self.until(|state| state.statuses.iter().any(|it| it.1.as_deref().is_some_and(is_shown)))
+            .await;
+        stored
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn a_slow_sink_does_not_commit_its_position_to_the_new_topic() {
+    let it = Fixture::sink("", "a b").await;
+    it.probe.state.lock().is_put_stalled = true;
+    let _task = it.start(0);
+    it.until(|state| state.stored.len() == 2).await;
+    it.recreate("x y z").await;
+    // The commit is then due before the next fetch.
+    sleep(it.runtime.0.settings.offset_flush_interval).await;
+    it.probe.state.lock().is_put_stalled = false;
+    assert_eq!(it.stored_after_recreation("z").await, "a b x y z");
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn the_policy_latest_does_not_apply_to_the_new_topic() {
+    let it = Fixture::sink("consumer.override.auto.offset.reset=latest", "a b").await;
+    let _task = it.start(0);
+    it.until(|state| state.owned.contains_key(&0)).await;
+    it.recreate("x y z").await;
+    assert_eq!(it.stored_after_recreation("z").await, "x y z");
+}
