@@ -14,5 +14,6 @@ pub mod store;
 #[cfg(test)]
 mod testing;
 pub mod validation;
+mod warnings;
 
 pub use ottla_schema::{client, format, wire};

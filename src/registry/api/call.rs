@@ -17,6 +17,7 @@ use super::response::{MEDIA_TYPES, essence};
 use crate::{
     catalog::{ApiError, Catalog, code},
     state::{DEFAULT_CONTEXT, LATEST, State, context_of, name_of, qualify},
+    warnings::Warnings,
 };
 
 /// With this header, a client declares that it ignores unknown members of a response.
@@ -33,6 +34,7 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     /// Whether the response may have the members that Confluent added in its version 8.
     pub(super) is_extended: bool,
+    pub(super) warnings: Warnings,
     path: BTreeMap<String, String>,
     query: Vec<(String, String)>,
     body: Bytes,
@@ -84,7 +86,11 @@ fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
 }
 
 impl Call {
-    pub(super) async fn read(catalog: Catalog, request: Request) -> Result<Self, ApiError> {
+    pub(super) async fn read(
+        catalog: Catalog,
+        request: Request,
+        warnings: Warnings,
+    ) -> Result<Self, ApiError> {
         let (mut head, body) = request.into_parts();
         let caller = head.extensions.remove::<Caller>();
         let caller = caller.ok_or_else(|| ApiError::new(code::UNAUTHENTICATED, "Unauthorized"))?;
@@ -105,7 +111,19 @@ impl Call {
         if !body.is_empty() {
             content_type?;
         }
-        Ok(Self { catalog, caller, is_extended, path, query, body, note })
+        let call = Self { catalog, caller, is_extended, warnings, path, query, body, note };
+        let format = call.parameter("format").unwrap_or_default();
+        for (name, is_set) in [
+            ("referenceFormat", call.parameter("referenceFormat").is_some()),
+            ("aliases", call.flag("aliases")),
+            ("format=ignore_extensions", format.eq_ignore_ascii_case("ignore_extensions")),
+        ] {
+            if is_set {
+                call.warnings
+                    .add(&format!("The parameter {name} is not supported, and is ignored"));
+            }
+        }
+        Ok(call)
     }
 
     pub(super) fn segment(&self, name: &str) -> Option<&str> {

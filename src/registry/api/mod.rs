@@ -5,6 +5,7 @@
 //!
 //! Reference: Confluent's "Schema Registry API Reference".
 
+mod body;
 mod call;
 mod response;
 mod schemas;
@@ -28,7 +29,10 @@ use serde_json::json;
 use call::Call;
 use response::{Reply, json, negotiate, relabel};
 
-use crate::catalog::{ApiError, Catalog, code};
+use crate::{
+    catalog::{ApiError, Catalog, code},
+    warnings::Warnings,
+};
 
 /// The largest request body. It holds a schema of the largest size with its JSON escapes.
 pub const BODY_BYTES: usize = 8 << 20;
@@ -122,8 +126,11 @@ async fn respond(handler: Handler, catalog: Catalog, request: Request) -> Respon
         Ok(media_type) => media_type,
         Err(error) => return error.into_response(),
     };
-    let reply = async { handler(Call::read(catalog, request).await?).await };
-    relabel(reply.await.into_response(), media_type)
+    let warnings = Warnings::default();
+    let reply = async { handler(Call::read(catalog, request, warnings.clone()).await?).await };
+    let mut response = reply.await.into_response();
+    warnings.attach(&mut response);
+    relabel(response, media_type)
 }
 
 async fn root(_: Call) -> Reply {

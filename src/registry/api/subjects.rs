@@ -7,6 +7,7 @@ use ottla_schema::protobuf::is_descriptor;
 use serde_json::json;
 
 use super::{
+    body::{self, Identity},
     call::Call,
     response::{Reply, SchemaBody, array, formatted, in_format, json, raw, version_reply},
 };
@@ -87,7 +88,7 @@ pub(super) async fn register(call: Call) -> Reply {
     call.audit(format!("register a schema under subject {subject:?}"));
     // Before the body is parsed, so that a caller without rights costs little.
     call.catalog.authorize(&call.caller, Operation::Write, &subject)?;
-    let (tagged, normalize): (TaggedRequest, _) = (call.json().await?, call.flag("normalize"));
+    let ((tagged, identity), normalize) = (body::read(&call).await?, call.flag("normalize"));
     let request = if tagged.edits_tags() {
         let (state, subject) = call.open(Operation::Write).await?;
         prepare(&call, &state, &subject, tagged).await?
@@ -96,6 +97,7 @@ pub(super) async fn register(call: Call) -> Reply {
     };
     let sent_descriptor = call.is_extended && request.schema.as_deref().is_some_and(is_descriptor);
     let version = call.catalog.register(&call.caller, &subject, request, normalize).await?;
+    identity.compare(&call, Some(&version));
     let (subject, number, id) = (&version.subject, version.version, version.id);
     call.audit(format!("register schema {id} as version {number} of subject {subject:?}"));
     if !call.is_extended {
@@ -137,22 +139,24 @@ async fn schema_request(
     call: &Call,
     state: &Arc<State>,
     subject: &str,
-) -> Result<SchemaRequest, ApiError> {
-    let request = prepare(call, state, subject, call.json().await?).await?;
-    Ok(SchemaRequest { id: None, version: None, ..request })
+) -> Result<(SchemaRequest, Identity), ApiError> {
+    let (tagged, identity) = body::read(call).await?;
+    let request = prepare(call, state, subject, tagged).await?;
+    Ok((SchemaRequest { id: None, version: None, ..request }, identity))
 }
 
 pub(super) async fn look_up(call: Call) -> Reply {
     let (state, subject) = call.open(Operation::Read).await?;
     let (deleted, normalize) = (call.flag("deleted"), call.flag("normalize"));
     state.check_exists(&subject, deleted)?;
-    let request = schema_request(&call, &state, &subject).await?;
+    let (request, identity) = schema_request(&call, &state, &subject).await?;
     let (catalog, searched) = (call.catalog.clone(), Arc::clone(&state));
     let search = move || {
         let candidate = catalog.candidate(&searched, &subject, &request, normalize)?;
         searched.look_up(&candidate, deleted).cloned().ok_or_else(|| not_under(&subject))
     };
     let version = call.catalog.run(search).await??;
+    identity.compare(&call, Some(&version));
     version_reply(&call, &state, &version).await
 }
 
@@ -172,7 +176,8 @@ pub(super) async fn check(call: Call) -> Reply {
 
 async fn incompatibilities(call: Call) -> Result<Vec<String>, ApiError> {
     let (state, subject) = call.open(Operation::Write).await?;
-    let request = schema_request(&call, &state, &subject).await?;
+    let (request, identity) = schema_request(&call, &state, &subject).await?;
+    identity.compare(&call, None);
     call.offload(move |call| {
         let only = match call.segment("version").map(|_| call.version()).transpose()? {
             None => None,

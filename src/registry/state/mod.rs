@@ -49,7 +49,7 @@ pub(crate) use record::to_json;
 pub(crate) use schema::{Digest, LATEST};
 pub use schema::{Reference, StoredSchema, Version};
 pub use settings::{Config, Mode};
-pub(crate) use settings::{ModeBody, Patch, Settings};
+pub(crate) use settings::{ModeBody, Patch, Settings, dropped_members};
 pub(crate) use tags::TaggedRequest;
 
 use crate::error::ApiError;

@@ -156,8 +156,8 @@ pub(super) fn members(settings: &impl Serialize) -> Patch {
     }
 }
 
-/// The path of a member of `given` that `stored` lacks. Clients send empty ones for absent ones.
-fn dropped_member(given: &Value, stored: &Value) -> Option<String> {
+/// The paths of the members of `given` that are not empty, and that `stored` lacks.
+pub(crate) fn dropped_members(given: &Value, stored: &Value) -> Vec<String> {
     let is_empty = |value: &Value| match value {
         Value::Array(items) => items.is_empty(),
         Value::Object(members) => members.values().all(Value::is_null),
@@ -165,15 +165,20 @@ fn dropped_member(given: &Value, stored: &Value) -> Option<String> {
     };
     match (given, stored) {
         (Value::Object(given), Value::Object(stored)) => {
-            given.iter().find_map(|(name, value)| match stored.get(name) {
-                Some(kept) => dropped_member(value, kept).map(|path| format!("{name}.{path}")),
-                None => (!is_empty(value)).then(|| name.clone()),
-            })
+            let dropped = |(name, value): (&String, &Value)| match stored.get(name) {
+                Some(kept) => {
+                    dropped_members(value, kept).iter().map(|it| format!("{name}.{it}")).collect()
+                }
+                None => Vec::from_iter((!is_empty(value)).then(|| name.clone())),
+            };
+            given.iter().flat_map(dropped).collect()
         }
-        (Value::Array(given), Value::Array(stored)) => {
-            given.iter().zip(stored).find_map(|(given, stored)| dropped_member(given, stored))
-        }
-        _ => None,
+        (Value::Array(given), Value::Array(stored)) => given
+            .iter()
+            .zip(stored)
+            .flat_map(|(given, kept)| dropped_members(given, kept))
+            .collect(),
+        _ => Vec::new(),
     }
 }
 
@@ -226,7 +231,9 @@ impl Settings {
             return Err(unprocessable(format!("Ottla has no setting {name:?}; remove it")));
         }
         for (name, value) in &known {
-            if let Some(path) = patch.get(name).and_then(|given| dropped_member(given, value)) {
+            if let Some(path) =
+                patch.get(name).and_then(|given| dropped_members(given, value).pop())
+            {
                 return Err(unprocessable(format!("{name} has no member {path:?}; remove it")));
             }
         }

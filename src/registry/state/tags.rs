@@ -2,6 +2,7 @@
 
 use ottla_schema::{Tags, quoted, retag};
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::{SchemaRequest, State, record::or_default};
 use crate::error::ApiError;
@@ -22,6 +23,16 @@ pub(crate) struct TaggedRequest {
 }
 
 impl TaggedRequest {
+    /// The members that were read, at every level.
+    pub(crate) fn known_members(&self) -> Value {
+        let tags = json!({"schemaEntity": {"entityType": null, "entityPath": null}, "tags": null});
+        let mut known = json!(self.request);
+        known["schemaTagsToAdd"] = vec![tags.clone(); self.schema_tags_to_add.len()].into();
+        known["schemaTagsToRemove"] = vec![tags; self.schema_tags_to_remove.len()].into();
+        known["propagateSchemaTags"] = Value::Null;
+        known
+    }
+
     pub(crate) fn edits_tags(&self) -> bool {
         !self.schema_tags_to_add.is_empty()
             || !self.schema_tags_to_remove.is_empty()

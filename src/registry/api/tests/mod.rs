@@ -1,6 +1,7 @@
 //! The API over HTTP on loopback, with an in-memory store.
 
 mod contracts;
+mod members;
 mod migration;
 mod rights;
 mod settings;
