@@ -112,7 +112,9 @@ impl Schemas for LocalRegistry {
         subject: &'a str,
         json: &'a str,
     ) -> BoxFuture<'a, Result<Bytes, ApiError>> {
-        self.encode_as(caller, subject, json, JsonStyle::Standard)
+        self.with(
+            move |catalog| async move { catalog.encode(caller, &qualified(subject), json).await },
+        )
     }
 
     fn encode_as<'a>(
@@ -121,7 +123,7 @@ impl Schemas for LocalRegistry {
         subject: &'a str,
         json: &'a str,
         style: JsonStyle,
-    ) -> BoxFuture<'a, Result<Bytes, ApiError>> {
+    ) -> BoxFuture<'a, Result<(Bytes, Option<String>), ApiError>> {
         self.with(move |catalog| async move {
             catalog.encode_as(caller, &qualified(subject), json, style).await
         })

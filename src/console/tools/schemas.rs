@@ -145,7 +145,8 @@ pub trait Schemas: Debug + Send + Sync {
         header.map_or_else(|| self.decode(caller, data), |_| unsupported("schema IDs in headers"))
     }
 
-    /// Like [`Self::encode`], for JSON in either style.
+    /// Like [`Self::encode`], for JSON in either style. It also returns a warning if the JSON
+    /// probably does not mean what was typed.
     #[doc(hidden)]
     fn encode_as<'a>(
         &'a self,
@@ -153,9 +154,11 @@ pub trait Schemas: Debug + Send + Sync {
         subject: &'a str,
         json: &'a str,
         style: JsonStyle,
-    ) -> BoxFuture<'a, Result<Bytes, ApiError>> {
+    ) -> BoxFuture<'a, Result<(Bytes, Option<String>), ApiError>> {
         match style {
-            JsonStyle::Standard => self.encode(caller, subject, json),
+            JsonStyle::Standard => {
+                Box::pin(async move { Ok((self.encode(caller, subject, json).await?, None)) })
+            }
             JsonStyle::Plain => unsupported("plain JSON"),
         }
     }

@@ -118,10 +118,11 @@ impl Catalog {
         subject: &str,
         json: &str,
     ) -> Result<Bytes, ApiError> {
-        self.encode_as(caller, subject, json, JsonStyle::Standard).await
+        self.encode_as(caller, subject, json, JsonStyle::Standard).await.map(|(bytes, _)| bytes)
     }
 
-    /// Like [`Self::encode`], for JSON in either style.
+    /// Like [`Self::encode`], for JSON in either style. It also returns a warning if the JSON
+    /// probably does not mean what was typed.
     #[doc(hidden)]
     pub async fn encode_as(
         &self,
@@ -129,7 +130,7 @@ impl Catalog {
         subject: &str,
         json: &str,
         style: JsonStyle,
-    ) -> Result<Bytes, ApiError> {
+    ) -> Result<(Bytes, Option<String>), ApiError> {
         let (state, subject) = self.open_subject(caller, Operation::Read, subject).await?;
         if json.len() > STRUCTURED_BYTES {
             return Err(unprocessable(format!(
@@ -140,7 +141,8 @@ impl Catalog {
         let version = state.select(&subject, LATEST, false)?;
         let (schema, id, json) = (self.parsed(&state, version).await?, version.id, json.to_owned());
         self.run(move || {
-            let payload = schema.encode_json(json.as_bytes(), style, None).map_err(|error| {
+            let encoded = schema.encode_typed_json(json.as_bytes(), style, None);
+            let (payload, warning) = encoded.map_err(|error| {
                 unprocessable(match error {
                     JsonError::Syntax(_) => format!("The text is not JSON: {error}"),
                     JsonError::Mismatch(_) => {
@@ -148,7 +150,7 @@ impl Catalog {
                     }
                 })
             })?;
-            Ok(wire::join(id, &payload).into())
+            Ok((wire::join(id, &payload).into(), warning))
         })
         .await?
     }

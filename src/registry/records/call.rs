@@ -25,6 +25,7 @@ use super::{
 use crate::{
     catalog::{ApiError, Catalog, code},
     service::Share,
+    warnings::Warnings,
 };
 
 pub(super) const JSON: &str = "application/json";
@@ -41,6 +42,7 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     /// The request's part of the node's memory for bodies.
     pub(super) share: Arc<Share>,
+    pub(super) warnings: Warnings,
     headers: HeaderMap,
     uri: Uri,
     path: BTreeMap<String, String>,
@@ -70,7 +72,11 @@ pub(super) async fn fresh_topic(client: &Client, name: &str) -> Result<Arc<Topic
 }
 
 impl Call {
-    pub(super) async fn new(gateway: Arc<Gateway>, request: Request) -> Result<Self, ApiError> {
+    pub(super) async fn new(
+        gateway: Arc<Gateway>,
+        request: Request,
+        warnings: Warnings,
+    ) -> Result<Self, ApiError> {
         let (mut head, body) = request.into_parts();
         let caller = head.extensions.remove::<Caller>();
         let caller = caller.ok_or_else(|| ApiError::new(code::UNAUTHENTICATED, "Unauthorized"))?;
@@ -85,7 +91,7 @@ impl Call {
         let share = share.ok_or_else(|| ApiError::new(500, "The request has no memory share"))?;
         let (headers, uri) = (head.headers.clone(), head.uri.clone());
         let unread = Mutex::new(Some(Request::from_parts(head, body)));
-        Ok(Self { gateway, caller, share, headers, uri, path, unread })
+        Ok(Self { gateway, caller, share, warnings, headers, uri, path, unread })
     }
 
     pub(super) fn catalog(&self) -> &Catalog {

@@ -156,23 +156,29 @@ pub(super) enum Encoding {
 }
 
 impl Encoding {
-    /// The error completes the sentence "The value …".
-    pub(super) fn encode(&self, data: &RawValue) -> Result<Bytes, String> {
+    /// Also returns a warning if the JSON probably does not mean what was typed. The error completes
+    /// the sentence "The value …".
+    pub(super) fn encode(&self, data: &RawValue) -> Result<(Bytes, Option<String>), String> {
         let json = data.get();
         let string = || serde_json::from_str::<String>(json).map_err(|_| "must be a JSON string");
         match self {
-            Self::Binary => decode_base64(&string()?),
-            Self::Text => Ok(string()?.into()),
-            Self::Json => Ok(compact_json(json).into()),
+            Self::Binary => Ok((decode_base64(&string()?)?, None)),
+            Self::Text => Ok((string()?.into(), None)),
+            Self::Json => Ok((compact_json(json).into(), None)),
             Self::Schema { .. } if json.len() > STRUCTURED_BYTES => Err(format!(
                 "has more than {STRUCTURED_BYTES} bytes of JSON; encode it in the client and send \
                  it as binary"
             )),
             Self::Schema { registered: Registered { version, schema, style }, message } => {
-                match schema.encode_json(json.as_bytes(), *style, message.as_deref()) {
-                    Ok(payload) => Ok(wire::join(version.id, &payload).into()),
+                match schema.encode_typed_json(json.as_bytes(), *style, message.as_deref()) {
+                    Ok((payload, warning)) => Ok((
+                        wire::join(version.id, &payload).into(),
+                        warning.as_deref().map(for_http),
+                    )),
                     Err(JsonError::Syntax(error)) => Err(format!("is not usable JSON: {error}")),
-                    Err(error) => Err(format!("does not match schema {}: {error}", version.id)),
+                    Err(error) => {
+                        Err(for_http(&format!("does not match schema {}: {error}", version.id)))
+                    }
                 }
             }
         }
@@ -184,6 +190,11 @@ impl Encoding {
             _ => None,
         }
     }
+}
+
+/// A message of the codecs, which name no parameter.
+fn for_http(message: &str) -> String {
+    message.replace("use plain JSON", "add ?plain_json=true")
 }
 
 pub(super) fn decode_base64(text: &str) -> Result<Bytes, String> {

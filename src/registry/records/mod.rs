@@ -39,7 +39,7 @@ use futures::future::BoxFuture;
 use ottla_core::http::{Access, Guard, Routes};
 use tokio::sync::watch;
 
-use crate::catalog::Catalog;
+use crate::{catalog::Catalog, warnings::Warnings};
 use call::{Call, Reply};
 use consumers::Instances;
 pub(crate) use encode::STRUCTURED_BYTES;
@@ -185,11 +185,13 @@ pub(crate) fn add_routes<G: Guard<Right = ()>>(
 }
 
 async fn respond(handler: Handler, gateway: Arc<Gateway>, request: Request) -> Response {
-    let reply = async { handler(Call::new(gateway, request).await?).await };
+    let warnings = Warnings::default();
+    let reply = async { handler(Call::new(gateway, request, warnings.clone()).await?).await };
     let mut response = reply.await.unwrap_or_else(|error| {
         let json = [(header::CONTENT_TYPE, HeaderValue::from_static(call::JSON))];
         (json, error).into_response()
     });
+    warnings.attach(&mut response);
     let headers = response.headers_mut();
     // Records are user input, which a browser must neither take for a page nor store.
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

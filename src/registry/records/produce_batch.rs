@@ -23,6 +23,14 @@ struct Batch {
     entries: Vec<Box<RawValue>>,
 }
 
+/// The encoder reads the value.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Query {
+    #[serde(rename = "plain_json")]
+    _plain_json: Option<bool>,
+}
+
 /// The other members are those of a record.
 #[derive(Deserialize)]
 struct Entry {
@@ -54,7 +62,7 @@ fn parse(body: &[u8]) -> Result<(Vec<String>, Parsed), ApiError> {
 }
 
 pub(super) async fn produce(call: Call) -> Reply {
-    call.no_query()?;
+    call.query::<Query>()?;
     let topic = open(&call).await?;
     let body = call.body().await?;
     let (ids, parsed) = call.catalog().run(move || parse(&body)).await??;

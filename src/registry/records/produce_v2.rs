@@ -25,6 +25,7 @@ use crate::{
     catalog::{ApiError, code},
     format::{Format, with_large_stack},
     state::DEFAULT_CONTEXT,
+    warnings::Warnings,
 };
 
 /// The embedded format that the media type names.
@@ -170,17 +171,24 @@ struct Encoder {
     /// The partition in the path, which overrides those of the items.
     partition: Option<i32>,
     timestamp_ms: i64,
+    warnings: Warnings,
 }
 
 impl Encoder {
     fn encode(&self, topic: &TopicView, items: Vec<Item>) -> Result<Vec<Outgoing>, ApiError> {
-        let mut budget = Budget::default();
+        let (mut budget, mut first_warning) = (Budget::default(), None);
         let encode_item = |(index, item): (usize, Item)| -> Result<Outgoing, ApiError> {
-            let encode = |name: &str, encoding: &Encoding, data: Option<Box<RawValue>>| {
-                data.map(|data| encoding.encode(&data)).transpose().map_err(|cause| {
+            let mut encode = |name: &str, encoding: &Encoding, data: Option<Box<RawValue>>| {
+                let Some(data) = data else { return Ok::<_, ApiError>(None) };
+                let (bytes, warning) = encoding.encode(&data).map_err(|cause| {
                     let message = format!("No record was written: records[{index}].{name} {cause}");
                     ApiError::new(INVALID_DATA, message)
-                })
+                })?;
+                if let Some(warning) = warning {
+                    first_warning
+                        .get_or_insert_with(|| format!("In records[{index}].{name}, {warning}"));
+                }
+                Ok(Some(bytes))
             };
             let partition = self.partition.or(item.partition);
             check_partition(topic, partition)?;
@@ -193,7 +201,11 @@ impl Encoder {
             budget.charge(record.size_bytes())?;
             Ok(Outgoing { partition, record })
         };
-        items.into_iter().enumerate().map(encode_item).collect()
+        let records = items.into_iter().enumerate().map(encode_item).collect::<Result<_, _>>()?;
+        if let Some(warning) = first_warning {
+            self.warnings.add(&warning);
+        }
+        Ok(records)
     }
 }
 
@@ -226,6 +238,7 @@ pub(super) async fn produce(call: Call) -> Reply {
         value: value.encoding(&call, &name, embedded).await?,
         partition,
         timestamp_ms: catalog.host().clock().wall_ms(),
+        warnings: call.warnings.clone(),
     };
     let id = |encoding: &Encoding| encoding.registered().map(|found| found.version.id);
     let (key_id, value_id) = (id(&encoder.key), id(&encoder.value));

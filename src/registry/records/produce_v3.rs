@@ -260,6 +260,12 @@ struct Echo {
     value: Option<DatumReport>,
 }
 
+impl Echo {
+    fn warning(&self) -> Option<&str> {
+        [&self.key, &self.value].into_iter().flatten().find_map(|datum| datum.warning.as_deref())
+    }
+}
+
 #[derive(Serialize)]
 struct DatumReport {
     #[serde(rename = "type")]
@@ -271,6 +277,8 @@ struct DatumReport {
     schema_id: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     schema_version: Option<i32>,
+    #[serde(skip)]
+    warning: Option<String>,
 }
 
 fn encode_datum(
@@ -280,7 +288,7 @@ fn encode_datum(
 ) -> Result<Option<(bytes::Bytes, DatumReport)>, ApiError> {
     let Some(datum @ Datum { data: Some(data), .. }) = &datum else { return Ok(None) };
     let encoding = datum.encoding(part, schemas)?;
-    let bytes =
+    let (bytes, warning) =
         encoding.encode(data).map_err(|cause| bad_request(format!("The {part} {cause}")))?;
     let version = encoding.registered().map(|found| &found.version);
     let report = DatumReport {
@@ -289,6 +297,7 @@ fn encode_datum(
         subject: version.map(|found| found.subject.to_string()),
         schema_id: version.map(|found| found.id),
         schema_version: version.map(|found| found.version),
+        warning: warning.map(|warning| format!("In the {part}, {warning}")),
     };
     Ok(Some((bytes, report)))
 }
@@ -399,6 +408,9 @@ pub(super) async fn write(
     let now_ms = catalog.host().clock().wall_ms();
     let job = move || with_large_stack(|| encode(items, &topic, &schemas, now_ms));
     let Encoded { records, echoes } = catalog.run(job).await??;
+    if let Some(warning) = echoes.iter().flatten().find_map(Echo::warning) {
+        call.warnings.add(warning);
+    }
     let mut outcomes = session.produce(permit, &name, records).await.into_iter();
     let cluster_id = catalog.host().cluster_id().to_string();
     let reports = echoes.into_iter().filter_map(|echo| match echo {
@@ -418,6 +430,10 @@ fn report(cluster_id: &str, topic: &str, delivery: Delivery, echo: Echo) -> Valu
         "offset": delivery.offset,
         "timestamp": format_time(appended_ms.unwrap_or(echo.timestamp_ms)),
     });
+    // A stream has sent its headers already. Clients know this member from the reports of failures.
+    if let Some(warning) = echo.warning() {
+        report["message"] = warning.into();
+    }
     for (part, datum) in [("key", echo.key), ("value", echo.value)] {
         if let Some(datum) = datum {
             report[part] = json!(datum);

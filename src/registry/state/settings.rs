@@ -156,7 +156,7 @@ pub(super) fn members(settings: &impl Serialize) -> Patch {
     }
 }
 
-/// The paths of the members of `given` that are not empty, and that `stored` lacks.
+/// The paths of the members of `given` that `stored` lacks. Clients send empty ones for absent ones.
 pub(crate) fn dropped_members(given: &Value, stored: &Value) -> Vec<String> {
     let is_empty = |value: &Value| match value {
         Value::Array(items) => items.is_empty(),

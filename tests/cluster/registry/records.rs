@@ -139,6 +139,49 @@ async fn version_3_reports_each_record_of_a_body() {
 }
 
 #[tokio::test]
+async fn a_number_that_is_stored_as_the_bytes_of_a_decimal_gets_a_warning() {
+    let (node, http) = start().await;
+    let decimal = r#"{"type":"bytes","logicalType":"decimal","precision":10,"scale":2}"#;
+    http.register("t-value", decimal).await.ok();
+    let v3 = format!("{}/topics/t/records", http.cluster_path().await);
+    let record = json!({ "partition_id": 0, "value": { "data": "9.99" } });
+    let values = ["\u{7}\u{cf}", "9.99", "8.88"].map(|it| json!({ "value": it, "partition": 0 }));
+    let mut entry = record.clone();
+    entry["id"] = "a".into();
+    let send = async |path: &str, body: &Value| {
+        let media_type = match path.starts_with("/v3") {
+            true => "application/json",
+            false => "application/vnd.kafka.avro.v2+json",
+        };
+        let request = http.request(&format!("POST {path}")).header("content-type", media_type);
+        let response = request.body(body.to_string()).send().await.unwrap();
+        assert!(response.status().is_success(), "{path}: {response:?}");
+        let warnings = response.headers().get_all("warning").iter();
+        let warnings: Vec<_> = warnings.map(|it| it.to_str().unwrap().to_owned()).collect();
+        (warnings, response.text().await.unwrap())
+    };
+    for (path, body, place) in [
+        ("/topics/t", json!({ "value_schema_id": 1, "records": values }), "records[1].value"),
+        (&v3, record.clone(), "the value"),
+        (&format!("{v3}:batch"), json!({ "entries": [entry] }), "the value"),
+    ] {
+        let (warnings, report) = send(path, &body).await;
+        let start = format!(r#"299 - "In {place}, the decimal \"9.99\" is not read as a number"#);
+        let is_expected = |it: &str| it.starts_with(&start) && it.contains("?plain_json=true");
+        assert!(matches!(&warnings[..], [only] if is_expected(only)), "{path}: {warnings:?}");
+        assert_eq!(report.contains("?plain_json=true"), path.starts_with("/v3"), "{report}");
+        if path.starts_with("/v3") {
+            let (warnings, report) = send(&format!("{path}?plain_json=true"), &body).await;
+            assert!(warnings.is_empty() && !report.contains("message"), "{report}");
+        }
+    }
+    let stored = read(&http, 0, "format=plain").await.ok()["records"].take();
+    let (typed, other) = (9_593_306.17, 9_425_531.44);
+    assert_eq!(column(&stored, "value"), json!([19.99, typed, other, typed, 9.99, typed, 9.99]));
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn reads_are_bounded_and_skip_aborted_records() {
     let (node, http) = start().await;
     let records: Vec<_> = (0..1_200).map(|number| json!({ "value": number })).collect();

@@ -79,6 +79,8 @@ impl Encoding {
 pub(super) struct Produced {
     partition: i32,
     offset: i64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 pub(super) async fn produce(
@@ -86,8 +88,11 @@ pub(super) async fn produce(
     Segment(topic): Segment<String>,
     Input(input): Input<NewRecord>,
 ) -> Result<Json<Produced>, ApiError> {
-    let (source, partition, record) = prepare(&call, &topic, input).await.map_err(not_written)?;
-    send(&source, partition, record, Compression::None).await.map(Json)
+    let mut warnings = Vec::new();
+    let (source, partition, record) =
+        prepare(&call, &topic, input, &mut warnings).await.map_err(not_written)?;
+    let produced = send(&source, partition, record, Compression::None).await?;
+    Ok(Json(Produced { warnings, ..produced }))
 }
 
 /// The error states whether the record may have been written. With status 413, it was not.
@@ -112,7 +117,7 @@ pub(super) async fn send(
     let outcome =
         outcome.map_err(|_| maybe_written(ApiError::unavailable("the write timed out")))?;
     let delivery = outcome.map_err(|failed| send_error(&failed))?;
-    Ok(Produced { partition: delivery.partition, offset: delivery.offset })
+    Ok(Produced { partition: delivery.partition, offset: delivery.offset, warnings: Vec::new() })
 }
 
 /// `None` leaves the choice to the producer, which hashes the key.
@@ -133,6 +138,7 @@ async fn prepare(
     call: &Call,
     topic: &str,
     input: NewRecord,
+    warnings: &mut Vec<String>,
 ) -> Result<(Source, Option<i32>, Record), ApiError> {
     if input.headers.len() > HEADERS {
         return Err(ApiError::bad_request(format!("send at most {HEADERS} headers")));
@@ -147,8 +153,8 @@ async fn prepare(
     let partition = choose_partition(call, &source, input.partition, input.key.is_some())?;
     let header = |it: NewHeader| Header { name: it.name.into(), value: it.value.map(Bytes::from) };
     let record = Record {
-        key: encode(call, topic, "key", input.key).await?,
-        value: encode(call, topic, "value", input.value).await?,
+        key: encode(call, topic, "key", input.key, warnings).await?,
+        value: encode(call, topic, "value", input.value, warnings).await?,
         headers: input.headers.into_iter().map(header).collect(),
         timestamp_ms: call.shared.host.clock().wall_ms(),
     };
@@ -160,11 +166,16 @@ async fn encode(
     topic: &str,
     part: &str,
     data: Option<Data>,
+    warnings: &mut Vec<String>,
 ) -> Result<Option<Bytes>, ApiError> {
     let Some(Data { format, data, subject }) = data else { return Ok(None) };
     let encoded = if let Some(style) = format.style() {
         let subject = subject.unwrap_or_else(|| format!("{topic}-{part}"));
-        call.shared.tools.schemas.encode_as(&call.caller, &subject, &data, style).await
+        let encoded = call.shared.tools.schemas.encode_as(&call.caller, &subject, &data, style);
+        encoded.await.map(|(bytes, warning)| {
+            warnings.extend(warning.map(|warning| format!("in the {part}, {warning}")));
+            bytes
+        })
     } else if subject.is_some() {
         Err(ApiError::bad_request("`subject` applies only to the formats schema and plain"))
     } else {

@@ -140,6 +140,19 @@ test("pages through partitions and filters on the server", async ({ page, cluste
   await expect(page.getByText("No records from here")).toBeVisible();
 });
 
+test("warns about a number that is stored as a decimal's bytes", async ({ page, cluster }) => {
+  const topic = await createTopic(cluster, "--partitions", "1");
+  const schema = JSON.stringify({ type: "bytes", logicalType: "decimal", precision: 10, scale: 2 });
+  await cluster.ottla(["schema", "register", `${topic}-value`, "-", "--type", "avro"], schema);
+  await page.goto(cluster.url(`/topics/${topic}`));
+  await button(page, "Produce record").click();
+  const dialog = page.getByRole("dialog");
+  await dialog.getByLabel("Value", { exact: true }).fill('"9.99"');
+  await dialog.getByLabel("Value encoding").selectOption("schema");
+  await button(dialog, "Produce").click();
+  await expect(dialog).toContainText('was written, but in the value, the decimal "9.99"');
+});
+
 test("shows, filters and produces plain JSON", async ({ page, cluster }) => {
   const topic = await createTopic(cluster, "--partitions", "1");
   const amount = { type: "bytes", logicalType: "decimal", precision: 10, scale: 2 };

@@ -2,7 +2,16 @@
 
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
-import { Button, type Choice, FormDialog, Select, TextArea, TextField, toast } from "../../kit";
+import {
+  Button,
+  type Choice,
+  FormDialog,
+  Select,
+  TextArea,
+  TextField,
+  toast,
+  Warnings,
+} from "../../kit";
 import { request } from "../../lib/api";
 import { useSession } from "../../lib/session";
 import { PartitionField } from "./controls";
@@ -132,12 +141,19 @@ interface ProduceProps {
   onClose: () => void;
 }
 
+interface Produced {
+  partition: number;
+  offset: number;
+  warnings?: string[];
+}
+
 export function ProduceDialog({ topic, partitions, onProduced, onClose }: ProduceProps): VNode {
   const [key, setKey] = useState<Data>({ format: "null", data: "", subject: `${topic}-key` });
   const [value, setValue] = useState<Data>({ format: "text", data: "", subject: `${topic}-value` });
   const [headers, setHeaders] = useState<Header[]>([]);
   const [partition, setPartition] = useState("");
-  const submit = async (): Promise<void> => {
+  const [warnings, setWarnings] = useState<string[]>();
+  const submit = async (): Promise<boolean> => {
     const body = {
       key: toBody(key),
       value: toBody(value),
@@ -145,12 +161,16 @@ export function ProduceDialog({ topic, partitions, onProduced, onClose }: Produc
       partition: partition === "" ? null : Number(partition),
     };
     const path = recordsPath(topic);
-    const written = await request<{ partition: number; offset: number }>("POST", path, { body });
+    const written = await request<Produced>("POST", path, { body });
     toast(`Produced to partition ${written.partition} at offset ${written.offset}.`);
     onProduced();
+    // The dialog stays open to show them.
+    setWarnings(written.warnings?.map((text) => `The record was written, but ${text}`));
+    return written.warnings === undefined;
   };
   return (
     <FormDialog wide title="Produce a record" action="Produce" onSubmit={submit} onClose={onClose}>
+      <Warnings warnings={warnings} />
       <DataFields name="Key" value={key} onChange={setKey} />
       <DataFields name="Value" value={value} onChange={setValue} />
       <Headers headers={headers} onChange={setHeaders} />
