@@ -113,12 +113,13 @@ async fn an_instance_assigns_seeks_and_commits() {
     assert_eq!(column(&instance.next("max_bytes=5").await, "value"), json!([11, 12]));
     instance.call("POST /offsets", Value::Null).await.ok();
     assert_eq!(committed(&node).await, Some(3));
-    instance.call("POST /offsets", at(0)).await.ok();
+    instance.call("POST /offsets?async=true", at(0)).await.ok();
     let offsets = instance.call("GET /offsets", first_partition()).await.ok();
     assert_eq!(column(&offsets["offsets"], "offset"), json!([1]));
 
     instance.call("POST /positions", at(4)).await.no_content();
-    assert_eq!(column(&instance.next("").await, "value"), json!([14]));
+    instance.poll("timeout=-2").await.assert_error(400, "-1 for its default");
+    assert_eq!(column(&instance.next("timeout=-1&max_bytes=-1").await, "value"), json!([14]));
     instance.call("POST /positions/beginning", first_partition()).await.no_content();
     assert_eq!(instance.next("max_bytes=1").await, first);
     instance.call("POST /positions/end", first_partition()).await.no_content();
@@ -185,6 +186,19 @@ async fn records_count_only_when_their_response_is_sent() {
 }
 
 /// The new topic has more records than the old one, so the old position is valid in it.
+#[tokio::test]
+async fn without_a_minimum_size_a_request_waits_until_it_is_full() {
+    let (node, http) = start().await;
+    produce_value(&http, 0, json!(10)).await;
+    let instance = Instance::create(&http, json!({ "fetch.min.bytes": "-1" })).await;
+    instance.call("POST /assignments", first_partition()).await.no_content();
+    let mut polled = std::pin::pin!(instance.poll("timeout=60000&max_bytes=4"));
+    assert!(timeout(std::time::Duration::from_millis(300), &mut polled).await.is_err());
+    produce_value(&http, 0, json!(11)).await;
+    assert_eq!(column(&polled.await.ok(), "value"), json!([10, 11]));
+    node.stop().await;
+}
+
 #[tokio::test]
 async fn a_recreated_topic_is_read_from_its_start() {
     let (node, http) = start().await;

@@ -41,8 +41,9 @@ const CHUNK_BYTES: usize = 32 << 10;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Query {
-    timeout: Option<u64>,
-    max_bytes: Option<usize>,
+    /// -1 selects the default, as for `max_bytes`.
+    timeout: Option<i64>,
+    max_bytes: Option<i64>,
     #[serde(default)]
     plain_json: bool,
 }
@@ -196,6 +197,11 @@ fn check_accept(call: &Call, format: &Format) -> Result<(), ApiError> {
     Err(ApiError::new(WRONG_FORMAT, message))
 }
 
+fn unless_default(name: &str, value: Option<i64>) -> Result<Option<u64>, ApiError> {
+    let value = value.filter(|value| *value != -1).map(u64::try_from).transpose();
+    value.map_err(|_| bad_request(format!("{name} must be at least 0, or -1 for its default")))
+}
+
 pub(in crate::records) async fn records(call: Call) -> Reply {
     // This GET moves positions, and any page can make a browser send one.
     if call.is_cross_site() {
@@ -203,7 +209,8 @@ pub(in crate::records) async fn records(call: Call) -> Reply {
         return Err(ApiError::new(code::FORBIDDEN, message));
     }
     let Query { timeout, max_bytes, plain_json } = call.query()?;
-    let wait = timeout.map(Duration::from_millis);
+    let wait = unless_default("timeout", timeout)?.map(Duration::from_millis);
+    let max_bytes = unless_default("max_bytes", max_bytes)?.and_then(|it| it.try_into().ok());
     if wait.is_some_and(|wait| wait > WAIT_MAX) {
         return Err(bad_request(format!("timeout must be at most {}", WAIT_MAX.as_millis())));
     }

@@ -1,6 +1,7 @@
 //! The consumer instances of a node: their owners, their number and their expiry.
 //!
-//! Each principal has its own names, so nobody can use, or learn of, another's instance.
+//! Instance names are scoped to a principal, so a caller can neither use nor discover the instances
+//! of another principal.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},

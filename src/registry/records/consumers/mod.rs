@@ -281,9 +281,18 @@ fn offsets_json(offsets: BTreeMap<Partition, Committed>) -> Value {
     offsets.into_iter().map(item).collect()
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CommitQuery {
+    /// Allows a response before the commit. The node still waits, so that it can report a failure.
+    #[serde(rename = "async")]
+    _is_async: Option<bool>,
+}
+
 /// A given offset is that of the last processed record, so the group continues after it.
 pub(super) async fn commit(call: Call) -> Reply {
-    let mut instance = open(&call).await?;
+    call.query::<CommitQuery>()?;
+    let mut instance = lease_instance(&call).await?;
     let offsets = match read_offsets(&call, 1).await? {
         Some(offsets) => {
             check_partitions(&call, Operation::Read, offsets.keys().collect()).await?;

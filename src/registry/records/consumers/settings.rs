@@ -89,7 +89,7 @@ impl Settings {
             let limit = WAIT_MAX.as_millis();
             return Err(invalid(format!("consumer.request.timeout.ms must be at most {limit}")));
         }
-        if self.min_bytes.is_some_and(|bytes| bytes < -1) || self.min_bytes() > RESPONSE_BYTES {
+        if self.min_bytes.is_some_and(|bytes| !(-1..=RESPONSE_BYTES as i64).contains(&bytes)) {
             return Err(invalid(format!("fetch.min.bytes must be -1 to {RESPONSE_BYTES}")));
         }
         self.format().map(drop)
@@ -106,8 +106,10 @@ impl Settings {
         self.auto_commit.unwrap_or(true)
     }
 
+    /// The size at which a response is sent before its timeout. -1 disables that.
     pub(super) fn min_bytes(&self) -> usize {
-        self.min_bytes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(0)
+        // Differs from Confluent, whose default is -1: waiting only adds latency.
+        self.min_bytes.map_or(0, |bytes| bytes.try_into().unwrap_or(usize::MAX))
     }
 
     pub(super) fn wait(&self) -> Duration {
