@@ -185,16 +185,23 @@ impl<'a> Frame<'a> {
         Ok(Self { id, header_rest: Some(rest), data: bytes })
     }
 
-    /// The payload for a schema of `format`. Like Confluent's clients, it ignores the rest of a header.
+    /// The payload for a schema of `format`. Surplus bytes in a header are an error, as they are in
+    /// a payload.
     #[inline]
     pub fn payload(&self, format: Format) -> Result<Cow<'a, [u8]>, PayloadError> {
-        let Some(rest) = self.header_rest.filter(|_| format == Format::Protobuf) else {
-            return Ok(self.data.into());
+        let Some(rest) = self.header_rest else { return Ok(self.data.into()) };
+        let (indexes, surplus) = match format {
+            Format::Protobuf => split_message_indexes(rest).ok_or_else(|| PayloadError {
+                message: "its schema ID header has no valid Protobuf message indexes".to_owned(),
+            })?,
+            Format::Avro | Format::Json => (&[][..], rest),
         };
-        let (indexes, _) = split_message_indexes(rest).ok_or_else(|| PayloadError {
-            message: "its schema ID header has no valid Protobuf message indexes".to_owned(),
-        })?;
-        Ok([indexes, self.data].concat().into())
+        if !surplus.is_empty() {
+            let count = surplus.len();
+            let message = format!("its schema ID header has {count} bytes too many; remove them");
+            return Err(PayloadError { message });
+        }
+        Ok(if indexes.is_empty() { self.data.into() } else { [indexes, self.data].concat().into() })
     }
 }
 
@@ -225,7 +232,8 @@ mod tests {
         for (bytes, id) in [(named, SchemaId::Guid(GUID)), (join(3, b""), SchemaId::Id(3))] {
             let surplus = [&bytes[..], b"x"].concat();
             assert_eq!(read(None, &surplus, Format::Avro), Some((id, b"x".to_vec())));
-            assert_eq!(read(Some(&surplus), &prefixed, Format::Avro), Some((id, prefixed.clone())));
+            assert_eq!(read(Some(&bytes), &prefixed, Format::Avro), Some((id, prefixed.clone())));
+            assert_eq!(read(Some(&surplus), &prefixed, Format::Avro), None);
             let truncated = &bytes[..bytes.len() - 1];
             assert_eq!(Frame::read(Some(truncated), &prefixed), Err(FrameError::Header));
             assert_eq!(Frame::read(None, truncated), Err(NoSchemaId.into()));
@@ -238,8 +246,9 @@ mod tests {
             let (mut header, data) = join_in_header(GUID, Format::Protobuf, payload);
             assert_eq!((&header[17..], data), payload.split_at(indexes));
             assert_eq!(read(Some(&header[..16 + indexes]), data, Format::Protobuf), None);
-            header.push(8);
             assert_eq!(read(Some(&header), data, Format::Protobuf).unwrap().1, payload);
+            header.push(8);
+            assert_eq!(read(Some(&header), data, Format::Protobuf), None);
         }
     }
 

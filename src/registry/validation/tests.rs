@@ -180,12 +180,13 @@ async fn a_header_names_the_schema_instead_of_the_prefix() {
     }
     let staging = ValidationRules { context: ".staging".to_owned(), ..by_record.clone() };
     let prefixed = wire::join(1, &[0]);
-    let cases: [(_, &[&[u8]], &[u8], _); 7] = [
+    let cases: [(_, &[&[u8]], &[u8], _); 8] = [
         (&by_id(), &[&other], &prefixed, "not registered under subject t-value"),
         (&by_id(), &[b"1"], &prefixed, "remove the header"),
         (&by_id(), &[&other, &a], &[], "different __value_schema_id headers"),
         (&payloads, &[&a], &[8], "does not match schema"),
         (&payloads, &[&a[..17]], &[], "message indexes"),
+        (&payloads, &[&[&a[..], b"x"].concat()], &[], "1 bytes too many"),
         (&by_record, &[&b], &[], "shop.B"),
         (&staging, &[&a], &[], "does not exist"),
     ];
