@@ -11,7 +11,10 @@ use ottla_console::ksql::{self, Action, Item, Statement, Variables};
 use serde_json::{Value, json};
 
 use super::{SqlError, client::SqlClient, table};
-use crate::cli::{failure::Failure, output::Out};
+use crate::cli::{
+    failure::Failure,
+    output::{Out, printable, warn},
+};
 
 const SCRIPT_BYTES: u64 = 256 << 20;
 /// How deeply scripts may run other scripts.
@@ -145,6 +148,9 @@ impl Session {
 
     async fn query(&self, text: &str, is_live: bool, out: &mut Out) -> Result<(), Failure> {
         let mut results = self.client.query(&self.body(text)).await?;
+        for warning in results.warnings() {
+            warn(&printable(&warning));
+        }
         if self.is_interactive && is_live {
             out.note("Press Ctrl-C to stop.")?;
         }

@@ -112,6 +112,22 @@ impl Results {
         }
         Ok(Some(items))
     }
+
+    /// The texts of the response's `Warning` headers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        // A code and an agent precede the quoted text.
+        let text = |value: &header::HeaderValue| {
+            let value = String::from_utf8_lossy(value.as_bytes());
+            let (mut quoted, mut text) = (value.split_once('"')?.1.chars(), String::new());
+            while let Some(character) = quoted.next().filter(|it| *it != '"') {
+                text.push(if character == '\\' { quoted.next()? } else { character });
+            }
+            Some(text)
+        };
+        self.response.headers().get_all(header::WARNING).iter().filter_map(text).collect()
+    }
 }
 
 /// A value for display: a string without its quotes, or JSON. `None` is NULL.

@@ -72,3 +72,12 @@ fn a_description_lists_nested_types_and_keys() {
     let Block::Table { rows, .. } = &shown[1] else { panic!("{shown:?}") };
     assert_eq!(*rows, [["K", "BIGINT KEY"], ["V", "STRUCT<T ARRAY<STRING>>"]]);
 }
+
+#[test]
+fn warnings_are_unquoted() {
+    let response = axum::http::Response::builder()
+        .header("warning", r#"299 - "a \"b\" \\c" "Tue, 29 Dec 2026 16:00:00 GMT""#)
+        .header("warning", "malformed")
+        .header("warning", r#"299 - "d""#);
+    assert_eq!(Results::new(response.body("").unwrap().into()).warnings(), [r#"a "b" \c"#, "d"]);
+}

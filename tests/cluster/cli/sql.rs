@@ -63,6 +63,10 @@ async fn scripts_print_results_and_locate_errors() {
     let plan = sql(&format!("-e \"{explain}\"")).await.ok();
     assert!(plan.contains("Warning: REGEXP_REPLACE: the pattern '.*'"), "{plan}");
 
+    let ambiguous = sql("-e 'SELECT ROUND(n) AS r FROM s ORDER BY 1;' -o json").await;
+    let rows = ambiguous.reports(0, "warning: ROUND has DataFusion's meaning");
+    assert!(rows.starts_with("{\"R\":") && rows.lines().count() == 1, "{rows}");
+
     let failing = sql("-e 'SHOW TABLES; DESCRIBE nothing; DROP STREAM s;'").await;
     failing.reports(1, "error: line 1:23: ");
     failing.reports(1, &format!("DROP STREAM s;\n  {}^\n", " ".repeat(22)));

@@ -179,6 +179,9 @@ impl Execution {
             return Ok(Event::End { is_truncated: false });
         };
         let mut results = Results::new(self.open("/query-stream", &text, true).await?);
+        for warning in results.warnings() {
+            self.emit(&[Event::Text { text: format!("Warning: {warning}") }]).await;
+        }
         let (mut has_columns, mut rows) = (false, 0);
         loop {
             let items = timeout(HEARTBEAT, results.read()).await.unwrap_or(Ok(Some(Vec::new())));
