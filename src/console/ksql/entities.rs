@@ -1,7 +1,7 @@
 //! Turns the objects that `/ksql` returns into text and tables.
 
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The statements whose results [`sources`] reads.
 pub const SOURCES: &str = "DESCRIBE STREAMS; DESCRIBE TABLES;";
@@ -100,6 +100,22 @@ fn contents(entity: &Value) -> Vec<Block> {
         )],
         "variables" => vec![table(&entity["variables"], &[("NAME", "name"), ("VALUE", "value")])],
         "assert_topic" | "assert_schema" => vec![Block::Text("The assertion holds.".to_owned())],
+        "connector_info" => {
+            vec![Block::Text(format!("Created connector {}", plain(&entity["info"]["name"])))]
+        }
+        "drop_connector" => {
+            vec![Block::Text(format!("Dropped connector {}", plain(&entity["connectorName"])))]
+        }
+        "warning_entity" => vec![Block::Text(plain(&entity["message"]))],
+        "connector_list" => vec![table(
+            &entity["connectors"],
+            &[("NAME", "name"), ("TYPE", "type"), ("CLASS", "className"), ("STATE", "state")],
+        )],
+        "connector_plugins_list" => vec![table(
+            &entity["connectorsPlugins"],
+            &[("CLASS", "className"), ("TYPE", "type"), ("VERSION", "version")],
+        )],
+        "connector_description" => connector(entity),
         _ => vec![Block::Text(format!("{entity:#}"))],
     }
 }
@@ -119,8 +135,8 @@ fn plain(value: &Value) -> String {
 
 fn table(list: &Value, fields: Fields) -> Block {
     let cell = |item: &Value, field: &str| match field {
-        // A statement may have several lines.
-        "queryString" => Vec::from_iter(plain(&item[field]).split_whitespace()).join(" "),
+        // These may have several lines.
+        "queryString" | "trace" => Vec::from_iter(plain(&item[field]).split_whitespace()).join(" "),
         _ => plain(&item[field]),
     };
     let row = |item| fields.iter().map(|(_, field)| cell(item, field)).collect();
@@ -245,6 +261,36 @@ fn explanation(query: &Value) -> Vec<Block> {
     if items(&query["queryErrors"]).next().is_some() {
         let fields = &[("TIME", "timestamp"), ("CAUSE", "type"), ("ERROR", "errorMessage")];
         blocks.push(table(&query["queryErrors"], fields));
+    }
+    blocks
+}
+
+fn connector(entity: &Value) -> Vec<Block> {
+    const FACTS: Fields = &[
+        ("Name", "name"),
+        ("Class", "class"),
+        ("Type", "type"),
+        ("State", "state"),
+        ("Worker", "worker"),
+        ("Topics", "topics"),
+        ("Error", "trace"),
+    ];
+    const TASKS: Fields =
+        &[("TASK", "id"), ("STATE", "state"), ("WORKER", "worker_id"), ("ERROR", "trace")];
+    let (status, own) = (&entity["status"], &entity["status"]["connector"]);
+    let summary = json!({
+        "name": status["name"],
+        "class": entity["connectorClass"],
+        "type": status["type"],
+        "state": own["state"],
+        "worker": own["worker_id"],
+        "topics": entity["topics"],
+        "trace": own["trace"],
+    });
+    let mut blocks = vec![facts(&summary, FACTS), table(&status["tasks"], TASKS)];
+    if items(&entity["sources"]).next().is_some() {
+        let fields = &[("NAME", "name"), ("TYPE", "type"), ("TOPIC", "topic")];
+        blocks.push(table(&entity["sources"], fields));
     }
     blocks
 }

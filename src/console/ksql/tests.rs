@@ -81,3 +81,26 @@ fn warnings_are_unquoted() {
         .header("warning", r#"299 - "d""#);
     assert_eq!(Results::new(response.body("").unwrap().into()).warnings(), [r#"a "b" \c"#, "d"]);
 }
+
+#[test]
+fn a_connectors_description_has_its_tasks_and_sources() {
+    let task = json!({ "id": 0, "state": "FAILED", "worker_id": "w:1", "trace": "no\n\tat x" });
+    let own = json!({ "state": "RUNNING", "worker_id": "w:2" });
+    let shown = blocks(&json!({
+        "@type": "connector_description",
+        "connectorClass": "C",
+        "status": { "name": "c", "type": "source", "connector": own, "tasks": [task] },
+        "topics": ["a", "b"],
+        "sources": [{ "name": "S", "type": "STREAM", "topic": "a" }],
+    }));
+    let [Block::Text(facts), Block::Table { rows: tasks, .. }, Block::Table { rows: sources, .. }] =
+        &shown[..]
+    else {
+        panic!("{shown:?}");
+    };
+    let expected =
+        "Name:   c\nClass:  C\nType:   source\nState:  RUNNING\nWorker: w:2\nTopics: a, b";
+    assert_eq!(facts, expected);
+    assert_eq!(*tasks, [["0", "FAILED", "w:1", "no at x"]]);
+    assert_eq!(*sources, [["S", "STREAM", "a"]]);
+}
