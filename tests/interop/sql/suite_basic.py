@@ -10,13 +10,20 @@ from pathlib import Path
 
 import tutorial
 from checks import expect, expect_true
+from connectors import create_file_source
 from framing import FORMATS, Orders
 from ksqldb import KSQLdbClient
 from server import EARLIEST, Server, service_settings
 from support import WORK, run_suite, wait_for
 from topics import create_topic, parse, produce, read
+from workers import FILE_SOURCE, Worker, group_settings
 
 SERVER = Server(service_settings({"ksql.schema.registry.url": os.environ["REGISTRY_URLS"]}))
+
+
+def shell(server: Server, sql: str) -> subprocess.CompletedProcess[str]:
+    command, variables = [os.environ["OTTLA_BIN"], "sql"], os.environ | {"OTTLA_SQL": server.url}
+    return subprocess.run(command, input=sql, env=variables, capture_output=True, text=True, check=False)
 
 
 def npm_client() -> None:
@@ -62,15 +69,55 @@ def assertions() -> None:
     """the shell reports an assertion that holds, and fails for one that does not"""
     topic = create_topic("asserted")
     for negation, succeeds, text in [("", True, "The assertion holds."), ("NOT EXISTS", False, "the assertion failed")]:
-        done = subprocess.run(
-            [os.environ["OTTLA_BIN"], "sql"],
-            input=f"ASSERT {negation} TOPIC {topic};",
-            env=os.environ | {"OTTLA_SQL": SERVER.url},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        done = shell(SERVER, f"ASSERT {negation} TOPIC {topic};")
         expect((done.returncode == 0, text in done.stdout + done.stderr), (succeeds, True), f"the outcome of {done}")
+
+
+def connectors() -> None:
+    """connector statements manage a worker's connectors, and the shell formats their results"""
+    topic = create_topic("lines")
+    create, describe, drop = create_file_source(topic), "DESCRIBE CONNECTOR `lines`;", "DROP CONNECTOR `lines`;"
+    with (
+        Worker(group_settings()) as worker,
+        Server(service_settings({"ksql.connect.url": f"http://{worker.id}"})) as server,
+    ):
+
+        def printed(sql: str) -> str:
+            done = shell(server, sql)
+            expect((done.returncode, done.stderr), (0, ""), f"the outcome of {sql}")
+            return " ".join(done.stdout.split())
+
+        expect(printed(create), "Created connector lines", "the result of CREATE")
+        server.execute("CREATE STREAM lines (line STRING) WITH (KAFKA_TOPIC='lines', VALUE_FORMAT='KAFKA');")
+        expect(server.rows("SELECT * FROM lines EMIT CHANGES LIMIT 1;"), [["one"]], "the connector's records")
+        worker.await_state(topic)
+        wait_for("the connector's topic", lambda: server.execute(describe)[0]["topics"] == [topic])
+
+        listed, sinks, described = server.execute("SHOW CONNECTORS; SHOW SINK CONNECTORS;" + describe)
+        entry = {"name": topic, "type": "source", "className": FILE_SOURCE, "state": "RUNNING (1/1 tasks RUNNING)"}
+        expect((listed["connectors"], sinks["connectors"]), ([entry], []), "the listings")
+        fields = {"@type", "statementText", "connectorClass", "status", "sources", "topics", "warnings"}
+        expect((set(described), described["@type"]), (fields, "connector_description"), "the description")
+        for sql, part in [
+            ("SHOW CONNECTORS;", f"NAME TYPE CLASS STATE {' '.join(entry.values())}"),
+            ("SHOW CONNECTOR PLUGINS;", f"{FILE_SOURCE} source"),
+            (describe, f"Name: lines Class: {FILE_SOURCE} Type: source State: RUNNING Worker: {worker.id}"),
+            (describe, f"TASK STATE WORKER ERROR 0 RUNNING {worker.id} NAME TYPE TOPIC LINES STREAM lines"),
+            (create.replace("CONNECTOR", "CONNECTOR IF NOT EXISTS"), "Connector lines already exists"),
+        ]:
+            text = printed(sql)
+            expect_true(part in text, f"{sql} printed {text}")
+        for sql, cause in [
+            (create, "already exists"),
+            ("CREATE SINK CONNECTOR bad WITH ('connector.class'='NoSuchConnector');", "NoSuchConnector"),
+        ]:
+            error = server.error(sql, "/ksql")
+            expect((error["error_code"], cause in error["message"]), (40001, True), f"the error {error}")
+
+        expect(printed(drop), "Dropped connector lines", "the result of DROP")
+        expect(worker.ok("GET", "/connectors"), [], "the worker's connectors")
+        expect_true("does not exist" in server.error(drop, "/ksql")["message"], "a second DROP has another error")
+        expect(printed("DROP CONNECTOR IF EXISTS `lines`;"), "Connector lines does not exist", "with IF EXISTS")
 
 
 def bad_records() -> None:
@@ -178,5 +225,5 @@ def restart() -> None:
 if __name__ == "__main__":
     with SERVER:
         checks = [npm_client, python_client, flights, assertions, bad_records, schema_ids_in_headers]
-        checks += [bad_statements, slow_client, restart]
+        checks += [connectors, bad_statements, slow_client, restart]
         sys.exit(run_suite(checks, label="sql"))

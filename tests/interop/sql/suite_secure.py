@@ -5,8 +5,10 @@ import subprocess
 import sys
 
 from checks import BOOTSTRAP, expect, expect_true, unique
+from connectors import create_file_source
 from server import Server, service_settings
 from support import WORK, jaas_variables, jks_trust_store, run_suite, wait_for
+from workers import Worker, group_settings
 
 NODE = WORK / "ottla"
 SERVICE = "secure_"
@@ -216,7 +218,46 @@ def java_files() -> None:
     expect_true(PASSWORD not in server.log.read_text(), "the log has a password")
 
 
+def connectors() -> None:
+    """a connector statement calls the worker as its user, whose rights the connector then has"""
+    client = dict(line.split("=", 1) for line in (NODE / "client.properties").read_text().splitlines() if "=" in line)
+    settings = group_settings({key: client[key] for key in client if key.startswith(("sasl.", "ssl.", "security."))})
+    settings["ottla.connect.secret.key"] = unique("key") * 3
+    ottla("user create carol", PASSWORD)
+    allow("sql", "create-tokens", "--user-principal User:carol")
+    allow("carol", "alter", "--cluster")
+    allow("carol", "read,write", "--topic carol.lines")
+    allow("carol", "write", f"--topic {settings['offset.storage.topic']}")
+    allow("carol", "write", f"--transactional-id {settings['group.id']}- --prefixed")
+    for topic in ("carol.lines", "alice.lines"):
+        ottla(f"topic create {topic}")
+    # The worker is a superuser, and the SQL server may write to Alice's topics.
+    with (
+        Worker(settings, ("admin", (NODE / "admin.password").read_text().strip())) as worker,
+        Server(service_settings(SETTINGS | {"ksql.connect.url": f"http://{worker.id}"}), ("carol", PASSWORD)) as server,
+    ):
+
+        def trace(name: str) -> str:
+            return server.execute(f"DESCRIBE CONNECTOR `{name}`;")[0]["status"]["tasks"][0]["trace"]
+
+        server.execute(create_file_source("carol.lines") + create_file_source("alice.lines"))
+        server.execute("CREATE STREAM lines (line STRING) WITH (KAFKA_TOPIC='carol.lines', VALUE_FORMAT='KAFKA');")
+        expect(server.rows("SELECT * FROM lines EMIT CHANGES LIMIT 1;"), [["one"]], "the records in Carol's topic")
+        worker.await_state("alice.lines", "FAILED")
+        expect_true("authoriz" in trace("alice.lines").lower(), f"the trace is {trace('alice.lines')}")
+
+        for sql in [create_file_source("bob.lines"), "SHOW CONNECTORS;", "DROP CONNECTOR `carol.lines`;"]:
+            expect(server.error(sql, "/ksql", BOB)["error_code"], 40301, f"Bob's error of {sql}")
+        expect(sorted(worker.ok("GET", "/connectors")), ["alice.lines", "carol.lines"], "the worker's connectors")
+
+        allow("carol", "describe", "--cluster")
+        ottla("acl remove carol --operation alter --cluster")
+        worker.await_state("carol.lines", "FAILED")
+        expect_true("carol" in trace("carol.lines").replace("carol.lines", ""), "the trace does not name the owner")
+    expect_true(PASSWORD not in server.log.read_text() + worker.log.read_text(), "a log has a password")
+
+
 if __name__ == "__main__":
     with SERVER:
-        checks = [logins, own_topics, other_users, subjects, foreign_schema, revocation, java_files]
+        checks = [logins, own_topics, other_users, subjects, foreign_schema, revocation, java_files, connectors]
         sys.exit(run_suite(checks, label="sql"))
