@@ -163,6 +163,14 @@ impl Worker {
             let state = worker.directory.join("sql-state").to_string_lossy().into_owned();
             let login = secure.map(Secure::sql_registry_settings).unwrap_or_default();
             let defaults = login.iter().chain([("ksql.streams.state.dir", state.as_str())]);
+            if let Some(connect) = workers.first() {
+                worker.settings.insert("ksql.connect.url", connect.url.as_str());
+                if let Some(secure) = secure {
+                    worker
+                        .settings
+                        .insert("ksql.connect.ssl.truststore.location", secure.ca_file());
+                }
+            }
             worker.configure(defaults, &args.sql_override)?;
             workers.push(worker);
         }

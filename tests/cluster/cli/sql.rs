@@ -102,6 +102,8 @@ mod long {
         let login = "export OTTLA_COMMAND_CONFIG=data/client.properties; unset OTTLA_BOOTSTRAP";
         assert!(url.starts_with("https://"));
         shell.run(&format!("{login}; ottla sql -f setup.sql")).await.ok();
+        let plugins = shell.run(&format!("{login}; ottla sql -e 'SHOW CONNECTOR PLUGINS;'")).await;
+        assert!(plugins.ok().contains("FileStreamSourceConnector"));
 
         let mut terminal = shell.spawn(&format!(
             "{login}; export TERM=xterm SHELL=/bin/sh XDG_STATE_HOME=$PWD/state; \
