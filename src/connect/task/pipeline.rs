@@ -24,7 +24,7 @@ use crate::{
 };
 
 const DEFAULT_HEADER_CONVERTER: &str = "org.apache.kafka.connect.storage.SimpleHeaderConverter";
-const REPLACED: &str = "characters_replaced";
+const REPLACEMENTS: [&str; 2] = ["characters_replaced", "null_replaced_with_default"];
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// Where a record failed.
@@ -145,7 +145,7 @@ impl Pipeline {
         let (mut key_id, mut value_id) = (None, None);
         let key = self.serialize(Part::Key, topic, &record.key, &mut key_id).await?;
         let value = self.serialize(Part::Value, topic, &record.value, &mut value_id).await?;
-        let mut is_altered = self.replaced(Part::Key) || self.replaced(Part::Value);
+        let mut replaced = self.replaced(Part::Key) | self.replaced(Part::Value);
         let mut headers = Vec::with_capacity(record.headers.len());
         for Header { name, data } in &record.headers {
             let is_stale = part_of(name).is_some_and(|part| match part {
@@ -156,7 +156,7 @@ impl Pipeline {
             });
             if !is_stale {
                 let value = self.serialize(Part::Header, topic, data, &mut None).await?;
-                is_altered |= self.replaced(Part::Header);
+                replaced |= self.replaced(Part::Header);
                 headers.push(ottla_client::Header { name: Arc::clone(name), value });
             }
         }
@@ -165,9 +165,7 @@ impl Pipeline {
                 headers.push(ottla_client::Header { name: part.header_name().into(), value });
             }
         }
-        if is_altered {
-            self.report.add_altered(REPLACED, 1);
-        }
+        self.count_replaced(replaced);
         let timestamp_ms = record.timestamp_ms.unwrap_or(now_ms);
         let serialized = ottla_client::Record { key, value, headers, timestamp_ms };
         Ok(Some(Outgoing { topic: record.topic, partition: record.partition, record: serialized }))
@@ -190,16 +188,14 @@ impl Pipeline {
             Some(wire::Part::Value) => is_verbatim(value, consumed.value.as_ref()),
             None => true,
         };
-        let mut is_altered = self.replaced(Part::Key) || self.replaced(Part::Value);
+        let mut replaced = self.replaced(Part::Key) | self.replaced(Part::Value);
         let mut headers = Vec::with_capacity(consumed.headers.len());
         for header in consumed.headers.iter().filter(|it| is_current(&it.name, &key, &value)) {
             let data = self.deserialize(Part::Header, topic, &header.value, None).await?;
-            is_altered |= self.replaced(Part::Header);
+            replaced |= self.replaced(Part::Header);
             headers.push(Header { name: Arc::clone(&header.name), data });
         }
-        if is_altered {
-            self.report.add_altered(REPLACED, 1);
-        }
+        self.count_replaced(replaced);
         let mut record = self.transform(Record {
             topic: Arc::clone(&partition.topic),
             partition: Some(partition.partition),
@@ -262,8 +258,18 @@ impl Pipeline {
         Ok(Some(record))
     }
 
-    fn replaced(&self, part: Part) -> bool {
-        self.converters[part as usize].plugin.replaced_characters()
+    /// A bit for each of [`REPLACEMENTS`] that the part's last conversion has made.
+    fn replaced(&self, part: Part) -> u8 {
+        let converter = &self.converters[part as usize].plugin;
+        u8::from(converter.replaced_characters()) | u8::from(converter.replaced_null()) << 1
+    }
+
+    fn count_replaced(&self, bits: u8) {
+        for (bit, reason) in REPLACEMENTS.into_iter().enumerate() {
+            if bits >> bit & 1 == 1 {
+                self.report.add_altered(reason, 1);
+            }
+        }
     }
 
     async fn serialize(

@@ -65,6 +65,12 @@ pub trait Converter: Send {
         false
     }
 
+    /// Whether the last conversion replaced a null with its field's default.
+    #[doc(hidden)]
+    fn replaced_null(&self) -> bool {
+        false
+    }
+
     /// The text of the registry schema that values of `schema` are written with.
     fn derive_schema(&self, _schema: &Schema) -> Result<String> {
         Err(Error::fatal("the converter does not use a Schema Registry"))

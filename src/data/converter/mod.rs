@@ -51,6 +51,10 @@ trait Local: Send {
     fn is_inexact(&self) -> bool {
         false
     }
+
+    fn has_replaced_null(&self) -> bool {
+        false
+    }
 }
 
 impl<T: Local> Converter for T {
@@ -72,5 +76,9 @@ impl<T: Local> Converter for T {
 
     fn replaced_characters(&self) -> bool {
         self.is_inexact()
+    }
+
+    fn replaced_null(&self) -> bool {
+        self.has_replaced_null()
     }
 }

@@ -1,6 +1,6 @@
 //! Rules about values and names that all formats share.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, cell::Cell};
 
 use bigdecimal::BigDecimal;
 use ottla_schema::format::plain;
@@ -20,6 +20,36 @@ pub(super) fn or_default<'a>(
         (Value::Null, _) if !schema.optional => Err(required()),
         _ => Ok(value),
     }
+}
+
+/// Records whether a default has replaced a null during one conversion.
+#[derive(Default)]
+pub(crate) struct Replaced(Cell<bool>);
+
+impl Replaced {
+    /// Like [`or_default`], for a value that the record has rather than an absent one.
+    pub(super) fn or_default<'a>(
+        &self,
+        schema: &'a Schema,
+        value: &'a Value,
+        replaces_null: bool,
+    ) -> Result<&'a Value> {
+        let result = or_default(schema, value, replaces_null)?;
+        if value.is_null() && !result.is_null() && !is_snapshot_mark(schema) {
+            self.0.set(true);
+        }
+        Ok(result)
+    }
+
+    pub(super) fn any(&self) -> bool {
+        self.0.get()
+    }
+}
+
+/// Debezium's `source.snapshot` is null in every streamed change, and that means its default.
+fn is_snapshot_mark(schema: &Schema) -> bool {
+    schema.is_named("io.debezium.data.Enum")
+        && schema.parameters.get("allowed").is_some_and(|all| all.contains(",last,false"))
 }
 
 pub(super) fn required() -> Error {

@@ -8,7 +8,10 @@ use ottla_schema::{avro::graph, format::Format};
 use super::{Node, Options, decode, derive, encode, parse};
 use crate::{
     api::{ConfigDef, Converter, Error, Plugin, Result, Schema, SchemaRef, Value},
-    converter::registry::{self, Codec, IGNORE_DEFAULT, METADATA, Mapping, Parsed, SCRUB, flag},
+    converter::{
+        registry::{self, Codec, IGNORE_DEFAULT, METADATA, Mapping, Parsed, SCRUB, flag},
+        values::Replaced,
+    },
 };
 
 const ENHANCED: &str = "enhanced.avro.schema.support";
@@ -62,15 +65,21 @@ impl Codec for AvroCodec {
         self.schema.as_ref()
     }
 
-    fn write(&self, out: &mut Vec<u8>, schema: Option<&Schema>, value: &Value) -> Result<()> {
+    fn write(
+        &self,
+        out: &mut Vec<u8>,
+        schema: Option<&Schema>,
+        value: &Value,
+        replaced: &Replaced,
+    ) -> Result<()> {
         if let (Node::Bytes, Value::Bytes(bytes)) = (&self.root, value) {
             out.extend_from_slice(bytes);
             return Ok(());
         }
-        encode::write(out, &self.root, schema, value, self.options)
+        encode::write(out, &self.root, schema, value, self.options, replaced)
     }
 
-    fn read(&self, payload: &[u8]) -> Result<Value> {
+    fn read(&self, payload: &[u8], _: &Replaced) -> Result<Value> {
         match self.root {
             Node::Bytes => Ok(Value::Bytes(Bytes::copy_from_slice(payload))),
             _ => decode::read(&self.root, self.schema.as_deref(), payload),

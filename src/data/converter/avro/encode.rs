@@ -5,7 +5,7 @@ use crate::{
     api::{Error, Result, Schema, Type, Value, logical},
     converter::{
         limits::deeper,
-        values::{self, in_field, mismatch},
+        values::{self, Replaced, in_field, mismatch},
     },
 };
 
@@ -16,8 +16,9 @@ pub(super) fn write(
     schema: Option<&Schema>,
     value: &Value,
     options: Options,
+    replaced: &Replaced,
 ) -> Result<()> {
-    let mut encoder = Encoder { out, replaces_null: options.replace_null_with_default };
+    let mut encoder = Encoder { out, replaces_null: options.replace_null_with_default, replaced };
     match schema {
         Some(schema) => encoder.value(node, schema, value),
         None => encoder.anything(value, 0),
@@ -27,11 +28,13 @@ pub(super) fn write(
 struct Encoder<'a> {
     out: &'a mut Vec<u8>,
     replaces_null: bool,
+    replaced: &'a Replaced,
 }
 
 impl Encoder<'_> {
     fn value(&mut self, node: &Node, schema: &Schema, value: &Value) -> Result<()> {
-        let value = values::or_default(schema, value, self.replaces_null || !schema.optional)?;
+        let value =
+            self.replaced.or_default(schema, value, self.replaces_null || !schema.optional)?;
         match (node, &schema.kind, value) {
             (Node::Union { null, members, is_struct }, ..) => {
                 let member = match value {

@@ -16,7 +16,7 @@ use ottla_schema::avro::parse_generated;
 pub use ottla_schema::varint::{write_bytes, write_long};
 
 pub(super) use self::converter::PLUGIN;
-use super::json::MAX_NESTING;
+use super::{json::MAX_NESTING, values::Replaced};
 use crate::api::{Error, Result, Schema, SchemaRef, Value};
 
 const NAMESPACE: &str = "io.confluent.connect.avro";
@@ -82,7 +82,8 @@ impl Encoder {
     /// Appends `value` in Avro's binary encoding. After an error, `out` is unchanged.
     pub fn write(&self, out: &mut Vec<u8>, value: &Value) -> Result<()> {
         let length = out.len();
-        let result = encode::write(out, &self.root, self.schema.as_deref(), value, self.options);
+        let (schema, replaced) = (self.schema.as_deref(), &Replaced::default());
+        let result = encode::write(out, &self.root, schema, value, self.options, replaced);
         result.inspect_err(|_| out.truncate(length))
     }
 }

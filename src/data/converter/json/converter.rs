@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
-use super::{DecimalFormat, Json, Reader, Style, schema, write_value};
+use super::{DecimalFormat, Json, Reader, Style, Writer, schema};
 use crate::{
     api::{
         Config, ConfigDef, Converter, Data, Error, Importance, Key, KeyType, Plugin, Result,
         Schema, SchemaCache, SchemaRef,
     },
-    converter::{Local, cache::Cache, common_keys, limits},
+    converter::{Local, cache::Cache, common_keys, limits, values::Replaced},
 };
 
 const SCHEMAS: &str = "schemas.enable";
@@ -68,6 +68,7 @@ struct JsonConverter {
     /// By prefix.
     schemas: Cache<Vec<u8>, Option<SchemaRef>>,
     buffer: Vec<u8>,
+    replaced: Replaced,
 }
 
 impl JsonConverter {
@@ -84,11 +85,13 @@ impl JsonConverter {
             prefixes: SchemaCache::default(),
             schemas: Cache::default(),
             buffer: Vec::new(),
+            replaced: Replaced::default(),
         })
     }
 
     fn data(&self, schema: Option<SchemaRef>, payload: &Json<'_>, bytes: usize) -> Result<Data> {
-        let mut reader = Reader::new(bytes, self.style.replace_null_with_default);
+        let mut reader =
+            Reader::new(bytes, self.style.replace_null_with_default).noting(&self.replaced);
         Ok(Data { value: reader.read(schema.as_deref(), payload)?, schema })
     }
 
@@ -121,12 +124,15 @@ impl JsonConverter {
 
 impl Local for JsonConverter {
     fn write(&mut self, data: &Data) -> Result<Option<Bytes>> {
+        self.replaced = Replaced::default();
         if data.schema.is_none() && data.value.is_null() {
             return Ok(None);
         }
         self.buffer.clear();
         self.buffer.shrink_to(KEPT_BUFFER_BYTES);
-        write_value(&mut self.buffer, data, self.style)?;
+        let (out, style, replaced) = (&mut self.buffer, self.style, &self.replaced);
+        let mut writer = Writer { out, style, is_json_schema: false, replaced };
+        writer.value(data.schema.as_deref(), &data.value, 0)?;
         let create = |schema: &Schema| Ok(prefix(&schema::to_json(schema, self.style, 0)?.into()));
         let prefix: &[u8] = match &data.schema {
             _ if !self.has_envelope => return Ok(Some(Bytes::copy_from_slice(&self.buffer))),
@@ -137,6 +143,7 @@ impl Local for JsonConverter {
     }
 
     fn read(&mut self, bytes: Option<Bytes>) -> Result<Data> {
+        self.replaced = Replaced::default();
         let Some(bytes) = bytes else { return Ok(Data::default()) };
         if self.has_envelope && self.fixed_schema.is_none() {
             self.read_envelope(&bytes)
@@ -145,6 +152,10 @@ impl Local for JsonConverter {
         } else {
             self.data(self.fixed_schema.clone(), &Json::parse(&bytes)?, bytes.len())
         }
+    }
+
+    fn has_replaced_null(&self) -> bool {
+        self.replaced.any()
     }
 }
 

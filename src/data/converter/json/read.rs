@@ -18,7 +18,7 @@ use crate::{
     api::{Error, Field, Result, Schema, Type, Value, logical},
     converter::{
         limits::{ValueBudget, deeper},
-        values::{self, in_field},
+        values::{self, Replaced, in_field},
     },
 };
 
@@ -38,9 +38,10 @@ pub fn parse_as(schema: &Schema, bytes: &[u8]) -> Result<Value> {
     Reader::new(bytes.len(), true).read(Some(schema), &Json::parse(bytes)?)
 }
 
-pub(crate) struct Reader {
+pub(crate) struct Reader<'a> {
     budget: ValueBudget,
     replaces_null: bool,
+    replaced: Option<&'a Replaced>,
     /// Whether schemas named [`UNION`] and [`UNTYPED`] have their meaning.
     is_json_schema: bool,
     open_unions: usize,
@@ -55,14 +56,26 @@ struct Fit {
     dropped: usize,
 }
 
-impl Reader {
+impl<'a> Reader<'a> {
     pub(crate) fn new(payload_bytes: usize, replaces_null: bool) -> Self {
         let budget = ValueBudget::for_payload(payload_bytes);
-        Self { budget, replaces_null, is_json_schema: false, open_unions: 0, fit: Fit::default() }
+        Self {
+            budget,
+            replaces_null,
+            replaced: None,
+            is_json_schema: false,
+            open_unions: 0,
+            fit: Fit::default(),
+        }
     }
 
     pub(crate) fn for_json_schema(payload_bytes: usize, replaces_null: bool) -> Self {
         Self { is_json_schema: true, ..Self::new(payload_bytes, replaces_null) }
+    }
+
+    pub(crate) const fn noting(mut self, replaced: &'a Replaced) -> Self {
+        self.replaced = Some(replaced);
+        self
     }
 
     pub(crate) fn read(&mut self, schema: Option<&Schema>, json: &Json<'_>) -> Result<Value> {
@@ -77,7 +90,10 @@ impl Reader {
         self.budget.spend(1)?;
         let Some(json) = json.filter(|json| !matches!(json, Json::Null)) else {
             let replaces = self.replaces_null || (self.is_json_schema && json.is_none());
-            return self.budget.copy(values::or_default(schema, &Value::Null, replaces)?);
+            return self.budget.copy(match self.replaced.filter(|_| json.is_some()) {
+                Some(replaced) => replaced.or_default(schema, &Value::Null, replaces)?,
+                None => values::or_default(schema, &Value::Null, replaces)?,
+            });
         };
         if self.open_unions > 0 && schema.parameters.contains_key(CONSTANTS) {
             let key = constant_key(json);

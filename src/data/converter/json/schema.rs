@@ -7,7 +7,7 @@ use crate::{
     api::{Error, Field, Result, Schema, Type, Value},
     converter::{
         limits::{SchemaBudget, deeper},
-        values::in_field,
+        values::{Replaced, in_field},
     },
 };
 
@@ -46,8 +46,9 @@ pub(crate) fn default_json(
     let Some(default) = schema.default.as_ref().filter(|value| !value.is_null()) else {
         return Ok(None);
     };
-    let mut text = Vec::new();
-    let written = Writer { out: &mut text, style, is_json_schema }.value(Some(schema), default, 0);
+    let (mut text, replaced) = (Vec::new(), &Replaced::default());
+    let written =
+        Writer { out: &mut text, style, is_json_schema, replaced }.value(Some(schema), default, 0);
     written.map_err(|error| error.context("invalid default"))?;
     Ok(Some(Json::parse(&text)?.into_owned()))
 }

@@ -10,7 +10,7 @@ use crate::{
     converter::{
         limits::deeper,
         text,
-        values::{self, in_field, mismatch},
+        values::{self, Replaced, in_field, mismatch},
     },
 };
 
@@ -48,8 +48,8 @@ pub fn write(
     value: &Value,
     style: Style,
 ) -> Result<()> {
-    let length = out.len();
-    let result = Writer { out, style, is_json_schema: false }.value(schema, value, 0);
+    let (length, replaced) = (out.len(), &Replaced::default());
+    let result = Writer { out, style, is_json_schema: false, replaced }.value(schema, value, 0);
     result.inspect_err(|_| out.truncate(length))
 }
 
@@ -98,6 +98,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) style: Style,
     /// Whether schemas named [`UNION`] and [`UNTYPED`] have their meaning.
     pub(crate) is_json_schema: bool,
+    pub(crate) replaced: &'a Replaced,
 }
 
 impl Writer<'_> {
@@ -109,7 +110,7 @@ impl Writer<'_> {
     ) -> Result<()> {
         let value = match schema {
             Some(schema) if value.is_null() => {
-                values::or_default(schema, value, self.style.replace_null_with_default)?
+                self.replaced.or_default(schema, value, self.style.replace_null_with_default)?
             }
             _ => value,
         };
@@ -213,7 +214,7 @@ impl Writer<'_> {
             self.comma(index);
             if is_object {
                 let key = keys.map_or(Ok(key), |schema| {
-                    values::or_default(schema, key, self.style.replace_null_with_default)
+                    self.replaced.or_default(schema, key, self.style.replace_null_with_default)
                 })?;
                 let name = if key.is_null() { Some("null") } else { key.as_str() };
                 write_string(self.out, name.ok_or_else(|| mismatch("string", key))?);

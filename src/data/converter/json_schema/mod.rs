@@ -12,6 +12,7 @@ use ottla_schema::format::Format;
 use super::{
     json::{self, Json, Reader, Style, Writer},
     registry::{self, Codec, IGNORE_DEFAULT, Mapping, Parsed, flag},
+    values::Replaced,
 };
 use crate::api::{ConfigDef, Converter, Error, Plugin, Result, Schema, SchemaRef, Value};
 
@@ -99,9 +100,16 @@ impl Codec for JsonCodec {
         self.schema.as_ref()
     }
 
-    fn write(&self, out: &mut Vec<u8>, schema: Option<&Schema>, value: &Value) -> Result<()> {
+    fn write(
+        &self,
+        out: &mut Vec<u8>,
+        schema: Option<&Schema>,
+        value: &Value,
+        replaced: &Replaced,
+    ) -> Result<()> {
         let start = out.len();
-        Writer { out, style: self.style, is_json_schema: true }.value(schema, value, 0)?;
+        Writer { out, style: self.style, is_json_schema: true, replaced }
+            .value(schema, value, 0)?;
         self.validate(&out[start..])
     }
 
@@ -109,9 +117,10 @@ impl Codec for JsonCodec {
         self.with_hints.as_ref()
     }
 
-    fn read(&self, payload: &[u8]) -> Result<Value> {
+    fn read(&self, payload: &[u8], replaced: &Replaced) -> Result<Value> {
         self.validate(payload)?;
         Reader::for_json_schema(payload.len(), self.style.replace_null_with_default)
+            .noting(replaced)
             .read(self.with_hints.as_deref(), &Json::parse(payload)?)
     }
 }

@@ -9,12 +9,13 @@ use ottla_schema::{
 use super::{Cardinality, Enum, Member, Scalar, Shape, Slot};
 use crate::{
     api::{Error, Result, Schema, Type, Value, logical},
-    converter::values::{self, MILLIS_PER_DAY, in_field, mismatch},
+    converter::values::{self, MILLIS_PER_DAY, Replaced, in_field, mismatch},
 };
 
 pub(super) struct Encoder<'a> {
     pub(super) out: &'a mut Vec<u8>,
     pub(super) replaces_null: bool,
+    pub(super) replaced: &'a Replaced,
 }
 
 impl Encoder<'_> {
@@ -68,7 +69,8 @@ impl Encoder<'_> {
     }
 
     fn slot(&mut self, slot: &Slot, schema: &Schema, value: &Value) -> Result<()> {
-        let value = values::or_default(schema, value, self.replaces_null || !schema.optional)?;
+        let value =
+            self.replaced.or_default(schema, value, self.replaces_null || !schema.optional)?;
         match (slot, value) {
             (_, Value::Null) => Ok(()),
             (Slot::Field(member), _) => self.field(member, schema, value),
@@ -126,7 +128,7 @@ impl Encoder<'_> {
     }
 
     fn item(&mut self, shape: &Shape, schema: &Schema, item: &Value) -> Result<()> {
-        match values::or_default(schema, item, self.replaces_null || !schema.optional)? {
+        match self.replaced.or_default(schema, item, self.replaces_null || !schema.optional)? {
             Value::Null => {
                 Err(Error::data("a Protobuf array cannot hold a null; use Avro or JSON"))
             }

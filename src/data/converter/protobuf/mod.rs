@@ -18,7 +18,7 @@ use ottla_schema::{
 
 use super::{
     registry::{self, Codec, IGNORE_DEFAULT, Indexes, METADATA, Mapping, Parsed, SCRUB, flag},
-    values,
+    values::{self, Replaced},
 };
 use crate::api::{ConfigDef, Converter, Error, Plugin, Result, Schema, SchemaRef, Value};
 
@@ -133,13 +133,19 @@ impl Codec for ProtobufCodec {
         Some(&self.schema)
     }
 
-    fn write(&self, out: &mut Vec<u8>, schema: Option<&Schema>, value: &Value) -> Result<()> {
+    fn write(
+        &self,
+        out: &mut Vec<u8>,
+        schema: Option<&Schema>,
+        value: &Value,
+        replaced: &Replaced,
+    ) -> Result<()> {
         out.extend_from_slice(&self.prefix);
-        let mut encoder = encode::Encoder { out, replaces_null: self.replaces_null };
+        let mut encoder = encode::Encoder { out, replaces_null: self.replaces_null, replaced };
         encoder.body(&self.root, schema.unwrap_or(&self.schema), value)
     }
 
-    fn read(&self, payload: &[u8]) -> Result<Value> {
+    fn read(&self, payload: &[u8], _: &Replaced) -> Result<Value> {
         decode::read(&self.root, &self.schema, payload)
     }
 }

@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 pub(super) use self::settings::{IGNORE_DEFAULT, METADATA, SCRUB, definition, flag, naming_keys};
 use self::settings::{Lookup, Settings, Strategy};
-use super::{cache::Cache, limits};
+use super::{cache::Cache, limits, values::Replaced};
 use crate::api::{
     Config, Converter, Data, Environment, Error, Part, Result, Schema, SchemaCache, SchemaRef,
     Value,
@@ -63,7 +63,13 @@ pub(super) trait Codec: Send + Sync {
     fn schema(&self) -> Option<&SchemaRef>;
 
     /// Appends a payload with its indexes. `schema` has the same shape as [`Self::schema`].
-    fn write(&self, out: &mut Vec<u8>, schema: Option<&Schema>, value: &Value) -> Result<()>;
+    fn write(
+        &self,
+        out: &mut Vec<u8>,
+        schema: Option<&Schema>,
+        value: &Value,
+        replaced: &Replaced,
+    ) -> Result<()>;
 
     /// The schema to which values of other schemas are fitted before they are written.
     fn target(&self) -> Option<&SchemaRef> {
@@ -71,7 +77,7 @@ pub(super) trait Codec: Send + Sync {
     }
 
     /// Reads a payload without its indexes.
-    fn read(&self, payload: &[u8]) -> Result<Value>;
+    fn read(&self, payload: &[u8], replaced: &Replaced) -> Result<Value>;
 }
 
 pub(super) fn create<M: Mapping>(
@@ -87,13 +93,19 @@ pub(super) fn create<M: Mapping>(
         parsed: Cache::default(),
         codecs: Cache::default(),
     };
-    Ok(Box::new(RegistryConverter { registry, writers: SchemaCache::default(), schemaless: None }))
+    Ok(Box::new(RegistryConverter {
+        registry,
+        writers: SchemaCache::default(),
+        schemaless: None,
+        replaced: Replaced::default(),
+    }))
 }
 
 struct RegistryConverter<M> {
     registry: Registry<M>,
     writers: SchemaCache<Writer>,
     schemaless: Option<Writer>,
+    replaced: Replaced,
 }
 
 /// How the values of one Connect schema are written.
@@ -122,7 +134,13 @@ struct Target {
 }
 
 impl Target {
-    fn write(&self, data: &Data, format: Format, header: &mut Option<Bytes>) -> Result<Bytes> {
+    fn write(
+        &self,
+        data: &Data,
+        format: Format,
+        header: &mut Option<Bytes>,
+        replaced: &Replaced,
+    ) -> Result<Bytes> {
         let mut out = Vec::with_capacity(256);
         if self.guid.is_none() {
             out.push(0);
@@ -131,10 +149,10 @@ impl Target {
         let source = data.schema.as_deref();
         match self.codec.target().filter(|_| self.is_foreign) {
             Some(schema) => {
-                let value = projection::project(source, &data.value, schema)?;
-                self.codec.write(&mut out, Some(schema), &value)?;
+                let value = projection::project(source, &data.value, schema, replaced)?;
+                self.codec.write(&mut out, Some(schema), &value, replaced)?;
             }
-            None => self.codec.write(&mut out, source, &data.value)?,
+            None => self.codec.write(&mut out, source, &data.value, replaced)?,
         }
         let out = Bytes::from(out);
         let Some(guid) = self.guid else { return Ok(out) };
@@ -151,6 +169,7 @@ impl<M: Mapping> RegistryConverter<M> {
         data: &Data,
         header: &mut Option<Bytes>,
     ) -> Result<Option<Bytes>> {
+        self.replaced = Replaced::default();
         if data.value.is_null() {
             return Ok(None);
         }
@@ -174,7 +193,7 @@ impl<M: Mapping> RegistryConverter<M> {
         let context = |error: Error| {
             error.context(format_args!("cannot write with {} schema {}", M::FORMAT, target.id))
         };
-        target.write(data, M::FORMAT, header).map(Some).map_err(context)
+        target.write(data, M::FORMAT, header, &self.replaced).map(Some).map_err(context)
     }
 }
 
@@ -218,6 +237,7 @@ impl<M: Mapping> Converter for RegistryConverter<M> {
         header: Option<Bytes>,
     ) -> BoxFuture<'a, Result<Data>> {
         Box::pin(async move {
+            self.replaced = Replaced::default();
             let Some(bytes) = bytes else { return Ok(Data::default()) };
             let header = header.as_deref().filter(|_| self.registry.settings.reads_header);
             let frame = Frame::read(header, &bytes).map_err(|error| match error {
@@ -237,9 +257,13 @@ impl<M: Mapping> Converter for RegistryConverter<M> {
             let codec = self.registry.codec(id, indexes).await.map_err(context)?;
             Ok(Data {
                 schema: codec.schema().cloned(),
-                value: codec.read(payload).map_err(context)?,
+                value: codec.read(payload, &self.replaced).map_err(context)?,
             })
         })
+    }
+
+    fn replaced_null(&self) -> bool {
+        self.replaced.any()
     }
 
     fn derive_schema(&self, schema: &Schema) -> Result<String> {

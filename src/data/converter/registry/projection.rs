@@ -11,27 +11,38 @@ use crate::{
         avro,
         json::{self, Json, Style},
         limits::deeper,
-        values::{self, in_field, mismatch},
+        values::{self, Replaced, in_field, mismatch},
     },
 };
 
-pub(super) fn project(source: Option<&Schema>, value: &Value, target: &Schema) -> Result<Value> {
-    fit(source, value, target, 0)
+pub(super) fn project(
+    source: Option<&Schema>,
+    value: &Value,
+    target: &Schema,
+    replaced: &Replaced,
+) -> Result<Value> {
+    fit(source, value, target, 0, replaced)
 }
 
-fn fit(source: Option<&Schema>, value: &Value, target: &Schema, depth: usize) -> Result<Value> {
+fn fit(
+    source: Option<&Schema>,
+    value: &Value,
+    target: &Schema,
+    depth: usize,
+    replaced: &Replaced,
+) -> Result<Value> {
     if let Some(union) = source.filter(|schema| is_union(schema))
         && let Value::Struct(members) = value
     {
         let (index, member) = values::union_member(members)?.unwrap_or((0, &Value::Null));
         let schema = union.fields().get(index).map(|field| &*field.schema);
-        return fit(schema, member, target, deeper(depth)?);
+        return fit(schema, member, target, deeper(depth)?, replaced);
     }
     if value.is_null() {
-        return values::or_default(target, value, !target.optional).cloned();
+        return replaced.or_default(target, value, !target.optional).cloned();
     }
     if is_union(target) {
-        return member(source, value, target.fields(), deeper(depth)?);
+        return member(source, value, target.fields(), deeper(depth)?, replaced);
     }
     if target.is_named(json::UNTYPED) && !source.is_some_and(|s| s.is_named(json::UNTYPED)) {
         let mut text = Vec::new();
@@ -63,7 +74,8 @@ fn fit(source: Option<&Schema>, value: &Value, target: &Schema, depth: usize) ->
         (Type::Float64, Value::Float32(number)) => Value::Float64((*number).into()),
         (Type::Array(target), Value::Array(items)) => {
             let source = if let Some(Type::Array(item)) = inner { Some(&**item) } else { None };
-            let items = items.iter().map(|item| fit(source, item, target, deeper(depth)?));
+            let items =
+                items.iter().map(|item| fit(source, item, target, deeper(depth)?, replaced));
             Value::Array(items.collect::<Result<_>>()?)
         }
         (Type::Map { key: key_target, value: value_target }, Value::Map(entries)) => {
@@ -73,14 +85,17 @@ fn fit(source: Option<&Schema>, value: &Value, target: &Schema, depth: usize) ->
             };
             let depth = deeper(depth)?;
             let entries = entries.iter().map(|(key, value)| {
-                Ok((fit(keys, key, key_target, depth)?, fit(values, value, value_target, depth)?))
+                Ok((
+                    fit(keys, key, key_target, depth, replaced)?,
+                    fit(values, value, value_target, depth, replaced)?,
+                ))
             });
             Value::Map(entries.collect::<Result<_>>()?)
         }
         (Type::Struct(fields), Value::Struct(_) | Value::Map(_)) => {
             let fields = fields.iter().map(|Field { name, schema: target }| {
                 let fitted = match field(source, value, name) {
-                    Some((source, value)) => fit(source, value, target, deeper(depth)?),
+                    Some((source, value)) => fit(source, value, target, deeper(depth)?, replaced),
                     None => values::or_default(target, &Value::Null, true).cloned(),
                 };
                 fitted.map_err(in_field(name))
@@ -125,13 +140,15 @@ fn member(
     value: &Value,
     members: &[Field],
     depth: usize,
+    replaced: &Replaced,
 ) -> Result<Value> {
     let mut candidates: Vec<_> = members.iter().map(|field| &*field.schema).enumerate().collect();
     let rank = |member: &Schema| {
         source.map(|source| (source.name != member.name, source.kind.name() != member.kind.name()))
     };
     candidates.sort_by_key(|(_, member)| rank(member));
-    let attempt = |(index, member)| Some((index, member, fit(source, value, member, depth).ok()?));
+    let attempt =
+        |(index, member)| Some((index, member, fit(source, value, member, depth, replaced).ok()?));
     let mut candidates = candidates.into_iter();
     let mut best = candidates.find_map(attempt).ok_or_else(|| mismatch("union", value))?;
     let first = best.1;

@@ -358,3 +358,37 @@ fn avro_files_may_nest_deeper_than_registered_schemas() {
     assert_eq!(out, [&[2; crate::api::MAX_DEPTH][..], &[1]].concat());
     assert!(Registered::parse(Format::Avro, encoder.schema_json(), &[]).is_err());
 }
+
+#[tokio::test]
+async fn a_conversion_reports_whether_a_default_has_replaced_a_null() {
+    let mark = optional(Type::String).with_name("io.debezium.data.Enum");
+    let mark = mark.with_parameter("allowed", "true,last,false,incremental");
+    let schema = structure([
+        ("n", optional(Type::Int32).with_default(Value::Int32(5))),
+        ("plain", optional(Type::Int32)),
+        ("snapshot", mark.with_default("false".into())),
+    ]);
+    let row = |n| Data::new(schema.clone(), Value::Struct(vec![n, Value::Null, Value::Null]));
+    let registry = Server::registry(Vec::new()).await;
+    for class in ["Json", "Avro", "Protobuf", "JsonSchema"] {
+        let [mut replacing, mut keeping] = [true, false].map(|replaces| match class {
+            "Json" => create(class, &[("replace.null.with.default", &replaces.to_string())]),
+            _ => {
+                let settings = [("ignore.default.for.nullables", &*(!replaces).to_string())];
+                with_registry(class, &registry.url, &settings)
+            }
+        });
+        let rows = [row(Value::Null), row(Value::Int32(5)), row(Value::Null), Data::default()];
+        for (data, has_null) in rows.iter().zip([true, false, true, false]) {
+            replacing.serialize("t", data).await.unwrap();
+            assert_eq!(replacing.replaced_null(), has_null, "{class} writes {data:?}");
+            let kept = keeping.serialize("t", data).await.unwrap();
+            assert!(!keeping.replaced_null(), "{class}");
+            let read = replacing.deserialize("t", kept).await.unwrap();
+            let n = read.value.field(read.schema.as_deref(), "n");
+            let is_replaced = has_null && n.is_some_and(|(_, n)| !n.is_null());
+            assert_eq!(replacing.replaced_null(), is_replaced, "{class} reads {data:?}");
+            assert_eq!(is_replaced, has_null && class.starts_with("Json"), "{class}");
+        }
+    }
+}
