@@ -12,11 +12,7 @@ async fn rows_can_pass_each_other_under_a_deferrable_key() {
     db.sql("UPDATE t SET id = id + 1").await;
     // A restart inside the transaction must not forget the keys that it has written.
     let mut task = db.start().await;
-    for _ in 0..MAX_POLLS {
-        if records.len() == 3 {
-            records.extend(db.poll(&mut task).await.unwrap());
-        }
-    }
+    records.extend(db.next_records(&mut task).await);
     task.stop().await;
     records.extend(db.run().await);
     let expected = [
@@ -39,8 +35,7 @@ async fn rows_can_pass_each_other_under_a_deferrable_key() {
         records.extend(db.settle(&mut task, &[]).await);
         db.assert_copy(&records, "t").await;
     }
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -51,8 +46,7 @@ async fn large_values_survive_without_a_usable_placeholder() {
         ALTER TABLE t ALTER flags SET STORAGE EXTERNAL; ALTER TABLE u ALTER big SET STORAGE EXTERNAL;
         INSERT INTO t VALUES (1, 0, array_fill(true, '{3000}'));
         INSERT INTO u VALUES (1, repeat('x', 3000))";
-    let mut db = Fixture::new(sql, &[]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) = Fixture::started(sql, &[]).await;
     db.sql("UPDATE t SET n = 1; UPDATE u SET id = 2").await;
     db.sql("UPDATE u SET id = 3").await;
     let mut records = db.settle(&mut task, &[]).await;
@@ -69,8 +63,7 @@ async fn large_values_survive_without_a_usable_placeholder() {
 
     db.sql("UPDATE t SET n = 2; ALTER TABLE t RENAME flags TO other").await;
     records.extend(db.settle(&mut task, &["gap.public.t"]).await);
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -78,16 +71,14 @@ async fn large_values_survive_without_a_usable_placeholder() {
 async fn headers_have_the_values_that_fields_cannot_represent() {
     let sql = "CREATE TABLE t (id int PRIMARY KEY, a int[], d numeric(5, 2), i interval);
         INSERT INTO t VALUES (1, '{{1},{2}}', 1, '1 day')";
-    let mut db = Fixture::new(sql, &[("ottla.exact.copy", "true")]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) = Fixture::started(sql, &[("ottla.exact.copy", "true")]).await;
     let mut records = db.drain(&mut task).await;
     db.sql("UPDATE t SET a = '[0:0]={1}', d = 'NaN', i = '1 month'").await;
     records.extend(db.settle(&mut task, &[]).await);
     let headers = records.iter().flat_map(|record| &record.headers);
     let exact: Vec<_> = headers.filter_map(postgres::headers::exact_value).collect();
     assert_eq!(exact, [("a", "{{1},{2}}"), ("a", "[0:0]={1}"), ("d", "NaN"), ("i", "P1M")]);
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -107,8 +98,7 @@ async fn the_values_that_a_new_column_gives_to_old_rows_are_read_or_reported() {
         if problems.is_empty() {
             db.assert_copy(&records, "t").await;
         }
-        task.stop().await;
-        db.finish().await;
+        db.stop(task).await;
     }
 }
 
@@ -134,8 +124,7 @@ async fn a_generated_column_is_streamed_or_reported() {
     assert_eq!(db.review().await, ["", ""]);
     let mut task = db.start().await;
     assert!(db.settle(&mut task, &[]).await.is_empty());
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -175,6 +164,5 @@ async fn skipped_and_altered_records_are_counted() {
     db.follow_advice(&*task, "key_outside_identity.public.k").await;
     db.sql("INSERT INTO k VALUES (1, 1)").await;
     db.settle(&mut task, &["gap.public.t.i", "unknown_type.public.odd"]).await;
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }

@@ -32,8 +32,7 @@ async fn a_partitioned_table_gets_its_changes_or_an_error() {
         )
         .await;
         assert_eq!(summary(&db.settle(&mut task, &["gap.public.r"]).await), ["r r {id:3} {id:3}"]);
-        task.stop().await;
-        db.finish().await;
+        db.stop(task).await;
     }
 }
 
@@ -48,8 +47,7 @@ async fn each_problem_names_the_sql_that_fixes_it() {
         (format!("{alter} SET (publish = 'insert')"), "operations"),
     ] {
         let sql = format!("{TABLE} CREATE PUBLICATION dbz_publication FOR TABLE t");
-        let mut db = Fixture::new(&sql, &[DISABLED]).await;
-        let mut task = db.start().await;
+        let (mut db, mut task) = Fixture::started(&sql, &[DISABLED]).await;
         let mut records = db.settle(&mut task, &[]).await;
         db.sql(&statement).await;
         db.sql("INSERT INTO t VALUES (2, 0); UPDATE t SET n = 1").await;
@@ -59,8 +57,7 @@ async fn each_problem_names_the_sql_that_fixes_it() {
         db.follow_advice(&*task, key).await;
         records.extend(db.settle(&mut task, &["gap.public.t"]).await);
         db.assert_copy(&records, "t").await;
-        task.stop().await;
-        db.finish().await;
+        db.stop(task).await;
     }
 }
 
@@ -120,16 +117,14 @@ async fn a_new_table_is_complete_although_it_is_published_late() {
         records.extend(db.settle(&mut task, &[]).await);
         db.assert_copy(&records, "small").await;
         db.assert_copy(&records, "large").await;
-        task.stop().await;
-        db.finish().await;
+        db.stop(task).await;
     }
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn a_restart_before_a_new_tables_snapshot_is_a_gap() {
-    let mut db = Fixture::new(TABLE, &[]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) = Fixture::started(TABLE, &[]).await;
     db.drain(&mut task).await;
     db.sql("CREATE TABLE u (id int NOT NULL); INSERT INTO u VALUES (1), (2)").await;
     db.settle(&mut task, &["no_identity"]).await;
@@ -137,8 +132,7 @@ async fn a_restart_before_a_new_tables_snapshot_is_a_gap() {
     db.sql("DELETE FROM u WHERE id = 1; ALTER TABLE u ADD PRIMARY KEY (id)").await;
     let mut task = db.start().await;
     assert_eq!(summary(&db.settle(&mut task, &["gap.public.u"]).await), ["u r {id:2} {id:2}"]);
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -163,16 +157,15 @@ async fn dropped_renamed_and_unlogged_tables_are_noticed() {
         ("", &[], &swap),
         ("", &[], hidden),
     ] {
-        let mut db = Fixture::new(&sql, &[("table.include.list", "public.t")]).await;
-        let mut task = db.start().await;
+        let (mut db, mut task) =
+            Fixture::started(&sql, &[("table.include.list", "public.t")]).await;
         let mut records = db.settle(&mut task, &[]).await;
         db.sql(open).await;
         records.extend(db.settle(&mut task, problems).await);
         db.sql(close).await;
         records.extend(db.settle(&mut task, &["gap.public.t"]).await);
         db.assert_copy(&records, "t").await;
-        task.stop().await;
-        db.finish().await;
+        db.stop(task).await;
     }
 }
 
@@ -204,8 +197,7 @@ async fn a_table_that_the_user_cannot_read_waits_for_its_snapshot() {
     }
     db.follow_advice(&*task, "unreadable").await;
     assert_eq!(summary(&db.settle(&mut task, &[]).await), ["u r {id:1} {id:1}"]);
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -218,6 +210,5 @@ async fn a_table_that_joins_the_include_list_gets_no_snapshot() {
     let mut task = db.start().await;
     db.sql("UPDATE u SET id = id").await;
     assert_eq!(summary(&db.settle(&mut task, &[]).await), ["u u {id:1} {id:1}"]);
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }

@@ -16,13 +16,7 @@ async fn resumes_after_every_batch_inside_a_copy() {
     let mut records = Vec::new();
     for _ in 0..MAX_POLLS {
         let mut task = db.start().await;
-        let before = records.len();
-        for _ in 0..MAX_POLLS {
-            records.extend(db.poll(&mut task).await.unwrap());
-            if records.len() > before {
-                break;
-            }
-        }
+        records.extend(db.next_records(&mut task).await);
         // This batch is lost in a crash.
         task.poll().await.unwrap();
         task.stop().await;
@@ -48,8 +42,7 @@ async fn resumes_after_every_batch_inside_a_copy() {
 #[ignore = "needs PostgreSQL"]
 async fn an_interrupted_snapshot_emits_the_deletes_that_it_missed() {
     let sql = format!("{TABLE} INSERT INTO t SELECT generate_series(1, 4)");
-    let mut db = Fixture::new(&sql, &[("max.batch.size", "2")]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) = Fixture::started(&sql, &[("max.batch.size", "2")]).await;
     let mut records = db.poll(&mut task).await.unwrap();
     drop(task);
     db.sql("DELETE FROM t WHERE id = 1").await;
@@ -69,8 +62,7 @@ async fn an_interrupted_snapshot_emits_the_deletes_that_it_missed() {
         "t c {id:5} {id:5,n:0}",
     ];
     assert_eq!(summary(&records), expected);
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -78,10 +70,9 @@ async fn an_interrupted_snapshot_emits_the_deletes_that_it_missed() {
 async fn concurrent_updates_have_no_gap_or_overlap_across_kills() {
     let sql = format!("{TABLE} INSERT INTO t SELECT generate_series(0, 19)");
     let mut db = Fixture::new(&sql, &[("max.batch.size", "8")]).await;
-    let server = postgres::Settings { database: db.name.clone(), ..testing::server() };
+    let client = db.session().await;
     let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
     let writer = tokio::spawn(async move {
-        let client = postgres::connect(&server, &Sandbox::default()).await.unwrap();
         for round in (0..7).cycle().take_while(|_| stopped.try_recv().is_err()) {
             let sql = format!("UPDATE t SET n = n + 1 WHERE id % 7 = {round}");
             client.batch_execute(&sql).await.unwrap();
@@ -113,8 +104,7 @@ async fn concurrent_updates_have_no_gap_or_overlap_across_kills() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn the_slot_follows_commits_and_advances_while_idle() {
-    let mut db = Fixture::new(TABLE, &[("table.include.list", "public.t")]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) = Fixture::started(TABLE, &[("table.include.list", "public.t")]).await;
     db.drain(&mut task).await;
     db.sql("INSERT INTO t VALUES (1)").await;
     let committed = db.offsets.values().next().unwrap()["lsn_commit"].clone();
@@ -205,8 +195,7 @@ async fn a_gap_is_an_error_unless_a_snapshot_is_requested() {
 #[ignore = "needs PostgreSQL"]
 async fn snapshot_modes() {
     let sql = format!("{TABLE} INSERT INTO t VALUES (1)");
-    let mut db = Fixture::new(&sql, &[("snapshot.mode", "initial_only")]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) = Fixture::started(&sql, &[("snapshot.mode", "initial_only")]).await;
     assert_eq!(summary(&db.poll(&mut task).await.unwrap()), ["t r {id:1} {id:1,n:0}"]);
     assert!(db.slot("1").await.is_empty() && db.sql("TABLE pg_publication").await.is_empty());
 
@@ -219,24 +208,22 @@ async fn snapshot_modes() {
     db.sql("INSERT INTO t VALUES (2)").await;
     let expected = ["t u {id:1} {id:1,n:1}", "t r {id:1} {id:1,n:1}", "t c {id:2} {id:2,n:0}"];
     assert_eq!(summary(&db.drain(&mut task).await), expected);
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn large_rows_end_a_batch() {
     let insert = "INSERT INTO t SELECT repeat('x', 1500000) FROM generate_series(1, 6)";
-    let mut db = Fixture::new(&format!("CREATE TABLE t (v text); {insert}"), &[]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) =
+        Fixture::started(&format!("CREATE TABLE t (v text); {insert}"), &[]).await;
     db.sql(insert).await;
     let mut sizes = Vec::new();
     while sizes.iter().sum::<usize>() < 12 && sizes.len() < MAX_POLLS {
         sizes.push(db.poll(&mut task).await.unwrap().len());
     }
     assert!(sizes.iter().sum::<usize>() == 12 && sizes.iter().all(|size| *size <= 4), "{sizes:?}");
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -263,6 +250,5 @@ async fn a_backlog_has_batches_that_end_between_transactions() {
     }
     boundaries.dedup();
     assert_eq!(boundaries, Vec::from_iter((3..=30).step_by(3)));
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }

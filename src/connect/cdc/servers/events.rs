@@ -44,8 +44,7 @@ async fn envelopes_keys_and_toast_values() {
 #[ignore = "needs PostgreSQL"]
 async fn changes_keep_the_columns_that_they_were_made_with() {
     let sql = "CREATE TYPE mood AS ENUM ('ok'); CREATE TABLE t (id int PRIMARY KEY, a int, m mood)";
-    let mut db = Fixture::new(sql, &[]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) = Fixture::started(sql, &[]).await;
     db.sql("INSERT INTO t VALUES (1, 1, 'ok')").await;
     let mut records = db.drain(&mut task).await;
     for sql in [
@@ -71,8 +70,7 @@ async fn changes_keep_the_columns_that_they_were_made_with() {
     assert_eq!(summary(&records), expected);
     let row = records[1].value.schema.as_ref().unwrap().field("after").unwrap().1;
     assert_eq!(row.field("m").unwrap().1.parameters["allowed"], "ok,new");
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -201,8 +199,8 @@ async fn the_snapshot_and_the_stream_convert_types_alike() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn a_value_that_does_not_convert_is_not_lost() {
-    let mut db = Fixture::new("CREATE TABLE t (v numeric(5, 2) NOT NULL)", &[]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) =
+        Fixture::started("CREATE TABLE t (v numeric(5, 2) NOT NULL)", &[]).await;
     db.sql("INSERT INTO t VALUES ('NaN')").await;
     assert_fatal(db.try_drain(&mut task).await, "public.t.v: for NaN");
     task.stop().await;

@@ -24,6 +24,8 @@ use crate::{
 /// Bounds the polls of a test that waits for something, so that a bug fails instead of hanging.
 const MAX_POLLS: usize = 240;
 
+type Task = Box<dyn SourceTask>;
+
 /// A database with a unique name, and the committed offsets of its connector.
 struct Fixture {
     name: String,
@@ -67,13 +69,27 @@ impl Fixture {
         fixture
     }
 
+    /// Also starts a task.
+    async fn started(sql: &str, keys: &[(&str, &str)]) -> (Self, Task) {
+        let fixture = Self::new(sql, keys).await;
+        let task = fixture.start().await;
+        (fixture, task)
+    }
+
+    async fn session(&self) -> Client {
+        let server = postgres::Settings {
+            database: self.config["database.dbname"].clone(),
+            ..testing::server()
+        };
+        postgres::connect(&server, &Sandbox::default()).await.unwrap()
+    }
+
     /// A second connector with its own slot on the same database.
     async fn neighbour(&self, keys: &[(&str, &str)]) -> Self {
-        let server = postgres::Settings { database: self.name.clone(), ..testing::server() };
         let name = format!("{}_2", self.name);
         let mut other = Self {
-            client: postgres::connect(&server, &Sandbox::default()).await.unwrap(),
-            admin: postgres::connect(&server, &Sandbox::default()).await.unwrap(),
+            client: self.session().await,
+            admin: self.session().await,
             connector: name.clone(),
             name: name.clone(),
             config: self.config.clone(),
@@ -102,7 +118,7 @@ impl Fixture {
 
     /// Commits batches until the task has exactly these problems, has read the tables that were
     /// behind, and has caught up.
-    async fn settle(&mut self, task: &mut Box<dyn SourceTask>, keys: &[&str]) -> Vec<Record> {
+    async fn settle(&mut self, task: &mut Task, keys: &[&str]) -> Vec<Record> {
         let mut records = Vec::new();
         for _ in 0..MAX_POLLS * 4 {
             records.extend(self.drain(task).await);
@@ -176,19 +192,19 @@ impl Fixture {
         PostgresConnector.definition().parse(self.config.clone()).unwrap()
     }
 
-    async fn try_start(&self) -> Result<Box<dyn SourceTask>> {
+    async fn try_start(&self) -> Result<Task> {
         let id = TaskId { connector: self.connector.as_str().into(), task: 0 };
         let context =
             TaskContext { id, config: self.parsed(), environment: self.environment.clone() };
         PostgresConnector.start(context, self.offsets.clone()).await
     }
 
-    async fn start(&self) -> Box<dyn SourceTask> {
+    async fn start(&self) -> Task {
         self.try_start().await.unwrap()
     }
 
     /// Polls once, and commits the batch.
-    async fn poll(&mut self, task: &mut Box<dyn SourceTask>) -> Result<Vec<Record>> {
+    async fn poll(&mut self, task: &mut Task) -> Result<Vec<Record>> {
         let batch = task.poll().await?;
         self.offsets.extend(batch.offsets.clone());
         task.committed(&batch.offsets).await?;
@@ -196,7 +212,7 @@ impl Fixture {
     }
 
     /// Commits batches until the offset has passed everything that was written so far.
-    async fn try_drain(&mut self, task: &mut Box<dyn SourceTask>) -> Result<Vec<Record>> {
+    async fn try_drain(&mut self, task: &mut Task) -> Result<Vec<Record>> {
         let end: u64 = self.sql("SELECT pg_current_wal_lsn() - '0/0'").await[0].parse().unwrap();
         let mut records = Vec::new();
         let mut empty_polls = 0;
@@ -214,8 +230,19 @@ impl Fixture {
         panic!("the offset never reached {end}: {:?}", self.offsets);
     }
 
-    async fn drain(&mut self, task: &mut Box<dyn SourceTask>) -> Vec<Record> {
+    async fn drain(&mut self, task: &mut Task) -> Vec<Record> {
         self.try_drain(task).await.unwrap()
+    }
+
+    /// Commits batches until one has records.
+    async fn next_records(&mut self, task: &mut Task) -> Vec<Record> {
+        for _ in 0..MAX_POLLS {
+            let records = self.poll(task).await.unwrap();
+            if !records.is_empty() {
+                return records;
+            }
+        }
+        panic!("there are no records: {:?}", self.offsets);
     }
 
     /// Runs a task until it has caught up.
@@ -224,6 +251,11 @@ impl Fixture {
         let records = self.drain(&mut task).await;
         task.stop().await;
         records
+    }
+
+    async fn stop(self, mut task: Task) {
+        task.stop().await;
+        self.finish().await;
     }
 
     /// Frees the slot. The database is removed with the server.

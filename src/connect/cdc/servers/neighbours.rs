@@ -43,8 +43,7 @@ async fn a_second_connector_cannot_take_a_slot() {
     first.sql("INSERT INTO a VALUES (1)").await;
     assert_fatal(second.try_start().await, "set slot.name to another name");
     assert_eq!(summary(&first.drain(&mut task).await), ["a c {id:1} {id:1}"]);
-    task.stop().await;
-    first.finish().await;
+    first.stop(task).await;
 }
 
 #[tokio::test]
@@ -75,8 +74,7 @@ async fn the_application_can_write_tables_without_a_replica_identity() {
         db.sql("ALTER TABLE a DROP CONSTRAINT a_pkey").await;
         db.settle(&mut task, &["gap.public.late", "gap.public.log", "no_identity"]).await;
         db.sql("DELETE FROM a").await;
-        task.stop().await;
-        db.finish().await;
+        db.stop(task).await;
     }
 }
 
@@ -88,8 +86,7 @@ async fn a_later_partition_without_an_identity_stays_writable() {
         ALTER TABLE t REPLICA IDENTITY FULL";
     let keys =
         [FILTERED, ("table.include.list", "public.t"), ("publish.via.partition.root", "true")];
-    let mut db = Fixture::new(sql, &keys).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) = Fixture::started(sql, &keys).await;
     db.drain(&mut task).await;
     db.sql("CREATE TABLE t2 PARTITION OF t FOR VALUES IN (2); DELETE FROM t").await;
     db.settle(&mut task, &["no_identity"]).await;
@@ -99,15 +96,14 @@ async fn a_later_partition_without_an_identity_stays_writable() {
     let mut records = summary(&db.drain(&mut task).await);
     records.retain(|line| !line.contains('-'));
     assert_eq!(records, ["t c null {id:1}", "t c null {id:2}", "t d null null", "t d null null"]);
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn tables_cannot_share_a_topic() {
-    let mut db = Fixture::new(r#"CREATE TABLE "订单" (id int PRIMARY KEY)"#, &[]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) =
+        Fixture::started(r#"CREATE TABLE "订单" (id int PRIMARY KEY)"#, &[]).await;
     db.sql(r#"CREATE TABLE "用户" (id int PRIMARY KEY); INSERT INTO "用户" VALUES (1)"#).await;
     let expected = "would share the topic 'p.public.__'";
     assert_fatal(db.try_drain(&mut task).await, expected);
@@ -178,8 +174,7 @@ async fn released_connectors_resume_from_a_publication_of_all_tables() {
     second.settle(&mut task, &["writes_rejected"]).await;
     second.follow_advice(&*task, "writes_rejected").await;
     first.sql("DELETE FROM other").await;
-    task.stop().await;
-    second.finish().await;
+    second.stop(task).await;
     first.finish().await;
 }
 
@@ -198,8 +193,7 @@ async fn released_connectors_resume_from_a_shared_filtered_publication() {
     first.sql("INSERT INTO a VALUES (2); INSERT INTO b VALUES (2)").await;
     assert_eq!(summary(&second.run().await), ["b c {id:1} {id:1}", "b c {id:2} {id:2}"]);
     assert_eq!(summary(&first.drain(&mut task).await), ["a c {id:2} {id:2}"]);
-    task.stop().await;
-    second.finish().await;
+    second.stop(task).await;
     first.finish().await;
 }
 
@@ -224,8 +218,7 @@ async fn a_slot_ahead_of_debeziums_offset_can_be_trusted() {
     db.slot(advance).await;
     let mut task = db.start().await;
     assert!(db.settle(&mut task, &["gap.*"]).await.is_empty());
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -262,6 +255,5 @@ async fn a_slot_at_risk_is_reported_and_an_invalidated_one_replaced() {
     db.sql("INSERT INTO a VALUES (4)").await;
     let records = db.settle(&mut task, &["gap.*"]).await;
     db.assert_copy(&records, "a").await;
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }

@@ -83,8 +83,7 @@ async fn a_key_outside_the_identity_is_reported_before_the_first_change() {
         db.follow_advice(&*task, key).await;
     }
     db.settle(&mut task, &[]).await;
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -104,15 +103,9 @@ async fn the_advice_for_a_dropped_publication_restores_the_stream() {
         db.offsets.clear();
         task = db.start().await;
     }
-    let mut records = Vec::new();
-    for _ in 0..MAX_POLLS {
-        if records.is_empty() {
-            records = db.poll(&mut task).await.unwrap();
-        }
-    }
+    let records = db.next_records(&mut task).await;
     db.assert_copy(&records, "t").await;
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]

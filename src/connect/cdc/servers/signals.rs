@@ -10,8 +10,6 @@ const SIGNALS: &str = "CREATE TABLE signals (id text PRIMARY KEY, type text NOT 
 const ROWS: &str = "CREATE TABLE t (id int PRIMARY KEY, n int);
                     INSERT INTO t SELECT i, 0 FROM generate_series(1, 6) i;";
 
-type Task = Box<dyn SourceTask>;
-
 impl Fixture {
     /// Starts a task that has not read the existing rows.
     async fn with_signals(sql: &str, keys: &[(&str, &str)]) -> (Self, Task) {
@@ -36,11 +34,6 @@ impl Fixture {
         self.signal(id, "execute-snapshot", json!({"data-collections": [table]})).await;
     }
 
-    async fn session(&self) -> Client {
-        let server = postgres::Settings { database: self.name.clone(), ..testing::server() };
-        postgres::connect(&server, &Sandbox::default()).await.unwrap()
-    }
-
     /// The offset's field about signals.
     fn requested(&self) -> Json {
         let field = self.offsets.values().find_map(|offset| offset.get("ottla_signals"));
@@ -59,22 +52,6 @@ impl Fixture {
             records.extend(self.poll(task).await.unwrap());
         }
         panic!("the snapshots never end: {}", self.requested());
-    }
-
-    /// Commits batches until one has records.
-    async fn next_records(&mut self, task: &mut Task) -> Vec<Record> {
-        for _ in 0..MAX_POLLS {
-            let records = self.poll(task).await.unwrap();
-            if !records.is_empty() {
-                return records;
-            }
-        }
-        panic!("there are no records: {}", self.requested());
-    }
-
-    async fn stop(self, mut task: Task) {
-        task.stop().await;
-        self.finish().await;
     }
 }
 

@@ -8,15 +8,14 @@ async fn an_unchanged_vector_is_a_placeholder_instead_of_null() {
     let sql = "CREATE EXTENSION vector;
         CREATE TABLE t (id int PRIMARY KEY, title text, v vector(1536), h halfvec(1536));
         INSERT INTO t SELECT 1, 'a', a, a FROM array_fill(0.5::real, '{1536}') a";
-    let mut db = Fixture::new(sql, &[("unavailable.value.placeholder", "ab")]).await;
-    let mut task = db.start().await;
+    let (mut db, mut task) =
+        Fixture::started(sql, &[("unavailable.value.placeholder", "ab")]).await;
     db.sql("UPDATE t SET title = 'b'").await;
     let records = db.drain(&mut task).await;
     assert_eq!(payload(&records[0].value)["after"]["v"], json!(vec![0.5; 1536]));
     assert_eq!(summary(&records[1..]), ["t u {id:1} {h:[97.0,98.0],id:1,title:b,v:[97.0,98.0]}"]);
     assert_eq!(task.report().unwrap().altered(), [("unavailable_value", 1)].into());
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -30,16 +29,14 @@ async fn generated_columns_never_break_updates() {
     // The second publication is that of a former release.
     for publication in ["", "CREATE PUBLICATION dbz_publication FOR TABLE ONLY s"] {
         let keys = [("publication.autocreate.mode", "filtered")];
-        let mut db = Fixture::new(&format!("{sql} {publication}"), &keys).await;
-        let mut task = db.start().await;
+        let (mut db, mut task) = Fixture::started(&format!("{sql} {publication}"), &keys).await;
         db.sql("UPDATE s SET n = 5; UPDATE v SET n = 5").await;
         let records = db.settle(&mut task, &["no_identity"]).await;
         db.assert_copy(&records, "s").await;
         db.follow_advice(&*task, "no_identity").await;
         let records = db.settle(&mut task, &["gap.public.v", "generated_column"]).await;
         db.assert_copy(&records, "v").await;
-        task.stop().await;
-        db.finish().await;
+        db.stop(task).await;
     }
 }
 
@@ -55,8 +52,7 @@ async fn a_snapshot_outlasts_the_timeouts_of_its_role() {
     let mut task = db.start().await;
     db.sql("SELECT pg_sleep(1.1)").await;
     assert_eq!(db.settle(&mut task, &[]).await.len(), 4);
-    task.stop().await;
-    db.finish().await;
+    db.stop(task).await;
 }
 
 #[tokio::test]
