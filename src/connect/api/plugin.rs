@@ -211,6 +211,12 @@ pub trait Transform: Send {
     fn report(&self) -> Option<Report> {
         None
     }
+
+    /// The new name of a top-level field of the value, or `None` if the config masks or excludes it.
+    #[doc(hidden)]
+    fn field_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        Some(name)
+    }
 }
 
 pub trait Predicate: Send {

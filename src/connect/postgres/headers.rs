@@ -19,11 +19,19 @@ pub(crate) fn snapshot_pending() -> Header {
 
 /// Carries PostgreSQL's text of a value that its field cannot represent.
 pub(crate) fn with_exact_value(field: &str, text: &str) -> Header {
-    header(&format!("{EXACT_PREFIX}{field}"), &format!("{TEXT_PREFIX}{text}"))
+    header(&exact_name(field), &format!("{TEXT_PREFIX}{text}"))
+}
+
+pub(crate) fn exact_name(field: &str) -> String {
+    format!("{EXACT_PREFIX}{field}")
+}
+
+/// The field of [`with_exact_value`], whatever a header converter has made of the text.
+pub(crate) fn exact_field(header: &Header) -> Option<&str> {
+    header.name.strip_prefix(EXACT_PREFIX)
 }
 
 /// The field and the text of [`with_exact_value`].
 pub(crate) fn exact_value(header: &Header) -> Option<(&str, &str)> {
-    let field = header.name.strip_prefix(EXACT_PREFIX)?;
-    Some((field, header.data.value.as_str()?.strip_prefix(TEXT_PREFIX)?))
+    Some((exact_field(header)?, header.data.value.as_str()?.strip_prefix(TEXT_PREFIX)?))
 }

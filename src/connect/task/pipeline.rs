@@ -20,7 +20,7 @@ use crate::{
         ConfigDef, Converter, Data, Error, Header, Origin, Part, Plugin, Predicate, RawConfig,
         Record, Report, Result, Transform, Value, with_prefix,
     },
-    transform::java_regex::changed_pattern,
+    transform::{exact, java_regex::changed_pattern},
 };
 
 const DEFAULT_HEADER_CONVERTER: &str = "org.apache.kafka.connect.storage.SimpleHeaderConverter";
@@ -239,7 +239,7 @@ impl Pipeline {
             if predicate.as_ref().is_some_and(|it| it.test(&record) == *is_negated) {
                 continue;
             }
-            match transform.plugin.apply(record) {
+            match exact::apply(&mut *transform.plugin, record, &self.report) {
                 Ok(Some(changed)) => record = changed,
                 Ok(None) => {
                     let total = report.as_ref().map_or(0, Report::skipped_total);

@@ -106,6 +106,10 @@ impl Transform for MaskField {
         Some(self.nulls.report.clone())
     }
 
+    fn field_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        (matches!(self.side, Side::Key) || self.names.iter().all(|it| it != name)).then_some(name)
+    }
+
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         let data = self.side.of(&mut record);
         // Differs from Kafka, which fails on a tombstone.

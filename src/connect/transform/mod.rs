@@ -6,6 +6,7 @@
 
 mod cast;
 mod date_format;
+pub(crate) mod exact;
 mod extract;
 mod flatten;
 mod headers;

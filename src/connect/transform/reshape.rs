@@ -32,11 +32,14 @@ struct Rules {
 }
 
 impl Rules {
+    fn keeps(&self, name: &str) -> bool {
+        let has = |names: &[Arc<str>]| names.iter().any(|it| **it == *name);
+        (self.include.is_empty() || has(&self.include)) && !has(&self.exclude)
+    }
+
     /// The name of a field in the result, if it is kept.
     fn name(&self, name: &Arc<str>) -> Option<Arc<str>> {
-        let is_included = self.include.is_empty() || self.include.contains(name);
-        (is_included && !self.exclude.contains(name))
-            .then(|| self.renames.get(&**name).unwrap_or(name).clone())
+        self.keeps(name).then(|| self.renames.get(&**name).unwrap_or(name).clone())
     }
 
     fn derive(&self, schema: &Schema) -> Result<(SchemaRef, Vec<bool>)> {
@@ -122,6 +125,14 @@ impl ReplaceField {
 impl Transform for ReplaceField {
     fn report(&self) -> Option<Report> {
         Some(self.nulls.report.clone())
+    }
+
+    fn field_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        let rules = &self.selection.rules;
+        match self.side {
+            Side::Key => Some(name),
+            Side::Value => rules.keeps(name).then(|| rules.renames.get(name).map_or(name, |it| it)),
+        }
     }
 
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {

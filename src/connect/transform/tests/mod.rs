@@ -1,6 +1,7 @@
 //! Replays `kafka.txt`, and tests what it does not cover.
 
 mod debezium;
+mod exact;
 mod losses;
 
 use std::{collections::BTreeMap, sync::Arc};
