@@ -6,7 +6,7 @@ use super::{
     catalog,
     connection::{Connection, Mode},
     failover, names,
-    settings::{self, Settings, SnapshotMode},
+    settings::{self, Settings, SnapshotMode, unused},
     setup::{self, Slot},
     signal, watch,
 };
@@ -16,7 +16,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_LISTED_TABLES: usize = 10;
 
 pub(super) async fn validate(config: &Config, sandbox: &Sandbox) -> Validation {
-    let mut found = Validation { errors: settings::conflicts(config), ..Validation::default() };
+    let mut found =
+        Validation { errors: settings::conflicts(config), warnings: unused::in_config(config) };
     if config.choice("plugin.name") != "pgoutput" {
         let message = "the connector uses pgoutput and a publication instead of decoderbufs, and \
                        cannot resume a slot of that plugin; set plugin.name=pgoutput";
@@ -90,6 +91,8 @@ async fn check(config: &Config, sandbox: &Sandbox, found: &mut Validation) -> Re
     }
     let intervals = lossy_intervals(&mut connection, settings, &tables).await.map_err(at_host)?;
     found.warnings.extend(intervals);
+    let unused = unused::in_database(&mut connection, config, settings, &tables).await;
+    found.warnings.extend(unused.map_err(at_host)?);
     tables.retain(|table| !table.is_readable && settings.snapshot_tables.accepts(&table.id()));
     if settings.snapshot_mode != SnapshotMode::NoData && !tables.is_empty() {
         let names: Vec<_> = tables.iter().take(MAX_LISTED_TABLES).map(|t| t.id()).collect();

@@ -144,3 +144,28 @@ async fn a_connection_creates_a_slot_after_a_failed_attempt() {
     connection.close().await;
     db.finish().await;
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn validation_warns_of_keys_that_do_not_apply_to_the_database() {
+    let sql = "CREATE TABLE a (id int PRIMARY KEY, secret text);
+        CREATE PUBLICATION dbz_publication FOR TABLE a";
+    let mut db = Fixture::new(sql, &[]).await;
+    for (key, unused, used) in [
+        ("column.exclude.list", "a.secret", "public.a.secret"),
+        ("message.key.columns", "public.a:key", "public.a:id"),
+        ("snapshot.include.collection.list", "a", "public.a"),
+        ("publish.via.partition.root", "true", "false"),
+        ("skip.messages.without.change", "true", "true"),
+    ] {
+        db.set(&[(key, unused)]);
+        let [errors, warnings] = db.review().await;
+        assert!(errors.is_empty() && warnings.starts_with(key), "{errors}{warnings}");
+        assert!(warnings.contains("has no effect"), "{warnings}");
+        if let Some((_, sql)) = warnings.rsplit_once("run: ") {
+            db.sql(sql).await;
+        }
+        db.set(&[(key, used)]);
+        assert_eq!(db.review().await, ["", ""]);
+    }
+}

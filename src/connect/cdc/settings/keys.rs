@@ -1,6 +1,6 @@
 //! The connector's config keys, which are Debezium's, and those that it ignores or rejects.
 
-use super::{MAX_INTERVAL_MS, placeholder};
+use super::{MAX_INTERVAL_MS, PREFIX_VARIABLE, placeholder};
 use crate::{
     api::{ConfigDef, Importance, Key, KeyType},
     cdc::names::{self, Adjustment, Patterns},
@@ -33,9 +33,11 @@ fn patterns(name: &'static str, doc: &'static str) -> Key {
 }
 
 fn topic_part(name: &'static str, doc: &'static str) -> Key {
-    string(name, doc).check(|text| {
-        require(text.chars().all(names::is_topic_char), "only letters, digits, '.', '_' and '-'")
-    })
+    string(name, doc).check(check_topic)
+}
+
+fn check_topic(text: &str) -> Result<(), String> {
+    require(text.chars().all(names::is_topic_char), "only letters, digits, '.', '_' and '-'")
 }
 
 pub(in crate::cdc) fn definition() -> ConfigDef {
@@ -45,6 +47,10 @@ pub(in crate::cdc) fn definition() -> ConfigDef {
         .group("Filters", filter_keys())
         .group("Events", event_keys())
         .group("Types", type_keys())
+        .group("Debezium 1", retired_keys())
+        .deprecated("truncate.handling.mode", "use skipped.operations, which overrides it")
+        .deprecated("sanitize.field.names", "use field.name.adjustment.mode, which overrides it")
+        .deprecated("transaction.topic", "use topic.transaction, which overrides it")
         .tuning(TUNING);
     let definition = FORMER.iter().fold(definition, |all, (former, name)| all.former(former, name));
     UNSUPPORTED.iter().fold(definition, |definition, (pattern, harmless, advice)| {
@@ -229,6 +235,17 @@ fn type_keys() -> Vec<Key> {
     ]
 }
 
+/// Keys whose successors have other values. Debezium now ignores them.
+fn retired_keys() -> Vec<Key> {
+    vec![
+        string("truncate.handling.mode", "'include' stands for skipped.operations=none.")
+            .choices(&["skip", "include"]),
+        Key::new("sanitize.field.names", KeyType::Boolean, "Whether to adapt field names to Avro."),
+        string("transaction.topic", "The transaction topic's whole name.")
+            .check(|name| check_topic(&name.replace(PREFIX_VARIABLE, ""))),
+    ]
+}
+
 /// The names of Debezium 1, each with the current one.
 const FORMER: &[(&str, &str)] = &[
     ("database.server.name", "topic.prefix"),
@@ -333,34 +350,3 @@ const UNSUPPORTED: &[(&str, &[&str], &str)] = &[
     ("database.*", &[], "there is no JDBC driver to pass it to"),
     ("driver.*", &[], "there is no JDBC driver to pass it to"),
 ];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The numbers of errors and warnings that one more key causes.
-    fn problems(key: &str, value: &str) -> (usize, usize) {
-        let required = ["topic.prefix", "database.hostname", "database.user", "database.dbname"];
-        let pairs = required.map(|key| (key, "x")).into_iter().chain([(key, value)]);
-        let found = definition().validate(&pairs.map(|(k, v)| (k.into(), v.into())).collect());
-        (found.errors.len(), found.warnings.len())
-    }
-
-    #[test]
-    fn keys_that_affect_data_are_errors_and_tuning_keys_warn() {
-        for (key, value) in [
-            ("column.mask.with.12.chars", "public.a.b"),
-            ("signal.kafka.topic", "signals"),
-            ("database.sslfactory", "x"),
-            ("table.whitelist", "("),
-            ("slot.drop.on.stop", "true"),
-            ("slot.name", "a; b"),
-            ("time.precision.mode", "structured"),
-            ("table.include.list", "("),
-        ] {
-            assert_eq!(problems(key, value).0, 1, "{key}");
-        }
-        assert_eq!(problems("slot.drop.on.stop", "false"), (0, 0));
-        assert_eq!(problems("max.queue.size", "1"), (0, 1));
-    }
-}

@@ -1,6 +1,9 @@
 //! The connector's config in the form that its modules use.
 
 mod keys;
+#[cfg(test)]
+mod tests;
+pub(super) mod unused;
 
 use std::time::Duration;
 
@@ -16,6 +19,8 @@ use crate::{
 };
 
 const MAX_INTERVAL_MS: i64 = i32::MAX as i64;
+/// Stands for `topic.prefix` in `transaction.topic`.
+const PREFIX_VARIABLE: &str = "${database.server.name}";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SnapshotMode {
@@ -96,6 +101,21 @@ impl Settings {
         let adjustment = |name| Adjustment::named(config.choice(name));
         let (prefix, delimiter) = (text("topic.prefix"), text("topic.delimiter"));
         let topic = |first: &str, second: &str| format!("{first}{delimiter}{second}");
+        // A retired key applies unless its successor is set.
+        let retired = |name, successor| config.get(name).filter(|_| !is_set(config, successor));
+        let has_retired = |name, value: &str, successor| {
+            retired(name, successor).is_some_and(|it| it.eq_ignore_ascii_case(value))
+        };
+        let mut skipped_operations = config.list("skipped.operations");
+        if has_retired("truncate.handling.mode", "include", "skipped.operations") {
+            skipped_operations.clear();
+        }
+        let is_sanitized =
+            has_retired("sanitize.field.names", "true", "field.name.adjustment.mode");
+        let transaction_topic = retired("transaction.topic", "topic.transaction").map_or_else(
+            || topic(&prefix, config.text("topic.transaction")),
+            |name| name.replace(PREFIX_VARIABLE, &prefix),
+        );
         Ok(Self {
             server: postgres::Settings {
                 password: config.secret("database.password"),
@@ -158,17 +178,19 @@ impl Settings {
                 .map_err(Error::Fatal)?,
             modes: modes(config)?,
             schema_names: adjustment("schema.name.adjustment.mode"),
-            field_names: adjustment("field.name.adjustment.mode"),
-            skipped_operations: (config.list("skipped.operations").into_iter())
-                .map(str::to_owned)
-                .collect(),
+            field_names: if is_sanitized {
+                Adjustment::Avro
+            } else {
+                adjustment("field.name.adjustment.mode")
+            },
+            skipped_operations: skipped_operations.into_iter().map(str::to_owned).collect(),
             skips_unchanged: config.flag("skip.messages.without.change"),
             emits_tombstones: config.flag("tombstones.on.delete"),
             emits_context_headers: config.flag("extended.headers.enabled"),
             fails_on_conversion: config.choice("event.converting.failure.handling.mode") == "fail",
             is_exact_copy: config.flag("ottla.exact.copy"),
             transaction_topic: (config.flag("provide.transaction.metadata"))
-                .then(|| topic(&prefix, config.text("topic.transaction"))),
+                .then_some(transaction_topic),
             heartbeat_topic: optional("topic.heartbeat.name")
                 .unwrap_or_else(|| topic(config.text("topic.heartbeat.prefix"), &prefix)),
             heartbeat_interval: config.millis("heartbeat.interval.ms"),
@@ -231,6 +253,11 @@ impl Settings {
     }
 }
 
+/// Whether a key has a value other than through its default.
+fn is_set(config: &Config, key: &str) -> bool {
+    config.raw().get(key).is_some_and(|value| !value.trim().is_empty())
+}
+
 fn modes(config: &Config) -> Result<Modes> {
     Ok(Modes {
         decimal: match config.choice("decimal.handling.mode") {
@@ -279,10 +306,7 @@ pub(super) fn conflicts(config: &Config) -> Vec<Problem> {
 /// The defaults.
 #[cfg(test)]
 pub(super) fn for_tests() -> Settings {
-    static DEFAULTS: std::sync::LazyLock<Settings> = std::sync::LazyLock::new(|| {
-        let required = ["topic.prefix", "database.hostname", "database.user", "database.dbname"];
-        let config = required.map(|key| (key.to_owned(), "x".to_owned())).into();
-        Settings::new(&definition().parse(config).unwrap()).unwrap()
-    });
+    static DEFAULTS: std::sync::LazyLock<Settings> =
+        std::sync::LazyLock::new(|| tests::settings(""));
     DEFAULTS.clone()
 }
