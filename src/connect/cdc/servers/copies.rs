@@ -69,9 +69,11 @@ async fn large_values_survive_without_a_usable_placeholder() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn headers_have_the_values_that_fields_cannot_represent() {
-    let sql = "CREATE TABLE t (id int PRIMARY KEY, a int[], d numeric(5, 2), i interval);
+    let sql = "CREATE TABLE t (id int PRIMARY KEY, a int[], d numeric(5, 2), i interval,
+                                 secret numeric DEFAULT 'NaN');
         INSERT INTO t VALUES (1, '{{1},{2}}', 1, '1 day')";
-    let (mut db, mut task) = Fixture::started(sql, &[("ottla.exact.copy", "true")]).await;
+    let keys = [("ottla.exact.copy", "true"), ("column.exclude.list", "public.t.secret")];
+    let (mut db, mut task) = Fixture::started(sql, &keys).await;
     let mut records = db.drain(&mut task).await;
     db.sql("UPDATE t SET a = '[0:0]={1}', d = 'NaN', i = '1 month'").await;
     records.extend(db.settle(&mut task, &[]).await);
@@ -165,4 +167,19 @@ async fn skipped_and_altered_records_are_counted() {
     db.sql("INSERT INTO k VALUES (1, 1)").await;
     db.settle(&mut task, &["gap.public.t.i", "unknown_type.public.odd"]).await;
     db.stop(task).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn the_length_of_a_short_bit_string_is_kept_or_reported() {
+    let sql = "CREATE TABLE t (id int PRIMARY KEY, short varbit(8), whole varbit(3), fixed bit(3));
+        INSERT INTO t VALUES (1, '101', '101', '001')";
+    for (is_exact, problems) in [("false", &["gap.public.t.short"][..]), ("true", &[])] {
+        let (mut db, mut task) = Fixture::started(sql, &[("ottla.exact.copy", is_exact)]).await;
+        let records = db.settle(&mut task, problems).await;
+        let mut exact = records[0].headers.iter().filter_map(postgres::headers::exact_value);
+        assert_eq!(exact.next(), problems.is_empty().then_some(("short", "101")));
+        assert_eq!(task.report().unwrap().altered(), [("approximate_value", 1)].into());
+        db.stop(task).await;
+    }
 }

@@ -33,8 +33,9 @@ pub(in crate::cdc) enum Codec {
     /// A numeric value as text.
     DecimalString,
     Money(u8, Box<Self>),
-    /// Whether the length varies.
-    Bits(bool),
+    Bits,
+    /// With its longest length, which the field's schema has as if it were the only one.
+    VaryingBits(Option<usize>),
     Bytea(BinaryMode),
     Unknown(BinaryMode),
     Date,
@@ -57,7 +58,9 @@ impl Codec {
     pub(in crate::cdc) fn decode(&self, text: &str) -> Option<Value> {
         let string = |text: String| Value::String(text.into());
         Some(match self {
-            Self::Boolean => Value::Boolean(matches!(text, "t" | "true" | "1")),
+            Self::Boolean | Self::VaryingBits(Some(1)) => {
+                Value::Boolean(matches!(text, "t" | "true" | "1"))
+            }
             Self::Int16 => Value::Int16(text.parse().ok()?),
             Self::Int32 => Value::Int32(text.parse().ok()?),
             Self::Int64 => Value::Int64(text.parse().ok()?),
@@ -77,7 +80,7 @@ impl Codec {
                 number => number,
             }),
             Self::Money(scale, number) => number.decode(&text::money(text, (*scale).into()))?,
-            Self::Bits(_) => Value::Bytes(text::bits(text).into()),
+            Self::Bits | Self::VaryingBits(_) => Value::Bytes(text::bits(text).into()),
             Self::Bytea(mode) => binary(from_hex(text.strip_prefix("\\x")?)?, *mode),
             Self::Unknown(mode) => binary(text.into(), *mode),
             Self::Date => Value::Int32(temporal::date(text)?.try_into().ok()?),
@@ -149,7 +152,7 @@ impl Codec {
         matches!(
             self,
             Self::Array(_)
-                | Self::Bits(true)
+                | Self::VaryingBits(_)
                 | Self::IntervalMicros
                 | Self::ZonedTime
                 | Self::Time(Unit::Millis | Unit::Iso)
@@ -164,7 +167,8 @@ impl Codec {
             Self::Array(_) if text.starts_with('[') => true,
             Self::Array(element) if element.may_approximate() => (text::array(text).iter())
                 .any(|all| all.iter().flatten().any(|text| element.approximates(text))),
-            Self::Bits(is_varying) => *is_varying && !text.starts_with('1'),
+            Self::VaryingBits(Some(limit)) if text.len() < *limit => true,
+            Self::VaryingBits(limit) => *limit != Some(1) && !text.starts_with('1'),
             Self::IntervalMicros => {
                 text.split_once('T').map_or(text, |(date, _)| date).contains(['Y', 'M'])
             }
@@ -180,8 +184,8 @@ impl Codec {
     pub(in crate::cdc) fn needs_text(&self, text: &str) -> bool {
         match self {
             // The field has neither the value's length nor whether it varies.
-            Self::Bits(is_varying) => *is_varying,
-            Self::Array(element) if **element == Self::Bits(true) => true,
+            Self::VaryingBits(limit) if *limit != Some(1) => true,
+            Self::Array(element) if matches!(**element, Self::VaryingBits(_)) => true,
             Self::DecimalString => text.ends_with(['N', 'y']),
             _ => self.may_approximate() && self.approximates(text),
         }
@@ -195,8 +199,12 @@ impl Codec {
             Self::Array(element) => (text::array(text)?.iter().flatten())
                 .filter(|text| element.approximates(text))
                 .find_map(|text| element.loss(text)),
-            Self::Bits(_) if text.is_empty() => None,
-            Self::Bits(_) => Some("the leading zeros of a bit string (use bit(n) or text)"),
+            Self::VaryingBits(Some(limit)) if text.len() < *limit => Some(
+                "the length of a short varbit(n), which a sink may pad (set ottla.exact.copy=true, \
+                 or for a key use text)",
+            ),
+            Self::VaryingBits(_) if text.is_empty() => None,
+            Self::VaryingBits(_) => Some("the leading zeros of a bit string (use bit(n) or text)"),
             Self::IntervalMicros => {
                 Some("an interval's months (set interval.handling.mode=string)")
             }
@@ -359,7 +367,9 @@ mod tests {
         for (codec, exact, approximate) in [
             (Codec::Array(Codec::Int32.into()), "{1}", "[0:0]={1}"),
             (Codec::Array(Codec::IntervalMicros.into()), "{P1DT1M}", "{NULL,P1M}"),
-            (Codec::Bits(true), "10", "01"),
+            (Codec::VaryingBits(None), "10", "01"),
+            (Codec::VaryingBits(Some(3)), "101", "10"),
+            (Codec::VaryingBits(Some(1)), "0", ""),
             (Codec::ZonedTime, "01:00:00+00", "01:00:00+02"),
             (Codec::Time(Unit::Iso), "23:00:00", "24:00:00"),
             (

@@ -149,11 +149,14 @@ fn scalar(name: &str, modifier: i32, types: &PgTypes, modes: &Modes) -> Option<(
         "ltree" => string(Codec::String, "data.Ltree"),
         "tsvector" => string(Codec::String, "data.Tsvector"),
         "bytea" => (Codec::Bytea(modes.binary), binary_schema(modes.binary)),
-        "bit" | "varbit" if modifier == 1 => plain(Codec::Boolean, Type::Boolean),
+        "bit" if modifier == 1 => plain(Codec::Boolean, Type::Boolean),
+        "varbit" if modifier == 1 => plain(Codec::VaryingBits(Some(1)), Type::Boolean),
         "bit" | "varbit" => {
             let length = if modifier < 0 { i32::MAX } else { modifier };
             let schema = named(Type::Bytes, "data.Bits");
-            (Codec::Bits(name == "varbit"), schema.with_parameter("length", length.to_string()))
+            let varying = Codec::VaryingBits(usize::try_from(modifier).ok());
+            let codec = if name == "bit" { Codec::Bits } else { varying };
+            (codec, schema.with_parameter("length", length.to_string()))
         }
         "numeric" => numeric(modifier, modes.decimal),
         "money" => {
