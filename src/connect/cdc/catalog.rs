@@ -1,6 +1,8 @@
 //! Reads tables, columns and types from PostgreSQL's system catalogs.
 
-use std::{collections::BTreeSet, str::FromStr};
+use std::{collections::BTreeSet, fmt::Display, str::FromStr};
+
+use serde::de::DeserializeOwned;
 
 use super::{
     connection::Connection,
@@ -44,7 +46,8 @@ pub(super) fn parse<T: FromStr>(text: &str) -> Result<T> {
     text.parse().map_err(|_| malformed())
 }
 
-fn json_list(text: &str) -> Result<Vec<String>> {
+/// A null is an empty list.
+pub(super) fn json_list<T: DeserializeOwned>(text: &str) -> Result<Vec<T>> {
     if text.is_empty() {
         Ok(Vec::new())
     } else {
@@ -104,10 +107,12 @@ pub(super) fn without_duplicates(mut tables: Vec<Captured>) -> Vec<Captured> {
 /// Describes a table as the connection's transaction sees it.
 pub(super) async fn describe(connection: &mut Connection, table: &Captured) -> Result<Description> {
     let columns = columns(connection, table.oid).await?;
+    let (key, is_key_nullable) = unique_key(connection, table.oid).await?;
     Ok(Description {
         schema: table.schema.clone(),
         name: table.name.clone(),
-        key: unique_key(connection, table.oid).await?,
+        key,
+        is_key_nullable,
         types: types(connection, &columns).await?,
         columns,
     })
@@ -134,7 +139,7 @@ pub(super) async fn describe_relation(
         }
     };
     let columns: Vec<_> = relation.attributes.iter().map(column).collect();
-    let mut key = unique_key(connection, relation.oid).await?;
+    let (mut key, is_key_nullable) = unique_key(connection, relation.oid).await?;
     let identity = relation.attributes.iter().filter(|attribute| attribute.is_identity);
     let mut identity: Vec<_> = identity.map(|attribute| attribute.name.clone()).collect();
     if relation.has_default_identity && !identity.is_empty() {
@@ -146,6 +151,7 @@ pub(super) async fn describe_relation(
         schema: relation.schema.clone(),
         name: relation.name.clone(),
         key,
+        is_key_nullable,
         types: types(connection, &columns).await?,
         columns,
     })
@@ -170,20 +176,31 @@ async fn columns(connection: &mut Connection, oid: u32) -> Result<Vec<Column>> {
     connection.query(&sql).await?.into_iter().map(column).collect()
 }
 
-/// The columns of the primary key, or else of a unique index that covers all rows.
-async fn unique_key(connection: &mut Connection, oid: u32) -> Result<Vec<String>> {
-    let sql = format!(
-        "SELECT (SELECT json_agg(attname ORDER BY place)
+/// A query for the columns of a table's primary key, or else of a unique index that covers all rows.
+/// Its JSON has each name, and whether several rows can have a null in that column.
+pub(super) fn key_query(oid: impl Display) -> String {
+    // Through JSON, because NULLS NOT DISTINCT exists from version 15.
+    format!(
+        "SELECT (SELECT json_agg(json_build_array(attname, NOT (attnotnull OR typnotnull)
+                            AND NOT to_jsonb(x) @> '{{\"indnullsnotdistinct\": true}}')
+                        ORDER BY place)
                  FROM unnest(indkey::int2[]) WITH ORDINALITY k (number, place)
                  JOIN pg_attribute ON (attrelid, attnum) = (indrelid, number)
+                 JOIN pg_type t ON t.oid = atttypid
                  WHERE place <= indnkeyatts)
-         FROM pg_index JOIN pg_class c ON c.oid = indexrelid
+         FROM pg_index x JOIN pg_class named ON named.oid = indexrelid
          WHERE indrelid = {oid} AND indisunique AND indisvalid
            AND indpred IS NULL AND indexprs IS NULL
-         ORDER BY indisprimary DESC, indisreplident DESC, relname LIMIT 1"
-    );
-    let [names] = connection.query(&sql).await?.pop().unwrap_or_default();
-    json_list(&names)
+         ORDER BY indisprimary DESC, indisreplident DESC, named.relname LIMIT 1"
+    )
+}
+
+/// The columns of [`key_query`], and whether rows with a null in them share a key.
+async fn unique_key(connection: &mut Connection, oid: u32) -> Result<(Vec<String>, bool)> {
+    let [columns] = connection.query(&key_query(oid)).await?.pop().unwrap_or_default();
+    let columns: Vec<(String, bool)> = json_list(&columns)?;
+    let is_nullable = columns.iter().any(|(_, is_nullable)| *is_nullable);
+    Ok((columns.into_iter().map(|(name, _)| name).collect(), is_nullable))
 }
 
 /// Whether only a deferrable constraint makes these columns unique.
@@ -201,7 +218,7 @@ pub(super) async fn is_deferrable(
     );
     let mut is_immediate = BTreeSet::new();
     for [immediate, names] in connection.query(&sql).await? {
-        if json_list(&names)?.iter().all(|name| columns.contains(&**name)) {
+        if json_list::<String>(&names)?.iter().all(|name| columns.contains(&**name)) {
             is_immediate.insert(immediate == "t");
         }
     }

@@ -133,8 +133,8 @@ mod tests {
         };
         let (schema, name, types) = Default::default();
         let (columns, key) = (vec![column("k"), column("v")], vec!["k".into()]);
-        Table::new(Description { schema, name, columns, key, types }, &settings::for_tests())
-            .unwrap()
+        let description = Description { schema, name, columns, key, is_key_nullable: false, types };
+        Table::new(description, &settings::for_tests()).unwrap()
     }
 
     /// Changes rows at random until their keys are unique again. Returns the old and new rows.

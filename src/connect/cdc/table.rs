@@ -46,6 +46,8 @@ pub(super) struct Description {
     pub name: String,
     pub columns: Vec<Column>,
     pub key: Vec<String>,
+    /// Whether the key's index lets several rows have a null.
+    pub is_key_nullable: bool,
     pub types: PgTypes,
 }
 
@@ -93,15 +95,17 @@ enum Alteration {
     Approximate,
     UnknownType,
     MissingKey,
+    NullKey,
 }
 
 impl Alteration {
-    const REASONS: [&str; 5] = [
+    const REASONS: [&str; 6] = [
         "unavailable_value",
         "unconvertible_value",
         "approximate_value",
         "unknown_type",
         "missing_key",
+        "null_key",
     ];
 }
 
@@ -135,6 +139,8 @@ pub(super) struct Table {
     pub is_key_in_identity: bool,
     /// Whether a label that the enum's schema lacks is a [`Mismatch`].
     checks_labels: bool,
+    /// Whether rows with a null in the key share it, although the config has not chosen it.
+    is_key_nullable: bool,
     key_schema: Option<SchemaRef>,
     key: Vec<Conversion>,
     value: Vec<Conversion>,
@@ -183,10 +189,13 @@ impl Table {
                 ))
             })
         };
-        let (key_fields, key): (Vec<_>, Vec<_>) = key_columns(&description, settings)
-            .into_iter()
-            .map(key_field)
-            .collect::<Result<_>>()?;
+        let custom_key = custom_key(&description, settings);
+        let is_key_nullable = description.is_key_nullable && custom_key.is_none();
+        let (key_fields, key): (Vec<_>, Vec<_>) = (custom_key
+            .unwrap_or_else(|| own_key(&description)))
+        .into_iter()
+        .map(key_field)
+        .collect::<Result<_>>()?;
 
         for (field, conversion) in value_fields.iter().zip(&mut value) {
             let is_key = key.iter().any(|key| key.index == conversion.index);
@@ -201,6 +210,7 @@ impl Table {
             is_key_in_identity: key.iter().all(|key| columns[key.index].attribute.is_identity),
             is_emitted: settings.emits(schema, name),
             checks_labels: true,
+            is_key_nullable,
             key_schema: Some(record(key_fields, "Key")?.into()).filter(|_| !key.is_empty()),
             key,
             value,
@@ -301,6 +311,9 @@ impl Table {
     pub(super) fn key(&self, row: Row<'_>) -> Result<Data, Mismatch> {
         Ok(match &self.key_schema {
             Some(schema) if self.is_key_in_identity || !row.is_key_only => {
+                if self.is_key_nullable && self.key_indexes().any(|it| row.cell(it) == Cell::Null) {
+                    self.note(Alteration::NullKey);
+                }
                 Data::new(schema.clone(), self.convert(&self.key, row)?)
             }
             Some(_) => {
@@ -410,17 +423,18 @@ impl Table {
     }
 }
 
-/// The indexes of the columns that `message.key.columns` selects, or else of the table's key.
-fn key_columns(description: &Description, settings: &Settings) -> Vec<usize> {
-    let Description { schema, name, columns, key, .. } = description;
+/// The indexes of the columns that `message.key.columns` selects, if there are any.
+fn custom_key(description: &Description, settings: &Settings) -> Option<Vec<usize>> {
+    let Description { schema, name, columns, .. } = description;
     let rank = |(index, column): (usize, &Column)| {
         let id = format!("{schema}.{name}.{}", column.attribute.name);
         Some((settings.key_columns.position(&id)?, index))
     };
     let custom: BTreeSet<_> = columns.iter().enumerate().filter_map(rank).collect();
-    if !custom.is_empty() {
-        return custom.into_iter().map(|(_, index)| index).collect();
-    }
+    (!custom.is_empty()).then(|| custom.into_iter().map(|(_, index)| index).collect())
+}
+
+fn own_key(Description { columns, key, .. }: &Description) -> Vec<usize> {
     let find = |name: &String| columns.iter().position(|column| column.attribute.name == *name);
     // A part of a key would not be unique.
     key.iter().map(find).collect::<Option<_>>().unwrap_or_default()

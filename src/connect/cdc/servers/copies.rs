@@ -183,3 +183,24 @@ async fn the_length_of_a_short_bit_string_is_kept_or_reported() {
         db.stop(task).await;
     }
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn rows_that_share_a_null_key_are_reported() {
+    let sql = "CREATE TABLE t (u int UNIQUE); CREATE TABLE chosen (u int UNIQUE, n int);
+        CREATE TABLE single (u int UNIQUE NULLS NOT DISTINCT);
+        ALTER TABLE t REPLICA IDENTITY FULL; ALTER TABLE chosen REPLICA IDENTITY FULL;
+        ALTER TABLE single REPLICA IDENTITY FULL; INSERT INTO t VALUES (1), (NULL);
+        INSERT INTO chosen VALUES (NULL, NULL); INSERT INTO single VALUES (NULL)";
+    let keys = [("message.key.columns", "public.chosen:n")];
+    let (mut db, mut task) = Fixture::started(sql, &keys).await;
+    let [_, warnings] = db.review().await;
+    assert!(warnings.contains("NULL in public.t.u can share"), "{warnings}");
+    db.sql("INSERT INTO t VALUES (2), (NULL)").await;
+    db.settle(&mut task, &["nullable_key"]).await;
+    assert_eq!(task.report().unwrap().altered(), [("null_key", 2)].into());
+    db.sql("DELETE FROM t WHERE u IS NULL").await;
+    db.follow_advice(&*task, "nullable_key").await;
+    db.settle(&mut task, &[]).await;
+    db.stop(task).await;
+}

@@ -96,6 +96,13 @@ pub(super) fn problems(
         }
     }
 
+    let is_shared =
+        |it: &&Relation| !it.nullable_key.is_empty() && settings.emits(&it.schema, &it.name);
+    let shared: Vec<_> = sources.iter().map(|source| source.target).filter(is_shared).collect();
+    if !shared.is_empty() {
+        problems.insert("nullable_key".to_owned(), nullable_key(&shared));
+    }
+
     let captured = inventory.relations.values().filter(|relation| relation.is_captured);
     let unmatched =
         settings.tables.include.unmatched(&captured.map(Relation::id).collect::<Vec<_>>());
@@ -115,6 +122,21 @@ pub(super) fn problems(
         problems.insert("row_security".to_owned(), unreadable(&hidden, settings));
     }
     problems
+}
+
+fn nullable_key(tables: &[&Relation]) -> String {
+    let columns =
+        || tables.iter().flat_map(|it| it.nullable_key.iter().map(move |name| (it, name)));
+    let fix = |(table, name): (&&Relation, &String)| {
+        let column = quote_identifier(name).unwrap_or_default();
+        format!("ALTER TABLE {} ALTER {column} SET NOT NULL;", table.quoted())
+    };
+    format!(
+        "rows with NULL in {} can share a record key, so compaction or a copy keeps only one of \
+         them; add a primary key, set message.key.columns, or run: {}",
+        list(columns().map(|(table, name)| format!("{}.{name}", table.id()))),
+        script(columns().map(fix))
+    )
 }
 
 /// For tables that a snapshot cannot read.

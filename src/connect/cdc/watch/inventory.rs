@@ -8,7 +8,12 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     api::Result,
-    cdc::{catalog::parse, connection::Connection, pgoutput::malformed, settings::Settings},
+    cdc::{
+        catalog::{json_list, key_query, parse},
+        connection::Connection,
+        pgoutput::malformed,
+        settings::Settings,
+    },
     postgres::{quote_literal, quote_table},
 };
 
@@ -62,6 +67,9 @@ pub(super) struct Relation {
     pub columns: i16,
     pub last_column: String,
     pub filled: Vec<Filled>,
+    /// If it is captured: the columns of the record key, and those in which rows can share a null.
+    pub key: Vec<String>,
+    pub nullable_key: Vec<String>,
 }
 
 impl Relation {
@@ -129,7 +137,8 @@ impl Inventory {
         let version = parse(&version)?;
         let main = publication(connection, &settings.publication, version).await?;
         let inserts = publication(connection, &settings.insert_publication(), version).await?;
-        let relations = relations(connection, settings).await?;
+        let mut relations = relations(connection, settings).await?;
+        add_keys(connection, &mut relations, settings).await?;
         Ok(Self { version, relations, main, inserts })
     }
 
@@ -252,7 +261,6 @@ async fn relations(
             schema,
             name,
             parent: json(&parent)?,
-            partitions: Vec::new(),
             is_partitioned: kind == "p",
             is_foreign: kind == "f",
             is_logged: logged == "t" && kind != "f",
@@ -266,6 +274,7 @@ async fn relations(
             columns: parse(&columns)?,
             last_column,
             filled: filled.collect(),
+            ..Relation::default()
         };
         relations.insert(relation.oid, relation);
     }
@@ -274,6 +283,42 @@ async fn relations(
         relations.entry(parent).and_modify(|parent| parent.partitions.push(oid));
     }
     Ok(relations)
+}
+
+/// The condition that `c` is one of the relations.
+pub(super) fn is_one_of<'a>(relations: impl Iterator<Item = &'a Relation>) -> String {
+    let oids: Vec<_> = relations.map(|relation| relation.oid.to_string()).collect();
+    format!("c.oid IN (SELECT unnest('{{{}}}'::oid[]))", oids.join(","))
+}
+
+async fn add_keys(
+    connection: &mut Connection,
+    relations: &mut BTreeMap<u32, Relation>,
+    settings: &Settings,
+) -> Result<()> {
+    let sql = format!(
+        "SELECT c.oid, ({}), (SELECT json_agg(attname) FROM pg_attribute
+                              WHERE {} AND attrelid = c.oid AND attnum > 0 AND NOT attisdropped)
+         FROM pg_class c WHERE {}",
+        key_query("c.oid"),
+        !settings.key_columns.is_empty(),
+        is_one_of(relations.values().filter(|relation| relation.is_captured))
+    );
+    for [oid, unique, columns] in connection.query(&sql).await? {
+        let relation = relations.get_mut(&parse(&oid)?).ok_or_else(malformed)?;
+        let id = relation.id();
+        relation.key = json_list(&columns)?;
+        relation
+            .key
+            .retain(|name| settings.key_columns.position(&format!("{id}.{name}")).is_some());
+        if relation.key.is_empty() {
+            for (name, is_nullable) in json_list::<(String, bool)>(&unique)? {
+                relation.nullable_key.extend(is_nullable.then(|| name.clone()));
+                relation.key.push(name);
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn publication(
