@@ -72,6 +72,8 @@ pub(super) struct Seen {
     pub name: String,
     pub is_captured: bool,
     pub last_column: String,
+    /// Whether its columns differ from those that the stream has described before.
+    pub is_altered: bool,
     /// A position before the commit of the change that follows.
     pub commit: Lsn,
 }
@@ -86,6 +88,10 @@ pub(super) struct Arrivals {
     gaps: Vec<(Arc<str>, &'static str)>,
     /// What records lack of their values, by column.
     pub losses: Vec<(Arc<str>, &'static str)>,
+    /// The tables that have had a `TRUNCATE`, even if the config skips it.
+    pub truncated: BTreeSet<u32>,
+    /// Every transaction that commits before this LSN is streamed.
+    pub streamed: Lsn,
 }
 
 impl Arrivals {

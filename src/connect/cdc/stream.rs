@@ -260,6 +260,7 @@ impl Stream {
                 for oid in tables {
                     if is_new {
                         self.announce(oid, lsn, None, emitter, signals);
+                        emitter.arrivals.truncated.insert(oid);
                     }
                     if let Some((_, table)) = self.tables.get(&oid).ok_or_else(malformed)? {
                         emitter.truncate(table, lsn);
@@ -332,11 +333,13 @@ impl Stream {
     async fn load(&mut self, relation: Relation, emitter: &mut Emitter) -> Result<()> {
         let is_captured = self.settings.captures(&relation.schema, &relation.name);
         let (oid, name) = (relation.oid, format!("{}.{}", relation.schema, relation.name));
+        let former = self.tables.get(&oid).and_then(Option::as_ref);
         emitter.arrivals.see(Seen {
             oid,
             name,
             is_captured,
             last_column: relation.attributes.last().map(|it| it.name.clone()).unwrap_or_default(),
+            is_altered: former.is_some_and(|(it, _)| it.attributes != relation.attributes),
             commit: self.tracker.position().resume,
         });
         if !is_captured {

@@ -211,6 +211,7 @@ impl Task {
         }
         self.signals.finish_batch(&stream.tracker, &mut self.emitter).await?;
         self.position = stream.tracker.position();
+        self.emitter.arrivals.streamed = self.position.resume;
         let has_committed = was_inside_transaction && !stream.tracker.is_inside_transaction();
         let is_offset_due = std::mem::take(&mut stream.is_offset_due) || has_committed;
         // The server would close a stream that is not read during the snapshot.

@@ -5,6 +5,7 @@ mod coverage;
 mod delivery;
 mod events;
 mod neighbours;
+mod rewrites;
 mod setup;
 mod signals;
 mod version_18;

@@ -13,7 +13,7 @@ use crate::{
         settings::{PublicationMode, Settings, SnapshotMode},
         table::{KEY_OUTSIDE_IDENTITY, key_outside_identity},
     },
-    postgres::quote_identifier,
+    postgres::{quote_identifier, quote_literal},
 };
 
 const MAX_LISTED: usize = 10;
@@ -136,6 +136,38 @@ fn nullable_key(tables: &[&Relation]) -> String {
          them; add a primary key, set message.key.columns, or run: {}",
         list(columns().map(|(table, name)| format!("{}.{name}", table.id()))),
         script(columns().map(fix))
+    )
+}
+
+/// The reason of a gap.
+pub(super) fn truncated(partition: &Relation) -> String {
+    format!(
+        "PostgreSQL does not send a TRUNCATE of its partition {} (use DELETE instead; for the \
+         condition of its rows, run: SELECT pg_get_partition_constraintdef({}::regclass);)",
+        partition.id(),
+        quote_literal(&partition.quoted()).unwrap_or_default()
+    )
+}
+
+/// What records lack after a rewrite.
+pub(super) fn rewritten(table: &Relation, columns: &[&str]) -> String {
+    let assignment = |name: &&str| {
+        let column = quote_identifier(name).unwrap_or_default();
+        let is_generated = table.generated.iter().any(|it| it.name == *name);
+        // Assigning the column itself would not send a TOAST value.
+        let value = if is_generated {
+            "DEFAULT".to_owned()
+        } else {
+            format!("(_row::text::{}).{column}", table.quoted())
+        };
+        format!("{column} = {value}")
+    };
+    format!(
+        "the values that ALTER TABLE may have computed for {} in existing rows (signal a snapshot, \
+         or run: UPDATE {} _row SET {};)",
+        list(columns.iter().map(ToString::to_string)),
+        table.listed(),
+        columns.iter().map(assignment).collect::<Vec<_>>().join(", ")
     )
 }
 

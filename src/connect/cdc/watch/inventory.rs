@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 
+use super::storage::{self, Storage};
 use crate::{
     api::Result,
     cdc::{
@@ -70,6 +71,8 @@ pub(super) struct Relation {
     /// If it is captured: the columns of the record key, and those in which rows can share a null.
     pub key: Vec<String>,
     pub nullable_key: Vec<String>,
+    /// If it stores captured rows.
+    pub storage: Storage,
 }
 
 impl Relation {
@@ -139,7 +142,15 @@ impl Inventory {
         let inserts = publication(connection, &settings.insert_publication(), version).await?;
         let mut relations = relations(connection, settings).await?;
         add_keys(connection, &mut relations, settings).await?;
-        Ok(Self { version, relations, main, inserts })
+        let mut inventory = Self { version, relations, main, inserts };
+        let is_source = |table: &Relation| {
+            !table.is_partitioned && inventory.chain(table).iter().any(|it| it.is_captured)
+        };
+        let condition = is_one_of(&inventory.relations, is_source);
+        for (oid, storage) in storage::read(connection, &condition).await? {
+            inventory.relations.entry(oid).and_modify(|relation| relation.storage = storage);
+        }
+        Ok(inventory)
     }
 
     /// A relation, followed by the partitioned tables above it.
@@ -285,9 +296,10 @@ async fn relations(
     Ok(relations)
 }
 
-/// The condition that `c` is one of the relations.
-pub(super) fn is_one_of<'a>(relations: impl Iterator<Item = &'a Relation>) -> String {
-    let oids: Vec<_> = relations.map(|relation| relation.oid.to_string()).collect();
+/// The condition that `c` is one of the chosen relations.
+fn is_one_of(relations: &BTreeMap<u32, Relation>, is_chosen: impl Fn(&Relation) -> bool) -> String {
+    let chosen = relations.values().filter(|relation| is_chosen(relation));
+    let oids: Vec<_> = chosen.map(|relation| relation.oid.to_string()).collect();
     format!("c.oid IN (SELECT unnest('{{{}}}'::oid[]))", oids.join(","))
 }
 
@@ -302,7 +314,7 @@ async fn add_keys(
          FROM pg_class c WHERE {}",
         key_query("c.oid"),
         !settings.key_columns.is_empty(),
-        is_one_of(relations.values().filter(|relation| relation.is_captured))
+        is_one_of(relations, |relation| relation.is_captured)
     );
     for [oid, unique, columns] in connection.query(&sql).await? {
         let relation = relations.get_mut(&parse(&oid)?).ok_or_else(malformed)?;

@@ -14,7 +14,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::{advice::Problems, coverage::Source, inventory::Inventory};
+use super::{advice::Problems, coverage::Source, inventory::Inventory, storage::Footprint};
 use crate::api::{Error, Result, SourceOffset, SourceOffsets, SourcePartition};
 
 /// A longer ledger gets offsets of its own, which are written only when it changes.
@@ -55,6 +55,7 @@ pub(super) struct Entry {
     published_by: u32,
     /// The table's highest column number, or zero if that is unknown.
     columns: i16,
+    pub footprint: Footprint,
     pub state: State,
     /// Whether it was created after the connector, and has had no snapshot yet.
     pub is_new: bool,
@@ -90,6 +91,9 @@ struct Stored {
     /// One for each entry.
     #[serde(default)]
     columns: Vec<i16>,
+    /// One for each entry.
+    #[serde(default)]
+    footprints: Vec<Footprint>,
 }
 
 /// What a check has found.
@@ -107,8 +111,8 @@ impl Entry {
     fn new(source: &Source<'_>, state: State, is_new: bool) -> Self {
         let (target, name) = (source.target.oid, source.target.id().into());
         let published_by = source.entries.iter().copied().min().unwrap_or_default();
-        let columns = source.leaf.columns;
-        Self { target, name, published_by, columns, state, is_new, has_log: false }
+        let (columns, footprint) = (source.leaf.columns, source.leaf.storage.footprint.clone());
+        Self { target, name, published_by, columns, footprint, state, is_new, has_log: false }
     }
 
     /// Returns whether that changes the entry. A snapshot holds the log until it is complete.
@@ -141,6 +145,21 @@ impl Ledger {
         let is_full = self.gaps.len() >= MAX_GAPS && !self.gaps.contains_key(table);
         let table = if is_full { ANY_TABLE } else { table };
         self.gaps.entry(table.to_owned()).or_insert_with(|| reason.to_owned());
+    }
+
+    pub(super) fn has_gap(&self, name: &str) -> bool {
+        self.gaps.contains_key(name)
+    }
+
+    /// Notes a `TRUNCATE` in the stream. Returns whether the table has partitions.
+    pub(super) fn note_truncate(&mut self, root: u32) -> bool {
+        let mut has_partitions = false;
+        for (_, entry) in
+            self.tables.iter_mut().filter(|(oid, it)| it.target == root && **oid != root)
+        {
+            (entry.footprint.is_root_truncated, has_partitions) = (true, true);
+        }
+        has_partitions
     }
 
     pub(super) fn add_loss(&mut self, column: &str, loss: &str) {
@@ -285,8 +304,12 @@ impl Ledger {
                 true => State::Behind,
                 false => State::Unread,
             };
-            let is_new = is_new && !matches!(state, State::Streaming | State::Stale);
-            let mut entry = Entry::new(source, state, is_new);
+            let is_unfinished = !matches!(state, State::Streaming | State::Stale);
+            let mut entry = Entry::new(source, state, is_new && is_unfinished);
+            if is_new && leaf.oid != target.oid && targets.contains(&target.oid) {
+                // The topic may have rows from its first file, whose number is its OID.
+                entry.footprint.file = leaf.oid;
+            }
             if state == State::Uncovered {
                 self.advance(&mut entry, source, seen, true);
             }
@@ -314,6 +337,7 @@ impl Ledger {
             former_names: self.former_names.iter().map(ToString::to_string).collect(),
             entries: self.tables.iter().map(entry).collect(),
             columns: self.tables.values().map(|entry| entry.columns).collect(),
+            footprints: self.tables.values().map(|entry| entry.footprint.clone()).collect(),
         };
         let text = json!(stored).to_string();
         let gap = |(table, reason)| (format!("{GAP_PREFIX}{table}"), json!(reason));
@@ -344,14 +368,14 @@ impl Ledger {
             Some(count) => count.as_u64().and_then(|count| (0..count).map(part).collect()),
         };
         let stored = text.and_then(|text| serde_json::from_str::<Stored>(&text).ok());
-        let Stored { newest, revision, selection, former_names, entries, columns } = stored
-            .ok_or_else(|| {
+        let Stored { newest, revision, selection, former_names, entries, columns, footprints } =
+            stored.ok_or_else(|| {
                 Error::fatal(format!(
                     "the offset's '{FIELD}' is damaged or incomplete; stop the connector, and \
                      remove that field from its offset"
                 ))
             })?;
-        let mut columns = columns.into_iter();
+        let (mut columns, mut footprints) = (columns.into_iter(), footprints.into_iter());
         let entry = |(oid, target, name, published_by, state, is_new, has_log): StoredEntry| {
             let state = match state {
                 // Without the log, the snapshot cannot tell which of its rows were deleted.
@@ -360,7 +384,8 @@ impl Ledger {
                 state => state,
             };
             let (name, columns) = (name.into(), columns.next().unwrap_or_default());
-            (oid, Entry { target, name, published_by, columns, state, is_new, has_log: false })
+            let (footprint, has_log) = (footprints.next().unwrap_or_default(), false);
+            (oid, Entry { target, name, published_by, columns, footprint, state, is_new, has_log })
         };
         Ok(Some(Self {
             tables: entries.into_iter().map(entry).collect(),

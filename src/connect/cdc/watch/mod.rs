@@ -2,15 +2,18 @@
 //!
 //! A check reads the catalog (`inventory`), determines what arrives (`coverage`), repairs the
 //! publications that the connector manages (`publication`), records what was missed (`ledger`) and
-//! reports the rest (`advice`). It runs between two batches, so the offset of a batch has the
-//! ledger that belongs to its records.
+//! reports the rest (`advice`). `storage` and `rewrites` find the statements that change rows without
+//! logical changes. A check runs between two batches, so the offset of a batch has the ledger that
+//! belongs to its records.
 
 mod advice;
 mod coverage;
 mod inventory;
 mod ledger;
 mod publication;
+mod rewrites;
 mod start;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +32,7 @@ use self::{
     coverage::Source,
     inventory::Inventory,
     ledger::{Ledger, Observation, State},
+    rewrites::Rewrites,
 };
 use super::{
     arrivals::Arrivals,
@@ -57,6 +61,7 @@ pub(super) struct Watch {
     mark: slot::Mark,
     connection: Option<Connection>,
     ledger: Ledger,
+    rewrites: Rewrites,
     /// The ledger as it was last stored, and its fields in the offset.
     stored: Option<(Ledger, SourceOffset)>,
     /// Whether `ledger` may differ from `stored`.
@@ -81,10 +86,15 @@ pub(super) struct Watch {
 impl Watch {
     /// Runs a check if it is due, or if the stream has met a table that the ledger does not have.
     pub(super) async fn poll(&mut self, arrivals: &mut Arrivals) -> Result<()> {
+        self.rewrites.streamed = arrivals.streamed;
+        for oid in std::mem::take(&mut arrivals.truncated) {
+            self.is_dirty |= self.ledger.note_truncate(oid);
+        }
         let seen = arrivals.take_seen();
         let mut is_urgent = false;
         for table in &seen {
-            if self.last_columns.get(&table.oid).is_some_and(|last| *last != table.last_column) {
+            let last_column = self.last_columns.get(&table.oid);
+            if table.is_altered || last_column.is_some_and(|last| *last != table.last_column) {
                 self.next_check = Instant::now();
             }
             match self.names.get(&table.oid) {
@@ -263,6 +273,7 @@ impl Watch {
         let seen = Observation { inventory, sources: &sources, selection, empty, passed_over };
         self.ledger.compare(&seen, is_own_change);
         self.ledger.adopt(&seen);
+        self.rewrites.compare(&mut self.ledger, &sources, now, &self.settings, &self.report);
         self.is_dirty = true;
         self.names = self.ledger.tables.values().map(|it| (it.target, it.name.clone())).collect();
         self.last_columns =

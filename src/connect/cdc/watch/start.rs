@@ -8,7 +8,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
-    LIMIT_LOCK_WAITS, Watch, advice,
+    LIMIT_LOCK_WAITS, Rewrites, Watch, advice,
     coverage::{self, Fault},
     inventory::Inventory,
     ledger::{Ledger, Observation, State},
@@ -60,6 +60,7 @@ impl Watch {
             mark,
             connection: Some(connection),
             ledger: Ledger::default(),
+            rewrites: Rewrites::default(),
             stored: None,
             is_dirty: true,
             names: BTreeMap::new(),
