@@ -100,6 +100,17 @@ pub trait SourceConnector: Connector {
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>>;
+
+    /// Like [`start`](Self::start), with a name that no other Connect cluster has.
+    #[doc(hidden)]
+    fn start_in(
+        &self,
+        _cluster: String,
+        context: TaskContext,
+        offsets: SourceOffsets,
+    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
+        self.start(context, offsets)
+    }
 }
 
 pub trait SourceTask: Send {

@@ -7,6 +7,7 @@
 
 mod arrivals;
 mod catalog;
+mod claim;
 mod connection;
 mod deferred;
 mod envelope;
@@ -123,8 +124,18 @@ impl SourceConnector for PostgresConnector {
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
+        self.start_in(String::new(), context, offsets)
+    }
+
+    fn start_in(
+        &self,
+        cluster: String,
+        context: TaskContext,
+        offsets: SourceOffsets,
+    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
         Box::pin(async move {
-            Ok(Box::new(task::Task::start(context, offsets).await?) as Box<dyn SourceTask>)
+            let task = task::Task::start(&cluster, context, offsets).await?;
+            Ok(Box::new(task) as Box<dyn SourceTask>)
         })
     }
 }

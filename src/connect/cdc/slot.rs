@@ -2,12 +2,14 @@
 //!
 //! PostgreSQL stores no owner for a slot. The REST API rejects a config whose [`identity`] another
 //! connector of the cluster has, and a running task shows a [`Mark`] to those of other clusters.
+//! Its [`Claim`] remains while it does not run.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::{
+    claim::Claim,
     connection::{Connection, Mode},
     names::digest,
     settings::Settings,
@@ -46,10 +48,10 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    pub(super) fn new(settings: &Settings, connector: &str) -> Self {
+    pub(super) fn new(settings: &Settings, claim: &Claim) -> Self {
         let slot =
             format!("{} {:08x} ", settings.server.application_name, digest([&settings.slot]));
-        Self { whole: format!("{slot}{:08x}", digest([connector])), slot }
+        Self { whole: format!("{slot}{:08x}", digest([&claim.cluster, &claim.connector])), slot }
     }
 }
 

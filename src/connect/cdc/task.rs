@@ -15,6 +15,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
+    claim::Claim,
     connection::{Connection, Mode},
     envelope::Emitter,
     failover,
@@ -54,7 +55,11 @@ pub(super) struct Task {
 }
 
 impl Task {
-    pub(super) async fn start(context: TaskContext, offsets: SourceOffsets) -> Result<Self> {
+    pub(super) async fn start(
+        cluster: &str,
+        context: TaskContext,
+        offsets: SourceOffsets,
+    ) -> Result<Self> {
         let TaskContext { config, environment, id } = context;
         let settings = Arc::new(Settings::new(&config)?);
         let partition = SourcePartition::new(&json!({ "server": settings.prefix }));
@@ -66,10 +71,12 @@ impl Task {
         let mut watch = None;
         let (mut position, snapshot) = if settings.streams() {
             let report = emitter.report.clone();
-            let new = Watch::new(settings.clone(), environment.clone(), &id.connector, report);
-            let (watch, offset) = (watch.insert(new.await?), offsets.get(&partition));
+            let offset = offsets.get(&partition);
             let start =
                 Start { offset, offsets: &offsets, is_resuming: false, has_snapshot: false };
+            let claim = Claim::new(&config, &id.connector, cluster);
+            let new = Watch::new(settings.clone(), environment.clone(), claim, &start, report);
+            let watch = watch.insert(new.await?);
             prepare_slot(&settings, &environment, &mut stored, watch, start, &mut emitter).await?
         } else {
             prepare_snapshot_only(&settings, &environment, stored).await?

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    catalog,
+    catalog, claim,
     connection::{Connection, Mode},
     failover, names,
     settings::{self, Settings, SnapshotMode, unused},
@@ -119,6 +119,8 @@ async fn check(config: &Config, sandbox: &Sandbox, found: &mut Validation) -> Re
     {
         problems.push(at("slot.name")(error));
     }
+    let claimed = claim::review(&mut connection, config).await.map_err(at_host)?;
+    found.warnings.extend(claimed.map(|message| Problem::new("slot.name", message)));
     watch::review(&mut connection, settings, has_slot, found).await?;
     connection.close().await;
     Ok(())

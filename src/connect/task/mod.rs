@@ -221,6 +221,16 @@ impl Runtime {
         own.filter_map(|(_, counters)| Some(counters.upgrade()?.details())).collect()
     }
 
+    /// The Kafka cluster's ID and `group.id`.
+    async fn cluster_name(&self) -> Result<String> {
+        let Inner { client, settings, .. } = &*self.0;
+        if client.view().cluster_id.is_none() {
+            client.refresh(&[], false).await.map_err(Error::retriable)?;
+        }
+        let id = client.view().cluster_id.clone();
+        Ok(format!("{}/{}", id.as_deref().unwrap_or_default(), settings.group_id))
+    }
+
     fn kind(&self, config: &RawConfig) -> Result<&ConnectorKind> {
         let class = config.get("connector.class").map_or("", |class| class.trim());
         self.0.catalog.connector(class).ok_or_else(|| {

@@ -30,8 +30,8 @@ type Task = Box<dyn SourceTask>;
 /// A database with a unique name, and the committed offsets of its connector.
 struct Fixture {
     name: String,
-    /// The connector's name.
-    connector: String,
+    /// The name of the connector's Connect cluster.
+    cluster: &'static str,
     client: Client,
     /// Holds an advisory lock. See [`Self::await_alone`].
     admin: Client,
@@ -53,10 +53,17 @@ impl Fixture {
         client.batch_execute(sql).await.unwrap();
         let environment = Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) };
         let (config, offsets) = Default::default();
-        let connector = name.clone();
-        let mut fixture =
-            Self { name: name.clone(), connector, client, admin, config, environment, offsets };
+        let mut fixture = Self {
+            name: name.clone(),
+            cluster: "first",
+            client,
+            admin,
+            config,
+            environment,
+            offsets,
+        };
         fixture.set(&[
+            ("name", &name),
             ("topic.prefix", "p"),
             ("database.hostname", &server.host),
             ("database.port", &server.port.to_string()),
@@ -91,13 +98,13 @@ impl Fixture {
         let mut other = Self {
             client: self.session().await,
             admin: self.session().await,
-            connector: name.clone(),
+            cluster: self.cluster,
             name: name.clone(),
             config: self.config.clone(),
             environment: self.environment.clone(),
             offsets: SourceOffsets::new(),
         };
-        other.set(&[("slot.name", &name)]);
+        other.set(&[("name", &name), ("slot.name", &name)]);
         other.set(keys);
         other
     }
@@ -194,10 +201,10 @@ impl Fixture {
     }
 
     async fn try_start(&self) -> Result<Task> {
-        let id = TaskId { connector: self.connector.as_str().into(), task: 0 };
+        let id = TaskId { connector: self.config["name"].clone(), task: 0 };
         let context =
             TaskContext { id, config: self.parsed(), environment: self.environment.clone() };
-        PostgresConnector.start(context, self.offsets.clone()).await
+        PostgresConnector.start_in(self.cluster.to_owned(), context, self.offsets.clone()).await
     }
 
     async fn start(&self) -> Task {

@@ -48,6 +48,56 @@ async fn a_second_connector_cannot_take_a_slot() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
+async fn a_paused_connector_keeps_its_slot() {
+    let sql = format!(
+        "{TABLES} CREATE PUBLICATION dbz_publication FOR TABLE a;
+         COMMENT ON PUBLICATION dbz_publication IS 'it''s mine'"
+    );
+    let mut first = Fixture::new(&sql, &[("table.include.list", "public.a")]).await;
+    first.run().await;
+    let name = first.name.clone();
+    let slot = ("slot.name", &*name);
+    let mut twin = first.neighbour(&[slot, ("name", &name)]).await;
+    twin.cluster = "second";
+    let mut alias = first.neighbour(&[slot, ("database.hostname", "127.1")]).await;
+    // TLS accepts no such name.
+    alias.set(&[("publication.name", "other"), ("database.sslmode", "disable")]);
+    let mut moved = first.neighbour(&[]).await;
+    moved.cluster = "second";
+    moved.run().await;
+    moved.set(&[slot]);
+    first.sql("INSERT INTO a VALUES (1)").await;
+    let expected = format!("belongs to the connector '{name}' of the Connect cluster first");
+    let [errors, warnings] = alias.review().await;
+    assert!(warnings.contains(&expected), "{errors}{warnings}");
+    for other in [&twin, &alias, &moved] {
+        assert_fatal(other.try_start().await, &expected);
+    }
+    assert_eq!(first.review().await, ["", ""]);
+    assert_eq!(summary(&first.run().await), ["a c {id:1} {id:1}"]);
+
+    // The connector's offsets are reset, it is replaced, and it moves to another cluster.
+    first.offsets.clear();
+    first.run().await;
+    let mut successor = first.neighbour(&[slot]).await;
+    successor.run().await;
+    twin.offsets = successor.offsets;
+    twin.run().await;
+
+    let error = alias.try_start().await.err().unwrap().to_string();
+    assert!(error.contains("of the Connect cluster second"), "{error}");
+    first.sql(error.rsplit_once("run: ").unwrap().1).await;
+    first.await_slot("NOT active").await;
+    assert!(alias.review().await[1].contains("no publication records its connector"));
+    moved.finish().await;
+    alias.run().await;
+    let sql = "SELECT obj_description(oid) FROM pg_publication WHERE pubname = 'dbz_publication'";
+    assert_eq!(first.sql(sql).await, ["it's mine"]);
+    first.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn the_application_can_write_tables_without_a_replica_identity() {
     let sql = format!(
         "{TABLES} CREATE TABLE other (n int); CREATE TABLE log (n int);

@@ -72,6 +72,8 @@ pub(super) struct Ledger {
     revision: u32,
     /// Identifies the config keys that select tables and columns.
     selection: u32,
+    /// A digest of the name of the slot that the offset belongs to.
+    pub slot: Option<u32>,
     /// The names of tables that were dropped or renamed, whose topics keep their rows.
     former_names: Vec<Arc<str>>,
     /// The reason why changes are missing, by table.
@@ -86,6 +88,8 @@ struct Stored {
     newest: u32,
     revision: u32,
     selection: u32,
+    #[serde(default)]
+    slot: Option<u32>,
     former_names: Vec<String>,
     entries: Vec<StoredEntry>,
     /// One for each entry.
@@ -334,6 +338,7 @@ impl Ledger {
             newest: self.newest,
             revision: self.revision,
             selection: self.selection,
+            slot: self.slot,
             former_names: self.former_names.iter().map(ToString::to_string).collect(),
             entries: self.tables.iter().map(entry).collect(),
             columns: self.tables.values().map(|entry| entry.columns).collect(),
@@ -368,13 +373,21 @@ impl Ledger {
             Some(count) => count.as_u64().and_then(|count| (0..count).map(part).collect()),
         };
         let stored = text.and_then(|text| serde_json::from_str::<Stored>(&text).ok());
-        let Stored { newest, revision, selection, former_names, entries, columns, footprints } =
-            stored.ok_or_else(|| {
-                Error::fatal(format!(
-                    "the offset's '{FIELD}' is damaged or incomplete; stop the connector, and \
+        let Stored {
+            newest,
+            revision,
+            selection,
+            slot,
+            former_names,
+            entries,
+            columns,
+            footprints,
+        } = stored.ok_or_else(|| {
+            Error::fatal(format!(
+                "the offset's '{FIELD}' is damaged or incomplete; stop the connector, and \
                      remove that field from its offset"
-                ))
-            })?;
+            ))
+        })?;
         let (mut columns, mut footprints) = (columns.into_iter(), footprints.into_iter());
         let entry = |(oid, target, name, published_by, state, is_new, has_log): StoredEntry| {
             let state = match state {
@@ -392,6 +405,7 @@ impl Ledger {
             newest,
             revision,
             selection,
+            slot,
             former_names: former_names.into_iter().map(Arc::from).collect(),
             gaps: BTreeMap::new(),
         }))

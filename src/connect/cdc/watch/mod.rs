@@ -37,6 +37,7 @@ use self::{
 use super::{
     arrivals::Arrivals,
     catalog::parse,
+    claim::Claim,
     connection::{Connection, Mode},
     names,
     position::Lsn,
@@ -59,6 +60,8 @@ pub(super) struct Watch {
     environment: Environment,
     /// Marks the slot as this connector's. See [`slot::open_marked`].
     mark: slot::Mark,
+    /// Until a check has written it.
+    claim: Option<Claim>,
     connection: Option<Connection>,
     ledger: Ledger,
     rewrites: Rewrites,
@@ -239,6 +242,19 @@ impl Watch {
         problems.extend(failure.map(|message| ("publication".to_owned(), message)));
         let slot = slot::problem(&mut connection, &self.settings).await?;
         problems.extend(slot.map(|message| ("slot".to_owned(), message)));
+        if let Some(claim) = &self.claim {
+            if let Err(error) = claim.write(&mut connection, &self.settings).await {
+                let message = format!(
+                    "cannot record the slot's connector in the publication's comment, so another \
+                     one could take the slot during a pause: {error}; let the user run COMMENT ON \
+                     PUBLICATION"
+                );
+                problems.insert("slot_claim".to_owned(), message);
+                connection = self.connect().await?;
+            } else {
+                self.claim = None;
+            }
+        }
         self.connection = Some(connection);
         Ok(problems)
     }

@@ -18,6 +18,7 @@ use crate::{
     api::{Environment, Error, Problem, Report, Result, SourceOffset, SourceOffsets, Validation},
     cdc::{
         arrivals::Arrivals,
+        claim::Claim,
         connection::Connection,
         names,
         settings::{PublicationMode, Settings},
@@ -42,22 +43,35 @@ pub(in crate::cdc) struct Start<'a> {
     pub has_snapshot: bool,
 }
 
+impl Start<'_> {
+    fn ledger(&self, settings: &Settings) -> Result<Option<Ledger>> {
+        self.offset.map_or(Ok(None), |offset| Ledger::load(&settings.prefix, offset, self.offsets))
+    }
+}
+
 impl Watch {
     /// Fails if another connector uses the slot.
     pub(in crate::cdc) async fn new(
         settings: Arc<Settings>,
         environment: Environment,
-        connector: &str,
+        claim: Claim,
+        start: &Start<'_>,
         report: Report,
     ) -> Result<Self> {
-        let mark = slot::Mark::new(&settings, connector);
+        let mark = slot::Mark::new(&settings, &claim);
         let mut connection = slot::open_marked(&settings, &environment.sandbox, &mark).await?;
         slot::check_marks(&mut connection, &settings, &mark).await?;
+        // An offset of Debezium or of a former release does not name its slot.
+        let (ledger, own) = (start.ledger(&settings)?, names::digest([&settings.slot]));
+        if start.offset.is_none() || ledger.and_then(|it| it.slot).is_some_and(|slot| slot != own) {
+            claim.check(&mut connection).await?;
+        }
         connection.execute(LIMIT_LOCK_WAITS).await?;
         Ok(Self {
             settings,
             environment,
             mark,
+            claim: Some(claim),
             connection: Some(connection),
             ledger: Ledger::default(),
             rewrites: Rewrites::default(),
@@ -88,8 +102,7 @@ impl Watch {
         setup.execute(&format!("SELECT pg_advisory_lock_shared({START_LOCK})")).await?;
         let mut connection = self.connect().await?;
         let before = read(&mut connection, settings).await?;
-        let load = |offset| Ledger::load(&settings.prefix, offset, start.offsets);
-        let known = start.offset.map(load).transpose()?.flatten().or_else(|| {
+        let known = start.ledger(settings)?.or_else(|| {
             let has_history = start.offset.is_some() || before.main.is_some();
             (start.is_resuming && has_history).then(|| first_ledger(&before, settings))
         });
@@ -113,6 +126,7 @@ impl Watch {
         if !is_known {
             self.ledger = first_ledger(&inventory, settings);
         }
+        self.ledger.slot = Some(names::digest([&settings.slot]));
         start.offset.inspect(|offset| self.ledger.load_gaps(offset));
         let problems = self.observe(&mut connection, &inventory, true, arrivals).await?;
         for entry in self.ledger.tables.values_mut() {

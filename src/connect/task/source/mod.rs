@@ -70,7 +70,8 @@ pub(super) async fn run(run: &Arc<Run>, connector: &dyn SourceConnector) -> Resu
         else {
             return Ok(None);
         };
-        Ok(Some((output, connector.start(run.context(), offsets).await?)))
+        let cluster = run.runtime.cluster_name().await?;
+        Ok(Some((output, connector.start_in(cluster, run.context(), offsets).await?)))
     };
     let Some(started) = run.unless_interrupted(start).await else { return Ok(Exit::Interrupted) };
     let Some((output, task)) = started? else { return Ok(Exit::Superseded) };
