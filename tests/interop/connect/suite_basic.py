@@ -233,10 +233,36 @@ def a_paused_connector_keeps_its_slot() -> None:
         expect_rejected(database.cdc_config({"topic.prefix": "second"}), f"the connector '{name}' uses")
         expect(errors_of(database.cdc_config({"slot.name": f"{database.name}_2"})), {}, "errors with another slot")
         database.sql("UPDATE people SET id = id WHERE id = 1")
+        with Worker(group_settings()) as other:
+            other.create(name, database.cdc_config())
+            trace = other.await_state(name, "FAILED")["tasks"][0]["trace"]
+            expect_true(f"belongs to the connector '{name}'" in trace, f"in another cluster: {trace}")
         WORKER.ok("PATCH", f"/connectors/{name}/config", {"max.batch.size": "100"})
         WORKER.ok("PUT", f"/connectors/{name}/resume")
         expect(payload(read(database.topic("people"), 101)[-1])["op"], "u", "the change during the pause")
     expect(errors_of(database.cdc_config()), {}, "errors after the first connector was deleted")
+
+
+def masks_cover_exact_values_and_replaced_nulls_are_counted() -> None:
+    """a masked column has no header with its exact value, and a null that becomes a default is counted"""
+    database = Database("masked")
+    database.sql("""CREATE TABLE t (id int PRIMARY KEY, secret interval, open interval, n int DEFAULT 5);
+                    INSERT INTO t VALUES (1, '1 month', '2 months', NULL), (2, NULL, NULL, 1)""")
+    config = {
+        "ottla.exact.copy": "true",
+        "transforms": "unwrap,mask",
+        "transforms.unwrap.type": "io.debezium.transforms.ExtractNewRecordState",
+        "transforms.mask.type": "org.apache.kafka.connect.transforms.MaskField$Value",
+        "transforms.mask.fields": "secret",
+        "transforms.mask.replace.null.with.default": "false",
+    }
+    with WORKER.connector("masked", database.cdc_config(config)) as name:
+        record = read(database.topic("t"), 2)[0]
+        exact = [key for key in dict(record.headers() or []) if key.startswith("__ottla.exact.")]
+        expect((exact, payload(record)["secret"]), (["__ottla.exact.open"], 0), "the headers and the masked field")
+        counts = {"approximate_value": 1, "null_replaced_with_default": 1}
+        path = f"/connectors/{name}/metrics"
+        wait_for(f"the counts {counts}", lambda: WORKER.ok("GET", path)["tasks"][0]["altered_by_reason"] == counts)
 
 
 def sandbox_limits_files_and_hosts() -> None:
@@ -403,6 +429,7 @@ CHECKS = [
     bad_records_fail_or_go_to_dead_letters,
     validation_reports_mistakes,
     a_paused_connector_keeps_its_slot,
+    masks_cover_exact_values_and_replaced_nulls_are_counted,
     sandbox_limits_files_and_hosts,
     secrets_are_never_returned,
     files_and_generated_data_flow,
