@@ -384,7 +384,7 @@ async fn a_shutdown_waits_for_the_write_in_flight() {
     let mut shutdown = std::pin::pin!(a.shutdown());
     tokio::select! {
         biased;
-        () = tokio::time::sleep(Duration::from_millis(300)) => drop(write),
+        () = sleep(Duration::from_millis(300)) => drop(write),
         () = &mut shutdown => panic!("the shutdown did not wait"),
     }
     shutdown.await;
