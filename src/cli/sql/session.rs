@@ -177,6 +177,9 @@ impl Session {
             }
         };
         rows.flush(out)?;
+        if let Some(skipped) = results.skipped() {
+            warn(&printable(skipped));
+        }
         ending?;
         rows.finish(self.is_interactive, out)
     }

@@ -12,6 +12,8 @@ use crate::outbound::root_cause;
 /// The `Accept` header for `/query-stream`. Only this form reports deleted rows.
 pub const ROWS_TYPE: &str = "application/vnd.ksql.v1+json";
 const LINE_BYTES: usize = 16 << 20;
+/// The start of the warning about skipped records, which the final message brings up to date.
+const SKIPPED: &str = "skipped ";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Column {
@@ -78,6 +80,7 @@ pub struct Results {
     is_text: bool,
     /// The start of the next line.
     partial: Vec<u8>,
+    skipped: Option<String>,
 }
 
 impl Results {
@@ -85,7 +88,15 @@ impl Results {
     pub fn new(response: Response) -> Self {
         let kind = response.headers().get(header::CONTENT_TYPE);
         let is_text = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
-        Self { response, is_text, partial: Vec::new() }
+        let skipped = warnings(&response).find(|text| text.starts_with(SKIPPED));
+        Self { response, is_text, partial: Vec::new(), skipped }
+    }
+
+    /// How many records the query has skipped, and why. It is final when the results have ended.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn skipped(&self) -> Option<&str> {
+        self.skipped.as_deref()
     }
 
     /// The items that the next chunk completes, or `None` at the end. Cancel-safe.
@@ -106,28 +117,33 @@ impl Results {
             }
             self.partial.extend_from_slice(part);
             if let Some(line) = self.partial.strip_suffix(b"\n") {
-                items.extend(parse(&String::from_utf8_lossy(line), self.is_text)?);
+                let line = String::from_utf8_lossy(line);
+                items.extend(parse(&line, self.is_text, &mut self.skipped)?);
                 self.partial.clear();
             }
         }
         Ok(Some(items))
     }
 
-    /// The texts of the response's `Warning` headers.
+    /// The texts of the response's `Warning` headers, except [`skipped`](Self::skipped).
     #[doc(hidden)]
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        // A code and an agent precede the quoted text.
-        let text = |value: &header::HeaderValue| {
-            let value = String::from_utf8_lossy(value.as_bytes());
-            let (mut quoted, mut text) = (value.split_once('"')?.1.chars(), String::new());
-            while let Some(character) = quoted.next().filter(|it| *it != '"') {
-                text.push(if character == '\\' { quoted.next()? } else { character });
-            }
-            Some(text)
-        };
-        self.response.headers().get_all(header::WARNING).iter().filter_map(text).collect()
+        warnings(&self.response).filter(|text| !text.starts_with(SKIPPED)).collect()
     }
+}
+
+fn warnings(response: &Response) -> impl Iterator<Item = String> {
+    // A code and an agent precede the quoted text.
+    let text = |value: &header::HeaderValue| {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        let (mut quoted, mut text) = (value.split_once('"')?.1.chars(), String::new());
+        while let Some(character) = quoted.next().filter(|it| *it != '"') {
+            text.push(if character == '\\' { quoted.next()? } else { character });
+        }
+        Some(text)
+    };
+    response.headers().get_all(header::WARNING).iter().filter_map(text)
 }
 
 /// A value for display: a string without its quotes, or JSON. `None` is NULL.
@@ -140,7 +156,11 @@ pub fn text(value: &RawValue) -> Option<String> {
     }
 }
 
-fn parse(line: &str, is_text: bool) -> Result<Option<Item>, ReadError> {
+fn parse(
+    line: &str,
+    is_text: bool,
+    skipped: &mut Option<String>,
+) -> Result<Option<Item>, ReadError> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     enum Line {
@@ -153,7 +173,7 @@ fn parse(line: &str, is_text: bool) -> Result<Option<Item>, ReadError> {
             tombstone: bool,
         },
         ErrorMessage(Rejection),
-        FinalMessage(serde::de::IgnoredAny),
+        FinalMessage(serde_json::Value),
     }
     if is_text {
         let failure = line.starts_with('{').then(|| serde_json::from_str(line).ok()).flatten();
@@ -169,7 +189,11 @@ fn parse(line: &str, is_text: bool) -> Result<Option<Item>, ReadError> {
             Some(Item::Row { values: columns, is_deleted: tombstone })
         }
         Line::ErrorMessage(rejection) => Some(Item::Failed(rejection)),
-        Line::FinalMessage(_) => None,
+        Line::FinalMessage(message) => {
+            let warning = message.as_str().and_then(|message| message.split_once(". Warning: "));
+            *skipped = warning.map(|(_, warning)| warning.to_owned());
+            None
+        }
     })
 }
 

@@ -73,6 +73,17 @@ fn a_description_lists_nested_types_and_keys() {
     assert_eq!(*rows, [["K", "BIGINT KEY"], ["V", "STRUCT<T ARRAY<STRING>>"]]);
 }
 
+#[tokio::test]
+async fn the_final_message_updates_the_skipped_records() {
+    let response =
+        axum::http::Response::builder().header("warning", r#"299 - "skipped at least 1""#);
+    let body = r#"{"finalMessage":"Query Completed. Warning: skipped 2"}]"#;
+    let mut results = Results::new(response.body(body).unwrap().into());
+    assert_eq!((results.warnings().len(), results.skipped()), (0, Some("skipped at least 1")));
+    while results.read().await.unwrap().is_some() {}
+    assert_eq!(results.skipped(), Some("skipped 2"));
+}
+
 #[test]
 fn warnings_are_unquoted() {
     let response = axum::http::Response::builder()

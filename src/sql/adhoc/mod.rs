@@ -7,6 +7,8 @@
 //! |---|---|
 //! | `parse` | accepts only a query of bounded size, and lists its names |
 //! | `tables`, `names` | find each table and its columns, and decide how each name is spelled |
+//! | `topic`, `sampled`, `attempts` | infer a topic's columns, notice a record that differs, and widen them |
+//! | `skipped` | counts the records that cannot be read |
 //! | `rewrite` | translates the statement to what DataFusion's planner expects |
 //! | `clauses`, `using` | reject or plan what that planner would answer wrongly |
 //! | `arithmetic`, `sum` | fail on an overflow, where DataFusion would wrap around |
@@ -16,6 +18,7 @@
 //! | `expansion`, `memory`, `transit` | bound its plans, the results of its functions, and its batches |
 
 mod arithmetic;
+mod attempts;
 mod bounds;
 mod clauses;
 mod contain;
@@ -27,10 +30,12 @@ mod names;
 mod parse;
 mod reader;
 mod rewrite;
+mod sampled;
 mod scan;
 #[cfg(test)]
 mod servers;
 mod session;
+mod skipped;
 #[cfg(test)]
 mod standard;
 mod sum;
@@ -38,6 +43,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod topic;
 mod transit;
 mod using;
 
@@ -58,7 +64,10 @@ use ottla_client::Client;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use self::{errors::from_datafusion, memory::Budget, names::Names, using::UsingPlanner};
+pub(crate) use self::skipped::Skipped;
+use self::{
+    errors::from_datafusion, memory::Budget, names::Names, tables::Inputs, using::UsingPlanner,
+};
 use crate::{
     expression::arrow,
     format::Registry,
@@ -105,26 +114,32 @@ pub struct Response {
 /// The query's threads keep `slot`, its admission, until they stop, even if the caller has
 /// cancelled. They release it before the rows end.
 pub async fn query(request: Request, slot: impl Send + 'static) -> Result<Response> {
-    query_as(request, None, Warnings::default(), slot).await
+    query_as(request, Choices::default(), Warnings::default(), slot).await
 }
 
 /// Receives a query's warnings, which contain no text of the user's.
 pub(crate) type Warnings = Arc<Mutex<Vec<String>>>;
 
-/// `matches_ksqldb` selects the meaning of the functions that have two. If it is `None`, they have
-/// DataFusion's, and using one adds a warning.
+pub(crate) const SAMPLE_ALL: &str = "ottla.sql.adhoc.sample.all";
+
+/// The properties of one query.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Choices {
+    /// Selects the meaning of the functions that have two. If it is `None`, they have DataFusion's,
+    /// and using one adds a warning.
+    pub(crate) matches_ksqldb: Option<bool>,
+    /// Whether a topic's columns come from all its records, at the cost of reading it twice.
+    pub(crate) samples_all: bool,
+}
+
 pub(crate) async fn query_as(
     request: Request,
-    matches_ksqldb: Option<bool>,
+    choices: Choices,
     warnings: Warnings,
     slot: impl Send + 'static,
 ) -> Result<Response> {
-    let (start, limits, server) = (request.position, request.limits, Handle::current());
-    let response = async move {
-        let planned =
-            threads::with_io(&server, Box::pin(plan(request, matches_ksqldb, warnings))).await?;
-        execute(planned, limits.memory_bytes)
-    };
+    let (start, limits) = (request.position, request.limits);
+    let response = attempts::run(request, choices, warnings, Handle::current());
     threads::start(response, limits.parallelism, slot).await.map_err(|error| error.at(start))
 }
 
@@ -135,15 +150,20 @@ struct Planned {
 }
 
 /// The current runtime must be the server's.
-async fn plan(request: Request, choice: Option<bool>, warnings: Warnings) -> Result<Planned> {
+async fn plan(
+    request: &Request,
+    inputs: &mut Inputs,
+    choice: Option<bool>,
+    warnings: &Warnings,
+) -> Result<Planned> {
     let (mut statement, outline) = parse::parse(&request.text, request.position, &request.catalog)?;
     expansion::check_statement(&statement)?;
-    let mut tables = tables::open(&request, &outline).await?;
+    let mut tables = tables::open(request, inputs, &outline).await?;
     let names = Names::new(&mut tables, &outline);
     let matches_ksqldb = choice == Some(true);
     let ambiguous = rewrite::rewrite(&mut statement, &names, &tables, matches_ksqldb)?;
     if choice.is_none() {
-        warnings.lock().extend(ambiguous.iter().map(|name| ksql_function::warning(name)));
+        *warnings.lock() = ambiguous.iter().map(|name| ksql_function::warning(name)).collect();
     }
     clauses::check(&statement)?;
     let budget = Budget::new(request.limits.memory_bytes, outline.growing_calls);

@@ -7,7 +7,8 @@ use std::{
 
 use sqlparser::{
     ast::{
-        BinaryOperator, Expr, Ident, Query, Select, Statement, TableFactor, Visit as _, Visitor,
+        BinaryOperator, Expr, Ident, Query, Select, SelectItem, Statement, TableFactor, Visit as _,
+        Visitor,
     },
     dialect::GenericDialect,
     keywords::Keyword,
@@ -33,6 +34,9 @@ pub(super) struct Outline {
     pub(super) quoted: BTreeSet<String>,
     /// The folded parts of each `a.b` and `a.*`.
     pub(super) qualified: BTreeSet<(String, String)>,
+    /// The folded names of the relations whose columns a `*` or a `NATURAL JOIN` may list.
+    pub(super) expanded: BTreeSet<String>,
+    pub(super) has_limit: bool,
     pub(super) has_table_function: bool,
     /// The calls and operators whose result can be larger than their arguments.
     pub(super) growing_calls: usize,
@@ -50,6 +54,10 @@ pub(super) fn parse(
     release_keywords(&mut tokens);
     let mut checker = Checker::default();
     checker.outline.qualified = qualified_names(&tokens);
+    let has = |keyword| {
+        tokens.iter().any(|it| matches!(&it.token, Token::Word(word) if word.keyword == keyword))
+    };
+    (checker.outline.has_limit, checker.has_natural) = (has(Keyword::LIMIT), has(Keyword::NATURAL));
     let statement = only_statement(tokens)?;
     let query = match &statement {
         Statement::Explain { statement, .. } => statement,
@@ -249,6 +257,9 @@ struct Checker {
     scopes: Vec<Scope>,
     /// The folded name of each common table expression, by the address of its query.
     cte_names: BTreeMap<usize, String>,
+    /// Whether each enclosing `SELECT` has a `*`.
+    wildcards: Vec<bool>,
+    has_natural: bool,
 }
 
 impl Checker {
@@ -307,7 +318,15 @@ impl Visitor for Checker {
     fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<Error> {
         let at = position(select.select_token.0.span);
         reject_if(select.into.is_some(), || unsupported("SELECT INTO").at(at))?;
+        self.wildcards.push(select.projection.iter().any(|item| {
+            matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..))
+        }));
         self.count(1)
+    }
+
+    fn post_visit_select(&mut self, _: &Select) -> ControlFlow<Error> {
+        self.wildcards.pop();
+        ControlFlow::Continue(())
     }
 
     fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<Error> {
@@ -330,6 +349,9 @@ impl Visitor for Checker {
         let cte = self.scopes.iter().filter_map(|scope| scope.ctes.get(&folded).copied()).max();
         if cte.is_none() {
             self.outline.relations.push(table.clone());
+            if self.has_natural || self.wildcards.last() == Some(&true) {
+                self.outline.expanded.insert(folded);
+            }
         }
         self.count(cte.unwrap_or(0) + 1)
     }

@@ -29,6 +29,7 @@ use super::{
     bounds::Bounds,
     errors::to_datafusion,
     reader::{BATCH_ROWS, Chunk, Extent, Reader},
+    sampled::{SampledReader, Unread},
     tables::{Origin, Table, list_offsets},
     threads::with_io,
 };
@@ -134,7 +135,10 @@ impl TableProvider for Provider {
         let projection = projection.map_or_else(all, <[usize]>::to_vec);
         let is_stream = self.table.source.kind == SourceKind::Stream;
         let bounds = |origin| if is_stream { self.bounds(origin, filters) } else { Bounds::all() };
+        let origins: Vec<_> = projection.iter().map(|index| self.table.origins[*index]).collect();
         let scan = Arc::new(Scan {
+            sampled: self.table.sampled.clone().map(|it| SampledReader::new(it, &origins)),
+            origins,
             table: Arc::clone(&self.table),
             schema: Arc::new(self.schema.project(&projection)?),
             projection,
@@ -143,6 +147,9 @@ impl TableProvider for Provider {
             chunk_records: limit.filter(|_| is_stream).unwrap_or(BATCH_ROWS).clamp(1, BATCH_ROWS),
         });
         let extents = self.extents(filters).await.map_err(to_datafusion)?;
+        if let Some(sampled) = &self.table.sampled {
+            sampled.add_scan(&extents);
+        }
         let count = extents.len().clamp(1, self.parallelism);
         let shares = (0..count).map(|index| -> Arc<dyn PartitionStream> {
             let extents = extents.iter().skip(index).step_by(count).cloned().collect();
@@ -158,6 +165,8 @@ struct Scan {
     projection: Vec<usize>,
     /// Of the projected columns.
     schema: SchemaRef,
+    origins: Vec<Origin>,
+    sampled: Option<SampledReader>,
     /// Records outside these bounds are not decoded.
     offsets: Bounds,
     times: Bounds,
@@ -165,23 +174,22 @@ struct Scan {
 }
 
 impl Scan {
-    fn origins(&self) -> impl Iterator<Item = Origin> {
-        self.projection.iter().map(|index| self.table.origins[*index])
-    }
-
-    fn decoder(&self) -> Result<Decoder> {
+    fn decoder(&self) -> Result<Option<Decoder>> {
+        if self.sampled.as_ref().is_some_and(|sampled| !sampled.needs_decoder()) {
+            return Ok(None);
+        }
         let source = &self.table.source;
         let mut needed = vec![false; source.row_columns().len()];
         needed[..source.keys.len()].fill(source.kind == SourceKind::Table);
-        for origin in self.origins() {
-            if let Origin::Key(index) | Origin::Row(index) = origin {
+        for origin in &self.origins {
+            if let Origin::Key(index) | Origin::Row(index) = *origin {
                 needed[index] = true;
             }
         }
-        Ok(Decoder::new(Arc::clone(source), &self.table.registry)?.with_mask(&needed))
+        Ok(Some(Decoder::new(Arc::clone(source), &self.table.registry)?.with_mask(&needed)))
     }
 
-    /// Moves the projected values out of a decoded record.
+    /// Moves the projected values out of a decoded record. Those without a schema remain null.
     fn project(&self, partition: i32, record: &ConsumedRecord, event: &mut Event, out: &mut Row) {
         let take = |row: Option<&mut Row>, index| {
             row.and_then(|row| row.get_mut(index)).map(std::mem::take).unwrap_or_default()
@@ -190,9 +198,10 @@ impl Scan {
             let value = header.value.as_deref().map_or(Value::Null, |it| Value::Bytes(it.into()));
             Value::Struct(vec![Value::String(Arc::clone(&header.name)), value])
         };
-        out.extend(self.origins().map(|origin| match origin {
+        out.extend(self.origins.iter().map(|origin| match *origin {
             Origin::Key(index) => take(Some(&mut event.key), index),
             Origin::Row(index) => take(event.row.as_mut(), index),
+            Origin::Field(_) | Origin::RawValue => Value::Null,
             Origin::Timestamp => Value::Bigint(record.timestamp_ms),
             Origin::Partition => Value::Integer(partition),
             Origin::Offset => Value::Bigint(record.offset),
@@ -252,7 +261,7 @@ impl PartitionStream for Share {
 struct Cursor {
     scan: Arc<Scan>,
     reader: Reader,
-    decoder: Decoder,
+    decoder: Option<Decoder>,
     /// For a table, the encoded row of each key in the current partition.
     latest: IndexMap<Vec<u8>, Vec<u8>>,
     /// The rows of a table's partition that was read to its end.
@@ -286,8 +295,11 @@ impl Cursor {
         let scan = Arc::clone(&self.scan);
         records
             .retain(|it| scan.offsets.contains(it.offset) && scan.times.contains(it.timestamp_ms));
-        let mut events = Vec::with_capacity(records.len());
-        self.decoder.decode(partition, &records, &mut events).await.map_err(to_datafusion)?;
+        let mut events = Vec::new();
+        if let Some(decoder) = &mut self.decoder {
+            decoder.decode(partition, &records, &mut events).await.map_err(to_datafusion)?;
+        }
+        let events = events.into_iter().chain(std::iter::repeat_with(|| Ok(Event::default())));
         let (mut cells, mut rows) = (Vec::with_capacity(records.len() * scan.projection.len()), 0);
         for (record, event) in records.iter().zip(events) {
             match event {
@@ -295,9 +307,18 @@ impl Cursor {
                 Ok(event) if scan.table.source.kind == SourceKind::Table => {
                     self.apply(partition, record, event)?;
                 }
-                Ok(mut event) if event.row.is_some() || scan.table.is_topic => {
+                Ok(mut event) if event.row.is_some() || scan.sampled.is_some() => {
+                    let start = cells.len();
                     scan.project(partition, record, &mut event, &mut cells);
-                    rows += 1;
+                    let read = |it: &SampledReader| it.read(partition, record, &mut cells[start..]);
+                    match scan.sampled.as_ref().map_or(Ok(()), read) {
+                        Ok(()) => rows += 1,
+                        Err(Unread::Skipped(rejected)) => {
+                            cells.truncate(start);
+                            (scan.table.on_rejected)(rejected);
+                        }
+                        Err(Unread::Misfit(error)) => return Err(to_datafusion(error)),
+                    }
                 }
                 Ok(_) => {}
             }

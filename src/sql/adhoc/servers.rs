@@ -1,5 +1,7 @@
 //! Queries topics of the cluster at `OTTLA_TEST_BOOTSTRAP`.
 
+mod inference;
+
 use std::{env, fmt::Write as _, sync::Barrier, thread};
 
 use bytes::Bytes;

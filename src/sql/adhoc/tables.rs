@@ -1,10 +1,12 @@
 //! Finds the stream, table or topic behind each name, with its columns and its end offsets.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
-use bytes::Bytes;
-use ottla_client::{Client, ConsumedRecord, OffsetSpec, Partition, retrying};
-use ottla_schema::wire;
+use ottla_client::{Client, OffsetSpec, Partition, retrying};
+use parking_lot::Mutex;
 use sqlparser::ast::Ident;
 use tokio::runtime::Handle;
 
@@ -13,19 +15,14 @@ use super::{
     errors::{from_client, position},
     names::preferred,
     parse::Outline,
-    reader::{Extent, Reader},
+    reader::Extent,
+    sampled::Sampled,
+    topic::{Topic, raw_type},
 };
 use crate::{
-    format::{self, Part, Registry},
-    model::{
-        Column, Error, Field, Format, FormatKind, Rejected, Result, Source, SourceKind, SqlType,
-    },
+    format::{Part, Registry},
+    model::{Column, Error, Field, Rejected, Result, Source, SqlType},
 };
-
-/// A topic's sample has the oldest and the newest records of some partitions.
-const SAMPLED_PARTITIONS: usize = 4;
-const SAMPLED_RECORDS: i64 = 250;
-const SAMPLE_BYTES: usize = 8 << 20;
 
 /// The source of a column's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +31,10 @@ pub(super) enum Origin {
     Key(usize),
     /// A position in the decoded row.
     Row(usize),
+    /// A position among the inferred fields of JSON objects.
+    Field(usize),
+    /// The whole value of a topic without a schema.
+    RawValue,
     Timestamp,
     Partition,
     Offset,
@@ -48,8 +49,8 @@ pub(super) struct Table {
     /// One for each column.
     pub(super) origins: Vec<Origin>,
     pub(super) source: Arc<Source>,
-    /// Whether no stream or table is declared, so that each tombstone is a row too.
-    pub(super) is_topic: bool,
+    /// Set if no stream or table is declared. Each tombstone is then a row too.
+    pub(super) sampled: Option<Arc<Sampled>>,
     /// Up to the last stable offsets when the query started. Every scan of the table uses these.
     pub(super) extents: Vec<Extent>,
     pub(super) client: Client,
@@ -59,16 +60,61 @@ pub(super) struct Table {
     pub(super) on_rejected: Arc<dyn Fn(Rejected) + Send + Sync>,
 }
 
+/// What the attempts to run one query have learned. The maps are by topic.
+#[derive(Default)]
+pub(super) struct Inputs {
+    samples_all: bool,
+    pub(super) extents: BTreeMap<String, Vec<Extent>>,
+    pub(super) topics: BTreeMap<String, Topic>,
+    /// The topics of the latest attempt.
+    pub(super) sampled: Vec<Arc<Sampled>>,
+    /// Whether the query may end before it has read its tables.
+    pub(super) has_limit: bool,
+}
+
+impl Inputs {
+    pub(super) fn new(samples_all: bool) -> Self {
+        Self { samples_all, ..Self::default() }
+    }
+
+    async fn extents(&mut self, client: &Client, topic: &str) -> Result<Vec<Extent>> {
+        if !self.extents.contains_key(topic) {
+            self.extents.insert(topic.to_owned(), extents(client, topic).await?);
+        }
+        Ok(self.extents[topic].clone())
+    }
+
+    async fn topic(&mut self, request: &Request, name: &str, outline: &Outline) -> Result<Topic> {
+        if !self.topics.contains_key(name) {
+            let Request { client, registry, .. } = request;
+            let extents = self.extents(client, name).await?;
+            let mut topic =
+                Topic::sample(client, registry, name, &extents, &outline.folded).await?;
+            if self.samples_all {
+                topic.survey(client, extents, usize::MAX, &outline.folded).await?;
+            }
+            self.topics.insert(name.to_owned(), topic);
+        }
+        Ok(self.topics[name].clone())
+    }
+}
+
 /// Opens each table that the query names.
-pub(super) async fn open(request: &Request, outline: &Outline) -> Result<Vec<Table>> {
+pub(super) async fn open(
+    request: &Request,
+    inputs: &mut Inputs,
+    outline: &Outline,
+) -> Result<Vec<Table>> {
     let (mut tables, mut has_topics) = (Vec::<Table>::new(), false);
     for relation in &outline.relations {
         let locate = |error: Error| error.at(position(relation.span));
         let name = resolve(request, relation, &mut has_topics).await.map_err(locate)?;
         if tables.iter().all(|table| table.name != name) {
-            tables.push(open_one(request, name, outline).await.map_err(locate)?);
+            tables.push(open_one(request, inputs, name, outline).await.map_err(locate)?);
         }
     }
+    inputs.sampled = tables.iter().filter_map(|table| table.sampled.clone()).collect();
+    inputs.has_limit = outline.has_limit;
     Ok(tables)
 }
 
@@ -105,20 +151,57 @@ async fn resolve(request: &Request, relation: &Ident, has_topics: &mut bool) -> 
     Ok(name.to_owned())
 }
 
-async fn open_one(request: &Request, name: String, outline: &Outline) -> Result<Table> {
-    let declared = request.catalog.sources.get(&name);
-    let topic = declared.map_or(&name, |source| &source.topic);
-    let extents = extents(&request.client, topic).await?;
-    let (source, has_keys) = match declared {
-        Some(source) => (Arc::clone(source), true),
-        None => infer(request, topic, &extents).await?,
+async fn open_one(
+    request: &Request,
+    inputs: &mut Inputs,
+    name: String,
+    outline: &Outline,
+) -> Result<Table> {
+    let (source, topic) = if let Some(source) = request.catalog.sources.get(&name) {
+        (Arc::clone(source), None)
+    } else {
+        let topic = inputs.topic(request, &name, outline).await?;
+        (Arc::new(topic.source(&name)), Some(topic))
     };
-    let (row, keys) = (source.row_columns(), source.keys.len());
-    let declared_count = source.columns().count();
-    let (mut visible, mut hidden) = (Vec::new(), Vec::new());
-    for (index, column) in row.into_iter().enumerate() {
-        let (origin, is_visible) = match index.checked_sub(declared_count) {
-            None if index < keys => (Origin::Key(index), has_keys),
+    let mut all = columns(&source, topic.as_ref());
+    let has_raw_value = all.iter().any(|(_, origin, _)| *origin == Origin::RawValue);
+    all.retain(|(column, _, is_visible)| {
+        *is_visible || outline.folded.contains(&column.name.to_uppercase())
+    });
+    all.sort_by_key(|(_, _, is_visible)| !is_visible);
+    let visible = all.iter().filter(|(_, _, is_visible)| *is_visible).count();
+    let (columns, origins) = all.into_iter().map(|(column, origin, _)| (column, origin)).unzip();
+    let sampled = topic.map(|topic| Sampled {
+        name: name.clone(),
+        topic,
+        names: outline.folded.clone(),
+        is_expanded: outline.expanded.contains(&name.to_uppercase()),
+        has_raw_value,
+        scanned: Mutex::default(),
+        misfit: OnceLock::new(),
+    });
+    Ok(Table {
+        name,
+        columns,
+        visible,
+        origins,
+        extents: inputs.extents(&request.client, &source.topic).await?,
+        source,
+        sampled: sampled.map(Arc::new),
+        client: request.client.clone(),
+        registry: request.registry.clone(),
+        server: Handle::current(),
+        on_rejected: Arc::clone(&request.on_rejected),
+    })
+}
+
+/// Each column that a query can name, and whether `*` selects it.
+fn columns(source: &Source, topic: Option<&Topic>) -> Vec<(Column, Origin, bool)> {
+    let (keys, declared) = (source.keys.len(), source.columns().count());
+    let mut all = Vec::new();
+    for (index, column) in source.row_columns().into_iter().enumerate() {
+        let (origin, is_visible) = match index.checked_sub(declared) {
+            None if index < keys => (Origin::Key(index), topic.is_none_or(|it| it.has_keys)),
             Some(0) if source.timestamp.is_none() => (Origin::Timestamp, false),
             Some(0) => (Origin::Row(index), false),
             Some(1) => (Origin::Partition, false),
@@ -126,32 +209,33 @@ async fn open_one(request: &Request, name: String, outline: &Outline) -> Result<
             // `*` includes the bounds of a window, as in ksqlDB.
             _ => (Origin::Row(index), true),
         };
-        if is_visible { &mut visible } else { &mut hidden }.push((column, origin));
+        all.push((column, origin, is_visible));
     }
     let header = vec![Field::new("KEY", SqlType::String), Field::new("VALUE", SqlType::Bytes)];
     let headers = SqlType::Array(Box::new(SqlType::Struct(header)));
-    hidden.push((Column::new("ROWHEADERS", headers), Origin::Headers));
-    // A field of the value hides a generated column with the same name.
-    let is_free = |name: &str| source.values.iter().all(|field| field.name != name);
-    visible.retain(|(column, origin)| !matches!(origin, Origin::Key(_)) || is_free(&column.name));
-    hidden.retain(|(column, _)| {
-        outline.folded.contains(&column.name) && visible.iter().all(|it| it.0.name != column.name)
-    });
-    let visible_count = visible.len();
-    let (columns, origins) = visible.into_iter().chain(hidden).unzip();
-    Ok(Table {
-        name,
-        columns,
-        visible: visible_count,
-        origins,
-        source,
-        is_topic: declared.is_none(),
-        extents,
-        client: request.client.clone(),
-        registry: request.registry.clone(),
-        server: Handle::current(),
-        on_rejected: Arc::clone(&request.on_rejected),
-    })
+    all.push((Column::new("ROWHEADERS", headers), Origin::Headers, false));
+    if let Some(topic) = topic.filter(|topic| !topic.has_schema(Part::Value)) {
+        // `*` selects the whole value if the fields do not cover it.
+        let is_visible = !topic.is_json || topic.json.has_others || topic.json.is_full;
+        let raw = Column::new("ROWVAL", raw_type(topic.has_binary_values));
+        let fields = topic.json.columns().into_iter().enumerate();
+        all.extend(fields.map(|(index, field)| (field, Origin::Field(index), topic.is_json)));
+        all.push((raw, Origin::RawValue, is_visible));
+    }
+    // A field that `*` selects hides a generated column with the same name, and that hides the others.
+    let rank = |origin: Origin, is_visible: bool| match (origin, is_visible) {
+        (Origin::Row(_) | Origin::Field(_), true) => 0,
+        (Origin::Field(_), false) => 3,
+        (_, true) => 1,
+        (_, false) => 2,
+    };
+    let mut best = BTreeMap::new();
+    for (column, origin, is_visible) in &all {
+        let best = best.entry(column.name.clone()).or_insert(u8::MAX);
+        *best = rank(*origin, *is_visible).min(*best);
+    }
+    all.retain(|(column, origin, is_visible)| rank(*origin, *is_visible) == best[&column.name]);
+    all
 }
 
 async fn extents(client: &Client, topic: &str) -> Result<Vec<Extent>> {
@@ -180,110 +264,4 @@ pub(super) async fn list_offsets(
     let offsets = client.list_stable_offsets(&specs).await;
     let offsets = offsets.map_err(|error| from_client(&error, &first.topic))?;
     Ok(offsets.into_iter().filter_map(|(partition, offset)| Some((partition, offset?))).collect())
-}
-
-/// Describes a topic as a stream, and returns whether its sample has a key.
-async fn infer(request: &Request, topic: &str, extents: &[Extent]) -> Result<(Arc<Source>, bool)> {
-    let sample = sample(&request.client, extents).await?;
-    let (key_format, key_columns) =
-        infer_part(&request.registry, topic, Part::Key, &sample).await?;
-    let (value_format, values) = infer_part(&request.registry, topic, Part::Value, &sample).await?;
-    let source = Source {
-        name: topic.to_owned(),
-        kind: SourceKind::Stream,
-        topic: topic.to_owned(),
-        partitions: 1,
-        keys: key_columns,
-        values,
-        headers: Vec::new(),
-        key_format,
-        value_format,
-        window: None,
-        timestamp: None,
-        is_read_only: true,
-        statement: String::new(),
-    };
-    Ok((Arc::new(source), sample.iter().any(|record| record.key.is_some())))
-}
-
-async fn infer_part(
-    registry: &Registry,
-    topic: &str,
-    part: Part,
-    records: &[ConsumedRecord],
-) -> Result<(Format, Vec<Column>)> {
-    let format = |kind, is_unwrapped| Format {
-        kind,
-        is_unwrapped,
-        delimiter: None,
-        schema_id: None,
-        schema_name: None,
-    };
-    let parts = records.iter().filter_map(|record| {
-        let bytes = if part == Part::Key { &record.key } else { &record.value };
-        Some((&record.headers, bytes.as_ref()?))
-    });
-    let sample: Vec<&Bytes> = parts.clone().map(|(_, bytes)| bytes).collect();
-    // A subject may outlive the records that name its schemas.
-    let may_be_framed = sample.is_empty()
-        || parts.clone().any(|(headers, bytes)| part.names_schema(headers, bytes));
-    if may_be_framed
-        && let Some(kind) = registry.format_of(topic, part).await?
-        && let Some(schema) = registry.infer(topic, part, &format(kind, part == Part::Key)).await?
-    {
-        return Ok((format(kind, schema.is_unwrapped), schema.columns));
-    }
-    if part == Part::Value
-        && let Some(columns) = format::json::infer(sample.iter().map(|bytes| &bytes[..]))
-        && !columns.is_empty()
-    {
-        return Ok((format(FormatKind::Json, false), columns));
-    }
-    let is_binary = |it: char| it.is_control() && !it.is_whitespace();
-    let is_text = |bytes: &&Bytes| str::from_utf8(bytes).is_ok_and(|it| !it.contains(is_binary));
-    let sql_type = if sample.iter().all(is_text) { SqlType::String } else { SqlType::Bytes };
-    let name = if part == Part::Key { "ROWKEY" } else { "ROWVAL" };
-    let is_unwrapped = format::is_unwrapped(FormatKind::Kafka, part, 1, None)?;
-    Ok((format(FormatKind::Kafka, is_unwrapped), vec![Column::new(name, sql_type)]))
-}
-
-async fn sample(client: &Client, extents: &[Extent]) -> Result<Vec<ConsumedRecord>> {
-    let sampled = &extents[..extents.len().min(SAMPLED_PARTITIONS)];
-    let ends = sampled.iter().flat_map(|(partition, range)| {
-        let middle = range.end.min(range.start + SAMPLED_RECORDS);
-        [range.start..middle, middle.max(range.end - SAMPLED_RECORDS)..range.end]
-            .map(|range| (partition.clone(), range))
-    });
-    let mut records = read(client, ends.collect(), usize::MAX).await?;
-    // Both ends may have only tombstones, aborted records or gaps.
-    if records.iter().all(|record| record.value.is_none()) {
-        records = read(client, extents.to_vec(), SAMPLED_RECORDS as usize).await?;
-    }
-    Ok(records)
-}
-
-/// Reads until it has `values` records with a value, or the sample is too large.
-async fn read(client: &Client, extents: Vec<Extent>, values: usize) -> Result<Vec<ConsumedRecord>> {
-    let mut reader = Reader::new(client, extents);
-    let (mut records, mut bytes, mut found) = (Vec::new(), 0, 0);
-    while bytes < SAMPLE_BYTES && found < values {
-        let Some(chunk) = reader.next(SAMPLED_RECORDS as usize).await? else { break };
-        for record in chunk.records {
-            // A copy, so that the sample does not keep whole fetch responses alive.
-            let copy = |part: Option<Bytes>| part.map(|bytes| Bytes::copy_from_slice(&bytes));
-            let (key, value) = (copy(record.key), copy(record.value));
-            bytes += [&key, &value].into_iter().flatten().map(Bytes::len).sum::<usize>();
-            bytes += size_of::<ConsumedRecord>();
-            let mut headers = record.headers;
-            headers.retain(|header| wire::Part::of_header(header.name.as_bytes()).is_some());
-            headers.shrink_to_fit();
-            for header in &mut headers {
-                header.value = copy(header.value.take());
-                bytes += size_of_val(header) + header.value.as_ref().map_or(0, Bytes::len);
-            }
-            found += usize::from(value.is_some());
-            records.push(ConsumedRecord { key, value, headers, ..record });
-        }
-    }
-    Ok(records)
 }

@@ -314,7 +314,8 @@ async fn a_function_with_two_meanings_gets_a_warning_unless_one_was_chosen() {
         "SELECT round(1.5), ROUND(2.5), SUBSTRING('ab', 2), SUBSTR('ab', 2), ABS(1), UCASE('a')";
     for (choice, expected) in [(None, "ROUND SUBSTRING"), (Some(false), ""), (Some(true), "")] {
         let warnings = Warnings::default();
-        query_as(fixture.request(text), choice, Arc::clone(&warnings), ()).await.unwrap();
+        let choices = Choices { matches_ksqldb: choice, ..Choices::default() };
+        query_as(fixture.request(text), choices, Arc::clone(&warnings), ()).await.unwrap();
         let warnings = warnings.lock().clone();
         let names = Vec::from_iter(warnings.iter().filter_map(|it| it.split(' ').next()));
         assert_eq!(names.join(" "), expected);

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::with::{named_format, plain};
 use crate::{
+    adhoc::{Choices, SAMPLE_ALL},
     model::{
         Error, Format, FormatKind, MATCH_KSQLDB, Result, Semantics, THROW_ON_INVALID_TIMESTAMP,
     },
@@ -52,6 +53,7 @@ const KEYS: &[(&str, Kind)] = &[
     (TOPIC_PREFIX, Kind::TopicPrefix),
     (TABLE_SCAN, BOOLEAN),
     (MATCH_KSQLDB, BOOLEAN),
+    (SAMPLE_ALL, BOOLEAN),
     (COLLECT_LIST_LIMIT, Kind::Number(1, i32::MAX as i64)),
     (COLLECT_SET_LIMIT, Kind::Number(1, i32::MAX as i64)),
     (THROW_ON_INVALID_TIMESTAMP, BOOLEAN),
@@ -160,7 +162,7 @@ impl Properties {
             SESSION_TIMEOUT => Some(millis(query.session_timeout)),
             KEY_FORMAT => Some("KAFKA".to_owned()),
             TABLE_SCAN => Some("true".to_owned()),
-            MATCH_KSQLDB | THROW_ON_INVALID_TIMESTAMP => Some("false".to_owned()),
+            MATCH_KSQLDB | SAMPLE_ALL | THROW_ON_INVALID_TIMESTAMP => Some("false".to_owned()),
             COLLECT_LIST_LIMIT => Some(Semantics::default().collect_list_limit.to_string()),
             COLLECT_SET_LIMIT => Some(Semantics::default().collect_set_limit.to_string()),
             _ => None,
@@ -191,6 +193,11 @@ impl Properties {
     /// `None` if neither the server nor the request has chosen.
     pub(super) fn matches_ksqldb(&self) -> Option<bool> {
         self.text(MATCH_KSQLDB).map(|value| value == "true")
+    }
+
+    pub(super) fn ad_hoc_choices(&self) -> Choices {
+        let samples_all = self.text(SAMPLE_ALL) == Some("true");
+        Choices { matches_ksqldb: self.matches_ksqldb(), samples_all }
     }
 
     pub(super) fn semantics(&self) -> Semantics {

@@ -83,6 +83,7 @@ impl Session {
         catalog.sources.retain(|_, source| visible.contains(&source.topic));
         let id = format!("query_{}", random_id());
         let (runtime, logged_id) = (options.runtime.clone(), id.clone());
+        let skipped = self.skipped.clone();
         let request = adhoc::Request {
             text: origin.text.to_owned(),
             position: origin.position,
@@ -90,11 +91,14 @@ impl Session {
             client: client.map_err(connect_error)?,
             registry: self.registry(),
             limits: options.ad_hoc_limits,
-            on_rejected: Arc::new(move |rejected| runtime.log(&logged_id, &rejected)),
+            on_rejected: Arc::new(move |rejected| {
+                skipped.add(&rejected);
+                runtime.log(&logged_id, &rejected);
+            }),
         };
-        let choice = self.properties().matches_ksqldb();
+        let choices = self.properties().ad_hoc_choices();
         let adhoc::Response { columns, rows } =
-            adhoc::query_as(request, choice, Arc::clone(&self.warnings), slot).await?;
+            adhoc::query_as(request, choices, Arc::clone(&self.warnings), slot).await?;
         let row = |values| ResultRow { values, is_tombstone: false };
         let batches = rows.map_ok(move |rows| rows.into_iter().map(row).collect()).boxed();
         let supervision = Supervision { slot: None, grant, listing: None, limit: None };

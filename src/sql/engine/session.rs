@@ -43,6 +43,7 @@ pub struct Session {
     pub(super) variables: Variables,
     /// About the latest query.
     pub(super) warnings: adhoc::Warnings,
+    pub(super) skipped: adhoc::Skipped,
     pub(super) credentials: Option<HeaderValue>,
 }
 
@@ -101,6 +102,7 @@ impl Session {
             overrides: Properties::default(),
             variables: Variables::new(),
             warnings: Arc::default(),
+            skipped: adhoc::Skipped::default(),
             credentials: None,
         }
     }
@@ -222,6 +224,11 @@ impl Session {
     /// Returns the warnings about the query that was started last.
     pub(crate) fn take_warnings(&self) -> Vec<String> {
         std::mem::take(&mut *self.warnings.lock())
+    }
+
+    /// Returns the count of the query that was started last, which grows while that query runs.
+    pub(crate) fn take_skipped(&mut self) -> adhoc::Skipped {
+        std::mem::take(&mut self.skipped)
     }
 
     /// Parses every statement with the variables and types that the earlier ones would define.

@@ -369,6 +369,58 @@ fn columns_are_inferred_from_samples() {
 }
 
 #[test]
+fn an_inferred_type_keeps_every_number() {
+    for (numbers, expected) in [
+        ("1 -9223372036854775808 -0", "BIGINT"),
+        ("1 9223372036854775808", "DECIMAL(38, 0)"),
+        ("1 1.0", "DOUBLE"),
+        ("9007199254740992 0.30000000000000004 1e308 5e-324 100000000000000000000", "DOUBLE"),
+        ("9007199254740993 1.250", "DECIMAL(38, 2)"),
+        ("1.00000000000000001 25e-20", "DECIMAL(38, 20)"),
+        ("9007199254740993 1e37", "DECIMAL(38, 0)"),
+        ("9007199254740993 1e38", "STRING"),
+        ("1 1e400", "STRING"),
+        ("1 1e-400", "STRING"),
+    ] {
+        let records = Vec::from_iter(numbers.split(' ').map(|it| format!(r#"{{"n":{it}}}"#)));
+        assert_eq!(json::infer(&records).unwrap()[0].sql_type.to_string(), expected, "{numbers}");
+    }
+}
+
+#[test]
+fn a_record_is_a_misfit_exactly_if_it_would_change_a_column() {
+    let values = r#"null true 1 1.5 1e2 9007199254740993 18446744073709551615 0.1234567890123456789
+        1e400 {} {"a":null} {"a":1} {"a":1.5} {"b":1} [] [1] [1.5] [{"a":1}] [[]] "x""#;
+    let records = Vec::from_iter(values.split_whitespace().map(|it| format!(r#"{{"n":{it}}}"#)));
+    for (first, second) in
+        records.iter().flat_map(|it| records.iter().map(move |other| (it, other)))
+    {
+        let mut inference = json::Inference::default();
+        inference.add(first.as_bytes(), |_| false);
+        let read = |inference: &json::Inference| {
+            let found = inference.read(second.as_bytes(), &[Some(0)], |_| true, &mut [Value::Null]);
+            matches!(found, json::Found::Fields)
+        };
+        let (fits, columns) = (read(&inference), inference.columns());
+        inference.add(second.as_bytes(), |_| false);
+        assert!(read(&inference), "{first} {second}");
+        // Text needs no other type, but one that only stood in for a missing type does.
+        let had_no_type = columns[0].sql_type.to_string().contains("STRING");
+        let is_unchanged = columns == inference.columns();
+        assert!(fits == is_unchanged || (is_unchanged && had_no_type), "{first} {second}");
+    }
+}
+
+#[test]
+fn a_field_beyond_the_limit_of_columns_is_inferred_if_it_is_wanted() {
+    let members = Vec::from_iter((0..2010).map(|index| format!(r#""f{index}":1"#)));
+    let mut inference = json::Inference::default();
+    inference.add(format!("{{{}}}", members.join(",")).as_bytes(), |name| name == "f2005");
+    let columns = inference.columns();
+    assert_eq!((columns.len(), &*columns[2000].name, inference.is_full), (2001, "f2005", true));
+}
+
+#[test]
 fn the_printer_narrows_its_guess() {
     let print = |records: &[&[u8]]| {
         let mut printer = Printer::new("t", Part::Key, &Registry::default());

@@ -22,7 +22,7 @@ pub use evaluate::{AggregateArguments, AggregateState, Aggregates, Projection, T
 pub use event::{Event, Rejected, RejectedAt, Window};
 pub(crate) use headers::{Headers, headers_size};
 pub(crate) use protobuf::NullableRepresentation;
-pub(crate) use semantics::{MATCH_KSQLDB, Semantics, THROW_ON_INVALID_TIMESTAMP};
+pub(crate) use semantics::{EXACT, MATCH_KSQLDB, Semantics, THROW_ON_INVALID_TIMESTAMP};
 pub(crate) use size::{event_size, row_size, value_size};
 pub use source::{
     Catalog, Column, Format, FormatKind, HeaderColumn, Source, SourceKind, TimestampColumn,

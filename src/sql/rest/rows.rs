@@ -1,19 +1,27 @@
 //! `/query`, `/query-stream` and `/close-query`.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use axum::{
     Extension,
     body::Body,
     extract::State,
-    http::{HeaderMap, Version, header, request::Parts},
+    http::{HeaderMap, HeaderName, HeaderValue, Version, header, request::Parts},
     response::{AppendHeaders, IntoResponse as _},
 };
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, stream, stream::BoxStream};
+use hyper::body::Frame;
 use ottla_core::http::{Caller, Peer};
 use serde::Deserialize;
 use serde_json::json;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     App, DELIMITED, JSON, KSQL_JSON,
@@ -21,6 +29,7 @@ use super::{
     request::{self, Statements},
 };
 use crate::{
+    adhoc::Skipped,
     engine::{Batch, Ending, QueryKind, ResultRow, Rows},
     format,
     model::{Column, Error, Result, Value},
@@ -28,6 +37,9 @@ use crate::{
 
 /// The size at which a chunk of several rows is sent.
 const CHUNK_BYTES: usize = 64 << 10;
+/// How much of an ad-hoc query's result the response waits for, and for how long after the first row.
+const OPENING_BYTES: usize = 1 << 20;
+const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The form of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +63,7 @@ pub(super) struct Writer {
     buffer: Vec<u8>,
     chunks: Vec<Bytes>,
     items: u64,
+    skipped: Skipped,
 }
 
 /// Over HTTP/2, ksqlDB responds to this route as it does to `/query-stream`.
@@ -126,13 +139,25 @@ async fn respond(
         shape = Shape::Text;
     }
     let mut writer = Writer::new(shape, &rows, head.version == Version::HTTP_2);
+    let skipped = session.take_skipped();
+    writer.skipped = skipped.clone();
     // A query with an end reports an early failure in the response's status.
     let first = match rows.kind {
         QueryKind::Pull | QueryKind::AdHoc => rows.batches.next().await.transpose()?,
         _ => None,
     };
-    let (has_ended, stopped) =
+    let (mut has_ended, stopped) =
         (first.is_some_and(|it| writer.write(Ok(it))), listener_stopped(head));
+    // Only the messages have a place for skipped records, and few clients read trailers.
+    if rows.kind == QueryKind::AdHoc && shape != Shape::Messages {
+        let deadline = Instant::now() + OPENING_TIMEOUT;
+        while !has_ended
+            && writer.bytes() < OPENING_BYTES
+            && let Ok(Some(item)) = timeout_at(deadline, rows.batches.next()).await
+        {
+            has_ended = writer.write(item);
+        }
+    }
     let opening = writer.take();
     let remainder = (!has_ended).then(|| (writer, rows.batches, Box::pin(stopped)));
     let remainder = stream::unfold(remainder, |state| async {
@@ -145,11 +170,52 @@ async fn respond(
         let has_ended = writer.write(item);
         Some((stream::iter(writer.take()), (!has_ended).then_some((writer, batches, stopped))))
     });
-    let chunks = stream::iter(opening).chain(remainder.flatten()).map(Ok::<_, Infallible>);
+    let has_trailer = rows.kind == QueryKind::AdHoc && !has_ended;
     // A client of ksqlDB may reject an unknown field in the body.
-    let warning = |text: String| (header::WARNING, format!("299 - \"{text}\""));
-    let warnings = AppendHeaders(session.take_warnings().into_iter().map(warning));
-    Ok(([(header::CONTENT_TYPE, kind)], warnings, Body::from_stream(chunks)).into_response())
+    let warnings = session.take_warnings().into_iter().chain(skipped.summary(has_ended));
+    let trailer = has_trailer.then(|| (header::TRAILER, HeaderValue::from_static("warning")));
+    let headers = AppendHeaders(warnings.filter_map(|text| warning(&text)).chain(trailer));
+    let chunks = stream::iter(opening).chain(remainder.flatten()).boxed();
+    let body =
+        Body::new(RowsBody { chunks: chunks.fuse(), skipped: has_trailer.then_some(skipped) });
+    Ok(([(header::CONTENT_TYPE, kind)], headers, body).into_response())
+}
+
+/// The text may have the name of a field, so everything but printable ASCII is escaped.
+fn warning(text: &str) -> Option<(HeaderName, HeaderValue)> {
+    let mut quoted = String::new();
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => quoted.extend(['\\', character]),
+            ' '..='~' => quoted.push(character),
+            _ => quoted.extend(['\\'].into_iter().chain(character.escape_unicode())),
+        }
+    }
+    Some((header::WARNING, format!("299 - \"{quoted}\"").try_into().ok()?))
+}
+
+/// The chunks of a response, and then a trailer if the query has skipped records.
+struct RowsBody {
+    chunks: stream::Fuse<BoxStream<'static, Bytes>>,
+    skipped: Option<Skipped>,
+}
+
+impl hyper::body::Body for RowsBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.chunks.poll_next_unpin(context).map(|chunk| {
+            let trailer = || {
+                let warning = warning(&self.skipped.take()?.summary(true)?)?;
+                Some(Frame::trailers(HeaderMap::from_iter([warning])))
+            };
+            chunk.map(Frame::data).or_else(trailer).map(Ok)
+        })
+    }
 }
 
 impl Writer {
@@ -162,6 +228,7 @@ impl Writer {
             buffer: Vec::new(),
             chunks: Vec::new(),
             items: 0,
+            skipped: Skipped::default(),
         };
         let header = match shape {
             Shape::Text => return writer,
@@ -198,7 +265,9 @@ impl Writer {
                 Some(json!({ "finalMessage": "Limit Reached" }))
             }
             (Ok(Batch::End(Ending::Complete)), Shape::Messages) => {
-                Some(json!({ "finalMessage": "Query Completed" }))
+                let warning = self.skipped.summary(true).map(|it| format!(". Warning: {it}"));
+                let message = format!("Query Completed{}", warning.unwrap_or_default());
+                Some(json!({ "finalMessage": message }))
             }
             (Ok(Batch::End(_)), _) => None,
             (Err(error), Shape::Messages) => {
@@ -224,6 +293,10 @@ impl Writer {
     pub(super) fn take(&mut self) -> Vec<Bytes> {
         self.finish_chunk();
         std::mem::take(&mut self.chunks)
+    }
+
+    fn bytes(&self) -> usize {
+        self.buffer.len() + self.chunks.iter().map(Bytes::len).sum::<usize>()
     }
 
     fn row(&mut self, row: &ResultRow) {

@@ -182,6 +182,15 @@ impl Execution {
         for warning in results.warnings() {
             self.emit(&[Event::Text { text: format!("Warning: {warning}") }]).await;
         }
+        let last = self.relay(&mut results, is_live).await;
+        if let Some(skipped) = results.skipped() {
+            self.emit(&[Event::Text { text: format!("Warning: {skipped}") }]).await;
+        }
+        last
+    }
+
+    /// Emits a query's results, and returns the last event.
+    async fn relay(&mut self, results: &mut Results, is_live: bool) -> Result<Event, Event> {
         let (mut has_columns, mut rows) = (false, 0);
         loop {
             let items = timeout(HEARTBEAT, results.read()).await.unwrap_or(Ok(Some(Vec::new())));

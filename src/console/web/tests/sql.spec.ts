@@ -39,6 +39,10 @@ test("runs statements, follows a live query, and controls a persistent one", asy
     await expect(page.getByRole("alert")).toContainText("Line 2, column 3");
     await expect(page.locator("mark")).toHaveText("missing");
 
+    await run(`CREATE STREAM narrow (n INT) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='JSON');
+      SELECT COUNT(n) FROM narrow;`);
+    await expect(page.getByText("Warning: skipped 1 record: 1 at offset 0 of s-0")).toBeVisible();
+
     await press(/^Pause CSAS_COPIED/);
     const row = page.getByRole("row", { name: /CSAS_COPIED/ });
     await expect(row).toContainText("Paused");

@@ -1,163 +1,152 @@
-//! Infers columns from sampled JSON records.
-
-use std::fmt;
+//! Infers the columns of JSON records, and reads records that may not fit them.
 
 use indexmap::IndexMap;
-use serde::{
-    Deserializer,
-    de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor},
+use serde::de::IgnoredAny;
+
+use super::{
+    shape::{self, Shape, Unread},
+    split,
+};
+use crate::{
+    format::Budget,
+    model::{Column, Error, Value, limits},
 };
 
-use super::read::Name;
-use crate::model::{Column, SqlType, limits};
-
-/// A value that is nested deeper is a `STRING` with its JSON text.
-const DEPTH_MAX: usize = 16;
-/// So is an inner object with more distinct names, which are probably data.
-const FIELDS_MAX: usize = 200;
+/// The fields of all inner objects together.
+const INNER_FIELDS_MAX: usize = 20_000;
 
 /// The columns of sampled JSON objects, under their exact names, for ad-hoc queries. `None` if
 /// most samples are not objects. A field with conflicting types is a `STRING`.
 pub fn infer(samples: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Vec<Column>> {
-    let (mut shape, mut objects, mut others) = (Shape::Unknown, 0_usize, 0);
+    let (mut inference, mut balance) = (Inference::default(), 0_i64);
     for sample in samples {
-        let sample = super::payload(sample.as_ref());
-        let is_object = |text: &&str| {
-            text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok()
-        };
-        let Some(text) = str::from_utf8(sample).ok().filter(is_object) else {
-            others += 1;
-            continue;
-        };
-        objects += 1;
-        // Only a number that is out of range fails here. The fields before it still count.
-        let mut input = serde_json::Deserializer::from_str(text);
-        let _ = Merge { shape: &mut shape, depth: 0 }.deserialize(&mut input);
+        balance += if inference.add(sample.as_ref(), |_| false) { 1 } else { -1 };
     }
-    match shape.into_type() {
-        SqlType::Struct(columns) if objects >= others => Some(columns),
-        _ => None,
+    Some(inference.columns()).filter(|columns| balance >= 0 && !columns.is_empty())
+}
+
+/// The fields of the records that were added, in order of appearance.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Inference {
+    fields: IndexMap<String, Shape>,
+    capacity: usize,
+    /// Whether a record was JSON, but neither an object nor `null`.
+    pub(crate) has_others: bool,
+    /// Whether fields were left out because there are too many.
+    pub(crate) is_full: bool,
+}
+
+/// What [`Inference::read`] found in a record.
+pub(crate) enum Found {
+    /// An object that fits, or `null`.
+    Fields,
+    /// An array, a string, a number or a boolean.
+    Other,
+    NotJson,
+    /// This field is new, or needs a wider type.
+    Misfit(String),
+    /// A field has a value that no type can hold.
+    Invalid(Error),
+}
+
+impl Default for Inference {
+    fn default() -> Self {
+        Self {
+            fields: IndexMap::new(),
+            capacity: INNER_FIELDS_MAX,
+            has_others: false,
+            is_full: false,
+        }
     }
 }
 
-enum Shape {
-    /// Only nulls so far.
-    Unknown,
-    Scalar(SqlType),
-    Array(Box<Self>),
-    Object(IndexMap<String, Self>),
-}
+impl Inference {
+    /// Widens the columns to cover a record, and returns whether it is an object. A field for which
+    /// `is_wanted` holds is added even if there are as many columns as a result may have.
+    pub(crate) fn add(&mut self, bytes: &[u8], is_wanted: impl Fn(&str) -> bool) -> bool {
+        let Ok(text) = str::from_utf8(super::payload(bytes)) else { return false };
+        let mut members = Vec::with_capacity(self.fields.len().min(64));
+        if split::members(text, |name, value| members.push((name, value))).is_none() {
+            self.has_others |= matches!(classify(text), Found::Other);
+            return false;
+        }
+        let mut next = 0;
+        for (name, value) in members {
+            let count = self.fields.len();
+            let index = match self.find(&name, &mut next) {
+                Some(index) => index,
+                None if count < limits::COLUMNS
+                    || (count < 2 * limits::COLUMNS && is_wanted(&name)) =>
+                {
+                    self.fields.insert_full(name.into(), Shape::Unknown).0
+                }
+                None => {
+                    self.is_full = true;
+                    continue;
+                }
+            };
+            self.fields[index].add(value, 1, &mut self.capacity);
+        }
+        true
+    }
 
-impl Shape {
-    fn add(&mut self, sql_type: SqlType) {
-        use SqlType::{Bigint, Double};
-        *self = Self::Scalar(match (&*self, sql_type) {
-            (Self::Unknown, new) => new,
-            (Self::Scalar(old), new) if *old == new => new,
-            (Self::Scalar(Bigint | Double), Bigint | Double) => Double,
-            _ => SqlType::String,
+    pub(crate) fn columns(&self) -> Vec<Column> {
+        shape::columns(&self.fields)
+    }
+
+    /// Reads each column that has a place in `places` into that place of `out`. A field that is
+    /// not a column is a misfit if `is_wanted` holds for it. Unless the result is
+    /// [`Found::Fields`], `out` may have some of the values.
+    pub(crate) fn read(
+        &self,
+        bytes: &[u8],
+        places: &[Option<usize>],
+        is_wanted: impl Fn(&str) -> bool,
+        out: &mut [Value],
+    ) -> Found {
+        let Ok(text) = str::from_utf8(super::payload(bytes)) else { return Found::NotJson };
+        let (mut found, mut next) = (Found::Fields, 0);
+        let mut budget = Budget::for_payload(bytes.len());
+        let split = split::members(text, |name, value| {
+            let unread = match self.find(&name, &mut next) {
+                Some(index) => {
+                    let Some(place) = places[index] else { return };
+                    match self.fields[index].read(value, &mut budget) {
+                        Ok(value) => return out[place] = value,
+                        Err(unread) => unread,
+                    }
+                }
+                None if is_wanted(&name) => Unread::Misfit,
+                None => return,
+            };
+            found = match unread {
+                Unread::Misfit => Found::Misfit(name.into()),
+                Unread::Invalid(error) => {
+                    Found::Invalid(error.context(format_args!("field {name}")))
+                }
+            };
         });
+        if split.is_some() { found } else { classify(text) }
     }
 
-    fn into_type(self) -> SqlType {
-        match self {
-            Self::Scalar(sql_type) => sql_type,
-            Self::Array(element) => SqlType::Array(element.into_type().into()),
-            Self::Object(fields) if !fields.is_empty() => SqlType::Struct(
-                fields.into_iter().map(|(name, it)| Column::new(name, it.into_type())).collect(),
-            ),
-            Self::Unknown | Self::Object(_) => SqlType::String,
-        }
-    }
-}
-
-/// Widens a shape so that it covers one more value.
-struct Merge<'a> {
-    shape: &'a mut Shape,
-    depth: usize,
-}
-
-impl Merge<'_> {
-    fn add<E>(self, sql_type: SqlType) -> Result<(), E> {
-        self.shape.add(sql_type);
-        Ok(())
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for Merge<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<(), D::Error> {
-        if self.depth > DEPTH_MAX {
-            input.deserialize_ignored_any(IgnoredAny)?;
-            return self.add(SqlType::String);
-        }
-        input.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Merge<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
-    }
-
-    fn visit_unit<E>(self) -> Result<(), E> {
-        Ok(())
-    }
-
-    fn visit_bool<E>(self, _: bool) -> Result<(), E> {
-        self.add(SqlType::Boolean)
-    }
-
-    fn visit_i64<E>(self, _: i64) -> Result<(), E> {
-        self.add(SqlType::Bigint)
-    }
-
-    fn visit_u64<E>(self, number: u64) -> Result<(), E> {
-        self.add(if i64::try_from(number).is_ok() { SqlType::Bigint } else { SqlType::Double })
-    }
-
-    fn visit_f64<E>(self, _: f64) -> Result<(), E> {
-        self.add(SqlType::Double)
-    }
-
-    fn visit_str<E>(self, _: &str) -> Result<(), E> {
-        self.add(SqlType::String)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut input: A) -> Result<(), A::Error> {
-        if matches!(self.shape, Shape::Unknown) {
-            *self.shape = Shape::Array(Shape::Unknown.into());
-        }
-        let Shape::Array(shape) = self.shape else {
-            IgnoredAny.visit_seq(input)?;
-            return self.add(SqlType::String);
+    /// Records usually have their fields in the same order, so `next` is tried first.
+    #[inline]
+    fn find(&self, name: &str, next: &mut usize) -> Option<usize> {
+        let index = match self.fields.get_index(*next) {
+            Some((expected, _)) if expected == name => *next,
+            _ => self.fields.get_index_of(name)?,
         };
-        while input.next_element_seed(Merge { shape, depth: self.depth + 1 })?.is_some() {}
-        Ok(())
+        *next = index + 1;
+        Some(index)
     }
+}
 
-    fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<(), A::Error> {
-        if matches!(self.shape, Shape::Unknown) {
-            *self.shape = Shape::Object(IndexMap::new());
-        }
-        let Shape::Object(fields) = self.shape else {
-            IgnoredAny.visit_map(input)?;
-            return self.add(SqlType::String);
-        };
-        let limit = if self.depth == 0 { limits::COLUMNS } else { FIELDS_MAX };
-        let mut is_full = false;
-        while let Some(name) = input.next_key_seed(Name(str::to_owned))? {
-            if fields.len() < limit || fields.contains_key(&name) {
-                let shape = fields.entry(name).or_insert(Shape::Unknown);
-                input.next_value_seed(Merge { shape, depth: self.depth + 1 })?;
-            } else {
-                is_full = true;
-                input.next_value::<IgnoredAny>()?;
-            }
-        }
-        if is_full && self.depth > 0 { self.add(SqlType::String) } else { Ok(()) }
+/// `text` is not a valid object.
+fn classify(text: &str) -> Found {
+    match (text.trim_start().as_bytes().first(), serde_json::from_str::<IgnoredAny>(text)) {
+        // `IgnoredAny` accepts a name with half of a surrogate pair.
+        (Some(b'{'), _) | (_, Err(_)) => Found::NotJson,
+        (Some(b'n'), _) => Found::Fields,
+        _ => Found::Other,
     }
 }

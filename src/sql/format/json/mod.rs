@@ -4,8 +4,11 @@
 
 mod infer;
 mod read;
+mod shape;
+mod split;
 mod write;
 
+pub(crate) use self::infer::{Found, Inference};
 pub use self::{
     infer::infer,
     read::read_row,

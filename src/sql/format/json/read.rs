@@ -31,7 +31,11 @@ pub fn read_row(text: &[u8], columns: &[Column]) -> Result<Row> {
 }
 
 /// Reads the keys or the values of records.
-pub(in crate::format) struct Reader(Root);
+pub(in crate::format) struct Reader {
+    root: Root,
+    /// Whether an integer column drops the fraction of a number.
+    truncates: bool,
+}
 
 enum Root {
     Bare(Node),
@@ -40,16 +44,22 @@ enum Root {
 
 impl Reader {
     pub(in crate::format) fn bare(sql_type: &SqlType) -> Self {
-        Self(Root::Bare(Node::new(sql_type)))
+        Self { root: Root::Bare(Node::new(sql_type)), truncates: true }
     }
 
     pub(in crate::format) fn object(columns: &[Column]) -> Self {
-        Self(Root::Object(Fields::new(columns)))
+        Self { root: Root::Object(Fields::new(columns)), truncates: true }
+    }
+
+    /// If `is_exact`, a fraction in an integer column is an error.
+    pub(in crate::format) const fn exact(mut self, is_exact: bool) -> Self {
+        self.truncates = !is_exact;
+        self
     }
 
     /// Skips the columns for which `needed` is false.
     pub(in crate::format) fn mask(&mut self, needed: &[bool]) {
-        if let Root::Object(fields) = &mut self.0 {
+        if let Root::Object(fields) = &mut self.root {
             fields.slots.iter_mut().zip(needed).for_each(|(slot, it)| slot.is_needed = *it);
         }
     }
@@ -78,8 +88,9 @@ impl Reader {
     ) -> Result<bool> {
         let text = str::from_utf8(bytes).map_err(|_| Error::data("it is not UTF-8"))?;
         let mut input = serde_json::Deserializer::from_str(text);
-        let mut state = State { is_strict, budget: *budget, failure: None };
-        let result = match &mut self.0 {
+        let truncates = self.truncates && !is_strict;
+        let mut state = State { is_strict, truncates, budget: *budget, failure: None };
+        let result = match &mut self.root {
             Root::Object(fields) => {
                 input.deserialize_any(Object { fields, out, state: &mut state })
             }
@@ -189,8 +200,9 @@ impl Fields {
 }
 
 struct State {
-    /// Whether unknown names and coercions that lose data are errors.
+    /// Whether unknown names and coercions to a string are errors.
     is_strict: bool,
+    truncates: bool,
     budget: Budget,
     failure: Option<Error>,
 }
@@ -215,7 +227,7 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
         let Self { node, state } = self;
         if matches!(node.children, Children::None) {
             let text = <&RawValue>::deserialize(input)?.get();
-            let value = read_scalar(&node.sql_type, text, state.is_strict);
+            let value = read_scalar(&node.sql_type, text, state.is_strict, state.truncates);
             return value.ok_or_else(|| state.fail(scalar::mismatch(&node.sql_type)));
         }
         let value = input.deserialize_any(Seed { node: &mut *node, state: &mut *state });
@@ -329,7 +341,7 @@ impl<'de> Visitor<'de> for Object<'_> {
 }
 
 /// Passes a member's name to a function, without copying it.
-pub(super) struct Name<F>(pub(super) F);
+struct Name<F>(F);
 
 impl<'de, T, F: FnOnce(&str) -> T> DeserializeSeed<'de> for Name<F> {
     type Value = T;
@@ -352,7 +364,12 @@ impl<T, F: FnOnce(&str) -> T> Visitor<'_> for Name<F> {
 }
 
 /// `text` is one valid JSON value.
-fn read_scalar(sql_type: &SqlType, text: &str, is_strict: bool) -> Option<Value> {
+pub(super) fn read_scalar(
+    sql_type: &SqlType,
+    text: &str,
+    is_strict: bool,
+    truncates: bool,
+) -> Option<Value> {
     match (text.as_bytes().first()?, sql_type) {
         (b'n', _) => Some(Value::Null),
         (b'"', _) if !text.contains('\\') => {
@@ -362,7 +379,7 @@ fn read_scalar(sql_type: &SqlType, text: &str, is_strict: bool) -> Option<Value>
         (_, SqlType::Bytes) => None,
         (_, SqlType::String) if is_strict => None,
         (b'{' | b'[', SqlType::String) => Some(Value::String(compact(text).into())),
-        _ => scalar::parse(sql_type, text, !is_strict),
+        _ => scalar::parse(sql_type, text, truncates),
     }
 }
 

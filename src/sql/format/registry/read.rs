@@ -9,7 +9,7 @@ use ottla_data::{
 use super::{IdGuard, Registry, converted, schema, wrappers};
 use crate::{
     format::{Budget, Part, bare_column, json, map_of, scalar},
-    model::{Error, Result, Source, SqlType, Value},
+    model::{EXACT, Error, Result, Source, SqlType, Value},
 };
 
 pub(in crate::format) struct Reader {
@@ -18,6 +18,7 @@ pub(in crate::format) struct Reader {
     topic: String,
     sql_type: SqlType,
     is_bare: bool,
+    is_exact: bool,
     /// For each column. Empty if all are needed.
     needed: Vec<bool>,
     plans: SchemaCache<Plan>,
@@ -27,7 +28,9 @@ pub(in crate::format) struct Reader {
 impl Reader {
     pub(in crate::format) fn new(registry: &Registry, source: &Source, part: Part) -> Result<Self> {
         let ((format, columns), sql_type) = (part.of(source), schema::type_of(source, part));
+        let is_exact = source.has_flag(EXACT);
         Ok(Self {
+            is_exact,
             converter: registry.connection(format.kind)?.converter_of(
                 format,
                 part,
@@ -38,7 +41,7 @@ impl Reader {
             is_bare: bare_column(format, columns).is_some(),
             needed: Vec::new(),
             plans: SchemaCache::default(),
-            schemaless: Plan::Coerce(None, json::Reader::bare(&sql_type).into()),
+            schemaless: Plan::Coerce(None, json::Reader::bare(&sql_type).exact(is_exact).into()),
             sql_type,
         })
     }
@@ -65,7 +68,7 @@ impl Reader {
         let data = data.await.map_err(converted)?;
         let plan = match &data.schema {
             Some(schema) => {
-                let create = || Ok(Plan::new(&self.sql_type, schema, &self.needed));
+                let create = || Ok(Plan::new(&self.sql_type, schema, &self.needed, self.is_exact));
                 self.plans.get_or_try_insert(schema, create).map_err(converted)?
             }
             None => &mut self.schemaless,
@@ -99,11 +102,11 @@ enum Plan {
 }
 
 impl Plan {
-    fn new(target: &SqlType, source: &SchemaRef, needed: &[bool]) -> Self {
-        let inner = |target: &SqlType, source: &SchemaRef| Self::new(target, source, &[]);
+    fn new(target: &SqlType, source: &SchemaRef, needed: &[bool], is_exact: bool) -> Self {
+        let inner = |target: &SqlType, source: &SchemaRef| Self::new(target, source, &[], is_exact);
         let is_time =
             |it: &SqlType| matches!(it, SqlType::Date | SqlType::Time | SqlType::Timestamp);
-        let reader = || Box::new(json::Reader::bare(target));
+        let reader = || Box::new(json::Reader::bare(target).exact(is_exact));
         match (target, &source.kind) {
             (SqlType::Struct(columns), Type::Struct(fields)) => {
                 let matches = schema::match_fields(columns, fields).into_iter().zip(columns);
