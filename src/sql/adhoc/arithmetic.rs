@@ -1,4 +1,6 @@
 //! Makes integer arithmetic fail on overflow. DataFusion's operators wrap around.
+//!
+//! The same pass applies `frames` and `zeros`, which also need the operands' final types.
 
 use std::sync::Arc;
 
@@ -17,10 +19,12 @@ use datafusion::{
     logical_expr::{
         BinaryExpr, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator,
         ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
-        expr_rewriter::NamePreserver, utils::merge_schema,
+        WindowFunctionDefinition, expr_rewriter::NamePreserver, utils::merge_schema,
     },
     optimizer::AnalyzerRule,
 };
+
+use super::{frames, zeros};
 
 /// Runs after type coercion, so both operands of an operator have its result's type.
 #[derive(Debug)]
@@ -32,14 +36,24 @@ impl AnalyzerRule for CheckOverflow {
             let (names, schema) = (NamePreserver::new(&plan), merge_schema(&plan.inputs()));
             let check_named = |expr: Expr| {
                 let name = names.save(&expr);
-                let checked = expr.transform_up(|expr| check(expr, &schema))?;
+                let checked = expr.transform_up(|mut expr| {
+                    let is_unsigned = zeros::unsign(zeros::compared(&mut expr), &schema);
+                    let mut checked = check(expr, &schema)?;
+                    checked.transformed |= is_unsigned;
+                    Ok(checked)
+                })?;
                 Ok(checked.update_data(|expr| name.restore(expr)))
             };
-            plan.map_expressions(|expr| match expr {
+            let mut checked = plan.map_expressions(|expr| match expr {
                 // With an alias, it would no longer be a grouping set.
                 Expr::GroupingSet(_) => expr.map_children(check_named),
                 _ => check_named(expr),
-            })
+            })?;
+            if let LogicalPlan::Sort(sort) = &mut checked.data {
+                let keys = sort.expr.iter_mut().map(|key| &mut key.expr).collect();
+                checked.transformed |= zeros::unsign(keys, &schema);
+            }
+            Ok(checked)
         };
         plan.transform_up_with_subqueries(check_plan).data()
     }
@@ -59,6 +73,18 @@ fn check(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             (op, vec![*left, *right])
         }
         Expr::Negative(operand) if is_integer(&operand)? => (Minus, vec![*operand]),
+        Expr::WindowFunction(mut call) => {
+            let is_double = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_floating());
+            if let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
+                && !call.params.distinct
+                && call.params.args.iter().all(is_double)
+                && let Some(replacement) = frames::without_subtraction(function)
+            {
+                *function = Arc::new(replacement);
+                return Ok(Transformed::yes(Expr::WindowFunction(call)));
+            }
+            return Ok(Transformed::no(Expr::WindowFunction(call)));
+        }
         other => return Ok(Transformed::no(other)),
     };
     let signature = Signature::any(operands.len(), Volatility::Immutable);

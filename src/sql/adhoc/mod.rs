@@ -12,6 +12,8 @@
 //! | `rewrite` | translates the statement to what DataFusion's planner expects |
 //! | `clauses`, `using` | reject or plan what that planner would answer wrongly |
 //! | `arithmetic`, `sum` | fail on an overflow, where DataFusion would wrap around |
+//! | `frames`, `literals` | keep the digits that DataFusion would lose |
+//! | `zeros` | makes -0.0 equal to 0.0 |
 //! | `scan`, `bounds`, `reader` | read a table, within the bounds that its filters give |
 //! | `session`, `ksql_function`, `contain` | set up DataFusion and limit what it can do |
 //! | `threads` | runs it apart from the server's other work |
@@ -24,7 +26,9 @@ mod clauses;
 mod contain;
 mod errors;
 mod expansion;
+mod frames;
 mod ksql_function;
+mod literals;
 mod memory;
 mod names;
 mod parse;
@@ -46,6 +50,7 @@ mod threads;
 mod topic;
 mod transit;
 mod using;
+mod zeros;
 
 use std::{collections::BTreeSet, sync::Arc};
 

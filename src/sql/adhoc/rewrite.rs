@@ -15,7 +15,7 @@ use sqlparser::ast::{
     VisitorMut, WildcardAdditionalOptions,
 };
 
-use super::{errors::position, ksql_function, names::Names, tables::Table, using};
+use super::{errors::position, ksql_function, literals, names::Names, tables::Table, using};
 use crate::{
     expression::text::parse_timestamp,
     functions,
@@ -146,6 +146,7 @@ impl VisitorMut for Rewriter<'_> {
             }
             _ => Ok(()),
         };
+        literals::make_exact(expr);
         result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
     }
 }

@@ -6,7 +6,7 @@ use datafusion::{
     common::TableReference,
     error::Result,
     execution::{
-        SessionStateBuilder, SessionStateDefaults as Defaults, TaskContext,
+        FunctionRegistry as _, SessionStateBuilder, SessionStateDefaults as Defaults, TaskContext,
         context::{SQLOptions, SessionContext},
         disk_manager::{DiskManagerBuilder, DiskManagerMode},
         memory_pool::GreedyMemoryPool,
@@ -21,8 +21,8 @@ use datafusion::{
 
 use super::{
     Limits, arithmetic::CheckOverflow, contain, expansion::TypeCheck, ksql_function,
-    memory::Budget, reader::BATCH_ROWS, scan::Provider, sum::ExactSum, tables::Table,
-    using::UsingPlanner,
+    literals::BesideDoubles, memory::Budget, reader::BATCH_ROWS, scan::Provider, sum::ExactSum,
+    tables::Table, using::UsingPlanner,
 };
 
 pub(super) fn aggregates() -> Vec<Arc<AggregateUDF>> {
@@ -56,6 +56,10 @@ impl Session {
             .with_batch_size(BATCH_ROWS)
             .with_target_partitions(limits.parallelism.max(1))
             .with_sort_spill_reservation_bytes(0);
+        // The logical plan can prove that a `CASE` is never null where the physical one cannot.
+        config.options_mut().execution.skip_physical_aggregate_schema_check = true;
+        // Moving `a.b` below a join can leave a reference to a name that no longer exists.
+        config.options_mut().optimizer.enable_leaf_expression_pushdown = false;
         let parser = &mut config.options_mut().sql_parser;
         // `rewrite` has decided the spelling of every name.
         parser.enable_ident_normalization = false;
@@ -79,7 +83,8 @@ impl Session {
             .with_analyzer_rule(Arc::new(CheckOverflow))
             .with_analyzer_rule(Arc::new(budget))
             .build();
-        let context = SessionContext::new_with_state(state);
+        let mut context = SessionContext::new_with_state(state);
+        context.register_function_rewrite(Arc::new(BesideDoubles))?;
         for table in tables {
             let name = TableReference::bare(&*table.name);
             context.register_table(name, Arc::new(Provider::new(table, limits.parallelism)))?;

@@ -176,6 +176,74 @@ async fn integer_arithmetic_and_sums_are_exact_or_fail() {
 }
 
 #[tokio::test]
+async fn a_large_integer_literal_keeps_its_digits() {
+    let doubles = "(VALUES (1e30), (1e-20)) t(d)";
+    check(&[
+        ("SELECT 18446744073709551617 - 1 n", "N [18446744073709551616]"),
+        (
+            "SELECT 18446744073709551615 a, -9223372036854775809 b",
+            "A,B [18446744073709551615,-9223372036854775809]",
+        ),
+        ("SELECT arrow_typeof(-9223372036854775808) t", r#"T ["Int64"]"#),
+        (&format!("SELECT COUNT(*) n FROM {doubles} WHERE d > 100000000000000000000"), "N [1]"),
+        (
+            &format!("SELECT GREATEST(d, -100000000000000000000) g FROM {doubles}"),
+            "G [1.0E30] [1.0E-20]",
+        ),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn a_large_double_leaves_no_trace_in_a_sliding_frame() {
+    let last = |call: &str, large: &str| {
+        format!(
+            "SELECT ROUND({call} OVER (ORDER BY k ROWS 2 PRECEDING), 6) r FROM (VALUES (0, 1.0), \
+             (1, {large}), (2, 2.0), (3, 4.0), (4, NULL), (5, 6.0)) t(k, d) ORDER BY k DESC LIMIT 2"
+        )
+    };
+    for large in ["1e30", "CAST('inf' AS DOUBLE)"] {
+        check(&[
+            (&last("SUM(d)", large), "R [10.0] [6.0]"),
+            (&last("AVG(d)", large), "R [5.0] [3.0]"),
+            (&last("VAR_POP(d)", large), "R [1.0] [1.0]"),
+            (&last("STDDEV_POP(d)", large), "R [1.0] [1.0]"),
+            (&last("CORR(d, k)", large), "R [1.0] [1.0]"),
+            (&last("COVAR_POP(d, k)", large), "R [1.0] [0.5]"),
+            (&last("REGR_SLOPE(d, k)", large), "R [1.0] [2.0]"),
+        ])
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_negative_zero_equals_zero() {
+    let zeros = "(VALUES (1, 0.0), (2, -0.0), (3, 0.0)) t(k, d)";
+    let select = |list: &str, rest: &str| format!("SELECT {list} FROM {zeros} {rest}");
+    check(&[
+        (
+            &select("COUNT(NULLIF(d, 0)) a, COUNT(DISTINCT d) b, SUM(DISTINCT k) c", ""),
+            "A,B,C [0,1,6]",
+        ),
+        (&select("k", "ORDER BY d, k"), "K [1] [2] [3]"),
+        (&select("k", "ORDER BY d, k LIMIT 1"), "K [1]"),
+        (&select("DISTINCT RANK() OVER (ORDER BY d) r", ""), "R [1]"),
+        (&select("DISTINCT COUNT(*) OVER (PARTITION BY d) n", ""), "N [3]"),
+        (&select("DISTINCT COUNT(DISTINCT d) OVER () n", ""), "N [1]"),
+        (&select("DISTINCT COUNT(*) OVER (ORDER BY d RANGE 1 PRECEDING) n", ""), "N [3]"),
+        (&select("d", "WHERE k = 2 ORDER BY d"), "D [-0.0]"),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn a_case_that_is_never_null_can_be_a_group() {
+    let query = "SELECT CASE WHEN d <> CAST(k AS BIGINT) THEN d ELSE 1.9 END c, SUM(DISTINCT k) s \
+                 FROM (VALUES (1, 0.5), (2, NULL)) t(k, d) GROUP BY 1 ORDER BY 1";
+    check(&[(query, "C,S [0.5,1] [1.9,2]")]).await;
+}
+
+#[tokio::test]
 async fn fields_of_elements_and_names_with_a_leading_digit_are_accepted() {
     let items = "(SELECT [STRUCT('a' AS sku, STRUCT(2 AS n) AS box)] items) t";
     check(&[
