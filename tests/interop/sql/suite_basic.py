@@ -3,11 +3,13 @@
 import asyncio
 import json
 import os
+import socket
 import subprocess
 import sys
 import time
 from pathlib import Path
 
+import suite_random
 import tutorial
 from checks import expect, expect_true
 from connectors import create_file_source
@@ -132,6 +134,38 @@ def bad_records() -> None:
     expect_true("mixed" in entries and "confidential" not in entries, f"the log has {entries}")
 
 
+def skipped_records() -> None:
+    """every form of an ad-hoc query's response, and the shell, report the skipped records"""
+    produce(create_topic("damaged"), [b"{", b'{"n": 1, "s": ""}', b"{", b'{"n": "x", "s": 0}'])
+    SERVER.execute("CREATE STREAM declared (n INT, s STRING) WITH (KAFKA_TOPIC='damaged', VALUE_FORMAT='JSON');")
+    causes = "2 like the one at offset 0 of damaged-0 (cannot read the value of a record in damaged as JSON: it is not"
+    for source, summary in [("damaged", f"skipped 2 records: {causes}"), ("declared", f"skipped 3 records: {causes}")]:
+        sql = f"SELECT COUNT(n) FROM {source};"
+        for path in ("/query", "/query-stream"):
+            for form in ("application/json", "application/vnd.ksqlapi.delimited.v1", "application/vnd.ksql.v1+json"):
+                response = SERVER.http.post(path, json={"sql": sql}, headers={"Accept": form})
+                is_final = "finalMessage" in response.text
+                report = response.json()[-1]["finalMessage"] if is_final else response.headers.get("warning", "")
+                expect_true(summary in report, f"{path} as {form} reports {report!r}")
+        done = shell(SERVER, sql)
+        expect((done.returncode, done.stderr.count("skipped"), summary in done.stderr), (0, 1, True), f"{done}")
+
+    # The response starts before this query ends.
+    sql = "SELECT n, s FROM declared UNION ALL SELECT 2, REPEAT('x', 200) FROM range(12000);"
+    expect(len(SERVER.rows(sql)), 12_001, "the rows of a client that does not read trailers")
+    body = json.dumps({"sql": sql})
+    head = f"POST /query-stream HTTP/1.1\r\nHost: localhost\r\nTE: trailers\r\nContent-Length: {len(body)}\r\n"
+    with socket.create_connection(("127.0.0.1", SERVER.port)) as connection:
+        connection.sendall(f"{head}Connection: close\r\n\r\n{body}".encode())
+        trailers = connection.makefile("rb").read().rpartition(b"\r\n0\r\n")[2]
+    expect_true(trailers.startswith(b'warning: 299 - "skipped 3 records'), f"the trailers are {trailers[:200]!r}")
+
+
+def random_queries() -> None:
+    """a few random ad-hoc queries over messy JSON equal DuckDB's answers"""
+    suite_random.compare(SERVER, range(1), 20)
+
+
 def schema_ids_in_headers() -> None:
     """streams, ad-hoc queries and PRINT read schema IDs in headers, and results do not keep them"""
     for name in FORMATS:
@@ -225,5 +259,5 @@ def restart() -> None:
 if __name__ == "__main__":
     with SERVER:
         checks = [npm_client, python_client, flights, assertions, bad_records, schema_ids_in_headers]
-        checks += [connectors, bad_statements, slow_client, restart]
+        checks += [connectors, skipped_records, random_queries, bad_statements, slow_client, restart]
         sys.exit(run_suite(checks, label="sql"))
