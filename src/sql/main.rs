@@ -49,6 +49,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
+    ottla_sql::adhoc::exit_if_child();
     exit_code(run(&Arguments::parse()))
 }
 

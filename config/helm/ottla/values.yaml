@@ -127,6 +127,7 @@ sql:
       cpu: 500m
       memory: 512Mi
     limits:
+      # It includes the processes of ad-hoc queries, each of which may use 1.25Gi.
       memory: 2Gi
   # The limit of a pod's local state. A new pod restores its state from the cluster.
   stateSize: 10Gi

@@ -10,7 +10,7 @@ use futures::{StreamExt as _, stream};
 use tokio::runtime::Handle;
 
 use super::{
-    Choices, Request, Response, SAMPLE_ALL, Warnings, execute, plan, sampled::Sampled, skipped,
+    Choices, Response, SAMPLE_ALL, Task, Warnings, execute, plan, sampled::Sampled, skipped,
     tables::Inputs, threads::with_io,
 };
 use crate::{
@@ -25,9 +25,9 @@ const SURVEY_BYTES: usize = 128 << 20;
 /// Each further survey is this many times larger, which keeps the attempts few.
 const SURVEY_GROWTH: usize = 8;
 
-/// `server` is the runtime of the request's clients. DataFusion's tasks run on the current one.
+/// `server` is the runtime with sockets. DataFusion's tasks run on the current one.
 pub(super) async fn run(
-    mut request: Request,
+    mut request: Task,
     choices: Choices,
     warnings: Warnings,
     server: Handle,
@@ -41,7 +41,7 @@ pub(super) async fn run(
         let planning = plan(&request, &mut inputs, choices.matches_ksqldb, &warnings);
         let (error, started) = match with_io(&server, Box::pin(planning)).await {
             Ok(planned) => {
-                let response = execute(planned, request.limits.memory_bytes)?;
+                let response = execute(planned)?;
                 if inputs.sampled.is_empty() {
                     return Ok(response);
                 }
@@ -104,7 +104,7 @@ fn with_hint(mut error: Error, hint: Option<String>) -> Error {
 
 /// Surveys the start of every topic. Returns whether a used column changed, and a hint if records remain.
 async fn search(
-    request: &Request,
+    request: &Task,
     inputs: &mut Inputs,
     topics: &[Arc<Sampled>],
 ) -> Result<(bool, Option<String>)> {
@@ -131,7 +131,7 @@ async fn search(
 /// Surveys what the scans were to read of each topic with a misfit, up to `limit` bytes and starting
 /// at that record. Describes a misfit if it made its topic wider.
 async fn widen(
-    request: &Request,
+    request: &Task,
     inputs: &mut Inputs,
     topics: &[Arc<Sampled>],
     limit: usize,

@@ -1,4 +1,4 @@
-//! Keeps a deep recursion or a panic inside DataFusion from ending the server.
+//! Turns a panic inside DataFusion into the query's error.
 
 use std::{any::Any, future::poll_fn, panic::resume_unwind, pin::Pin, task::Poll};
 
@@ -14,14 +14,11 @@ pub(super) const STACK_BYTES: usize = 64 << 20;
 
 type Erased = Box<dyn Any + Send>;
 
-/// Polls `future` on a large stack, and turns its panic into an error.
+/// Polls `future`, and turns its panic into an error.
 pub(super) async fn contained<F: Future + ?Sized>(mut future: Pin<Box<F>>) -> Result<F::Output> {
-    poll_fn(|context| {
-        let poll = || contain_panic(|| future.as_mut().poll(context));
-        match stacker::maybe_grow(STACK_BYTES / 2, STACK_BYTES, poll) {
-            Ok(polled) => polled.map(Ok),
-            Err(panic) => Poll::Ready(Err(Error::fatal(panic).context("the ad-hoc query failed"))),
-        }
+    poll_fn(|context| match contain_panic(|| future.as_mut().poll(context)) {
+        Ok(polled) => polled.map(Ok),
+        Err(panic) => Poll::Ready(Err(Error::fatal(panic).context("the ad-hoc query failed"))),
     })
     .await
 }

@@ -1,10 +1,15 @@
 //! Converts errors between DataFusion, the client and the model.
 
 use datafusion::error::DataFusionError;
-use ottla_client::{ClientError, WireError};
+use ottla_client::{ClientError, Partition, WireError};
 use sqlparser::tokenizer::Span;
 
 use crate::model::{Error, Position};
+
+/// The next step for a query that needs too much memory.
+pub(super) const LESS_MEMORY: &str = "add a filter or a LIMIT, select fewer columns, put the \
+                                      smaller table of a join first, or raise \
+                                      ottla.sql.adhoc.memory.bytes";
 
 pub(super) fn position(span: Span) -> Option<Position> {
     (span.start.line > 0).then_some(Position { line: span.start.line, column: span.start.column })
@@ -21,10 +26,9 @@ pub(super) fn from_datafusion(error: DataFusionError) -> Error {
         DataFusionError::External(cause) => {
             cause.downcast_ref::<Error>().cloned().unwrap_or_else(|| Error::statement(cause))
         }
-        DataFusionError::ResourcesExhausted(_) => Error::statement(
-            "the query exceeds its memory limit; add a filter or a LIMIT, select fewer columns, or \
-             put the smaller table of a join first",
-        ),
+        DataFusionError::ResourcesExhausted(_) => {
+            Error::statement(format!("the query exceeds its memory limit; {LESS_MEMORY}"))
+        }
         DataFusionError::NotImplemented(feature) => {
             Error::statement(format!("ad-hoc queries do not support this: {feature}"))
         }
@@ -40,4 +44,8 @@ pub(super) fn from_client(error: &ClientError, topic: &str) -> Error {
         ));
     }
     Error::retriable(error).context(format_args!("cannot read topic '{topic}'"))
+}
+
+pub(super) fn corrupt(partition: &Partition, error: &dyn std::error::Error) -> Error {
+    Error::fatal(format!("cannot read {partition}: {error}; filter on ROWOFFSET to skip it"))
 }

@@ -148,7 +148,7 @@ impl ScalarUDFImpl for KsqlFunction {
         Ok(arrow::data_type(&self.resolve(types.to_vec())?.result))
     }
 
-    /// A large constant would be repeated for each row, outside the call's budget.
+    /// DataFusion would repeat a large constant for each row of a batch.
     fn should_evaluate_const(&self, arguments: &[&ScalarValue]) -> bool {
         let call = self.resolve(arguments.iter().map(|argument| argument.data_type()));
         call.is_ok_and(|call| arrow::data_type(&call.result).is_primitive())

@@ -16,20 +16,20 @@
 //! | `zeros` | makes -0.0 equal to 0.0 |
 //! | `scan`, `bounds`, `reader` | read a table, within the bounds that its filters give |
 //! | `session`, `ksql_function`, `contain` | set up DataFusion and limit what it can do |
-//! | `threads` | runs it apart from the server's other work |
-//! | `expansion`, `memory`, `transit` | bound its plans, the results of its functions, and its batches |
+//! | `isolation` | runs all of this in a process of its own, under a memory limit |
+//! | `threads`, `batches` | its threads, and the sizes of its batches |
 
 mod arithmetic;
 mod attempts;
+mod batches;
 mod bounds;
 mod clauses;
 mod contain;
 mod errors;
-mod expansion;
 mod frames;
+mod isolation;
 mod ksql_function;
 mod literals;
-mod memory;
 mod names;
 mod parse;
 mod reader;
@@ -48,7 +48,6 @@ mod tables;
 mod tests;
 mod threads;
 mod topic;
-mod transit;
 mod using;
 mod zeros;
 
@@ -67,11 +66,17 @@ use futures::{
 };
 use ottla_client::Client;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
+use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::isolation::exit_if_child;
 pub(crate) use self::skipped::Skipped;
 use self::{
-    errors::from_datafusion, memory::Budget, names::Names, tables::Inputs, using::UsingPlanner,
+    errors::from_datafusion,
+    isolation::{Cluster, Program},
+    names::Names,
+    tables::Inputs,
+    using::UsingPlanner,
 };
 use crate::{
     expression::arrow,
@@ -81,7 +86,8 @@ use crate::{
 
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// What the sorts, joins, aggregations, scans and batches of one query may hold.
+    /// What the sorts, joins, aggregations and scans of one query may hold. The limit of its process
+    /// is derived from it.
     pub memory_bytes: usize,
     /// The partitions of one topic that are read concurrently.
     pub parallelism: usize,
@@ -116,10 +122,10 @@ pub struct Response {
 
 /// Plans the query. The result of `EXPLAIN` has the `STRING` columns `PLAN_TYPE` and `PLAN`.
 ///
-/// The query's threads keep `slot`, its admission, until they stop, even if the caller has
-/// cancelled. They release it before the rows end.
+/// The query keeps `slot`, its admission, until its process has stopped, even if the caller has
+/// cancelled. It releases it before the rows end.
 pub async fn query(request: Request, slot: impl Send + 'static) -> Result<Response> {
-    query_as(request, Choices::default(), Warnings::default(), slot).await
+    query_as(request, Choices::default(), Warnings::default(), slot, std::future::pending()).await
 }
 
 /// Receives a query's warnings, which contain no text of the user's.
@@ -128,7 +134,7 @@ pub(crate) type Warnings = Arc<Mutex<Vec<String>>>;
 pub(crate) const SAMPLE_ALL: &str = "ottla.sql.adhoc.sample.all";
 
 /// The properties of one query.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Choices {
     /// Selects the meaning of the functions that have two. If it is `None`, they have DataFusion's,
     /// and using one adds a warning.
@@ -137,15 +143,29 @@ pub(crate) struct Choices {
     pub(crate) samples_all: bool,
 }
 
+/// The query fails as soon as `interrupted` completes, whatever it is doing.
 pub(crate) async fn query_as(
     request: Request,
     choices: Choices,
     warnings: Warnings,
     slot: impl Send + 'static,
+    interrupted: impl Future<Output = Error> + Send + 'static,
 ) -> Result<Response> {
-    let (start, limits) = (request.position, request.limits);
-    let response = attempts::run(request, choices, warnings, Handle::current());
-    threads::start(response, limits.parallelism, slot).await.map_err(|error| error.at(start))
+    let start = request.position;
+    let response =
+        isolation::start(Program::current(), request, choices, warnings, slot, interrupted);
+    response.await.map_err(|error| error.at(start))
+}
+
+/// A [`Request`] inside the query's process.
+struct Task {
+    text: String,
+    position: Position,
+    catalog: Catalog,
+    client: Cluster,
+    registry: Registry,
+    limits: Limits,
+    on_rejected: Arc<dyn Fn(Rejected) + Send + Sync>,
 }
 
 struct Planned {
@@ -154,15 +174,14 @@ struct Planned {
     context: Arc<TaskContext>,
 }
 
-/// The current runtime must be the server's.
+/// The current runtime must be the one with sockets.
 async fn plan(
-    request: &Request,
+    request: &Task,
     inputs: &mut Inputs,
     choice: Option<bool>,
     warnings: &Warnings,
 ) -> Result<Planned> {
     let (mut statement, outline) = parse::parse(&request.text, request.position, &request.catalog)?;
-    expansion::check_statement(&statement)?;
     let mut tables = tables::open(request, inputs, &outline).await?;
     let names = Names::new(&mut tables, &outline);
     let matches_ksqldb = choice == Some(true);
@@ -171,12 +190,10 @@ async fn plan(
         *warnings.lock() = ambiguous.iter().map(|name| ksql_function::warning(name)).collect();
     }
     clauses::check(&statement)?;
-    let budget = Budget::new(request.limits.memory_bytes, outline.growing_calls);
     let using = UsingPlanner { qualified: outline.qualified };
-    let session = session::Session::new(request.limits, budget, using, tables, matches_ksqldb)
+    let session = session::Session::new(request.limits, using, tables, matches_ksqldb)
         .map_err(from_datafusion)?;
     let logical = session.logical_plan(statement).await.map_err(from_datafusion)?;
-    expansion::check_plan(&logical)?;
     let mut columns = result_columns(logical.schema())?;
     if matches!(logical, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
         columns.iter_mut().for_each(|column| column.name.make_ascii_uppercase());
@@ -186,17 +203,15 @@ async fn plan(
     for (column, field) in columns.iter_mut().zip(physical.schema().fields()) {
         column.sql_type = result_type(field.data_type());
     }
-    let memory_bytes = request.limits.memory_bytes;
-    memory::check_constants(&physical, memory_bytes).map_err(from_datafusion)?;
-    let physical = transit::meter(physical, memory_bytes).map_err(from_datafusion)?;
+    let physical = batches::unbuffered(physical).map_err(from_datafusion)?;
     Ok(Planned { columns, physical, context })
 }
 
 /// DataFusion spawns its tasks on the current runtime.
-fn execute(planned: Planned, memory_bytes: usize) -> Result<Response> {
+fn execute(planned: Planned) -> Result<Response> {
     let Planned { columns, physical, context } = planned;
     let batches = execute_stream(physical, context).map_err(from_datafusion)?;
-    let batches = batches.map_ok(move |batch| stream::iter(memory::slices(batch, memory_bytes)));
+    let batches = batches.map_ok(|batch| stream::iter(batches::slices(batch)));
     let rows = batches.try_flatten().map(|batch| rows(&batch.map_err(from_datafusion)?));
     Ok(Response { columns, rows: rows.boxed() })
 }

@@ -6,17 +6,14 @@ use std::{
 };
 
 use sqlparser::{
-    ast::{
-        BinaryOperator, Expr, Ident, Query, Select, SelectItem, Statement, TableFactor, Visit as _,
-        Visitor,
-    },
+    ast::{Expr, Ident, Query, Select, SelectItem, Statement, TableFactor, Visit as _, Visitor},
     dialect::GenericDialect,
     keywords::Keyword,
     parser::{Parser, ParserError},
     tokenizer::{Location, Token, TokenWithSpan, Tokenizer},
 };
 
-use super::{errors::position, memory};
+use super::errors::position;
 use crate::model::{Catalog, Error, Position, Result, limits};
 
 const MAX_TOKENS: usize = 100_000;
@@ -38,8 +35,6 @@ pub(super) struct Outline {
     pub(super) expanded: BTreeSet<String>,
     pub(super) has_limit: bool,
     pub(super) has_table_function: bool,
-    /// The calls and operators whose result can be larger than their arguments.
-    pub(super) growing_calls: usize,
 }
 
 /// Spans in the result are positions in the request, in which `text` begins at `start`.
@@ -364,17 +359,10 @@ impl Visitor for Checker {
             _ => 0,
         };
         reject_if(self.depth + chain > limits::DEPTH, too_deep)?;
-        match expr {
-            Expr::Cube(columns) => reject_if(columns.len() > MAX_CUBE_COLUMNS, || {
+        if let Expr::Cube(columns) = expr {
+            reject_if(columns.len() > MAX_CUBE_COLUMNS, || {
                 too_large(format_args!("{MAX_CUBE_COLUMNS} columns in a CUBE"))
-            })?,
-            Expr::Function(function) if memory::is_growing(&function.name.to_string()) => {
-                self.outline.growing_calls += 1;
-            }
-            Expr::BinaryOp { op: BinaryOperator::StringConcat, .. } | Expr::Array(_) => {
-                self.outline.growing_calls += 1;
-            }
-            _ => {}
+            })?;
         }
         ControlFlow::Continue(())
     }

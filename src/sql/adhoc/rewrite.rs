@@ -25,8 +25,6 @@ use crate::{
 
 /// The `BIGINT` columns that can be compared with a date string.
 const TIME_COLUMNS: [&str; 3] = ["ROWTIME", "WINDOWSTART", "WINDOWEND"];
-/// DataFusion repeats a literal for each row of a batch, outside the memory pool.
-const MAX_LITERAL_BYTES: usize = 16 << 10;
 
 /// The name of each of DataFusion's scalar functions by its aliases. The planner labels a call of an
 /// alias with the text of its arguments, so the labels of nested calls would double at each level.
@@ -139,10 +137,6 @@ impl VisitorMut for Rewriter<'_> {
             Expr::CompoundFieldAccess { root, access_chain } => {
                 quote_fields(root, access_chain);
                 Ok(())
-            }
-            Expr::Value(literal) if literal.to_string().len() > MAX_LITERAL_BYTES => {
-                let message = format!("a literal is longer than {MAX_LITERAL_BYTES} bytes");
-                Err(Error::statement(message).at(position(literal.span)))
             }
             _ => Ok(()),
         };
@@ -309,13 +303,6 @@ fn rewrite_call(function: &mut Function) -> Result<()> {
         _ => (ALIASES.get(&lower).unwrap_or(&lower).as_str(), false),
     };
     set_function_name(ident, name);
-    // Each row would hold a copy of its whole frame, outside the memory pool.
-    let collects =
-        matches!(name, "array_agg" | "attr" | "string_agg" | "histogram" | "topk" | "topkdistinct");
-    if function.over.is_some() && collects {
-        let message = format!("{written} is not supported with OVER; use GROUP BY");
-        return Err(Error::statement(message).at(at));
-    }
     let FunctionArguments::List(list) = &mut function.args else { return Ok(()) };
     if is_distinct {
         list.duplicate_treatment = Some(DuplicateTreatment::Distinct);

@@ -23,14 +23,14 @@ use datafusion::{
 };
 use futures::stream;
 use indexmap::IndexMap;
-use ottla_client::{ConsumedRecord, OffsetSpec};
+use ottla_client::ConsumedRecord;
 
 use super::{
     bounds::Bounds,
     errors::to_datafusion,
     reader::{BATCH_ROWS, Chunk, Extent, Reader},
     sampled::{SampledReader, Unread},
-    tables::{Origin, Table, list_offsets},
+    tables::{Origin, Table},
     threads::with_io,
 };
 use crate::{
@@ -74,8 +74,7 @@ impl Provider {
         extents.retain(|(partition, _)| partitions.contains(partition.partition.into()));
         if earliest_ms > 0 {
             let partitions: Vec<_> = extents.iter().map(|extent| extent.0.clone()).collect();
-            let spec = OffsetSpec::Timestamp(earliest_ms);
-            let starts = list_offsets(&self.table.client, &partitions, spec).await?;
+            let starts = self.table.client.offsets_at(&partitions, earliest_ms).await?;
             for (partition, range) in &mut extents {
                 range.start = starts.get(partition).map_or(range.end, |it| range.start.max(*it));
             }

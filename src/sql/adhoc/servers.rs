@@ -2,7 +2,7 @@
 
 mod inference;
 
-use std::{env, fmt::Write as _, sync::Barrier, thread};
+use std::{env, fmt::Write as _};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -10,7 +10,6 @@ use ottla_client::{
     Header, NewTopic, Producer, ProducerConfig, Record, TransactionConfig, TransactionalProducer,
 };
 use ottla_core::security::random_bytes;
-use tokio::sync::Semaphore;
 
 use super::{tests::Fixture, *};
 use crate::{
@@ -253,30 +252,16 @@ async fn a_large_scan_is_exact_bounded_and_cancellable() {
     fixture.check(&[("SELECT COUNT(*) FROM t", "! exceeds its memory limit")]).await;
 }
 
-/// The callback stands in for a computation that does not yield. The test has one thread.
+/// More scans than the server keeps consumers for, each of which needs several fetches.
 #[tokio::test]
 #[ignore = "needs a cluster and a Schema Registry"]
-async fn a_busy_query_blocks_no_other_and_keeps_its_slot_after_a_cancellation() {
+async fn many_scans_share_the_servers_consumers() {
     let mut fixture = fixture();
-    let topic = fixture.topic([(0, record("a", "1", 0)), (1, record("b", "bad", 0))]).await;
-    fixture.declare("S", SourceKind::Stream, &topic, FormatKind::Delimited);
-    let (entered, mut has_entered) = tokio::sync::mpsc::unbounded_channel();
-    let (barrier, caller) = (Arc::new(Barrier::new(2)), thread::current().id());
-    let blocker = Arc::clone(&barrier);
-    let mut request = fixture.request("SELECT SUM(n) FROM s");
-    request.on_rejected = Arc::new(move |_| {
-        assert_ne!(thread::current().id(), caller);
-        entered.send(()).unwrap();
-        blocker.wait();
-    });
-    let slots = Arc::new(Semaphore::new(1));
-    let slot = Arc::clone(&slots).try_acquire_owned().unwrap();
-    let busy = query(request, slot).await.unwrap();
-
-    has_entered.recv().await.unwrap();
-    drop(busy);
-    fixture.check(&[("SELECT SUM(n) total FROM s", "TOTAL [1]")]).await;
-    assert_eq!(slots.available_permits(), 0);
-    barrier.wait();
-    drop(slots.acquire().await.unwrap());
+    let padding = "x".repeat(100_000);
+    let value = |n| format!(r#"{{"n":{n},"padding":"{padding}"}}"#);
+    let topic = fixture.topic((0..75).map(|n| (n % 3, record("k", &value(n), 0)))).await;
+    fixture.declare("S", SourceKind::Stream, &topic, FormatKind::Json);
+    let scans = ["SELECT n FROM s"; 5].join(" UNION ALL ");
+    let query = format!("SELECT COUNT(*) c, SUM(n) s FROM ({scans})");
+    fixture.check(&[(&query, "C,S [375,13875]")]).await;
 }

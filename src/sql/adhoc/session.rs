@@ -20,9 +20,8 @@ use datafusion::{
 };
 
 use super::{
-    Limits, arithmetic::CheckOverflow, contain, expansion::TypeCheck, ksql_function,
-    literals::BesideDoubles, memory::Budget, reader::BATCH_ROWS, scan::Provider, sum::ExactSum,
-    tables::Table, using::UsingPlanner,
+    Limits, arithmetic::CheckOverflow, contain, ksql_function, literals::BesideDoubles,
+    reader::BATCH_ROWS, scan::Provider, sum::ExactSum, tables::Table, using::UsingPlanner,
 };
 
 pub(super) fn aggregates() -> Vec<Arc<AggregateUDF>> {
@@ -38,7 +37,6 @@ pub(super) struct Session(SessionContext);
 impl Session {
     pub(super) fn new(
         limits: Limits,
-        budget: Budget,
         using: UsingPlanner,
         tables: Vec<Table>,
         matches_ksqldb: bool,
@@ -75,13 +73,12 @@ impl Session {
             .with_config(config)
             .with_runtime_env(runtime)
             .with_expr_planners(Defaults::default_expr_planners())
-            .with_relation_planners(vec![Arc::new(TypeCheck::default()), Arc::new(using)])
-            .with_scalar_functions(scalars.into_iter().map(|it| budget.guard(it)).collect())
+            .with_relation_planners(vec![Arc::new(using)])
+            .with_scalar_functions(scalars)
             .with_aggregate_functions(aggregates())
             .with_window_functions(Defaults::default_window_functions())
             .with_table_function_list(Defaults::default_table_functions())
             .with_analyzer_rule(Arc::new(CheckOverflow))
-            .with_analyzer_rule(Arc::new(budget))
             .build();
         let mut context = SessionContext::new_with_state(state);
         context.register_function_rewrite(Arc::new(BesideDoubles))?;

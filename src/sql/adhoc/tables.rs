@@ -5,14 +5,14 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use ottla_client::{Client, OffsetSpec, Partition, retrying};
 use parking_lot::Mutex;
 use sqlparser::ast::Ident;
 use tokio::runtime::Handle;
 
 use super::{
-    Request,
-    errors::{from_client, position},
+    Task,
+    errors::position,
+    isolation::Cluster,
     names::preferred,
     parse::Outline,
     reader::Extent,
@@ -53,9 +53,9 @@ pub(super) struct Table {
     pub(super) sampled: Option<Arc<Sampled>>,
     /// Up to the last stable offsets when the query started. Every scan of the table uses these.
     pub(super) extents: Vec<Extent>,
-    pub(super) client: Client,
+    pub(super) client: Cluster,
     pub(super) registry: Registry,
-    /// The runtime of `client` and `registry`.
+    /// The runtime of `registry`.
     pub(super) server: Handle,
     pub(super) on_rejected: Arc<dyn Fn(Rejected) + Send + Sync>,
 }
@@ -77,16 +77,16 @@ impl Inputs {
         Self { samples_all, ..Self::default() }
     }
 
-    async fn extents(&mut self, client: &Client, topic: &str) -> Result<Vec<Extent>> {
+    async fn extents(&mut self, client: &Cluster, topic: &str) -> Result<Vec<Extent>> {
         if !self.extents.contains_key(topic) {
-            self.extents.insert(topic.to_owned(), extents(client, topic).await?);
+            self.extents.insert(topic.to_owned(), client.extents(topic).await?);
         }
         Ok(self.extents[topic].clone())
     }
 
-    async fn topic(&mut self, request: &Request, name: &str, outline: &Outline) -> Result<Topic> {
+    async fn topic(&mut self, request: &Task, name: &str, outline: &Outline) -> Result<Topic> {
         if !self.topics.contains_key(name) {
-            let Request { client, registry, .. } = request;
+            let Task { client, registry, .. } = request;
             let extents = self.extents(client, name).await?;
             let mut topic =
                 Topic::sample(client, registry, name, &extents, &outline.folded).await?;
@@ -101,14 +101,14 @@ impl Inputs {
 
 /// Opens each table that the query names.
 pub(super) async fn open(
-    request: &Request,
+    request: &Task,
     inputs: &mut Inputs,
     outline: &Outline,
 ) -> Result<Vec<Table>> {
-    let (mut tables, mut has_topics) = (Vec::<Table>::new(), false);
+    let (mut tables, mut names) = (Vec::<Table>::new(), None);
     for relation in &outline.relations {
         let locate = |error: Error| error.at(position(relation.span));
-        let name = resolve(request, relation, &mut has_topics).await.map_err(locate)?;
+        let name = resolve(request, relation, &mut names).await.map_err(locate)?;
         if tables.iter().all(|table| table.name != name) {
             tables.push(open_one(request, inputs, name, outline).await.map_err(locate)?);
         }
@@ -119,20 +119,21 @@ pub(super) async fn open(
 }
 
 /// Returns the exact name of a source or a topic. A source hides a topic with the same name.
-async fn resolve(request: &Request, relation: &Ident, has_topics: &mut bool) -> Result<String> {
+async fn resolve(
+    request: &Task,
+    relation: &Ident,
+    names: &mut Option<Vec<String>>,
+) -> Result<String> {
     let is_quoted = relation.quote_style.is_some();
     let wanted = if is_quoted { relation.value.clone() } else { relation.value.to_uppercase() };
     if request.catalog.sources.contains_key(&wanted) {
         return Ok(wanted);
     }
-    let client = &request.client;
-    if !std::mem::replace(has_topics, true) {
-        retrying!(client, client.deadline(), client.refresh_all())
-            .map_err(|error| from_client(&error, &relation.value))?;
+    if names.is_none() {
+        *names = Some(request.client.topic_names(&relation.value).await?);
     }
-    let view = client.view();
     let sources = request.catalog.sources.keys().map(String::as_str);
-    let all = sources.chain(view.topics.keys().map(|topic| &**topic));
+    let all = sources.chain(names.iter().flatten().map(String::as_str));
     let matches: Vec<&str> = if is_quoted {
         all.filter(|name| *name == wanted).collect()
     } else {
@@ -152,7 +153,7 @@ async fn resolve(request: &Request, relation: &Ident, has_topics: &mut bool) -> 
 }
 
 async fn open_one(
-    request: &Request,
+    request: &Task,
     inputs: &mut Inputs,
     name: String,
     outline: &Outline,
@@ -236,32 +237,4 @@ fn columns(source: &Source, topic: Option<&Topic>) -> Vec<(Column, Origin, bool)
     }
     all.retain(|(column, origin, is_visible)| rank(*origin, *is_visible) == best[&column.name]);
     all
-}
-
-async fn extents(client: &Client, topic: &str) -> Result<Vec<Extent>> {
-    let view = retrying!(client, client.deadline(), client.refresh(&[topic], false));
-    view.map_err(|error| from_client(&error, topic))?;
-    let view = client.topic(topic).await.map_err(|error| from_client(&error, topic))?;
-    let partitions: Vec<Partition> =
-        view.partitions.iter().map(|it| Partition::new(view.name.clone(), it.partition)).collect();
-    let starts = list_offsets(client, &partitions, OffsetSpec::Earliest).await?;
-    let ends = list_offsets(client, &partitions, OffsetSpec::Latest).await?;
-    let extent = |partition: Partition| {
-        let range = *starts.get(&partition)?..*ends.get(&partition)?;
-        (!range.is_empty()).then_some((partition, range))
-    };
-    Ok(partitions.into_iter().filter_map(extent).collect())
-}
-
-/// Lists offsets with `read_committed`, and omits the partitions that have none.
-pub(super) async fn list_offsets(
-    client: &Client,
-    partitions: &[Partition],
-    spec: OffsetSpec,
-) -> Result<BTreeMap<Partition, i64>> {
-    let Some(first) = partitions.first() else { return Ok(BTreeMap::new()) };
-    let specs: Vec<_> = partitions.iter().map(|partition| (partition.clone(), spec)).collect();
-    let offsets = client.list_stable_offsets(&specs).await;
-    let offsets = offsets.map_err(|error| from_client(&error, &first.topic))?;
-    Ok(offsets.into_iter().filter_map(|(partition, offset)| Some((partition, offset?))).collect())
 }

@@ -1,11 +1,10 @@
 //! Runs queries that read no topic. `servers` has the others.
 
-use std::{collections::BTreeMap, thread};
+use std::{collections::BTreeMap, future::pending};
 
 use futures::TryStreamExt as _;
 use ottla_client::{ClientConfig, TcpConnect};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
 use super::{contain::contained, *};
 use crate::format::json;
@@ -171,20 +170,10 @@ async fn size_nesting_and_memory_are_bounded() {
         (&format!("SELECT 1{}", " UNION SELECT 1".repeat(9000)), "! 128 SELECTs"),
         (&format!("SELECT 1{}", ",1".repeat(60_000)), "! 100000 tokens"),
         (&chain("SELECT * FROM @ UNION ALL SELECT * FROM @", 40), "! 128 SELECTs and tables"),
-        (&chain("SELECT s || s s FROM @", 36), MEMORY),
-        (&chain("SELECT a || a a FROM @", 36), MEMORY),
         ("SELECT repeat('x', 2000000000)", MEMORY),
-        ("SELECT repeat('x', 100000) FROM range(2000)", MEMORY),
-        ("SELECT lpad('x', 2000000000)", MEMORY),
-        ("SELECT array_repeat(NULL, 9000000000)", MEMORY),
-        ("SELECT array_resize([1], 9000000000)", MEMORY),
-        ("SELECT range(9000000000)", MEMORY),
-        ("SELECT replace(repeat('a', 90000), 'a', repeat('b', 90000))", MEMORY),
-        ("SELECT * FROM range(length(repeat('x', 2000000000)))", "! line 3:5: "),
-        ("SELECT max(length(replace(repeat('a', 99) || value, 'z', repeat('b', 99)))) n FROM range(3000)", "N [103]"),
+        ("SELECT array_resize([1], 900000000)", MEMORY),
+        ("SELECT range(900000000)", MEMORY),
         ("SELECT value FROM range(9000000000) ORDER BY -value", MEMORY),
-        ("SELECT value, sum(value) OVER () FROM range(9000000000)", MEMORY),
-        ("SELECT array_agg(value) OVER () FROM range(9)", "! ARRAY_AGG is not supported with OVER"),
     ])
     .await;
 }
@@ -197,16 +186,12 @@ async fn a_panic_in_a_query_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_repeated_column_or_constant_does_not_multiply_memory() {
+async fn a_repeated_column_does_not_multiply_memory() {
     let fixture = Fixture::new("127.0.0.1:1".to_owned());
     let columns = Vec::from_iter((0..40).map(|index| format!("s c{index}"))).join(", ");
     let wide = |value: &str, rows: usize| {
         format!("SELECT {columns} FROM (SELECT {value} s FROM range({rows}) ORDER BY value)")
     };
-    let constant = format!("SELECT '{}' FROM range(9)", "x".repeat(10_000));
-    let large_row = wide("lpad('x', 240000 + value)", 1);
-    fixture.check(&[(&constant, MEMORY), (&large_row, MEMORY)]).await;
-
     let response = fixture.start(&wide("lpad('x', 3000 + value)", 100)).await.unwrap();
     let counts: Vec<usize> = response.rows.map_ok(|rows| rows.len()).try_collect().await.unwrap();
     assert!(counts.iter().all(|count| (1..40).contains(count)), "{counts:?}");
@@ -214,96 +199,59 @@ async fn a_repeated_column_or_constant_does_not_multiply_memory() {
 }
 
 #[tokio::test]
-async fn a_small_statement_cannot_expand_to_a_large_plan() {
-    const TERMS: &str = "! more than 200000 terms";
-    let nest = |step: &str, count: usize| {
-        let expr = (0..count).fold("(value > 0)".to_owned(), |expr, _| step.replace('@', &expr));
-        format!("SELECT {expr} x FROM range(1)")
+async fn a_query_is_limited_by_the_memory_that_it_uses() {
+    let wide = "(SELECT lpad('x', 100000 + value) s FROM range(1))";
+    let window = |call: &str| {
+        format!(
+            "SELECT {call} OVER (ORDER BY column1) x FROM (VALUES (1, 'a'), (2, 'a'), (3, 'b'))"
+        )
     };
-    let list = |item: &str, count: usize| vec![item; count].join(", ");
-    let large = format!("greatest({})", list("value", 1000));
-    let doubled = chain("SELECT s || s s FROM @", 30);
     check(&[
-        (&nest("COALESCE(@, false)", 30), TERMS),
-        (&nest("IFNULL(@, false)", 20), TERMS),
-        (&nest("(@ BETWEEN false AND (value > 1))", 18), TERMS),
-        (&nest("CASE WHEN @ THEN value > 1 ELSE value > 2 END", 30), TERMS),
-        (&nest("MAP(1, @)", 18), TERMS),
-        (&nest("(@ > ALL([true]))", 20), TERMS),
-        (&format!("{doubled} WHERE s = 'x'"), TERMS),
-        (&format!("{doubled} ORDER BY s LIMIT 1"), TERMS),
-        (&format!("{doubled} JOIN t0 ON t0.s = t30.s"), TERMS),
-        (&format!("{doubled} WHERE EXISTS (SELECT 1 FROM t0 WHERE t30.s = 'x')"), TERMS),
-        (&chain(&format!("SELECT struct({}) s FROM @", list("s", 500)), 5), TERMS),
-        (&format!("SELECT {large} a FROM range(1) GROUP BY {}", list("a", 1000)), TERMS),
-        (&format!("SELECT {large} FROM range(1) GROUP BY {}", list("1", 1000)), TERMS),
-        (&format!("SELECT 1 FROM range(1) GROUP BY {large}, CUBE({})", list("value", 12)), TERMS),
+        (&format!("SELECT max(length(s)) n FROM {wide}, range(100)"), "N [100000]"),
+        (&format!("SELECT length('{}') n", "x".repeat(20_000)), "N [20000]"),
+        (&window("ARRAY_AGG(column1)"), "X [[1]] [[1,2]] [[1,2,3]]"),
+        (&window("STRING_AGG(column2, '-')"), r#"X ["a"] ["a-a"] ["a-a-b"]"#),
+        (&window("HISTOGRAM(column2)"), r#"X [{"a":1}] [{"a":2}] [{"a":2,"b":1}]"#),
+        (&window("TOPK(column1, 2)"), "X [[1]] [[2,1]] [[3,2]]"),
+        (&window("TOPKDISTINCT(column2, 2)"), r#"X [["a"]] [["a"]] [["b","a"]]"#),
+        (&window("ATTR(column2)"), r#"X ["a"] ["a"] [null]"#),
         (
-            &format!(
-                "SELECT {} FROM range(1) WINDOW w AS (ORDER BY {large})",
-                list("rank() OVER w", 1000)
-            ),
-            TERMS,
+            &format!("SELECT cardinality(x) n FROM ({})", window("COLLECT_SET(column2)")),
+            "N [1] [1] [2]",
         ),
-        (&format!("SELECT {} FROM range(1)", list("*", 1000)), TERMS),
-        (&nest("COALESCE(@, false)", 4), "X [false]"),
-        (&nest("COALESCE(NULL, @)", 20), "X [false]"),
-        (&nest("IFNULL(NULL, @)", 20), "X [false]"),
-        (&format!("{} WHERE s = '1111'", chain("SELECT s || s s FROM @", 2)), r#"S ["1111"]"#),
     ])
     .await;
 }
 
-#[tokio::test]
-async fn batches_between_operators_count_against_the_memory_limit() {
-    const COPIES: &str = "! may fill a batch with rows of 100";
-    let with = |query: &str| {
-        let wide = "SELECT value k, lpad('x', 100000 + value) s FROM range(1)";
-        format!("WITH wide AS ({wide}) SELECT max(length(s)) n FROM ({query})")
-    };
-    let columns = Vec::from_iter((0..20).map(|n| format!("s c{n}"))).join(", ");
-    let aliases = format!(
-        "SELECT {columns} FROM (SELECT lpad('x', 100000 + value) s FROM range(5)) UNION ALL SELECT {columns} FROM (SELECT 'x' s)"
-    );
-    check(&[
-        (&with("SELECT s FROM wide, range(3000)"), COPIES),
-        (&with("SELECT s FROM wide JOIN range(3000) ON k = value / 5000"), COPIES),
-        (&with("SELECT s FROM wide JOIN range(3000) ON k < value"), COPIES),
-        (&with("SELECT s, unnest(range(k, 200)) FROM wide"), COPIES),
-        (&with("SELECT (SELECT s FROM wide) s FROM range(3000)"), COPIES),
-        (
-            &with("SELECT max(s) OVER () s FROM (SELECT s FROM wide UNION ALL SELECT 'x' FROM range(999))"),
-            COPIES,
-        ),
-        (
-            &with("SELECT s || max(CAST(k AS STRING)) OVER () s FROM (SELECT * FROM wide UNION ALL SELECT 0, 'x' FROM range(999))"),
-            "N [100001]",
-        ),
-        (&aliases, MEMORY),
-        (&with("SELECT s FROM wide, range(20)"), "N [100000]"),
-        (&with("SELECT a.s FROM wide a, LATERAL (SELECT * FROM wide b WHERE b.k = a.k) c"), "N [100000]"),
-        (&with("SELECT lag(s, 0) OVER (ORDER BY k) s FROM wide WHERE k IN (SELECT * FROM range(9))"), "N [100000]"),
-        ("SELECT count(*) n FROM range(9000) a JOIN range(9000) b USING (value) WHERE a.value % 3 = 0", "N [3000]"),
-        (&with("SELECT s, unnest(range(k, 20)) FROM wide"), "N [100000]"),
-    ])
-    .await;
-}
+/// Each of these fills its process's memory.
+mod long {
+    use super::*;
 
-#[tokio::test]
-async fn planning_leaves_the_callers_thread() {
-    struct Slot(Option<oneshot::Sender<thread::ThreadId>>);
-    impl Drop for Slot {
-        fn drop(&mut self) {
-            self.0.take().unwrap().send(thread::current().id()).unwrap();
-        }
+    #[tokio::test]
+    async fn a_runaway_function_operator_or_plan_fails_only_its_query() {
+        let nest = |step: &str, count: usize| {
+            let expr = (0..count).fold("(value > 0)".to_owned(), |it, _| step.replace('@', &it));
+            format!("SELECT {expr} x FROM range(1)")
+        };
+        let wide = "(SELECT lpad('x', 1000000 + value) s FROM range(1))";
+        let name = "n".repeat(100_000);
+        check(&[
+            (&chain("SELECT s || s s FROM @", 36), MEMORY),
+            (&chain("SELECT a || a a FROM @", 36), MEMORY),
+            ("SELECT lpad('x', 2000000000)", MEMORY),
+            ("SELECT array_repeat(1, 900000000)", MEMORY),
+            ("SELECT replace(repeat('a', 20000), 'a', repeat('b', 90000))", MEMORY),
+            ("SELECT value, sum(value) OVER () FROM range(9000000000)", MEMORY),
+            ("SELECT array_agg(value) OVER () FROM range(90000)", MEMORY),
+            (&format!("SELECT max(length(s || value)) FROM {wide}, range(2000)"), MEMORY),
+            (&format!("SELECT s, unnest(range(2000)) FROM {wide}"), MEMORY),
+            (&format!("SELECT array_repeat(STRUCT(1 AS {name}), 100000)"), MEMORY),
+            (&nest("COALESCE(@, false)", 30), MEMORY),
+            (&nest("(@ > ALL([true]))", 20), MEMORY),
+            (&format!("{} WHERE s = 'x'", chain("SELECT s || s s FROM @", 30)), MEMORY),
+        ])
+        .await;
     }
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let fixture = Fixture::new(listener.local_addr().unwrap().to_string());
-    let (sender, released) = oneshot::channel();
-    // The listener never responds, so only the cancellation ends the planning.
-    let planning = query(fixture.request("SELECT * FROM t"), Slot(Some(sender)));
-    assert!(futures::FutureExt::now_or_never(planning).is_none());
-    assert_ne!(released.await.unwrap(), thread::current().id());
 }
 
 #[tokio::test]
@@ -315,7 +263,9 @@ async fn a_function_with_two_meanings_gets_a_warning_unless_one_was_chosen() {
     for (choice, expected) in [(None, "ROUND SUBSTRING"), (Some(false), ""), (Some(true), "")] {
         let warnings = Warnings::default();
         let choices = Choices { matches_ksqldb: choice, ..Choices::default() };
-        query_as(fixture.request(text), choices, Arc::clone(&warnings), ()).await.unwrap();
+        query_as(fixture.request(text), choices, Arc::clone(&warnings), (), pending())
+            .await
+            .unwrap();
         let warnings = warnings.lock().clone();
         let names = Vec::from_iter(warnings.iter().filter_map(|it| it.split(' ').next()));
         assert_eq!(names.join(" "), expected);

@@ -1,102 +1,61 @@
 //! The threads of one query.
 //!
-//! DataFusion can compute for minutes without yielding, so each query has a runtime of its own. That
-//! runtime has no sockets or timers. Clients are shared with other queries, so their connections and
-//! tasks belong to the server's runtime, even if one of these threads starts them.
+//! DataFusion can compute for minutes without yielding, so its runtime has no sockets or timers. The
+//! requests to the Schema Registry belong to a second runtime, even if one of its threads starts them.
 
-use std::{future::poll_fn, io, pin::Pin, thread};
+use std::{future::poll_fn, pin::Pin, thread};
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use tokio::{
-    runtime::{Builder, Handle},
-    sync::mpsc,
-};
+use ottla_core::base::contain_panic;
+use tokio::runtime::{Builder, Handle};
 
-use super::{
-    Response,
-    contain::{STACK_BYTES, contained},
-};
-use crate::model::{Column, Error, Result, Row};
+use super::contain::{STACK_BYTES, contained};
+use crate::model::{Error, Result};
 
-const NAME: &str = "sql-adhoc";
+pub(super) const NAME: &str = "sql-adhoc";
 
-enum Message {
-    Columns(Vec<Column>),
-    Rows(Vec<Row>),
-    /// The threads have stopped, and the slot is free.
-    End(Result<()>),
+fn workers(parallelism: usize) -> usize {
+    parallelism.clamp(1, thread::available_parallelism().map_or(1, usize::from))
 }
 
-/// Runs `plan` and its rows on a new thread, and the tasks that they spawn on at most `parallelism`
-/// more. `slot` is held until all have stopped, so cancelled queries cannot accumulate.
-pub(super) async fn start(
-    plan: impl Future<Output = Result<Response>> + Send + 'static,
+/// The stacks of the thread that calls [`run`] and of its workers.
+pub(super) fn stack_bytes(parallelism: usize) -> usize {
+    (1 + workers(parallelism)) * STACK_BYTES
+}
+
+/// Runs `query` on this thread, and the tasks that it spawns on at most `parallelism` more. `query`
+/// gets the runtime for [`with_io`]. `report` gets its result before the wait for those tasks, which
+/// may be inside a slow function.
+pub(super) fn run(
     parallelism: usize,
-    slot: impl Send + 'static,
-) -> Result<Response> {
-    let (sender, mut messages) = mpsc::channel(1);
-    let query = move || {
-        let workers = parallelism.clamp(1, thread::available_parallelism().map_or(1, usize::from));
-        let mut runtime = Builder::new_multi_thread();
-        runtime.worker_threads(workers).thread_name(NAME).thread_stack_size(STACK_BYTES);
-        // Dropping the runtime cancels its tasks, and waits for those that are computing.
-        let result = runtime.build().map_err(cannot_start).and_then(|runtime| {
-            runtime.block_on(async {
-                tokio::select! {
-                    sent = contained(Box::pin(send_results(plan, &sender))) => sent.flatten(),
-                    () = sender.closed() => Ok(()),
-                }
-            })
-        });
-        drop(slot);
-        drop(sender.blocking_send(Message::End(result)));
-    };
-    let thread = thread::Builder::new().name(NAME.into()).stack_size(STACK_BYTES);
-    thread.spawn(query).map_err(cannot_start)?;
-
-    let columns = match messages.recv().await {
-        Some(Message::Columns(columns)) => columns,
-        Some(Message::End(Err(error))) => return Err(error),
-        _ => return Err(stopped()),
-    };
-    let rows = stream::try_unfold(messages, |mut messages| async move {
-        match messages.recv().await {
-            Some(Message::Rows(rows)) => Ok(Some((rows, messages))),
-            Some(Message::End(result)) => result.map(|()| None),
-            _ => Err(stopped()),
+    query: impl AsyncFnOnce(Handle) -> Result<()>,
+    report: impl FnOnce(Result<()>),
+) {
+    let mut compute = Builder::new_multi_thread();
+    compute.worker_threads(workers(parallelism)).thread_name(NAME).thread_stack_size(STACK_BYTES);
+    let mut io = Builder::new_multi_thread();
+    io.worker_threads(1).thread_name("sql-adhoc-io").enable_io().enable_time();
+    // Tokio panics if it cannot start a worker.
+    match contain_panic(|| Ok::<_, std::io::Error>((compute.build()?, io.build()?))) {
+        Ok(Ok((compute, io))) => {
+            report(compute.block_on(contained(Box::pin(query(io.handle().clone())))).flatten());
+            drop(compute);
         }
-    });
-    Ok(Response { columns, rows: rows.boxed() })
-}
-
-/// Computes a batch only when the previous message has been received.
-async fn send_results(
-    plan: impl Future<Output = Result<Response>>,
-    sender: &mpsc::Sender<Message>,
-) -> Result<()> {
-    let Response { columns, mut rows } = plan.await?;
-    drop(sender.send(Message::Columns(columns)).await);
-    while let Ok(permit) = sender.reserve().await
-        && let Some(batch) = rows.try_next().await?
-    {
-        permit.send(Message::Rows(batch));
+        Ok(Err(error)) => report(Err(cannot_start(error))),
+        Err(panic) => report(Err(cannot_start(panic))),
     }
-    Ok(())
 }
 
-/// Polls `future` on this thread, but gives its sockets, timers and tasks to `server`.
-pub(super) async fn with_io<F: Future>(server: &Handle, mut future: Pin<Box<F>>) -> F::Output {
+/// Polls `future` on this thread, but gives its sockets, timers and tasks to `io`.
+pub(super) async fn with_io<F: Future>(io: &Handle, mut future: Pin<Box<F>>) -> F::Output {
     poll_fn(|context| {
-        let _entered = server.enter();
+        let _entered = io.enter();
         future.as_mut().poll(context)
     })
     .await
 }
 
-fn cannot_start(error: io::Error) -> Error {
-    Error::retriable(error).context("cannot start the query's threads")
-}
-
-fn stopped() -> Error {
-    Error::retriable("the query's thread has stopped; run the query again")
+fn cannot_start(cause: impl std::fmt::Display) -> Error {
+    Error::retriable(format!(
+        "cannot start the query's threads: {cause}; check the server's limits on memory and tasks"
+    ))
 }

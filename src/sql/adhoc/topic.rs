@@ -5,10 +5,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ottla_client::{Client, ConsumedRecord};
+use ottla_client::ConsumedRecord;
 use ottla_schema::wire;
 
-use super::reader::{BATCH_ROWS, Extent, Reader};
+use super::{
+    isolation::Cluster,
+    reader::{BATCH_ROWS, Extent, Reader},
+};
 use crate::{
     format::{Part, Registry, json::Inference},
     model::{Column, EXACT, Format, FormatKind, Result, Source, SourceKind, SqlType},
@@ -35,7 +38,7 @@ pub(super) struct Topic {
 impl Topic {
     /// `names` are the folded names in the query.
     pub(super) async fn sample(
-        client: &Client,
+        client: &Cluster,
         registry: &Registry,
         name: &str,
         extents: &[Extent],
@@ -62,7 +65,7 @@ impl Topic {
     /// Adds the records of `extents`, up to about `limit` bytes. Returns whether it read them all.
     pub(super) async fn survey(
         &mut self,
-        client: &Client,
+        client: &Cluster,
         extents: Vec<Extent>,
         limit: usize,
         names: &BTreeSet<String>,
@@ -166,7 +169,7 @@ fn size(record: &ConsumedRecord) -> usize {
     size_of::<ConsumedRecord>() + parts.map(Bytes::len).sum::<usize>()
 }
 
-async fn sample(client: &Client, extents: &[Extent]) -> Result<Vec<ConsumedRecord>> {
+async fn sample(client: &Cluster, extents: &[Extent]) -> Result<Vec<ConsumedRecord>> {
     let sampled = &extents[..extents.len().min(SAMPLED_PARTITIONS)];
     let ends = sampled.iter().flat_map(|(partition, range)| {
         let middle = range.end.min(range.start + SAMPLED_RECORDS);
@@ -182,7 +185,11 @@ async fn sample(client: &Client, extents: &[Extent]) -> Result<Vec<ConsumedRecor
 }
 
 /// Reads until it has `values` records with a value, or the sample is too large.
-async fn read(client: &Client, extents: Vec<Extent>, values: usize) -> Result<Vec<ConsumedRecord>> {
+async fn read(
+    client: &Cluster,
+    extents: Vec<Extent>,
+    values: usize,
+) -> Result<Vec<ConsumedRecord>> {
     let mut reader = Reader::new(client, extents);
     let (mut records, mut bytes, mut found) = (Vec::new(), 0, 0);
     while bytes < SAMPLE_BYTES && found < values {

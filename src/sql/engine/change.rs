@@ -103,6 +103,12 @@ impl Session {
         {
             return Ok(status);
         }
+        let ad_hoc = match statement {
+            Statement::Control { action: Control::Terminate, query: None } => {
+                self.terminate_ad_hoc_queries().await?
+            }
+            _ => 0,
+        };
         let lock = async { Ok(self.shared.deciding.lock().await) };
         let _deciding = within(QUEUE_TIMEOUT, "waiting for other statements", lock).await?;
         let mut failed = Vec::new();
@@ -111,9 +117,14 @@ impl Session {
         for attempt in failed {
             attempt.discard(&self.shared, &latest);
         }
-        let (state, status) = committed?;
+        let (state, mut status) = committed?;
+        if ad_hoc > 0 {
+            let noun = if ad_hoc == 1 { "query" } else { "queries" };
+            let earlier = if status.is_skipped { String::new() } else { status.message + " " };
+            status.message = format!("{earlier}{ad_hoc} ad-hoc {noun} terminated.");
+        }
         if status.is_skipped {
-            return Ok(status);
+            return Ok(CommandStatus { is_skipped: ad_hoc == 0, ..status });
         }
         let mut reconciled = self.shared.reconciled.subscribe();
         let followed = reconciled.wait_for(|count| *count > status.sequence);
@@ -316,7 +327,7 @@ impl Session {
         Ok(Decision { id, message, action: (!ids.is_empty()).then(|| action(ids)), offsets: None })
     }
 
-    /// Returns `None` unless `id` is a push query of this server.
+    /// Returns `None` unless `id` is a transient query of this server.
     async fn control_transient(&self, action: Control, id: &Name) -> Result<Option<CommandStatus>> {
         let Some(query) = self.shared.transients.find(&id.text) else { return Ok(None) };
         if action != Control::Terminate {

@@ -32,7 +32,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_REQUESTS: usize = 16;
 
 impl Session {
-    /// The persistent queries and this server's push queries, with their lag.
+    /// The persistent queries and this server's push and ad-hoc queries, with their lag.
     pub async fn queries(&self) -> Result<Vec<QueryListing>> {
         let mut queries = self.visible_queries(&*self.shared.commands.recent().await).await?;
         let progress = self.progress(&queries).await;
@@ -97,7 +97,7 @@ impl Session {
     }
 
     /// A user's own queries are always visible, so that one whose rights were revoked shows why.
-    /// A push query's text can hold a client's values, so only its user and administrators see it.
+    /// A transient query's text can hold a client's values, so only its user and administrators see it.
     pub(super) async fn visible_queries(&self, state: &State) -> Result<Vec<QueryListing>> {
         let topics = Vec::from_iter(state.queries.values().flat_map(|it| it.definition.topics()));
         let visible = self.access.visible(topics).await?;

@@ -13,6 +13,7 @@
 
 mod access;
 mod activity;
+mod ad_hoc;
 mod assertion;
 mod authority;
 mod change;

@@ -82,7 +82,7 @@ pub struct QueryListing {
     pub id: String,
     pub statement: String,
     pub sources: Vec<String>,
-    /// A push query has no sink and no group.
+    /// A push or ad-hoc query has no sink and no group.
     pub sink: Option<Arc<Source>>,
     pub group: Option<String>,
     /// On this server.

@@ -84,7 +84,7 @@ impl Session {
         });
         let id = format!("print_{}", random_id());
         let listing = Some(self.listing(&id, origin, Vec::new()));
-        let supervision = Supervision { slot: Some(slot), grant, listing, limit: None };
+        let supervision = Supervision { slot, grant, listing, limit: None };
         Ok(Rows {
             id,
             kind: QueryKind::Print,

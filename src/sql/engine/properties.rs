@@ -25,6 +25,7 @@ const VALUE_FORMAT: &str = "ksql.persistence.default.format.value";
 const WRAP_SINGLE_VALUES: &str = "ksql.persistence.wrap.single.values";
 const TOPIC_PREFIX: &str = "ksql.output.topic.name.prefix";
 const TABLE_SCAN: &str = "ksql.query.pull.table.scan.enabled";
+pub(super) const AD_HOC_TIMEOUT: &str = "ottla.sql.adhoc.timeout.ms";
 const COLLECT_LIST_LIMIT: &str = "ksql.functions.collect_list.limit";
 const COLLECT_SET_LIMIT: &str = "ksql.functions.collect_set.limit";
 
@@ -52,6 +53,7 @@ const KEYS: &[(&str, Kind)] = &[
     (WRAP_SINGLE_VALUES, BOOLEAN),
     (TOPIC_PREFIX, Kind::TopicPrefix),
     (TABLE_SCAN, BOOLEAN),
+    (AD_HOC_TIMEOUT, Kind::Number(0, i32::MAX as i64)),
     (MATCH_KSQLDB, BOOLEAN),
     (SAMPLE_ALL, BOOLEAN),
     (COLLECT_LIST_LIMIT, Kind::Number(1, i32::MAX as i64)),
@@ -137,6 +139,14 @@ impl Properties {
             TABLE_SCAN if !server.allows_table_scans() && value.trim() != "false" => {
                 Err(Error::statement(format!("the server has {TABLE_SCAN}=false; query by key")))
             }
+            AD_HOC_TIMEOUT
+                if let Some(limit @ 1..) = server.number(AD_HOC_TIMEOUT)
+                    && value.trim().parse().is_ok_and(|ms: i64| ms == 0 || ms > limit) =>
+            {
+                Err(Error::statement(format!(
+                    "the server has {AD_HOC_TIMEOUT}={limit}; a request can only lower it"
+                )))
+            }
             _ => self.set(key, value),
         }
     }
@@ -162,6 +172,7 @@ impl Properties {
             SESSION_TIMEOUT => Some(millis(query.session_timeout)),
             KEY_FORMAT => Some("KAFKA".to_owned()),
             TABLE_SCAN => Some("true".to_owned()),
+            AD_HOC_TIMEOUT => Some("0".to_owned()),
             MATCH_KSQLDB | SAMPLE_ALL | THROW_ON_INVALID_TIMESTAMP => Some("false".to_owned()),
             COLLECT_LIST_LIMIT => Some(Semantics::default().collect_list_limit.to_string()),
             COLLECT_SET_LIMIT => Some(Semantics::default().collect_set_limit.to_string()),
@@ -243,6 +254,11 @@ impl Properties {
 
     pub(super) fn topic_prefix(&self) -> &str {
         self.text(TOPIC_PREFIX).unwrap_or_default()
+    }
+
+    pub(super) fn ad_hoc_timeout(&self) -> Option<Duration> {
+        let ms = self.number(AD_HOC_TIMEOUT).filter(|ms| *ms > 0)?;
+        Some(Duration::from_millis(ms.unsigned_abs()))
     }
 
     pub(super) fn allows_table_scans(&self) -> bool {

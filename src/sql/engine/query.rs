@@ -8,14 +8,12 @@ use ottla_core::security::random_bytes;
 use super::{
     Failed, QueryKind, ResultRow, Rows, Session,
     access::Needs,
-    connect_error,
     derive::{id_part, relations},
     session::{Origin, count_text, is_query},
     state::State,
     transient::{RowBatches, Supervision, Transient},
 };
 use crate::{
-    adhoc,
     model::{
         Error, Event, Result, SourceKind, Value,
         ast::{Query, Statement},
@@ -51,13 +49,13 @@ impl Session {
         self.start_query(last, has_tombstones).await.map_err(|error| Failed::at(error, last))
     }
 
-    /// Ends a push query or a `PRINT` of this server.
+    /// Ends a push query, an ad-hoc query or a `PRINT` of this server.
     pub async fn close_query(&self, id: &str) -> Result<()> {
         let query = self.shared.transients.find(id).ok_or_else(|| {
             Error::statement(format!("no query with the ID {id} runs on this server"))
         })?;
         self.access.require_manager(&query.user, &format!("query {id}")).await?;
-        self.shared.transients.close(&query.id);
+        self.close(&query).await;
         Ok(())
     }
 
@@ -71,41 +69,6 @@ impl Session {
         self.planner().pull(query, &state.catalog)
     }
 
-    pub(super) async fn ad_hoc(&self, state: &State, origin: Origin<'_>) -> Result<Rows> {
-        let options = &self.shared.options;
-        let slot = self.shared.transients.admit(QueryKind::AdHoc)?;
-        // The brokers authorize each of its requests, because it reads with the user's client.
-        let grant = self.access.grant(Needs::default()).await?;
-        let client = ottla_service::security::Clients::client(&grant, "ottla-sql-adhoc").await;
-        let mut catalog = state.catalog.clone();
-        let topics = state.catalog.sources.values().map(|source| source.topic.as_str());
-        let visible = self.access.visible(topics.collect()).await?;
-        catalog.sources.retain(|_, source| visible.contains(&source.topic));
-        let id = format!("query_{}", random_id());
-        let (runtime, logged_id) = (options.runtime.clone(), id.clone());
-        let skipped = self.skipped.clone();
-        let request = adhoc::Request {
-            text: origin.text.to_owned(),
-            position: origin.position,
-            catalog,
-            client: client.map_err(connect_error)?,
-            registry: self.registry(),
-            limits: options.ad_hoc_limits,
-            on_rejected: Arc::new(move |rejected| {
-                skipped.add(&rejected);
-                runtime.log(&logged_id, &rejected);
-            }),
-        };
-        let choices = self.properties().ad_hoc_choices();
-        let adhoc::Response { columns, rows } =
-            adhoc::query_as(request, choices, Arc::clone(&self.warnings), slot).await?;
-        let row = |values| ResultRow { values, is_tombstone: false };
-        let batches = rows.map_ok(move |rows| rows.into_iter().map(row).collect()).boxed();
-        let supervision = Supervision { slot: None, grant, listing: None, limit: None };
-        let batches = self.shared.transients.supervise(batches, supervision);
-        Ok(Rows { id, kind: QueryKind::AdHoc, columns, keys: Vec::new(), batches })
-    }
-
     pub(super) fn listing(&self, id: &str, origin: Origin<'_>, sources: Vec<String>) -> Transient {
         Transient {
             id: id.to_owned(),
@@ -115,6 +78,7 @@ impl Session {
             rows: 0.into(),
             statistics: Default::default(),
             closed: tokio::sync::Notify::new(),
+            ended: tokio::sync::Notify::new(),
         }
     }
 
@@ -188,7 +152,7 @@ impl Session {
         let sources = relations(query).map(|name| name.text.clone()).collect();
         let statistics = events.statistics.clone();
         let listing = Some(Transient { statistics, ..self.listing(&id, origin, sources) });
-        let supervision = Supervision { slot: Some(slot), grant, listing, limit: query.limit };
+        let supervision = Supervision { slot, grant, listing, limit: query.limit };
         let batches = result_rows(events, &result, has_tombstones);
         let batches = self.shared.transients.supervise(batches, supervision);
         Ok(Rows { id, kind: QueryKind::Push, columns: result.values, keys: Vec::new(), batches })
@@ -222,7 +186,7 @@ impl Session {
             limit,
         };
         let events = self.shared.options.runtime.pull(request).await?;
-        let supervision = Supervision { slot: Some(slot), grant, listing: None, limit };
+        let supervision = Supervision { slot, grant, listing: None, limit };
         let batches = result_rows(events, &result, false);
         let batches = self.shared.transients.supervise(batches, supervision);
         let mut keys = Vec::from_iter(result.keys.into_iter().map(|column| column.name));

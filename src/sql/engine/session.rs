@@ -45,6 +45,8 @@ pub struct Session {
     pub(super) warnings: adhoc::Warnings,
     pub(super) skipped: adhoc::Skipped,
     pub(super) credentials: Option<HeaderValue>,
+    /// Closes when the client disconnects.
+    pub(super) client: Option<tokio::sync::watch::Receiver<()>>,
 }
 
 #[derive(Debug)]
@@ -104,6 +106,7 @@ impl Session {
             warnings: Arc::default(),
             skipped: adhoc::Skipped::default(),
             credentials: None,
+            client: None,
         }
     }
 

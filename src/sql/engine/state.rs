@@ -293,7 +293,10 @@ impl State {
 }
 
 pub(super) fn unknown_query(id: &str) -> Error {
-    Error::statement(format!("query {id} does not exist; SHOW QUERIES lists them"))
+    Error::statement(format!(
+        "query {id} does not exist; SHOW QUERIES lists them, but a push or ad-hoc query only on \
+         the server that runs it"
+    ))
 }
 
 impl Command {

@@ -242,6 +242,7 @@ fn a_request_overrides_only_the_safe_properties() {
         ("commit.interval.ms", "1"),
         ("ksql.streams.commit.interval.ms", "2"),
         ("ksql.query.pull.table.scan.enabled", "FALSE"),
+        ("ottla.sql.adhoc.timeout.ms", "900"),
     ];
     let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let server = Properties::of_server(&settings).unwrap();
@@ -265,6 +266,9 @@ fn a_request_overrides_only_the_safe_properties() {
         ("cache.max.bytes.buffering", "9000000000", "at most 134217728"),
         ("ksql.output.topic.name.prefix", "a/", "valid topic name"),
         ("ksql.query.pull.table.scan.enabled", "true", "query by key"),
+        ("ottla.sql.adhoc.timeout.ms", "901", "can only lower it"),
+        ("ottla.sql.adhoc.timeout.ms", "0", "can only lower it"),
+        ("ottla.sql.adhoc.timeout.ms", "5", ""),
     ] {
         let message = overrides.set_override(key, value, &server).err().map(|error| error.message);
         assert_eq!(message.is_none(), rejection.is_empty(), "{key}: {message:?}");
@@ -276,6 +280,8 @@ fn a_request_overrides_only_the_safe_properties() {
         (OffsetReset::Earliest, 0, None)
     );
     assert_eq!(settings.commit_interval, Duration::from_millis(2));
+    assert_eq!(server.overlaid(&overrides).ad_hoc_timeout(), Some(Duration::from_millis(5)));
+    assert_eq!(Properties::default().ad_hoc_timeout(), None);
     overrides.unset("ksql.streams.auto.offset.reset").unwrap();
     assert_eq!(overrides.query_settings().offset_reset, OffsetReset::Latest);
 }

@@ -41,7 +41,7 @@ struct Limit {
     key: &'static str,
 }
 
-/// A push query or a `PRINT`, which can be listed and closed.
+/// A push query, an ad-hoc query or a `PRINT`, which can be listed and closed.
 pub(super) struct Transient {
     pub(super) id: String,
     pub(super) user: User,
@@ -51,12 +51,19 @@ pub(super) struct Transient {
     pub(super) rows: AtomicU64,
     pub(super) statistics: SharedStatistics,
     pub(super) closed: Notify,
+    /// Notified when the query has stopped.
+    pub(super) ended: Notify,
+}
+
+/// A query's entry in the listing, which lasts as long as this value.
+pub(super) struct Listed {
+    pub(super) query: Arc<Transient>,
+    transients: Arc<Transients>,
 }
 
 /// What a running query holds.
 pub(super) struct Supervision {
-    /// The threads of an ad-hoc query hold its slot.
-    pub(super) slot: Option<Slot>,
+    pub(super) slot: Slot,
     pub(super) grant: Grant,
     pub(super) listing: Option<Transient>,
     pub(super) limit: Option<u64>,
@@ -66,9 +73,8 @@ struct Supervised {
     batches: RowBatches,
     interrupted: BoxFuture<'static, Result<Batch>>,
     remaining: Option<u64>,
-    listing: Option<Arc<Transient>>,
-    transients: Arc<Transients>,
-    _slot: Option<Slot>,
+    listing: Option<Listed>,
+    _slot: Slot,
 }
 
 impl Transients {
@@ -109,6 +115,12 @@ impl Transients {
         self.listed.lock().values().cloned().collect()
     }
 
+    pub(super) fn enlist(self: &Arc<Self>, query: Transient) -> Listed {
+        let query = Arc::new(query);
+        self.listed.lock().insert(query.id.clone(), Arc::clone(&query));
+        Listed { query, transients: Arc::clone(self) }
+    }
+
     pub(super) fn close(&self, id: &str) {
         if let Some(query) = self.listed.lock().remove(id) {
             query.closed.notify_one();
@@ -135,11 +147,9 @@ impl Transients {
         supervision: Supervision,
     ) -> BoxStream<'static, Result<Batch>> {
         let Supervision { slot, grant, listing, limit } = supervision;
-        let listing = listing.map(Arc::new);
-        if let Some(query) = &listing {
-            self.listed.lock().insert(query.id.clone(), Arc::clone(query));
-        }
-        let (closable, stopped) = (listing.clone(), self.stopped());
+        let listing = listing.map(|query| self.enlist(query));
+        let closable = listing.as_ref().map(|listed| Arc::clone(&listed.query));
+        let stopped = self.stopped();
         let interrupted = async move {
             tokio::select! {
                 Some(()) = OptionFuture::from(closable.as_ref().map(|it| it.closed.notified())) => {
@@ -154,7 +164,6 @@ impl Transients {
             interrupted: interrupted.boxed(),
             remaining: limit,
             listing,
-            transients: Arc::clone(self),
             _slot: slot,
         };
         stream::unfold(Some(query), |query| async {
@@ -183,7 +192,7 @@ impl Supervised {
                 rows.truncate(usize::try_from(*remaining).unwrap_or(usize::MAX));
                 *remaining -= rows.len() as u64;
             }
-            if let Some(query) = &self.listing {
+            if let Some(Listed { query, .. }) = &self.listing {
                 query.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
             }
             if !rows.is_empty() {
@@ -193,10 +202,9 @@ impl Supervised {
     }
 }
 
-impl Drop for Supervised {
+impl Drop for Listed {
     fn drop(&mut self) {
-        if let Some(query) = &self.listing {
-            self.transients.listed.lock().remove(&query.id);
-        }
+        self.transients.listed.lock().remove(&self.query.id);
+        self.query.ended.notify_one();
     }
 }

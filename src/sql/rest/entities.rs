@@ -97,7 +97,7 @@ pub(super) fn query_summary(query: &QueryListing) -> Value {
     let counters = &status.counters;
     json!({
         "id": query.id,
-        "kind": query_type(query),
+        "kind": kind(query),
         "state": state(query),
         "statement": query.statement,
         "sinks": Value::from_iter(query.sink.iter().map(|sink| sink.name.as_str())),
@@ -241,6 +241,11 @@ const fn state(query: &QueryListing) -> &'static str {
     }
 }
 
+fn kind(query: &QueryListing) -> &'static str {
+    if query.is_ad_hoc() { "AD_HOC" } else { query_type(query) }
+}
+
+/// ksqlDB lists no other type, so its clients may reject one.
 const fn query_type(query: &QueryListing) -> &'static str {
     if query.sink.is_some() { "PERSISTENT" } else { "PUSH" }
 }
@@ -253,6 +258,7 @@ fn running_query(query: &QueryListing) -> Value {
         "sinkKafkaTopics": Value::from_iter(query.sink.iter().map(|sink| sink.topic.as_str())),
         "statusCount": { state(query): 1 },
         "queryType": query_type(query),
+        "kind": kind(query),
         "state": state(query),
     })
 }
@@ -282,6 +288,7 @@ fn explanation(explanation: &Explanation, activity: &Activity) -> Value {
             QueryKind::Push | QueryKind::Print => "PUSH",
             QueryKind::Pull | QueryKind::AdHoc => "PULL",
         },
+        "kind": query.map(kind),
         "queryErrors": list(failures, failure),
         "tasksMetadata": statistics::tasks(progress.map_or(&[], Vec::as_slice)),
         "consumerGroupId": query.and_then(|query| query.group.as_deref()).unwrap_or(""),

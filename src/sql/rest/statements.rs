@@ -27,7 +27,8 @@ pub(super) async fn execute(
     if let Some(credentials) = headers.get(header::AUTHORIZATION) {
         session.set_credentials(credentials.clone());
     }
-    // A disconnect must not stop a statement between its effects.
+    // A disconnect must not stop a statement between its effects. It stops only an ad-hoc EXPLAIN.
+    let _connected = session.watch_client();
     let execution = tokio::spawn(async move {
         let mut answers = Vec::new();
         (session.answer(&text, &mut answers).await, answers)

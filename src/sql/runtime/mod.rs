@@ -427,6 +427,13 @@ impl Runtime {
         self.0.shared.processing_log.transient(query_id).reject(rejected);
     }
 
+    /// The same for all entries of one query, which the statistics count.
+    pub(crate) fn logger(&self, query_id: &str) -> (impl Fn(&Rejected) + use<>, SharedStatistics) {
+        let logger = self.0.shared.processing_log.transient(query_id);
+        let statistics = logger.statistics.clone();
+        (move |rejected: &Rejected| logger.reject(rejected), statistics)
+    }
+
     /// Commits every persistent query and leaves its group.
     pub async fn shutdown(&self) {
         let queries = std::mem::take(&mut *self.0.queries.lock());

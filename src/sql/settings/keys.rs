@@ -13,7 +13,7 @@ const DAY_MS: i64 = 86_400_000;
 
 /// The defaults of queries, which the engine validates. Each is also accepted without its prefix
 /// `ksql.streams.`, and a request may override it.
-pub(super) const QUERY_KEYS: [(&str, &str); 16] = [
+pub(super) const QUERY_KEYS: [(&str, &str); 17] = [
     ("ksql.streams.auto.offset.reset", "Where a query starts in a stream. Default: latest"),
     ("ksql.streams.commit.interval.ms", "The interval between a query's commits."),
     ("ksql.streams.cache.max.bytes.buffering", "A query's cache. With 0, it emits every update."),
@@ -25,6 +25,7 @@ pub(super) const QUERY_KEYS: [(&str, &str); 16] = [
     ("ksql.persistence.wrap.single.values", "The default WRAP_SINGLE_VALUE."),
     ("ksql.output.topic.name.prefix", "The prefix of the topics that are named after a query."),
     ("ksql.query.pull.table.scan.enabled", "Whether a pull query may scan a table. Default: true"),
+    ("ottla.sql.adhoc.timeout.ms", "The deadline of an ad-hoc query. Default: 0, for none"),
     ("ottla.sql.match.ksqldb", "Whether results are ksqlDB's where they differ. Default: false"),
     ("ottla.sql.adhoc.sample.all", "Whether all records decide a topic's columns. Default: false"),
     ("ksql.functions.collect_list.limit", "The values that COLLECT_LIST keeps. Default: 1000"),
@@ -126,7 +127,7 @@ fn limits() -> Vec<Key> {
             "A server's running pull queries.",
         ),
         count("ottla.sql.adhoc.max.queries", "4", "A server's running ad-hoc queries."),
-        bytes("ottla.sql.adhoc.memory.bytes", "268435456", "The memory of one ad-hoc query."),
+        bytes("ottla.sql.adhoc.memory.bytes", "268435456", "The data that one ad-hoc query holds."),
         bytes("ottla.sql.state.cache.bytes", "33554432", "RocksDB's block cache, for all queries."),
         bytes(
             "ottla.sql.state.write.buffer.bytes",

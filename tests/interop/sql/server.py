@@ -4,6 +4,8 @@ import base64
 import json
 import os
 import subprocess
+from contextlib import suppress
+from pathlib import Path
 from typing import Self
 
 import httpx
@@ -35,6 +37,8 @@ class Server:
         self.login = login
         self.binary = os.environ["OTTLA_SQL_BIN"]
         self.variables: dict[str, str] = {}
+        # A command that executes the server, such as prlimit.
+        self.wrapper: list[str] = []
         self.log = WORK / f"sql-{self.port}.log"
         self.state = WORK / f"state-{self.port}"
         self.properties = self.log.with_suffix(".properties")
@@ -51,7 +55,7 @@ class Server:
         self.kill()
 
     def start(self) -> None:
-        self.process = spawn([self.binary, str(self.properties)], self.log, self.variables)
+        self.process = spawn([*self.wrapper, self.binary, str(self.properties)], self.log, self.variables)
 
         def probe() -> bool:
             if self.process.poll() is not None:
@@ -72,6 +76,14 @@ class Server:
         self.process.terminate()
         expect(self.process.wait(120), 0, "the exit status")
         expect_true("panicked" not in self.log.read_text(), "the server has panicked")
+
+    def children(self) -> list[int]:
+        """Returns the processes of the ad-hoc queries, zombies included."""
+        found: list[int] = []
+        for thread in Path(f"/proc/{self.process.pid}/task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                found += map(int, (thread / "children").read_text().split())
+        return found
 
     def headers(self, login: Login = None) -> dict[str, str]:
         login = login or self.login

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 from checks import BOOTSTRAP, expect, expect_true, unique
 from connectors import create_file_source
@@ -108,6 +109,27 @@ def other_users() -> None:
         expect(SERVER.error(sql, "/ksql", BOB)["error_code"], 40301, f"the error of {sql}")
     listings = str(SERVER.execute("SHOW STREAMS; SHOW TABLES; SHOW TOPICS; SHOW QUERIES; SHOW PROPERTIES;", login=BOB))
     expect_true("alice" not in listings and PASSWORD not in listings, f"the listings are {listings}")
+
+
+def ad_hoc_queries() -> None:
+    """only its user sees and terminates an ad-hoc query"""
+    endless = "WITH RECURSIVE r AS (SELECT 1 n UNION ALL SELECT n + 1 FROM r) SELECT COUNT(*) FROM r;"
+
+    def listed(login: tuple[str, str]) -> list[str]:
+        return [query["id"] for query in SERVER.queries(login) if query["kind"] == "AD_HOC"]
+
+    with ThreadPoolExecutor() as pool:
+        error = pool.submit(SERVER.error, endless)
+        (query,) = wait_for("a listed query", lambda: listed(ALICE))
+        try:
+            expect(listed(BOB), [], "the queries that Bob sees")
+            SERVER.error(f"EXPLAIN {query};", "/ksql", BOB)
+            expect(SERVER.error(f"TERMINATE {query};", "/ksql", BOB)["error_code"], 40301, "Bob's error")
+            SERVER.execute("TERMINATE ALL;", login=BOB)
+            expect(listed(ALICE), [query], "Alice's queries")
+        finally:
+            SERVER.execute(f"TERMINATE {query};")
+        expect_true("was terminated" in error.result()["message"], f"the error is {error.result()}")
 
 
 def subjects() -> None:
@@ -259,5 +281,6 @@ def connectors() -> None:
 
 if __name__ == "__main__":
     with SERVER:
-        checks = [logins, own_topics, other_users, subjects, foreign_schema, revocation, java_files, connectors]
+        checks = [logins, own_topics, other_users, ad_hoc_queries, subjects, foreign_schema, revocation]
+        checks += [java_files, connectors]
         sys.exit(run_suite(checks, label="sql"))

@@ -80,6 +80,15 @@ impl Registry {
         Self(self.0.as_ref().map(|it| Arc::new(Connection { rights, ..Connection::clone(it) })))
     }
 
+    /// What [`new`](Self::new) was called with, credentials included.
+    pub(crate) fn settings(&self) -> Option<&BTreeMap<String, String>> {
+        self.0.as_ref().map(|it| &*it.settings)
+    }
+
+    pub(crate) fn rights(&self) -> Option<Arc<dyn SubjectRights>> {
+        self.0.as_ref()?.rights.clone()
+    }
+
     #[must_use]
     pub const fn is_configured(&self) -> bool {
         self.0.is_some()
