@@ -133,11 +133,17 @@ fn plain(value: &Value) -> String {
     }
 }
 
+/// A listed query has a `kind`, which tells an ad-hoc query from a push query.
+fn shown(object: &Value, field: &str) -> String {
+    let has_kind = field == "queryType" && object["kind"].is_string();
+    plain(&object[if has_kind { "kind" } else { field }])
+}
+
 fn table(list: &Value, fields: Fields) -> Block {
     let cell = |item: &Value, field: &str| match field {
         // These may have several lines.
         "queryString" | "trace" => Vec::from_iter(plain(&item[field]).split_whitespace()).join(" "),
-        _ => plain(&item[field]),
+        _ => shown(item, field),
     };
     let row = |item| fields.iter().map(|(_, field)| cell(item, field)).collect();
     Block::Table {
@@ -150,7 +156,7 @@ fn table(list: &Value, fields: Fields) -> Block {
 fn facts(object: &Value, fields: Fields) -> Block {
     let width = fields.iter().map(|(label, _)| label.len() + 2).max().unwrap_or(0);
     let lines = fields.iter().filter_map(|(label, field)| {
-        let (label, value) = (format!("{label}:"), plain(&object[field]));
+        let (label, value) = (format!("{label}:"), shown(object, field));
         (!value.is_empty()).then(|| format!("{label:width$}{value}"))
     });
     Block::Text(Vec::from_iter(lines).join("\n"))

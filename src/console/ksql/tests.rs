@@ -115,3 +115,11 @@ fn a_connectors_description_has_its_tasks_and_sources() {
     assert_eq!(*tasks, [["0", "FAILED", "w:1", "no at x"]]);
     assert_eq!(*sources, [["S", "STREAM", "a"]]);
 }
+
+#[test]
+fn a_listing_tells_an_ad_hoc_query_from_a_push_query() {
+    let queries = json!([{ "queryType": "PUSH", "kind": "AD_HOC" }, { "queryType": "PUSH" }]);
+    let shown = blocks(&json!({ "@type": "queries", "queries": queries }));
+    let [Block::Table { rows, .. }] = &shown[..] else { panic!("{shown:?}") };
+    assert_eq!([&rows[0][1], &rows[1][1]], ["AD_HOC", "PUSH"]);
+}

@@ -21,7 +21,7 @@ import { href } from "../../lib/router";
 
 export interface Query {
   id: string;
-  kind: "PERSISTENT" | "PUSH";
+  kind: "PERSISTENT" | "PUSH" | "AD_HOC";
   state: "RUNNING" | "PAUSED" | "ERROR";
   statement: string;
   group: string | null;
@@ -30,6 +30,12 @@ export interface Query {
   errors: number;
   error: string | null;
 }
+
+const KINDS: Record<Query["kind"], string> = {
+  PERSISTENT: "Persistent",
+  PUSH: "Push",
+  AD_HOC: "Ad-hoc",
+};
 
 const STATES: Record<Query["state"], [string, Tone]> = {
   RUNNING: ["Running", "ok"],
@@ -53,7 +59,7 @@ function Identity({ query }: { query: Query }): VNode {
 
 export function Queries({ resource }: { resource: Resource<{ queries: Query[] }> }): VNode {
   const action = useAction();
-  const [terminating, setTerminating] = useState<string>();
+  const [terminating, setTerminating] = useState<Query>();
   const toggle = ({ id, state }: Query): VNode => {
     const verb = state === "PAUSED" ? "Resume" : "Pause";
     const send = () => request("POST", `${path(id)}/${verb.toLowerCase()}`).then(resource.reload);
@@ -65,7 +71,7 @@ export function Queries({ resource }: { resource: Resource<{ queries: Query[] }>
   };
   const columns: Column<Query>[] = [
     { header: "Query", wrap: true, cell: (it) => <Identity query={it} /> },
-    { header: "Type", secondary: true, cell: (it) => (it.kind === "PUSH" ? "Push" : "Persistent") },
+    { header: "Type", secondary: true, cell: (it) => KINDS[it.kind] },
     {
       header: "State",
       cell: ({ state }) => <Badge tone={STATES[state][1]}>{STATES[state][0]}</Badge>,
@@ -84,7 +90,7 @@ export function Queries({ resource }: { resource: Resource<{ queries: Query[] }>
       cell: (it) => (
         <>
           {it.kind === "PERSISTENT" && toggle(it)}{" "}
-          <Button small label={`Terminate ${it.id}`} onClick={() => setTerminating(it.id)}>
+          <Button small label={`Terminate ${it.id}`} onClick={() => setTerminating(it)}>
             Terminate
           </Button>
         </>
@@ -119,12 +125,16 @@ export function Queries({ resource }: { resource: Resource<{ queries: Query[] }>
       {terminating && (
         <ConfirmDialog
           title="Terminate the query"
-          name={terminating}
+          name={terminating.id}
           action="Terminate"
-          onConfirm={() => terminate(terminating)}
+          onConfirm={() => terminate(terminating.id)}
           onClose={() => setTerminating(undefined)}
         >
-          <p>The query stops permanently, and its state is deleted. Its output topic remains.</p>
+          <p>
+            {terminating.kind === "PERSISTENT"
+              ? "The query stops permanently, and its state is deleted. Its output topic remains."
+              : "The query stops, and its client receives no further rows."}
+          </p>
         </ConfirmDialog>
       )}
     </>
