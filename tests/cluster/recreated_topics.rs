@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest};
-use ottla::client::{Client, Committed, NewTopic, Partition};
+use ottla::client::{
+    Client, ClientError, Committed, Consumer, ConsumerConfig, NewTopic, OffsetSpec, Partition,
+    Producer, ProducerConfig, Record,
+};
 
-use crate::common::{Machine, TestCluster, TestNode, call, eventually};
+use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, serve_with};
 
 async fn create(client: &Client, name: &str, replicas: i16) {
     let topic = NewTopic {
@@ -91,4 +94,38 @@ async fn a_coordinator_whose_metadata_lags_does_not_confuse_the_two_topics() {
     eventually("the node has the topic", || context.image().topic(new).map(drop)).await;
     let named = [Partition::new("t", 0)];
     assert_eq!(client.committed_stable("g", Some(&named)).await.unwrap(), offsets);
+}
+
+#[tokio::test]
+async fn a_running_consumer_does_not_keep_its_position() {
+    let node = serve_with(&[]).await;
+    let (client, partition) = (node.client(), Partition::new("t", 0));
+    let fill = async |count: usize| {
+        create(&client, "t", 1).await;
+        let producer = Producer::new(node.client(), ProducerConfig::default());
+        let record = Record { key: None, value: None, headers: Vec::new(), timestamp_ms: 1 };
+        for _ in 0..count {
+            drop(producer.send("t", Some(0), record.clone()).await.unwrap());
+        }
+        producer.flush().await;
+    };
+    fill(2).await;
+    let mut consumers = [Some(OffsetSpec::Latest), None].map(|reset| {
+        let mut consumer =
+            Consumer::new(node.client(), ConsumerConfig { reset, ..ConsumerConfig::default() });
+        consumer.assign([(partition.clone(), 0)]);
+        consumer
+    });
+    for consumer in &mut consumers {
+        assert_eq!(consumer.poll(LONG).await.unwrap().unwrap().from, 0);
+    }
+    client.delete_topics(&["t".to_owned()]).await.unwrap();
+    fill(3).await;
+
+    let [with_policy, without] = &mut consumers;
+    assert_eq!(with_policy.poll(LONG).await.unwrap().unwrap().from, 0);
+    assert!(matches!(without.poll(LONG).await, Err(ClientError::OutOfRange { offset: 2, .. })));
+    without.seek(&partition, 1);
+    assert_eq!(without.poll(LONG).await.unwrap().unwrap().from, 1);
+    node.stop().await;
 }

@@ -4,7 +4,8 @@
 //! broker. The next one starts before the records of the last are handed out.
 //!
 //! Invariant: an answer counts only if the position is still the one it was asked for, so a seek
-//! or a rebalance meanwhile is never undone.
+//! or a rebalance meanwhile is never undone. A position counts only in the topic that it was first
+//! fetched from: a topic that is deleted and created again is read from offset 0.
 
 mod fetch;
 mod group;
@@ -82,6 +83,8 @@ pub struct Consumer {
     lane: Lane,
     config: ConsumerConfig,
     positions: BTreeMap<Partition, i64>,
+    /// The topic that each position belongs to, from its first fetch on.
+    topic_ids: BTreeMap<Partition, TopicId>,
     /// The position that each partition had when it was assigned.
     initial: BTreeMap<Partition, i64>,
     /// Positions as last committed.
@@ -121,6 +124,7 @@ impl Consumer {
             client,
             config,
             positions: BTreeMap::new(),
+            topic_ids: BTreeMap::new(),
             initial: BTreeMap::new(),
             committed: BTreeMap::new(),
             delivered: BTreeMap::new(),
@@ -141,6 +145,7 @@ impl Consumer {
     /// Reads these partitions from these offsets on.
     pub fn assign(&mut self, positions: impl IntoIterator<Item = (Partition, i64)>) {
         self.positions = positions.into_iter().collect();
+        self.topic_ids.clear();
         self.initial = self.positions.clone();
         self.behind = self.positions.keys().map(|partition| (partition.clone(), None)).collect();
         self.ready.clear();
@@ -264,6 +269,7 @@ impl Consumer {
     /// Stops reading `partition` and drops its prefetched records.
     fn forget(&mut self, partition: &Partition) {
         self.positions.remove(partition);
+        self.topic_ids.remove(partition);
         self.behind.remove(partition);
         self.delivered.remove(partition);
         self.committed.remove(partition);
@@ -302,6 +308,9 @@ impl Consumer {
         let mut leaders = BTreeMap::<i32, Vec<(Partition, TopicId, i32, i64)>>::new();
         let mut missing = false;
         for (partition, found) in found {
+            if let Ok((id, _)) = &found {
+                self.follow_topic(&partition, *id)?;
+            }
             let Some(position) = self.positions.get(&partition) else { continue };
             match found {
                 Ok((id, view)) if !self.busy.contains(&view.leader) => {
@@ -337,6 +346,27 @@ impl Consumer {
                 Arrived { node, asked, answer }
             }));
         }
+        Ok(())
+    }
+
+    /// Restarts a partition whose topic has another ID, because all its records are new. Without a
+    /// reset policy, that is an error until the application seeks.
+    fn follow_topic(&mut self, partition: &Partition, id: TopicId) -> Result<(), ClientError> {
+        let position = self.positions.get(partition).copied();
+        let Some(offset) = position.filter(|_| id != TopicId::NONE) else { return Ok(()) };
+        match self.topic_ids.get(partition) {
+            Some(known) if *known == id => return Ok(()),
+            Some(_) if self.config.reset.is_none() => {
+                return Err(ClientError::OutOfRange { partition: partition.clone(), offset });
+            }
+            Some(_) => {
+                tracing::warn!(%partition, "the topic was created again; reading from its start");
+                self.seek(partition, 0);
+                self.initial.insert(partition.clone(), 0);
+            }
+            None => {}
+        }
+        self.topic_ids.insert(partition.clone(), id);
         Ok(())
     }
 
