@@ -56,6 +56,13 @@ enum Use {
     Reference(String),
 }
 
+/// The named types that do not become a string or bytes, of which a union can have only one each.
+#[derive(Clone, Copy)]
+struct Keeps {
+    enumeration: bool,
+    fixed_decimal: bool,
+}
+
 impl<'a> Deriver<'a> {
     /// `space` is the namespace of the enclosing record.
     fn nullable(&mut self, schema: &'a Schema, space: &str, depth: usize) -> Result<Json<'static>> {
@@ -63,11 +70,14 @@ impl<'a> Deriver<'a> {
         if is_union(schema) {
             let null = schema.optional.then(|| Ok("null".into()));
             let depth = deeper(depth)?;
-            let members =
-                schema.fields().iter().map(|m| self.required(&m.schema, space, depth, true));
+            let members = schema.fields().iter().map(|member| &*member.schema);
+            let fixed_decimal = members.clone().filter(|member| is_bytes(member)).count() > 1;
+            let keeps = Keeps { enumeration: true, fixed_decimal };
+            let members = members.map(|member| self.required(member, space, depth, keeps));
             return Ok(null.into_iter().chain(members).collect::<Result<Vec<_>>>()?.into());
         }
-        let required = self.required(schema, space, depth, self.options.enhanced)?;
+        let keeps = Keeps { enumeration: self.options.enhanced, fixed_decimal: false };
+        let required = self.required(schema, space, depth, keeps)?;
         // A default must match the first branch of a union.
         Ok(match (schema.optional, self.default(schema)) {
             (false, _) => required,
@@ -76,16 +86,15 @@ impl<'a> Deriver<'a> {
         })
     }
 
-    /// Inside a union, an enum must stay an enum, because the union may also have a string.
     fn required(
         &mut self,
         schema: &'a Schema,
         space: &str,
         depth: usize,
-        keeps_enum: bool,
+        keeps: Keeps,
     ) -> Result<Json<'static>> {
-        let symbols = if keeps_enum { symbols(schema) } else { Vec::new() };
-        let size = schema.parameters.get(FIXED_SIZE).and_then(|size| size.parse::<u32>().ok());
+        let symbols = if keeps.enumeration { symbols(schema) } else { Vec::new() };
+        let size = fixed_size(schema);
         let object = match &schema.kind {
             Type::Boolean => Object::of_type("boolean"),
             Type::Int8 | Type::Int16 | Type::Int32 => Object::of_type("int"),
@@ -99,7 +108,9 @@ impl<'a> Deriver<'a> {
                 }
             }
             Type::String => Object::of_type("string"),
-            Type::Bytes if size.is_some() && !values::is_decimal(schema) => {
+            Type::Bytes
+                if size.is_some() && (keeps.fixed_decimal || !values::is_decimal(schema)) =>
+            {
                 match self.name("fixed", schema.name.as_ref(), schema, space)? {
                     Use::Reference(name) => return Ok(name.as_str().into()),
                     Use::Definition { start, .. } => start.with_some("size", size.map(i64::from)),
@@ -277,6 +288,15 @@ impl<'a> Deriver<'a> {
 
 fn symbols(schema: &Schema) -> Vec<Json<'static>> {
     values::enum_symbols(schema, ENUM).map(|(symbol, _)| symbol.into()).collect()
+}
+
+fn fixed_size(schema: &Schema) -> Option<u32> {
+    schema.parameters.get(FIXED_SIZE)?.parse().ok()
+}
+
+/// Whether the schema becomes Avro's `bytes` outside a union.
+fn is_bytes(schema: &Schema) -> bool {
+    schema.kind == Type::Bytes && (fixed_size(schema).is_none() || values::is_decimal(schema))
 }
 
 fn is_union(schema: &Schema) -> bool {
