@@ -5,6 +5,7 @@ import datetime
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -13,9 +14,20 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from . import machine
+from .builds import BuildReport
 from .report import Report, write_page
 from .results import BenchmarkError, Run, load
-from .rows import BY_NAME, COLUMNS, ROWS, SYSTEMS, Kind, select
+from .rows import (
+    BASE,
+    BY_NAME,
+    COLUMNS,
+    DEFAULTS,
+    LOAD_KINDS,
+    ROWS,
+    SYSTEMS,
+    Kind,
+    select,
+)
 
 ROOT = Path(__file__).parents[2]
 COLUMN_NAMES = [column.name for column in COLUMNS]
@@ -46,6 +58,18 @@ def sizes(text: str) -> list[int]:
     return sorted(set(map(at_least(3), text.split(","))))
 
 
+def setting(text: str) -> str:
+    if not re.match(r"[\w.-]+=", text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not of the form KEY=VALUE")
+    return text
+
+
+def executable(text: str) -> str:
+    if not (path := shutil.which(text) or shutil.which(os.path.abspath(text))):
+        raise argparse.ArgumentTypeError(f"{text!r} is not an executable")
+    return os.path.abspath(path)
+
+
 def parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="scripts/compare",
@@ -56,9 +80,15 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     add("seconds", metavar="SECONDS_PER_RUN", nargs="?", type=at_least(1), default=5, help="default: 5")
     add("rounds", metavar="ROUNDS", nargs="?", type=at_least(1), default=2, help="default: 2")
     add("nodes", metavar="NODES", nargs="?", type=int, choices=(1, 3), default=3, help="1 or 3; default: 3")
-    add("loads", metavar="LOADS", nargs="?", default=".", help="a regular expression that selects rows by name")
-    add("--columns", type=subset_of(COLUMN_NAMES), default=COLUMN_NAMES, help=f"any of {','.join(COLUMN_NAMES)}")
-    add("--systems", type=subset_of(SYSTEMS), default=list(SYSTEMS), help=f"any of {','.join(SYSTEMS)}")
+    add("loads", metavar="LOADS", nargs="?", help="a regular expression that selects rows by name")
+    add("--columns", type=subset_of(COLUMN_NAMES), help=f"any of {','.join(COLUMN_NAMES)}")
+    add("--systems", type=subset_of(SYSTEMS), help=f"any of {','.join(SYSTEMS)}")
+    add("--against", metavar="BINARY", type=executable, help="compare OTTLA_BIN (new) with this build (base), not Kafka")
+    add("--alone", action="store_true", help="like --against, but measure only OTTLA_BIN")
+    for flag, nodes in (("--set", "all Ottla nodes"), ("--set-new", "OTTLA_BIN only"), ("--set-base", "--against only")):
+        add(flag, metavar="KEY=VALUE", type=setting, action="append", default=[], help=f"a node setting for {nodes}")
+    add("--go-linger", metavar="MS", type=at_least(0), help="replaces franz-go's default linger of 10 ms")
+    add("--lead-in", metavar="SECONDS", type=at_least(0), help="the load before each measurement; default: by row")
     add("--warm-up", metavar="SECONDS", type=at_least(0), default=WARM_UP_S, help="for the JVMs; default: %(default)s")
     add("--sizes", type=sizes, default=SIZES, help="the partition counts of the row scale; default: %(default)s")
     add("--perf", metavar="DIRECTORY", type=Path, help="profile Ottla's nodes during each load with perf record")
@@ -68,22 +98,42 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     # Prints what scripts/compare has to install for these arguments.
     add("--needs", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_intermixed_args(arguments)
+    options.compares_builds = bool(options.against or options.alone)
+    if options.compares_builds:
+        if options.systems or options.write_docs or (options.against and options.alone):
+            parser.error("--against and --alone exclude each other, --systems and --write-docs")
+        options.systems = [BASE, "ottla"] if options.against else ["ottla"]
+    if options.set_base and not options.against:
+        parser.error("--set-base needs --against")
+    options.systems = options.systems or list(SYSTEMS)
+    options.columns = options.columns or ([DEFAULTS.name] if options.compares_builds else COLUMN_NAMES)
+    if options.loads is None:
+        options.loads = "^go-" if options.compares_builds else "."
     try:
         options.selection = select(options.loads, options.columns)
     except re.error as error:
         parser.error(f"LOADS is not a regular expression: {error}")
     if not options.selection:
         parser.error(f"{options.loads!r} selects no row in these columns; --help lists the rows")
+    others = [name for name in options.selection if BY_NAME[name].kind not in LOAD_KINDS]
+    if options.compares_builds and others:
+        parser.error(f"--against and --alone run only throughput and latency rows; leave out {', '.join(others)}")
+    options.tools = needs(options)
     return options
 
 
 def needs(options: argparse.Namespace) -> list[str]:
     if options.render:
         return []
-    kinds = {BY_NAME[name].kind for name in options.selection}
+    rows = [BY_NAME[name] for name in options.selection]
+    kinds, loads = {row.kind for row in rows}, [row for row in rows if row.kind in LOAD_KINDS]
+    # A Java tool finds the controller in these rows.
+    kills = bool(kinds & {Kind.FAILOVER, Kind.SCALE})
     needed = {
-        "clients": True,
-        "librdkafka": bool(kinds & {Kind.THROUGHPUT, Kind.BACKLOG, Kind.LATENCY}),
+        "confluent-kafka": True,
+        "java": "kafka" in options.systems or kills or any(row.java for row in loads),
+        "librdkafka": any(not row.go for row in loads),
+        "franz-go": any(row.go for row in loads),
         "cluster-plane": Kind.QUIC in kinds,
         "ottla": "ottla" in options.systems and bool(kinds - {Kind.MACHINE, Kind.QUIC}),
         "perf": bool(options.perf),
@@ -95,10 +145,16 @@ def command_line(options: argparse.Namespace) -> str:
     """The command that repeats the run, without the paths of this machine."""
     words = ["scripts/compare", str(options.seconds), str(options.rounds), str(options.nodes)]
     words += [options.loads] if options.loads != "." else []
-    for name, default in (("columns", COLUMN_NAMES), ("systems", list(SYSTEMS)), ("sizes", sizes(SIZES))):
+    words += ["--against", "BINARY"] if options.against else ["--alone"] if options.alone else []
+    columns, systems = ([DEFAULTS.name], options.systems) if options.compares_builds else (COLUMN_NAMES, list(SYSTEMS))
+    for name, default in (("columns", columns), ("systems", systems), ("sizes", sizes(SIZES))):
         if getattr(options, name) != default:
             words += [f"--{name}", ",".join(map(str, getattr(options, name)))]
     words += ["--warm-up", str(options.warm_up)] if options.warm_up != WARM_UP_S else []
+    for flag, values in (("--set", options.set), ("--set-new", options.set_new), ("--set-base", options.set_base)):
+        words += [word for value in values for word in (flag, value)]
+    for flag, value in (("--go-linger", options.go_linger), ("--lead-in", options.lead_in)):
+        words += [] if value is None else [flag, str(value)]
     words += ["--perf", "profiles"] if options.perf else []
     heap = os.environ.get("KAFKA_HEAP")
     return (f"KAFKA_HEAP={heap} " if heap else "") + shlex.join(words)
@@ -110,21 +166,29 @@ def versions() -> str:
     found = [f"checkout `{commit or 'unknown'}`", f"Kafka {os.environ['KAFKA_VERSION']}"]
     if tool := os.environ.get("RDKAFKA_PERFORMANCE"):
         found.append(f"librdkafka {tool.rpartition('-')[2]}")
+    if os.environ.get("FRANZ_LOAD"):
+        module = (Path(__file__).parent / "franz" / "go.mod").read_text()
+        found += [f"franz-go {version}" for version in re.findall(r"twmb/franz-go v(\S+)", module)]
     return ", ".join(found)
 
 
 def measure(options: argparse.Namespace) -> Run:
     # Imported here, because rendering must work without the Kafka client.
+    from .cluster import Build
     from .runner import Runner
 
     now = datetime.datetime.now(datetime.UTC)
     options.output = options.output or Path(os.environ["CACHE"], "compare", f"{now:%Y%m%d-%H%M%S}.json")
     date = f"{now:%Y-%m-%d}"
     run = Run(command_line(options), date, machine.describe(), versions(), options.nodes, options.selection)
+    builds = {BASE: Build(options.against, options.set + options.set_base)} if options.against else {}
+    builds["ottla"] = Build(os.environ.get("OTTLA_BIN", ""), options.set + options.set_new)
+    if options.compares_builds:
+        run.builds = {name: str(build) for name, build in builds.items()}
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="compare-") as work:
         try:
-            Runner(options, run, Path(work)).run_all()
+            Runner(options, run, Path(work), builds).run_all()
         finally:
             print(f"raw results: {options.output}", file=sys.stderr)
     return run
@@ -133,11 +197,16 @@ def measure(options: argparse.Namespace) -> Run:
 def main() -> int:
     options = parse(sys.argv[1:])
     if options.needs:
-        print("needs:", *needs(options))
+        print("needs:", *options.tools)
         return 0
     try:
         runs = [run for path in options.render for run in load(path)] if options.render else [measure(options)]
-        print(Report(runs).text())
+        if options.write_docs and any(run.builds for run in runs):
+            raise BenchmarkError("the page takes no results of --against or --alone; leave those files out")
+        reports = [BuildReport(run).text() for run in runs if run.builds]
+        if with_kafka := [run for run in runs if not run.builds]:
+            reports.append(Report(with_kafka).text())
+        print("\n\n".join(reports))
         if options.write_docs:
             write_page(runs, ROOT / "docs" / "benchmarks.md")
     except (BenchmarkError, OSError) as error:

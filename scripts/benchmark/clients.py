@@ -93,6 +93,15 @@ def parse_probe(progress: Progress, at: float, line: str) -> None:
         parse_java(progress, at, line)
 
 
+def parse_franz(progress: Progress, at: float, line: str) -> None:
+    """Parses the output of the program in franz/, which prints anything else only when it fails."""
+    if report := re.match(r"progress (\d+)", line):
+        progress.latency_lines.append((at, "latency" + line[report.end() :]))
+        progress.add(at, int(report[1]))
+    else:
+        progress.error = progress.error or line
+
+
 class Program:
     """A process whose output a thread passes to `on_line`."""
 
@@ -161,9 +170,11 @@ class Client:
         self.program.kill()
 
 
-class RdkafkaClient(Client):
-    def __init__(self, name: str, command: list[str]) -> None:
-        super().__init__(name, parse_rdkafka)
+class ProcessClient(Client):
+    """A tool with a process of its own."""
+
+    def __init__(self, name: str, parser: Parser, command: list[str]) -> None:
+        super().__init__(name, parser)
         self.program = Program(command, self.on_line)
 
 
@@ -210,7 +221,10 @@ class Tools:
 
     rdkafka_performance: str
     kafka_lib: str
+    franz_load: str
     work: Path
+    # Replaces franz-go's default linger.
+    go_linger_ms: int | None = None
     # The JVM of each Java tool.
     hosts: dict[str, Program] = field(default_factory=dict)
 
@@ -239,7 +253,7 @@ class Tools:
         command = ["stdbuf", "-oL", self.rdkafka_performance, "-b", bootstrap, "-t", topic, *options]
         # -T 0 disables librdkafka's statistics, whose cost grows with the number of partitions.
         command += ["-u", "-i", REPORT_INTERVAL_MS, "-T", "0", *(f"-X{setting}" for setting in settings)]
-        return RdkafkaClient(name, command)
+        return ProcessClient(name, parse_rdkafka, command)
 
     def rdkafka_producer(self, bootstrap: str, topic: str, row: Row, *options: str) -> Client:
         # The tool overrides these three; the values are librdkafka's defaults.
@@ -257,6 +271,18 @@ class Tools:
         arguments = ["-C", "-o", "beginning", *(f"-p{partition}" for partition in range(row.partitions)), *options]
         # The default pause at a full queue, one second, would dominate the result.
         return self.rdkafka("the librdkafka consumer", bootstrap, topic, arguments, ["fetch.queue.backoff.ms=1"])
+
+    def franz(self, name: str, bootstrap: str, topic: str, *options: str) -> Client:
+        return ProcessClient(name, parse_franz, [self.franz_load, "-brokers", bootstrap, "-topic", topic, *options])
+
+    def franz_producers(self, bootstrap: str, topic: str, row: Row) -> Client:
+        """One process, with a client for each of the row's producers."""
+        options = [f"-producers={row.producers}", f"-record-bytes={row.record_bytes}", f"-rate={row.rate}"]
+        options += [] if self.go_linger_ms is None else [f"-linger-ms={self.go_linger_ms}"]
+        return self.franz("the franz-go producer", bootstrap, topic, *options)
+
+    def franz_consumer(self, bootstrap: str, topic: str) -> Client:
+        return self.franz("the franz-go consumer", bootstrap, topic)
 
     def java_producer(self, bootstrap: str, topic: str, row: Row) -> Client:
         # With --record-size, the tool spends most of its time on drawing random bytes.

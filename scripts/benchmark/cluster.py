@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -41,9 +42,20 @@ def results_of(futures: dict[Any, Future[Any]]) -> list[Any]:
     return [future.result(TIMEOUT_S) for future in futures.values()]
 
 
+@dataclass
+class Build:
+    """An Ottla binary, and the KEY=VALUE settings of its nodes."""
+
+    binary: str
+    settings: list[str]
+
+    def __str__(self) -> str:
+        return " ".join([self.binary, *self.settings])
+
+
 class Cluster:
-    def __init__(self, system: str, nodes: int, work: Path) -> None:
-        """Configures and formats the nodes, whose ids start at 1, without starting them."""
+    def __init__(self, system: str, nodes: int, work: Path, build: Build | None) -> None:
+        """Configures and formats the nodes, whose ids start at 1, without starting them. Kafka has no `build`."""
         self.system, self.nodes = system, nodes
         self.directory = Path(tempfile.mkdtemp(prefix=f"{system}-", dir=work))
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -54,10 +66,13 @@ class Cluster:
         self.topics_created = 0
         script = 'set -e; . "$0"; configure_cluster "$@"; printf "%s\\n" "$BOOTSTRAP" "${NODE_COMMANDS[@]}"'
         command = ["bash", "-c", script, str(LIB), system, str(nodes), str(self.directory)]
-        output = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+        environment = os.environ | ({"OTTLA_BIN": build.binary} if build else {})
+        output = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
         if output.returncode:
             raise BenchmarkError(f"cannot configure {system}: {output.stderr[-500:]}")
-        self.bootstrap, *self.commands = output.stdout.splitlines()
+        self.bootstrap, *commands = output.stdout.splitlines()
+        overrides = [f"--override={setting}" for setting in build.settings] if build else []
+        self.commands = [line.split() + overrides for line in commands]
         for properties in self.directory.glob("kafka-*.properties"):
             properties.write_text(properties.read_text() + KAFKA_SETTINGS)
 
@@ -71,7 +86,7 @@ class Cluster:
     def start_node(self, node: int) -> None:
         with (self.directory / f"node-{node}.out").open("ab") as log:
             self.processes[node] = subprocess.Popen(
-                self.commands[node - 1].split(), stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                self.commands[node - 1], stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
     def kill_node(self, node: int) -> None:
@@ -101,6 +116,14 @@ class Cluster:
                 pool.submit(shutil.rmtree, directory, ignore_errors=True)
         shutil.rmtree(self.directory, ignore_errors=True)
         os.sync()
+
+    def save_image(self) -> None:
+        """Copies the directory of a stopped cluster."""
+        shutil.copytree(self.directory, self.directory.with_suffix(".image"))
+
+    def restore_image(self) -> None:
+        """Follows `destroy`, and is much quicker than formatting a new cluster."""
+        shutil.copytree(self.directory.with_suffix(".image"), self.directory)
 
     def check(self) -> None:
         for node, process in self.processes.items():

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from .clients import Client, Tools
 from .cluster import Cluster
+from .counters import Counters, SyscallCounter
 from .machine import evict
 from .results import BenchmarkError, Metrics
 from .rows import Kind, Row
@@ -24,6 +25,8 @@ DISK_FULL = f"less than {RESERVED_BYTES // GIB} GiB of disk space is left; short
 BACKLOG_MIB_PER_SECOND_OF_RUN = 150
 # A client that reaches less than this share of the offered records has fallen behind.
 KEEPING_UP = 0.9
+FIRST_RECORDS_PER_PARTITION = 8
+FRANZ_BUFFER_RECORDS = 50_000
 
 
 def percentiles(latencies_us: list[int]) -> Metrics:
@@ -60,6 +63,8 @@ class Load:
     lead_in_s: float
     # The file for `perf record`, if the brokers are profiled.
     profile: Path | None = None
+    # Counting slows every system call slightly.
+    count_syscalls: bool = False
 
     def measure(self) -> Metrics:
         self.cluster.set_policy(self.topic, self.policy)
@@ -81,7 +86,11 @@ class Load:
         self.cluster.until(event, check, 0.05, extra_s=4 * self.seconds)
 
     def lead_in(self, clients: list[Client]) -> None:
-        self.wait("each client's first record", lambda: all(one.progress.records for one in clients), clients)
+        first = 1
+        if self.row.go:
+            # The first write to each log is slow, and franz-go's requests are large enough for that to take seconds.
+            first = FIRST_RECORDS_PER_PARTITION * self.row.partitions if self.row.rate else FRANZ_BUFFER_RECORDS
+        self.wait("each client's first records", lambda: all(one.progress.records >= first for one in clients), clients)
         end = time.monotonic() + self.lead_in_s
         self.wait("the lead-in", lambda: time.monotonic() >= end, clients)
 
@@ -102,7 +111,11 @@ class Load:
         """Runs producers and tail consumers, and measures a window in their steady state."""
         row, tools, target = self.row, self.tools, (self.cluster.bootstrap, self.topic)
         ack_file = tools.work / "ack-latencies"
-        if row.java:
+        syscalls = stack.enter_context(SyscallCounter(self.cluster.pids)) if self.count_syscalls else None
+        if row.go:
+            consumers = [stack.enter_context(tools.franz_consumer(*target)) for _ in range(row.consumers)]
+            producers = [stack.enter_context(tools.franz_producers(*target, row))]
+        elif row.java:
             consumers = [stack.enter_context(tools.java_consumer(*target)) for _ in range(row.consumers)]
             producers = [stack.enter_context(tools.java_producer(*target, row)) for _ in range(row.producers)]
         else:
@@ -115,6 +128,7 @@ class Load:
         pids = [client.pid for client in clients]
         self.lead_in(clients)
         with self.profiled():
+            counters = Counters(self.cluster.pids, self.cluster.directory, syscalls)
             meter, start = Meter(self.cluster.pids, pids), time.monotonic()
             # On a fast machine, a shorter window is better than none.
             while (left := start + self.seconds - time.monotonic()) > 0 and not self.disk_is_full():
@@ -122,10 +136,13 @@ class Load:
                 meter.sample(pids)
             window = Window(start, time.monotonic())
             # The cost per GiB is scaled below, once the reports that follow the window have arrived.
-            metrics = meter.metrics(window.seconds, GIB)
+            metrics = meter.metrics(window.seconds, GIB) | counters.stop()
         if window.seconds < self.seconds / 4:
             raise BenchmarkError(DISK_FULL)
-        time.sleep(2 * SAMPLE_INTERVAL_S)
+        # The totals at the window's end are interpolated from the next report. A stalled client may send none.
+        deadline = window.end + 2 * SAMPLE_INTERVAL_S
+        while time.monotonic() < deadline and any(one.progress.times[-1] < window.end for one in clients):
+            time.sleep(0.01)
         self.cluster.check()
         for client in clients:
             client.check()
@@ -137,9 +154,12 @@ class Load:
         metrics["broker_cpu_s_per_gib"] *= GIB / ((written + read) * row.record_bytes)
         metrics["mib_per_s"] = delivered * row.record_bytes / MIB / window.seconds
         metrics["written_mib_per_s"] = written * row.record_bytes / MIB / window.seconds
+        metrics["written_records_per_s"] = written / window.seconds
         offered = row.rate * window.seconds if row.rate else written
         metrics["behind"] = delivered < KEEPING_UP * offered * max(row.consumers, 1)
         if row.kind is Kind.THROUGHPUT:
+            if acks := producers[0].progress.latencies_us(window.start, window.end):
+                metrics |= percentiles(acks)
             return metrics | {"client_limited": is_client_limited(metrics)}
         if consumers:
             return metrics | percentiles(consumers[0].progress.latencies_us(window.start, window.end))

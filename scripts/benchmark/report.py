@@ -9,7 +9,6 @@ from .plots import Group, bar_chart
 from .results import (
     BenchmarkError,
     Cell,
-    Measurement,
     Rounds,
     Run,
     divide,
@@ -18,16 +17,10 @@ from .results import (
     save,
 )
 from .rows import COLUMNS, DEFAULTS, ROWS, Column, Kind, Row
+from .tables import MISSING, failures, figure, legend, number, table
 
 # The directory beside the page for plots and raw results.
 ASSETS = "benchmarks"
-MISSING = "–"
-# The flags of a measurement, with their marks and explanations.
-MARKS = {
-    "client_limited": ("†", "The client was the limit."),
-    "behind": ("‡", "The system fell behind the offered rate, or the consumers behind the producer."),
-    "cached": ("§", "Less than half of the backlog came from disk."),
-}
 THROUGHPUT = {"mib_per_s": "MiB/s", "broker_cpu_s_per_gib": "CPU s/GiB", "broker_rss_mib": "memory MiB"}
 LATENCY = {"p50_ms": "p50 ms", "p99_ms": "p99 ms", "broker_cores": "cores"}
 LIFECYCLE = (
@@ -52,21 +45,6 @@ GROWTH = (
 )
 
 
-def number(value: float | None) -> str:
-    if value is None:
-        return MISSING
-    return f"{value:,.{0 if value >= 99.95 else 1 if value >= 9.995 else 2}f}"
-
-
-def figure(rounds: Rounds, metric: str, marked: bool = False) -> str:
-    """The median. With `marked`, adds the marks that apply to at least half of the rounds."""
-    value = rounds.median(metric)
-    if value is None and marked and rounds.errors:
-        return "skipped" if all(one.skipped for one in rounds.errors) else "failed"
-    marks = "".join(mark for flag, (mark, _) in MARKS.items() if marked and rounds.median(flag))
-    return number(value) + marks
-
-
 def spread(cell: Cell, metric: str) -> str:
     """Half the range of the rounds relative to their median, for the system that varied more."""
     shares = [
@@ -75,25 +53,6 @@ def spread(cell: Cell, metric: str) -> str:
         if len(values := rounds.values(metric)) > 1 and (median := rounds.median(metric))
     ]
     return f"±{max(shares):.0%}" if shares else MISSING
-
-
-def table(header: list[str], lines: list[list[str]]) -> str:
-    """A Markdown table, padded so that it also reads well in a terminal."""
-    widths = [max(4, *map(len, cells)) for cells in zip(header, *lines, strict=True)]
-    rule = ["-" * widths[0], *("-" * (width - 1) + ":" for width in widths[1:])]
-
-    def padded(cells: list[str]) -> str:
-        first, *others = zip(cells, widths, strict=True)
-        return "| " + " | ".join([first[0].ljust(first[1]), *(cell.rjust(width) for cell, width in others)]) + " |"
-
-    return "\n".join(map(padded, [header, rule, *lines]))
-
-
-def failures(label: str, measurements: list[Measurement]) -> Iterator[str]:
-    """One list item per distinct error. What was skipped because of a failure is implied by that failure."""
-    errors = [one for one in measurements if one.error]
-    for one in [one for one in errors if not one.skipped] or errors:
-        yield f"- {label} {'was skipped' if one.skipped else f'failed in round {one.round}'}: {one.error}"
 
 
 @dataclass
@@ -113,12 +72,13 @@ class Report:
         ]
         for column in COLUMNS:
             self.sections[column.name] = list(self.column(column))
+        self.sections["franz-go"] = list(self.franz_go())
         self.sections["lifecycle"] = list(self.lifecycle())
         self.sections["scale"] = list(self.scale())
         self.sections["machine"] = list(self.machine())
 
-    def cells(self, column: Column, *kinds: Kind) -> list[tuple[Row, Cell]]:
-        found = ((row, find_cell(self.runs, row.name, column)) for row in ROWS if row.kind in kinds)
+    def cells(self, column: Column, *kinds: Kind, go: bool = False) -> list[tuple[Row, Cell]]:
+        found = ((row, find_cell(self.runs, row.name, column)) for row in ROWS if row.kind in kinds and row.go == go)
         return [(row, cell) for row, cell in found if cell]
 
     def plot(self, name: str, title: str, cells: list[tuple[Row, Cell]], metric: str) -> list[str]:
@@ -166,10 +126,18 @@ class Report:
         if latency or writes_during_reads:
             blocks.append(self.comparison(latency + writes_during_reads, LATENCY, with_clients=False))
         yield from blocks
-        if legend := [f"{mark} {meaning}" for mark, meaning in MARKS.values() if mark in "".join(blocks)]:
-            yield " ".join(legend)
+        yield from legend("".join(blocks))
         yield from self.growth(column)
         yield from self.failures(throughput + latency)
+
+    def franz_go(self) -> Iterator[str]:
+        for column in COLUMNS:
+            throughput, latency = (self.cells(column, kind, go=True) for kind in (Kind.THROUGHPUT, Kind.LATENCY))
+            blocks = [self.comparison(throughput, THROUGHPUT, with_clients=True)] if throughput else []
+            blocks += [self.comparison(latency, LATENCY, with_clients=False)] if latency else []
+            if blocks:
+                yield from (f"**{column.title}**", *blocks, *legend("".join(blocks)))
+            yield from self.failures(throughput + latency)
 
     def growth(self, column: Column) -> Iterator[str]:
         lines = []

@@ -39,6 +39,8 @@ class Run:
     # The selected columns of each row.
     selection: dict[str, list[str]]
     measurements: list[Measurement] = field(default_factory=list)
+    # If the run compares builds instead of systems: the binary and settings of each.
+    builds: dict[str, str] = field(default_factory=dict)
 
 
 def save(runs: list[Run], path: Path) -> None:

@@ -5,8 +5,14 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 SYSTEMS = ("kafka", "ottla")
+# The Ottla build that `--against` names. It takes Kafka's place as the other system.
+BASE = "base"
 FLUSH, NO_FLUSH = "flush", "no-flush"
 DEFAULT_POLICY = {"kafka": NO_FLUSH, "ottla": FLUSH}
+
+
+def software(system: str) -> str:
+    return "ottla" if system == BASE else system
 
 
 @dataclass(frozen=True)
@@ -37,12 +43,17 @@ class Kind(Enum):
     QUIC = auto()
 
 
+LOAD_KINDS = {Kind.THROUGHPUT, Kind.BACKLOG, Kind.LATENCY}
+
+
 @dataclass(frozen=True)
 class Row:
     name: str
     title: str
     kind: Kind
+    # The client is librdkafka, unless it is Java's or franz-go.
     java: bool = False
+    go: bool = False
     record_bytes: int = 1024
     partitions: int = 6
     producers: int = 1
@@ -70,6 +81,8 @@ def vary(base: Row, name: str, title: str, **factors: int | str) -> Row:
 _PRODUCE = Row("produce-1KiB", "librdkafka, 1 KiB", Kind.THROUGHPUT)
 _KEYED = vary(_PRODUCE, "keyed-6", "Java, keyed, 6 partitions", java=True, keyed=True)
 _LATENCY = replace(_KEYED, name="latency-6", title="5,000/s, 6 partitions", kind=Kind.LATENCY, rate=5000, consumers=1)
+_GO = Row("go-6", "1 KiB, 6 partitions", Kind.THROUGHPUT, go=True, keyed=True)
+_GO_LATENCY = replace(_GO, name="go-e2e-6", title="5,000/s, 6 partitions", kind=Kind.LATENCY, rate=5000, consumers=1)
 
 # In the order in which they run. Rows that end with a new cluster come last, so that Kafka warms up once.
 ROWS = (
@@ -92,6 +105,14 @@ ROWS = (
     _LATENCY,
     vary(_LATENCY, "latency-20000/s", "20,000/s, 6 partitions", rate=20_000),
     vary(_LATENCY, "latency-100", "5,000/s, 100 partitions", partitions=100),
+    _GO,
+    vary(_GO, "go-100B", "100 B, 6 partitions", record_bytes=100),
+    vary(_GO, "go-100", "1 KiB, 100 partitions", partitions=100),
+    vary(_GO, "go-16-producers", "1 KiB, 100 partitions, 16 producers", partitions=100, producers=16),
+    _GO_LATENCY,
+    vary(_GO_LATENCY, "go-e2e-100", "5,000/s, 100 partitions", partitions=100),
+    vary(_GO_LATENCY, "go-e2e-1000", "5,000/s, 1,000 partitions", partitions=1000),
+    vary(_GO, "go-1000", "1 KiB, 1,000 partitions", partitions=1000),
     vary(_LATENCY, "latency-1000", "5,000/s, 1,000 partitions", partitions=1000),
     vary(_KEYED, "keyed-1000", "Java, keyed, 1,000 partitions", partitions=1000),
     vary(_PRODUCE, "spread-1000", "librdkafka, 1,000 partitions", partitions=1000, keyed=True, opt_in=True),
@@ -154,7 +175,7 @@ def schedule(systems: list[str], columns: list[str], rounds: int, by_system: boo
     machine's speed. With `by_system`, one system finishes all its rounds before the other starts.
     """
     policies = {
-        system: list(dict.fromkeys(column.policy[system] for column in COLUMNS if column.name in columns))
+        system: list(dict.fromkeys(column.policy[software(system)] for column in COLUMNS if column.name in columns))
         for system in systems
     }
     order = [(system, policy) for index in range(2) for system in systems for policy in policies[system][index:][:1]]

@@ -16,10 +16,11 @@ from confluent_kafka import KafkaException
 
 from . import lifecycle, machine
 from .clients import Tools
-from .cluster import Cluster
+from .cluster import Build, Cluster
+from .counters import await_idle_disk
 from .loads import Load
 from .results import BenchmarkError, Measurement, Run, save
-from .rows import BY_NAME, DEFAULT_POLICY, Kind, Row, Step, schedule
+from .rows import BASE, BY_NAME, DEFAULT_POLICY, Kind, Row, Step, schedule, software
 
 # From this many partitions, creating and deleting a topic takes longer than measuring. A system then runs all
 # rounds on one topic.
@@ -30,15 +31,20 @@ DISPOSABLE_PARTITIONS = {"kafka": 10_000, "ottla": MANY_PARTITIONS}
 TAIL_WARM_UP, KEYED_WARM_UP = BY_NAME["tail-1-consumer"], BY_NAME["keyed-100"]
 LATENCY_WARM_UP = replace(BY_NAME["latency-6"], linger_ms=0)
 WARM_UP_ROWS = (TAIL_WARM_UP, KEYED_WARM_UP, LATENCY_WARM_UP)
+# The same for a run whose loads all use franz-go, which then needs no other client.
+GO_WARM_UP_ROWS = (BY_NAME["go-6"], BY_NAME["go-100"], BY_NAME["go-e2e-100"])
 FAILURES = (BenchmarkError, KafkaException, OSError, subprocess.SubprocessError)
 PROGRESS_METRICS = ("mib_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_gib", "start_s", "new_leaders_s", "create_s")
 
 
 class Runner:
-    def __init__(self, options: argparse.Namespace, run: Run, work: Path) -> None:
-        self.options, self.run, self.work = options, run, work
-        self.tools = Tools(os.environ.get("RDKAFKA_PERFORMANCE", ""), os.environ["KAFKA_LIB"], work)
+    def __init__(self, options: argparse.Namespace, run: Run, work: Path, builds: dict[str, Build]) -> None:
+        self.options, self.run, self.work, self.builds = options, run, work, builds
+        rdkafka, jars, franz = (os.environ.get(name, "") for name in ("RDKAFKA_PERFORMANCE", "KAFKA_LIB", "FRANZ_LOAD"))
+        self.tools = Tools(rdkafka, jars, franz, work, options.go_linger)
         self.clusters: dict[str, Cluster] = {}
+        # The clusters of builds, which start from an image for each measurement.
+        self.imaged: dict[str, Cluster] = {}
         self.warm_clients: set[Row] = set()
         self.started = time.monotonic()
         # The free disk space before the current topic was created.
@@ -68,6 +74,7 @@ class Runner:
             reason = " ".join(str(error).replace(f"{self.work}/", "").split()) or type(error).__name__
             self.record(replace(measurement, metrics={}, error=reason))
             self.discard(measurement.system)
+            self.imaged.pop(measurement.system, None)
 
     def discard(self, system: str) -> None:
         if cluster := self.clusters.pop(system, None):
@@ -75,12 +82,20 @@ class Runner:
 
     def new_cluster(self, system: str) -> Cluster:
         self.discard(system)
-        self.clusters[system] = Cluster(system, self.run.nodes, self.work)
-        return self.clusters[system]
+        if cluster := self.imaged.get(system):
+            cluster.restore_image()
+        else:
+            cluster = Cluster(software(system), self.run.nodes, self.work, self.builds.get(system))
+            if self.run.builds:
+                cluster.save_image()
+                self.imaged[system] = cluster
+        self.clusters[system] = cluster
+        return cluster
 
     def running(self, system: str) -> Cluster:
         if system not in self.clusters:
-            self.log(f"starting {system}")
+            if not self.run.builds:
+                self.log(f"starting {system}")
             self.new_cluster(system).start()
         return self.clusters[system]
 
@@ -88,16 +103,17 @@ class Runner:
         """Warms up the cluster, and the Java clients that `row` needs."""
         cluster, seconds = self.running(system), self.options.warm_up / len(WARM_UP_ROWS)
         loads: dict[Row, float] = {}
-        if not cluster.warm:
+        if not cluster.warm and not self.run.builds:
+            rows = WARM_UP_ROWS if "librdkafka" in self.options.tools else GO_WARM_UP_ROWS
             # Ottla needs only its first writes, which allocate files and buffers.
-            loads = dict.fromkeys(WARM_UP_ROWS, seconds) if system == "kafka" else {TAIL_WARM_UP: min(seconds, 2)}
+            loads = dict.fromkeys(rows, seconds) if system == "kafka" else {rows[0]: min(seconds, 2)}
         client_load = LATENCY_WARM_UP if row.rate else KEYED_WARM_UP
         if row.java and client_load not in self.warm_clients:
             loads.setdefault(client_load, seconds / 2)
         for load, length in loads.items() if seconds else ():
             self.log(f"warming up {system} with {load.name} for {length:.0f} s")
             topic = cluster.create_topic(load.partitions)
-            Load(self.tools, cluster, load, topic, DEFAULT_POLICY[system], length, 0).measure()
+            Load(self.tools, cluster, load, topic, DEFAULT_POLICY[cluster.system], length, 0).measure()
             cluster.delete_topic(topic)
             self.warm_clients.add(load)
         cluster.warm = True
@@ -105,11 +121,13 @@ class Runner:
     def run_all(self) -> None:
         hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-        self.tools.compile()
+        if "java" in self.options.tools:
+            self.tools.compile()
         try:
             for name, columns in self.run.selection.items():
                 row = BY_NAME[name]
-                steps = schedule(self.options.systems, columns, self.options.rounds, row.partitions >= MANY_PARTITIONS)
+                by_system = row.partitions >= MANY_PARTITIONS and not self.run.builds
+                steps = schedule(self.options.systems, columns, self.options.rounds, by_system)
                 if row.kind in (Kind.MACHINE, Kind.QUIC):
                     self.run_machine(row)
                 elif row.kind is Kind.SCALE:
@@ -117,6 +135,8 @@ class Runner:
                         self.run_scale(row, system)
                 elif row.kind in (Kind.START_UP, Kind.FAILOVER):
                     self.run_lifecycle(row, steps)
+                elif self.run.builds:
+                    self.run_isolated(row, steps)
                 else:
                     self.run_load(row, steps)
         finally:
@@ -136,6 +156,35 @@ class Runner:
                 paths = machine.quic(cluster_plane, mib) if row.kind is Kind.QUIC else machine.limits(self.work, mib)
                 for part, metrics in paths:
                     self.record(replace(base, part=part, metrics=metrics))
+
+    def run_isolated(self, row: Row, steps: list[Step]) -> None:
+        """Gives each measurement a new cluster, which has the machine to itself and leaves nothing behind."""
+        failed = set()
+        for step in steps:
+            measurement = Measurement(row.name, step.system, step.policy, step.round)
+            if step.system in failed:
+                self.record(replace(measurement, error="an earlier measurement of this row failed", skipped=True))
+                continue
+            failed.add(step.system)
+            with self.attempt(measurement):
+                self.warm_up(step.system, row)
+                cluster = self.clusters[step.system]
+                topic = cluster.create_topic(row.partitions)
+                if row.partitions >= MANY_PARTITIONS:
+                    cluster.settle(2)
+                os.sync()
+                await_idle_disk(self.work, 2)
+                self.measure(row, measurement, topic, max(0.3 * self.options.seconds, 0.5))
+                self.discard(step.system)
+                failed.remove(step.system)
+
+    def measure(self, row: Row, measurement: Measurement, topic: str, lead_in_s: float) -> None:
+        if self.options.lead_in is not None:
+            lead_in_s = self.options.lead_in
+        cluster, profile = self.clusters[measurement.system], self.profile_path(measurement)
+        load = Load(self.tools, cluster, row, topic, measurement.policy, self.options.seconds, lead_in_s, profile)
+        load.count_syscalls = bool(self.run.builds)
+        self.record(replace(measurement, metrics=load.measure()))
 
     def run_load(self, row: Row, steps: list[Step]) -> None:
         # Kafka's warm-up must not separate the two sides of a ratio.
@@ -164,9 +213,7 @@ class Runner:
                 lead_in_s = seconds * (1 + row.partitions / 4000)
         for other in self.clusters.values():
             other.settle(2)
-        profile = self.profile_path(measurement)
-        load = Load(self.tools, cluster, row, cluster.kept_topic, measurement.policy, seconds, lead_in_s, profile)
-        self.record(replace(measurement, metrics=load.measure()))
+        self.measure(row, measurement, cluster.kept_topic, lead_in_s)
 
         filling_up = shutil.disk_usage(self.work).free < self.free_bytes / 2
         if row.partitions >= DISPOSABLE_PARTITIONS[measurement.system] and last_of_system:
@@ -179,11 +226,11 @@ class Runner:
             os.sync()
 
     def profile_path(self, measurement: Measurement) -> Path | None:
-        if not self.options.perf or measurement.system != "ottla":
+        if not self.options.perf or measurement.system == "kafka":
             return None
         self.options.perf.mkdir(parents=True, exist_ok=True)
-        name = f"{measurement.row.replace('/', '-')}-{measurement.policy}-{measurement.round}.data"
-        return Path(self.options.perf, name)
+        name = f"{measurement.row.replace('/', '-')}-{measurement.policy}-{measurement.round}"
+        return Path(self.options.perf, name + "-base" * (measurement.system == BASE) + ".data")
 
     def run_lifecycle(self, row: Row, steps: list[Step]) -> None:
         for step in steps:

@@ -1,0 +1,157 @@
+// Command franz-load produces or consumes with franz-go until it is killed or its standard input closes.
+//
+// The client has its default settings, which include acks=all and idempotence, except that it does not compress.
+// Every 50 ms the program prints "progress TOTAL LATENCY...": the records that were acknowledged or consumed so far, and
+// the latencies in microseconds since the previous line. Any error ends it with status 1.
+package main
+
+import (
+	"context"
+	"encoding/binary"
+	"flag"
+	"fmt"
+	"io"
+	"log"
+	"math/rand/v2"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+const (
+	reportInterval = 50 * time.Millisecond
+	// A producer reports the latency of one acknowledgement in this many.
+	ackSampling = 256
+	// With a rate, a value starts with the time of its Produce call.
+	timeBytes = 8
+)
+
+var (
+	brokers     = flag.String("brokers", "", "bootstrap servers, separated by commas")
+	topic       = flag.String("topic", "", "an existing topic")
+	producers   = flag.Int("producers", 0, "the number of producing clients; with 0, one client consumes new records")
+	recordBytes = flag.Int("record-bytes", 1024, "the size of a value")
+	rate        = flag.Int("rate", 0, "records per second and producer; 0 for no limit")
+	lingerMs    = flag.Int("linger-ms", -1, "the producers' linger; negative for franz-go's default")
+)
+
+type progress struct {
+	records     atomic.Int64
+	mutex       sync.Mutex
+	latenciesUs []int64
+}
+
+func (p *progress) addLatency(latency time.Duration) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	p.latenciesUs = append(p.latenciesUs, latency.Microseconds())
+}
+
+func (p *progress) report() {
+	p.mutex.Lock()
+	latencies := p.latenciesUs
+	p.latenciesUs = nil
+	p.mutex.Unlock()
+	line := strconv.AppendInt([]byte("progress "), p.records.Load(), 10)
+	for _, latency := range latencies {
+		line = strconv.AppendInt(append(line, ' '), latency, 10)
+	}
+	fmt.Printf("%s\n", line)
+}
+
+func connect(options ...kgo.Opt) *kgo.Client {
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(*brokers, ",")...))...)
+	if err != nil {
+		log.Fatalf("cannot create a client: %v", err)
+	}
+	return client
+}
+
+func produce(done *progress) {
+	options := []kgo.Opt{kgo.DefaultProduceTopic(*topic), kgo.ProducerBatchCompression(kgo.NoCompression())}
+	if *lingerMs >= 0 {
+		options = append(options, kgo.ProducerLinger(time.Duration(*lingerMs)*time.Millisecond))
+	}
+	client := connect(options...)
+	payload := make([]byte, *recordBytes)
+	for index := range payload {
+		payload[index] = byte(rand.Uint32())
+	}
+	acknowledged := func(_ *kgo.Record, err error) {
+		if err != nil {
+			log.Fatalf("cannot produce to %s: %v", *topic, err)
+		}
+		done.records.Add(1)
+	}
+	started := time.Now()
+	for sent := 0; ; sent++ {
+		record := &kgo.Record{Key: binary.BigEndian.AppendUint64(nil, rand.Uint64()), Value: payload}
+		if *rate > 0 {
+			due := started.Add(time.Duration(float64(sent) / float64(*rate) * float64(time.Second)))
+			if early := time.Until(due); early > 0 {
+				// A wake-up for each record would take CPU from the brokers.
+				time.Sleep(max(early, time.Millisecond))
+			}
+			record.Value = append([]byte(nil), payload...)
+			binary.BigEndian.PutUint64(record.Value, uint64(time.Now().UnixNano()))
+		}
+		promise := acknowledged
+		if sent%ackSampling == 0 {
+			called := time.Now()
+			promise = func(record *kgo.Record, err error) {
+				acknowledged(record, err)
+				done.addLatency(time.Since(called))
+			}
+		}
+		client.Produce(context.Background(), record, promise)
+	}
+}
+
+// consume reads what a producer with a rate writes on the same machine.
+func consume(done *progress) {
+	client := connect(kgo.ConsumeTopics(*topic), kgo.ConsumeStartOffset(kgo.NewOffset().AtEnd()))
+	for {
+		fetches := client.PollFetches(context.Background())
+		now := time.Now()
+		if err := fetches.Err(); err != nil {
+			log.Fatalf("cannot consume %s: %v", *topic, err)
+		}
+		fetches.EachRecord(func(record *kgo.Record) {
+			if len(record.Value) < timeBytes {
+				log.Fatalf("offset %d of partition %d has no send time; use a new topic", record.Offset, record.Partition)
+			}
+			done.addLatency(now.Sub(time.Unix(0, int64(binary.BigEndian.Uint64(record.Value)))))
+			done.records.Add(1)
+		})
+	}
+}
+
+func main() {
+	log.SetFlags(0)
+	log.SetPrefix("error: ")
+	flag.Parse()
+	if *brokers == "" || *topic == "" || *recordBytes < timeBytes || *producers < 0 || *rate < 0 {
+		log.Fatalf("set -brokers and -topic, at least %d for -record-bytes, and no negative count", timeBytes)
+	}
+	var done progress
+	for range *producers {
+		go produce(&done)
+	}
+	if *producers == 0 {
+		go consume(&done)
+	}
+	go func() {
+		for range time.Tick(reportInterval) {
+			done.report()
+		}
+	}()
+	// A load must not outlive the harness, because it would fill the disk.
+	if _, err := io.Copy(io.Discard, os.Stdin); err != nil {
+		log.Fatalf("cannot read standard input: %v", err)
+	}
+}
