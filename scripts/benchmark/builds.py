@@ -1,5 +1,6 @@
 """The report of a run that compares two Ottla builds, or measures one."""
 
+import statistics
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -32,19 +33,32 @@ COSTS = {
     },
     "disk_bytes_per_replica_byte": "Disk B/replica B",
 }
+STAGE_METRICS = {"count": "count", "mean_ms": "mean ms", "p99_ms": "p99 ms", "max_ms": "max ms"}
 
 
-def derived(measurement: Measurement, nodes: int) -> Metrics:
-    """The costs per written record. A replica byte is a byte of a value on one node."""
+def derived(measurement: Measurement) -> Metrics:
+    """The costs per written record."""
     metrics = measurement.metrics
     if not (records := metrics.get("written_records_per_s")):
         return {}
     found = {f"{name}_per_1000": 1000 * metrics[key] / records for name in COUNTS if (key := f"{name}_per_s") in metrics}
     found["cpu_us_per_record"] = 1e6 * metrics["broker_cores"] / records
-    if "disk_bytes_per_s" in metrics:
-        replica_bytes = records * BY_NAME[measurement.row].record_bytes * nodes
-        found["disk_bytes_per_replica_byte"] = metrics["disk_bytes_per_s"] / replica_bytes
     return found
+
+
+def bucket(bounds: list[float], worst: bool) -> str:
+    """The highest or the median bucket of the rounds. A negative bound stands for anything above that bucket."""
+    ordered = sorted(bounds, key=lambda bound: (bound < 0, bound))
+    bound = ordered[-1 if worst else len(ordered) // 2]
+    return f"{'>' if bound < 0 else '≤'} {abs(bound):,g}"
+
+
+def stage_cells(rounds: Rounds, stage: str) -> list[str]:
+    counts, means, p99s, maxima = (rounds.values(f"stage.{stage}.{name}") for name in STAGE_METRICS)
+    if not counts:
+        return [MISSING] * len(STAGE_METRICS)
+    count, mean = statistics.median(counts), statistics.median(means)
+    return [f"{count:,.0f}", f"{mean:,.3f}", bucket(p99s, worst=False), bucket(maxima, worst=True)]
 
 
 class BuildReport:
@@ -56,7 +70,7 @@ class BuildReport:
             if one.system in LABELS:
                 label = one.row if one.policy == DEFAULT_POLICY["ottla"] else f"{one.row} {one.policy}"
                 rounds = self.loads.setdefault(label, {}).setdefault(LABELS[one.system], Rounds([]))
-                rounds.measurements.append(replace(one, metrics=one.metrics | derived(one, run.nodes)))
+                rounds.measurements.append(replace(one, metrics=one.metrics | derived(one)))
 
     def lines(self, metrics: dict[str, str], with_rounds: bool) -> Iterator[list[str]]:
         for label, builds in self.loads.items():
@@ -70,6 +84,19 @@ class BuildReport:
                 ratios = (divide(builds["new"].median(metric), builds["base"].median(metric)) for metric in metrics)
                 yield ["", "ratio", *map(number, ratios)] + [""] * with_rounds
 
+    def stages(self) -> str:
+        """The builds are side by side, because a load has many stages."""
+        builds, lines = [LABELS[name] for name in self.run.builds], []
+        for label, sides in self.loads.items():
+            names = (name for side in sides.values() for one in side.measurements for name in one.metrics)
+            stages = (name.removeprefix("stage.").rpartition(".")[0] for name in names if name.startswith("stage."))
+            for stage in dict.fromkeys(stages):
+                cells = (cell for build in builds for cell in stage_cells(sides.get(build, Rounds([])), stage))
+                lines.append([label, stage, *cells])
+                label = ""
+        headings = (f"{build} count" if name == "count" else name for build in builds for name in STAGE_METRICS.values())
+        return table(["Load", "Stage", *headings], lines) if lines else ""
+
     def notes(self) -> Iterator[str]:
         sides = [(label, *side) for label, builds in self.loads.items() for side in builds.items()]
         streams = [one.metrics for *_, side in sides for one in side.measurements if "written_mib_per_s" in one.metrics]
@@ -77,11 +104,13 @@ class BuildReport:
             if missing := sum(f"{name}_per_s" not in metrics for metrics in streams):
                 yield f"- {title} are unavailable in {missing} of {len(streams)} measurements: {reason}."
         for label, build, rounds in sides:
+            if rounds.values("scrape_failed"):
+                yield f"- Stages of `{label}` on {build} are missing, because a node's /metrics did not respond."
             yield from failures(f"`{label}` on {build}", rounds.measurements)
 
     def text(self) -> str:
         speed = table(["Load", "Build", *SPEED.values(), "Rounds: MiB/s or p99"], list(self.lines(SPEED, True)))
         costs = table(["Load", "Build", *COSTS.values()], list(self.lines(COSTS, False)))
         heading = "\n".join([self.run.command, *(f"{LABELS[name]}: {build}" for name, build in self.run.builds.items())])
-        blocks = [heading, speed, costs, *legend(speed), "\n".join(dict.fromkeys(self.notes()))]
+        blocks = [heading, speed, costs, self.stages(), *legend(speed), "\n".join(dict.fromkeys(self.notes()))]
         return "\n\n".join(filter(None, blocks))

@@ -25,8 +25,8 @@ from confluent_kafka.admin import (
 )
 
 from .results import BenchmarkError
-from .rows import DEFAULT_POLICY, FLUSH, NO_FLUSH
-from .usage import cpu_seconds
+from .rows import DEFAULT_POLICY, FLUSH, NO_FLUSH, Row
+from .usage import MIB, cpu_seconds
 
 LIB = Path(__file__).parents[1] / "lib.sh"
 TIMEOUT_S = 120
@@ -36,6 +36,9 @@ FLUSH_MESSAGES = {FLUSH: "1", NO_FLUSH: str(2**63 - 1)}
 PARTITIONS_PER_REQUEST = 5000
 # These shorten the pauses between measurements and have no effect during one.
 KAFKA_SETTINGS = "group.initial.rebalance.delay.ms=0\nlog.segment.delete.delay.ms=500\nlog.initial.task.delay.ms=1000\n"
+# For rows with retention. Only whole segments are deleted, and by default only every five minutes.
+RETENTION_SETTING = "log.retention.check.interval.ms=1000"
+RETENTION_SEGMENT_BYTES = 128 * MIB
 
 
 def results_of(futures: dict[Any, Future[Any]]) -> list[Any]:
@@ -64,6 +67,8 @@ class Cluster:
         # The topic of the row in progress.
         self.kept_topic: str | None = None
         self.topics_created = 0
+        # KEY=VALUE settings for the next start of a node, in addition to those of its build.
+        self.settings: list[str] = []
         script = 'set -e; . "$0"; configure_cluster "$@"; printf "%s\\n" "$BOOTSTRAP" "${NODE_COMMANDS[@]}"'
         command = ["bash", "-c", script, str(LIB), system, str(nodes), str(self.directory)]
         environment = os.environ | ({"OTTLA_BIN": build.binary} if build else {})
@@ -80,14 +85,19 @@ class Cluster:
     def pids(self) -> list[int]:
         return [process.pid for process in self.processes.values()]
 
+    @property
+    def metrics_urls(self) -> list[str]:
+        """Ottla's. `start_node` in lib.sh assigns the Kafka ports, then the cluster's, and then those of HTTP."""
+        servers = (server.rpartition(":") for server in self.bootstrap.split(","))
+        return [f"http://{host}:{int(port) + 2 * self.nodes}/metrics" for host, _, port in servers]
+
     def cpu_seconds(self) -> float:
         return sum(map(cpu_seconds, self.pids))
 
     def start_node(self, node: int) -> None:
+        command = self.commands[node - 1] + [word for setting in self.settings for word in ("--override", setting)]
         with (self.directory / f"node-{node}.out").open("ab") as log:
-            self.processes[node] = subprocess.Popen(
-                self.commands[node - 1], stdin=subprocess.DEVNULL, stdout=log, stderr=log
-            )
+            self.processes[node] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def kill_node(self, node: int) -> None:
         process = self.processes.pop(node)
@@ -150,12 +160,20 @@ class Cluster:
             if self.cpu_seconds() - before < interval_s / 5:
                 return
 
-    def create_topic(self, partitions: int) -> str:
+    def create_topic_for(self, row: Row) -> str:
+        retention = {
+            "retention.bytes": str(row.retained_bytes // (row.partitions * self.nodes)),
+            "segment.bytes": str(RETENTION_SEGMENT_BYTES),
+        }
+        return self.create_topic(row.partitions, retention if row.retained_bytes else None)
+
+    def create_topic(self, partitions: int, configs: dict[str, str] | None = None) -> str:
         """Creates a topic and waits until every leader serves its log."""
         self.topics_created += 1
         name, count = f"compare{self.topics_created}", min(partitions, PARTITIONS_PER_REQUEST)
         timeouts = {"operation_timeout": TIMEOUT_S, "request_timeout": TIMEOUT_S}
-        topic = NewTopic(name, count, self.nodes, config={"min.insync.replicas": str(self.nodes // 2 + 1)})
+        configs = {"min.insync.replicas": str(self.nodes // 2 + 1)} | (configs or {})
+        topic = NewTopic(name, count, self.nodes, config=configs)
 
         def create() -> bool:
             try:

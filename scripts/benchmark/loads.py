@@ -10,12 +10,14 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from . import stages
 from .clients import Client, Tools
 from .cluster import Cluster
 from .counters import Counters, SyscallCounter
 from .machine import evict
 from .results import BenchmarkError, Metrics
 from .rows import Kind, Row
+from .throttle import Throttle
 from .usage import GIB, MIB, Meter, is_client_limited
 
 SAMPLE_INTERVAL_S = 0.25
@@ -63,12 +65,15 @@ class Load:
     lead_in_s: float
     # The file for `perf record`, if the brokers are profiled.
     profile: Path | None = None
-    # Counting slows every system call slightly.
-    count_syscalls: bool = False
+    # Also counts system calls and reads the nodes' metrics, both of which slow the nodes slightly.
+    detailed: bool = False
 
     def measure(self) -> Metrics:
         self.cluster.set_policy(self.topic, self.policy)
         with ExitStack() as stack:
+            if self.row.disk_operations:
+                throttle = Throttle.plan(self.cluster.directory, self.row.disk_operations)
+                stack.enter_context(throttle.applied(self.cluster.pids))
             return self.read_backlog(stack) if self.row.kind is Kind.BACKLOG else self.stream(stack)
 
     def disk_is_full(self) -> bool:
@@ -111,7 +116,7 @@ class Load:
         """Runs producers and tail consumers, and measures a window in their steady state."""
         row, tools, target = self.row, self.tools, (self.cluster.bootstrap, self.topic)
         ack_file = tools.work / "ack-latencies"
-        syscalls = stack.enter_context(SyscallCounter(self.cluster.pids)) if self.count_syscalls else None
+        syscalls = stack.enter_context(SyscallCounter(self.cluster.pids)) if self.detailed else None
         if row.go:
             consumers = [stack.enter_context(tools.franz_consumer(*target)) for _ in range(row.consumers)]
             producers = [stack.enter_context(tools.franz_producers(*target, row))]
@@ -127,6 +132,8 @@ class Load:
         clients = producers + consumers
         pids = [client.pid for client in clients]
         self.lead_in(clients)
+        metrics_urls = self.cluster.metrics_urls if self.detailed else []
+        stages_before = stages.scrape(metrics_urls)
         with self.profiled():
             counters = Counters(self.cluster.pids, self.cluster.directory, syscalls)
             meter, start = Meter(self.cluster.pids, pids), time.monotonic()
@@ -137,7 +144,9 @@ class Load:
             window = Window(start, time.monotonic())
             # The cost per GiB is scaled below, once the reports that follow the window have arrived.
             metrics = meter.metrics(window.seconds, GIB) | counters.stop()
-        if window.seconds < self.seconds / 4:
+            metrics |= stages.between(stages_before, stages.scrape(metrics_urls))
+        # A row with a length of its own is about that length.
+        if window.seconds < (self.seconds if row.seconds else self.seconds / 4):
             raise BenchmarkError(DISK_FULL)
         # The totals at the window's end are interpolated from the next report. A stalled client may send none.
         deadline = window.end + 2 * SAMPLE_INTERVAL_S
@@ -155,6 +164,9 @@ class Load:
         metrics["mib_per_s"] = delivered * row.record_bytes / MIB / window.seconds
         metrics["written_mib_per_s"] = written * row.record_bytes / MIB / window.seconds
         metrics["written_records_per_s"] = written / window.seconds
+        if "disk_bytes_per_s" in metrics and written:
+            replica_bytes = written * row.record_bytes * self.cluster.nodes
+            metrics["disk_bytes_per_replica_byte"] = metrics["disk_bytes_per_s"] * window.seconds / replica_bytes
         offered = row.rate * window.seconds if row.rate else written
         metrics["behind"] = delivered < KEEPING_UP * offered * max(row.consumers, 1)
         if row.kind is Kind.THROUGHPUT:

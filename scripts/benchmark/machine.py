@@ -16,6 +16,7 @@ from .usage import GIB, MIB, read_field
 # UDP payload bytes, and the network that carries them.
 DATAGRAMS = {1452: "Ethernet", 6500: "loopback only"}
 PAGE_BYTES = 4096
+DISK_WRITE_PATHS = ("Write to disk, one sync at the end", "Write to disk, a sync after each 1 MiB")
 
 
 def describe() -> str:

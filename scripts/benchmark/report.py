@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from .plots import Group, bar_chart
+from .ratios import disk_share, round_table
 from .results import (
     BenchmarkError,
     Cell,
@@ -23,6 +24,11 @@ from .tables import MISSING, failures, figure, legend, number, table
 ASSETS = "benchmarks"
 THROUGHPUT = {"mib_per_s": "MiB/s", "broker_cpu_s_per_gib": "CPU s/GiB", "broker_rss_mib": "memory MiB"}
 LATENCY = {"p50_ms": "p50 ms", "p99_ms": "p99 ms", "broker_cores": "cores"}
+DISK = {
+    "disk_writes_per_s": "disk writes/s",
+    "disk_flushes_per_s": "flushes/s",
+    "disk_bytes_per_replica_byte": "disk bytes per replica byte",
+}
 LIFECYCLE = (
     ("start-up", "start_s", "Start of an empty cluster until the first acknowledged write, s"),
     ("start-up", "start_cpu_s", "CPU for that start, s"),
@@ -95,7 +101,7 @@ class Report:
     def comparison(cells: list[tuple[Row, Cell]], metrics: dict[str, str], with_clients: bool) -> str:
         first = next(iter(metrics))
         header = ["Load", *(name for unit in metrics.values() for name in (f"Kafka {unit}", "Ottla", "Ratio"))]
-        header += ["Spread", "Client cores"] if with_clients else ["Spread"]
+        header += ["Spread", "Client cores", "Share of disk"] if with_clients else ["Spread"]
         lines = []
         for row, cell in cells:
             line = [row.title + (", until the ack" if row.kind is Kind.BACKLOG and first == "p50_ms" else "")]
@@ -105,6 +111,7 @@ class Report:
             line.append(spread(cell, first))
             if with_clients:
                 line.append(" / ".join(figure(side, "client_cores") for _, side in cell.sides()))
+                line.append(disk_share(row, cell))
             lines.append(line)
         return table(header, lines)
 
@@ -127,6 +134,8 @@ class Report:
             blocks.append(self.comparison(latency + writes_during_reads, LATENCY, with_clients=False))
         yield from blocks
         yield from legend("".join(blocks))
+        if column is DEFAULTS:
+            yield from round_table(throughput + latency)
         yield from self.growth(column)
         yield from self.failures(throughput + latency)
 
@@ -137,7 +146,15 @@ class Report:
             blocks += [self.comparison(latency, LATENCY, with_clients=False)] if latency else []
             if blocks:
                 yield from (f"**{column.title}**", *blocks, *legend("".join(blocks)))
+                yield from round_table(throughput + latency)
+                yield self.disk_use(throughput + latency)
             yield from self.failures(throughput + latency)
+
+    @staticmethod
+    def disk_use(cells: list[tuple[Row, Cell]]) -> str:
+        header = ["Load", *(name for unit in DISK.values() for name in (f"Kafka {unit}", "Ottla"))]
+        lines = [[row.title, *(figure(side, name) for name in DISK for _, side in cell.sides())] for row, cell in cells]
+        return table(header, lines)
 
     def growth(self, column: Column) -> Iterator[str]:
         lines = []

@@ -90,6 +90,7 @@ class Rounds:
 class Cell:
     kafka: Rounds
     ottla: Rounds
+    run: Run
 
     def sides(self) -> tuple[tuple[str, Rounds], tuple[str, Rounds]]:
         return ("Kafka", self.kafka), ("Ottla", self.ottla)
@@ -112,7 +113,7 @@ def find_cell(runs: list[Run], row: str, column: Column) -> Cell | None:
                 for side in (("kafka", column.policy["kafka"]), ("ottla", column.policy["ottla"]))
             )
             if kafka.measurements or ottla.measurements:
-                cells.append(Cell(kafka, ottla))
+                cells.append(Cell(kafka, ottla, run))
     paired = [cell for cell in cells if cell.kafka.measurements and cell.ottla.measurements]
     return (paired or cells)[-1] if cells else None
 

@@ -66,6 +66,12 @@ class Row:
     linger_ms: int = 5
     # The Java producer's batch.size.
     batch_bytes: int = 16 << 10
+    # Replaces SECONDS_PER_RUN, unless it is 0.
+    seconds: int = 0
+    # What retention keeps of all replicas together, or 0 for everything.
+    retained_bytes: int = 0
+    # The operations per second that the disk allows all nodes together, or 0 for no limit.
+    disk_operations: int = 0
     # Runs only if LOADS contains the name.
     opt_in: bool = False
 
@@ -83,6 +89,7 @@ _KEYED = vary(_PRODUCE, "keyed-6", "Java, keyed, 6 partitions", java=True, keyed
 _LATENCY = replace(_KEYED, name="latency-6", title="5,000/s, 6 partitions", kind=Kind.LATENCY, rate=5000, consumers=1)
 _GO = Row("go-6", "1 KiB, 6 partitions", Kind.THROUGHPUT, go=True, keyed=True)
 _GO_LATENCY = replace(_GO, name="go-e2e-6", title="5,000/s, 6 partitions", kind=Kind.LATENCY, rate=5000, consumers=1)
+_LIMITED = {"partitions": 100, "disk_operations": 3000, "opt_in": True}
 
 # In the order in which they run. Rows that end with a new cluster come last, so that Kafka warms up once.
 ROWS = (
@@ -111,12 +118,15 @@ ROWS = (
     vary(_GO, "go-16-producers", "1 KiB, 100 partitions, 16 producers", partitions=100, producers=16),
     _GO_LATENCY,
     vary(_GO_LATENCY, "go-e2e-100", "5,000/s, 100 partitions", partitions=100),
+    vary(_GO, "go-iops-100", "1 KiB, 100 partitions, 3,000 IOPS", **_LIMITED),
+    vary(_GO_LATENCY, "go-iops-e2e-100", "5,000/s, 100 partitions, 3,000 IOPS", **_LIMITED),
     vary(_GO_LATENCY, "go-e2e-1000", "5,000/s, 1,000 partitions", partitions=1000),
     vary(_GO, "go-1000", "1 KiB, 1,000 partitions", partitions=1000),
     vary(_LATENCY, "latency-1000", "5,000/s, 1,000 partitions", partitions=1000),
     vary(_KEYED, "keyed-1000", "Java, keyed, 1,000 partitions", partitions=1000),
     vary(_PRODUCE, "spread-1000", "librdkafka, 1,000 partitions", partitions=1000, keyed=True, opt_in=True),
     vary(_KEYED, "keyed-10000", "Java, keyed, 10,000 partitions", partitions=10_000),
+    vary(_GO, "go-60s", "1 KiB, 6 partitions, for 60 s", seconds=60, retained_bytes=8 << 30, opt_in=True),
     Row("start-up", "Start-up", Kind.START_UP),
     Row("failover", "Failover", Kind.FAILOVER, partitions=100),
     Row("scale", "Up to 50,000 partitions", Kind.SCALE, opt_in=True),

@@ -14,13 +14,14 @@ from pathlib import Path
 
 from confluent_kafka import KafkaException
 
-from . import lifecycle, machine
+from . import lifecycle, machine, throttle
 from .clients import Tools
-from .cluster import Build, Cluster
+from .cluster import RETENTION_SETTING, Build, Cluster
 from .counters import await_idle_disk
-from .loads import Load
+from .loads import RESERVED_BYTES, Load
 from .results import BenchmarkError, Measurement, Run, save
 from .rows import BASE, BY_NAME, DEFAULT_POLICY, Kind, Row, Step, schedule, software
+from .usage import GIB
 
 # From this many partitions, creating and deleting a topic takes longer than measuring. A system then runs all
 # rounds on one topic.
@@ -45,6 +46,8 @@ class Runner:
         self.clusters: dict[str, Cluster] = {}
         # The clusters of builds, which start from an image for each measurement.
         self.imaged: dict[str, Cluster] = {}
+        # The node settings that the current row needs.
+        self.settings: list[str] = []
         self.warm_clients: set[Row] = set()
         self.started = time.monotonic()
         # The free disk space before the current topic was created.
@@ -89,6 +92,7 @@ class Runner:
             if self.run.builds:
                 cluster.save_image()
                 self.imaged[system] = cluster
+        cluster.settings = self.settings
         self.clusters[system] = cluster
         return cluster
 
@@ -128,7 +132,11 @@ class Runner:
                 row = BY_NAME[name]
                 by_system = row.partitions >= MANY_PARTITIONS and not self.run.builds
                 steps = schedule(self.options.systems, columns, self.options.rounds, by_system)
-                if row.kind in (Kind.MACHINE, Kind.QUIC):
+                self.use_settings([RETENTION_SETTING] if row.retained_bytes else [])
+                if reason := self.obstacle(row):
+                    for step in steps:
+                        self.record(Measurement(name, step.system, step.policy, step.round, error=reason, skipped=True))
+                elif row.kind in (Kind.MACHINE, Kind.QUIC):
                     self.run_machine(row)
                 elif row.kind is Kind.SCALE:
                     for system in self.options.systems:
@@ -143,6 +151,21 @@ class Runner:
             self.tools.close()
             for system in list(self.clusters):
                 self.discard(system)
+
+    def use_settings(self, settings: list[str]) -> None:
+        """Discards the clusters that run with other settings."""
+        if settings != self.settings:
+            self.settings = settings
+            for system in list(self.clusters):
+                self.discard(system)
+
+    def obstacle(self, row: Row) -> str | None:
+        """Why this machine cannot run the row, if it cannot."""
+        # The active segments and those that await deletion come on top of what is retained.
+        needed_bytes = RESERVED_BYTES + 1.5 * row.retained_bytes
+        if row.retained_bytes and shutil.disk_usage(self.work).free < needed_bytes:
+            return f"needs {needed_bytes / GIB:.0f} GiB of free space in TMPDIR"
+        return throttle.obstacle(self.work, row.disk_operations) if row.disk_operations else None
 
     def run_machine(self, row: Row) -> None:
         mib, cluster_plane = min(int(100 * self.options.seconds) + 1, 1024), os.environ.get("CLUSTER_PLANE_BIN", "")
@@ -169,7 +192,7 @@ class Runner:
             with self.attempt(measurement):
                 self.warm_up(step.system, row)
                 cluster = self.clusters[step.system]
-                topic = cluster.create_topic(row.partitions)
+                topic = cluster.create_topic_for(row)
                 if row.partitions >= MANY_PARTITIONS:
                     cluster.settle(2)
                 os.sync()
@@ -182,8 +205,8 @@ class Runner:
         if self.options.lead_in is not None:
             lead_in_s = self.options.lead_in
         cluster, profile = self.clusters[measurement.system], self.profile_path(measurement)
-        load = Load(self.tools, cluster, row, topic, measurement.policy, self.options.seconds, lead_in_s, profile)
-        load.count_syscalls = bool(self.run.builds)
+        seconds, detailed = row.seconds or self.options.seconds, bool(self.run.builds)
+        load = Load(self.tools, cluster, row, topic, measurement.policy, seconds, lead_in_s, profile, detailed)
         self.record(replace(measurement, metrics=load.measure()))
 
     def run_load(self, row: Row, steps: list[Step]) -> None:
@@ -206,7 +229,7 @@ class Runner:
         lead_in_s = 0.3 * seconds
         if not cluster.kept_topic:
             self.free_bytes = shutil.disk_usage(self.work).free
-            cluster.kept_topic = cluster.create_topic(row.partitions)
+            cluster.kept_topic = cluster.create_topic_for(row)
             if row.partitions >= MANY_PARTITIONS:
                 cluster.settle(30)
                 # The first write to each log is slow.

@@ -50,7 +50,8 @@ class Selection(unittest.TestCase):
         self.assertEqual(select("one-by-one", ALL_COLUMNS), {"latency-ack": both, "latency-200/s": both})
 
     def test_an_opt_in_row_runs_only_if_named(self) -> None:
-        self.assertEqual(set(BY_NAME) - set(select(".", ALL_COLUMNS)), {"scale", "spread-1000"})
+        opt_in = {"scale", "spread-1000", "go-60s", "go-iops-100", "go-iops-e2e-100"}
+        self.assertEqual(set(BY_NAME) - set(select(".", ALL_COLUMNS)), opt_in)
         self.assertIn("scale", select(".|scale", ALL_COLUMNS))
 
     def test_columns_limit_released_names_too(self) -> None:
@@ -121,7 +122,7 @@ class Rendering(unittest.TestCase):
 
     def test_a_line_has_medians_their_ratio_marks_and_the_spread(self) -> None:
         line = first_line([self.defaults], "defaults")
-        self.assertEqual((line[:3], line[-2]), (["100", "250†", "2.50"], "±20%"))
+        self.assertEqual((line[:3], line[-3]), (["100", "250†", "2.50"], "±20%"))
         self.assertIn("† The client was the limit.", Report([self.defaults]).sections["defaults"])
 
     def test_a_ratio_never_mixes_runs(self) -> None:

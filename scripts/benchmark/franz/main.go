@@ -1,6 +1,7 @@
 // Command franz-load produces or consumes with franz-go until it is killed or its standard input closes.
 //
-// The client has its default settings, which include acks=all and idempotence, except that it does not compress.
+// The client has its default settings, which include acks=all and idempotence, except that it does not compress,
+// and that several producers divide one default buffer between them.
 // Every 50 ms the program prints "progress TOTAL LATENCY...": the records that were acknowledged or consumed so far, and
 // the latencies in microseconds since the previous line. Any error ends it with status 1.
 package main
@@ -29,6 +30,9 @@ const (
 	ackSampling = 256
 	// With a rate, a value starts with the time of its Produce call.
 	timeBytes = 8
+	// franz-go's default. With this many for each of 16 producers, 800 MB would be in flight, and would be acknowledged
+	// in bursts that are seconds apart.
+	bufferedRecords = 50_000
 )
 
 var (
@@ -74,6 +78,9 @@ func connect(options ...kgo.Opt) *kgo.Client {
 
 func produce(done *progress) {
 	options := []kgo.Opt{kgo.DefaultProduceTopic(*topic), kgo.ProducerBatchCompression(kgo.NoCompression())}
+	if *producers > 1 {
+		options = append(options, kgo.MaxBufferedRecords(max(bufferedRecords / *producers, 1)))
+	}
 	if *lingerMs >= 0 {
 		options = append(options, kgo.ProducerLinger(time.Duration(*lingerMs)*time.Millisecond))
 	}

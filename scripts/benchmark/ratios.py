@@ -1,0 +1,50 @@
+"""The figures that claims rest on: the ratio in each round, and a load's share of the disk's limit."""
+
+from .machine import DISK_WRITE_PATHS
+from .results import Cell, Rounds, divide, find_latest
+from .rows import Kind, Row
+from .tables import MISSING, number, table
+
+EXPLANATION = "Ottla's value divided by Kafka's in each round, with the worst round in bold:"
+# The heading of each ratio, with its metric in throughput rows and in latency rows.
+CLAIMS = {
+    "Throughput": ("mib_per_s", None),
+    "p50": (None, "p50_ms"),
+    "p99": (None, "p99_ms"),
+    "CPU": ("broker_cpu_s_per_gib", "broker_cores"),
+    "Memory": ("broker_rss_mib", "broker_rss_mib"),
+}
+
+
+def by_round(cell: Cell, metric: str) -> list[float | None]:
+    """A round that either system lacks has no ratio."""
+    kafka, ottla = ({one.round: one.metrics.get(metric) for one in side.measurements} for _, side in cell.sides())
+    return [divide(ottla.get(index), kafka.get(index)) for index in sorted(kafka | ottla)]
+
+
+def with_worst_in_bold(ratios: list[float | None], metric: str) -> str:
+    """Without all rounds, the worst is unknown."""
+    texts, known = [number(ratio) for ratio in ratios], [ratio for ratio in ratios if ratio is not None]
+    if len(known) == len(ratios):
+        worst = known.index(min(known) if metric == "mib_per_s" else max(known))
+        texts[worst] = f"**{texts[worst]}**"
+    return ", ".join(texts)
+
+
+def round_table(cells: list[tuple[Row, Cell]]) -> list[str]:
+    lines = []
+    for row, cell in cells:
+        if cell.kafka.measurements and cell.ottla.measurements:
+            metrics = (pair[row.kind is Kind.LATENCY] for pair in CLAIMS.values())
+            lines.append([row.title, *(with_worst_in_bold(by_round(cell, one), one) if one else "" for one in metrics)])
+    return [EXPLANATION, table(["Load", *CLAIMS], lines)] if lines else []
+
+
+def disk_share(row: Row, cell: Cell) -> str:
+    """Each system's replica bytes per second, relative to the fastest way to disk in the same run's `machine` row."""
+    machine = Rounds(find_latest([cell.run], "machine"))
+    limit = max(machine.part(path).median("mib_per_s") or 0 for path in DISK_WRITE_PATHS)
+    if not limit or row.kind is not Kind.THROUGHPUT or row.compression != "none" or row.disk_operations:
+        return MISSING
+    rates = (side.median("written_mib_per_s") for _, side in cell.sides())
+    return " / ".join(MISSING if rate is None else f"{rate * cell.run.nodes / limit:.0%}" for rate in rates)

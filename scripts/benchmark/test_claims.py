@@ -1,0 +1,100 @@
+"""Tests of the ratios by round, the share of the disk's limit, and the disk's throttle. They change no cgroup."""
+
+import os
+import shutil
+import tempfile
+import unittest
+from pathlib import Path
+
+from .machine import DISK_WRITE_PATHS
+from .report import Report, write_page
+from .results import BenchmarkError, Measurement, Run, load
+from .rows import DEFAULT_POLICY
+from .test_benchmark import run_of
+from .throttle import Throttle
+
+
+def rounds(row: str, metric: str, **values: list[float | None]) -> list[Measurement]:
+    """None stands for a failed round."""
+    return [
+        Measurement(row, system, DEFAULT_POLICY[system], index, "", {metric: value} if value else {})
+        for system, side in values.items()
+        for index, value in enumerate(side, 1)
+    ]
+
+
+def section(*runs: Run, name: str = "franz-go") -> str:
+    return " ".join(" ".join(Report(list(runs)).sections[name]).split())
+
+
+class Claims(unittest.TestCase):
+    def test_the_worst_round_has_the_lowest_throughput_or_the_highest_latency(self) -> None:
+        throughput = rounds("go-6", "mib_per_s", kafka=[100, 200, 100], ottla=[200, 180, 150])
+        latency = rounds("go-e2e-6", "p99_ms", kafka=[50, 50, 50], ottla=[10, 5, 100])
+        text = section(run_of(["defaults"], *throughput, *latency))
+        self.assertIn("2.00, **0.90**, 1.50", text)
+        self.assertIn("0.20, 0.10, **2.00**", text)
+
+    def test_no_round_is_the_worst_if_one_failed(self) -> None:
+        text = section(run_of(["defaults"], *rounds("go-6", "mib_per_s", kafka=[100, 100], ottla=[200, None])))
+        self.assertIn("| 2.00, – |", text)
+
+    def test_the_share_counts_replicas_and_needs_the_limit_of_the_same_run(self) -> None:
+        paths = zip((*DISK_WRITE_PATHS, "Write to the page cache"), (600, 300, 2000), strict=True)
+        machine = [Measurement("machine", "", part=path, metrics={"mib_per_s": rate}) for path, rate in paths]
+        written = rounds("go-6", "written_mib_per_s", kafka=[100], ottla=[170])
+        self.assertIn("| 50% / 85% |", section(run_of(["defaults"], *machine, *written)))
+        self.assertNotIn("%", section(run_of(["defaults"], *machine), run_of(["defaults"], *written)))
+
+    def test_franz_go_has_its_own_section_and_others_stay_only_with_their_results(self) -> None:
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        page = Path(shutil.copy(Path(__file__).parents[2] / "docs" / "benchmarks.md", directory))
+        earlier = run_of(["defaults"], *rounds("keyed-6", "mib_per_s", kafka=[7771], ottla=[7772]))
+        franz = run_of(["defaults"], *rounds("go-6", "mib_per_s", kafka=[8881], ottla=[8882]))
+        write_page([earlier], page)
+        write_page([*load(directory / "benchmarks" / "results.json"), franz], page)
+        before, _, after = page.read_text().partition("<!-- compare:franz-go -->")
+        self.assertEqual([text in before for text in ("7,772", "8,882")], [True, False])
+        self.assertEqual([text in after for text in ("7,772", "8,882")], [False, True])
+        write_page([franz], page)
+        self.assertNotIn("7,772", page.read_text())
+
+
+class Throttling(unittest.TestCase):
+    """Plans in an imitation of /proc and /sys, in which the directory is on a partition of the disk 8:0."""
+
+    def setUp(self) -> None:
+        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.write("sys/block/sda/dev", "8:0\n")
+        self.write("sys/block/sda/sda1/partition", "1\n")
+        number = self.root.stat().st_dev
+        self.link = self.root / f"sys/dev/block/{os.major(number)}:{os.minor(number)}"
+        self.link.parent.mkdir(parents=True)
+        self.link.symlink_to("../../block/sda/sda1")
+
+    def write(self, name: str, text: str) -> None:
+        (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.root / name).write_text(text)
+
+    def plan(self, cgroups: str) -> Throttle:
+        self.write("proc/self/cgroup", cgroups)
+        return Throttle.plan(self.root, 3000, self.root)
+
+    def test_version_1_uses_a_child_of_the_own_cgroup(self) -> None:
+        plan = self.plan("7:blkio:/job\n0::/\n")
+        self.assertEqual((plan.home, plan.group.parent), (self.root / "sys/fs/cgroup/blkio/job",) * 2)
+        self.assertEqual(plan.limits["blkio.throttle.write_iops_device"], "8:0 3000")
+
+    def test_version_2_uses_a_sibling(self) -> None:
+        self.write("sys/fs/cgroup/user/cgroup.subtree_control", "cpu io\n")
+        plan = self.plan("0::/user/shell\n")
+        self.assertEqual(plan.group.parent, self.root / "sys/fs/cgroup/user")
+        self.assertEqual(plan.limits, {"io.max": "8:0 riops=3000 wiops=3000"})
+
+    def test_a_missing_controller_or_device_is_the_reason(self) -> None:
+        self.write("sys/fs/cgroup/user/cgroup.subtree_control", "cpu memory\n")
+        with self.assertRaisesRegex(BenchmarkError, "neither the blkio nor the io controller"):
+            self.plan("0::/user/shell\n")
+        self.link.unlink()
+        with self.assertRaisesRegex(BenchmarkError, "not on a block device"):
+            self.plan("7:blkio:/\n")
