@@ -210,6 +210,16 @@ final class LinkLoad {
         }
     }
 
+    /** Logs each second's longest lag, which shows whether the p99 comes from one stall or from many. */
+    private static void logLongestLags(long[] from, long[] to, int skipped) {
+        var longest = new StringBuilder("longest lag in each second, ms:");
+        for (int first = skipped; first < from.length; first += LIVE_RECORDS_PER_SECOND) {
+            var second = IntStream.range(first, first + LIVE_RECORDS_PER_SECOND);
+            longest.append(' ').append(second.mapToLong(index -> to[index] - from[index]).max().orElseThrow() / 1_000_000);
+        }
+        CoordinatorLoad.progress(longest.toString());
+    }
+
     /** The first third of the records warms up the clients. */
     private void lag() throws Exception {
         String topic = "live-" + destination.pid;
@@ -242,6 +252,7 @@ final class LinkLoad {
         CoordinatorLoad.report("Lag at 10 MB/s, MB/s reached", measured * 1e9 / RECORDS_PER_MB / elapsedNanos);
         reportDelays("Lag at 10 MB/s, from readable in Kafka to readable in Ottla", atSource.get(), atMirror.get(), warmUp);
         reportDelays("Lag at 10 MB/s, from the producer to readable in Ottla", due, atMirror.get(), warmUp);
+        logLongestLags(atSource.get(), atMirror.get(), warmUp);
         finish(topic);
     }
 
