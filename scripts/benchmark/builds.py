@@ -78,11 +78,12 @@ class BuildReport:
                 line = [label, build, *(figure(rounds, metric, metric == "mib_per_s") for metric in metrics)]
                 headline = "p99_ms" if BY_NAME[rounds.measurements[0].row].kind is Kind.LATENCY else "mib_per_s"
                 each = " ".join(map(number, rounds.values(headline))) or MISSING
-                yield line + [each] * with_rounds
+                writeback = " ".join(f"{mib:.0f}" for mib in rounds.values("writeback_mib")) or MISSING
+                yield line + [each, writeback] * with_rounds
                 label = ""
             if len(builds) == len(LABELS):
                 ratios = (divide(builds["new"].median(metric), builds["base"].median(metric)) for metric in metrics)
-                yield ["", "ratio", *map(number, ratios)] + [""] * with_rounds
+                yield ["", "ratio", *map(number, ratios)] + ["", ""] * with_rounds
 
     def stages(self) -> str:
         """The builds are side by side, because a load has many stages."""
@@ -109,7 +110,8 @@ class BuildReport:
             yield from failures(f"`{label}` on {build}", rounds.measurements)
 
     def text(self) -> str:
-        speed = table(["Load", "Build", *SPEED.values(), "Rounds: MiB/s or p99"], list(self.lines(SPEED, True)))
+        by_round = ["Rounds: MiB/s or p99", "Writeback MiB"]
+        speed = table(["Load", "Build", *SPEED.values(), *by_round], list(self.lines(SPEED, True)))
         costs = table(["Load", "Build", *COSTS.values()], list(self.lines(COSTS, False)))
         heading = "\n".join([self.run.command, *(f"{LABELS[name]}: {build}" for name, build in self.run.builds.items())])
         blocks = [heading, speed, costs, self.stages(), *legend(speed), "\n".join(dict.fromkeys(self.notes()))]

@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from unittest import mock
 
-from . import clients, counters, stages
+from . import clients, counters, stages, usage
 from .__main__ import command_line, parse
 from .builds import BuildReport
 from .results import Measurement, Run
@@ -88,6 +88,9 @@ class Counting(unittest.TestCase):
         new, old, absent = (counters.parse_diskstats(text, os.makedev(*one)) for one in ((254, 0), (8, 1), (0, 30)))
         self.assertEqual((new["disk_writes"], new["disk_bytes"], new["disk_flushes"]), (5, 7 * 512, 16))
         self.assertEqual((old["disk_writes"], "disk_flushes" in old, absent), (50, False, {}))
+
+    def test_a_writeback_burst_may_span_several_samples(self) -> None:
+        self.assertEqual([usage.largest_fall(dirty) for dirty in ([10, 300, 200, 5, 400, 390], [1, 2], [])], [295, 0, 0])
 
     def test_a_count_that_perf_could_not_take_is_absent(self) -> None:
         line = "Events enabled\n{},,raw_syscalls:sys_enter,1002,100.00,,\n"

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import accumulate
 from pathlib import Path
 
 from .results import Metrics
@@ -48,12 +49,18 @@ def is_client_limited(metrics: Metrics) -> bool:
     return crowded or metrics["client_thread_cores"] >= SATURATED
 
 
+def largest_fall(values: list[int]) -> int:
+    """The largest drop from any value to a later one."""
+    return max((peak - value for peak, value in zip(accumulate(values, max), values, strict=True)), default=0)
+
+
 class Meter:
     """Counts the resources that brokers and clients use from its creation."""
 
     def __init__(self, brokers: list[int], clients: Iterable[int]) -> None:
         self.brokers = brokers
         self.peak_mib = 0.0
+        self.dirty_kib: list[int] = []
         # CPU seconds by process id and thread id; thread 0 is the whole process.
         self.client_cpu: dict[tuple[int, int], float] = {}
         self.sample(clients)
@@ -65,7 +72,8 @@ class Meter:
         return sum(map(cpu_seconds, self.brokers)), read, *machine_ticks()
 
     def sample(self, clients: Iterable[int]) -> None:
-        """Records what is lost when a thread or process exits, and the brokers' memory."""
+        """Records what is lost when a thread or process exits, the brokers' memory, and the dirty pages."""
+        self.dirty_kib.append(read_field("/proc/meminfo", "Dirty"))
         self.peak_mib = max(self.peak_mib, resident_mib(self.brokers))
         for pid in clients:
             with suppress(OSError):
@@ -85,5 +93,6 @@ class Meter:
             "broker_disk_read_mib_per_s": read / MIB / seconds,
             "client_cores": sum(spent for (_, thread), spent in used.items() if not thread) / seconds,
             "client_thread_cores": max((spent for (_, thread), spent in used.items() if thread), default=0) / seconds,
+            "writeback_mib": largest_fall(self.dirty_kib) / 1024,
             "machine_busy": busy / max(ticks, 1),
         }
