@@ -130,7 +130,8 @@ impl Parser<'_> {
         let ends_item = self.is_symbol(1, ",") || self.word(1) == "FROM";
         let starts_clause = !ends_item
             && (self.is_at("PARTITION BY") || UNSUPPORTED.iter().any(|clause| self.is_at(clause)));
-        if self.eat("AS") || (self.is_name(0) && !starts_clause) {
+        let is_name = self.is_name(0) || self.digit_name().is_some();
+        if self.eat("AS") || (is_name && !starts_clause) {
             return self.name("an alias").map(Some);
         }
         Ok(None)

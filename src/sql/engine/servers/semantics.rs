@@ -163,6 +163,8 @@ async fn valid_queries_are_accepted() {
         CREATE STREAM digits AS SELECT k, a AS 7d, STRUCT(1st := b) AS 2Long FROM s;
         SELECT 7d, digits.7d AS x, 2long->1st, 8d, 1 + 2e FROM digits WHERE 7d = 'n/a' EMIT CHANGES LIMIT 1;
         = ["n/a","n/a","b",8,3]
+        SELECT 2long->1st 2nd FROM digits EMIT CHANGES LIMIT 1;
+        = ["b"]
         SELECT 7d FROM digits ORDER BY 7d;
         = ["n/a"]
         CREATE STREAM w (k STRING KEY, n DECIMAL(9, 2), m BIGINT) WITH (KAFKA_TOPIC='$w', VALUE_FORMAT='JSON', PARTITIONS=1);
