@@ -5,7 +5,7 @@ use super::Source;
 /// Selects ksqlDB's behavior wherever a released one differs from it.
 pub(crate) const MATCH_KSQLDB: &str = "ottla.sql.match.ksqldb";
 pub(crate) const THROW_ON_INVALID_TIMESTAMP: &str = "ksql.timestamp.throw.on.invalid";
-/// The flag of a source whose types nobody chose, so that reading must not drop a fraction.
+/// The flag of a source whose types are inferred from a sample, so reading must not drop a fraction.
 pub(crate) const EXACT: &str = "exact";
 
 /// What a query is planned with. A persistent query stores the properties behind it.
