@@ -33,6 +33,7 @@ mod reconciler;
 #[cfg(test)]
 pub(crate) mod servers;
 mod session;
+mod skipped;
 mod state;
 mod subjects;
 #[cfg(test)]
@@ -60,6 +61,7 @@ use tokio::{
 };
 use tracing::warn;
 
+pub(crate) use self::skipped::Skipped;
 use self::{
     access::Users, command::Codec, command_topic::CommandTopic, properties::Properties,
     state::State, threads::StatementThreads, transient::Transients,

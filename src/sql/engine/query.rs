@@ -149,6 +149,7 @@ impl Session {
             limit: None,
         };
         let events = self.shared.options.runtime.push(request).await?;
+        *self.errors.lock() = events.errors();
         let sources = relations(query).map(|name| name.text.clone()).collect();
         let statistics = events.statistics.clone();
         let listing = Some(Transient { statistics, ..self.listing(&id, origin, sources) });
@@ -186,6 +187,7 @@ impl Session {
             limit,
         };
         let events = self.shared.options.runtime.pull(request).await?;
+        *self.errors.lock() = events.errors();
         let supervision = Supervision { slot, grant, listing: None, limit };
         let batches = result_rows(events, &result, false);
         let batches = self.shared.transients.supervise(batches, supervision);

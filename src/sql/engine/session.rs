@@ -10,8 +10,8 @@ use ottla_core::security::Operation;
 use reqwest::header::HeaderValue;
 
 use super::{
-    Activity, CommandStatus, Outcome, Shared, access::Access, connectors::ConnectorOutcome,
-    properties::Properties, state::State, within,
+    Activity, CommandStatus, Outcome, Shared, Skipped, access::Access,
+    connectors::ConnectorOutcome, properties::Properties, state::State, within,
 };
 use crate::{
     adhoc,
@@ -21,6 +21,7 @@ use crate::{
         limits::STATEMENT_BYTES,
     },
     planner::Planner,
+    runtime::ErrorReport,
     syntax::{self, AnyStatement, Piece, Types, Variables},
 };
 
@@ -44,6 +45,7 @@ pub struct Session {
     /// About the latest query.
     pub(super) warnings: adhoc::Warnings,
     pub(super) skipped: adhoc::Skipped,
+    pub(super) errors: parking_lot::Mutex<ErrorReport>,
     pub(super) credentials: Option<HeaderValue>,
     /// Closes when the client disconnects.
     pub(super) client: Option<tokio::sync::watch::Receiver<()>>,
@@ -105,6 +107,7 @@ impl Session {
             variables: Variables::new(),
             warnings: Arc::default(),
             skipped: adhoc::Skipped::default(),
+            errors: parking_lot::Mutex::default(),
             credentials: None,
             client: None,
         }
@@ -230,8 +233,9 @@ impl Session {
     }
 
     /// Returns the count of the query that was started last, which grows while that query runs.
-    pub(crate) fn take_skipped(&mut self) -> adhoc::Skipped {
-        std::mem::take(&mut self.skipped)
+    pub(crate) fn take_skipped(&mut self) -> Skipped {
+        let push_or_pull = std::mem::take(self.errors.get_mut());
+        Skipped { ad_hoc: std::mem::take(&mut self.skipped), push_or_pull }
     }
 
     /// Parses every statement with the variables and types that the earlier ones would define.

@@ -1,6 +1,6 @@
 //! Turns records into events.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use bytes::Bytes;
 use ottla_client::{ConsumedRecord, Header};
@@ -23,12 +23,17 @@ pub struct Decoder {
     /// For each of [`Source::row_columns`].
     needed: Vec<bool>,
     keeps_headers: bool,
+    /// The records that the last call of [`decode`](Self::decode) has changed.
+    altered: Vec<Rejected>,
 }
 
 enum Reader {
     /// There is no column to fill.
     Nothing,
-    Kafka,
+    Kafka {
+        /// Whether it has replaced invalid UTF-8.
+        has_replaced: bool,
+    },
     Delimited(char),
     Json(json::Reader),
     Protobuf(Option<NullableRepresentation>),
@@ -41,7 +46,7 @@ impl Reader {
         Ok(match format.kind {
             _ if columns.is_empty() => Self::Nothing,
             FormatKind::None => Self::Nothing,
-            FormatKind::Kafka => Self::Kafka,
+            FormatKind::Kafka => Self::Kafka { has_replaced: false },
             FormatKind::Protobuf if format.is_nosr() => Self::Protobuf(format.nullable()),
             FormatKind::Delimited => Self::Delimited(format.delimiter.unwrap_or(delimited::COMMA)),
             FormatKind::Json => Self::Json(match bare_column(format, columns) {
@@ -67,10 +72,14 @@ impl Reader {
         let (columns, payload) = (part.of(source).1, &bytes[..length]);
         let result = match self {
             Self::Nothing => Ok(true),
-            Self::Kafka => kafka::read(&columns[0].sql_type, payload).map(|value| {
-                out[0] = value;
-                true
-            }),
+            Self::Kafka { has_replaced } => {
+                kafka::read(&columns[0].sql_type, payload).map(|value| {
+                    *has_replaced =
+                        matches!(&value, Value::String(text) if text.as_bytes() != payload);
+                    out[0] = value;
+                    true
+                })
+            }
             Self::Protobuf(nullable) => {
                 protobuf::read(payload, *nullable, columns, needed, out).map(|()| true)
             }
@@ -83,6 +92,18 @@ impl Reader {
             }
         };
         result.map_err(|error| unreadable(source, part, error))
+    }
+
+    /// What the last read has changed, and the type that would avoid it.
+    fn take_alteration(&mut self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Self::Kafka { has_replaced } => {
+                mem::take(has_replaced).then_some(("replaced invalid UTF-8", "BYTES"))
+            }
+            Self::Registry(reader) => mem::take(&mut reader.has_wrapped)
+                .then_some(("read an unsigned integer as a negative one", "DECIMAL(20, 0)")),
+            _ => None,
+        }
     }
 }
 
@@ -100,6 +121,7 @@ impl Decoder {
             timestamp: TimestampReader::new(&source)?,
             needed: vec![true; source.row_columns().len()],
             keeps_headers: false,
+            altered: Vec::new(),
             source,
         })
     }
@@ -116,6 +138,16 @@ impl Decoder {
             return Headers::default();
         }
         super::headers::read(&self.source, record)
+    }
+
+    /// Whether the query's results can contain the name of a header.
+    pub(crate) fn reads_header_names(&self) -> bool {
+        self.keeps_headers || self.source.headers.iter().any(|column| column.header.is_none())
+    }
+
+    /// The records that the last call of [`decode`](Self::decode) has changed, each with the cause.
+    pub(crate) fn take_altered(&mut self) -> Vec<Rejected> {
+        mem::take(&mut self.altered)
     }
 
     /// Lets the decoder leave a column of [`Source::row_columns`] null if `needed` is false for it.
@@ -148,14 +180,25 @@ impl Decoder {
         out: &mut Vec<Result<Event, Rejected>>,
     ) -> Result<()> {
         out.reserve(records.len());
+        self.altered.clear();
         for record in records {
-            out.push(match self.event(partition, record).await {
+            let event = self.event(partition, record).await;
+            let topic = &self.source.topic;
+            let rejected = |error| {
+                let origin = Some((topic.clone(), partition, record.offset));
+                Rejected { at: RejectedAt::Deserialization, error, origin }
+            };
+            let key = self.key.take_alteration().map(|it| (Part::Key, it));
+            let value = self.value.take_alteration().map(|it| (Part::Value, it));
+            if let (Ok(_), Some((part, (change, sql_type)))) = (&event, key.or(value)) {
+                self.altered.push(rejected(Error::data(format!(
+                    "{change} in the {part} of a record in {topic}; declare the column as {sql_type}"
+                ))));
+            }
+            out.push(match event {
                 Ok(event) => Ok(event),
                 Err(error) if error.kind != ErrorKind::Data => return Err(error),
-                Err(error) => {
-                    let origin = Some((self.source.topic.clone(), partition, record.offset));
-                    Err(Rejected { at: RejectedAt::Deserialization, error, origin })
-                }
+                Err(error) => Err(rejected(error)),
             });
         }
         Ok(())

@@ -25,6 +25,8 @@ pub struct Encoder {
     timestamp: Option<TimestampReader>,
     /// Whether a key of nulls is a record of nulls, instead of a null key.
     writes_null_columns: bool,
+    /// The records in whose value Protobuf has turned a null into a zero.
+    zeroed: u64,
     /// The key or the value that is being written.
     buffer: Vec<u8>,
 }
@@ -109,6 +111,7 @@ impl Encoder {
             value: Writer::new(&source, Part::Value, registry)?,
             timestamp: TimestampReader::new(&source)?,
             writes_null_columns: false,
+            zeroed: 0,
             buffer: Vec::new(),
             source,
         })
@@ -136,6 +139,11 @@ impl Encoder {
     pub(crate) fn take_rounded(&mut self) -> u64 {
         let Writer::Registry(writer) = &mut self.value else { return 0 };
         writer.rounded.as_mut().map_or(0, std::mem::take)
+    }
+
+    /// The records since the last call in whose value Protobuf has turned a null into a zero.
+    pub(crate) fn take_zeroed(&mut self) -> u64 {
+        std::mem::take(&mut self.zeroed)
     }
 
     fn is_null_key(&self, key: &[Value]) -> bool {
@@ -184,7 +192,7 @@ impl Encoder {
         chunks: &mut Chunks,
     ) -> Result<Record> {
         let has_key = !self.is_null_key(&event.key);
-        let Self { source, key, value, timestamp, buffer, .. } = self;
+        let Self { source, key, value, timestamp, zeroed, buffer, .. } = self;
         let mut record = Record { timestamp_ms: event.timestamp_ms, ..Record::default() };
         if let Some(timestamp) = timestamp {
             record.timestamp_ms =
@@ -201,6 +209,13 @@ impl Encoder {
             && value.write(source, Part::Value, row, true, buffer).await?
         {
             record.value = Some(chunks.copy(buffer));
+            let format = &source.value_format;
+            if format.kind == FormatKind::Protobuf
+                && format.nullable().is_none()
+                && !matches!(value, Writer::Registry(writer) if !writer.uses_derived_schema())
+            {
+                *zeroed += u64::from(protobuf::has_null_primitive(&source.values, row));
+            }
         }
         if !headers.is_empty() {
             record.headers = headers::write(source, headers, &record);

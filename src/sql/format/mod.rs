@@ -29,6 +29,7 @@ use indexmap::IndexMap;
 use ottla_client::Header;
 use ottla_schema::wire;
 
+pub(crate) use self::records::read_noting_renamed;
 pub use self::{
     check::{check_columns, check_source, is_unwrapped},
     decoder::Decoder,

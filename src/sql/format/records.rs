@@ -1,19 +1,39 @@
 //! Reads the records of a batch.
 
+use std::borrow::Cow;
+
 use ottla_client::{BatchError, ConsumedRecord, Header, RawBatch};
 
 /// Replaces invalid UTF-8 in a header's name, as Java's consumer does, so that no query stops there.
 pub fn read_records(batch: &RawBatch) -> Result<Vec<ConsumedRecord>, BatchError> {
-    let records = batch.raw_records()?.into_iter().map(|record| ConsumedRecord {
-        offset: record.offset.0,
-        timestamp_ms: record.timestamp_ms,
-        headers: (record.headers.iter())
-            .map(|(name, value)| Header { name: String::from_utf8_lossy(&name).into(), value })
-            .collect(),
-        key: record.key,
-        value: record.value,
+    read_noting_renamed(batch).map(|(records, _)| records)
+}
+
+/// Like [`read_records`]. It also returns the offsets of the records whose header names it changed.
+pub(crate) fn read_noting_renamed(
+    batch: &RawBatch,
+) -> Result<(Vec<ConsumedRecord>, Vec<i64>), BatchError> {
+    let mut renamed = Vec::new();
+    let records = batch.raw_records()?.into_iter().map(|record| {
+        let offset = record.offset.0;
+        let headers = record.headers.iter().map(|(name, value)| {
+            let name = String::from_utf8_lossy(&name);
+            if matches!(name, Cow::Owned(_)) && renamed.last() != Some(&offset) {
+                renamed.push(offset);
+            }
+            Header { name: name.into(), value }
+        });
+        let headers = headers.collect();
+        ConsumedRecord {
+            offset,
+            timestamp_ms: record.timestamp_ms,
+            headers,
+            key: record.key,
+            value: record.value,
+        }
     });
-    Ok(records.collect())
+    let records = records.collect();
+    Ok((records, renamed))
 }
 
 #[cfg(test)]

@@ -29,15 +29,14 @@ use super::{
     request::{self, Statements},
 };
 use crate::{
-    adhoc::Skipped,
-    engine::{Batch, Ending, QueryKind, ResultRow, Rows},
+    engine::{Batch, Ending, QueryKind, ResultRow, Rows, Skipped},
     format,
     model::{Column, Error, Result, Value},
 };
 
 /// The size at which a chunk of several rows is sent.
 const CHUNK_BYTES: usize = 64 << 10;
-/// How much of an ad-hoc query's result the response waits for, and for how long after the first row.
+/// How much of a finite query's result the response waits for, and for how long after the first row.
 const OPENING_BYTES: usize = 1 << 20;
 const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -149,7 +148,7 @@ async fn respond(
     let (mut has_ended, stopped) =
         (first.is_some_and(|it| writer.write(Ok(it))), listener_stopped(head));
     // Only the messages have a place for skipped records, and few clients read trailers.
-    if rows.kind == QueryKind::AdHoc && shape != Shape::Messages {
+    if matches!(rows.kind, QueryKind::Pull | QueryKind::AdHoc) && shape != Shape::Messages {
         let deadline = Instant::now() + OPENING_TIMEOUT;
         while !has_ended
             && writer.bytes() < OPENING_BYTES
@@ -170,7 +169,7 @@ async fn respond(
         let has_ended = writer.write(item);
         Some((stream::iter(writer.take()), (!has_ended).then_some((writer, batches, stopped))))
     });
-    let has_trailer = rows.kind == QueryKind::AdHoc && !has_ended;
+    let has_trailer = rows.kind != QueryKind::Print && !has_ended;
     // A client of ksqlDB may reject an unknown field in the body.
     let warnings = session.take_warnings().into_iter().chain(skipped.summary(has_ended));
     let trailer = has_trailer.then(|| (header::TRAILER, HeaderValue::from_static("warning")));
@@ -261,12 +260,13 @@ impl Writer {
                 rows.iter().for_each(|row| self.row(row));
                 return false;
             }
-            (Ok(Batch::End(Ending::LimitReached)), Shape::Messages) => {
-                Some(json!({ "finalMessage": "Limit Reached" }))
-            }
-            (Ok(Batch::End(Ending::Complete)), Shape::Messages) => {
+            (Ok(Batch::End(ending)), Shape::Messages) => {
+                let ending = match ending {
+                    Ending::LimitReached => "Limit Reached",
+                    Ending::Complete => "Query Completed",
+                };
                 let warning = self.skipped.summary(true).map(|it| format!(". Warning: {it}"));
-                let message = format!("Query Completed{}", warning.unwrap_or_default());
+                let message = format!("{ending}{}", warning.unwrap_or_default());
                 Some(json!({ "finalMessage": message }))
             }
             (Ok(Batch::End(_)), _) => None,

@@ -215,6 +215,31 @@ async fn a_warning_about_a_query_is_a_header() {
     server.stop().await;
 }
 
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn the_response_of_a_pull_or_push_query_has_its_skipped_records() {
+    let server = servers::Server::start().await;
+    let api = Api::serve(&server).await;
+    let with =
+        format!("WITH (KAFKA_TOPIC='{}s', VALUE_FORMAT='JSON', PARTITIONS=1)", server.prefix);
+    let ksql = format!(
+        "CREATE STREAM texts (n STRING) {with}; CREATE STREAM s (n INT) {with};
+         INSERT INTO texts VALUES ('x'), ('1');"
+    );
+    assert_eq!(api.post("/ksql", json!({ "ksql": ksql })).await.0, 200);
+    for (clause, ending) in [("", "Query Completed"), ("EMIT CHANGES LIMIT 1", "Limit Reached")] {
+        let (_, items) =
+            api.post("/query", json!({ "ksql": format!("SELECT * FROM s {clause};") })).await;
+        let message = items[2]["finalMessage"].as_str().unwrap();
+        assert!(message.starts_with(&format!("{ending}. Warning: skipped 1 record")), "{message}");
+    }
+    let request = api.client.post(format!("http://{}/query-stream", api.address));
+    let response = request.body(r#"{"sql":"SELECT * FROM s;"}"#).send().await.unwrap();
+    let warning = response.headers()["warning"].to_str().unwrap();
+    assert!(warning.starts_with(r#"299 - "skipped "#) && warning.contains("1 record"), "{warning}");
+    server.stop().await;
+}
+
 /// Stream S has three records.
 async fn check_statistics(api: &Api, topic: &str) {
     let run = async |text: &str| {
@@ -240,6 +265,7 @@ async fn check_statistics(api: &Api, topic: &str) {
         ("u", "statistics", "clusterStatistics", "total-bytes", 32),
         ("u", "errorStats", "clusterErrorStats", "failed-messages", 1),
         ("u", "errorStats", "clusterErrorStats", "late-messages", 0),
+        ("u", "errorStats", "clusterErrorStats", "altered-messages", 0),
     ] {
         let described = &run(&format!("DESCRIBE {source} EXTENDED;")).await["sourceDescription"];
         let text = format!(" {} ", described[text].as_str().unwrap());

@@ -80,6 +80,7 @@ pub(super) fn of_source(described: &SourceDescription, activity: &Activity) -> [
         ("misplaced-messages", count(writers, &|errors| errors.misplaced)),
         ("overtaken-messages", count(writers, &|errors| errors.overtaken)),
         ("rounded-messages", count(writers, &|errors| errors.rounded)),
+        ("altered-messages", count(writers, &|errors| errors.altered)),
         ("consumer-failed-messages", count(readers, &unreadable)),
         ("failed-messages-per-sec", rate(&failed)),
     ];

@@ -11,7 +11,9 @@ use std::{
 
 use tokio::sync::mpsc;
 
-use super::{SharedStatistics, compute::Worker, processing_log::Logger, task::Destination};
+use super::{
+    ErrorReport, SharedStatistics, compute::Worker, processing_log::Logger, task::Destination,
+};
 use crate::{
     model::{Error, Event, Result},
     operators::Batch,
@@ -25,6 +27,14 @@ const QUEUE_BATCHES: usize = 2;
 pub struct Events {
     receiver: Option<mpsc::Receiver<Result<Vec<Event>>>>,
     pub(crate) statistics: SharedStatistics,
+    /// Of the table copy that a pull query reads.
+    pub(super) copy_statistics: Option<SharedStatistics>,
+}
+
+impl Events {
+    pub(crate) fn errors(&self) -> ErrorReport {
+        ErrorReport(self.copy_statistics.iter().chain([&self.statistics]).cloned().collect())
+    }
 }
 
 impl futures::Stream for Events {
@@ -53,7 +63,8 @@ impl ClientOutput {
     pub(super) fn new(limit: Option<u64>, keeps_tombstones: bool, log: &Logger) -> (Self, Events) {
         let (sender, receiver) = mpsc::channel(QUEUE_BATCHES);
         let remaining = Arc::new(AtomicU64::new(limit.unwrap_or(u64::MAX)));
-        let events = Events { receiver: Some(receiver), statistics: log.statistics.clone() };
+        let statistics = log.statistics.clone();
+        let events = Events { receiver: Some(receiver), statistics, copy_statistics: None };
         (Self { sender, remaining, keeps_tombstones }, events)
     }
 

@@ -28,7 +28,7 @@ use super::{
     metadata::{self, Topic},
 };
 use crate::{
-    format::read_records,
+    format::read_noting_renamed,
     model::{Error, ErrorKind, Result},
 };
 
@@ -90,6 +90,7 @@ pub(super) fn spawn(
             batches: VecDeque::new(),
             records: Vec::new(),
             taken: 0,
+            renamed: Vec::new(),
             position: assignment.offset,
             chunk_end: assignment.offset,
             end_offset: assignment.end_offset.unwrap_or(i64::MAX),
@@ -143,6 +144,8 @@ pub(super) struct Reader {
     batches: VecDeque<RawBatch>,
     records: Vec<ConsumedRecord>,
     taken: usize,
+    /// The offsets of the `records` in which a header's name is not UTF-8.
+    renamed: Vec<i64>,
     position: i64,
     chunk_end: i64,
     end_offset: i64,
@@ -192,8 +195,15 @@ impl Reader {
         Ok(&self.records[start..self.taken])
     }
 
+    /// The offsets of the records whose header names the last [`read`](Self::read) has changed.
+    pub(super) fn take_renamed(&mut self) -> Vec<i64> {
+        let count = self.renamed.partition_point(|offset| *offset < self.position);
+        self.renamed.drain(..count).collect()
+    }
+
     fn refill(&mut self, wanted: usize) -> Result<(), BatchError> {
         self.records.clear();
+        self.renamed.clear();
         self.taken = 0;
         if self.batches.is_empty() {
             let mut queue = self.queue.lock();
@@ -210,8 +220,9 @@ impl Reader {
             && let Some(batch) = self.batches.pop_front()
         {
             let unread = self.position..self.end_offset;
-            for record in read_records(&batch)?.into_iter().filter(|it| unread.contains(&it.offset))
-            {
+            let (records, renamed) = read_noting_renamed(&batch)?;
+            self.renamed.extend(renamed.into_iter().filter(|offset| unread.contains(offset)));
+            for record in records.into_iter().filter(|it| unread.contains(&it.offset)) {
                 bytes += [&record.key, &record.value]
                     .into_iter()
                     .flatten()

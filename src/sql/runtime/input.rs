@@ -5,8 +5,8 @@ use std::{collections::VecDeque, sync::Arc};
 use parking_lot::Mutex;
 
 use super::{
-    compute::Worker, fetcher::Reader, placement::Placement, processing_log::Logger,
-    statistics::Traffic,
+    compute::Worker, early_rows::EarlyRows, fetcher::Reader, placement::Placement,
+    processing_log::Logger, statistics::Traffic,
 };
 use crate::{
     encoding,
@@ -68,6 +68,16 @@ pub(super) enum Head {
     CaughtUp,
 }
 
+impl Head {
+    /// The timestamp of a stream's next record.
+    pub(super) const fn stream_ms(&self) -> Option<i64> {
+        match self {
+            Self::Event { timestamp_ms, is_table: false } => Some(*timestamp_ms),
+            _ => None,
+        }
+    }
+}
+
 /// Tracks the lowest timestamp of a repartitioned table's decoded events.
 ///
 /// Several tasks write to the table's partition, so a row can follow rows with later timestamps. A
@@ -80,6 +90,7 @@ struct Lookahead {
     /// The latest timestamp of a stream's record that was processed while the look-ahead was full.
     /// It is forgotten when the input catches up.
     passed_ms: Option<i64>,
+    early_rows: EarlyRows,
 }
 
 /// An event that waits for its turn.
@@ -165,8 +176,24 @@ impl Input {
         if missing > 0 && self.has_undecoded() && bytes() < WAITING_BYTES { missing } else { 0 }
     }
 
+    /// Notes that the task applies its `row` while the stream's next record has the timestamp
+    /// `stream_ms`.
+    pub(super) fn note_row(&mut self, row: &Event, stream_ms: Option<i64>, log: &Logger) {
+        if self.lookahead.as_mut().is_some_and(|it| it.early_rows.apply(row, stream_ms)) {
+            log.joined_later_row();
+        }
+    }
+
+    /// Notes that the task joins a stream's `record` with this input.
+    pub(super) fn note_record(&mut self, record: &Event, log: &Logger) {
+        self.pass(record.timestamp_ms);
+        if self.lookahead.as_mut().is_some_and(|it| it.early_rows.meets(record)) {
+            log.joined_later_row();
+        }
+    }
+
     /// Notes that the task processes a stream's record, which the undecoded rows may precede.
-    pub(super) fn pass(&mut self, timestamp_ms: i64) {
+    fn pass(&mut self, timestamp_ms: i64) {
         if self.lookahead.is_some()
             && !self.needs_records()
             && self.is_behind()
@@ -248,6 +275,7 @@ impl Input {
                     let headers = decoder.headers(record);
                     self.decoded.push_back(Decoded { offset: record.offset, headers, event });
                 }
+                log.altered_input(reader, decoder);
             }
             Origin::Repartition(reader) => {
                 for record in reader.read(limit)? {
@@ -273,7 +301,9 @@ impl Input {
     /// stream's record that is already processed.
     fn look_ahead(&mut self, from: usize) -> u64 {
         let is_caught_up = self.lookahead.is_some() && !self.is_behind();
-        let Some(Lookahead { lowest_ms, bytes, passed_ms }) = &mut self.lookahead else { return 0 };
+        let Some(Lookahead { lowest_ms, bytes, passed_ms, .. }) = &mut self.lookahead else {
+            return 0;
+        };
         let mut overtaken = 0;
         for decoded @ Decoded { event, .. } in self.decoded.range(from..) {
             *bytes += decoded.size();

@@ -7,8 +7,10 @@
 mod active;
 mod assignor;
 mod backlog;
+mod causes;
 mod compute;
 mod database;
+mod early_rows;
 mod errors;
 mod events;
 mod fetcher;
@@ -56,6 +58,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+pub(crate) use self::causes::ErrorReport;
 use self::{
     compute::{Background, Compute},
     database::Database,

@@ -111,6 +111,10 @@ impl Destination for TopicOutput {
                     0 => {}
                     records => log.rounded(&topic.name, records),
                 }
+                match encoder.take_zeroed() {
+                    0 => {}
+                    records => log.zeroed(&topic.name, records),
+                }
                 let mut records = Vec::with_capacity(encoded.len());
                 for record in &encoded {
                     match record.as_ref().map(|record| (record, limits.violation(record, now_ms))) {

@@ -1,6 +1,10 @@
 //! Writes the processing log. It is best-effort: entries above a rate limit are only counted.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{
+    ops::Range,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use metrics::{Counter, counter};
 use ottla_client::{Client, Partition, Producer, ProducerConfig, Record};
@@ -12,8 +16,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Errors, SharedStatistics, compute::Background, statistics::Traffic};
-use crate::model::{Error, Rejected, RejectedAt};
+use super::{Errors, SharedStatistics, compute::Background, fetcher::Reader, statistics::Traffic};
+use crate::{
+    format::Decoder,
+    model::{Error, Rejected, RejectedAt},
+};
 
 /// The columns of the processing log's stream. Its values are JSON, and it has no key.
 pub const PROCESSING_LOG_COLUMNS: &str = "logger VARCHAR, level VARCHAR, time BIGINT, message \
@@ -26,11 +33,18 @@ pub const PROCESSING_LOG_COLUMNS: &str = "logger VARCHAR, level VARCHAR, time BI
 
 /// The limit of each persistent query, and of all transient queries together.
 const ENTRIES_PER_SECOND: u32 = 100;
-/// Late and rounded records are logged only below this limit, so that they displace no other error.
+/// Late, rounded and altered records are logged only below this limit, so that they displace no
+/// other error.
 const FREQUENT_ENTRIES_PER_SECOND: u32 = 10;
 const QUEUE_ENTRIES: usize = 1024;
 const MESSAGE_BYTES: usize = 2048;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+static LATE: LazyLock<Rejected> = LazyLock::new(|| {
+    let message =
+        "a record came too late for a window or a join, which skipped it; raise the GRACE PERIOD";
+    processing(message, None)
+});
 
 enum Command {
     Write(Record),
@@ -148,14 +162,8 @@ impl Logger {
 
     pub(super) fn count_late(&self) {
         self.late.increment(1);
-        self.count(1, |errors| errors.late += 1);
-        self.write(FREQUENT_ENTRIES_PER_SECOND, || {
-            rejection(&processing(
-                "a record came too late for a window or a join, which skipped it; raise the GRACE \
-                 PERIOD",
-                None,
-            ))
-        });
+        self.count(&LATE, 1, true, |errors| errors.late += 1);
+        self.write(FREQUENT_ENTRIES_PER_SECOND, || rejection(&LATE));
     }
 
     pub(super) fn deleted(&self, partition: &Partition, offsets: Range<i64>) {
@@ -187,15 +195,39 @@ impl Logger {
     }
 
     pub(super) fn rounded(&self, topic: &str, records: u64) {
-        self.metric.increment(records);
-        self.count(records, |errors| errors.rounded += records);
-        self.write(FREQUENT_ENTRIES_PER_SECOND, || {
-            let message = format!(
-                "rounded a DOUBLE to a float in {records} records of topic {topic}; round it in the \
-                 query, or use a schema with a double"
-            );
-            rejection(&processing(&message, None))
-        });
+        let message = format!(
+            "rounded a DOUBLE to a float in {records} records of topic {topic}; round it in the \
+             query, or use a schema with a double"
+        );
+        self.frequent(&processing(&message, None), records, |errors| errors.rounded += records);
+    }
+
+    pub(super) fn zeroed(&self, topic: &str, records: u64) {
+        let message = format!(
+            "wrote NULL as zero, false or an empty value in {records} records of topic {topic}; to \
+             keep it, set VALUE_PROTOBUF_NULLABLE_REPRESENTATION='OPTIONAL'"
+        );
+        self.frequent(&processing(&message, None), records, |errors| errors.altered += records);
+    }
+
+    /// Reports the records that `reader` or `decoder` has changed since the last call.
+    pub(super) fn altered_input(&self, reader: &mut Reader, decoder: &mut Decoder) {
+        let (mut altered, offsets) = (decoder.take_altered(), reader.take_renamed());
+        if decoder.reads_header_names() {
+            let message = "replaced invalid UTF-8 in the name of a header; produce it as UTF-8";
+            let renamed = |offset| processing(message, Some((&reader.partition, offset)));
+            altered.extend(offsets.into_iter().map(renamed));
+        }
+        for rejected in &altered {
+            self.frequent(rejected, 1, |errors| errors.altered += 1);
+        }
+    }
+
+    pub(super) fn joined_later_row(&self) {
+        let message = "a join can have used a row that is later than the stream's record, because \
+                       repartitioning put it before an earlier row; join a copy of the table whose \
+                       key needs no repartitioning";
+        self.frequent(&processing(message, None), 1, |errors| errors.overtaken += 1);
     }
 
     pub(super) fn stalled(&self, stage: usize) {
@@ -218,7 +250,8 @@ impl Logger {
 
     fn report(&self, rejected: &Rejected, records: u64) {
         self.metric.increment(records);
-        self.count(records, |errors| {
+        let is_skipped = rejected.at != RejectedAt::Processing;
+        self.count(rejected, records, is_skipped, |errors| {
             if let Some((topic, ..)) = &rejected.origin {
                 *errors.by_topic.entry(topic.clone()).or_default() += records;
             }
@@ -226,9 +259,23 @@ impl Logger {
         self.write(ENTRIES_PER_SECOND, || rejection(rejected));
     }
 
-    fn count(&self, records: u64, classify: impl FnOnce(&mut Errors)) {
+    /// Reports a change that can affect every record.
+    fn frequent(&self, rejected: &Rejected, records: u64, classify: impl FnOnce(&mut Errors)) {
+        self.metric.increment(records);
+        self.count(rejected, records, false, classify);
+        self.write(FREQUENT_ENTRIES_PER_SECOND, || rejection(rejected));
+    }
+
+    fn count(
+        &self,
+        rejected: &Rejected,
+        records: u64,
+        is_skipped: bool,
+        classify: impl FnOnce(&mut Errors),
+    ) {
         let errors = &mut self.statistics.0.lock().errors;
         errors.all.add(Traffic { records, bytes: 0 }, self.clock.wall_ms());
+        errors.causes.add(rejected, records, is_skipped);
         classify(errors);
     }
 

@@ -23,7 +23,8 @@ pub(super) fn start(shared: &Shared, query: PullQuery, rows: Arc<Rows>) -> Resul
         return Err(Error::fatal("the plan of a pull query must have one stage"));
     };
     let log = shared.processing_log.transient(&query.id);
-    let (output, events) = ClientOutput::new(query.limit, false, &log);
+    let (output, mut events) = ClientOutput::new(query.limit, false, &log);
+    events.copy_statistics = Some(rows.log.statistics.clone());
     let is_short = query.keys.as_ref().is_some_and(|keys| keys.len() <= KEYS_PER_PAGE);
     let mut pull = Pull {
         operators: operators::Task::new(Arc::clone(stage), operators::Options::default()),

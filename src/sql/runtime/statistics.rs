@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-use super::active::Sealed;
+use super::{active::Sealed, causes::Causes};
 
 /// The weight of a record in a rate falls to 1/e in this time.
 const RATE_SECONDS: f64 = 30.0;
@@ -55,10 +55,14 @@ pub(crate) struct Errors {
     pub deleted: u64,
     /// The records whose keys a join expected in another partition.
     pub misplaced: u64,
-    /// The rows of a repartitioned table that a join read after a stream's later records.
+    /// The rows of a repartitioned table that a join read after a stream's later records, and the
+    /// stream's records that it matched with a later row.
     pub overtaken: u64,
     /// The results that were written with a `DOUBLE` rounded to a `float`.
     pub rounded: u64,
+    /// The records that were read or written with another change of their data.
+    pub altered: u64,
+    pub causes: Causes,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -115,6 +115,7 @@ impl TableCopy {
             retention_ms: source.window.as_ref().map(retention_ms),
             stream_times: RwLock::default(),
             needs: Arc::new(RecordedNeeds::new(owner.subject_rights())),
+            log: shared.processing_log.transient(&source.name),
         });
         let (report, state) = watch::channel(None);
         let follower = Follower {
@@ -188,6 +189,8 @@ pub(super) struct Rows {
     stream_times: RwLock<BTreeMap<i32, i64>>,
     /// The rights on subjects that decoding the rows has needed.
     needs: Arc<RecordedNeeds>,
+    /// Receives the records that the copy skips or alters.
+    pub(super) log: Arc<Logger>,
 }
 
 impl Rows {
@@ -292,7 +295,8 @@ struct FollowedPartition {
 }
 
 impl FollowedPartition {
-    fn step(&mut self, rows: &Rows, log: &Logger, worker: &mut Worker) -> Result<()> {
+    fn step(&mut self, rows: &Rows, worker: &mut Worker) -> Result<()> {
+        let log = &rows.log;
         let (partition, mut decoded) = (self.reader.partition.partition, Vec::new());
         worker.wait(self.decoder.decode(partition, self.reader.read(PAGE)?, &mut decoded))?;
         let events =
@@ -300,6 +304,7 @@ impl FollowedPartition {
         let events: Vec<_> = events.collect();
         let deleted = self.reader.take_deleted();
         deleted.into_iter().for_each(|offsets| log.deleted(&self.reader.partition, offsets));
+        log.altered_input(&mut self.reader, &mut self.decoder);
         self.written += events.len();
         rows.write(partition, &events)
     }
@@ -342,10 +347,9 @@ impl Follower {
             let decoder = Decoder::new(Arc::clone(&self.source), &registry)?;
             partitions.push(FollowedPartition { reader, decoder, initial_end, written: 0 });
         }
-        let (rows, log) =
-            (Arc::clone(&self.rows), self.shared.processing_log.transient(&self.source.name));
+        let rows = Arc::clone(&self.rows);
         let step = move |partition: &mut FollowedPartition, worker: &mut Worker| {
-            partition.step(&rows, &log, worker)
+            partition.step(&rows, worker)
         };
         let (compute, mut kept) = (&self.shared.compute, 0);
         loop {

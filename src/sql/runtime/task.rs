@@ -274,10 +274,10 @@ impl<D: Destination> Runner<D> {
             && let input = &mut self.inputs[index]
             && let Some((headers, event)) = input.pop()
         {
-            if let Head::Event { timestamp_ms, is_table: false } =
-                std::mem::replace(&mut heads[index], input.head())
-            {
-                self.inputs.iter_mut().for_each(|input| input.pass(timestamp_ms));
+            if std::mem::replace(&mut heads[index], input.head()).stream_ms().is_some() {
+                self.inputs.iter_mut().for_each(|input| input.note_record(&event, &self.log));
+            } else {
+                input.note_row(&event, heads.iter().filter_map(Head::stream_ms).min(), &self.log);
             }
             events.push((index, headers, event));
         }

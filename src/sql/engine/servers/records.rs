@@ -28,7 +28,11 @@ fn record(key: &str, value: &str, headers: Vec<Header>) -> Record {
 }
 
 impl Server {
-    async fn produce(&self, topic: &str, records: impl IntoIterator<Item = (i32, Record)>) {
+    pub(super) async fn produce(
+        &self,
+        topic: &str,
+        records: impl IntoIterator<Item = (i32, Record)>,
+    ) {
         let producer = Producer::new(client("test"), ProducerConfig::default());
         let (topic, mut receipts) = (format!("{}{topic}", self.prefix), Vec::new());
         for (partition, record) in records {
@@ -40,7 +44,7 @@ impl Server {
     }
 
     /// At least `count` committed records of a topic with one partition.
-    async fn consume(&self, topic: &str, count: usize) -> Vec<Record> {
+    pub(super) async fn consume(&self, topic: &str, count: usize) -> Vec<Record> {
         let config = ConsumerConfig { read_committed: true, ..ConsumerConfig::default() };
         let mut consumer = Consumer::new(client("test"), config);
         consumer.assign([(Partition::new(format!("{}{topic}", self.prefix), 0), 0)]);
@@ -59,7 +63,7 @@ impl Server {
     }
 
     /// Waits until the only query has read `records`, and returns its count of errors.
-    async fn errors_after(&self, records: u64) -> u64 {
+    pub(super) async fn errors_after(&self, records: u64) -> u64 {
         let read = async {
             loop {
                 let counters = self.session().await.queries().await.unwrap()[0].status.counters;
@@ -72,7 +76,7 @@ impl Server {
         timeout(DEADLINE, read).await.unwrap()
     }
 
-    async fn register(&self, topic: &str, schema_type: SchemaType, schema: &str) -> i32 {
+    pub(super) async fn register(&self, topic: &str, schema_type: SchemaType, schema: &str) -> i32 {
         let urls = [env::var("OTTLA_TEST_REGISTRY").unwrap().parse().unwrap()];
         let registry = RegistryClient::new(&urls, &ClientSecurity::default(), DEADLINE).unwrap();
         let definition = Definition { schema_type, schema: schema.into(), ..Definition::default() };

@@ -23,6 +23,14 @@ pub(in crate::format) struct Reader {
     needed: Vec<bool>,
     plans: SchemaCache<Plan>,
     schemaless: Plan,
+    /// Whether it has read an unsigned integer as a negative one. The caller resets it.
+    pub(in crate::format) has_wrapped: bool,
+}
+
+/// What reading one record keeps track of.
+struct State {
+    budget: Budget,
+    has_wrapped: bool,
 }
 
 impl Reader {
@@ -40,6 +48,7 @@ impl Reader {
             topic: source.topic.clone(),
             is_bare: bare_column(format, columns).is_some(),
             needed: Vec::new(),
+            has_wrapped: false,
             plans: SchemaCache::default(),
             schemaless: Plan::Coerce(None, json::Reader::bare(&sql_type).exact(is_exact).into()),
             sql_type,
@@ -62,7 +71,7 @@ impl Reader {
         if let Some(id) = self.guard.unchecked(header, &bytes) {
             self.guard.check(id).await?;
         }
-        let mut budget = Budget::for_payload(bytes.len());
+        let mut state = State { budget: Budget::for_payload(bytes.len()), has_wrapped: false };
         let data =
             self.converter.deserialize_with_header(&self.topic, Some(bytes), header.cloned());
         let data = data.await.map_err(converted)?;
@@ -73,7 +82,9 @@ impl Reader {
             }
             None => &mut self.schemaless,
         };
-        match plan.apply(&data.value, &mut budget)? {
+        let value = plan.apply(&data.value, &mut state)?;
+        self.has_wrapped = state.has_wrapped;
+        match value {
             Value::Null => return Ok(false),
             Value::Struct(values) if !self.is_bare => {
                 out.iter_mut().zip(values).for_each(|(slot, value)| *slot = value);
@@ -96,6 +107,8 @@ enum Plan {
     Union(Vec<Self>),
     /// A string with JSON text.
     Untyped(Box<json::Reader>),
+    /// A 64-bit unsigned integer. A `BIGINT`, which has no reader, keeps its bits.
+    Unsigned(Option<Box<json::Reader>>),
     /// Any other pair follows the rules of the JSON format.
     Coerce(Option<SchemaRef>, Box<json::Reader>),
     Mismatch(Error),
@@ -130,6 +143,9 @@ impl Plan {
                 Self::Map(inner(key_type, key).into(), inner(value_type, value).into())
             }
             _ if source.is_named(connect_json::UNTYPED) => Self::Untyped(reader()),
+            (_, Type::Int64) if is_unsigned(source) => {
+                Self::Unsigned((*target != SqlType::Bigint).then(reader))
+            }
             _ => match (target, schema::sql_type(source, false)) {
                 (_, own) if is_time(target) && is_time(&own) && own != *target => {
                     Self::Mismatch(Error::data(format!("it is a {own} instead of a {target}")))
@@ -140,7 +156,7 @@ impl Plan {
         }
     }
 
-    fn apply(&mut self, value: &api::Value, budget: &mut Budget) -> Result<Value> {
+    fn apply(&mut self, value: &api::Value, state: &mut State) -> Result<Value> {
         Ok(match (self, value) {
             (_, api::Value::Null) => Value::Null,
             (Self::Same(_), api::Value::Boolean(flag)) => Value::Boolean(*flag),
@@ -152,31 +168,30 @@ impl Plan {
                 .and_then(|number| scalar::from_integer(sql_type, number))
                 .ok_or_else(|| scalar::mismatch(sql_type))?,
             (Self::Array(plan), api::Value::Array(items)) => Value::Array(
-                items.iter().map(|item| plan.apply(item, budget)).collect::<Result<_>>()?,
+                items.iter().map(|item| plan.apply(item, state)).collect::<Result<_>>()?,
             ),
             (Self::Map(keys, values), api::Value::Map(entries)) => {
-                let entries = (entries.iter()).map(|(key, value)| {
-                    Ok((keys.apply(key, budget)?, values.apply(value, budget)?))
-                });
+                let entries = (entries.iter())
+                    .map(|(key, value)| Ok((keys.apply(key, state)?, values.apply(value, state)?)));
                 map_of(entries.collect::<Result<_>>()?)
             }
             (Self::Struct(plans), api::Value::Struct(values)) => {
-                budget.spend(plans.len())?;
+                state.budget.spend(plans.len())?;
                 let fields = plans.iter_mut().map(|plan| {
                     let Some((name, index, plan)) = plan else { return Ok(Value::Null) };
-                    let value = plan.apply(values.get(*index).unwrap_or(&api::Value::Null), budget);
+                    let value = plan.apply(values.get(*index).unwrap_or(&api::Value::Null), state);
                     value.map_err(|error| error.context(format_args!("field {name}")))
                 });
                 Value::Struct(fields.collect::<Result<_>>()?)
             }
             (Self::Union(plans), api::Value::Struct(members)) => {
                 match plans.iter_mut().zip(members).find(|(_, member)| !member.is_null()) {
-                    Some((plan, member)) => plan.apply(member, budget)?,
+                    Some((plan, member)) => plan.apply(member, state)?,
                     None => Value::Null,
                 }
             }
             (Self::Untyped(reader), api::Value::String(text)) => {
-                read_json(reader, text.as_bytes(), budget)?
+                read_json(reader, text.as_bytes(), &mut state.budget)?
             }
             (Self::Coerce(schema, reader), _) => {
                 let style =
@@ -184,12 +199,24 @@ impl Plan {
                 let mut text = Vec::new();
                 connect_json::write(&mut text, schema.as_deref(), value, style)
                     .map_err(converted)?;
-                read_json(reader, &text, budget)?
+                read_json(reader, &text, &mut state.budget)?
+            }
+            (Self::Unsigned(None), api::Value::Int64(number)) => {
+                state.has_wrapped |= *number < 0;
+                Value::Bigint(*number)
+            }
+            (Self::Unsigned(Some(reader)), api::Value::Int64(number)) => {
+                read_json(reader, number.cast_unsigned().to_string().as_bytes(), &mut state.budget)?
             }
             (Self::Mismatch(error), _) => return Err(error.clone()),
             _ => return Err(Error::data("it does not match its own schema")),
         })
     }
+}
+
+fn is_unsigned(schema: &Schema) -> bool {
+    let declared = schema.parameters.get("io.confluent.connect.protobuf.Type");
+    declared.is_some_and(|it| it == "uint64" || it == "fixed64")
 }
 
 fn is_decimal(schema: &Schema) -> bool {

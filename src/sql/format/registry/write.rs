@@ -28,9 +28,15 @@ pub(in crate::format) struct Writer {
     source: Arc<Source>,
     part: Part,
     /// Known after the first record.
-    target: Option<(Box<dyn Converter>, SchemaRef)>,
+    target: Option<Target>,
     /// The records in which it has rounded a number to a float. With `None`, it rejects them.
     pub(in crate::format) rounded: Option<u64>,
+}
+
+struct Target {
+    converter: Box<dyn Converter>,
+    schema: SchemaRef,
+    is_derived: bool,
 }
 
 impl Writer {
@@ -43,6 +49,11 @@ impl Writer {
         Ok(Self { connection, source: Arc::clone(source), part, target: None, rounded: None })
     }
 
+    /// Whether it has written a record with the schema that is derived from the columns.
+    pub(in crate::format) fn uses_derived_schema(&self) -> bool {
+        self.target.as_ref().is_some_and(|target| target.is_derived)
+    }
+
     /// Without `registers`, a subject that has no suitable schema is a data error.
     pub(in crate::format) async fn write(
         &mut self,
@@ -50,7 +61,7 @@ impl Writer {
         values: &[Value],
         registers: bool,
     ) -> Result<()> {
-        let (converter, schema) = match &mut self.target {
+        let Target { converter, schema, .. } = match &mut self.target {
             Some(target) => target,
             None => {
                 let subject = Subject::new(&self.connection, &self.source, self.part);
@@ -157,15 +168,16 @@ impl<'a> Subject<'a> {
         self.connection.require_id(id).await?;
         let settings = [wrappers(self.source.matches_ksqldb())];
         let mut converter = self.connection.converter_of(format, self.part, &settings)?;
+        let own = schema::type_of(self.source, self.part);
         let aligned = match schema::registered(&mut *converter, id, format).await {
-            Ok(Some(target)) => schema::aligned(&schema::type_of(self.source, self.part), &target),
+            Ok(Some(target)) => schema::aligned(&own, &target),
             Ok(None) => Ok(schema::derive(self.source, self.part)),
             Err(error) => Err(error),
         };
         aligned.map_err(|error| error.context(format_args!("cannot write with schema {id}")))
     }
 
-    async fn target(mut self, registers: bool) -> Result<(Box<dyn Converter>, SchemaRef)> {
+    async fn target(mut self, registers: bool) -> Result<Target> {
         let (connection, source, part) = (self.connection, self.source, self.part);
         let format = part.of(source).0;
         let with_id = |id: i32, schema: Schema| {
@@ -174,7 +186,8 @@ impl<'a> Subject<'a> {
                 ("id.compatibility.strict", "false"),
                 wrappers(source.matches_ksqldb()),
             ];
-            Ok((connection.converter_of(format, part, &settings)?, schema.into()))
+            let converter = connection.converter_of(format, part, &settings)?;
+            Ok(Target { converter, schema: schema.into(), is_derived: false })
         };
         if let Some(id) = format.schema_id {
             return with_id(id, self.aligned(id).await?);
@@ -194,7 +207,8 @@ impl<'a> Subject<'a> {
             }
             self.register(&definition).await?;
         }
-        Ok((self.converter, schema::derive(source, part).into()))
+        let schema = schema::derive(source, part).into();
+        Ok(Target { converter: self.converter, schema, is_derived: true })
     }
 }
 

@@ -1,0 +1,73 @@
+//! Summarizes a push or pull query's errors for its client.
+
+use std::fmt::Write as _;
+
+use super::SharedStatistics;
+use crate::model::Rejected;
+
+/// The causes that a query keeps, and the length of each.
+const CAUSES: usize = 3;
+const CAUSE_CHARS: usize = 300;
+
+/// The first distinct causes of a query's errors.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Causes {
+    first: Vec<Cause>,
+    /// Whether an error may have changed a row instead of dropping it.
+    may_have_altered: bool,
+}
+
+#[derive(Debug, Clone)]
+struct Cause {
+    message: String,
+    count: u64,
+    /// The topic, partition and offset of the first record.
+    example: Option<(String, i32, i64)>,
+}
+
+impl Causes {
+    pub(super) fn add(&mut self, rejected: &Rejected, count: u64, is_skipped: bool) {
+        self.may_have_altered |= !is_skipped;
+        // The place of a syntax error would make each record a cause of its own.
+        let message = rejected.error.message.split(" at line ").next().unwrap_or_default();
+        let end = message.char_indices().nth(CAUSE_CHARS).map_or(message.len(), |(end, _)| end);
+        let message = &message[..end];
+        if let Some(cause) = self.first.iter_mut().find(|cause| cause.message == message) {
+            cause.count += count;
+        } else if self.first.len() < CAUSES {
+            let (message, example) = (message.to_owned(), rejected.origin.clone());
+            self.first.push(Cause { message, count, example });
+        }
+    }
+}
+
+/// The errors behind one result: the query's own, and those of the table copy that it reads.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ErrorReport(pub(super) Vec<SharedStatistics>);
+
+impl ErrorReport {
+    /// Starts with `skipped`, by which clients recognize it. It can contain the names of fields.
+    pub(crate) fn summary(&self, has_ended: bool) -> Option<String> {
+        let (mut total, mut listed, mut may_have_altered, mut parts) = (0, 0, false, Vec::new());
+        for statistics in &self.0 {
+            let errors = &statistics.0.lock().errors;
+            total += errors.all.records;
+            may_have_altered |= errors.causes.may_have_altered;
+            for Cause { message, count, example } in &errors.causes.first {
+                let mut part = count.to_string();
+                if let Some((topic, partition, offset)) = example {
+                    let relation = if *count == 1 { "at" } else { "like the one at" };
+                    // Writing to a string cannot fail.
+                    let _ = write!(part, " {relation} offset {offset} of {topic}-{partition}");
+                }
+                parts.push(format!("{part} ({message})"));
+                listed += count;
+            }
+        }
+        parts.extend((total > listed).then(|| format!("{} for other reasons", total - listed)));
+        let verb = if may_have_altered { "skipped or altered" } else { "skipped" };
+        let bound = if has_ended { "" } else { "at least " };
+        let noun = if total == 1 { "record" } else { "records" };
+        (total > 0).then(|| format!("{verb} {bound}{total} {noun}: {}", parts.join(", ")))
+    }
+}
