@@ -162,6 +162,27 @@ async fn a_null_that_protobuf_writes_as_zero_is_counted() {
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
+async fn free_form_json_is_written_back_as_json() {
+    let fields = r#"{"type":"object","properties":{"x":{},"y":{"type":"object"}}}"#;
+    let in_fields = [r#"{"x":[1,"a"],"y":{"n":1.50}}"#, r#"{"x":"{\"a","y":{}}"#];
+    for (schema, values) in [(fields, in_fields), (r#"{"type":"object"}"#, [r#"{"n":1}"#, "{}"])] {
+        let server = Server::start().await;
+        let id = server.register("s", SchemaType::Json, schema).await;
+        let values = values.map(|value| Bytes::from(wire::join(id, value.as_bytes())));
+        server.produce("s", values.iter().map(|value| record(b"k", value))).await;
+        let script = format!(
+            "CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON_SR', VALUE_SCHEMA_ID={id});
+             CREATE STREAM o WITH (VALUE_SCHEMA_ID={id}) AS SELECT * FROM s;"
+        );
+        server.check(&script).await;
+        let written = server.consume("O", 2).await.into_iter().map(|it| it.value.unwrap());
+        assert_eq!(Vec::from_iter(written), values);
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
 async fn a_join_counts_the_records_that_meet_a_later_row() {
     let server = Server::start().await;
     // The table is repartitioned. To reach row b, the join applies the later rows a and c.

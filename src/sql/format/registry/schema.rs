@@ -141,6 +141,11 @@ pub(super) fn match_fields(columns: &[Column], fields: &[Field]) -> Vec<Option<u
     columns.iter().map(|column| by_name.get(&column.name).copied()).collect()
 }
 
+/// The schema of JSON text.
+pub(super) fn untyped() -> Schema {
+    Schema::new(Type::String).with_name(json::UNTYPED).with_optional(true)
+}
+
 pub(super) fn is_union(schema: &Schema) -> bool {
     schema.is_named(avro::UNION) || schema.is_named(json::UNION)
 }
@@ -156,7 +161,7 @@ fn takes_only_floats(schema: &Schema) -> bool {
 
 /// The schema with which values of `own` are handed to a converter that writes `target`. It has the
 /// target's names. Fails if a column has no field, or if a required field has no column.
-pub(super) fn aligned(own: &SqlType, target: &Schema) -> Result<Schema> {
+pub(super) fn aligned(own: &SqlType, target: &Schema, part: Part) -> Result<Schema> {
     let kind = match (own, &target.kind) {
         (SqlType::Struct(columns), Type::Struct(fields)) => {
             let matches = match_fields(columns, fields);
@@ -168,22 +173,29 @@ pub(super) fn aligned(own: &SqlType, target: &Schema) -> Result<Schema> {
             let field = |(Column { name, sql_type }, index): (&Column, Option<usize>)| {
                 let missing = || Error::data(format!("it has no field for {name}"));
                 let field = &fields[index.ok_or_else(missing)?];
-                let schema = aligned(sql_type, &field.schema);
+                let schema = aligned(sql_type, &field.schema, part);
                 let schema = schema.map_err(|it| it.context(format_args!("field {}", field.name)));
                 Ok(Field::new(field.name.clone(), schema?))
             };
             Type::Struct(columns.iter().zip(matches).map(field).collect::<Result<_>>()?)
         }
-        (SqlType::Array(own), Type::Array(target)) => Type::Array(aligned(own, target)?.into()),
-        (SqlType::Map(own_key, own), Type::Map { key, value }) => {
-            Type::Map { key: aligned(own_key, key)?.into(), value: aligned(own, value)?.into() }
+        (SqlType::Array(own), Type::Array(target)) => {
+            Type::Array(aligned(own, target, part)?.into())
         }
+        (SqlType::Map(own_key, own), Type::Map { key, value }) => Type::Map {
+            key: aligned(own_key, key, part)?.into(),
+            value: aligned(own, value, part)?.into(),
+        },
         (SqlType::Double, _) if takes_only_floats(target) => {
             return Ok(Schema::new(Type::Float32).with_optional(true));
         }
         // A decimal that no `DECIMAL` can hold is read as text.
         (SqlType::String, Type::Bytes) if sql_type(target, false) == SqlType::String => {
             return Ok(Schema { default: None, ..target.clone() }.with_optional(true));
+        }
+        // A key stays a JSON string, because its bytes select its partition.
+        (SqlType::String, _) if target.is_named(json::UNTYPED) && part == Part::Value => {
+            return Ok(untyped());
         }
         _ if is_union(target) || target.is_named(json::UNTYPED) => {
             return Ok(connect_schema(own, None));

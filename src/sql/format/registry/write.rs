@@ -10,14 +10,15 @@ use bigdecimal::{BigDecimal, num_bigint::BigInt};
 use ottla_core::security::Operation;
 use ottla_data::{
     api::{self, Converter, Data, Field, Schema, SchemaRef, Type, logical},
-    converter::registry::classify,
+    converter::{json, registry::classify},
 };
 use ottla_schema::client::Definition;
+use serde::de::IgnoredAny;
 
 use super::{Connection, Registry, converted, found, schema, schema_type, subject, wrappers};
 use crate::{
     format::{Part, bare_column},
-    model::{Error, ErrorKind, Result, Source, Value},
+    model::{Error, ErrorKind, Result, Source, SqlType, Value},
 };
 
 /// Parsing a number takes quadratic time.
@@ -170,7 +171,8 @@ impl<'a> Subject<'a> {
         let mut converter = self.connection.converter_of(format, self.part, &settings)?;
         let own = schema::type_of(self.source, self.part);
         let aligned = match schema::registered(&mut *converter, id, format).await {
-            Ok(Some(target)) => schema::aligned(&own, &target),
+            Ok(Some(target)) => schema::aligned(&own, &target, self.part),
+            Ok(None) if own == SqlType::String && self.part == Part::Value => Ok(schema::untyped()),
             Ok(None) => Ok(schema::derive(self.source, self.part)),
             Err(error) => Err(error),
         };
@@ -237,6 +239,7 @@ fn connect_value(value: &Value, schema: &Schema, rounding: &mut Rounding) -> Res
             api::Value::Bytes(BigInt::from(*unscaled).to_signed_bytes_be().into())
         }
         (Value::String(text), Type::Bytes) => decimal(text, schema)?,
+        (Value::String(text), _) if schema.is_named(json::UNTYPED) => json_text(text),
         (Value::String(text), _) => api::Value::String(Arc::clone(text)),
         (Value::Bytes(bytes), _) => api::Value::Bytes(bytes.to_vec().into()),
         (Value::Array(items), Type::Array(item)) => api::Value::Array(
@@ -263,6 +266,15 @@ fn connect_struct(
             .map_err(|error| error.context(format_args!("field {name}")))
     });
     fields.collect::<Result<_>>().map(api::Value::Struct)
+}
+
+/// Reverses the reading of an untyped JSON value, which removes the quotes of a string. Only an
+/// object or an array can be told from a string with the same text.
+fn json_text(text: &Arc<str>) -> api::Value {
+    if text.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok() {
+        return api::Value::String(Arc::clone(text));
+    }
+    api::Value::String(serde_json::Value::from(&**text).to_string().into())
 }
 
 fn nearest_float(number: f64, rounding: &mut Rounding) -> Result<f32> {
