@@ -208,7 +208,9 @@ impl Options {
         let mut keys = keys(flavor);
         let raw = |key: &str| config.raw().get(key).map_or("", |value| value.trim());
         for (key, former) in [(&mut keys.table, FORMER_TABLE), (&mut keys.zone, FORMER_ZONE)] {
-            if flavor == Flavor::Debezium && raw(key).is_empty() && !raw(former).is_empty() {
+            // Release 0.2.0 accepted the default format in upper case too, and ignored it.
+            let is_set = !raw(former).is_empty() && !raw(former).eq_ignore_ascii_case("${topic}");
+            if flavor == Flavor::Debezium && raw(key).is_empty() && is_set {
                 *key = former;
             }
         }
@@ -318,5 +320,24 @@ impl Options {
         let mut included = for_topic(&self.included_fields, topic).peekable();
         (included.peek().is_none() || included.any(|name| name == field))
             && !for_topic(&self.excluded_fields, topic).any(|name| name == field)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_former_key_names_the_table_unless_it_has_the_default_in_any_case() {
+        for (format, table) in [("${TOPIC}", "t"), ("${topic}", "t"), ("a_${topic}", "a_t")] {
+            let raw = [
+                ("connection.url", "jdbc:postgresql://h/d"),
+                ("connection.username", "u"),
+                (FORMER_TABLE, format),
+            ];
+            let raw = raw.map(|(key, value)| (key.to_owned(), value.to_owned()));
+            let config = definition(Flavor::Debezium).parse(raw.into()).unwrap();
+            assert_eq!(Options::new(&config, Flavor::Debezium).unwrap().table_name("t"), table);
+        }
     }
 }
