@@ -9,7 +9,7 @@ use super::settings::Settings;
 pub(super) use crate::api::Adjustment;
 use crate::api::Error;
 
-const MAX_TOPIC_CHARS: usize = 249;
+pub(super) const MAX_TOPIC_CHARS: usize = 249;
 
 pub(super) fn is_topic_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || "._-".contains(c)

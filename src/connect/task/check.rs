@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::keys::{self, CONSUMER, DEAD_LETTER_TOPIC, PRODUCER};
+use super::{
+    keys::{self, CONSUMER, DEAD_LETTER_TOPIC, PRODUCER},
+    lenient::is_lenient,
+};
 use crate::api::{
     Catalog, Config, ConfigDef, ConnectorKind, Environment, Key, Part, Plugin, Problem, RawConfig,
     Validation, with_prefix,
@@ -43,7 +46,8 @@ pub struct Checked {
     /// A problem may name a key that is not in `keys`.
     pub validation: Validation,
     /// What `Connector::validate` takes. Present if the common keys and the connector's own are
-    /// valid one by one, even if there are other errors.
+    /// valid one by one, even if there are other errors. It lacks the keys whose invalid values
+    /// are only warnings.
     pub config: Option<Config>,
 }
 
@@ -51,6 +55,28 @@ pub struct Checked {
 /// [`RuntimeSettings::exactly_once`](super::RuntimeSettings::exactly_once).
 #[must_use]
 pub fn check(
+    catalog: &Catalog,
+    environment: &Environment,
+    exactly_once: bool,
+    config: &RawConfig,
+) -> Checked {
+    let strict = check_strictly(catalog, environment, exactly_once, config);
+    let errors = strict.validation.errors.iter();
+    let ignored: Vec<_> = errors.filter(|error| is_lenient(catalog, config, &error.key)).collect();
+    if ignored.is_empty() {
+        return strict;
+    }
+    let mut rest = config.clone();
+    rest.retain(|name, _| ignored.iter().all(|error| error.key != *name));
+    let mut checked = check_strictly(catalog, environment, exactly_once, &rest);
+    for Problem { key, message } in ignored {
+        checked.validation.warnings.push(Problem::new(key, format!("{key} is ignored: {message}")));
+    }
+    checked
+}
+
+/// Reports every invalid value as an error.
+fn check_strictly(
     catalog: &Catalog,
     environment: &Environment,
     exactly_once: bool,

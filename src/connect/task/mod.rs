@@ -9,6 +9,7 @@ mod check;
 mod examples;
 mod findings;
 mod keys;
+mod lenient;
 mod metrics;
 mod nulls;
 mod offset_requests;

@@ -241,8 +241,12 @@ fn retired_keys() -> Vec<Key> {
         string("truncate.handling.mode", "'include' stands for skipped.operations=none.")
             .choices(&["skip", "include"]),
         Key::new("sanitize.field.names", KeyType::Boolean, "Whether to adapt field names to Avro."),
-        string("transaction.topic", "The transaction topic's whole name.")
-            .check(|name| check_topic(&name.replace(PREFIX_VARIABLE, ""))),
+        string("transaction.topic", "The transaction topic's whole name.").check(|name| {
+            let name = name.replace(PREFIX_VARIABLE, "p");
+            check_topic(&name)?;
+            let is_valid = name.len() <= names::MAX_TOPIC_CHARS && name != "." && name != "..";
+            require(is_valid, "at most 249 characters, and neither '.' nor '..'")
+        }),
     ]
 }
 

@@ -34,8 +34,6 @@ fn keys_that_affect_data_are_errors_and_tuning_keys_warn() {
         "slot.name=a;b",
         "time.precision.mode=structured",
         "table.include.list=(",
-        "truncate.handling.mode=keep",
-        "transaction.topic=${other}.t",
     ] {
         assert_eq!(problems(pair).0, 1, "{pair}");
     }
