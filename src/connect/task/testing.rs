@@ -8,11 +8,15 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use ottla_client::{Client, ClientConfig, NewTopic, Partition, TcpConnect};
+use ottla_client::{Client, ClientConfig, Connect, NewTopic, Partition, Stream, TcpConnect};
 use ottla_core::base::SystemClock;
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio::{sync::Notify, time::sleep};
+use tokio::{
+    io::{self, AsyncReadExt as _, AsyncWriteExt as _},
+    sync::Notify,
+    time::sleep,
+};
 
 use super::{Runtime, RuntimeSettings, TaskHost};
 use crate::api::*;
@@ -52,6 +56,9 @@ pub(super) struct State {
     pub(super) stalled: Option<u32>,
     /// Whether the sink's `put` of records does not return yet.
     pub(super) is_put_stalled: bool,
+    /// Whether the network delays offset commits. It must be set before the task starts.
+    pub(super) is_commit_stalled: bool,
+    pub(super) has_stalled_commit: bool,
     pub(super) owned: BTreeMap<u32, BTreeSet<Partition>>,
     pub(super) statuses: Vec<(RunState, Option<String>)>,
     pub(super) topics: BTreeSet<String>,
@@ -81,8 +88,60 @@ impl TaskHost for Probe {
 }
 
 pub(super) fn client(bootstrap: &[String]) -> Client {
+    client_over(bootstrap, Arc::new(TcpConnect))
+}
+
+fn client_over(bootstrap: &[String], network: Arc<dyn Connect>) -> Client {
     let config = ClientConfig { bootstrap: bootstrap.to_vec(), ..ClientConfig::default() };
-    Client::new(config, Arc::new(TcpConnect)).unwrap()
+    Client::new(config, network).unwrap()
+}
+
+/// A network that holds each `OffsetCommit` request while [`State::is_commit_stalled`] is set.
+struct SlowCommits(Probe);
+
+impl SlowCommits {
+    async fn relay(self, client: io::DuplexStream, broker: Box<dyn Stream>) -> io::Result<u64> {
+        const API_KEY: [u8; 2] = 8_i16.to_be_bytes();
+        let (mut from_client, mut to_client) = io::split(client);
+        let (mut from_broker, mut to_broker) = io::split(broker);
+        let requests = async {
+            loop {
+                let size = from_client.read_u32().await?;
+                let mut request = vec![0; size as usize];
+                from_client.read_exact(&mut request).await?;
+                while request.starts_with(&API_KEY) && self.0.state.lock().is_commit_stalled {
+                    self.0.state.lock().has_stalled_commit = true;
+                    sleep(Duration::from_millis(5)).await;
+                }
+                to_broker.write_all(&[&size.to_be_bytes()[..], &request[..]].concat()).await?;
+            }
+        };
+        tokio::select! {
+            result = requests => result,
+            result = io::copy(&mut from_broker, &mut to_client) => result,
+        }
+    }
+}
+
+impl std::fmt::Debug for SlowCommits {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SlowCommits")
+    }
+}
+
+impl Connect for SlowCommits {
+    fn connect<'a>(
+        &'a self,
+        host: &'a str,
+        port: u16,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        Box::pin(async move {
+            let broker = TcpConnect.connect(host, port).await?;
+            let (near, far) = io::duplex(64 << 10);
+            tokio::spawn(Self(self.0.clone()).relay(far, broker));
+            Ok(Box::new(near) as Box<dyn Stream>)
+        })
+    }
 }
 
 #[derive(Clone)]
@@ -90,7 +149,12 @@ struct Access(Vec<String>, Probe);
 
 impl Clients for Access {
     fn client<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Client>> {
-        Box::pin(async { Ok(client(&self.0)) })
+        let client = if self.1.state.lock().is_commit_stalled {
+            client_over(&self.0, Arc::new(SlowCommits(self.1.clone())))
+        } else {
+            client(&self.0)
+        };
+        Box::pin(async { Ok(client) })
     }
 
     fn revoked(&self) -> BoxFuture<'_, Error> {

@@ -43,3 +43,38 @@ async fn the_policy_latest_does_not_apply_to_the_new_topic() {
     it.recreate("x y z").await;
     assert_eq!(it.stored_after_recreation("z").await, "x y z");
 }
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn a_commit_in_flight_does_not_skip_records_of_the_new_topic() {
+    let it = Fixture::sink("", "a b").await;
+    it.probe.state.lock().is_commit_stalled = true;
+    let _task = it.start(0);
+    it.until(|state| state.has_stalled_commit).await;
+    it.recreate("x y z").await;
+    it.probe.state.lock().is_commit_stalled = false;
+    assert_eq!(it.stored_after_recreation("z").await, "a b x y z");
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn a_new_task_ignores_and_replaces_an_offset_of_the_old_topic() {
+    let it = Fixture::sink("", "a b").await;
+    let task = it.start(0);
+    it.until(|state| state.stored.len() == 2).await;
+    task.stop(TIMEOUT).await;
+    // The last commit of a worker that crashed arrives after the re-creation.
+    let group = format!("connect-{}", it.name);
+    let late = it.client.committed(&group, None).await.unwrap();
+    it.recreate("x y").await;
+    it.client.commit(&group, &late).await.unwrap();
+    assert_eq!(it.offsets().await, [2]);
+
+    let task = it.start(0);
+    assert_eq!(it.stored_after_recreation("y").await, "a b x y");
+    task.stop(TIMEOUT).await;
+    it.produce("", 1, "z").await;
+    let _task = it.start(0);
+    it.until(|state| state.stored.last().is_some_and(|it| it == "z")).await;
+    assert_eq!(it.stored(), "a b x y z");
+}

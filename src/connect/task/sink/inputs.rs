@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use ottla_client::{Client, WireError, retrying};
+use ottla_client::{Client, Partition, WireError, retrying};
 use ottla_core::base::TopicId;
 use regex::Regex;
 
@@ -70,4 +70,18 @@ impl Inputs {
         };
         if is_missing { max_age.min(MISSING_TOPIC_INTERVAL) } else { max_age }
     }
+}
+
+/// Updates the client's metadata for the topics of `partitions`, which are sorted.
+pub(super) async fn refresh_topics(
+    client: &Client,
+    partitions: impl Iterator<Item = &Partition>,
+) -> Result<()> {
+    let mut names: Vec<&str> = partitions.map(|partition| &*partition.topic).collect();
+    names.dedup();
+    if names.is_empty() {
+        return Ok(());
+    }
+    retrying!(client, client.deadline(), client.refresh(&names, false))
+        .map_err(|error| client_error(&error).context("cannot check the IDs of the sink's topics"))
 }

@@ -3,19 +3,26 @@
 //! Invariants: [`Progress`] limits every commit. The dead letter of a record that does not convert
 //! is durable before the sink receives a later record, because a sink may track its own offsets.
 //! After the sink or the dead-letter topic has returned an error, nothing is committed. A sink
-//! receives records only if the task still owned their partition after `open` had returned.
+//! receives records only if the task still owned their partition after `open` had returned. A task
+//! never resumes from an offset whose [`Stamp`] names another topic.
 
 mod dead_letters;
 mod incarnations;
 mod inputs;
 mod member;
 mod progress;
+mod stamp;
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use ottla_client::{
-    Client, ClientError, Committed, ConsumedRecord, ConsumerEvent, Fetched, Header, OffsetSpec,
-    Partition, WireError, retrying,
+    Client, ClientError, Committed, ConsumedRecord, ConsumerEvent, Fetched, GroupMetadata, Header,
+    OffsetSpec, Partition, WireError,
 };
 use ottla_core::base::TopicId;
 use tokio::time::Instant;
@@ -23,9 +30,10 @@ use tokio::time::Instant;
 pub(super) use self::incarnations::Incarnations;
 use self::{
     dead_letters::DeadLetters,
-    inputs::{Inputs, TopicIds},
+    inputs::{Inputs, TopicIds, refresh_topics},
     member::Member,
     progress::Progress,
+    stamp::Stamp,
 };
 use super::{
     overrides::ConsumerSettings,
@@ -33,7 +41,7 @@ use super::{
     supervisor::{Exit, Run, contain_panic},
 };
 use crate::{
-    api::{Error, Origin, Rejected, Result, SinkConnector, SinkRecord, SinkTask},
+    api::{Error, Origin, Rejected, Result, SinkConnector, SinkOffsets, SinkRecord, SinkTask},
     topic_log::client_error,
 };
 
@@ -87,6 +95,8 @@ struct Runner {
     commit_at: Instant,
     search_at: Instant,
     gap_at: Option<Instant>,
+    /// False once the broker has rejected a stamp as too large.
+    writes_stamps: bool,
 }
 
 impl Runner {
@@ -111,6 +121,7 @@ impl Runner {
             commit_at: Instant::now() + run.flush_interval(),
             search_at: Instant::now(),
             gap_at: None,
+            writes_stamps: true,
         })
     }
 
@@ -156,11 +167,7 @@ impl Runner {
         self.consumer.leave().await;
         let recreated = self.run.reporter.incarnations.lock().observe(&topics);
         if let Some(topic) = recreated.first() {
-            self.show_gap(format!(
-                "topic '{topic}' was deleted and created again, and the sink reads the new one from \
-                 its start. Any records of the old one that the sink had not stored are missing. \
-                 Let the sink's lag reach zero before you delete a topic"
-            ));
+            self.show_recreation(topic);
         }
         if !topics.is_empty() {
             let names: Vec<&str> = topics.keys().map(|name| &**name).collect();
@@ -176,7 +183,8 @@ impl Runner {
             return Ok(());
         }
         let committed = self.client.committed(&self.settings.group.group, Some(&partitions)).await;
-        let committed = committed.map_err(|error| self.consumer_error(&error))?;
+        let mut committed = committed.map_err(|error| self.consumer_error(&error))?;
+        let stale = self.remove_stale(&mut committed).await?;
         let with_offset = |partition| {
             let offset = committed.get(&partition).map(|committed| committed.offset);
             (partition, offset)
@@ -195,18 +203,39 @@ impl Runner {
         }
         for (partition, committed) in partitions {
             let assigned = self.consumer.positions().get(&partition).copied().unwrap_or(0);
+            let is_stale = stale.contains(&partition);
             // All records of such a topic are new to the sink, even with the policy `latest`.
-            let is_new = committed.is_none()
-                && self.run.reporter.incarnations.lock().is_recreated(&partition.topic);
+            let is_new = is_stale
+                || committed.is_none()
+                    && self.run.reporter.incarnations.lock().is_recreated(&partition.topic);
             let default = if is_new { 0 } else { assigned };
             let start = seeks.get(&partition).copied().filter(|it| *it >= 0).unwrap_or(default);
             self.consumer.seek(&partition, start);
             // The end of the log must be committed even without records, or the next owner would
-            // skip the records in between.
-            let is_repeatable = self.settings.consumer.reset != Some(OffsetSpec::Latest);
+            // skip the records in between. A stale offset must be replaced, even by the same number.
+            let is_repeatable =
+                !is_stale && self.settings.consumer.reset != Some(OffsetSpec::Latest);
             self.progress.assign(partition, start, committed.or(is_repeatable.then_some(assigned)));
         }
         Ok(())
+    }
+
+    /// Removes the offsets that were committed for a deleted topic, and returns their partitions.
+    async fn remove_stale(
+        &mut self,
+        committed: &mut BTreeMap<Partition, Committed>,
+    ) -> Result<BTreeSet<Partition>> {
+        let is_stale = |partition: &Partition, offset: &mut Committed| {
+            self.stamp(&partition.topic).is_some_and(|it| it.contradicts(&offset.metadata))
+        };
+        let stale: BTreeSet<_> = committed.extract_if(.., is_stale).map(|(it, _)| it).collect();
+        // The subscription may be out of date instead, if another task already reads the new topic.
+        refresh_topics(&self.client, stale.iter()).await?;
+        stale.iter().try_for_each(|partition| self.check_identity(&partition.topic))?;
+        if let Some(partition) = stale.first() {
+            self.show_recreation(&partition.topic);
+        }
+        Ok(stale)
     }
 
     /// Commits, and gives up `partitions`.
@@ -288,6 +317,14 @@ impl Runner {
             self.pipeline.report.add_skipped("offset_out_of_range", gap);
             self.show_gap(problem);
         }
+    }
+
+    fn show_recreation(&mut self, topic: &str) {
+        self.show_gap(format!(
+            "topic '{topic}' was deleted and created again, and the sink reads the new one from \
+             its start. Any records of the old one that the sink had not stored are missing. \
+             Let the sink's lag reach zero before you delete a topic"
+        ));
     }
 
     fn show_gap(&mut self, problem: String) {
@@ -390,20 +427,13 @@ impl Runner {
         self.commit_at = Instant::now() + self.run.flush_interval();
         let mut offsets = self.progress.committable(durable);
         // A commit names its topics, and one may have been created again during a slow write.
-        let mut names: Vec<&str> = offsets.keys().map(|partition| &*partition.topic).collect();
-        names.dedup();
-        if !names.is_empty() {
-            let client = &self.client;
-            retrying!(client, client.deadline(), client.refresh(&names, false))
-                .map_err(|error| client_error(&error).context("cannot commit offsets"))?;
-        }
+        refresh_topics(&self.client, offsets.keys()).await?;
         // A commit for a deleted topic would be retried until its deadline.
         let view = self.client.view();
         offsets.retain(|partition, _| view.topic(&partition.topic).is_some());
         offsets.keys().try_for_each(|partition| self.check_identity(&partition.topic))?;
         let Some(member) = self.consumer.group_metadata() else { return Ok(()) };
-        let request = offsets.iter().map(|(it, offset)| (it.clone(), Committed::at(*offset)));
-        match self.client.commit_as(&member, &request.collect()).await {
+        match self.send_commit(&member, &offsets).await {
             Ok(()) => {
                 self.progress.set_committed(&offsets);
                 self.task.committed(&offsets);
@@ -424,6 +454,38 @@ impl Runner {
             Err(error) => return Err(client_error(&error).context("cannot commit offsets")),
         }
         Ok(())
+    }
+
+    /// Commits `offsets` with their stamps, or without them if the broker allows too little metadata.
+    async fn send_commit(
+        &mut self,
+        member: &GroupMetadata,
+        offsets: &SinkOffsets,
+    ) -> Result<(), ClientError> {
+        loop {
+            let stamped = |(partition, offset): (&Partition, &i64)| {
+                let stamp = self.stamp(&partition.topic).filter(|_| self.writes_stamps);
+                let metadata = stamp.map(|stamp| stamp.metadata()).unwrap_or_default();
+                (partition.clone(), Committed { metadata, ..Committed::at(*offset) })
+            };
+            let request = offsets.iter().map(stamped).collect();
+            let result = self.client.commit_as(member, &request).await;
+            let error = result.as_ref().err().and_then(ClientError::wire);
+            if !self.writes_stamps || error != Some(WireError::OffsetMetadataTooLarge) {
+                return result;
+            }
+            self.writes_stamps = false;
+            self.pipeline.report.set_problem(
+                "offset_metadata",
+                "the broker rejects a topic ID in an offset's metadata, so the sink can skip \
+                 records if a topic is deleted and created again during a commit. Raise the \
+                 broker's offset.metadata.max.bytes to at least 128, and restart the task",
+            );
+        }
+    }
+
+    fn stamp(&self, topic: &str) -> Option<Stamp> {
+        Stamp::new(self.client.view().cluster_id.as_deref(), *self.subscription.get(topic)?)
     }
 
     /// Fails if the topic was deleted and created again, because its offsets have then restarted.
