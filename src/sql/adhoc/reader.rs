@@ -4,8 +4,13 @@ use std::{collections::VecDeque, ops::Range};
 
 use ottla_client::{ConsumedRecord, Partition, RawBatch};
 
+use tokio::task::JoinHandle;
+
 use super::{errors::corrupt, isolation::Cluster};
-use crate::{format::read_records, model::Result};
+use crate::{
+    format::read_records,
+    model::{Error, Result},
+};
 
 /// The records of one chunk, and the rows of one of DataFusion's batches.
 pub(super) const BATCH_ROWS: usize = 2048;
@@ -21,12 +26,17 @@ pub(super) struct Chunk {
     pub(super) is_last: bool,
 }
 
+/// Batches, and the offset after them, unless they complete their range.
+type Fetched = (Vec<RawBatch>, Option<i64>);
+
 pub(super) struct Reader {
     cluster: Cluster,
     /// The first one is being read.
     extents: VecDeque<Extent>,
     /// The offset of its next fetch, unless it has been fetched to its end.
     position: Option<i64>,
+    /// That fetch, if it is in flight.
+    ahead: Option<JoinHandle<Result<Fetched>>>,
     /// Fetched, but not yet decompressed.
     batches: VecDeque<RawBatch>,
     records: VecDeque<ConsumedRecord>,
@@ -39,6 +49,7 @@ impl Reader {
             cluster: cluster.clone(),
             position: extents.front().map(|(_, range)| range.start),
             extents,
+            ahead: None,
             batches: VecDeque::new(),
             records: VecDeque::new(),
         }
@@ -51,7 +62,17 @@ impl Reader {
             && self.records.is_empty()
             && let Some(position) = self.position
         {
-            let (batches, next) = self.cluster.fetch(&partition, position..range.end).await?;
+            let (batches, next) = match self.ahead.take() {
+                Some(fetch) => fetch.await.map_err(Error::fatal)??,
+                None => self.cluster.fetch(&partition, position..range.end).await?,
+            };
+            // A reader that needs a second fetch is probably scanning, so its next one overlaps the decoding.
+            if let Some(next) = next.filter(|_| position > range.start) {
+                let (cluster, partition, end) =
+                    (self.cluster.clone(), partition.clone(), range.end);
+                self.ahead =
+                    Some(tokio::spawn(async move { cluster.fetch(&partition, next..end).await }));
+            }
             (self.batches, self.position) = (batches.into(), next);
         }
         let (mut records, mut bytes) = (Vec::new(), 0);

@@ -1,11 +1,13 @@
 //! Infers the columns of JSON records, and reads records that may not fit them.
 
+use std::borrow::Cow;
+
 use indexmap::IndexMap;
 use serde::de::IgnoredAny;
 
 use super::{
     shape::{self, Shape, Unread},
-    split,
+    split::{self, Label},
 };
 use crate::{
     format::Budget,
@@ -29,6 +31,8 @@ pub fn infer(samples: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Vec<
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Inference {
     fields: IndexMap<String, Shape>,
+    /// One for each field.
+    labels: Vec<Label>,
     capacity: usize,
     /// Whether a record was JSON, but neither an object nor `null`.
     pub(crate) has_others: bool,
@@ -53,6 +57,7 @@ impl Default for Inference {
     fn default() -> Self {
         Self {
             fields: IndexMap::new(),
+            labels: Vec::new(),
             capacity: INNER_FIELDS_MAX,
             has_others: false,
             is_full: false,
@@ -66,21 +71,23 @@ impl Inference {
     pub(crate) fn add(&mut self, bytes: &[u8], is_wanted: impl Fn(&str) -> bool) -> bool {
         let Ok(text) = str::from_utf8(super::payload(bytes)) else { return false };
         let mut members = Vec::with_capacity(self.fields.len().min(64));
-        if split::members(text, |name, value| members.push((name, value))).is_none() {
+        if self.split(text, |field, value| members.push((field, value))).is_none() {
             self.has_others |= matches!(classify(text), Found::Other);
             return false;
         }
-        let mut next = 0;
-        for (name, value) in members {
+        for (field, value) in members {
             let count = self.fields.len();
-            let index = match self.find(&name, &mut next) {
-                Some(index) => index,
-                None if count < limits::COLUMNS
-                    || (count < 2 * limits::COLUMNS && is_wanted(&name)) =>
+            // A new name can occur twice in one record.
+            let index = match field.or_else(|name| self.fields.get_index_of(&*name).ok_or(name)) {
+                Ok(index) => index,
+                Err(name)
+                    if count < limits::COLUMNS
+                        || (count < 2 * limits::COLUMNS && is_wanted(&name)) =>
                 {
+                    self.labels.push(Label::new(&name));
                     self.fields.insert_full(name.into(), Shape::Unknown).0
                 }
-                None => {
+                Err(_) => {
                     self.is_full = true;
                     continue;
                 }
@@ -105,19 +112,19 @@ impl Inference {
         out: &mut [Value],
     ) -> Found {
         let Ok(text) = str::from_utf8(super::payload(bytes)) else { return Found::NotJson };
-        let (mut found, mut next) = (Found::Fields, 0);
+        let mut found = Found::Fields;
         let mut budget = Budget::for_payload(bytes.len());
-        let split = split::members(text, |name, value| {
-            let unread = match self.find(&name, &mut next) {
-                Some(index) => {
+        let split = self.split(text, |field, value| {
+            let (name, unread) = match field {
+                Ok(index) => {
                     let Some(place) = places[index] else { return };
                     match self.fields[index].read(value, &mut budget) {
                         Ok(value) => return out[place] = value,
-                        Err(unread) => unread,
+                        Err(unread) => (self.fields.keys()[index].clone().into(), unread),
                     }
                 }
-                None if is_wanted(&name) => Unread::Misfit,
-                None => return,
+                Err(name) if is_wanted(&name) => (name, Unread::Misfit),
+                Err(_) => return,
             };
             found = match unread {
                 Unread::Misfit => Found::Misfit(name.into()),
@@ -129,15 +136,13 @@ impl Inference {
         if split.is_some() { found } else { classify(text) }
     }
 
-    /// Records usually have their fields in the same order, so `next` is tried first.
-    #[inline]
-    fn find(&self, name: &str, next: &mut usize) -> Option<usize> {
-        let index = match self.fields.get_index(*next) {
-            Some((expected, _)) if expected == name => *next,
-            _ => self.fields.get_index_of(name)?,
-        };
-        *next = index + 1;
-        Some(index)
+    /// Visits each member's position among the fields, or else its name, and its value.
+    fn split<'a>(
+        &self,
+        text: &'a str,
+        visit: impl FnMut(Result<usize, Cow<'a, str>>, &'a str),
+    ) -> Option<()> {
+        split::known_members(text, &self.labels, |name| self.fields.get_index_of(name), visit)
     }
 }
 
