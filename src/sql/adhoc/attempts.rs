@@ -4,14 +4,14 @@
 //! holds back its first rows, because the columns can change only until a row is sent. Another attempt
 //! follows only if a survey has widened a topic, and every attempt reads up to the same offsets.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{StreamExt as _, stream};
 use tokio::runtime::Handle;
 
 use super::{
     Choices, Response, SAMPLE_ALL, Task, Warnings, execute, plan, sampled::Sampled, skipped,
-    tables::Inputs, threads::with_io,
+    tables::Inputs, threads::with_io, topic::Topic,
 };
 use crate::{
     format::Part,
@@ -35,12 +35,19 @@ pub(super) async fn run(
     request.on_rejected = skipped::once_each(request.on_rejected);
     let mut inputs = Inputs::new(choices.samples_all);
     let (mut survey_bytes, mut has_searched) = (SURVEY_BYTES, choices.samples_all);
+    let mut has_checked_scopes = choices.samples_all;
     // The latest misfit explains an error that the wider columns cause.
     let mut misfit = None;
     loop {
         let planning = plan(&request, &mut inputs, choices.matches_ksqldb, &warnings);
         let (error, started) = match with_io(&server, Box::pin(planning)).await {
             Ok(planned) => {
+                if !std::mem::replace(&mut has_checked_scopes, true) {
+                    let finding = find_inner_fields(&request, &mut inputs, &planned.outer_names);
+                    if with_io(&server, Box::pin(finding)).await? {
+                        continue;
+                    }
+                }
                 let response = execute(planned)?;
                 if inputs.sampled.is_empty() {
                     return Ok(response);
@@ -95,11 +102,39 @@ async fn hold_back(Response { columns, mut rows }: Response) -> (Response, Optio
     (Response { columns, rows: stream::iter(held).chain(rows).boxed() }, None)
 }
 
-fn with_hint(mut error: Error, hint: Option<String>) -> Error {
+pub(super) fn with_hint(mut error: Error, hint: Option<String>) -> Error {
     if let Some(hint) = hint.filter(|_| error.kind == ErrorKind::Statement) {
         error.message = format!("{} ({hint})", error.message);
     }
     error
+}
+
+/// Surveys all of each topic that lacks one of `outer_names`, and returns whether one has it after all.
+/// A scan would not always notice, because with the outer column the query may skip the inner topic.
+async fn find_inner_fields(
+    request: &Task,
+    inputs: &mut Inputs,
+    outer_names: &BTreeSet<String>,
+) -> Result<bool> {
+    let count = |topic: &Topic| {
+        let fields =
+            BTreeSet::from_iter(topic.json.columns().iter().map(|it| it.name.to_uppercase()));
+        fields.intersection(outer_names).count()
+    };
+    let mut has_found = false;
+    for sampled in &inputs.sampled {
+        let known = count(&sampled.topic);
+        if known == outer_names.len() || sampled.topic.has_schema(Part::Value) {
+            continue;
+        }
+        let (mut topic, extents) = (sampled.topic.clone(), inputs.extents[&sampled.name].clone());
+        topic.survey(&request.client, extents, usize::MAX, &sampled.names).await?;
+        if count(&topic) > known {
+            inputs.topics.insert(sampled.name.clone(), topic);
+            has_found = true;
+        }
+    }
+    Ok(has_found)
 }
 
 /// Surveys the start of every topic. Returns whether a used column changed, and a hint if records remain.

@@ -7,9 +7,9 @@ use std::{collections::BTreeSet, ops::ControlFlow, sync::LazyLock};
 use datafusion::execution::SessionStateDefaults as Defaults;
 use sqlparser::{
     ast::{
-        Cte, DuplicateTreatment, Expr, Function, FunctionArguments, GroupByExpr, LimitClause,
-        Query, Select, SelectFlavor, SelectItem, SetExpr, SetOperator, SetQuantifier, Spanned as _,
-        Statement, TableAlias, TableFactor, Visit as _, Visitor,
+        Cte, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArguments, GroupByExpr,
+        LimitClause, Query, Select, SelectFlavor, SelectItem, SetExpr, SetOperator, SetQuantifier,
+        Spanned as _, Statement, TableAlias, TableFactor, Visit as _, Visitor,
     },
     tokenizer::Span,
 };
@@ -248,13 +248,21 @@ fn check_call(function: &Function) -> ControlFlow<Error> {
         over,
     } = function;
     let has_query = matches!(args, FunctionArguments::Subquery(_));
+    let list = if let FunctionArguments::List(list) = args { Some(list) } else { None };
+    // The planner drops the names of these functions' arguments.
+    let drops_names = matches!(&*name.to_string(), "make_map" | "map" | "unnest")
+        && list.is_some_and(|it| it.args.iter().any(|it| !matches!(it, FunctionArg::Unnamed(_))));
     let clauses = [
+        (
+            drops_names,
+            "a named argument of MAP or EXPLODE",
+            "write MAP(key := value), or omit the name",
+        ),
         (*parameters != FunctionArguments::None, "a second list of arguments", "use one list"),
         (has_query, "ARRAY of a query", "use ARRAY_AGG in a subquery"),
     ];
     reject(&clauses, || name.span())?;
 
-    let list = if let FunctionArguments::List(list) = args { Some(list) } else { None };
     let duplicates = list.and_then(|list| list.duplicate_treatment);
     let modifiers = [
         (over.is_some(), "OVER"),

@@ -9,10 +9,10 @@
 //! | `tables`, `names` | find each table and its columns, and decide how each name is spelled |
 //! | `topic`, `sampled`, `attempts` | infer a topic's columns, notice a record that differs, and widen them |
 //! | `skipped` | counts the records that cannot be read |
-//! | `rewrite` | translates the statement to what DataFusion's planner expects |
+//! | `rewrite`, `constructors` | translate the statement to what DataFusion's planner expects |
 //! | `clauses`, `using` | reject or plan what that planner would answer wrongly |
 //! | `arithmetic`, `sum` | fail on an overflow, where DataFusion would wrap around |
-//! | `frames`, `literals` | keep the digits that DataFusion would lose |
+//! | `frames`, `literals`, `mean` | keep the digits that DataFusion would lose |
 //! | `zeros` | makes -0.0 equal to 0.0 |
 //! | `scan`, `bounds`, `reader` | read a table, within the bounds that its filters give |
 //! | `session`, `ksql_function`, `contain` | set up DataFusion and limit what it can do |
@@ -24,12 +24,14 @@ mod attempts;
 mod batches;
 mod bounds;
 mod clauses;
+mod constructors;
 mod contain;
 mod errors;
 mod frames;
 mod isolation;
 mod ksql_function;
 mod literals;
+mod mean;
 mod names;
 mod parse;
 mod reader;
@@ -55,9 +57,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use datafusion::{
     arrow::{array::RecordBatch, compute::cast, datatypes::DataType},
-    common::DFSchema,
+    common::{
+        DFSchema,
+        tree_node::{TreeNode as _, TreeNodeRecursion},
+    },
     execution::TaskContext,
-    logical_expr::LogicalPlan,
+    logical_expr::{Expr, LogicalPlan},
     physical_plan::{ExecutionPlan, execute_stream},
 };
 use futures::{
@@ -172,6 +177,8 @@ struct Planned {
     columns: Vec<Column>,
     physical: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,
+    /// The folded names that a subquery may have taken from an outer query for lack of a qualifier.
+    outer_names: BTreeSet<String>,
 }
 
 /// The current runtime must be the one with sockets.
@@ -194,6 +201,8 @@ async fn plan(
     let session = session::Session::new(request.limits, using, tables, matches_ksqldb)
         .map_err(from_datafusion)?;
     let logical = session.logical_plan(statement).await.map_err(from_datafusion)?;
+    let mut outer_names = outer_names(&logical).map_err(from_datafusion)?;
+    outer_names.retain(|name| outline.unqualified_in_subqueries.contains(name));
     let mut columns = result_columns(logical.schema())?;
     if matches!(logical, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
         columns.iter_mut().for_each(|column| column.name.make_ascii_uppercase());
@@ -204,12 +213,25 @@ async fn plan(
         column.sql_type = result_type(field.data_type());
     }
     let physical = batches::unbuffered(physical).map_err(from_datafusion)?;
-    Ok(Planned { columns, physical, context })
+    Ok(Planned { columns, physical, context, outer_names })
+}
+
+/// The folded names of the columns that subqueries take from their outer queries.
+fn outer_names(plan: &LogicalPlan) -> datafusion::error::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    let mut add = |expr: &Expr| {
+        if let Expr::OuterReferenceColumn(_, column) = expr {
+            names.insert(column.name.to_uppercase());
+        }
+        Ok(TreeNodeRecursion::Continue)
+    };
+    plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut add)))?;
+    Ok(names)
 }
 
 /// DataFusion spawns its tasks on the current runtime.
 fn execute(planned: Planned) -> Result<Response> {
-    let Planned { columns, physical, context } = planned;
+    let Planned { columns, physical, context, .. } = planned;
     let batches = execute_stream(physical, context).map_err(from_datafusion)?;
     let batches = batches.map_ok(|batch| stream::iter(batches::slices(batch)));
     let rows = batches.try_flatten().map(|batch| rows(&batch.map_err(from_datafusion)?));

@@ -13,7 +13,7 @@ use sqlparser::{
     tokenizer::{Location, Token, TokenWithSpan, Tokenizer},
 };
 
-use super::errors::position;
+use super::{constructors, errors::position};
 use crate::model::{Catalog, Error, Position, Result, limits};
 
 const MAX_TOKENS: usize = 100_000;
@@ -31,6 +31,8 @@ pub(super) struct Outline {
     pub(super) quoted: BTreeSet<String>,
     /// The folded parts of each `a.b` and `a.*`.
     pub(super) qualified: BTreeSet<(String, String)>,
+    /// The folded names without a qualifier inside any inner query.
+    pub(super) unqualified_in_subqueries: BTreeSet<String>,
     /// The folded names of the relations whose columns a `*` or a `NATURAL JOIN` may list.
     pub(super) expanded: BTreeSet<String>,
     pub(super) has_limit: bool,
@@ -47,6 +49,7 @@ pub(super) fn parse(
     check_tokens(&tokens)?;
     join_digit_names(&mut tokens, catalog);
     release_keywords(&mut tokens);
+    let tokens = constructors::translate(tokens)?;
     let mut checker = Checker::default();
     checker.outline.qualified = qualified_names(&tokens);
     let has = |keyword| {
@@ -359,6 +362,11 @@ impl Visitor for Checker {
             _ => 0,
         };
         reject_if(self.depth + chain > limits::DEPTH, too_deep)?;
+        if let Expr::Identifier(name) = expr
+            && self.scopes.len() > 1
+        {
+            self.outline.unqualified_in_subqueries.insert(name.value.to_uppercase());
+        }
         if let Expr::Cube(columns) = expr {
             reject_if(columns.len() > MAX_CUBE_COLUMNS, || {
                 too_large(format_args!("{MAX_CUBE_COLUMNS} columns in a CUBE"))

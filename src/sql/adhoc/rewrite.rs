@@ -8,11 +8,11 @@ use std::{
 
 use datafusion::execution::SessionStateDefaults;
 use sqlparser::ast::{
-    AccessExpr, BinaryOperator, CeilFloorKind, DateTimeField, DuplicateTreatment,
-    ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-    JoinConstraint, JoinOperator, ObjectName, ObjectNamePart, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, Statement, TableFactor, Value, VisitMut as _,
-    VisitorMut, WildcardAdditionalOptions,
+    AccessExpr, ArrayElemTypeDef, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField,
+    DuplicateTreatment, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArguments, Ident, JoinConstraint, JoinOperator, ObjectName, ObjectNamePart, Query,
+    Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, Statement, TableFactor, Value,
+    VisitMut as _, VisitorMut, WildcardAdditionalOptions,
 };
 
 use super::{errors::position, ksql_function, literals, names::Names, tables::Table, using};
@@ -141,6 +141,7 @@ impl VisitorMut for Rewriter<'_> {
             _ => Ok(()),
         };
         literals::make_exact(expr);
+        make_signed(expr);
         result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
     }
 }
@@ -300,6 +301,12 @@ fn rewrite_call(function: &mut Function) -> Result<()> {
             );
             return Err(Error::statement(message).at(at));
         }
+        "FILTER" | "REDUCE" | "TRANSFORM" => {
+            let message = format!(
+                "{written} takes a lambda, which an ad-hoc query does not support; use EXPLODE"
+            );
+            return Err(Error::statement(message).at(at));
+        }
         _ => (ALIASES.get(&lower).unwrap_or(&lower).as_str(), false),
     };
     set_function_name(ident, name);
@@ -314,6 +321,25 @@ fn rewrite_call(function: &mut Function) -> Result<()> {
         *first = Expr::Value(Value::SingleQuotedString(unit.value.clone()).with_span(unit.span));
     }
     Ok(())
+}
+
+/// Casts a count or a position to `BIGINT`. DataFusion's are unsigned, so it would compute with them
+/// as decimals, whose division has a fraction, and their differences could not be negative.
+fn make_signed(expr: &mut Expr) {
+    let Expr::Function(function) = expr else { return };
+    let bigint = DataType::BigInt(None);
+    let data_type = match only_part(&mut function.name).map(|name| &*name.value) {
+        Some(
+            "approx_distinct" | "array_length" | "array_ndims" | "array_position" | "cardinality"
+            | "dense_rank" | "ntile" | "rank" | "regr_count" | "row_number",
+        ) => bigint,
+        Some("array_dims" | "array_positions") => {
+            DataType::Array(ArrayElemTypeDef::AngleBracket(Box::new(bigint)))
+        }
+        _ => return,
+    };
+    let call = Box::new(std::mem::replace(expr, Expr::value(Value::Null)));
+    *expr = Expr::Cast { kind: CastKind::Cast, expr: call, data_type, format: None };
 }
 
 /// DataFusion reads the names at the start of a chain as a column, and needs the others as strings.

@@ -176,6 +176,99 @@ async fn integer_arithmetic_and_sums_are_exact_or_fail() {
 }
 
 #[tokio::test]
+async fn shifts_and_the_default_of_lag_lose_no_digits() {
+    const SHIFT: &str = "! the result of << does not fit";
+    check(&[
+        ("SELECT 3 << 61 a, -1 << 63 b, 0 << 99 c", "A,B,C [6917529027641081856,-9223372036854775808,0]"),
+        ("SELECT -5 >> 1 a, 5 >> 64 b, -5 >> 99 c, 5 >> NULLIF(1, 1) d", "A,B,C,D [-3,0,-1,null]"),
+        ("SELECT 3 << 62", SHIFT),
+        ("SELECT value << 64 FROM range(2)", SHIFT),
+        ("SELECT CAST(1 AS INT) << CAST(31 AS INT)", SHIFT),
+        ("SELECT 8 >> -1", "! the count of >> is negative"),
+        ("SELECT LAG(value, 1, 0.5) OVER () FROM range(1)", "! the default 0.5 of LAG or LEAD"),
+        ("SELECT LEAD(CAST(value AS DECIMAL(4, 1)), 1, 1 / 4.0) OVER () FROM range(1)", "! the default 0.25"),
+        ("SELECT LAG(value, 1, -2.0) OVER () a, LAG(value * 1.0, 1, 0.5) OVER () b FROM range(1)", "A,B [-2,0.5]"),
+        ("SELECT LAG(value, 1, NULL) OVER () a, LAG(CAST(value AS DECIMAL(4, 1)), 1, 0.1) OVER () b FROM range(1)", "A,B [null,0.1]"),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn the_mean_of_integers_is_rounded_only_once() {
+    let select = |list: &str, rest: &str| {
+        let rows = "(1, 9007199254740993), (2, -9007199254740992), (3, NULL), (4, NULL)";
+        format!("SELECT {list} FROM (VALUES {rows}) t(k, n) {rest}")
+    };
+    check(&[
+        (
+            &select("AVG(n) a, MEAN(n + 2) b, AVG(n) FILTER (WHERE k > 2) c", ""),
+            "A,B,C [0.5,2.5,null]",
+        ),
+        (&select("AVG(DISTINCT n) a", ""), "A [0.5]"),
+        (&select("AVG(DISTINCT n) a, AVG(DISTINCT k / 2) b", ""), "A,B [0.5,1.0]"),
+        (&select("AVG(n) a", "GROUP BY k > 2 ORDER BY 1"), "A [0.5] [null]"),
+        (
+            &select("AVG(DISTINCT n) a, SUM(DISTINCT k) s", "GROUP BY k > 2 ORDER BY 1"),
+            "A,S [0.5,3] [null,7]",
+        ),
+        (&select("AVG(n) a", "GROUP BY ROLLUP (k > 2) HAVING AVG(n) > 0"), "A [0.5] [0.5]"),
+        (&select("DISTINCT AVG(n) OVER () a", ""), "A [0.5]"),
+        (
+            &select("AVG(n) OVER (ORDER BY k ROWS 1 PRECEDING) a", "ORDER BY k"),
+            "A [9.007199254740992E15] [0.5] [-9.007199254740992E15] [null]",
+        ),
+        (&format!("SELECT AVG({} - value) a FROM range(3)", i64::MAX), "A [9.223372036854776E18]"),
+        (
+            "SELECT AVG(CAST(value AS INT)) a, AVG(value / 2.0) b FROM range(9000)",
+            "A,B [4499.5,2249.75]",
+        ),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn ranks_counts_and_positions_are_signed_integers() {
+    let over = |list: &str| {
+        format!("SELECT {list} FROM range(3) WINDOW w AS (ORDER BY value) ORDER BY value")
+    };
+    check(&[
+        (&over("(ROW_NUMBER() OVER w - 1) / 2 n"), "N [0] [0] [1]"),
+        (&over("RANK() OVER w - DENSE_RANK() OVER (ORDER BY value DESC) n"), "N [-2] [0] [2]"),
+        (&over("-NTILE(2) OVER w n, SUBSTR('abc', ROW_NUMBER() OVER w + 1) s"), r#"N,S [-1,"bc"] [-1,"c"] [-2,""]"#),
+        ("SELECT n / 2 h FROM (SELECT ROW_NUMBER() OVER () n FROM range(3)) WHERE n > 2", "H [1]"),
+        ("SELECT value FROM range(3) QUALIFY ROW_NUMBER() OVER (ORDER BY value DESC) = 1", "value [2]"),
+        ("SELECT APPROX_DISTINCT(value) / 2 a, REGR_COUNT(value, value) / 2 b FROM range(3)", "A,B [1,1]"),
+        (
+            "SELECT CARDINALITY(l) / 2 a, LIST_LENGTH(l) / 2 b, ARRAY_POSITION(l, 9) / 2 c, ARRAY_NDIMS(l) / 2 d, \
+             ARRAY_DIMS(l)[1] / 2 e, ARRAY_POSITIONS(l, 9)[1] / 2 f FROM (SELECT [7, 8, 9] l)",
+            "A,B,C,D,E,F [1,1,1,0,1,1]",
+        ),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn maps_and_structs_have_the_syntax_of_ksqldb() {
+    check_tables(&[
+        ("SELECT MAP('a' := 1, 'b' := 2) m", r#"M [{"a":1,"b":2}]"#),
+        ("SELECT map('a' := x, 'b' || a.k := x + 1) m FROM a WHERE k = 1", r#"M [{"a":10,"b1":11}]"#),
+        ("SELECT MAP(k := x > 10 AND true)[2] m FROM a ORDER BY k", "M [null] [true]"),
+        (
+            "SELECT STRUCT(n := k = 1 OR false, `l` := [k, 2], m := MAP('s' := STRUCT(x := x))) s FROM a WHERE k = 1",
+            r#"S [{"N":true,"l":[1,2],"M":{"s":{"X":10}}}]"#,
+        ),
+        ("SELECT STRUCT(n := COALESCE(NULL, 2))->n n", "N [2]"),
+        ("SELECT MAP(['a'], [1]) m, MAP('a', 1) n, STRUCT(1 AS f, 2) s", r#"M,N,S [{"a":1},{"a":1},{"F":1,"c1":2}]"#),
+        ("SELECT MAP('a' := 1, 'b', 2)", "! write every item of this MAP as key := value"),
+        ("SELECT MAP('a' := 1 := 2 := 3)", "! write every item of this MAP"),
+        ("SELECT STRUCT(1, n := 2)", "! write every item of this STRUCT as name := value"),
+        ("SELECT STRUCT(a.k := 2) FROM a", "! write every item of this STRUCT"),
+        ("SELECT MAP(k => 1, x => 2) FROM a", "! a named argument of MAP or EXPLODE is not"),
+    ])
+    .await;
+}
+
+#[tokio::test]
 async fn a_large_integer_literal_keeps_its_digits() {
     let doubles = "(VALUES (1e30), (1e-20)) t(d)";
     check(&[

@@ -119,6 +119,9 @@ async fn names_types_and_functions_follow_ksqldb() {
         ("SELECT 1,\n nope FROM range(1)", "! line 4:2: No field named"),
         ("SELECT ucas('a')", "! line 3:12: Invalid function 'ucas'. Did you mean 'ucase'?"),
         ("SELECT latest_by_offset(1)", "! line 3:12: LATEST_BY_OFFSET is supported only in continuous"),
+        ("SELECT transform([1], x => x)", "! line 3:12: TRANSFORM takes a lambda"),
+        ("SELECT ENCODE('a', 'utf8', 'hex')", "! (ENCODE has DataFusion's meaning"),
+        ("SELECT SQRT(value - 1) FROM range(1)", "! (SQRT has DataFusion's meaning"),
         ("SELECT UCASE(1)", "! function UCASE does not accept (BIGINT)"),
         ("SELECT PARSE_DATE(CAST(value AS STRING), 'MMM') FROM range(1)", "! PARSE_DATE: the text"),
     ])

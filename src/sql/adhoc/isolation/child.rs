@@ -123,11 +123,14 @@ async fn send_results(job: Job, server: &Cluster, io: Handle) -> Result<()> {
         on_rejected: Arc::new(move |rejected| drop(log.send(&FromChild::Rejected(rejected), &[]))),
     };
     let warnings = Warnings::default();
-    let Response { columns, mut rows } =
-        attempts::run(task, choices, Arc::clone(&warnings), io).await?;
-    server.send(&FromChild::Warnings(mem::take(&mut warnings.lock())), &[])?;
+    // An error response has no warnings, but a function's other meaning may be the cause.
+    let explain = |error| attempts::with_hint(error, warnings.lock().first().cloned());
+    let response = attempts::run(task, choices, Arc::clone(&warnings), io).await;
+    let Response { columns, mut rows } = response.map_err(explain)?;
+    let all = warnings.lock().clone();
+    server.send(&FromChild::Warnings(all), &[])?;
     server.send(&FromChild::Columns(protocol::nodes(&columns)?), &[])?;
-    while let Some(batch) = rows.try_next().await? {
+    while let Some(batch) = rows.try_next().await.map_err(explain)? {
         send_rows(server, &columns, batch)?;
     }
     Ok(())

@@ -140,6 +140,25 @@ async fn a_misfit_after_the_first_rows_fails_with_its_offset() {
     assert_eq!((rows.len(), &rows[4000][0]), (4300, &Value::Double(1.5)));
 }
 
+#[tokio::test]
+#[ignore = "needs a cluster and a Schema Registry"]
+async fn a_subquery_prefers_its_own_field_outside_the_sample_to_an_outer_column() {
+    let fixture = fixture();
+    let topic = fixture.sandwich(r#"{"k":1}"#, &[r#"{"k":1,"p":7}"#]).await;
+    let from = "FROM (VALUES (1, 1), (2, 1)) o(p, q)";
+    let cases = [
+        (&*format!("SELECT COUNT(*) n {from} WHERE EXISTS (SELECT 1 FROM @ WHERE p = 7)"), "N [2]"),
+        (&format!("SELECT COUNT(*) n {from} WHERE EXISTS (SELECT 1 FROM @ WHERE p = 2)"), "N [0]"),
+        (&format!("SELECT COUNT(*) n {from}, LATERAL (SELECT k FROM @ WHERE p = 7) i"), "N [2]"),
+        (
+            &format!("SELECT COUNT(*) n {from} WHERE EXISTS (SELECT 1 FROM @ WHERE o.p = k)"),
+            "N [1]",
+        ),
+        (&format!("SELECT COUNT(*) n {from} WHERE EXISTS (SELECT 1 FROM @ WHERE q = k)"), "N [2]"),
+    ];
+    fixture.check_on(&topic, &cases).await;
+}
+
 /// A survey would have found the fraction in `q`.
 #[tokio::test]
 #[ignore = "needs a cluster and a Schema Registry"]
