@@ -75,7 +75,7 @@ use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
 pub use self::isolation::exit_if_child;
-pub(crate) use self::skipped::Skipped;
+pub(crate) use self::skipped::{SKIPPED_AS_ERROR, Skipped};
 use self::{
     errors::from_datafusion,
     isolation::{Cluster, Program},

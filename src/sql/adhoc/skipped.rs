@@ -6,6 +6,9 @@ use parking_lot::Mutex;
 
 use crate::model::Rejected;
 
+/// Whether a response that has no other place for the final count ends with an error.
+pub(crate) const SKIPPED_AS_ERROR: &str = "ottla.sql.adhoc.skipped.as.error";
+
 /// The causes that a summary lists, and the length of each.
 const CAUSES: usize = 3;
 const CAUSE_CHARS: usize = 300;
@@ -65,6 +68,10 @@ impl Skipped {
         } else if causes.len() < CAUSES {
             causes.push(Cause { message, count: 1, example: rejected.origin.clone() });
         }
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.0.lock().total
     }
 
     /// Starts with `skipped`, by which clients recognize it. It can contain the names of fields.

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::with::{named_format, plain};
 use crate::{
-    adhoc::{Choices, SAMPLE_ALL},
+    adhoc::{Choices, SAMPLE_ALL, SKIPPED_AS_ERROR},
     model::{
         Error, Format, FormatKind, MATCH_KSQLDB, Result, Semantics, THROW_ON_INVALID_TIMESTAMP,
     },
@@ -56,6 +56,7 @@ const KEYS: &[(&str, Kind)] = &[
     (AD_HOC_TIMEOUT, Kind::Number(0, i32::MAX as i64)),
     (MATCH_KSQLDB, BOOLEAN),
     (SAMPLE_ALL, BOOLEAN),
+    (SKIPPED_AS_ERROR, BOOLEAN),
     (COLLECT_LIST_LIMIT, Kind::Number(1, i32::MAX as i64)),
     (COLLECT_SET_LIMIT, Kind::Number(1, i32::MAX as i64)),
     (THROW_ON_INVALID_TIMESTAMP, BOOLEAN),
@@ -171,7 +172,7 @@ impl Properties {
             MAX_TASK_IDLE => query.max_task_idle.map(millis),
             SESSION_TIMEOUT => Some(millis(query.session_timeout)),
             KEY_FORMAT => Some("KAFKA".to_owned()),
-            TABLE_SCAN => Some("true".to_owned()),
+            TABLE_SCAN | SKIPPED_AS_ERROR => Some("true".to_owned()),
             AD_HOC_TIMEOUT => Some("0".to_owned()),
             MATCH_KSQLDB | SAMPLE_ALL | THROW_ON_INVALID_TIMESTAMP => Some("false".to_owned()),
             COLLECT_LIST_LIMIT => Some(Semantics::default().collect_list_limit.to_string()),
@@ -204,6 +205,10 @@ impl Properties {
     /// `None` if neither the server nor the request has chosen.
     pub(super) fn matches_ksqldb(&self) -> Option<bool> {
         self.text(MATCH_KSQLDB).map(|value| value == "true")
+    }
+
+    pub(super) fn reports_skipped_as_error(&self) -> bool {
+        self.text(SKIPPED_AS_ERROR) != Some("false")
     }
 
     pub(super) fn ad_hoc_choices(&self) -> Choices {

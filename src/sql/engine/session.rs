@@ -238,6 +238,10 @@ impl Session {
         Skipped { ad_hoc: std::mem::take(&mut self.skipped), push_or_pull }
     }
 
+    pub(crate) fn reports_skipped_as_error(&self) -> bool {
+        self.properties().reports_skipped_as_error()
+    }
+
     /// Parses every statement with the variables and types that the earlier ones would define.
     fn check_syntax(&self, pieces: &[Piece], mut types: Types) -> Result<(), Failed> {
         use AnyStatement::Sql;

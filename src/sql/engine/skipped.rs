@@ -10,6 +10,10 @@ pub(crate) struct Skipped {
 }
 
 impl Skipped {
+    pub(crate) fn ad_hoc_total(&self) -> u64 {
+        self.ad_hoc.total()
+    }
+
     /// The text of the warning, which starts with `skipped`.
     pub(crate) fn summary(&self, has_ended: bool) -> Option<String> {
         self.ad_hoc.summary(has_ended).or_else(|| self.push_or_pull.summary(has_ended))

@@ -29,6 +29,7 @@ use super::{
     request::{self, Statements},
 };
 use crate::{
+    adhoc::SKIPPED_AS_ERROR,
     engine::{Batch, Ending, QueryKind, ResultRow, Rows, Skipped},
     format,
     model::{Column, Error, Result, Value},
@@ -63,6 +64,8 @@ pub(super) struct Writer {
     chunks: Vec<Bytes>,
     items: u64,
     skipped: Skipped,
+    /// The count in the response's header, if only an error can tell the client of a higher one.
+    reported: Option<u64>,
 }
 
 /// Over HTTP/2, ksqlDB responds to this route as it does to `/query-stream`.
@@ -157,6 +160,12 @@ async fn respond(
             has_ended = writer.write(item);
         }
     }
+    let reads_trailers = (head.headers.get_all(header::TE).iter())
+        .flat_map(|value| value.to_str().unwrap_or_default().split(','))
+        .any(|coding| coding.trim().eq_ignore_ascii_case("trailers"));
+    if !reads_trailers && session.reports_skipped_as_error() {
+        writer.reported = Some(skipped.ad_hoc_total());
+    }
     let opening = writer.take();
     let remainder = (!has_ended).then(|| (writer, rows.batches, Box::pin(stopped)));
     let remainder = stream::unfold(remainder, |state| async {
@@ -228,6 +237,7 @@ impl Writer {
             chunks: Vec::new(),
             items: 0,
             skipped: Skipped::default(),
+            reported: None,
         };
         let header = match shape {
             Shape::Text => return writer,
@@ -269,7 +279,7 @@ impl Writer {
                 let message = format!("{ending}{}", warning.unwrap_or_default());
                 Some(json!({ "finalMessage": message }))
             }
-            (Ok(Batch::End(_)), _) => None,
+            (Ok(Batch::End(_)), _) => self.unreported().map(|error| ApiError::from(error).body),
             (Err(error), Shape::Messages) => {
                 Some(json!({ "errorMessage": ApiError::from(error).body }))
             }
@@ -293,6 +303,16 @@ impl Writer {
     pub(super) fn take(&mut self) -> Vec<Bytes> {
         self.finish_chunk();
         std::mem::take(&mut self.chunks)
+    }
+
+    /// The error for records that the query skipped after the response's header was sent.
+    fn unreported(&self) -> Option<Error> {
+        self.reported.filter(|count| *count < self.skipped.ad_hoc_total())?;
+        Some(Error::statement(format!(
+            "the query has sent all its rows, but {}. For a warning instead of this error, accept \
+             {KSQL_JSON}, or set {SKIPPED_AS_ERROR} to false and read the trailer",
+            self.skipped.summary(true)?
+        )))
     }
 
     fn bytes(&self) -> usize {

@@ -13,7 +13,7 @@ const DAY_MS: i64 = 86_400_000;
 
 /// The defaults of queries, which the engine validates. Each is also accepted without its prefix
 /// `ksql.streams.`, and a request may override it.
-pub(super) const QUERY_KEYS: [(&str, &str); 17] = [
+pub(super) const QUERY_KEYS: [(&str, &str); 18] = [
     ("ksql.streams.auto.offset.reset", "Where a query starts in a stream. Default: latest"),
     ("ksql.streams.commit.interval.ms", "The interval between a query's commits."),
     ("ksql.streams.cache.max.bytes.buffering", "A query's cache. With 0, it emits every update."),
@@ -28,6 +28,7 @@ pub(super) const QUERY_KEYS: [(&str, &str); 17] = [
     ("ottla.sql.adhoc.timeout.ms", "The deadline of an ad-hoc query. Default: 0, for none"),
     ("ottla.sql.match.ksqldb", "Whether results are ksqlDB's where they differ. Default: false"),
     ("ottla.sql.adhoc.sample.all", "Whether all records decide a topic's columns. Default: false"),
+    ("ottla.sql.adhoc.skipped.as.error", "Whether unreported skips are an error. Default: true"),
     ("ksql.functions.collect_list.limit", "The values that COLLECT_LIST keeps. Default: 1000"),
     ("ksql.functions.collect_set.limit", "The values that COLLECT_SET keeps. Default: 1000"),
     ("ksql.timestamp.throw.on.invalid", "Whether a bad TIMESTAMP fails a query. Default: false"),

@@ -150,14 +150,20 @@ def skipped_records() -> None:
         done = shell(SERVER, sql)
         expect((done.returncode, done.stderr.count("skipped"), summary in done.stderr), (0, 1, True), f"{done}")
 
-    # The response starts before this query ends.
-    sql = "SELECT n, s FROM declared UNION ALL SELECT 2, REPEAT('x', 200) FROM range(12000);"
-    expect(len(SERVER.rows(sql)), 12_001, "the rows of a client that does not read trailers")
+    # The response starts long before this query reaches the damaged records.
+    produce(create_topic("late"), [b'{"n": 1}'] * 30_000 + [b"{"] * 3)
+    SERVER.execute("CREATE STREAM late (n INT) WITH (KAFKA_TOPIC='late', VALUE_FORMAT='JSON');")
+    sql = "SELECT n, REPEAT('x', 600) FROM (SELECT n FROM late);"
+    _, *rows, error = SERVER.post("/query-stream", sql).text.splitlines()
+    expect((len(rows), "has sent all its rows, but skipped 3 records" in error), (30_000, True), error)
+    quiet = SERVER.rows(f"SET 'ottla.sql.adhoc.skipped.as.error' = 'false'; {sql}")
+    expect(len(quiet), 30_000, "the rows of a client that has declined the error")
     body = json.dumps({"sql": sql})
     head = f"POST /query-stream HTTP/1.1\r\nHost: localhost\r\nTE: trailers\r\nContent-Length: {len(body)}\r\n"
     with socket.create_connection(("127.0.0.1", SERVER.port)) as connection:
         connection.sendall(f"{head}Connection: close\r\n\r\n{body}".encode())
-        trailers = connection.makefile("rb").read().rpartition(b"\r\n0\r\n")[2]
+        chunks, _, trailers = connection.makefile("rb").read().rpartition(b"\r\n0\r\n")
+    expect_true(b"error_code" not in chunks, "a client that reads trailers got an error")
     expect_true(trailers.startswith(b'warning: 299 - "skipped 3 records'), f"the trailers are {trailers[:200]!r}")
 
 
