@@ -5,6 +5,16 @@
 use super::state::{Input, State, corrupt};
 use crate::model::{Error, Result, SqlType, Value, limits::DECIMAL_PRECISION};
 
+/// How a continuous query proceeds after an overflow.
+const WRAPS: &str = " and wraps around";
+const BECOMES_NULL: &str = ", and is null from now on";
+
+/// Rewords an overflow for an ad-hoc query, which fails instead of proceeding.
+pub(super) fn without_recovery(mut error: Error) -> Error {
+    error.message = error.message.replace(WRAPS, "").replace(BECOMES_NULL, "");
+    error
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Count(i64);
 
@@ -76,8 +86,8 @@ impl Sum {
                 if sum.unsigned_abs() >= DECIMAL_BOUND {
                     self.0 = Value::Null;
                     return Err(Error::data(format!(
-                        "a SUM has more than {DECIMAL_PRECISION} digits, and is null from now on; \
-                         cast its argument to DOUBLE"
+                        "a SUM has more than {DECIMAL_PRECISION} digits{BECOMES_NULL}; cast its \
+                         argument to DOUBLE"
                     )));
                 }
             }
@@ -93,7 +103,7 @@ impl Sum {
 }
 
 fn overflow(own: &str, wider: &str) -> Error {
-    Error::data(format!("a SUM overflows {own} and wraps around; cast its argument to {wider}"))
+    Error::data(format!("a SUM overflows {own}{WRAPS}; cast its argument to {wider}"))
 }
 
 impl State for Sum {

@@ -16,7 +16,7 @@ use datafusion::{
     physical_expr::expressions::Literal,
 };
 
-use super::{function::Call, state::State};
+use super::{function::Call, state::State, totals::without_recovery};
 use crate::{
     encoding,
     expression::{arrow, external},
@@ -113,7 +113,7 @@ impl Adapter {
 
 impl Accumulator for Adapter {
     fn update_batch(&mut self, arrays: &[ArrayRef]) -> Result<()> {
-        self.add(arrays).map_err(external)
+        self.add(arrays).map_err(without_recovery).map_err(external)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -133,7 +133,7 @@ impl Accumulator for Adapter {
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
         for bytes in states[0].as_binary::<i32>().iter().flatten() {
             for snapshot in encoding::decode_row(bytes).map_err(external)? {
-                self.state.merge(&snapshot).map_err(external)?;
+                self.state.merge(&snapshot).map_err(without_recovery).map_err(external)?;
             }
         }
         Ok(())
