@@ -1,6 +1,7 @@
 //! Makes integer arithmetic fail on overflow. DataFusion's operators wrap around.
 //!
-//! The same pass applies `frames`, `mean` and `zeros`, which also need the operands' final types.
+//! The same pass applies `doubles`, `frames`, `mean`, `median` and `zeros`, which also need the
+//! operands' final types.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use datafusion::{
     optimizer::{AnalyzerRule, simplify_expressions::ExprSimplifier},
 };
 
-use super::{frames, mean, zeros};
+use super::{doubles, frames, mean, median, zeros};
 
 /// Runs after type coercion, so both operands of an operator have its result's type.
 #[derive(Debug)]
@@ -75,8 +76,10 @@ fn check(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             right,
         }) if is_integer(&left)? && is_integer(&right)? => (op, vec![*left, *right]),
         Expr::Negative(operand) if is_integer(&operand)? => (Minus, vec![*operand]),
+        Expr::ScalarFunction(call) => return doubles::make_exact(call, schema),
         Expr::AggregateFunction(mut call) => {
-            let has_changed = mean::make_exact(&mut call.func, &mut call.params.args, schema);
+            let has_changed = mean::make_exact(&mut call.func, &mut call.params.args, schema)
+                || median::make_exact(&mut call.func, &mut call.params.args, schema);
             return Ok(Transformed::new_transformed(Expr::AggregateFunction(call), has_changed));
         }
         Expr::WindowFunction(mut call) => {
@@ -85,7 +88,8 @@ fn check(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
                 check_default(&value.get_type(schema)?, default)?;
             }
             if let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
-                && mean::make_exact(function, &mut call.params.args, schema)
+                && (mean::make_exact(function, &mut call.params.args, schema)
+                    || median::make_exact(function, &mut call.params.args, schema))
             {
                 return Ok(Transformed::yes(Expr::WindowFunction(call)));
             }

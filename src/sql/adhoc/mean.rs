@@ -93,7 +93,7 @@ impl AggregateUDFImpl for IntegerMean {
     }
 }
 
-fn mean(sum: i128, count: u64) -> Option<f64> {
+pub(super) fn mean(sum: i128, count: u64) -> Option<f64> {
     let whole = sum.checked_div(count.into())?;
     Some(if sum.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS {
         sum as f64 / count as f64

@@ -13,6 +13,7 @@
 //! | `clauses`, `using` | reject or plan what that planner would answer wrongly |
 //! | `arithmetic`, `sum` | fail on an overflow, where DataFusion would wrap around |
 //! | `frames`, `literals`, `mean` | keep the digits that DataFusion would lose |
+//! | `doubles`, `median` | fail if a `DOUBLE` cannot hold the result for integers |
 //! | `zeros` | makes -0.0 equal to 0.0 |
 //! | `scan`, `bounds`, `reader` | read a table, within the bounds that its filters give |
 //! | `session`, `ksql_function`, `contain` | set up DataFusion and limit what it can do |
@@ -26,12 +27,14 @@ mod bounds;
 mod clauses;
 mod constructors;
 mod contain;
+mod doubles;
 mod errors;
 mod frames;
 mod isolation;
 mod ksql_function;
 mod literals;
 mod mean;
+mod median;
 mod names;
 mod parse;
 mod reader;

@@ -20,8 +20,9 @@ use datafusion::{
 };
 
 use super::{
-    Limits, arithmetic::CheckOverflow, contain, ksql_function, literals::BesideDoubles,
-    reader::BATCH_ROWS, scan::Provider, sum::ExactSum, tables::Table, using::UsingPlanner,
+    Limits, arithmetic::CheckOverflow, contain, doubles::MarkArguments, ksql_function,
+    literals::BesideDoubles, reader::BATCH_ROWS, scan::Provider, sum::ExactSum, tables::Table,
+    using::UsingPlanner,
 };
 
 pub(super) fn aggregates() -> Vec<Arc<AggregateUDF>> {
@@ -82,6 +83,7 @@ impl Session {
             .build();
         let mut context = SessionContext::new_with_state(state);
         context.register_function_rewrite(Arc::new(BesideDoubles))?;
+        context.register_function_rewrite(Arc::new(MarkArguments))?;
         for table in tables {
             let name = TableReference::bare(&*table.name);
             context.register_table(name, Arc::new(Provider::new(table, limits.parallelism)))?;

@@ -228,6 +228,75 @@ async fn the_mean_of_integers_is_rounded_only_once() {
 }
 
 #[tokio::test]
+async fn a_double_that_a_function_returns_for_integers_is_exact_or_fails() {
+    const INEXACT: &str = "! does not fit a DOUBLE exactly";
+    let select = |list: &str| {
+        format!("SELECT {list} FROM (SELECT 9007199254740993 + value c FROM range(1))")
+    };
+    check(&[
+        (&select("FLOOR(c)"), "! the result of FLOOR does not fit a DOUBLE exactly"),
+        ("SELECT FLOOR(9007199254740993)", INEXACT),
+        ("SELECT TRUNC(-9007199254740993, 0)", INEXACT),
+        ("SELECT TRUNC(1.25, 1) a, TRUNC(CAST(1.25 AS DECIMAL(3, 2)), 1) b, POWER(1.5, 2) c", "A,B,C [1.2,1.20,2.25]"),
+        (&select("CEIL(-c)"), INEXACT),
+        (&select("TRUNC(c)"), INEXACT),
+        (&select("TRUNC(c, 2)"), INEXACT),
+        (&select("NANVL(c, 0)"), INEXACT),
+        (&select("ARRAY_SUM([c, 2])"), INEXACT),
+        (&select("ARRAY_PRODUCT([94906267, 94906267])"), INEXACT),
+        (&select("ARRAY_SUM([c, NULL, 1 - c]) a, ARRAY_PRODUCT([c, 0]) b, ARRAY_PRODUCT([-6, NULL, 7]) d, ARRAY_SUM([NULLIF(c, c)]) e"), "A,B,D,E [1.0,0.0,-42.0,null]"),
+        (&select("ARRAY_SUM(CAST([c] AS ARRAY<DOUBLE>)) a"), "A [9.007199254740992E15]"),
+        (&select("POW(c, 1)"), INEXACT),
+        (&select("(SELECT POWER(3, 39))"), INEXACT),
+        (&select("POWER(2, 1024)"), INEXACT),
+        (&select("POWER(100000000000000000001, 1)"), INEXACT),
+        (&select("POWER(0, -1)"), "! zero raised to a negative power"),
+        (&select("FLOOR(c + 1) a, TRUNC(c, -3) b, ROUND(c) r"), "A,B,R [9.007199254740994E15,9.00719925474E15,9007199254740993]"),
+        (&select("FLOOR(CAST(c AS DOUBLE)) a, POWER(c, 1.0) b"), "A,B [9.007199254740992E15,9.007199254740992E15]"),
+        (&select("POWER(c, 0) a, POWER(-1, c) b, POWER(2, -2) d, POWER(-3, 3) e, TRUNC(c, -99) f"), "A,B,D,E,F [1.0,-1.0,0.25,-27.0,0.0]"),
+        (&select("POWER(2, 100) = POWER(2.0, 100) a, POWER(10, 22) b"), "A,B [true,1.0E22]"),
+        (&select("CEIL(NULLIF(c, c)) a, TRUNC(-15, -1) b, FLOOR(CAST(7 AS INT)) d, FLOOR(1.5) e"), "A,B,D,E [null,-10.0,7.0,1.0]"),
+        ("SELECT FLOOR(value / 2) k, COUNT(*) n FROM range(3) GROUP BY FLOOR(value / 2) ORDER BY k", "K,N [0.0,2] [1.0,1]"),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn a_percentile_of_integers_is_exact_or_fails() {
+    const INEXACT: &str = "! does not fit a DOUBLE exactly";
+    let select = |list: &str, rest: &str| {
+        let rows = "(1, -9007199254740993), (2, 9007199254740995), (3, 4), (4, NULL)";
+        format!("SELECT {list} FROM (VALUES {rows}) t(k, n) {rest}")
+    };
+    check(&[
+        (
+            &select("MEDIAN(n) m, MEDIAN(k) h, MEDIAN(n) FILTER (WHERE k > 4) e", ""),
+            "M,H,E [4.0,2.5,null]",
+        ),
+        (&select("MEDIAN(n) m", "GROUP BY k > 2 ORDER BY 1"), "M [1.0] [4.0]"),
+        (&select("MEDIAN(DISTINCT n) m, MEDIAN(DISTINCT k / 2) h", ""), "M,H [4.0,1.0]"),
+        (
+            &select("MEDIAN(k) OVER (ORDER BY k ROWS 1 PRECEDING) m", "ORDER BY k"),
+            "M [1.0] [1.5] [2.5] [3.5]",
+        ),
+        (
+            &select(
+                "PERCENTILE_CONT(0.25) WITHIN GROUP (ORDER BY k DESC) p, QUANTILE_CONT(n, 0.5) q",
+                "",
+            ),
+            "P,Q [3.25,4.0]",
+        ),
+        (&select("MEDIAN(CAST(n AS DOUBLE)) m", "WHERE k = 1"), "M [-9.007199254740992E15]"),
+        (&select("MEDIAN(n)", "WHERE k = 1"), INEXACT),
+        (&select("MEDIAN(n)", "WHERE k > 1"), INEXACT),
+        (&select("MEDIAN(n)", "GROUP BY k"), INEXACT),
+        (&select("MEDIAN(n) OVER (PARTITION BY k)", ""), INEXACT),
+        (&select("PERCENTILE_CONT(1.0) WITHIN GROUP (ORDER BY n)", ""), INEXACT),
+    ])
+    .await;
+}
+
+#[tokio::test]
 async fn ranks_counts_and_positions_are_signed_integers() {
     let over = |list: &str| {
         format!("SELECT {list} FROM range(3) WINDOW w AS (ORDER BY value) ORDER BY value")
