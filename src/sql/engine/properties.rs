@@ -172,9 +172,11 @@ impl Properties {
             MAX_TASK_IDLE => query.max_task_idle.map(millis),
             SESSION_TIMEOUT => Some(millis(query.session_timeout)),
             KEY_FORMAT => Some("KAFKA".to_owned()),
-            TABLE_SCAN | SKIPPED_AS_ERROR => Some("true".to_owned()),
+            TABLE_SCAN => Some("true".to_owned()),
             AD_HOC_TIMEOUT => Some("0".to_owned()),
-            MATCH_KSQLDB | SAMPLE_ALL | THROW_ON_INVALID_TIMESTAMP => Some("false".to_owned()),
+            MATCH_KSQLDB | SAMPLE_ALL | SKIPPED_AS_ERROR | THROW_ON_INVALID_TIMESTAMP => {
+                Some("false".to_owned())
+            }
             COLLECT_LIST_LIMIT => Some(Semantics::default().collect_list_limit.to_string()),
             COLLECT_SET_LIMIT => Some(Semantics::default().collect_set_limit.to_string()),
             _ => None,
@@ -208,7 +210,7 @@ impl Properties {
     }
 
     pub(super) fn reports_skipped_as_error(&self) -> bool {
-        self.text(SKIPPED_AS_ERROR) != Some("false")
+        self.text(SKIPPED_AS_ERROR) == Some("true")
     }
 
     pub(super) fn ad_hoc_choices(&self) -> Choices {

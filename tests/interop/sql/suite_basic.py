@@ -154,11 +154,11 @@ def skipped_records() -> None:
     produce(create_topic("late"), [b'{"n": 1}'] * 30_000 + [b"{"] * 3)
     SERVER.execute("CREATE STREAM late (n INT) WITH (KAFKA_TOPIC='late', VALUE_FORMAT='JSON');")
     sql = "SELECT n, REPEAT('x', 600) FROM (SELECT n FROM late);"
-    _, *rows, error = SERVER.post("/query-stream", sql).text.splitlines()
+    expect(len(SERVER.rows(sql)), 30_000, "the rows of a client that has not requested the error")
+    as_error = {"ottla.sql.adhoc.skipped.as.error": "true"}
+    _, *rows, error = SERVER.post("/query-stream", sql, as_error).text.splitlines()
     expect((len(rows), "has sent all its rows, but skipped 3 records" in error), (30_000, True), error)
-    quiet = SERVER.rows(f"SET 'ottla.sql.adhoc.skipped.as.error' = 'false'; {sql}")
-    expect(len(quiet), 30_000, "the rows of a client that has declined the error")
-    body = json.dumps({"sql": sql})
+    body = json.dumps({"sql": sql, "properties": as_error})
     head = f"POST /query-stream HTTP/1.1\r\nHost: localhost\r\nTE: trailers\r\nContent-Length: {len(body)}\r\n"
     with socket.create_connection(("127.0.0.1", SERVER.port)) as connection:
         connection.sendall(f"{head}Connection: close\r\n\r\n{body}".encode())
