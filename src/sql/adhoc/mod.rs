@@ -8,7 +8,7 @@
 //! | `parse` | accepts only a query of bounded size, and lists its names |
 //! | `tables`, `names` | find each table and its columns, and decide how each name is spelled |
 //! | `topic`, `sampled`, `attempts` | infer a topic's columns, notice a record that differs, and widen them |
-//! | `skipped` | counts the records that cannot be read |
+//! | `skipped` | reports each skipped or altered record once |
 //! | `rewrite`, `constructors` | translate the statement to what DataFusion's planner expects |
 //! | `clauses`, `using` | reject or plan what that planner would answer wrongly |
 //! | `arithmetic`, `sum` | fail on an overflow, where DataFusion would wrap around |
@@ -78,7 +78,7 @@ use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
 pub use self::isolation::exit_if_child;
-pub(crate) use self::skipped::{SKIPPED_AS_ERROR, Skipped};
+pub(crate) use self::skipped::SKIPPED_AS_ERROR;
 use self::{
     errors::from_datafusion,
     isolation::{Cluster, Program},
@@ -117,7 +117,7 @@ pub struct Request {
     pub client: Client,
     pub registry: Registry,
     pub limits: Limits,
-    /// Receives an entry for each skipped record.
+    /// Receives an entry for each skipped record, and one at `Processing` for each altered record.
     pub on_rejected: Arc<dyn Fn(Rejected) + Send + Sync>,
 }
 

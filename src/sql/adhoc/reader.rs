@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 
 use super::{errors::corrupt, isolation::Cluster};
 use crate::{
-    format::read_records,
+    format::read_noting_renamed,
     model::{Error, Result},
 };
 
@@ -22,6 +22,8 @@ pub(super) type Extent = (Partition, Range<i64>);
 pub(super) struct Chunk {
     pub(super) partition: i32,
     pub(super) records: Vec<ConsumedRecord>,
+    /// The offsets of the records in whose header names invalid UTF-8 was replaced.
+    pub(super) renamed: Vec<i64>,
     /// Whether the chunk ends its range.
     pub(super) is_last: bool,
 }
@@ -40,6 +42,8 @@ pub(super) struct Reader {
     /// Fetched, but not yet decompressed.
     batches: VecDeque<RawBatch>,
     records: VecDeque<ConsumedRecord>,
+    /// [`Chunk::renamed`] for the records that were not yet returned.
+    renamed: Vec<i64>,
 }
 
 impl Reader {
@@ -52,6 +56,7 @@ impl Reader {
             ahead: None,
             batches: VecDeque::new(),
             records: VecDeque::new(),
+            renamed: Vec::new(),
         }
     }
 
@@ -81,7 +86,9 @@ impl Reader {
                 bytes += size(&record);
                 records.push(record);
             } else if let Some(batch) = self.batches.pop_front() {
-                let mut read = read_records(&batch).map_err(|error| corrupt(&partition, &error))?;
+                let (mut read, renamed) =
+                    read_noting_renamed(&batch).map_err(|error| corrupt(&partition, &error))?;
+                self.renamed.extend(renamed.into_iter().filter(|offset| range.contains(offset)));
                 read.retain(|record| range.contains(&record.offset));
                 self.records = read.into();
             } else {
@@ -93,7 +100,10 @@ impl Reader {
             self.extents.pop_front();
             self.position = self.extents.front().map(|(_, range)| range.start);
         }
-        Ok(Some(Chunk { partition: partition.partition, records, is_last }))
+        let next = self.records.front().map_or(i64::MAX, |record| record.offset);
+        let count = self.renamed.partition_point(|offset| *offset < next);
+        let renamed = self.renamed.drain(..count).collect();
+        Ok(Some(Chunk { partition: partition.partition, records, renamed, is_last }))
     }
 }
 

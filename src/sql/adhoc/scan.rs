@@ -36,8 +36,8 @@ use super::{
 use crate::{
     encoding,
     expression::arrow,
-    format::Decoder,
-    model::{Event, Result, Row, SourceKind, Value},
+    format::{Decoder, RENAMED_HEADER},
+    model::{Error, Event, Rejected, RejectedAt, Result, Row, SourceKind, Value},
 };
 
 /// The memory of a table's key and row in the map, beyond their bytes.
@@ -185,7 +185,19 @@ impl Scan {
                 needed[index] = true;
             }
         }
-        Ok(Some(Decoder::new(Arc::clone(source), &self.table.registry)?.with_mask(&needed)))
+        let decoder = Decoder::new(Arc::clone(source), &self.table.registry)?.with_mask(&needed);
+        Ok(Some(decoder.ignoring_unused(needed[..source.keys.len()].contains(&true))))
+    }
+
+    fn reads_header_names(&self) -> bool {
+        let source = &self.table.source;
+        let first = source.keys.len() + source.values.len();
+        self.origins.iter().any(|origin| match *origin {
+            Origin::Row(index) if index >= first => {
+                source.headers.get(index - first).is_some_and(|column| column.header.is_none())
+            }
+            other => other == Origin::Headers,
+        })
     }
 
     /// Moves the projected values out of a decoded record. Those without a schema remain null.
@@ -290,19 +302,32 @@ impl Cursor {
 
     /// Returns the rows of a stream, or applies the changes of a table.
     async fn decode(&mut self, chunk: Chunk) -> FusionResult<Option<RecordBatch>> {
-        let Chunk { partition, mut records, is_last } = chunk;
+        let Chunk { partition, mut records, mut renamed, is_last } = chunk;
         let scan = Arc::clone(&self.scan);
         records
             .retain(|it| scan.offsets.contains(it.offset) && scan.times.contains(it.timestamp_ms));
-        let mut events = Vec::new();
+        let (mut events, mut altered, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
         if let Some(decoder) = &mut self.decoder {
             decoder.decode(partition, &records, &mut events).await.map_err(to_datafusion)?;
+            altered = decoder.take_altered();
         }
+        renamed.retain(|offset| {
+            scan.reads_header_names()
+                && records.binary_search_by_key(offset, |it| it.offset).is_ok()
+        });
+        altered.extend(renamed.into_iter().map(|offset| Rejected {
+            at: RejectedAt::Processing,
+            error: Error::data(RENAMED_HEADER),
+            origin: Some((scan.table.source.topic.clone(), partition, offset)),
+        }));
         let events = events.into_iter().chain(std::iter::repeat_with(|| Ok(Event::default())));
         let (mut cells, mut rows) = (Vec::with_capacity(records.len() * scan.projection.len()), 0);
         for (record, event) in records.iter().zip(events) {
             match event {
-                Err(rejected) => (scan.table.on_rejected)(rejected),
+                Err(rejected) => {
+                    skipped.push(record.offset);
+                    (scan.table.on_rejected)(rejected);
+                }
                 Ok(event) if scan.table.source.kind == SourceKind::Table => {
                     self.apply(partition, record, event)?;
                 }
@@ -314,12 +339,19 @@ impl Cursor {
                         Ok(()) => rows += 1,
                         Err(Unread::Skipped(rejected)) => {
                             cells.truncate(start);
+                            skipped.push(record.offset);
                             (scan.table.on_rejected)(rejected);
                         }
                         Err(Unread::Misfit(error)) => return Err(to_datafusion(error)),
                     }
                 }
                 Ok(_) => {}
+            }
+        }
+        // A misfit has returned by now, because its wider column keeps the value.
+        for rejected in altered {
+            if rejected.origin.as_ref().is_none_or(|it| skipped.binary_search(&it.2).is_err()) {
+                (scan.table.on_rejected)(Rejected { at: RejectedAt::Processing, ..rejected });
             }
         }
         if is_last {

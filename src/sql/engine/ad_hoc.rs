@@ -51,10 +51,10 @@ impl Session {
         catalog.sources.retain(|_, source| visible.contains(&source.topic));
         let id = format!("{ID_PREFIX}{}", random_id());
         let (log, statistics) = options.runtime.logger(&id);
+        *self.errors.lock() = statistics.clone().into();
         let listed =
             transients.enlist(Transient { statistics, ..self.listing(&id, origin, Vec::new()) });
         let query = Arc::clone(&listed.query);
-        let skipped = self.skipped.clone();
         let request = adhoc::Request {
             text: origin.text.to_owned(),
             position: origin.position,
@@ -62,10 +62,7 @@ impl Session {
             client,
             registry: self.registry(),
             limits: options.ad_hoc_limits,
-            on_rejected: Arc::new(move |rejected| {
-                skipped.add(&rejected);
-                log(&rejected);
-            }),
+            on_rejected: Arc::new(move |rejected| log(&rejected)),
         };
         let choices = self.properties().ad_hoc_choices();
         let (warnings, interrupted) =

@@ -33,7 +33,6 @@ mod reconciler;
 #[cfg(test)]
 pub(crate) mod servers;
 mod session;
-mod skipped;
 mod state;
 mod subjects;
 #[cfg(test)]
@@ -61,7 +60,6 @@ use tokio::{
 };
 use tracing::warn;
 
-pub(crate) use self::skipped::Skipped;
 use self::{
     access::Users, command::Codec, command_topic::CommandTopic, properties::Properties,
     state::State, threads::StatementThreads, transient::Transients,
@@ -81,6 +79,7 @@ pub use self::{
     session::{Executed, Failed, Session},
     with::format_name,
 };
+pub(crate) use crate::runtime::ErrorReport;
 use crate::{
     format::Registry,
     model::{Error, Result},

@@ -10,8 +10,8 @@ use ottla_core::security::Operation;
 use reqwest::header::HeaderValue;
 
 use super::{
-    Activity, CommandStatus, Outcome, Shared, Skipped, access::Access,
-    connectors::ConnectorOutcome, properties::Properties, state::State, within,
+    Activity, CommandStatus, Outcome, Shared, access::Access, connectors::ConnectorOutcome,
+    properties::Properties, state::State, within,
 };
 use crate::{
     adhoc,
@@ -44,7 +44,6 @@ pub struct Session {
     pub(super) variables: Variables,
     /// About the latest query.
     pub(super) warnings: adhoc::Warnings,
-    pub(super) skipped: adhoc::Skipped,
     pub(super) errors: parking_lot::Mutex<ErrorReport>,
     pub(super) credentials: Option<HeaderValue>,
     /// Closes when the client disconnects.
@@ -106,7 +105,6 @@ impl Session {
             overrides: Properties::default(),
             variables: Variables::new(),
             warnings: Arc::default(),
-            skipped: adhoc::Skipped::default(),
             errors: parking_lot::Mutex::default(),
             credentials: None,
             client: None,
@@ -233,9 +231,8 @@ impl Session {
     }
 
     /// Returns the count of the query that was started last, which grows while that query runs.
-    pub(crate) fn take_skipped(&mut self) -> Skipped {
-        let push_or_pull = std::mem::take(self.errors.get_mut());
-        Skipped { ad_hoc: std::mem::take(&mut self.skipped), push_or_pull }
+    pub(crate) fn take_skipped(&mut self) -> ErrorReport {
+        std::mem::take(self.errors.get_mut())
     }
 
     pub(crate) fn reports_skipped_as_error(&self) -> bool {

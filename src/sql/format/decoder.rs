@@ -6,8 +6,8 @@ use bytes::Bytes;
 use ottla_client::{ConsumedRecord, Header};
 
 use super::{
-    Part, Registry, bare_column, delimited, json, kafka, protobuf, registry,
-    timestamp::TimestampReader, window,
+    Part, Registry, alteration::Alteration, bare_column, delimited, json, kafka, protobuf,
+    registry, timestamp::TimestampReader, window,
 };
 use crate::model::{
     Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Rejected, RejectedAt,
@@ -25,6 +25,8 @@ pub struct Decoder {
     keeps_headers: bool,
     /// The records that the last call of [`decode`](Self::decode) has changed.
     altered: Vec<Rejected>,
+    /// Whether a change of the key counts, and one of the value.
+    reports: (bool, bool),
 }
 
 enum Reader {
@@ -36,7 +38,7 @@ enum Reader {
     },
     Delimited(char),
     Json(json::Reader),
-    Protobuf(Option<NullableRepresentation>),
+    Protobuf(Option<NullableRepresentation>, Option<Alteration>),
     Registry(Box<registry::Reader>),
 }
 
@@ -47,7 +49,7 @@ impl Reader {
             _ if columns.is_empty() => Self::Nothing,
             FormatKind::None => Self::Nothing,
             FormatKind::Kafka => Self::Kafka { has_replaced: false },
-            FormatKind::Protobuf if format.is_nosr() => Self::Protobuf(format.nullable()),
+            FormatKind::Protobuf if format.is_nosr() => Self::Protobuf(format.nullable(), None),
             FormatKind::Delimited => Self::Delimited(format.delimiter.unwrap_or(delimited::COMMA)),
             FormatKind::Json => Self::Json(match bare_column(format, columns) {
                 Some(column) => json::Reader::bare(&column.sql_type),
@@ -80,8 +82,11 @@ impl Reader {
                     true
                 })
             }
-            Self::Protobuf(nullable) => {
-                protobuf::read(payload, *nullable, columns, needed, out).map(|()| true)
+            Self::Protobuf(nullable, alteration) => {
+                protobuf::read(payload, *nullable, columns, needed, out).map(|found| {
+                    *alteration = found;
+                    true
+                })
             }
             Self::Delimited(delimiter) => {
                 delimited::read(payload, *delimiter, columns, needed, out).map(|()| true)
@@ -94,14 +99,14 @@ impl Reader {
         result.map_err(|error| unreadable(source, part, error))
     }
 
-    /// What the last read has changed, and the type that would avoid it.
-    fn take_alteration(&mut self) -> Option<(&'static str, &'static str)> {
+    /// What the last read has changed.
+    fn take_alteration(&mut self) -> Option<Alteration> {
         match self {
             Self::Kafka { has_replaced } => {
-                mem::take(has_replaced).then_some(("replaced invalid UTF-8", "BYTES"))
+                mem::take(has_replaced).then_some(Alteration::ReplacedUtf8)
             }
-            Self::Registry(reader) => mem::take(&mut reader.has_wrapped)
-                .then_some(("read an unsigned integer as a negative one", "DECIMAL(20, 0)")),
+            Self::Protobuf(_, alteration) => alteration.take(),
+            Self::Registry(reader) => reader.alteration.take(),
             _ => None,
         }
     }
@@ -122,6 +127,7 @@ impl Decoder {
             needed: vec![true; source.row_columns().len()],
             keeps_headers: false,
             altered: Vec::new(),
+            reports: (true, true),
             source,
         })
     }
@@ -168,6 +174,13 @@ impl Decoder {
         self
     }
 
+    /// Ignores changes to a key that is not used, and to a value that the mask omits entirely.
+    pub(crate) fn ignoring_unused(mut self, uses_key: bool) -> Self {
+        let values = &self.needed[self.source.keys.len()..][..self.source.values.len()];
+        self.reports = (uses_key, values.contains(&true));
+        self
+    }
+
     /// Appends one entry for each record, in order. Rows have the layout of [`Source::row_columns`],
     /// and a record without a value has `row: None`.
     ///
@@ -188,11 +201,14 @@ impl Decoder {
                 let origin = Some((topic.clone(), partition, record.offset));
                 Rejected { at: RejectedAt::Deserialization, error, origin }
             };
-            let key = self.key.take_alteration().map(|it| (Part::Key, it));
-            let value = self.value.take_alteration().map(|it| (Part::Value, it));
-            if let (Ok(_), Some((part, (change, sql_type)))) = (&event, key.or(value)) {
+            let key =
+                self.key.take_alteration().filter(|_| self.reports.0).map(|it| (Part::Key, it));
+            let value =
+                self.value.take_alteration().filter(|_| self.reports.1).map(|it| (Part::Value, it));
+            if let (Ok(_), Some((part, alteration))) = (&event, key.or(value)) {
+                let (change, remedy) = alteration.describe();
                 self.altered.push(rejected(Error::data(format!(
-                    "{change} in the {part} of a record in {topic}; declare the column as {sql_type}"
+                    "{change} in the {part} of a record in {topic}; {remedy}"
                 ))));
             }
             out.push(match event {

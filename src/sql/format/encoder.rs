@@ -210,11 +210,16 @@ impl Encoder {
         {
             record.value = Some(chunks.copy(buffer));
             let format = &source.value_format;
-            if format.kind == FormatKind::Protobuf
-                && format.nullable().is_none()
-                && !matches!(value, Writer::Registry(writer) if !writer.uses_derived_schema())
-            {
-                *zeroed += u64::from(protobuf::has_null_primitive(&source.values, row));
+            if format.kind == FormatKind::Protobuf {
+                *zeroed += u64::from(match value {
+                    Writer::Registry(writer) if !writer.uses_derived_schema() => {
+                        writer.has_zeroed(row, buffer).await?
+                    }
+                    _ => {
+                        format.nullable().is_none()
+                            && protobuf::has_null_primitive(&source.values, row)
+                    }
+                });
             }
         }
         if !headers.is_empty() {

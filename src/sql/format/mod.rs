@@ -3,6 +3,7 @@
 //! AVRO, PROTOBUF and JSON_SR use Connect's converters, and the other formats convert directly.
 //! Records are untrusted, and an error names columns and types but never quotes a record.
 
+mod alteration;
 mod check;
 mod decoder;
 mod delimited;
@@ -29,7 +30,7 @@ use indexmap::IndexMap;
 use ottla_client::Header;
 use ottla_schema::wire;
 
-pub(crate) use self::records::read_noting_renamed;
+pub(crate) use self::records::{RENAMED_HEADER, read_noting_renamed};
 pub use self::{
     check::{check_columns, check_source, is_unwrapped},
     decoder::Decoder,

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     adhoc::SKIPPED_AS_ERROR,
-    engine::{Batch, Ending, QueryKind, ResultRow, Rows, Skipped},
+    engine::{Batch, Ending, ErrorReport, QueryKind, ResultRow, Rows},
     format,
     model::{Column, Error, Result, Value},
 };
@@ -63,7 +63,7 @@ pub(super) struct Writer {
     buffer: Vec<u8>,
     chunks: Vec<Bytes>,
     items: u64,
-    skipped: Skipped,
+    skipped: ErrorReport,
     /// The count in the response's header, if only an error can tell the client of a higher one.
     reported: Option<u64>,
 }
@@ -163,8 +163,8 @@ async fn respond(
     let reads_trailers = (head.headers.get_all(header::TE).iter())
         .flat_map(|value| value.to_str().unwrap_or_default().split(','))
         .any(|coding| coding.trim().eq_ignore_ascii_case("trailers"));
-    if !reads_trailers && session.reports_skipped_as_error() {
-        writer.reported = Some(skipped.ad_hoc_total());
+    if rows.kind == QueryKind::AdHoc && !reads_trailers && session.reports_skipped_as_error() {
+        writer.reported = Some(skipped.total());
     }
     let opening = writer.take();
     let remainder = (!has_ended).then(|| (writer, rows.batches, Box::pin(stopped)));
@@ -205,7 +205,7 @@ fn warning(text: &str) -> Option<(HeaderName, HeaderValue)> {
 /// The chunks of a response, and then a trailer if the query has skipped records.
 struct RowsBody {
     chunks: stream::Fuse<BoxStream<'static, Bytes>>,
-    skipped: Option<Skipped>,
+    skipped: Option<ErrorReport>,
 }
 
 impl hyper::body::Body for RowsBody {
@@ -236,7 +236,7 @@ impl Writer {
             buffer: Vec::new(),
             chunks: Vec::new(),
             items: 0,
-            skipped: Skipped::default(),
+            skipped: ErrorReport::default(),
             reported: None,
         };
         let header = match shape {
@@ -307,7 +307,7 @@ impl Writer {
 
     /// The error for records that the query skipped after the response's header was sent.
     fn unreported(&self) -> Option<Error> {
-        self.reported.filter(|count| *count < self.skipped.ad_hoc_total())?;
+        self.reported.filter(|count| *count < self.skipped.total())?;
         Some(Error::statement(format!(
             "the query has sent all its rows, but {}. For a warning instead of this error, accept \
              {KSQL_JSON}, or set {SKIPPED_AS_ERROR} to false and read the trailer",

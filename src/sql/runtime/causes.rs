@@ -1,4 +1,4 @@
-//! Summarizes a push or pull query's errors for its client.
+//! Summarizes a push, pull or ad-hoc query's errors for its client.
 
 use std::fmt::Write as _;
 
@@ -45,7 +45,17 @@ impl Causes {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ErrorReport(pub(super) Vec<SharedStatistics>);
 
+impl From<SharedStatistics> for ErrorReport {
+    fn from(statistics: SharedStatistics) -> Self {
+        Self(vec![statistics])
+    }
+}
+
 impl ErrorReport {
+    pub(crate) fn total(&self) -> u64 {
+        self.0.iter().map(|statistics| statistics.0.lock().errors.all.records).sum()
+    }
+
     /// Starts with `skipped`, by which clients recognize it. It can contain the names of fields.
     pub(crate) fn summary(&self, has_ended: bool) -> Option<String> {
         let (mut total, mut listed, mut may_have_altered, mut parts) = (0, 0, false, Vec::new());
@@ -69,5 +79,36 @@ impl ErrorReport {
         let bound = if has_ended { "" } else { "at least " };
         let noun = if total == 1 { "record" } else { "records" };
         (total > 0).then(|| format!("{verb} {bound}{total} {noun}: {}", parts.join(", ")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Error, RejectedAt};
+
+    #[test]
+    fn a_summary_lists_the_first_causes() {
+        let report = ErrorReport::from(SharedStatistics::default());
+        assert_eq!(report.summary(true), None);
+        let add = |offset, cause: &str, is_skipped| {
+            let origin = Some(("t".to_owned(), 0, offset));
+            let at = RejectedAt::Deserialization;
+            let errors = &mut report.0[0].0.lock().errors;
+            errors.all.records += 1;
+            errors.causes.add(&Rejected { at, error: Error::data(cause), origin }, 1, is_skipped);
+        };
+        for (offset, cause) in (5..).zip(["a at line 1", "a at line 2", "b", "c", "d"]) {
+            add(offset, cause, true);
+        }
+        assert_eq!(
+            report.summary(true).unwrap(),
+            "skipped 5 records: 2 like the one at offset 5 of t-0 (a), 1 at offset 7 of t-0 (b), \
+             1 at offset 8 of t-0 (c), 1 for other reasons"
+        );
+        add(10, "e", false);
+        assert!(
+            report.summary(false).unwrap().starts_with("skipped or altered at least 6 records")
+        );
     }
 }

@@ -83,7 +83,7 @@ pub(crate) use self::{
 };
 use crate::{
     format::Registry,
-    model::{Error, Rejected, Result, SourceKind},
+    model::{Error, Rejected, RejectedAt, Result, SourceKind},
 };
 
 /// How long `terminate` waits for the clean-up, which then continues in the background.
@@ -430,11 +430,16 @@ impl Runtime {
         self.0.shared.processing_log.transient(query_id).reject(rejected);
     }
 
-    /// The same for all entries of one query, which the statistics count.
+    /// The same for all entries of one ad-hoc query, which the statistics count. An entry at
+    /// `Processing` is an altered record.
     pub(crate) fn logger(&self, query_id: &str) -> (impl Fn(&Rejected) + use<>, SharedStatistics) {
         let logger = self.0.shared.processing_log.transient(query_id);
         let statistics = logger.statistics.clone();
-        (move |rejected: &Rejected| logger.reject(rejected), statistics)
+        let log = move |rejected: &Rejected| match rejected.at {
+            RejectedAt::Processing => logger.altered(rejected),
+            _ => logger.reject(rejected),
+        };
+        (log, statistics)
     }
 
     /// Commits every persistent query and leaves its group.

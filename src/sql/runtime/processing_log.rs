@@ -205,7 +205,8 @@ impl Logger {
     pub(super) fn zeroed(&self, topic: &str, records: u64) {
         let message = format!(
             "wrote NULL as zero, false or an empty value in {records} records of topic {topic}; to \
-             keep it, set VALUE_PROTOBUF_NULLABLE_REPRESENTATION='OPTIONAL'"
+             keep it, mark the schema's field optional, or set \
+             VALUE_PROTOBUF_NULLABLE_REPRESENTATION='OPTIONAL' for a derived schema"
         );
         self.frequent(&processing(&message, None), records, |errors| errors.altered += records);
     }
@@ -214,13 +215,18 @@ impl Logger {
     pub(super) fn altered_input(&self, reader: &mut Reader, decoder: &mut Decoder) {
         let (mut altered, offsets) = (decoder.take_altered(), reader.take_renamed());
         if decoder.reads_header_names() {
-            let message = "replaced invalid UTF-8 in the name of a header; produce it as UTF-8";
-            let renamed = |offset| processing(message, Some((&reader.partition, offset)));
+            let renamed = |offset| {
+                processing(crate::format::RENAMED_HEADER, Some((&reader.partition, offset)))
+            };
             altered.extend(offsets.into_iter().map(renamed));
         }
         for rejected in &altered {
-            self.frequent(rejected, 1, |errors| errors.altered += 1);
+            self.altered(rejected);
         }
+    }
+
+    pub(super) fn altered(&self, rejected: &Rejected) {
+        self.frequent(rejected, 1, |errors| errors.altered += 1);
     }
 
     pub(super) fn joined_later_row(&self) {

@@ -110,6 +110,17 @@ async fn invalid_utf8_in_a_key_a_value_or_a_header_name_is_counted() {
         let cause = format!("at offset {offset} of $s-0 (replaced invalid UTF-8 in the {place}");
         assert!(warning.contains(&cause), "{warning}");
     }
+    // An ad-hoc query counts only what it uses, and the topic's own columns become `BYTES`.
+    for (query, expected) in [
+        ("SELECT * FROM s ORDER BY k;", "skipped or altered 3 records"),
+        ("SELECT a.v FROM s a CROSS JOIN s b ORDER BY b.v;", "skipped or altered 1 record"),
+        ("SELECT ROWHEADERS FROM `$s`;", "skipped or altered 1 record"),
+        ("SELECT ROWKEY, ROWVAL FROM `$s`;", ""),
+        ("SELECT COUNT(*) FROM s;", ""),
+    ] {
+        let [_, warning] = server.rows_and_warning(&query.replace('$', &server.prefix)).await;
+        assert_eq!(warning.split(':').next(), Some(expected), "{query}: {warning}");
+    }
     server.stop().await;
 }
 
@@ -133,6 +144,100 @@ async fn a_large_unsigned_integer_is_exact_or_counted() {
     assert_eq!(rows, "[-1,0,0] [0,-1,0] [0,0,-1]");
     assert!(warning.contains(" 2 records: ") && warning.contains("DECIMAL(20, 0)"), "{warning}");
     assert_eq!(server.rows_and_warning("SELECT * FROM exact;").await[1], "");
+    for table in ["s".to_owned(), format!("`{}s`", server.prefix)] {
+        let [_, warning] = server.rows_and_warning(&format!("SELECT MIN(u) FROM {table};")).await;
+        assert!(warning.contains(" 1 record: ") && warning.contains("unsigned"), "{warning}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_protobuf_time_that_loses_digits_is_counted() {
+    let server = Server::start().await;
+    let schema = r#"syntax = "proto3";
+        import "google/protobuf/timestamp.proto"; import "google/type/timeofday.proto";
+        message M { google.protobuf.Timestamp t = 1; repeated google.type.TimeOfDay d = 2;
+          map<string, google.protobuf.Timestamp> m = 3; oneof o { google.protobuf.Timestamp x = 9; } }"#;
+    let id = server.register("s", SchemaType::Protobuf, schema).await;
+    // The first has exactly one millisecond, and each other one a nanosecond.
+    let messages: [&[u8]; 5] = [
+        b"\x0a\x04\x10\xc0\x84\x3d",
+        b"\x0a\x02\x10\x01",
+        b"\x12\x00\x12\x02\x20\x01",
+        b"\x1a\x04\x12\x02\x10\x01",
+        b"\x4a\x02\x10\x01",
+    ];
+    let script = "CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='PROTOBUF');
+        CREATE STREAM n (t TIMESTAMP, d ARRAY<TIME>, m MAP<STRING, TIMESTAMP>) \
+            WITH (KAFKA_TOPIC='$n', VALUE_FORMAT='PROTOBUF_NOSR', PARTITIONS=1);";
+    let framed = messages.map(|message| wire::join(id, &[&[0][..], message].concat()));
+    server.produce("s", framed.iter().map(|value| record(b"k", value))).await;
+    server.check(script).await;
+    server.produce("n", messages.map(|value| record(b"k", value))).await;
+    for (query, count) in
+        [("* FROM s", 4), ("* FROM n", 3), ("MAX(t) FROM s", 1), ("MAX(t) FROM n", 1)]
+    {
+        let [_, warning] = server.rows_and_warning(&format!("SELECT {query};")).await;
+        let is_counted = warning.starts_with(&format!("skipped or altered {count} record"));
+        assert!(is_counted && warning.contains("below a millisecond"), "{query}: {warning}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn an_untyped_json_value_that_loses_its_type_is_counted() {
+    let server = Server::start().await;
+    let schema = r#"{"type":"object","properties":{"x":{}}}"#;
+    let id = server.register("s", SchemaType::Json, schema).await;
+    let values = [r#""1""#, "[1]", "null", "-1.5", "true", r#""[1]""#];
+    let values = values.map(|value| wire::join(id, format!(r#"{{"x":{value}}}"#).as_bytes()));
+    server.produce("s", values.iter().map(|value| record(b"k", value))).await;
+    let script = "CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON_SR');
+        CREATE STREAM o AS SELECT * FROM s;";
+    server.check(script).await;
+    let errors = server.counts_after(6).await;
+    assert_eq!((errors.altered, errors.all.records), (3, 3));
+    let [_, warning] = server.rows_and_warning("SELECT MAX(x) FROM s;").await;
+    assert!(
+        warning.contains("3 like the one at offset 3 of $s-0 (lost the JSON type"),
+        "{warning}"
+    );
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_null_that_a_foreign_protobuf_schema_cannot_hold_is_counted() {
+    let server = Server::start().await;
+    let schema = r#"syntax = "proto3"; message M { int32 A = 1; optional int32 B = 2; N R = 3;
+        message N { string C = 1; } }"#;
+    let id = server.register("o", SchemaType::Protobuf, schema).await;
+    // Only the last three rows lose a null.
+    let script = format!(
+        "CREATE STREAM s (a INT, b INT, r STRUCT<c STRING>) \
+             WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON', PARTITIONS=1);
+         INSERT INTO s (a, b, r) VALUES (0, NULL, NULL), (1, NULL, STRUCT(c := '')), \
+             (NULL, 1, NULL), (NULL, NULL, NULL), (1, 1, STRUCT(c := CAST(NULL AS STRING)));
+         CREATE STREAM p WITH (VALUE_FORMAT='PROTOBUF', VALUE_SCHEMA_ID={id}) AS SELECT * FROM s;"
+    );
+    server.check(&script).await;
+    let errors = server.counts_after(5).await;
+    assert_eq!((errors.altered, errors.all.records), (3, 3));
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn skipped_records_are_an_error_only_on_request() {
+    let server = Server::start().await;
+    for (set, expected) in [("", false), ("SET 'ottla.sql.adhoc.skipped.as.error'='true';", true)] {
+        let mut session = server.session().await;
+        let text = format!("{set} SELECT 1;");
+        session.query(&text, true).await.map_err(|failed| failed.error).unwrap();
+        assert_eq!(session.reports_skipped_as_error(), expected);
+    }
     server.stop().await;
 }
 

@@ -4,13 +4,18 @@
 //! key and value. Decimals, dates, times and timestamps are `confluent.type.Decimal`,
 //! `google.type.Date`, `google.type.TimeOfDay` and `google.protobuf.Timestamp`.
 
+mod nulls;
 mod read;
 mod write;
 
 use jiff::civil::Date;
 use ottla_schema::protobuf::WireType;
 
-pub(super) use self::{read::read, write::write};
+pub(super) use self::{
+    nulls::{Nulls, Outcome},
+    read::read,
+    write::write,
+};
 use crate::model::{Column, SqlType, Value};
 
 const EPOCH: Date = Date::constant(1970, 1, 1);

@@ -8,20 +8,22 @@ use ottla_schema::protobuf::{Reader, WireError, WireType};
 
 use super::{EPOCH, packed, primitive};
 use crate::{
-    format::{Budget, map_of, scalar},
+    format::{Budget, alteration::Alteration, map_of, scalar},
     model::{Column, Error, NullableRepresentation, Result, SqlType, Value},
 };
 
-/// Fills `out` with the columns that are `needed`.
+/// Fills `out` with the columns that are `needed`, and returns how it has changed a value.
 pub(in crate::format) fn read(
     bytes: &[u8],
     nullable: Option<NullableRepresentation>,
     columns: &[Column],
     needed: &[bool],
     out: &mut [Value],
-) -> Result<()> {
+) -> Result<Option<Alteration>> {
     let budget = Budget::for_payload(bytes.len());
-    Decoder { nullable, budget }.message(bytes, columns, needed, out)
+    let mut decoder = Decoder { nullable, budget, alteration: None };
+    decoder.message(bytes, columns, needed, out)?;
+    Ok(decoder.alteration)
 }
 
 /// One occurrence of a field.
@@ -85,6 +87,7 @@ fn merged<'a>(found: &[Raw<'a>], sql_type: &SqlType) -> Result<Cow<'a, [u8]>> {
 struct Decoder {
     nullable: Option<NullableRepresentation>,
     budget: Budget,
+    alteration: Option<Alteration>,
 }
 
 impl Decoder {
@@ -163,7 +166,7 @@ impl Decoder {
                 Some(Value::Struct(values))
             }
             (_, Raw::Delimited(bytes)) if primitive(sql_type).is_none() => {
-                well_known(sql_type, &fields(bytes, 4)?)
+                well_known(sql_type, &fields(bytes, 4)?, &mut self.alteration)
             }
             _ => None,
         };
@@ -172,13 +175,24 @@ impl Decoder {
 }
 
 /// Reads a decimal, a date or a time from the first four fields of its message.
-fn well_known(sql_type: &SqlType, fields: &[Vec<Raw<'_>>]) -> Option<Value> {
+fn well_known(
+    sql_type: &SqlType,
+    fields: &[Vec<Raw<'_>>],
+    alteration: &mut Option<Alteration>,
+) -> Option<Value> {
     let integer = |index: usize| match fields[index].last() {
         None => Some(0),
         Some(Raw::Varint(bits)) => Some(bits.cast_signed()),
         Some(_) => None,
     };
     let small = |index: usize| i8::try_from(integer(index)?).ok();
+    let mut nanos = |index: usize| {
+        integer(index).inspect(|nanos| {
+            if nanos % 1_000_000 != 0 {
+                *alteration = Some(Alteration::TruncatedTime);
+            }
+        })
+    };
     let number = match sql_type {
         SqlType::Decimal { .. } => {
             let Raw::Delimited(bytes) = fields[0].last().copied().unwrap_or(Raw::Delimited(&[]))
@@ -194,11 +208,11 @@ fn well_known(sql_type: &SqlType, fields: &[Vec<Raw<'_>>]) -> Option<Value> {
             date.duration_since(EPOCH).as_hours() / 24
         }
         SqlType::Time => {
-            let time = Time::new(small(0)?, small(1)?, small(2)?, integer(3)?.try_into().ok()?);
+            let time = Time::new(small(0)?, small(1)?, small(2)?, nanos(3)?.try_into().ok()?);
             time.ok()?.duration_since(Time::midnight()).as_millis() as i64
         }
         SqlType::Timestamp => {
-            let ms = i128::from(integer(0)?) * 1000 + i128::from(integer(1)?) / 1_000_000;
+            let ms = i128::from(integer(0)?) * 1000 + i128::from(nanos(1)?) / 1_000_000;
             ms.try_into().ok()?
         }
         _ => return None,

@@ -5,6 +5,7 @@
 mod read;
 mod rights;
 mod schema;
+mod times;
 mod write;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};

@@ -5,11 +5,12 @@ use ottla_data::{
     api::{self, Converter, Schema, SchemaCache, SchemaRef, Type, logical},
     converter::json::{self as connect_json, DecimalFormat, Style},
 };
+use serde::de::IgnoredAny;
 
-use super::{IdGuard, Registry, converted, schema, wrappers};
+use super::{IdGuard, Registry, converted, schema, times::Times, wrappers};
 use crate::{
-    format::{Budget, Part, bare_column, json, map_of, scalar},
-    model::{EXACT, Error, Result, Source, SqlType, Value},
+    format::{Budget, Part, alteration::Alteration, bare_column, json, map_of, scalar},
+    model::{EXACT, Error, FormatKind, Result, Source, SqlType, Value},
 };
 
 pub(in crate::format) struct Reader {
@@ -19,18 +20,19 @@ pub(in crate::format) struct Reader {
     sql_type: SqlType,
     is_bare: bool,
     is_exact: bool,
+    is_protobuf: bool,
     /// For each column. Empty if all are needed.
     needed: Vec<bool>,
-    plans: SchemaCache<Plan>,
+    plans: SchemaCache<(Plan, Option<Times>)>,
     schemaless: Plan,
-    /// Whether it has read an unsigned integer as a negative one. The caller resets it.
-    pub(in crate::format) has_wrapped: bool,
+    /// What the last read has changed. The caller resets it.
+    pub(in crate::format) alteration: Option<Alteration>,
 }
 
 /// What reading one record keeps track of.
 struct State {
     budget: Budget,
-    has_wrapped: bool,
+    alteration: Option<Alteration>,
 }
 
 impl Reader {
@@ -48,7 +50,8 @@ impl Reader {
             topic: source.topic.clone(),
             is_bare: bare_column(format, columns).is_some(),
             needed: Vec::new(),
-            has_wrapped: false,
+            alteration: None,
+            is_protobuf: format.kind == FormatKind::Protobuf,
             plans: SchemaCache::default(),
             schemaless: Plan::Coerce(None, json::Reader::bare(&sql_type).exact(is_exact).into()),
             sql_type,
@@ -71,19 +74,31 @@ impl Reader {
         if let Some(id) = self.guard.unchecked(header, &bytes) {
             self.guard.check(id).await?;
         }
-        let mut state = State { budget: Budget::for_payload(bytes.len()), has_wrapped: false };
+        let mut state = State { budget: Budget::for_payload(bytes.len()), alteration: None };
+        let payload = self.is_protobuf.then(|| bytes.clone());
         let data =
             self.converter.deserialize_with_header(&self.topic, Some(bytes), header.cloned());
         let data = data.await.map_err(converted)?;
         let plan = match &data.schema {
             Some(schema) => {
-                let create = || Ok(Plan::new(&self.sql_type, schema, &self.needed, self.is_exact));
-                self.plans.get_or_try_insert(schema, create).map_err(converted)?
+                let create = || {
+                    let (target, needed) = (&self.sql_type, &self.needed[..]);
+                    let times = self.is_protobuf.then(|| Times::new(target, schema, needed));
+                    Ok((Plan::new(target, schema, needed, self.is_exact), times.flatten()))
+                };
+                let (plan, times) =
+                    self.plans.get_or_try_insert(schema, create).map_err(converted)?;
+                if let (Some(times), Some(payload)) = (times, &payload)
+                    && times.are_truncated(header.map(|it| &it[..]), payload)
+                {
+                    state.alteration = Some(Alteration::TruncatedTime);
+                }
+                plan
             }
             None => &mut self.schemaless,
         };
         let value = plan.apply(&data.value, &mut state)?;
-        self.has_wrapped = state.has_wrapped;
+        self.alteration = state.alteration;
         match value {
             Value::Null => return Ok(false),
             Value::Struct(values) if !self.is_bare => {
@@ -191,7 +206,7 @@ impl Plan {
                 }
             }
             (Self::Untyped(reader), api::Value::String(text)) => {
-                read_json(reader, text.as_bytes(), &mut state.budget)?
+                read_untyped(reader, text.as_bytes(), state)?
             }
             (Self::Coerce(schema, reader), _) => {
                 let style =
@@ -199,10 +214,15 @@ impl Plan {
                 let mut text = Vec::new();
                 connect_json::write(&mut text, schema.as_deref(), value, style)
                     .map_err(converted)?;
-                read_json(reader, &text, &mut state.budget)?
+                match schema {
+                    Some(_) => read_json(reader, &text, &mut state.budget)?,
+                    None => read_untyped(reader, &text, state)?,
+                }
             }
             (Self::Unsigned(None), api::Value::Int64(number)) => {
-                state.has_wrapped |= *number < 0;
+                if *number < 0 {
+                    state.alteration = Some(Alteration::WrappedUnsigned);
+                }
                 Value::Bigint(*number)
             }
             (Self::Unsigned(Some(reader)), api::Value::Int64(number)) => {
@@ -221,6 +241,22 @@ fn is_unsigned(schema: &Schema) -> bool {
 
 fn is_decimal(schema: &Schema) -> bool {
     schema.kind == Type::Bytes && schema.is_named(logical::DECIMAL)
+}
+
+/// A `STRING` is written back as a JSON object or array if it holds one, and otherwise as a string.
+fn read_untyped(reader: &mut json::Reader, json: &[u8], state: &mut State) -> Result<Value> {
+    let value = read_json(reader, json, &mut state.budget)?;
+    let has_lost_type = match (&value, json.first()) {
+        (Value::String(text), Some(b'"')) => {
+            text.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok()
+        }
+        (Value::String(_), first) => !matches!(first, Some(b'{' | b'[')),
+        _ => false,
+    };
+    if has_lost_type {
+        state.alteration = Some(Alteration::LostJsonType);
+    }
+    Ok(value)
 }
 
 fn read_json(reader: &mut json::Reader, text: &[u8], budget: &mut Budget) -> Result<Value> {

@@ -15,9 +15,14 @@ use ottla_data::{
 use ottla_schema::client::Definition;
 use serde::de::IgnoredAny;
 
-use super::{Connection, Registry, converted, found, schema, schema_type, subject, wrappers};
+use super::{
+    Connection, Reader, Registry, converted, found, schema, schema_type, subject, wrappers,
+};
 use crate::{
-    format::{Part, bare_column},
+    format::{
+        Part, bare_column,
+        protobuf::{Nulls, Outcome},
+    },
     model::{Error, ErrorKind, Result, Source, SqlType, Value},
 };
 
@@ -26,6 +31,8 @@ const DECIMAL_TEXT_BYTES: usize = 16 << 10;
 
 pub(in crate::format) struct Writer {
     connection: Arc<Connection>,
+    /// For a Protobuf schema that is not derived, once a record was written with it.
+    nulls: Option<Nulls>,
     source: Arc<Source>,
     part: Part,
     /// Known after the first record.
@@ -47,12 +54,42 @@ impl Writer {
         part: Part,
     ) -> Result<Self> {
         let connection = Arc::clone(registry.connection(part.of(source).0.kind)?);
-        Ok(Self { connection, source: Arc::clone(source), part, target: None, rounded: None })
+        Ok(Self {
+            connection,
+            nulls: None,
+            source: Arc::clone(source),
+            part,
+            target: None,
+            rounded: None,
+        })
     }
 
     /// Whether it has written a record with the schema that is derived from the columns.
     pub(in crate::format) fn uses_derived_schema(&self) -> bool {
         self.target.as_ref().is_some_and(|target| target.is_derived)
+    }
+
+    /// Whether a Protobuf schema that is not derived has turned a null of `values` into a zero in `bytes`.
+    pub(in crate::format) async fn has_zeroed(
+        &mut self,
+        values: &[Value],
+        bytes: &[u8],
+    ) -> Result<bool> {
+        let nulls = self.nulls.get_or_insert_with(|| Nulls::new(self.part.of(&self.source).1));
+        let outcome = nulls.of_row(values);
+        if outcome != Outcome::Unknown {
+            return Ok(outcome == Outcome::Zeroed);
+        }
+        let registry = Registry(Some(Arc::clone(&self.connection)));
+        let mut reader = Box::new(Reader::new(&registry, &self.source, self.part)?);
+        let mut read = vec![Value::Null; values.len()];
+        match Box::pin(reader.read(bytes.to_vec().into(), None, &mut read)).await {
+            Ok(_) => nulls.learn(values, &read),
+            // The record is valid, even if its columns cannot read it.
+            Err(error) if error.kind == ErrorKind::Data => {}
+            Err(error) => return Err(error),
+        }
+        Ok(nulls.of_row(values) != Outcome::Kept)
     }
 
     /// Without `registers`, a subject that has no suitable schema is a data error.
