@@ -162,6 +162,16 @@ pub fn run_node_with(
     launchers: Launchers,
     ready: impl FnOnce(&Ready),
 ) -> Result<(), ProcessError> {
+    run(loaded, log_level, launchers, Box::new(ready))
+}
+
+/// Not generic, so that the node is compiled once, in this crate, and not for each caller.
+fn run(
+    loaded: Loaded,
+    log_level: Option<&str>,
+    launchers: Launchers,
+    ready: Box<dyn FnOnce(&Ready) + '_>,
+) -> Result<(), ProcessError> {
     // Before a port is bound or a file is written.
     super::check::before_start(&loaded, log_level)?;
     let Loaded { mut config, origins, warnings, is_standalone, .. } = loaded;
