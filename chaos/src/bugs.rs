@@ -49,7 +49,12 @@ const PLANTED: [(&str, &str, u32); 6] = [
     ("serve-past-high-watermark", "leader-cut-off", 1_000),
 ];
 
-/// The bugs that the transactional workload must find, each with the anomalies that reveal it.
+/// The bugs that the default workload must find in the simulation, whose small journal is reused
+/// within a run. Each comes with the anomalies that reveal it.
+const SIMULATED: [(&str, &[Kind]); 1] =
+    [("sync-without-write-buffer", &[Kind::LostWrite, Kind::LostRead, Kind::Unavailable])];
+
+/// The same for the transactional workload.
 const TRANSACTIONAL: [(&str, &[Kind]); 4] = [
     ("stable-offset-off-by-one", &[Kind::AbortedRead, Kind::UncommittedRead, Kind::ReadCycle]),
     (
@@ -107,7 +112,7 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
     let known: Vec<_> = match in_simulation {
         _ if args.damage => DAMAGE.map(|(name, _)| name).to_vec(),
         Some(bugs) => bugs.iter().map(|(name, _)| *name).collect(),
-        None => PLANTED.map(|(name, ..)| name).to_vec(),
+        None => [&PLANTED.map(|it| it.0)[..], &SIMULATED.map(|it| it.0)].concat(),
     };
     if !known.iter().any(|name| wanted(name)) {
         bail!(
@@ -125,6 +130,8 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
                 (damaged(bug, DAMAGE[index].1, seed, scratch)?, format!("seed {seed}"))
             } else if let Some(bugs) = in_simulation {
                 (simulated(args, bug, bugs[index].1, seed, scratch)?, format!("seed {seed}"))
+            } else if let Some((_, kinds)) = SIMULATED.iter().find(|(name, _)| *name == bug) {
+                (simulated(args, bug, kinds, seed, scratch)?, format!("seed {seed}"))
             } else {
                 let (_, scenario, rate) = PLANTED[index];
                 (one(bug, scenario, rate, seed, scratch)?, scenario.to_owned())

@@ -84,6 +84,8 @@ impl Life {
         if !self.directory.commit(std::slice::from_ref(&self.log))?[0] {
             self.log.flush()?;
         }
+        // Mostly on, as on a busy node.
+        self.directory.set_buffering(self.log.log_end_offset().0 % 16 != 0)?;
         Ok(self.log.flushed_offset())
     }
 }

@@ -171,6 +171,7 @@ impl Sim {
         let here = this.here(host);
         let Some(life) = &mut this.life else { return Ok(()) };
         let end = life.log.log_end_offset();
+        life.log.set_flushes_each_append(is_strict);
         this.holds = if is_strict { life.log.flushed_offset() } else { end };
         let deadline_ms = match &life.role {
             Role::Idle => None,

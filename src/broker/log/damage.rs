@@ -5,6 +5,7 @@ use std::{ops::Range, sync::Arc};
 use super::{
     disk::Disk,
     error::{LogError, Operation},
+    journal::{Bug, is_planted},
     partition::{Log, State},
     segment::{Kind, Segment},
 };
@@ -149,6 +150,9 @@ impl Segment {
 
     /// Syncs the `.log` file, unless it is missing and the segment is therefore damaged.
     pub(super) fn sync_batches(&self, disk: &Disk) -> Result<(), LogError> {
+        if !is_planted(Bug::SyncWithoutBuffer) {
+            self.write_buffer(disk)?;
+        }
         unless_corrupt(disk, self.sync(disk, &[Kind::Log])).map(drop)
     }
 }

@@ -586,6 +586,12 @@ impl LogDirectory {
         })
     }
 
+    /// [`Self::checkpoint`], unless the directory is closed.
+    pub(crate) fn checkpoint_if_open(&self) -> Result<(), LogError> {
+        let _open = self.stay_open("the directory")?;
+        self.checkpoint()
+    }
+
     /// Rebuilds the checkpoints and other root files that were damaged since they were written. Blocks.
     pub(crate) fn scrub_files(&self) -> Result<(), LogError> {
         let _open = self.stay_open("the directory")?;

@@ -35,6 +35,8 @@ pub(super) struct DirectoryState {
     pub(super) journal: [Option<Anchor>; 2],
     /// The number of journal generations so far, over all incarnations.
     pub(super) journal_generations: u64,
+    /// Whether the segment files may lack journaled appends that were still in write buffers.
+    pub(super) may_buffer: bool,
     /// Logs that were deliberately removed, while the inventory or the journal may still name them.
     pub(super) released: BTreeSet<String>,
     /// Logs that have lost their tail, until they have recorded that themselves.

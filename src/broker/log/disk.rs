@@ -18,6 +18,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
+    buffering::Buffering,
     checkpoint::{
         CLEAN_SHUTDOWN, CLEANER, HIGH_WATERMARKS, LOG_STARTS, Offsets, RECOVERY_POINTS,
         encode_offsets,
@@ -63,6 +64,7 @@ pub(crate) struct Disk {
     /// Whether the marker or the state records a clean shutdown.
     pub(crate) marked_clean: Mutex<bool>,
     pub(super) journal: Journal,
+    pub(super) buffering: Buffering,
     volume_sync: Mutex<()>,
     pub(crate) recovery_points: Checkpoint,
     pub(crate) cleaner_points: Checkpoint,
@@ -127,6 +129,7 @@ impl Disk {
             state_file: StateFile::default(),
             marked_clean: Mutex::default(),
             journal: Journal::default(),
+            buffering: Buffering::default(),
             volume_sync: Mutex::default(),
             recovery_points: Checkpoint::new(RECOVERY_POINTS),
             cleaner_points: Checkpoint::new(CLEANER),

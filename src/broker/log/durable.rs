@@ -9,7 +9,6 @@ use std::{
 };
 
 use super::{
-    journal::AppendCopy,
     partition::{Log, State},
     segment::Segment,
 };
@@ -31,8 +30,8 @@ pub(super) struct Durable {
     /// The segment and position of `offset`. `None` until a flush has synced all other state.
     position: Option<(u64, u32)>,
     truncations: u64,
-    /// The appends since the last journal commit, while they are small.
-    pub(super) copy: Option<AppendCopy>,
+    /// The segment and position up to which the log's own files were last synced.
+    synced: (u64, u32),
 }
 
 impl Durable {
@@ -44,11 +43,16 @@ impl Durable {
         }
     }
 
+    /// Like [`Self::advance`], after a sync of the log's own files.
+    pub(super) fn advance_synced(&mut self, end: &LogEnd) {
+        self.advance(end);
+        self.synced = (end.segment, end.position);
+    }
+
     /// Records a truncation of the log or its epochs. The next flush must sync the log's own files.
     pub(super) fn truncate(&mut self, end: Offset) {
         self.offset = self.offset.min(end);
         self.position = None;
-        self.copy = None;
         self.truncations += 1;
     }
 }
@@ -89,6 +93,14 @@ impl Log {
     pub fn flushed_offset(&self) -> Offset {
         let state = self.state.read();
         state.durable.offset.max(state.recovery_point)
+    }
+
+    /// About how many bytes a sync of the active segment would write. Does no I/O.
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        let state = self.state.read();
+        let (segment, position) = state.durable.synced;
+        let synced = if segment == state.active().id { position } else { 0 };
+        state.active_bytes.saturating_sub(synced).into()
     }
 }
 

@@ -105,20 +105,24 @@ impl Log {
         // Records that have replaced truncated ones since then are not synced.
         if state.generation == generation {
             state.recovery_point = state.recovery_point.max(end.offset);
-            state.durable.advance(end);
+            state.durable.advance_synced(end);
         }
         state.recovery_point
     }
 
-    /// The state that a sync of the whole volume makes durable. `None` if the log first has to write
-    /// its leader epochs.
+    /// Prepares a sync of the whole volume, and returns the state that it makes durable. `None` if the
+    /// log needs a flush of its own.
     fn before_volume_sync(&self) -> Option<(LogEnd, u64, Option<u64>)> {
         let _flushing = self.flushing.lock();
-        let state = self.state.read();
-        let is_simple = !state.closed
-            && state.segment_at(state.recovery_point.plus(-1)) + 1 == state.segments.len()
-            && !self.epochs_dirty.load(Ordering::Acquire);
-        is_simple.then(|| (state.end(), state.generation, self.dir_changes.unsynced()))
+        let (before, active) = {
+            let state = self.state.read();
+            let is_simple = !state.closed
+                && state.segment_at(state.recovery_point.plus(-1)) + 1 == state.segments.len()
+                && !self.epochs_dirty.load(Ordering::Acquire);
+            let before = (state.end(), state.generation, self.dir_changes.unsynced());
+            (is_simple.then_some(before)?, Arc::clone(state.active()))
+        };
+        active.write_buffer(&self.disk).ok().map(|()| before)
     }
 
     /// Whether leader epochs have begun since [`Self::checkpoint_epochs`].

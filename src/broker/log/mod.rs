@@ -14,6 +14,7 @@
 
 mod audit;
 pub(crate) mod ballast;
+mod buffering;
 #[doc(hidden)]
 pub mod checkpoint;
 mod clean;
@@ -87,6 +88,7 @@ mod txn_index;
 mod uncached;
 mod undo;
 mod verify;
+mod write_buffer;
 
 pub use checkpoint::MetaProperties;
 pub use compact::{Compact, Dirtiness};

@@ -70,6 +70,8 @@ pub struct Log {
     pub(super) dir_changes: DirChanges,
     /// Whether synced pages are dropped from the page cache.
     pub(super) is_unread: AtomicBool,
+    /// See [`Self::set_flushes_each_append`].
+    pub(super) flushes_each_append: AtomicBool,
     /// The checkpoint of leader epochs may say what is not so.
     pub(super) epochs_dirty: AtomicBool,
     /// It lacks epochs, which recovery finds in the segments that it checks.
@@ -457,8 +459,8 @@ impl Log {
         // An abort changes two files.
         let _critical = (!staged.aborted.is_empty()).then(|| self.disk.critical()).transpose()?;
         segment.note_append(how.now_ms);
-        segment.write(&self.disk, &mut parts.clone().map(IoSlice::new).collect::<Vec<_>>())?;
-        Ok(self.publish(config, &segment, headers, parts, staged)?)
+        self.write_active(&segment, &mut parts.map(IoSlice::new).collect::<Vec<_>>(), size)?;
+        Ok(self.publish(config, &segment, headers, staged)?)
     }
 
     fn parse(&self, batches: &[Bytes]) -> Result<Vec<Header>, AppendError> {
@@ -541,13 +543,12 @@ impl Log {
         Ok(staged)
     }
 
-    /// Makes the written batches visible. `parts` are their bytes.
+    /// Makes the written batches visible.
     fn publish(
         &self,
         config: &LogConfig,
         segment: &Segment,
         headers: &[Header],
-        parts: impl Iterator<Item = impl AsRef<[u8]>>,
         staged: Staged,
     ) -> Result<(), LogError> {
         if headers.iter().any(Header::is_control) && !self.state.read().producers.is_known() {
@@ -574,9 +575,7 @@ impl Log {
                 }
                 state.log_end_offset = header.next_offset();
             }
-            let written = state.active_bytes..segment.size_bytes();
-            state.active_bytes = written.end;
-            state.durable.copy.take_if(|copy| !copy.extend(segment.id, written, parts));
+            state.active_bytes = segment.size_bytes();
             let end = state.log_end_offset;
             let count = state.producers.len();
             state.producers.commit(staged, |former| state.undo.push(start..end, former));
@@ -627,6 +626,8 @@ impl Log {
 
     /// Closes the active segment and begins one at `base`. For the writer.
     pub(super) fn roll(&self, base: Offset, now_ms: i64) -> Result<(), LogError> {
+        // It may need more space than a critical section can count on.
+        self.write_buffer()?;
         let _critical = self.disk.critical()?;
         let (active, producers) = {
             let state = self.state.read();

@@ -31,6 +31,8 @@ use crate::base::DamageBug;
 /// See the module.
 pub(crate) struct ResponseSlice {
     pinned: Option<(Arc<dyn File>, Pin)>,
+    /// Whether none of the batches is in the segment's write buffer.
+    is_in_file: bool,
     position: u64,
     len_bytes: u32,
     /// The position in the file up to which [`Self::read_at`] has checked the batches.
@@ -43,7 +45,8 @@ impl From<FileSlice> for ResponseSlice {
     fn from(slice: FileSlice) -> Self {
         let FileSlice { file, position, len_bytes, disk, segment, .. } = slice;
         let pinned = disk.try_pin().map(|pin| (file, pin));
-        Self { pinned, position, checked: position.into(), len_bytes, disk, segment }
+        let is_in_file = is_in_file(&segment, position + u64::from(len_bytes));
+        Self { pinned, is_in_file, position, checked: position.into(), len_bytes, disk, segment }
     }
 }
 
@@ -51,6 +54,7 @@ impl ResponseSlice {
     pub(super) fn unpinned(disk: &Arc<Disk>, segment: &Arc<Segment>, extent: Extent) -> Self {
         Self {
             pinned: None,
+            is_in_file: is_in_file(segment, u64::from(extent.position + extent.len_bytes)),
             position: u64::from(extent.position),
             checked: u64::from(extent.position).into(),
             len_bytes: extent.len_bytes,
@@ -116,7 +120,7 @@ impl ResponseSlice {
 
     /// The pinned descriptor and the slice's position in its file, for `sendfile`.
     pub(crate) fn descriptor(&self) -> Option<(BorrowedFd<'_>, u64)> {
-        let (file, _) = self.pinned.as_ref()?;
+        let (file, _) = self.pinned.as_ref().filter(|_| self.is_in_file)?;
         Some((file.descriptor()?, self.position))
     }
 
@@ -136,6 +140,10 @@ impl ResponseSlice {
             }
         }
     }
+}
+
+fn is_in_file(segment: &Segment, end: u64) -> bool {
+    segment.buffer.start().is_none_or(|start| end <= start)
 }
 
 impl fmt::Debug for ResponseSlice {

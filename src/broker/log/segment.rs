@@ -24,6 +24,7 @@ use super::{
     summary::{Digest, batch_hash},
     txn_index::{self, TxnIndex},
     uncached::Uncached,
+    write_buffer::{BufferedFile, WriteBuffer},
 };
 use crate::{
     base::{LeaderEpoch, Offset, ProducerId},
@@ -83,6 +84,8 @@ pub(crate) struct Segment {
     pub(crate) log: Arc<str>,
     pub(crate) base: Offset,
     pub(super) state: Mutex<State>,
+    /// The newest batches, until they are written to the `.log` file.
+    pub(super) buffer: Arc<WriteBuffer>,
     access: RwLock<Access>,
     /// Syncs take turns, because the system reports a write error to only one of several concurrent ones.
     syncing: ReentrantMutex<()>,
@@ -165,6 +168,7 @@ impl Segment {
             log: Arc::clone(log),
             base,
             state: Mutex::new(state),
+            buffer: WriteBuffer::new(&disk.buffering.budget),
             access: RwLock::new(Access::ByName),
             syncing: ReentrantMutex::new(()),
             walking: Mutex::new(()),
@@ -219,7 +223,23 @@ impl Segment {
         path(&self.log, self.base, kind.suffix())
     }
 
+    /// One of its files. The `.log` file includes the write buffer.
     pub(crate) fn file(&self, disk: &Disk, kind: Kind) -> Result<Arc<dyn File>, LogError> {
+        self.unbuffered_file(disk, kind).map(|file| self.with_buffer(kind, file))
+    }
+
+    fn with_buffer(&self, kind: Kind, file: Arc<dyn File>) -> Arc<dyn File> {
+        if kind != Kind::Log {
+            return file;
+        }
+        Arc::new(BufferedFile { file, buffer: Arc::clone(&self.buffer) })
+    }
+
+    pub(super) fn unbuffered_file(
+        &self,
+        disk: &Disk,
+        kind: Kind,
+    ) -> Result<Arc<dyn File>, LogError> {
         // Held while the file is opened, so that none is opened under a name that was given away.
         let access = self.access.read();
         match &*access {
@@ -267,7 +287,7 @@ impl Segment {
         let path = self.path(kind);
         match &*self.access.read() {
             Access::ByName => disk.run(Operation::Open, &path, |dir| {
-                Ok(Uncached::open(dir, &path).map(|file| Arc::new(file) as _))
+                Ok(Uncached::open(dir, &path).map(|file| self.with_buffer(kind, Arc::new(file))))
             }),
             Access::Pinned(files) => Ok(Ok(Arc::clone(&files[kind as usize]))),
             Access::Retired => Err(LogError::Closed(Arc::clone(&self.log))),
@@ -303,11 +323,12 @@ impl Segment {
     /// The `.log` file, if it is open. Does not block.
     pub(super) fn open_log(&self, disk: &Disk) -> Option<Arc<dyn File>> {
         // `retire` can be queued for the lock behind a thread that is opening a file.
-        match &*self.access.try_read()? {
-            Access::ByName => disk.open_handle((self.id, Kind::Log as u8)),
-            Access::Pinned(files) => Some(Arc::clone(&files[Kind::Log as usize])),
-            Access::Retired => None,
-        }
+        let file = match &*self.access.try_read()? {
+            Access::ByName => disk.open_handle((self.id, Kind::Log as u8))?,
+            Access::Pinned(files) => Arc::clone(&files[Kind::Log as usize]),
+            Access::Retired => return None,
+        };
+        Some(self.with_buffer(Kind::Log, file))
     }
 
     /// Opens none of its files from now on. Who has one open goes on reading.
@@ -404,10 +425,11 @@ impl Segment {
         state.recent.push(state.size_bytes, now_ms);
     }
 
-    /// Writes batches at the end; they are visible once [`Self::publish`] took them in.
+    /// Writes batches to the end of the file, whose buffer is empty. [`Self::publish`] makes them
+    /// visible.
     pub(crate) fn write(&self, disk: &Disk, parts: &mut [IoSlice<'_>]) -> Result<(), LogError> {
         let position = u64::from(self.size_bytes());
-        let file = self.file(disk, Kind::Log)?;
+        let file = self.unbuffered_file(disk, Kind::Log)?;
         let written = file.write_at(position, parts);
         written.map_err(|error| self.write_failed(disk, Kind::Log, position, error))
     }
@@ -472,8 +494,9 @@ impl Segment {
         state.times.push(TimeEntry { timestamp_ms, relative: self.relative(offset) })
     }
 
-    /// Notes the highest timestamp as a last entry, as no more batches follow.
+    /// Completes the files, because no more batches follow.
     pub(crate) fn finish(&self, disk: &Disk) -> Result<(), LogError> {
+        self.write_buffer(disk)?;
         {
             let mut state = self.state.lock();
             self.push_time(&mut state);

@@ -46,6 +46,9 @@ impl Log {
             }
             return Ok(());
         }
+        if offset > start || keep_files {
+            self.write_buffer()?;
+        }
         let _critical = self.disk.critical()?;
         if offset <= start {
             return self.start_over(offset, keep_files);
@@ -213,6 +216,9 @@ impl Log {
     }
 
     fn start_over(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
+        if keep_files {
+            self.write_buffer()?;
+        }
         let _critical = self.disk.critical()?;
         // A flush would open the new segment's files, whose names may still be the old one's.
         let _flushing = self.flushing.lock();

@@ -83,6 +83,12 @@ async fn maintain(
             if directory.shortage().is_some() {
                 retention_due = retention_due.min(now + FULL_RETENTION_INTERVAL);
             }
+            if let Some(buffers) = directory.adapt_buffering() {
+                let directory = Arc::clone(directory);
+                // The directory logs a failure. A lack of space is retried at the next poll.
+                let switch = move || drop(directory.set_buffering(buffers));
+                let Ok(()) = pool.run(switch).await else { return };
+            }
             if directory.has_unsaved_producer_owners() {
                 let directory = Arc::clone(directory);
                 let Ok(()) = pool.run(move || directory.save_producer_owners()).await else {

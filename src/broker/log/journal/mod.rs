@@ -1,6 +1,6 @@
 //! The group-commit journal of a log directory: one sync makes the appends of many logs durable.
 //!
-//! Appends go to their segments as always. A commit copies each log's unflushed bytes into one frame
+//! Appends go to their segments or write buffers. A commit copies each log's unflushed bytes into one frame
 //! and syncs only that. After a crash, `replay` writes them back before any log is opened.
 //!
 //! Two files take turns. When the active one is full it is retired, its logs' segments are synced in
@@ -14,7 +14,6 @@
 //!   the journal's entries for it.
 //! - A generation or a discard entry takes effect only once the file's [`Anchor`] records it.
 
-mod copies;
 mod format;
 mod replay;
 mod survey;
@@ -24,7 +23,7 @@ use std::{
     io::IoSlice,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -32,20 +31,17 @@ use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::{copies::AppendCopy, survey::inspect};
-use self::{
-    copies::CopiedBytes,
-    format::{
-        BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder, Header, Place,
-    },
+use self::format::{
+    BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder, Header, Place,
 };
+pub(super) use self::survey::inspect;
 use super::{
     dir::{Dir, File},
     directory::LogDirectory,
     disk::Disk,
     durable::Unflushed,
     error::{LogError, Operation},
-    partition::{Log, State},
+    partition::Log,
     segment::Kind,
     space::unless_no_space,
 };
@@ -56,7 +52,9 @@ const FILES: [&str; 2] = ["ottla-journal.0", "ottla-journal.1"];
 /// The bound for [`Disk::discard_journaled`] that covers a whole log.
 pub(super) const ALL_SEGMENTS: Offset = Offset(i64::MAX);
 /// A log with more unflushed bytes syncs its segment, which is cheaper than writing them twice.
-const APPEND_MAX_BYTES: u32 = 256 << 10;
+const APPEND_DEFAULT_MAX_BYTES: u64 = 256 << 10;
+/// The highest value of that limit; see [`LogDirectory::set_journal_append_max`].
+const APPEND_MAX_BYTES: u64 = 1 << 20;
 /// A file is extended with zeros by up to this much, so that most syncs change no file metadata.
 const PREALLOCATE_MAX_BYTES: u64 = 1 << 20;
 /// The journal takes at most this fraction of its volume.
@@ -64,10 +62,19 @@ const VOLUME_DIVISOR: u64 = 50;
 
 /// A planted bug; see [`Planted`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct AcknowledgeBeforeSync;
+pub(super) enum Bug {
+    AcknowledgeBeforeSync,
+    /// A segment's sync leaves out its write buffer.
+    SyncWithoutBuffer,
+}
 
-const BUGS: [(AcknowledgeBeforeSync, &str); 1] =
-    [(AcknowledgeBeforeSync, "acknowledge-before-journal-sync")];
+pub(super) fn is_planted(bug: Bug) -> bool {
+    let names = [
+        (Bug::AcknowledgeBeforeSync, "acknowledge-before-journal-sync"),
+        (Bug::SyncWithoutBuffer, "sync-without-write-buffer"),
+    ];
+    Planted::of_process(&names).is(bug)
+}
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -78,7 +85,11 @@ pub(super) struct Journal {
     reclaiming: Mutex<()>,
     is_enabled: AtomicBool,
     has_retired: AtomicBool,
-    copied_bytes: CopiedBytes,
+    /// How full the active file is.
+    fill_percent: AtomicU64,
+    append_max_bytes: AtomicU64,
+    /// The size of all appends that were committed.
+    committed_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -100,10 +111,28 @@ struct Generation {
     slot: usize,
     salt: u64,
     end: u64,
-    /// The logs that have entries, each with its oldest segment that has one.
-    logs: BTreeMap<Arc<str>, (Weak<Log>, Offset)>,
+    logs: BTreeMap<Arc<str>, JournaledLog>,
     /// Whether its [`Anchor`] is durable.
     is_anchored: bool,
+}
+
+/// A log that has entries in a generation.
+#[derive(Debug)]
+struct JournaledLog {
+    log: Weak<Log>,
+    /// The base offset of its oldest segment that has an entry.
+    oldest: Offset,
+    /// The offset after its last entry.
+    reached: Offset,
+}
+
+impl Generation {
+    /// The logs that have not synced all of their entries' bytes.
+    fn unsynced_logs(&self) -> impl Iterator<Item = Arc<Log>> {
+        self.logs.values().filter_map(|entries| {
+            entries.log.upgrade().filter(|log| log.recovery_point() < entries.reached)
+        })
+    }
 }
 
 /// What the directory's state records of a file in use, so that replay notices a missing, truncated
@@ -123,6 +152,15 @@ pub(super) struct Anchor {
 impl Anchor {
     const fn new(generation: u64, salt: u64) -> Self {
         Self { generation, salt, end: 0, discards: 0, cache_id: None }
+    }
+}
+
+impl Journal {
+    /// Updates what async tasks may read of the writer.
+    fn publish(&self, writer: &Writer) {
+        let active_bytes = writer.active.as_ref().map_or(0, |active| active.end);
+        self.fill_percent.store(active_bytes * 100 / writer.file_bytes.max(1), Ordering::Relaxed);
+        self.has_retired.store(writer.retired.is_some(), Ordering::Release);
     }
 }
 
@@ -178,7 +216,7 @@ impl Writer {
         self.activate(disk).inspect_err(|_| self.frame.truncate(0))?;
         let active = self.active.as_mut().expect("a generation is active");
         let (file, len_bytes) = self.files[active.slot].as_mut().expect("the file is open");
-        let skips_sync = Planted::of_process(&BUGS).is(AcknowledgeBeforeSync);
+        let skips_sync = is_planted(Bug::AcknowledgeBeforeSync);
         if skips_sync {
             sync(disk, active.slot, &**file)?;
         }
@@ -221,7 +259,7 @@ impl Writer {
     }
 
     /// Adds a log's unflushed bytes to the frame. Returns false if they cannot be read.
-    fn add(&mut self, log: &Log, unflushed: &Unflushed, copy: Option<&AppendCopy>) -> bool {
+    fn add(&mut self, log: &Log, unflushed: &Unflushed) -> bool {
         let Unflushed { segment, bytes, .. } = unflushed;
         let place = Place {
             log: &log.name,
@@ -231,8 +269,7 @@ impl Writer {
         };
         let before = self.frame.entries_bytes();
         let data = self.frame.append(place, bytes.end - bytes.start);
-        if let Some(copied) = copy.and_then(|copy| copy.get(segment.id, bytes)) {
-            data.copy_from_slice(copied);
+        if segment.buffer.read_at(bytes.start.into(), data) == (0, data.len()) {
             return true;
         }
         let is_read = segment.file(&log.disk, Kind::Log).is_ok_and(|file| {
@@ -287,7 +324,7 @@ impl Disk {
         sync: impl FnOnce() -> Result<(), LogError>,
     ) -> Result<(), LogError> {
         let has_entries = |generation: &mut Generation| {
-            generation.logs.get(log).is_some_and(|(_, oldest)| *oldest < below)
+            generation.logs.get(log).is_some_and(|entries| entries.oldest < below)
         };
         if !self.journal.writer.lock().generations().any(has_entries) {
             return Ok(());
@@ -308,8 +345,8 @@ impl Disk {
         for generation in writer.generations() {
             if below == ALL_SEGMENTS {
                 generation.logs.remove(log);
-            } else if let Some((_, oldest)) = generation.logs.get_mut(log) {
-                *oldest = below.max(*oldest);
+            } else if let Some(entries) = generation.logs.get_mut(log) {
+                entries.oldest = below.max(entries.oldest);
             }
         }
         // Commits continue meanwhile, and concurrent truncations share the write.
@@ -321,22 +358,13 @@ impl Disk {
 impl Log {
     /// Whether the journal can currently flush this log. Does no I/O.
     pub(crate) fn fits_journal(&self) -> bool {
-        self.disk.journal.is_enabled.load(Ordering::Acquire)
-            && journal_entry(&self.state.read()).is_some()
+        self.disk.journal.is_enabled.load(Ordering::Acquire) && self.journal_entry().is_some()
     }
 
-    /// Returns what a commit must write and the copy of it, if any, and starts the next copy.
-    fn start_commit(&self) -> Option<(Unflushed, Option<AppendCopy>)> {
-        let mut state = self.state.write();
-        let unflushed = journal_entry(&state)?;
-        let Unflushed { segment, bytes, .. } = &unflushed;
-        let next = AppendCopy::new(segment.id, bytes.end, &self.disk.journal.copied_bytes);
-        Some((unflushed, state.durable.copy.replace(next)))
+    fn journal_entry(&self) -> Option<Unflushed> {
+        let max_bytes = self.disk.journal.append_max_bytes.load(Ordering::Relaxed);
+        self.state.read().unflushed().filter(|unflushed| unflushed.bytes.len() as u64 <= max_bytes)
     }
-}
-
-fn journal_entry(state: &State) -> Option<Unflushed> {
-    state.unflushed().filter(|unflushed| unflushed.bytes.len() <= APPEND_MAX_BYTES as usize)
 }
 
 impl LogDirectory {
@@ -353,11 +381,23 @@ impl LogDirectory {
         let max_bytes = max_bytes.min(self.space()?.total_bytes / VOLUME_DIVISOR);
         let mut writer = journal.writer.lock();
         writer.file_bytes = max_bytes / 2;
+        self.disk.buffering.set_journal_bytes(max_bytes);
         // Salts identify generations, so they must differ even if a restart repeats the seed.
         let seed = seed.wrapping_add(self.disk.state().journal_generations << 32);
         writer.salts.get_or_insert_with(|| SmallRng::seed_from_u64(seed));
+        self.set_journal_append_max(APPEND_DEFAULT_MAX_BYTES);
         journal.is_enabled.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// Sets the most unflushed bytes of one log that a commit takes. Does no I/O.
+    pub(crate) fn set_journal_append_max(&self, bytes: u64) {
+        self.disk.journal.append_max_bytes.store(bytes.min(APPEND_MAX_BYTES), Ordering::Relaxed);
+    }
+
+    /// The size of all appends that the journal has made durable. Does no I/O.
+    pub(crate) fn journaled_bytes(&self) -> u64 {
+        self.disk.journal.committed_bytes.load(Ordering::Relaxed)
     }
 
     /// Makes the appends of `logs` durable through the journal, with one sync per 4 MiB. Returns for
@@ -383,10 +423,10 @@ impl LogDirectory {
             while writer.frame.entries_bytes() <= full_bytes
                 && let Some((index, log)) = remaining.next()
             {
-                let Some((unflushed, copy)) = log.start_commit() else { continue };
+                let Some(unflushed) = log.journal_entry() else { continue };
                 if unflushed.bytes.is_empty() {
                     is_durable[index] = true;
-                } else if writer.add(log, &unflushed, copy.as_ref()) {
+                } else if writer.add(log, &unflushed) {
                     added.push((index, log, unflushed));
                 }
             }
@@ -396,9 +436,12 @@ impl LogDirectory {
             let written = writer.write_frame(disk).map(|active| {
                 // Even if the anchor fails now, a later one makes replay use these entries.
                 for (_, log, unflushed) in &added {
-                    if !active.logs.contains_key(&log.name) {
-                        let entry = (Arc::downgrade(log), unflushed.segment.base);
-                        active.logs.insert(Arc::clone(&log.name), entry);
+                    let (oldest, reached) = (unflushed.segment.base, unflushed.to.offset);
+                    if let Some(entries) = active.logs.get_mut(&log.name) {
+                        entries.reached = reached;
+                    } else {
+                        let entries = JournaledLog { log: Arc::downgrade(log), oldest, reached };
+                        active.logs.insert(Arc::clone(&log.name), entries);
                     }
                 }
             });
@@ -409,10 +452,11 @@ impl LogDirectory {
             }
             for (index, log, unflushed) in added {
                 log.state.write().durable.advance(&unflushed.to);
+                journal.committed_bytes.fetch_add(unflushed.bytes.len() as u64, Ordering::Relaxed);
                 is_durable[index] = true;
             }
         }
-        journal.has_retired.store(writer.retired.is_some(), Ordering::Release);
+        journal.publish(&writer);
         Ok(is_durable)
     }
 
@@ -423,6 +467,25 @@ impl LogDirectory {
         self.disk.journal.has_retired.load(Ordering::Acquire)
     }
 
+    /// How full the active journal file is. Does no I/O.
+    pub(crate) fn journal_fill_percent(&self) -> u64 {
+        self.disk.journal.fill_percent.load(Ordering::Relaxed)
+    }
+
+    /// Retires the active journal file, unless the other one is still in use.
+    pub(crate) fn retire_journal(&self) {
+        let mut writer = self.disk.journal.writer.lock();
+        writer.retire();
+        self.disk.journal.publish(&writer);
+    }
+
+    /// The logs that must be synced before the retired file is freed.
+    pub(crate) fn retired_logs(&self) -> Vec<Weak<Log>> {
+        let writer = self.disk.journal.writer.lock();
+        let logs = writer.retired.iter().flat_map(Generation::unsynced_logs);
+        logs.map(|log| Arc::downgrade(&log)).collect()
+    }
+
     /// Frees the journal's older file, after syncing the logs that have entries in it. Commits continue
     /// meanwhile.
     ///
@@ -430,15 +493,20 @@ impl LogDirectory {
     /// If the disk fails or the directory is closed.
     #[doc(hidden)]
     pub fn reclaim_journal(&self) -> Result<(), LogError> {
+        self.retire_journal();
+        self.reclaim_retired_journal()
+    }
+
+    /// Like [`Self::reclaim_journal`], but leaves an active file alone.
+    pub(crate) fn reclaim_retired_journal(&self) -> Result<(), LogError> {
         let (disk, journal) = (&*self.disk, &self.disk.journal);
         // A clean shutdown closes logs before it syncs them, and they must not count as deleted.
         let _open = self.stay_open("the journal")?;
         let _reclaiming = journal.reclaiming.lock();
         let (slot, file, logs) = {
-            let mut writer = journal.writer.lock();
-            writer.retire();
+            let writer = journal.writer.lock();
             let Some(retired) = &writer.retired else { return Ok(()) };
-            let logs: Vec<_> = retired.logs.values().filter_map(|(log, _)| log.upgrade()).collect();
+            let logs: Vec<_> = retired.unsynced_logs().collect();
             let (file, _) = writer.files[retired.slot].as_ref().expect("the file is open");
             (retired.slot, Arc::clone(file), logs)
         };
@@ -456,7 +524,7 @@ impl LogDirectory {
         sync(disk, slot, &*file)?;
         let mut writer = journal.writer.lock();
         writer.retired = None;
-        journal.has_retired.store(false, Ordering::Release);
+        journal.publish(&writer);
         Ok(())
     }
 
@@ -467,7 +535,7 @@ impl LogDirectory {
         journal.is_enabled.store(false, Ordering::Release);
         let older = usize::from(writer.next_generation % 2 == 1);
         let Writer { files, .. } = std::mem::take(&mut *writer);
-        self.disk.update_state(|state| state.journal = [None; 2])?;
+        self.disk.update_state(|state| (state.journal, state.may_buffer) = ([None; 2], false))?;
         remove_files(&self.disk, [older, 1 - older].into_iter().filter(|at| files[*at].is_some()))
     }
 }

@@ -97,7 +97,7 @@ impl LogDirectory {
         if let Some(gap) = survey.last_gap {
             self.record_gap(&logs, gap)?;
         }
-        disk.update_state(|state| state.journal = [None; 2])?;
+        disk.update_state(|state| (state.journal, state.may_buffer) = ([None; 2], false))?;
         survey.damage.keys().try_for_each(|slot| disk.quarantine(FILES[*slot]))?;
         remove_files(&disk, survey.existing)
     }
@@ -191,7 +191,8 @@ impl LogDirectory {
         let disk = &*self.disk;
         let cache_id = disk.run(Operation::Read, "", |dir| Ok(dir.cache_id()))?;
         let anchor = disk.state().journal.into_iter().flatten().next();
-        if cache_id.is_some() && anchor.is_some_and(|anchor| anchor.cache_id == cache_id) {
+        let is_cached = cache_id.is_some() && anchor.is_some_and(|it| it.cache_id == cache_id);
+        if is_cached && !disk.state().may_buffer {
             info!(
                 directory = disk.location(),
                 "the volume stayed mounted, so the segments have the records that the journal lost"

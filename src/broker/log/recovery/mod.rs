@@ -206,6 +206,7 @@ impl Log {
             manifest,
             dir_changes: DirChanges::default(),
             is_unread: AtomicBool::new(false),
+            flushes_each_append: AtomicBool::new(false),
             epochs_dirty: AtomicBool::new(false),
             epochs_behind: AtomicBool::new(false),
         }

@@ -201,7 +201,7 @@ impl World {
                 self.model.flushed = self.model.rows.len();
             }
             Step::Commit => {
-                commit(self.directory.as_ref().unwrap(), &self.log).unwrap();
+                commit_and_buffer(self.directory.as_ref().unwrap(), &self.log).unwrap();
                 self.model.flushed = self.model.rows.len();
             }
             Step::Checkpoint => self.directory.as_ref().unwrap().checkpoint().unwrap(),

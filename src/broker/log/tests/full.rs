@@ -58,7 +58,7 @@ fn operate(
 ) -> Result<(), LogError> {
     let (start, end) = (log.log_start_offset(), log.log_end_offset());
     let within = Offset(rng.random_range(start.0..=end.0));
-    match rng.random_range(0..20) {
+    match rng.random_range(0..22) {
         0..10 => {
             let value = vec![rng.random(); rng.random_range(1..900)];
             let batches = [batch(std::slice::from_ref(&value), None)];
@@ -82,7 +82,8 @@ fn operate(
         16 => drop(log.delete_records(within.min(*durable), end)?),
         17 => drop(log.apply_retention(NOW_MS, *durable)?),
         18 => directory.reclaim_journal()?,
-        _ => directory.checkpoint()?,
+        19 => directory.checkpoint()?,
+        _ => set_buffering(directory, log, rng.random_bool(0.7))?,
     }
     Ok(())
 }

@@ -56,6 +56,11 @@ enum Step {
     Commit,
     Reclaim,
     Checkpoint,
+    Buffer(bool),
+    /// A sync of one log's segments, as the background does it.
+    Sync(usize),
+    /// The process dies, and the page cache survives.
+    Kill,
     Truncate(usize, usize),
     Recreate(usize),
     /// The disk fails after this many writes or syncs, and then loses power.
@@ -74,6 +79,9 @@ fn step() -> impl Strategy<Value = Step> {
         10 => Just(Step::Commit),
         2 => Just(Step::Reclaim),
         1 => Just(Step::Checkpoint),
+        4 => prop::bool::weighted(0.8).prop_map(Step::Buffer),
+        1 => (0..LOGS).prop_map(Step::Sync),
+        1 => Just(Step::Kill),
         2 => (0..LOGS, 1..6usize).prop_map(|(log, back)| Step::Truncate(log, back)),
         1 => (0..LOGS).prop_map(Step::Recreate),
         1 => (any::<bool>(), 0..12u32).prop_map(|(sync, after)| Step::Fault(sync, after)),
@@ -113,7 +121,9 @@ impl World {
                 self.written += 1;
                 let value = self.written.to_be_bytes().repeat(size);
                 self.models[at].records.push(value.clone());
+                logs[at].set_flushes_each_append(true);
                 logs[at].append(&[batch(&[value], None)], client()).ok()?;
+                assert_eq!(values(&logs[at]), self.models[at].records);
             }
             Step::Commit => {
                 let is_durable = self.directory.commit(&logs).ok()?;
@@ -128,6 +138,16 @@ impl World {
             }
             Step::Reclaim => self.directory.reclaim_journal().ok()?,
             Step::Checkpoint => self.directory.checkpoint().ok()?,
+            Step::Buffer(buffers) => self.directory.set_buffering(buffers).ok()?,
+            Step::Sync(at) => {
+                logs[at].flush().ok()?;
+                self.models[at].durable = self.models[at].records.len();
+            }
+            Step::Kill => {
+                self.dir.kill();
+                self.dir.clear_faults();
+                self.reopen();
+            }
             Step::Truncate(at, back) => {
                 let model = &mut self.models[at];
                 let end = model.records.len().saturating_sub(back);
@@ -160,6 +180,10 @@ impl World {
 
     fn crash(&mut self, seed: u64) {
         self.dir.crash(seed);
+        self.reopen();
+    }
+
+    fn reopen(&mut self) {
         self.directory = open(&self.dir, 48 << 10);
         for (at, model) in self.models.iter_mut().enumerate() {
             let log = log(&self.directory, at).unwrap();

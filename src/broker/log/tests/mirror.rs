@@ -374,7 +374,7 @@ impl World {
                 self.flushed = self.flushed.min(kept);
             }
             Step::Commit => {
-                commit(&self.directory, &self.log).unwrap();
+                commit_and_buffer(&self.directory, &self.log).unwrap();
                 self.flushed = self.batches.len();
             }
             Step::Checkpoint => self.directory.checkpoint().unwrap(),

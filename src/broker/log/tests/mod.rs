@@ -1,5 +1,6 @@
 //! What a user of the log relies on, over the simulated directory.
 
+mod buffering;
 mod compaction;
 mod crash;
 mod cut;
@@ -121,6 +122,18 @@ fn commit(directory: &LogDirectory, log: &Arc<Log>) -> Result<(), LogError> {
     }
     assert_eq!(log.flushed_offset(), log.log_end_offset());
     Ok(())
+}
+
+/// Switches the write buffers, as a node does when its load changes.
+fn set_buffering(directory: &LogDirectory, log: &Log, buffers: bool) -> Result<(), LogError> {
+    log.set_flushes_each_append(true);
+    directory.set_buffering(buffers)
+}
+
+/// [`commit`], after which the next appends are mostly buffered.
+fn commit_and_buffer(directory: &LogDirectory, log: &Arc<Log>) -> Result<(), LogError> {
+    commit(directory, log)?;
+    set_buffering(directory, log, log.log_end_offset().0 % 4 != 0)
 }
 
 /// Every record from the log start on, as a consumer reads them.

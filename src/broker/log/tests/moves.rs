@@ -129,7 +129,7 @@ impl World {
                 self.model.flushed = self.model.records.len();
             }
             Step::Commit => {
-                commit(&self.directories[self.at], &self.log).ok()?;
+                commit_and_buffer(&self.directories[self.at], &self.log).ok()?;
                 self.model.flushed = self.model.records.len();
             }
             Step::Checkpoint => {
