@@ -99,7 +99,8 @@ impl Partitions {
         let lag_ms = config.broker().replica_lag_time_max_ms;
         let throttles = Throttles::new(&config.metrics);
         let directories = config.directories.iter().enumerate();
-        let io = directories.map(|(index, one)| DirectoryIo::new(index, one, &config.blocking));
+        let (blocking, stages) = (&config.blocking, &config.metrics.stages);
+        let io = directories.map(|(index, one)| DirectoryIo::new(index, one, blocking, stages));
         let shared = Shared {
             node: config.node.node_id,
             origin: Instant::now(),
@@ -258,7 +259,11 @@ impl Partitions {
         };
         // These syncs raise the recovery points, which bounds recovery and lets closed segments be
         // compacted. A failure takes the directory offline and is logged there.
-        drop(directory.reclaim_journal());
+        if directory.is_buffering() {
+            self.io_of(directory).checkpoint_gradually(directory);
+        } else {
+            drop(directory.reclaim_journal());
+        }
         let unflushed = directory.logs().into_iter().filter(|log| log.has_unflushed_segments());
         unflushed.for_each(|log| drop(log.flush()));
         let elected = directory.logs().into_iter().filter(|log| log.has_new_epochs());

@@ -5,13 +5,14 @@ use metrics::{
     gauge, histogram,
 };
 
-use super::topic_traffic::TrafficTable;
+use super::{stages::Stages, topic_traffic::TrafficTable};
 use crate::log::Origin;
 
 /// Handles that all partitions share, from the recorder that is current when they are made.
 #[derive(Clone)]
 pub struct Metrics {
     pub(super) flush_seconds: Histogram,
+    pub(crate) stages: Stages,
     pub(super) failed_flushes: Counter,
     pub(super) leaderships: Counter,
     pub(super) unclean_leaderships: Counter,
@@ -67,6 +68,7 @@ impl Metrics {
             rejected_internal: rejected("internal"),
             rejected_by_tenant_limit: rejected("tenant"),
             flush_seconds: histogram!("ottla_log_flush_duration_seconds"),
+            stages: Stages::new(),
             failed_flushes: count("ottla_log_flushes_failed_total", "Failed log flushes."),
             leaderships: count(
                 "ottla_leaderships_total",

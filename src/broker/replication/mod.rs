@@ -37,6 +37,7 @@ pub(crate) mod repair;
 mod replacement;
 mod replicas;
 mod space;
+mod stages;
 mod stall;
 mod strays;
 mod streams;

@@ -76,7 +76,7 @@ pub(super) fn replica(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> 
         node: NODE,
         origin: Instant::now(),
         clock,
-        io: vec![DirectoryIo::new(0, &Arc::new(directory), &blocking)],
+        io: vec![DirectoryIo::new(0, &Arc::new(directory), &blocking, &Metrics::new().stages)],
         metrics: Metrics::new(),
         replica_lag_time_max_ms: 30_000,
         tails: TailMemory::default(),

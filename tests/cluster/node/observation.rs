@@ -24,6 +24,11 @@ async fn the_lag_of_a_group_is_what_it_has_not_read() {
     assert_eq!(served.metric(lag), Some(9.0));
     assert!(served.metric("ottla_log_flush_duration_seconds_count").unwrap() >= 2.0);
     assert_eq!(served.metric("ottla_log_flushes_failed_total"), Some(0.0));
+    for stage in ["validate", "append_queue", "append", "flush_queue", "segment_sync"] {
+        let count =
+            served.metric(&format!("ottla_produce_stage_seconds_count{{stage=\"{stage}\"}}"));
+        assert!(count >= Some(1.0), "{stage}");
+    }
     served.stop().await;
 }
 

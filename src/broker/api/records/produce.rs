@@ -96,7 +96,7 @@ pub(in crate::api) async fn start(
     context: &RequestContext,
     request: ProduceRequest,
 ) -> impl Future<Output = reply::Outcome> + Send + use<> {
-    let (carrier, version) = (&context.carrier, context.version);
+    let (carrier, version, arrived) = (&context.carrier, context.version, time::Instant::now());
     let mut targets = Targets::of(context, &request);
     if !targets.followed.is_empty() {
         context.catch_up_with_client(&targets.followed).await;
@@ -183,6 +183,7 @@ pub(in crate::api) async fn start(
             started[slot].outcome = outcome.map_err(ProduceError::from);
         }
     }
+    context.partitions.stages().validate.record(arrived.elapsed());
     let (context, listener) = (context.shared.clone(), Arc::clone(&context.caller.listener));
     async move {
         let deadline = time::sleep(timeout);

@@ -1,9 +1,12 @@
 //! The I/O threads of one log directory. A slow disk delays only the jobs of its own directory.
 
 mod backlog;
+mod costs;
+mod pacer;
 mod queue;
 #[cfg(test)]
 mod tests;
+mod writeback;
 
 use std::{
     collections::BTreeMap,
@@ -18,8 +21,13 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 pub(super) use self::backlog::BacklogShare;
-use self::{backlog::Backlog, queue::Queues};
-use super::{Partitions, StallDetector, partition::StartCheckpoints};
+use self::{
+    backlog::Backlog,
+    costs::Costs,
+    queue::{Arrivals, Queues},
+    writeback::Writeback,
+};
+use super::{Partitions, StallDetector, partition::StartCheckpoints, stages::Stages};
 use crate::{
     base::{Blocking, TopicPartition},
     config::RepairConfig,
@@ -55,6 +63,10 @@ pub(crate) struct DirectoryIo {
     appenders_max: usize,
     /// Never held over I/O.
     queues: Mutex<Queues>,
+    pub(super) arrivals: Arrivals,
+    costs: Mutex<Costs>,
+    writeback: Mutex<Writeback>,
+    stages: Stages,
     pub(super) backlog: Arc<Backlog>,
     has_journal: AtomicBool,
     /// The latest setting, or `u64::MAX` before the first.
@@ -68,7 +80,12 @@ pub(crate) struct DirectoryIo {
 
 impl DirectoryIo {
     /// The pools of the directory at position `index` in `log.dirs`.
-    pub(super) fn new(index: usize, directory: &Arc<LogDirectory>, like: &Blocking) -> Arc<Self> {
+    pub(super) fn new(
+        index: usize,
+        directory: &Arc<LogDirectory>,
+        like: &Blocking,
+        stages: &Stages,
+    ) -> Arc<Self> {
         let pool = |name: &str, threads| like.sibling(&format!("dir{index}-{name}"), threads);
         let appenders_max = (like.parallelism() / 2).clamp(1, APPENDERS_MAX);
         Arc::new(Self {
@@ -79,6 +96,10 @@ impl DirectoryIo {
             flush: pool("flush", FLUSH_THREADS + 1),
             appenders_max,
             queues: Mutex::default(),
+            arrivals: Arrivals::new(),
+            costs: Mutex::default(),
+            writeback: Mutex::default(),
+            stages: stages.clone(),
             backlog: Arc::default(),
             has_journal: AtomicBool::new(false),
             quarantine_bytes: AtomicU64::new(u64::MAX),
@@ -108,6 +129,10 @@ impl Partitions {
             }
         };
         join_all(self.shared.io.iter().zip(self.directories()).map(query)).await
+    }
+
+    pub(crate) fn stages(&self) -> &Stages {
+        &self.shared.metrics.stages
     }
 
     /// The thread pools of one of this node's log directories.

@@ -2,20 +2,26 @@
 //!
 //! An appender takes many partitions at once. The flushes that they request start when it has
 //! finished them all, so that they share one journal commit. An appender with nothing left to do runs
-//! that commit itself, which saves a thread hand-off.
+//! that commit itself, which saves a thread hand-off. While commits are paced (`pacer`), it is the
+//! appender that waits, so appends, pushes to followers and acknowledgements are batched too.
 //!
 //! Each partition has at most one append and one flush per role queued, which bounds the queues.
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    thread,
+    time::Duration,
 };
 
 use tokio::time::Instant;
 
-use super::{DirectoryIo, FLUSH_THREADS};
+use super::{DirectoryIo, FLUSH_THREADS, pacer::Pacer};
 use crate::{
-    log::LogError,
+    log::{Log, LogError},
     replication::partition::{FlushRequest, Partition},
 };
 
@@ -24,15 +30,16 @@ const APPEND_BATCH_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    appends: VecDeque<Arc<Partition>>,
+    /// Each with the time at which it was queued.
+    appends: VecDeque<(Arc<Partition>, Instant)>,
     appenders: usize,
     /// Flushes through the journal.
     commits: Vec<FlushRequest>,
     is_committing: bool,
+    pacer: Pacer,
     /// Flushes of a log's own files.
     syncs: VecDeque<FlushRequest>,
     syncers: usize,
-    is_reclaiming: bool,
     /// When each unfinished job that a write waits for was scheduled, oldest first.
     in_flight: BTreeMap<u64, Instant>,
     job_count: u64,
@@ -45,6 +52,31 @@ enum Job {
     Append,
     Commit,
     Sync,
+}
+
+/// The records that reach a directory's replicas, from producers and from leaders.
+#[derive(Debug)]
+pub(in crate::replication) struct Arrivals {
+    origin: Instant,
+    /// The time of the latest, in nanoseconds after `origin`.
+    latest_ns: AtomicU64,
+    /// Their size since the last commit started.
+    bytes: AtomicU64,
+}
+
+impl Arrivals {
+    pub(super) fn new() -> Self {
+        Self { origin: Instant::now(), latest_ns: AtomicU64::new(0), bytes: AtomicU64::new(0) }
+    }
+
+    pub(in crate::replication) fn add(&self, bytes: usize) {
+        self.latest_ns.store(self.origin.elapsed().as_nanos() as u64, Relaxed);
+        self.bytes.fetch_add(bytes as u64, Relaxed);
+    }
+
+    fn any_after(&self, time: Instant) -> bool {
+        self.origin + Duration::from_nanos(self.latest_ns.load(Relaxed)) > time
+    }
 }
 
 impl Queues {
@@ -62,6 +94,19 @@ impl Queues {
         }
     }
 
+    /// Starts the next commit, or leaves that to an appender if the pacer delays it.
+    fn start_paced_commit(&mut self) {
+        if self.is_committing || self.commits.is_empty() {
+            return;
+        }
+        if self.pacer.pause(Instant::now()).is_zero() {
+            self.start_commit();
+        } else if self.appenders == 0 {
+            self.appenders = 1;
+            self.due.push(Job::Append);
+        }
+    }
+
     fn start_syncers(&mut self) {
         let count = self.syncs.len().min(FLUSH_THREADS - self.syncers);
         self.syncers += count;
@@ -73,7 +118,7 @@ impl DirectoryIo {
     /// Queues a call of [`Partition::write_pending`].
     pub(in crate::replication) fn schedule_append(self: &Arc<Self>, partition: Arc<Partition>) {
         self.update(None, |queues| {
-            queues.appends.push_back(partition);
+            queues.appends.push_back((partition, Instant::now()));
             // Another appender starts only if the running ones have fallen behind.
             if queues.appenders < self.appenders_max.min(queues.appends.len()) {
                 queues.appenders += 1;
@@ -93,7 +138,7 @@ impl DirectoryIo {
             }
             if queues.appenders == 0 {
                 queues.start_syncers();
-                queues.start_commit();
+                queues.start_paced_commit();
             }
         });
     }
@@ -130,13 +175,24 @@ impl DirectoryIo {
     }
 
     fn append(self: &Arc<Self>, number: u64) {
+        let pause = self.queues.lock().pacer.pause(Instant::now());
+        if !pause.is_zero() {
+            // Commits take no time in a simulation, so it never pauses.
+            thread::sleep(pause);
+        }
+        let started = Instant::now();
         let partitions: Vec<_> = {
             let mut queues = self.queues.lock();
+            if !pause.is_zero() {
+                queues.pacer.handle_paused(self.arrivals.any_after(started - pause / 2));
+            }
             let share = queues.appends.len().div_ceil(queues.appenders).min(APPEND_BATCH_MAX);
             queues.appends.drain(..share).collect()
         };
-        for partition in partitions {
-            partition.write_pending();
+        if let Some((_, queued)) = partitions.first() {
+            self.stages.append_queue.record(started - *queued);
+            partitions.iter().for_each(|(partition, _)| partition.write_pending());
+            self.stages.append.record(started.elapsed());
         }
         self.update(Some((Job::Append, number)), |queues| {
             queues.start_syncers();
@@ -150,15 +206,24 @@ impl DirectoryIo {
     }
 
     fn commit(self: &Arc<Self>, number: u64) {
-        let requests = std::mem::take(&mut self.queues.lock().commits);
+        let (started, bytes) = (Instant::now(), self.arrivals.bytes.swap(0, Relaxed));
+        let requests = {
+            let mut queues = self.queues.lock();
+            queues.pacer.handle_started(started, bytes);
+            std::mem::take(&mut queues.commits)
+        };
+        self.note_flush_started(&requests);
         let logs: Vec<_> = requests.iter().map(FlushRequest::log).collect();
         let committed = self.directory.upgrade().map_or(Ok(Vec::new()), |directory| {
+            let journaled_bytes = directory.journaled_bytes();
             let committed = directory.commit(&logs);
-            if directory.has_retired_journal() {
-                self.start_reclaim();
-            }
+            let bytes = directory.journaled_bytes() - journaled_bytes;
+            self.costs.lock().handle_committed(bytes, started.elapsed());
+            self.write_back(&directory, &logs);
             committed
         });
+        let (duration, was_concurrent) = (started.elapsed(), self.arrivals.any_after(started));
+        self.stages.journal.record(duration);
         let mut rejected = Vec::new();
         for (index, request) in requests.into_iter().enumerate() {
             match &committed {
@@ -173,20 +238,28 @@ impl DirectoryIo {
                 queues.start_syncers();
             }
             queues.is_committing = false;
-            queues.start_commit();
+            queues.pacer.handle_committed(duration, bytes, was_concurrent);
+            queues.start_paced_commit();
         });
     }
 
-    fn start_reclaim(self: &Arc<Self>) {
-        if std::mem::replace(&mut self.queues.lock().is_reclaiming, true) {
-            return;
+    fn note_flush_started(&self, requests: &[FlushRequest]) {
+        if let Some(oldest) = requests.first() {
+            self.stages.flush_queue.record(oldest.age());
         }
-        let io = Arc::clone(self);
-        self.flush.spawn(move || {
-            // A failure takes the directory offline, which logs it.
-            drop(io.directory.upgrade().map(|directory| directory.reclaim_journal()));
-            io.queues.lock().is_reclaiming = false;
-        });
+    }
+
+    /// Syncs a log's own files, and adapts the choice of the journal to what that has cost. Blocks.
+    pub(super) fn sync_log(&self, log: &Log) -> Result<(), LogError> {
+        let (bytes, started) = (log.unsynced_bytes(), Instant::now());
+        log.flush()?;
+        if let Some(directory) = self.directory.upgrade().filter(|_| bytes > 0) {
+            let concurrent = self.queues.lock().syncers;
+            let mut costs = self.costs.lock();
+            costs.handle_synced(bytes, started.elapsed(), concurrent);
+            directory.set_journal_append_max(costs.journal_max_bytes());
+        }
+        Ok(())
     }
 
     fn sync(self: &Arc<Self>, number: u64) {
@@ -197,10 +270,15 @@ impl DirectoryIo {
             (syncs.drain(..count).collect(), together)
         };
         let logs: Vec<_> = requests.iter().map(FlushRequest::log).collect();
+        let started = Instant::now();
+        self.note_flush_started(&requests);
         let outcomes = match together {
             Some(directory) => directory.flush_all(&logs),
-            None => logs.iter().map(|log| log.flush().map(drop)).collect(),
+            None => logs.iter().map(|log| self.sync_log(log)).collect(),
         };
+        if !logs.is_empty() {
+            self.stages.segment_sync.record(started.elapsed());
+        }
         for ((request, log), outcome) in requests.into_iter().zip(logs).zip(outcomes) {
             match outcome {
                 // The log has moved to another directory.

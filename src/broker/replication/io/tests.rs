@@ -51,7 +51,7 @@ async fn produce(to: &[Arc<Partition>], batches: &[Bytes]) -> Vec<Result<i64, Ap
 }
 
 #[test]
-fn cost_of_produce_is_one_write_per_partition_and_one_sync_for_all() {
+fn cost_of_produce_is_one_write_and_one_sync_for_all_partitions() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let dir = SimDir::named("-a");
     let node = runtime.block_on(node(&dir, 200, 3));
@@ -68,14 +68,41 @@ fn cost_of_produce_is_one_write_per_partition_and_one_sync_for_all() {
     cost(1..2);
 
     // The journal takes one write, and one more if it is extended.
+    let (writes, syncs, _) = cost(2..3);
+    assert!((201..=202).contains(&writes) && syncs == 1, "{writes} writes, {syncs} syncs");
+
+    let directory = &node.directories()[0];
+    directory.set_buffering(directory.adapt_buffering().unwrap()).unwrap();
     let reads = dir.operations(SimOperation::Read);
-    let (writes, syncs, allocations) = cost(2..3);
+    let (writes, syncs, allocations) = cost(3..4);
     assert_eq!(dir.operations(SimOperation::Read), reads, "a commit reads nothing back");
-    assert!((201..=202).contains(&writes) && syncs == 1, "{writes} writes, {syncs} syncs");
-    assert!(allocations <= 200 * 16, "{allocations} allocations");
-    let (writes, syncs, allocations) = cost(3..8);
-    assert!((201..=202).contains(&writes) && syncs == 1, "{writes} writes, {syncs} syncs");
+    assert!(writes <= 2 && syncs == 1, "{writes} writes, {syncs} syncs");
+    assert!(allocations <= 200 * 17, "{allocations} allocations");
+    let (writes, syncs, allocations) = cost(4..9);
+    assert!(writes <= 2 && syncs == 1, "{writes} writes, {syncs} syncs");
     assert!(allocations <= 1_000 * 8, "{allocations} allocations");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_directory_frees_its_journal_in_the_background_and_survives_a_power_cut() {
+    let dir = SimDir::named("-a");
+    let before = node(&dir, 3, 3).await;
+    let all: Vec<_> = (0..3).map(|index| partition(&before, index)).collect();
+    let directory = &before.directories()[0];
+    directory.set_buffering(true).unwrap();
+    for sequence in 0..6 {
+        assert!(produce(&all, &[batch(sequence)]).await.iter().all(Result::is_ok));
+        if sequence == 2 {
+            before.checkpoint();
+            assert!(directory.has_retired_journal() && all[0].log().recovery_point() < Offset(3));
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    assert!(!directory.has_retired_journal());
+    assert!(all.iter().all(|partition| partition.log().recovery_point() == Offset(4)));
+    dir.crash(1);
+    let after = node(&dir, 3, 3).await;
+    assert!((0..3).all(|index| partition(&after, index).log().log_end_offset() == Offset(6)));
 }
 
 #[tokio::test(start_paused = true)]

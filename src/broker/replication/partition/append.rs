@@ -131,6 +131,7 @@ impl Partition {
             return outcome;
         }
         let append = PendingAppend { batches, carrier, acks, origin, epoch, check, reply };
+        self.io().arrivals.add(append.size_bytes());
         inner.pending.push_back(append);
         if !inner.writing && !inner.held {
             self.schedule_append(inner);
@@ -156,6 +157,7 @@ impl Partition {
     /// Writes the queued appends. Blocks.
     pub(in crate::replication) fn write_pending(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
+        self.log().set_flushes_each_append(inner.config.flush_messages <= 1);
         if let Some(replicated) = inner.replicated.take() {
             return self.write_replicated(inner, replicated);
         }

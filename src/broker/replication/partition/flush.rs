@@ -24,6 +24,10 @@ impl FlushRequest {
         self.partition.log()
     }
 
+    pub(in crate::replication) fn age(&self) -> Duration {
+        self.requested.elapsed()
+    }
+
     /// Queues the flush in the directory that currently stores the log.
     pub(in crate::replication) fn schedule(self) {
         Arc::clone(self.partition.io()).schedule_flush(self);
@@ -132,6 +136,9 @@ impl Partition {
         let now_ms = self.shared.now_ms();
         if let Role::Leading(leading) = &mut inner.role {
             leading.core.handle_own_acknowledged(inner.flushed, now_ms);
+            if leading.timed.is_none() && inner.flushed > inner.high_watermark {
+                leading.timed = Some((inner.flushed, Instant::now()));
+            }
             self.lead_on(inner);
         }
         inner.writes.complete(inner.flushed, inner.high_watermark);

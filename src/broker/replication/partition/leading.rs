@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::{AppendError, Inner, Partition, role::Role};
 use crate::{
@@ -37,6 +38,8 @@ pub(super) struct Leading {
     pub(super) tail: Tail,
     /// Followers that the balancer is adding.
     pub(super) balanced: Vec<NodeId>,
+    /// An offset that waits only for the followers, and since when.
+    pub(super) timed: Option<(Offset, Instant)>,
 }
 
 /// A follower that is served.
@@ -168,6 +171,9 @@ impl Partition {
         }
         if rose {
             inner.high_watermark = leading.core.high_watermark();
+            if let Some((_, since)) = leading.timed.take_if(|it| it.0 <= inner.high_watermark) {
+                self.shared.metrics.stages.followers.record(since.elapsed());
+            }
         }
         self.queue_pushes(&inner.config, leading);
         if rose {

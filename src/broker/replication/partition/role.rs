@@ -235,6 +235,7 @@ impl Partition {
                     subscribers: BTreeMap::new(),
                     tail: Tail::new(self.shared.tails.clone()),
                     balanced,
+                    timed: None,
                 }));
                 self.count_own(inner);
             }

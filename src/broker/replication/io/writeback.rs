@@ -1,0 +1,147 @@
+//! Syncs the segments of journaled logs in the background, a little at a time.
+//!
+//! A journal file is freed once its logs are synced. One sync of them all would write up to half of
+//! the journal's size in a burst, and commits would wait behind it. So logs are synced one by one,
+//! with pauses: each whenever it has gathered enough, and the rest when their file is retired. They are
+//! synced together only if the other file fills up faster than that.
+//!
+//! This also leaves few dirty pages for a burst of the kernel's own writeback.
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+
+use super::DirectoryIo;
+use crate::log::{Log, LogDirectory};
+
+/// A log is due once it has this many bytes that only the journal has synced.
+const UNSYNCED_MAX_BYTES: u64 = 256 << 10;
+/// A pause takes this many times as long as the sync before it. Under a high load, each log therefore
+/// gathers more before its turn.
+const PAUSE_SYNCS: u32 = 3;
+/// A sync that took longer was stalled, and does not lengthen the pause any further.
+const SYNC_COUNTED_MAX: Duration = Duration::from_millis(20);
+/// A retired file is to be free when the active one is filled to this percentage.
+const DEADLINE_PERCENT: u64 = 50;
+/// How far the active file may run ahead of that schedule.
+const SLACK_PERCENT: u64 = 3;
+
+/// The pending work of one directory.
+#[derive(Debug, Default)]
+pub(super) struct Writeback {
+    is_running: bool,
+    /// By name.
+    due: BTreeMap<String, Weak<Log>>,
+    /// The name of the log that had the last turn.
+    cursor: String,
+    /// Whether the recovery points are written once the retired file is free.
+    checkpoints: bool,
+}
+
+impl Writeback {
+    fn next_due(&mut self) -> Option<Weak<Log>> {
+        let later = self.due.range::<str, _>((Bound::Excluded(&*self.cursor), Bound::Unbounded));
+        self.cursor = later.chain(&self.due).next()?.0.clone();
+        self.due.remove(&self.cursor)
+    }
+}
+
+impl DirectoryIo {
+    /// Starts the work that is due after `logs` were committed.
+    pub(super) fn write_back(self: &Arc<Self>, directory: &LogDirectory, logs: &[Arc<Log>]) {
+        let due: Vec<_> =
+            logs.iter().filter(|log| log.unsynced_bytes() >= UNSYNCED_MAX_BYTES).collect();
+        if due.is_empty() && !directory.has_retired_journal() {
+            return;
+        }
+        let mut state = self.writeback.lock();
+        for log in due {
+            if !state.due.contains_key(log.name()) {
+                state.due.insert(log.name().to_owned(), Arc::downgrade(log));
+            }
+        }
+        if !std::mem::replace(&mut state.is_running, true) {
+            tokio::spawn(Arc::clone(self).run_writeback());
+        }
+    }
+
+    /// Retires the active journal file, frees it gradually, and then writes the raised recovery points.
+    /// Blocks until a commit in flight has ended.
+    pub(in crate::replication) fn checkpoint_gradually(&self, directory: &LogDirectory) {
+        self.writeback.lock().checkpoints = true;
+        // The next commit starts the work. If none follows, the next checkpoint finds the directory
+        // quiet and frees the file itself.
+        directory.retire_journal();
+    }
+
+    async fn run_writeback(self: Arc<Self>) {
+        while let Some(directory) = self.directory.upgrade() {
+            let has_retired = directory.has_retired_journal();
+            drop(directory);
+            let next = if has_retired { None } else { self.writeback.lock().next_due() };
+            if let Some(log) = next {
+                let duration = self.sync_in_background(log).await;
+                sleep(duration * PAUSE_SYNCS).await;
+            } else if !has_retired || !self.free_retired().await {
+                // The next commit starts it again.
+                break;
+            }
+        }
+        self.writeback.lock().is_running = false;
+    }
+
+    /// Syncs the logs of the retired journal file and frees it. Returns whether that succeeded.
+    async fn free_retired(self: &Arc<Self>) -> bool {
+        let Some(directory) = self.directory.upgrade() else { return false };
+        let Ok(logs) = self.flush.run(move || directory.retired_logs()).await else { return false };
+        let fill = || self.directory.upgrade().map_or(100, |it| it.journal_fill_percent());
+        let count = logs.len() as u64;
+        for (log, done) in logs.into_iter().zip(0..) {
+            let scheduled = DEADLINE_PERCENT * done / count;
+            if fill() > scheduled + SLACK_PERCENT {
+                break;
+            }
+            let duration = self.sync_in_background(log).await;
+            if fill() <= scheduled {
+                sleep(duration * PAUSE_SYNCS).await;
+            }
+        }
+        let is_freed = self.reclaim().await;
+        // Most of them were just synced, and the others become due again with their next commit.
+        self.writeback.lock().due.clear();
+        is_freed
+    }
+
+    /// Returns how long the sync took.
+    async fn sync_in_background(self: &Arc<Self>, log: Weak<Log>) -> Duration {
+        let io = Arc::clone(self);
+        let sync = move || {
+            let started = Instant::now();
+            // A failure takes the directory offline, which logs it, or fails `reclaim` too.
+            drop(log.upgrade().map(|log| io.sync_log(&log)));
+            started.elapsed()
+        };
+        let duration = self.flush.run(sync).await.unwrap_or_default();
+        self.stages.writeback.record(duration);
+        duration.min(SYNC_COUNTED_MAX)
+    }
+
+    /// Syncs the remaining logs of the retired file and frees it. Returns whether that succeeded.
+    async fn reclaim(self: &Arc<Self>) -> bool {
+        let io = Arc::clone(self);
+        let reclaim = move || {
+            let (started, directory) = (Instant::now(), io.directory.upgrade()?);
+            // A failure takes the directory offline, which logs it, unless it only lacks space.
+            directory.reclaim_retired_journal().ok()?;
+            io.stages.writeback.record(started.elapsed());
+            let checkpoints = std::mem::take(&mut io.writeback.lock().checkpoints);
+            if checkpoints { directory.checkpoint_if_open().ok() } else { Some(()) }
+        };
+        self.flush.run(reclaim).await.is_ok_and(|outcome| outcome.is_some())
+    }
+}
