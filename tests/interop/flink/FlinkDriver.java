@@ -265,6 +265,9 @@ final class FlinkDriver extends Checks {
         var position = reach(pause);
         int node = coordinator(outputs.get(1).openTransaction(position));
         killNode(node);
+        // A restarted POOLING sink lists the transactions of every broker in the metadata, and fails if one is dead.
+        until(() -> ADMIN.listTransactions(new ListTransactionsOptions().timeoutMs(2_000)).all().toCompletionStage()
+                .handle((transactions, error) -> error == null).toCompletableFuture().get(), "metadata without node " + node);
         pause.end.completeExceptionally(new Exception("forced failure before a commit"));
         makeProgress("after a restart without node " + node);
         expect(Breakpoint.restoredCheckpoint, position.checkpoint(), "restored checkpoint");
