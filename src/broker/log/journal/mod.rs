@@ -17,33 +17,28 @@
 mod format;
 mod replay;
 mod survey;
+mod writer;
 
-use std::{
-    collections::BTreeMap,
-    io::IoSlice,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use parking_lot::Mutex;
-use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
+use rand::{SeedableRng as _, rngs::SmallRng};
 use serde::{Deserialize, Serialize};
 
-use self::format::{
-    BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder, Header, Place,
-};
 pub(super) use self::survey::inspect;
+use self::{
+    format::{BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder},
+    writer::{Generation, JournaledLog, Writer, sync, write},
+};
 use super::{
-    dir::{Dir, File},
     directory::LogDirectory,
     disk::Disk,
     durable::Unflushed,
     error::{LogError, Operation},
     partition::Log,
-    segment::Kind,
-    space::unless_no_space,
 };
 use crate::base::{Offset, Planted};
 
@@ -55,8 +50,6 @@ pub(super) const ALL_SEGMENTS: Offset = Offset(i64::MAX);
 const APPEND_DEFAULT_MAX_BYTES: u64 = 256 << 10;
 /// The highest value of that limit; see [`LogDirectory::set_journal_append_max`].
 const APPEND_MAX_BYTES: u64 = 1 << 20;
-/// A file is extended with zeros by up to this much, so that most syncs change no file metadata.
-const PREALLOCATE_MAX_BYTES: u64 = 1 << 20;
 /// The journal takes at most this fraction of its volume.
 const VOLUME_DIVISOR: u64 = 50;
 
@@ -92,49 +85,6 @@ pub(super) struct Journal {
     committed_bytes: AtomicU64,
 }
 
-#[derive(Debug, Default)]
-struct Writer {
-    /// The size at which a file is retired.
-    file_bytes: u64,
-    salts: Option<SmallRng>,
-    next_generation: u64,
-    /// The open files and their lengths.
-    files: [Option<(Arc<dyn File>, u64)>; 2],
-    active: Option<Generation>,
-    retired: Option<Generation>,
-    frame: FrameBuilder,
-}
-
-/// One use of a file.
-#[derive(Debug)]
-struct Generation {
-    slot: usize,
-    salt: u64,
-    end: u64,
-    logs: BTreeMap<Arc<str>, JournaledLog>,
-    /// Whether its [`Anchor`] is durable.
-    is_anchored: bool,
-}
-
-/// A log that has entries in a generation.
-#[derive(Debug)]
-struct JournaledLog {
-    log: Weak<Log>,
-    /// The base offset of its oldest segment that has an entry.
-    oldest: Offset,
-    /// The offset after its last entry.
-    reached: Offset,
-}
-
-impl Generation {
-    /// The logs that have not synced all of their entries' bytes.
-    fn unsynced_logs(&self) -> impl Iterator<Item = Arc<Log>> {
-        self.logs.values().filter_map(|entries| {
-            entries.log.upgrade().filter(|log| log.recovery_point() < entries.reached)
-        })
-    }
-}
-
 /// What the directory's state records of a file in use, so that replay notices a missing, truncated
 /// or older file. Ordinary commits do not update it.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -162,139 +112,6 @@ impl Journal {
         self.fill_percent.store(active_bytes * 100 / writer.file_bytes.max(1), Ordering::Relaxed);
         self.has_retired.store(writer.retired.is_some(), Ordering::Release);
     }
-}
-
-impl Writer {
-    fn retire(&mut self) {
-        if self.retired.is_none() {
-            self.retired = self.active.take();
-        }
-    }
-
-    /// Retires a full file. Returns false if both files are full.
-    fn make_space(&mut self) -> bool {
-        let is_full = |this: &Self| this.active.as_ref().is_some_and(|a| a.end >= this.file_bytes);
-        if is_full(self) {
-            self.retire();
-        }
-        !is_full(self)
-    }
-
-    /// Starts a generation unless one is active. Its header is synced with its first frame.
-    fn activate(&mut self, disk: &Disk) -> Result<(), LogError> {
-        if self.active.is_some() {
-            return Ok(());
-        }
-        let generation = self.next_generation;
-        let slot = usize::from(generation % 2 == 1);
-        let path = FILES[slot];
-        // The file may have been removed or replaced since its last use.
-        let open = |dir: &dyn Dir| {
-            let file = dir.open_direct(path)?;
-            file.len_bytes().map(|len_bytes| (file, len_bytes))
-        };
-        if self.files[slot].take().is_some() {
-            self.files[slot] = disk.run_optional(Operation::Open, path, open)?;
-        }
-        if self.files[slot].is_none() {
-            disk.replace(path, &[0; BLOCK_BYTES])?;
-            self.files[slot] = Some(disk.run(Operation::Open, path, open)?);
-        }
-        let salt = self.salts.as_mut().expect("the journal is enabled").random();
-        let previous_bytes = self.retired.as_ref().map_or(0, |retired| retired.end);
-        let header = Header { generation, salt, previous_bytes }.encode();
-        let (file, _) = self.files[slot].as_ref().expect("the file is open");
-        write(disk, slot, &**file, 0, FrameBuilder::default().padded(&header, BLOCK_BYTES))?;
-        let (end, logs) = (BLOCK_BYTES as u64, BTreeMap::new());
-        self.active = Some(Generation { slot, salt, end, logs, is_anchored: false });
-        self.next_generation += 1;
-        Ok(())
-    }
-
-    /// Writes and syncs the frame that was built. If that lacks space, the next frame takes its place.
-    fn write_frame(&mut self, disk: &Disk) -> Result<&mut Generation, LogError> {
-        self.activate(disk).inspect_err(|_| self.frame.truncate(0))?;
-        let active = self.active.as_mut().expect("a generation is active");
-        let (file, len_bytes) = self.files[active.slot].as_mut().expect("the file is open");
-        let skips_sync = is_planted(Bug::AcknowledgeBeforeSync);
-        if skips_sync {
-            sync(disk, active.slot, &**file)?;
-        }
-        let frame = self.frame.finish(active.salt);
-        let frame_bytes = frame.len() as u64;
-        write(disk, active.slot, &**file, active.end, frame)?;
-        active.end += frame_bytes;
-        if active.end > *len_bytes {
-            let step = active.end.min(PREALLOCATE_MAX_BYTES);
-            // Zeros would only double the writes of frames that are about as large as a step.
-            let step = if frame_bytes * 4 <= step { step } else { 0 };
-            let zeros = self.frame.padded(&[], step as usize);
-            unless_no_space(write(disk, active.slot, &**file, active.end, zeros))?;
-            *len_bytes = active.end + step;
-        }
-        if !skips_sync {
-            sync(disk, active.slot, &**file)?;
-        }
-        Ok(active)
-    }
-
-    /// Makes replay use the active generation. Its frames count as durable only after this.
-    fn anchor(&mut self, disk: &Disk) -> Result<(), LogError> {
-        let Some(active) = self.active.as_mut().filter(|active| !active.is_anchored) else {
-            return Ok(());
-        };
-        let cache_id = disk.run(Operation::Read, "", |dir| Ok(dir.cache_id()))?;
-        disk.update_state(|state| {
-            let anchor = Anchor::new(state.journal_generations, active.salt);
-            state.journal_generations += 1;
-            state.journal[active.slot] = Some(Anchor { end: active.end, cache_id, ..anchor });
-            if let Some(retired) = &self.retired
-                && let Some(anchor) = &mut state.journal[retired.slot]
-            {
-                anchor.end = retired.end;
-            }
-        })?;
-        active.is_anchored = true;
-        Ok(())
-    }
-
-    /// Adds a log's unflushed bytes to the frame. Returns false if they cannot be read.
-    fn add(&mut self, log: &Log, unflushed: &Unflushed) -> bool {
-        let Unflushed { segment, bytes, .. } = unflushed;
-        let place = Place {
-            log: &log.name,
-            topic_id: log.topic_id(),
-            base: segment.base,
-            position: bytes.start,
-        };
-        let before = self.frame.entries_bytes();
-        let data = self.frame.append(place, bytes.end - bytes.start);
-        if segment.buffer.read_at(bytes.start.into(), data) == (0, data.len()) {
-            return true;
-        }
-        let is_read = segment.file(&log.disk, Kind::Log).is_ok_and(|file| {
-            segment.read_batches(&log.disk, &*file, u64::from(bytes.start), data).is_ok()
-        });
-        if !is_read {
-            self.frame.truncate(before);
-        }
-        is_read
-    }
-
-    fn generations(&mut self) -> impl Iterator<Item = &mut Generation> {
-        self.active.iter_mut().chain(&mut self.retired)
-    }
-}
-
-fn write(disk: &Disk, slot: usize, file: &dyn File, at: u64, data: &[u8]) -> Result<(), LogError> {
-    if data.is_empty() {
-        return Ok(());
-    }
-    disk.run(Operation::Write, FILES[slot], |_| file.write_at(at, &mut [IoSlice::new(data)]))
-}
-
-fn sync(disk: &Disk, slot: usize, file: &dyn File) -> Result<(), LogError> {
-    disk.run(Operation::Sync, FILES[slot], |_| file.sync_data())
 }
 
 /// Removes the files in this order, each durably.
