@@ -22,9 +22,9 @@ use datafusion::{
     },
 };
 
-use super::median;
+use super::{median, vectors};
 
-const WIDE: DataType = DataType::Decimal128(38, 0);
+pub(super) const WIDE: DataType = DataType::Decimal128(38, 0);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Operation {
@@ -74,7 +74,12 @@ impl FunctionRewrite for MarkArguments {
         _: &ConfigOptions,
     ) -> Result<Transformed<Expr>> {
         let arguments = match &mut expr {
-            Expr::ScalarFunction(call) if operation(call.name()).is_some() => &mut call.args,
+            Expr::ScalarFunction(call)
+                if operation(call.name()).is_some()
+                    || vectors::Operation::of(call.name()).is_some() =>
+            {
+                &mut call.args
+            }
             Expr::AggregateFunction(call) if median::interpolates(call.func.name()) => {
                 &mut call.params.args
             }
@@ -119,6 +124,9 @@ pub(super) fn coerced_integer<'a>(argument: &'a Expr, schema: &DFSchema) -> Opti
 
 /// Replaces a call whose arguments were integers before type coercion.
 pub(super) fn make_exact(mut call: ScalarFunction, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    if let Some(operation) = vectors::Operation::of(call.name()) {
+        return Ok(vectors::guard(call, operation, schema));
+    }
     let integer = |index: usize| coerced_integer(call.args.get(index)?, schema).cloned();
     let found = operation(call.name()).and_then(|(name, operation)| {
         let operands = match operation {

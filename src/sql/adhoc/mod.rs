@@ -54,6 +54,7 @@ mod tests;
 mod threads;
 mod topic;
 mod using;
+mod vectors;
 mod zeros;
 
 use std::{collections::BTreeSet, sync::Arc};
