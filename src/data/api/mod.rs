@@ -9,5 +9,5 @@ pub use data::{Data, Value};
 pub(crate) use ottla_service::{
     Config, ConfigDef, Error, Importance, Key, KeyType, Result, Sandbox, with_prefix,
 };
-pub use plugin::{Converter, Environment, Part, Plugin, is_named};
+pub use plugin::{Converter, Environment, Losses, Part, Plugin, is_named};
 pub use schema::{Field, MAX_DEPTH, Schema, SchemaCache, SchemaRef, Type};

@@ -23,6 +23,28 @@ pub enum Part {
     Header,
 }
 
+/// What a payload had, and the value that was read from it lacks.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Losses {
+    /// The top-level Protobuf fields in which a time had digits below a millisecond. Each has its
+    /// [`bit`](Self::bit).
+    pub truncated_times: u64,
+    /// Whether a JSON number had more digits than its type holds.
+    pub has_rounded_number: bool,
+    /// Whether a JSON object had a property that its schema does not list.
+    pub has_dropped_property: bool,
+}
+
+impl Losses {
+    /// The fields from position 63 on share one.
+    #[must_use]
+    pub fn bit(field: usize) -> u64 {
+        1 << field.min(63)
+    }
+}
+
 /// Converts between [`Data`] and the bytes in a topic. An unreachable registry is retriable.
 pub trait Converter: Send {
     fn serialize<'a>(
@@ -69,6 +91,12 @@ pub trait Converter: Send {
     #[doc(hidden)]
     fn replaced_null(&self) -> bool {
         false
+    }
+
+    /// What the last read with a registered schema has lost.
+    #[doc(hidden)]
+    fn losses(&self) -> Losses {
+        Losses::default()
     }
 
     /// The text of the registry schema that values of `schema` are written with.

@@ -5,7 +5,7 @@ use std::{borrow::Cow, cell::Cell};
 use bigdecimal::BigDecimal;
 use ottla_schema::format::plain;
 
-use crate::api::{Error, Result, Schema, Type, Value, logical};
+use crate::api::{Error, Losses, Result, Schema, Type, Value, logical};
 
 pub(super) const MILLIS_PER_DAY: i64 = 86_400_000;
 
@@ -22,9 +22,13 @@ pub(super) fn or_default<'a>(
     }
 }
 
-/// Records whether a default has replaced a null during one conversion.
+/// Records what one conversion has changed.
 #[derive(Default)]
-pub(crate) struct Replaced(Cell<bool>);
+pub(crate) struct Replaced {
+    /// Whether a default has replaced a null.
+    null: Cell<bool>,
+    pub(super) losses: Cell<Losses>,
+}
 
 impl Replaced {
     /// Like [`or_default`], for a value that the record has rather than an absent one.
@@ -36,13 +40,13 @@ impl Replaced {
     ) -> Result<&'a Value> {
         let result = or_default(schema, value, replaces_null)?;
         if value.is_null() && !result.is_null() && !is_snapshot_mark(schema) {
-            self.0.set(true);
+            self.null.set(true);
         }
         Ok(result)
     }
 
     pub(super) fn any(&self) -> bool {
-        self.0.get()
+        self.null.get()
     }
 }
 

@@ -8,7 +8,7 @@ mod write;
 
 pub(super) use converter::{PLUGIN, style, style_keys};
 pub(super) use read::{Reader, constant_key};
-pub use read::{parse, parse_as};
+pub use read::{is_rounded, parse, parse_as};
 pub(super) use schema::default_json;
 pub(super) use syntax::{Json, MAX_NESTING, Object};
 pub use write::{DecimalFormat, Style, write, write_string, write_value};

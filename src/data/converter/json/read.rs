@@ -15,7 +15,7 @@ use ottla_schema::json::SMALL_OBJECT;
 
 use super::{CONSTANTS, Json, UNION, UNTYPED};
 use crate::{
-    api::{Error, Field, Result, Schema, Type, Value, logical},
+    api::{Error, Field, Losses, Result, Schema, Type, Value, logical},
     converter::{
         limits::{ValueBudget, deeper},
         values::{self, Replaced, in_field},
@@ -54,6 +54,7 @@ struct Fit {
     violations: usize,
     /// The properties that no field stands for.
     dropped: usize,
+    has_rounded: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -79,10 +80,18 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn read(&mut self, schema: Option<&Schema>, json: &Json<'_>) -> Result<Value> {
-        match schema {
+        let value = match schema {
             Some(schema) => self.typed(schema, Some(json), 0),
-            None => schemaless(json, 0),
+            None => schemaless(json, 0, &mut self.fit.has_rounded),
+        };
+        if let Some(replaced) = self.replaced {
+            replaced.losses.set(Losses {
+                has_rounded_number: self.fit.has_rounded,
+                has_dropped_property: self.fit.dropped > 0,
+                ..Losses::default()
+            });
         }
+        value
     }
 
     /// `json` is `None` for an absent field.
@@ -115,11 +124,13 @@ impl<'a> Reader<'a> {
                     number.ok_or_else(|| Error::data("the number is not a 64-bit integer"));
                 values::integer(&schema.kind, number?)?
             }
-            (Type::Float32 | Type::Float64, Json::Number(text)) => float(&schema.kind, text)?,
+            (Type::Float32 | Type::Float64, Json::Number(text)) => {
+                float(&schema.kind, text, &mut self.fit.has_rounded)?
+            }
             (Type::Float32 | Type::Float64, Json::String(text))
                 if ["NaN", "Infinity", "-Infinity"].contains(&&**text) =>
             {
-                float(&schema.kind, text)?
+                float(&schema.kind, text, &mut self.fit.has_rounded)?
             }
             (Type::String, Json::String(text)) => Value::from(&**text),
             (Type::Bytes, Json::String(text)) => {
@@ -233,32 +244,59 @@ pub(crate) fn constant_key(json: &Json<'_>) -> Option<String> {
     }
 }
 
-fn float(kind: &Type, text: &str) -> Result<Value> {
-    let value = match kind {
-        Type::Float32 => text.parse().map(Value::Float32),
-        _ => text.parse().map(Value::Float64),
-    };
-    value.map_err(Error::data)
+/// Whether `number`, which was parsed from `text`, is written with other digits. Below 2⁵³, a text
+/// with up to 17 digits counts as a name of its double.
+#[doc(hidden)]
+#[must_use]
+pub fn is_rounded(text: &str, number: f64) -> bool {
+    fn digits(text: &str) -> impl Iterator<Item = u8> {
+        let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.trim_matches(|it| !matches!(it, '1'..='9')).bytes().filter(u8::is_ascii_digit)
+    }
+    if text.len() <= 15 && number.is_normal() {
+        return false;
+    }
+    match digits(text).count() {
+        0 => false,
+        ..=17 if number.is_normal() && number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64 => {
+            false
+        }
+        _ => !digits(text).eq(digits(&format!("{number:e}"))),
+    }
 }
 
-fn schemaless(json: &Json<'_>, depth: usize) -> Result<Value> {
+fn float(kind: &Type, text: &str, has_rounded: &mut bool) -> Result<Value> {
+    if *kind == Type::Float32 {
+        return text.parse().map(Value::Float32).map_err(Error::data);
+    }
+    let number = text.parse().map_err(Error::data)?;
+    *has_rounded |= is_rounded(text, number);
+    Ok(Value::Float64(number))
+}
+
+fn schemaless(json: &Json<'_>, depth: usize, has_rounded: &mut bool) -> Result<Value> {
     Ok(match json {
         Json::Null => Value::Null,
         Json::Boolean(flag) => Value::Boolean(*flag),
         Json::Number(digits) => match digits.parse() {
             Ok(number) => Value::Int64(number),
-            Err(_) => float(&Type::Float64, digits)?,
+            Err(_) => float(&Type::Float64, digits, has_rounded)?,
         },
         Json::String(text) => Value::from(&**text),
         Json::Array(items) => {
             let depth = deeper(depth)?;
-            Value::Array(items.iter().map(|item| schemaless(item, depth)).collect::<Result<_>>()?)
+            Value::Array(
+                items
+                    .iter()
+                    .map(|item| schemaless(item, depth, has_rounded))
+                    .collect::<Result<_>>()?,
+            )
         }
         Json::Object(members) => {
             let depth = deeper(depth)?;
-            let entries = members
-                .iter()
-                .map(|(name, json)| Ok((Value::from(&**name), schemaless(json, depth)?)));
+            let entries = members.iter().map(|(name, json)| {
+                Ok((Value::from(&**name), schemaless(json, depth, has_rounded)?))
+            });
             Value::Map(entries.collect::<Result<_>>()?)
         }
     })

@@ -9,17 +9,25 @@ use ottla_schema::{
 
 use super::{Cardinality, Member, Message, Scalar, Shape, Slot};
 use crate::{
-    api::{Error, Result, Schema, Type, Value, logical},
+    api::{Error, Losses, Result, Schema, Type, Value, logical},
     converter::{
         limits::ValueBudget,
-        values::{self, in_field},
+        values::{self, Replaced, in_field},
     },
 };
 
 /// Reads a message. `shape` matches `schema`, whose depth bounds the recursion.
-pub(super) fn read(shape: &Shape, schema: &Schema, payload: &[u8]) -> Result<Value> {
-    let mut decoder = Decoder { budget: ValueBudget::for_payload(payload.len()) };
-    decoder.value(shape, schema, Raw::delimited(payload))
+pub(super) fn read(
+    shape: &Shape,
+    schema: &Schema,
+    payload: &[u8],
+    replaced: &Replaced,
+) -> Result<Value> {
+    let budget = ValueBudget::for_payload(payload.len());
+    let mut decoder = Decoder { budget, top_field: None, losses: Losses::default() };
+    let value = decoder.value(shape, schema, Raw::delimited(payload));
+    replaced.losses.set(decoder.losses);
+    value
 }
 
 /// One occurrence of a field.
@@ -97,9 +105,19 @@ type Found<'a> = ((usize, usize), Raw<'a>);
 
 struct Decoder {
     budget: ValueBudget,
+    /// The position of the top-level field that it is reading.
+    top_field: Option<usize>,
+    losses: Losses,
 }
 
 impl Decoder {
+    fn millis(&mut self, nanos: i128) -> i128 {
+        if nanos % 1_000_000 != 0 {
+            self.losses.truncated_times |= Losses::bit(self.top_field.unwrap_or(0));
+        }
+        nanos / 1_000_000
+    }
+
     fn value(&mut self, shape: &Shape, schema: &Schema, raw: Raw<'_>) -> Result<Value> {
         self.budget.spend(1)?;
         let Raw { bits, bytes, .. } = raw.expect(shape.wire_type())?;
@@ -147,12 +165,12 @@ impl Decoder {
             }
             Shape::Time => {
                 let [hours, minutes, seconds, nanos] = integers(bytes)?.map(i128::from);
-                let millis = (hours * 3600 + minutes * 60 + seconds) * 1000 + nanos / 1_000_000;
+                let millis = (hours * 3600 + minutes * 60 + seconds) * 1000 + self.millis(nanos);
                 millis.try_into().map(Value::Int32).map_err(|_| out_of_range())
             }
             Shape::Timestamp => {
                 let [seconds, nanos] = integers(bytes)?.map(i128::from);
-                let millis = seconds * 1000 + nanos / 1_000_000;
+                let millis = seconds * 1000 + self.millis(nanos);
                 millis.try_into().map(Value::Int64).map_err(|_| out_of_range())
             }
         }
@@ -172,7 +190,11 @@ impl Decoder {
         found.sort_by_key(|((slot, _), _)| *slot);
         self.budget.spend(message.slots.len())?;
         let (mut rest, mut values) = (&found[..], Vec::with_capacity(message.slots.len()));
+        let is_top = self.top_field.is_none();
         for (index, (slot, (name, schema))) in message.slots.iter().zip(fields).enumerate() {
+            if is_top {
+                self.top_field = Some(index);
+            }
             let own;
             (own, rest) = rest.split_at(rest.partition_point(|((slot, _), _)| *slot == index));
             values.push(self.slot(slot, schema, own).map_err(in_field(name))?);

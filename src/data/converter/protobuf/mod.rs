@@ -145,8 +145,8 @@ impl Codec for ProtobufCodec {
         encoder.body(&self.root, schema.unwrap_or(&self.schema), value)
     }
 
-    fn read(&self, payload: &[u8], _: &Replaced) -> Result<Value> {
-        decode::read(&self.root, &self.schema, payload)
+    fn read(&self, payload: &[u8], replaced: &Replaced) -> Result<Value> {
+        decode::read(&self.root, &self.schema, payload, replaced)
     }
 }
 

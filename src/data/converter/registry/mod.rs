@@ -21,8 +21,8 @@ pub(super) use self::settings::{IGNORE_DEFAULT, METADATA, SCRUB, definition, fla
 use self::settings::{Lookup, Settings, Strategy};
 use super::{cache::Cache, limits, values::Replaced};
 use crate::api::{
-    Config, Converter, Data, Environment, Error, Part, Result, Schema, SchemaCache, SchemaRef,
-    Value,
+    Config, Converter, Data, Environment, Error, Losses, Part, Result, Schema, SchemaCache,
+    SchemaRef, Value,
 };
 
 /// The estimated memory of a parsed schema for each byte of its text.
@@ -264,6 +264,10 @@ impl<M: Mapping> Converter for RegistryConverter<M> {
 
     fn replaced_null(&self) -> bool {
         self.replaced.any()
+    }
+
+    fn losses(&self) -> Losses {
+        self.replaced.losses.get()
     }
 
     fn derive_schema(&self, schema: &Schema) -> Result<String> {
