@@ -19,7 +19,7 @@ use super::{
     with::{With, column_list, plain, prefix},
 };
 use crate::{
-    format::Part,
+    format::{Copies, Part},
     model::{
         Catalog, Column, Error, Format, FormatKind, MATCH_KSQLDB, Result, Source, SourceKind,
         ast::{self, Create, Name, Query},
@@ -146,7 +146,8 @@ impl Session {
             None => self.access.require(Operation::Write, &definition.sink.topic).await?,
         }
         let registry = self.registry();
-        registry.check(&definition.sink, true).await?;
+        let copies = self.choose_copies(&mut definition, query, replaced).await?;
+        registry.register_sink(&definition.sink, &copies, true).await?;
         let offsets = match replaced {
             Some(old) => {
                 definition.start = old.start.clone();
@@ -160,7 +161,7 @@ impl Session {
             topics::create(&self.access, topic).await?;
             self.access.require(Operation::Write, &topic.name).await?;
         }
-        registry.register(&definition.sink, true).await?;
+        registry.register_sink(&definition.sink, &copies, false).await?;
         let message = format!("Created query with ID {}", definition.id);
         let decision = Decision::new(noun(create.kind), &create.name.text, "create", message);
         Ok(Decision { offsets, ..decision.with(Action::Derive(definition)) })
@@ -187,10 +188,32 @@ impl Session {
         let mut definition = definition(id, &inputs, sink, origin, &self.properties());
         state.check(&Action::Insert(definition.clone()))?;
         self.check_capacity(state)?;
+        self.choose_copies(&mut definition, query, None).await?;
         let offsets = Some(self.prepare(state, &mut definition, is_id_stated, attempt).await?);
         let message = format!("Created query with ID {}", definition.id);
         let decision = Decision::new("stream", &target.text, "create", message);
         Ok(Decision { offsets, ..decision.with(Action::Insert(definition)) })
+    }
+
+    /// Decides whether the query copies its source's keys and values, and stores that in `definition`.
+    async fn choose_copies(
+        &self,
+        definition: &mut Definition,
+        query: &Query,
+        replaced: Option<&Definition>,
+    ) -> Result<Copies> {
+        let planner = definition.planner();
+        let passed = planner.passed(query, &definition.catalog())?;
+        let passed = passed.filter(|_| !planner.semantics.matches_ksqldb);
+        let (Some(passed), [source]) = (passed, &mut definition.sources[..]) else {
+            return Ok(Copies::default());
+        };
+        let before = replaced.and_then(|old| old.sources.first()).map(Source::copying);
+        let registry = self.registry();
+        let copies = registry.copies(source, &definition.sink, passed.has_value, before);
+        let copies = Box::pin(copies).await?;
+        source.set_copying(copies.copying, &passed.read);
+        Ok(copies)
     }
 
     /// Creates a new query's internal topics and sets its start. It sets `attempt` first.

@@ -1,6 +1,7 @@
 //! Whole statements against a cluster. `$` in a statement stands for the test's unique prefix.
 
 mod alterations;
+mod identity;
 mod records;
 mod resources;
 mod semantics;

@@ -1,31 +1,70 @@
 //! The ways in which reading changes a key or a value.
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+use crate::model::SqlType;
+
+/// A record with several reports the last in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Alteration {
-    ReplacedUtf8,
-    WrappedUnsigned,
-    TruncatedTime,
+    /// A `DOUBLE` holds only some digits of a number.
+    RoundedNumber,
+    /// A JSON value other than a string is in a `STRING` column that a query writes to JSON.
+    QuotedJson,
     /// A value without a JSON Schema type has the same text as a value of another type.
     LostJsonType,
+    TruncatedTime,
+    DroppedFraction,
+    ReplacedUtf8,
+    WrappedUnsigned,
 }
 
 impl Alteration {
     /// The change, and how to avoid it.
     pub(super) const fn describe(self) -> (&'static str, &'static str) {
         match self {
-            Self::ReplacedUtf8 => ("replaced invalid UTF-8", "declare the column as BYTES"),
-            Self::WrappedUnsigned => (
-                "read an unsigned integer as a negative one",
-                "declare the column as DECIMAL(20, 0)",
-            ),
-            Self::TruncatedTime => (
-                "dropped the digits of a time below a millisecond",
-                "have the producer write them to an integer field",
+            Self::RoundedNumber => {
+                ("rounded a number to a DOUBLE", "declare the column as DECIMAL or STRING")
+            }
+            Self::QuotedJson => (
+                "turned a JSON value of another type into a string",
+                "declare the column with that type",
             ),
             Self::LostJsonType => (
                 "lost the JSON type of an untyped property",
                 "give the property a type in its schema, or declare the column with that type",
             ),
+            Self::TruncatedTime => (
+                "dropped the digits of a time below a millisecond",
+                "have the producer write them to an integer field",
+            ),
+            Self::DroppedFraction => {
+                ("dropped the fraction of a number", "declare the column as DECIMAL or DOUBLE")
+            }
+            Self::ReplacedUtf8 => ("replaced invalid UTF-8", "declare the column as BYTES"),
+            Self::WrappedUnsigned => (
+                "read an unsigned integer as a negative one",
+                "declare the column as DECIMAL(20, 0)",
+            ),
+        }
+    }
+
+    /// Whether values with different text can become equal.
+    pub(super) const fn drops_information(self) -> bool {
+        !matches!(self, Self::QuotedJson | Self::LostJsonType | Self::WrappedUnsigned)
+    }
+
+    /// Whether it can change the result of an expression that reads a column of this type.
+    pub(super) fn can_affect(self, sql_type: &SqlType) -> bool {
+        use SqlType::{Array, Bigint, Date, Double, Integer, Map, Struct, Time, Timestamp};
+        match (self, sql_type) {
+            (_, Array(item)) => self.can_affect(item),
+            (_, Map(key, value)) => self.can_affect(key) || self.can_affect(value),
+            (_, Struct(fields)) => fields.iter().any(|field| self.can_affect(&field.sql_type)),
+            (Self::RoundedNumber, Double)
+            | (Self::TruncatedTime, Time | Timestamp)
+            | (Self::DroppedFraction, Integer | Bigint | Date | Time | Timestamp)
+            | (Self::ReplacedUtf8, SqlType::String)
+            | (Self::WrappedUnsigned, Bigint) => true,
+            _ => false,
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Turns records into events.
 
-use std::{mem, sync::Arc};
+use std::{collections::VecDeque, mem, sync::Arc};
 
 use bytes::Bytes;
 use ottla_client::{ConsumedRecord, Header};
 
 use super::{
-    Part, Registry, alteration::Alteration, bare_column, delimited, json, kafka, protobuf,
-    registry, timestamp::TimestampReader, window,
+    Part, Registry, alteration::Alteration, delimited, json, kafka, protobuf, registry,
+    timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Rejected, RejectedAt,
-    Result, Source, SourceKind, THROW_ON_INVALID_TIMESTAMP, Value,
+    Copying, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
+    Rejected, RejectedAt, Result, Source, SourceKind, SqlType, THROW_ON_INVALID_TIMESTAMP, Value,
 };
 
 /// Reads a source's records.
@@ -22,11 +22,17 @@ pub struct Decoder {
     timestamp: Option<TimestampReader>,
     /// For each of [`Source::row_columns`].
     needed: Vec<bool>,
-    keeps_headers: bool,
+    is_persistent: bool,
+    /// For the key and for the value.
+    copying: [Copying; 2],
+    /// The types of their columns that affect the results even if they are copied.
+    read_types: [Vec<SqlType>; 2],
+    /// What the last call of [`decode`](Self::decode) has kept for copying, by offset.
+    originals: VecDeque<(i64, [Option<Original>; 2])>,
     /// The records that the last call of [`decode`](Self::decode) has changed.
     altered: Vec<Rejected>,
     /// Whether a change of the key counts, and one of the value.
-    reports: (bool, bool),
+    reports: [bool; 2],
 }
 
 enum Reader {
@@ -36,7 +42,7 @@ enum Reader {
         /// Whether it has replaced invalid UTF-8.
         has_replaced: bool,
     },
-    Delimited(char),
+    Delimited(char, Option<Alteration>),
     Json(json::Reader),
     Protobuf(Option<NullableRepresentation>, Option<Alteration>),
     Registry(Box<registry::Reader>),
@@ -50,11 +56,10 @@ impl Reader {
             FormatKind::None => Self::Nothing,
             FormatKind::Kafka => Self::Kafka { has_replaced: false },
             FormatKind::Protobuf if format.is_nosr() => Self::Protobuf(format.nullable(), None),
-            FormatKind::Delimited => Self::Delimited(format.delimiter.unwrap_or(delimited::COMMA)),
-            FormatKind::Json => Self::Json(match bare_column(format, columns) {
-                Some(column) => json::Reader::bare(&column.sql_type),
-                None => json::Reader::object(columns),
-            }),
+            FormatKind::Delimited => {
+                Self::Delimited(format.delimiter.unwrap_or(delimited::COMMA), None)
+            }
+            FormatKind::Json => Self::Json(json::Reader::of(format, columns)),
             FormatKind::JsonSr | FormatKind::Avro | FormatKind::Protobuf => {
                 Self::Registry(registry::Reader::new(registry, source, part)?.into())
             }
@@ -88,8 +93,11 @@ impl Reader {
                     true
                 })
             }
-            Self::Delimited(delimiter) => {
-                delimited::read(payload, *delimiter, columns, needed, out).map(|()| true)
+            Self::Delimited(delimiter, alteration) => {
+                delimited::read(payload, *delimiter, columns, needed, out).map(|found| {
+                    *alteration = found;
+                    true
+                })
             }
             Self::Json(reader) => reader.read(payload, out),
             Self::Registry(reader) => {
@@ -99,15 +107,57 @@ impl Reader {
         result.map_err(|error| unreadable(source, part, error))
     }
 
+    /// What the last read has turned into `values`. `None` if the sink gets the same from those, or
+    /// if it would reveal a field that has no column.
+    fn original(
+        &mut self,
+        source: &Source,
+        (part, copying): (Part, Copying),
+        bytes: &Bytes,
+        headers: &[Header],
+        values: &[Value],
+    ) -> Option<Original> {
+        // A table holds its updates back, and a slice would keep the whole fetch response in memory.
+        let owned = || match source.kind {
+            SourceKind::Stream => bytes.clone(),
+            SourceKind::Table => Bytes::copy_from_slice(bytes),
+        };
+        match self {
+            Self::Nothing => None,
+            Self::Kafka { has_replaced } => has_replaced.then(|| Original::Bytes(owned())),
+            Self::Delimited(..) => Some(Original::Bytes(owned())),
+            Self::Protobuf(..) => {
+                let mut kept = Vec::with_capacity(bytes.len());
+                protobuf::retain(&mut kept, bytes, part.of(source).1).ok()?;
+                Some(Original::Bytes(kept.into()))
+            }
+            Self::Json(reader) => {
+                let changes = reader.changes;
+                let is_null_key = part == Part::Key && values.iter().all(Value::is_null);
+                if !(changes.has_retyped || changes.alteration.is_some() || is_null_key) {
+                    return None;
+                }
+                let row = reader.read_text(bytes, values.len());
+                reader.changes = changes;
+                Some(row.map_or_else(|| Original::Bytes(owned()), Original::Json))
+            }
+            Self::Registry(reader) if copying == Copying::Schemas => {
+                reader.payload(&owned(), part.schema_header(headers))
+            }
+            Self::Registry(reader) => reader.unrounded(bytes, part.of(source), values),
+        }
+    }
+
     /// What the last read has changed.
     fn take_alteration(&mut self) -> Option<Alteration> {
         match self {
             Self::Kafka { has_replaced } => {
                 mem::take(has_replaced).then_some(Alteration::ReplacedUtf8)
             }
-            Self::Protobuf(_, alteration) => alteration.take(),
+            Self::Protobuf(_, alteration) | Self::Delimited(_, alteration) => alteration.take(),
+            Self::Json(reader) => mem::take(&mut reader.changes).alteration,
             Self::Registry(reader) => reader.alteration.take(),
-            _ => None,
+            Self::Nothing => None,
         }
     }
 }
@@ -125,30 +175,57 @@ impl Decoder {
             value: Reader::new(&source, Part::Value, registry)?,
             timestamp: TimestampReader::new(&source)?,
             needed: vec![true; source.row_columns().len()],
-            keeps_headers: false,
+            is_persistent: false,
+            copying: Default::default(),
+            read_types: Default::default(),
+            originals: VecDeque::new(),
             altered: Vec::new(),
-            reports: (true, true),
+            reports: [true, true],
             source,
         })
     }
 
-    /// Enables [`headers`](Self::headers).
-    pub(crate) const fn with_headers(mut self) -> Self {
-        self.keeps_headers = true;
+    /// Makes it read for a persistent query that writes to `sink`, and enables [`headers`](Self::headers).
+    pub(crate) fn writing_to(mut self, sink: &Source) -> Self {
+        let source = &*self.source;
+        (self.is_persistent, self.copying) = (true, source.copying());
+        for (position, column) in source.keys.iter().chain(&source.values).enumerate() {
+            let (part, reader, index) = match position.checked_sub(source.keys.len()) {
+                None => (Part::Key, &mut self.key, position),
+                Some(index) => (Part::Value, &mut self.value, index),
+            };
+            if source.is_read(position) {
+                self.read_types[part as usize].push(column.sql_type.clone());
+            }
+            let (format, columns) = part.of(sink);
+            if matches!(format.kind, FormatKind::Json | FormatKind::JsonSr)
+                && columns.contains(column)
+            {
+                match reader {
+                    Reader::Json(reader) => reader.watch(index),
+                    // A stated schema can take an untyped object back.
+                    Reader::Registry(reader) if format.schema_id.is_none() => reader.watch(index),
+                    _ => {}
+                }
+            }
+        }
         self
     }
 
-    /// What a record passes on to its results.
-    pub(crate) fn headers(&self, record: &ConsumedRecord) -> Headers {
-        if !self.keeps_headers || record.headers.is_empty() {
+    /// What a record passes on to its results. Call it for each event of the last
+    /// [`decode`](Self::decode), in order.
+    pub(crate) fn headers(&mut self, record: &ConsumedRecord) -> Headers {
+        let originals = self.originals.pop_front_if(|(offset, _)| *offset == record.offset);
+        if !self.is_persistent || (record.headers.is_empty() && originals.is_none()) {
             return Headers::default();
         }
-        super::headers::read(&self.source, record)
+        let headers = super::headers::read(&self.source, record);
+        Headers::with_originals(headers, originals.unwrap_or_default().1)
     }
 
     /// Whether the query's results can contain the name of a header.
     pub(crate) fn reads_header_names(&self) -> bool {
-        self.keeps_headers || self.source.headers.iter().any(|column| column.header.is_none())
+        self.is_persistent || self.source.headers.iter().any(|column| column.header.is_none())
     }
 
     /// The records that the last call of [`decode`](Self::decode) has changed, each with the cause.
@@ -177,7 +254,7 @@ impl Decoder {
     /// Ignores changes to a key that is not used, and to a value that the mask omits entirely.
     pub(crate) fn ignoring_unused(mut self, uses_key: bool) -> Self {
         let values = &self.needed[self.source.keys.len()..][..self.source.values.len()];
-        self.reports = (uses_key, values.contains(&true));
+        self.reports = [uses_key, values.contains(&true)];
         self
     }
 
@@ -194,18 +271,16 @@ impl Decoder {
     ) -> Result<()> {
         out.reserve(records.len());
         self.altered.clear();
+        self.originals.clear();
         for record in records {
             let event = self.event(partition, record).await;
+            let alteration = self.finish(record, event.as_ref().ok());
             let topic = &self.source.topic;
             let rejected = |error| {
                 let origin = Some((topic.clone(), partition, record.offset));
                 Rejected { at: RejectedAt::Deserialization, error, origin }
             };
-            let key =
-                self.key.take_alteration().filter(|_| self.reports.0).map(|it| (Part::Key, it));
-            let value =
-                self.value.take_alteration().filter(|_| self.reports.1).map(|it| (Part::Value, it));
-            if let (Ok(_), Some((part, alteration))) = (&event, key.or(value)) {
+            if let Some((part, alteration)) = alteration {
                 let (change, remedy) = alteration.describe();
                 self.altered.push(rejected(Error::data(format!(
                     "{change} in the {part} of a record in {topic}; {remedy}"
@@ -218,6 +293,49 @@ impl Decoder {
             });
         }
         Ok(())
+    }
+
+    /// Keeps what the query copies of the record that was read last. Returns a change that still counts.
+    fn finish(
+        &mut self,
+        record: &ConsumedRecord,
+        event: Option<&Event>,
+    ) -> Option<(Part, Alteration)> {
+        let source = &*self.source;
+        let mut originals = [None, None];
+        let [key_copying, value_copying] = self.copying;
+        if let (Some(event), Some(bytes)) = (event, &record.key)
+            && key_copying != Copying::None
+        {
+            let suffix = source.window.map_or(0, |it| window::suffix_bytes(it.kind));
+            let unwindowed = (suffix > 0).then(|| bytes.slice(..bytes.len() - suffix));
+            let (part, bytes) = ((Part::Key, key_copying), unwindowed.as_ref().unwrap_or(bytes));
+            originals[0] = self.key.original(source, part, bytes, &record.headers, &event.key);
+        }
+        if let (Some(row), Some(bytes)) = (event.and_then(|it| it.row.as_ref()), &record.value)
+            && value_copying != Copying::None
+        {
+            let (part, values) =
+                ((Part::Value, value_copying), &row[source.keys.len()..][..source.values.len()]);
+            originals[1] = self.value.original(source, part, bytes, &record.headers, values);
+        }
+        let found = [self.key.take_alteration(), self.value.take_alteration()];
+        let counted = Part::BOTH.into_iter().zip(found).find_map(|(part, alteration)| {
+            let (alteration, index) = (alteration?, part as usize);
+            // A table identifies its rows by their key columns, in which different keys can be equal.
+            let merges_rows = (part, source.kind) == (Part::Key, SourceKind::Table)
+                && alteration.drops_information();
+            let is_relevant = if originals[index].is_some() {
+                merges_rows || self.read_types[index].iter().any(|it| alteration.can_affect(it))
+            } else {
+                self.is_persistent || alteration != Alteration::RoundedNumber
+            };
+            (is_relevant && self.reports[index]).then_some((part, alteration))
+        });
+        if originals.iter().any(Option::is_some) {
+            self.originals.push_back((record.offset, originals));
+        }
+        counted.filter(|_| event.is_some())
     }
 
     async fn event(&mut self, partition: i32, record: &ConsumedRecord) -> Result<Event> {

@@ -4,21 +4,23 @@
 
 use std::borrow::Cow;
 
-use super::scalar;
+use super::{alteration::Alteration, scalar};
 use crate::model::{Column, Error, Result, SqlType, Value};
 
 pub(super) const COMMA: char = ',';
 
-/// Fills `out` with the columns that are `needed`. An empty field is null.
+/// Fills `out` with the columns that are `needed`, and returns how it has changed a value. An empty
+/// field is null.
 pub(super) fn read(
     bytes: &[u8],
     delimiter: char,
     columns: &[Column],
     needed: &[bool],
     out: &mut [Value],
-) -> Result<()> {
+) -> Result<Option<Alteration>> {
     let text = str::from_utf8(bytes).map_err(|_| Error::data("it is not UTF-8"))?;
     let (mut rest, mut count) = (Some(text.trim_end_matches(['\r', '\n'])), 0);
+    let mut alteration = None;
     while let Some(text) = rest {
         let field;
         (field, rest) = split(text, delimiter)?;
@@ -29,6 +31,7 @@ pub(super) fn read(
                 out[count] = scalar::parse(sql_type, field, false).ok_or_else(|| {
                     scalar::mismatch(sql_type).context(format_args!("field {name}"))
                 })?;
+                alteration = alteration.max(scalar::loss(field, &out[count]));
             }
         }
         count += 1;
@@ -36,7 +39,7 @@ pub(super) fn read(
     if count != columns.len() {
         return Err(Error::data(format!("it has {count} fields instead of {}", columns.len())));
     }
-    Ok(())
+    Ok(alteration)
 }
 
 /// Returns the first field, and the text after its delimiter if it has one.

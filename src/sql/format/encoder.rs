@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use ottla_client::{Header, Record, partition_for_key};
+use ottla_client::{Record, partition_for_key};
 
 use super::{
     Part, Registry, bare_column, delimited, headers, json, kafka, protobuf, registry,
     timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Error, ErrorKind, Event, FormatKind, NullableRepresentation, Rejected, RejectedAt, Result, Row,
-    Source, Value,
+    Copying, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
+    Rejected, RejectedAt, Result, Row, Source, Value,
 };
 
 /// The most that is allocated at a time for several keys and values.
@@ -25,10 +25,21 @@ pub struct Encoder {
     timestamp: Option<TimestampReader>,
     /// Whether a key of nulls is a record of nulls, instead of a null key.
     writes_null_columns: bool,
-    /// The records in whose value Protobuf has turned a null into a zero.
-    zeroed: u64,
+    changed: Changed,
+    /// For the copied keys of the last call that differ from the encoding of their columns: the index
+    /// of the result, and that encoding.
+    encoded_keys: Vec<(usize, Bytes)>,
     /// The key or the value that is being written.
     buffer: Vec<u8>,
+}
+
+/// The records that were written with a change.
+#[derive(Default)]
+pub(crate) struct Changed {
+    /// Protobuf has turned a null into a zero.
+    pub zeroed: u64,
+    /// The sink's subject does not accept the schema that they would be copied with.
+    pub uncopied: u64,
 }
 
 enum Writer {
@@ -52,10 +63,7 @@ impl Writer {
                 delimiter: format.delimiter.unwrap_or(delimited::COMMA),
                 matches_ksqldb: part == Part::Key && source.matches_ksqldb(),
             },
-            FormatKind::Json => Self::Json(match bare_column(format, columns) {
-                Some(column) => json::Writer::Bare(column.sql_type.clone()),
-                None => json::Writer::object(columns),
-            }),
+            FormatKind::Json => Self::Json(json::Writer::of(format, columns)),
             FormatKind::JsonSr | FormatKind::Avro | FormatKind::Protobuf => {
                 Self::Registry(registry::Writer::new(registry, source, part)?.into())
             }
@@ -102,6 +110,40 @@ impl Writer {
                 .context(format_args!("cannot write the {part} of a record in {topic} as {format}"))
         })
     }
+
+    /// Replaces the contents of `out` with the original of `values`. Returns false if it cannot.
+    async fn copy(
+        &mut self,
+        original: &Original,
+        values: &[Value],
+        out: &mut Vec<u8>,
+    ) -> Result<bool> {
+        out.clear();
+        match (self, original) {
+            (Self::Registry(writer), _) => return writer.copy(out, original, values).await,
+            (Self::Json(writer), Original::Json(row)) => writer.write_text(out, row),
+            (_, Original::Bytes(bytes)) => out.extend_from_slice(bytes),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Whether Protobuf has turned a null of `values` into a zero in `bytes`.
+    async fn has_zeroed(
+        &mut self,
+        source: &Source,
+        part: Part,
+        values: &[Value],
+        bytes: &[u8],
+    ) -> Result<bool> {
+        let (format, columns) = part.of(source);
+        match self {
+            Self::Registry(writer) if !writer.uses_derived_schema() => {
+                writer.has_zeroed(values, bytes).await
+            }
+            _ => Ok(format.nullable().is_none() && protobuf::has_null_primitive(columns, values)),
+        }
+    }
 }
 
 impl Encoder {
@@ -111,7 +153,8 @@ impl Encoder {
             value: Writer::new(&source, Part::Value, registry)?,
             timestamp: TimestampReader::new(&source)?,
             writes_null_columns: false,
-            zeroed: 0,
+            changed: Changed::default(),
+            encoded_keys: Vec::new(),
             buffer: Vec::new(),
             source,
         })
@@ -141,9 +184,19 @@ impl Encoder {
         writer.rounded.as_mut().map_or(0, std::mem::take)
     }
 
-    /// The records since the last call in whose value Protobuf has turned a null into a zero.
-    pub(crate) fn take_zeroed(&mut self) -> u64 {
-        std::mem::take(&mut self.zeroed)
+    /// Declares how the query [copies](Source::copying) keys and values.
+    pub(crate) fn with_copying(mut self, copying: [Copying; 2]) -> Self {
+        for (writer, copying) in [&mut self.key, &mut self.value].into_iter().zip(copying) {
+            if let Writer::Registry(writer) = writer {
+                writer.tries_earlier = copying == Copying::Schemas;
+            }
+        }
+        self
+    }
+
+    /// The changes since the last call.
+    pub(crate) fn take_changed(&mut self) -> Changed {
+        std::mem::take(&mut self.changed)
     }
 
     fn is_null_key(&self, key: &[Value]) -> bool {
@@ -159,21 +212,23 @@ impl Encoder {
         events: &[Event],
         out: &mut Vec<Result<Record, Rejected>>,
     ) -> Result<()> {
-        self.encode_with_headers(events, |event| (event, &[]), out).await
+        self.encode_with_headers(events, |event| (event, None), out).await
     }
 
     /// Like [`encode`](Self::encode). `split` returns an item's event and its headers.
     pub(crate) async fn encode_with_headers<T>(
         &mut self,
         events: &[T],
-        split: impl Fn(&T) -> (&Event, &[Header]),
+        split: impl Fn(&T) -> (&Event, Option<&Headers>),
         out: &mut Vec<Result<Record, Rejected>>,
     ) -> Result<()> {
         out.reserve(events.len());
+        self.encoded_keys.clear();
         let mut chunks = Chunks { free: BytesMut::new(), events_left: events.len() };
         for item in events {
             let (event, headers) = split(item);
-            out.push(match self.record(event, headers, &mut chunks).await {
+            let record = self.record(event, headers, out.len(), &mut chunks).await;
+            out.push(match record {
                 Ok(record) => Ok(record),
                 Err(error) if error.kind != ErrorKind::Data => return Err(error),
                 Err(error) => Err(Rejected { at: RejectedAt::Serialization, error, origin: None }),
@@ -188,41 +243,68 @@ impl Encoder {
     async fn record(
         &mut self,
         event: &Event,
-        headers: &[Header],
+        headers: Option<&Headers>,
+        index: usize,
         chunks: &mut Chunks,
     ) -> Result<Record> {
         let has_key = !self.is_null_key(&event.key);
-        let Self { source, key, value, timestamp, zeroed, buffer, .. } = self;
+        let Self { source, key, value, timestamp, changed, encoded_keys, buffer, .. } = self;
         let mut record = Record { timestamp_ms: event.timestamp_ms, ..Record::default() };
         if let Some(timestamp) = timestamp {
             record.timestamp_ms =
                 timestamp.read(&event.key, event.row.as_deref(), event.timestamp_ms)?;
         }
-        if has_key && key.write(source, Part::Key, &event.key, true, buffer).await? {
+        let [original_key, original_value] = headers.map(Headers::originals).unwrap_or_default();
+        let (mut is_zeroed, mut is_uncopied) = (false, false);
+        let parts = [
+            (Part::Key, key, has_key.then_some(&event.key), original_key),
+            // A tombstone that a filter has created still has the headers of its record.
+            (
+                Part::Value,
+                value,
+                event.row.as_ref(),
+                original_value.filter(|_| event.row.is_some()),
+            ),
+        ];
+        for (part, writer, values, original) in parts {
+            let format = part.of(source).0;
+            let mut is_written = false;
+            if let Some(original) = original {
+                let values = values.map_or(&[][..], Vec::as_slice);
+                let is_placed = part == Part::Key && has_key && !format.uses_registry();
+                let encoded =
+                    if is_placed && writer.write(source, part, values, true, buffer).await? {
+                        Some(chunks.copy(buffer))
+                    } else {
+                        None
+                    };
+                is_written = writer.copy(original, values, buffer).await?;
+                is_uncopied |= !is_written && original.is_altered();
+                encoded_keys
+                    .extend(encoded.filter(|it| it[..] != buffer[..]).map(|it| (index, it)));
+            }
+            if !is_written {
+                let Some(values) = values else { continue };
+                if !writer.write(source, part, values, true, buffer).await? {
+                    continue;
+                }
+                if format.kind == FormatKind::Protobuf {
+                    is_zeroed |= writer.has_zeroed(source, part, values, buffer).await?;
+                }
+            }
+            if part == Part::Value {
+                record.value = Some(chunks.copy(buffer));
+                continue;
+            }
             if let Some(windowing) = &source.window {
                 let missing = || Error::data(format!("a row of {} needs a window", source.name));
                 window::append(buffer, windowing.kind, event.window.ok_or_else(missing)?);
             }
             record.key = Some(chunks.copy(buffer));
         }
-        if let Some(row) = &event.row
-            && value.write(source, Part::Value, row, true, buffer).await?
-        {
-            record.value = Some(chunks.copy(buffer));
-            let format = &source.value_format;
-            if format.kind == FormatKind::Protobuf {
-                *zeroed += u64::from(match value {
-                    Writer::Registry(writer) if !writer.uses_derived_schema() => {
-                        writer.has_zeroed(row, buffer).await?
-                    }
-                    _ => {
-                        format.nullable().is_none()
-                            && protobuf::has_null_primitive(&source.values, row)
-                    }
-                });
-            }
-        }
-        if !headers.is_empty() {
+        changed.zeroed += u64::from(is_zeroed);
+        changed.uncopied += u64::from(is_uncopied);
+        if let Some(headers) = headers.filter(|headers| !headers.is_empty()) {
             record.headers = headers::write(source, headers, &record);
         }
         Ok(record)
@@ -233,6 +315,20 @@ impl Encoder {
         let written = !self.is_null_key(key)
             && self.key.write(&self.source, Part::Key, key, false, &mut self.buffer).await?;
         Ok(written.then(|| Bytes::copy_from_slice(&self.buffer)))
+    }
+
+    /// Like [`partition`](Self::partition), for the last call's result with this index. A copied key
+    /// goes where the encoding of its columns would, because a join expects it there.
+    pub(crate) fn partition_at(
+        &self,
+        index: usize,
+        record: &Record,
+        partitions: i32,
+    ) -> Option<i32> {
+        match self.encoded_keys.binary_search_by_key(&index, |(index, _)| *index) {
+            Ok(found) => Some(partition_for_key(&self.encoded_keys[found].1, partitions)),
+            Err(_) => self.partition(record, partitions),
+        }
     }
 
     /// The partition of an encoded record: murmur2 of its key without the window. `None` without a key.

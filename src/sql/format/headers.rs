@@ -9,7 +9,7 @@ use ottla_client::{ConsumedRecord, Header, Record};
 use ottla_schema::wire;
 use ring::digest::{SHA256, digest};
 
-use crate::model::{FormatKind, Headers, Source};
+use crate::model::{FormatKind, Source};
 
 /// The key or the value that a schema ID header describes, if the source's format is KAFKA.
 fn described<'a>(
@@ -24,7 +24,7 @@ fn described<'a>(
 }
 
 /// Copies the values, because a slice would keep the whole fetch response in memory.
-pub(super) fn read(source: &Source, record: &ConsumedRecord) -> Headers {
+pub(super) fn read(source: &Source, record: &ConsumedRecord) -> Vec<Header> {
     let copy = |Header { name, value }: &Header| {
         let value = match wire::Part::of_header(name.as_bytes()) {
             None => value.as_deref().map(Bytes::copy_from_slice),
@@ -35,7 +35,7 @@ pub(super) fn read(source: &Source, record: &ConsumedRecord) -> Headers {
         };
         Some(Header { name: name.clone(), value })
     };
-    Headers::new(record.headers.iter().filter_map(copy).collect())
+    record.headers.iter().filter_map(copy).collect()
 }
 
 /// The headers of `record`, whose key and value are encoded.

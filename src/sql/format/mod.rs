@@ -30,7 +30,6 @@ use indexmap::IndexMap;
 use ottla_client::Header;
 use ottla_schema::wire;
 
-pub(crate) use self::records::{RENAMED_HEADER, read_noting_renamed};
 pub use self::{
     check::{check_columns, check_source, is_unwrapped},
     decoder::Decoder,
@@ -38,6 +37,10 @@ pub use self::{
     printer::Printer,
     records::read_records,
     registry::{Inferred, RecordedNeeds, Registry, SubjectNeed, SubjectRights},
+};
+pub(crate) use self::{
+    records::{RENAMED_HEADER, read_noting_renamed},
+    registry::Copies,
 };
 use crate::model::{Column, Error, Format, FormatKind, Result, Source, Value};
 
@@ -49,6 +52,8 @@ pub enum Part {
 }
 
 impl Part {
+    const BOTH: [Self; 2] = [Self::Key, Self::Value];
+
     /// The value of the header that names this part's schema.
     pub(crate) fn schema_header(self, headers: &[Header]) -> Option<&Bytes> {
         let part = if self == Self::Key { wire::Part::Key } else { wire::Part::Value };

@@ -7,8 +7,9 @@ use base64::{
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
 use jiff::{Timestamp, civil, tz::Offset};
-use ottla_data::converter::text::float64;
+use ottla_data::converter::{json::is_rounded, text::float64};
 
+use super::alteration::Alteration;
 use crate::model::{Error, SqlType, Value};
 
 const DAY_MS: i64 = 86_400_000;
@@ -41,6 +42,27 @@ pub(super) fn parse(sql_type: &SqlType, text: &str, truncates: bool) -> Option<V
             from_integer(sql_type, integer().or_else(|| parse_iso(sql_type, text))?)
         }
         SqlType::Array(_) | SqlType::Map(..) | SqlType::Struct(_) => None,
+    }
+}
+
+/// What [`parse`] has dropped of `text` to return `value`.
+pub(super) fn loss(text: &str, value: &Value) -> Option<Alteration> {
+    match value {
+        Value::Double(number) => is_rounded(text, *number).then_some(Alteration::RoundedNumber),
+        Value::Time(_) | Value::Timestamp(_) if text.contains(':') => {
+            let fraction = text.split_once(['.', ','])?.1.bytes().take_while(u8::is_ascii_digit);
+            fraction.skip(3).any(|digit| digit != b'0').then_some(Alteration::TruncatedTime)
+        }
+        Value::Integer(_)
+        | Value::Bigint(_)
+        | Value::Date(_)
+        | Value::Time(_)
+        | Value::Timestamp(_)
+            if text.bytes().any(|byte| matches!(byte, b'.' | b'e' | b'E')) =>
+        {
+            (scaled(text, 0, false) != scaled(text, 0, true)).then_some(Alteration::DroppedFraction)
+        }
+        _ => None,
     }
 }
 

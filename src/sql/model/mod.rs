@@ -3,6 +3,7 @@
 //! It imports no other module of this crate, and nothing of DataFusion.
 
 pub mod ast;
+mod copying;
 mod error;
 mod evaluate;
 mod event;
@@ -17,6 +18,7 @@ mod store;
 mod types;
 mod value;
 
+pub(crate) use copying::{Copying, Original};
 pub use error::{Error, ErrorKind, Position, Result};
 pub use evaluate::{AggregateArguments, AggregateState, Aggregates, Projection, TableFunctions};
 pub use event::{Event, Rejected, RejectedAt, Window};

@@ -7,7 +7,7 @@ use super::{
     pipeline::{Batch, Context, Operator},
     state::write_identity,
 };
-use crate::model::{Event, Headers, Result, event_size, headers_size};
+use crate::model::{Event, Headers, Result, event_size};
 
 /// Its input must have `Event::old`.
 pub(super) struct Coalesce {
@@ -33,7 +33,7 @@ impl Operator for Coalesce {
             } else {
                 self.updates.insert(&self.key, Default::default())
             };
-            self.updates.update(index, event_size(&event) + headers_size(&cause.headers));
+            self.updates.update(index, event_size(&event) + cause.headers.size());
             *self.updates.value(index) = (cause.headers, event);
             if self.updates.is_full() {
                 self.flush(context)?;

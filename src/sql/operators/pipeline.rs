@@ -8,7 +8,7 @@ use std::mem;
 
 use crate::model::{
     Error, ErrorKind, Event, Headers, Rejected, RejectedAt, Result, SourceKind, Store, Value,
-    event_size, headers_size,
+    event_size,
 };
 
 const CHUNK_BYTES: usize = 1 << 20;
@@ -149,7 +149,7 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn emit(&mut self, event: Event) -> Result<()> {
-        self.chunk_bytes += event_size(&event) + headers_size(&self.cause.headers);
+        self.chunk_bytes += event_size(&event) + self.cause.headers.size();
         self.chunk.push((self.cause.clone(), event));
         if self.chunk_bytes < CHUNK_BYTES { Ok(()) } else { self.forward_chunk() }
     }

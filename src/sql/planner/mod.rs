@@ -14,6 +14,7 @@ mod guard;
 mod join_analysis;
 mod joins;
 mod names;
+mod passed;
 mod pull;
 mod select;
 #[cfg(test)]
@@ -82,6 +83,11 @@ impl Planner<'_> {
 
     pub(crate) fn pull(self, query: &Query, catalog: &Catalog) -> Result<Option<PullPlan>> {
         planning(query, || Ok(pull::plan(query, catalog, self)?.map(|(plan, _)| plan)))
+    }
+
+    /// `None` if a result of the persistent query can have another key than its record.
+    pub(crate) fn passed(self, query: &Query, catalog: &Catalog) -> Result<Option<passed::Passed>> {
+        planning(query, || passed::find(query, catalog, self))
     }
 
     pub(crate) fn explain(

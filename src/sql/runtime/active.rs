@@ -91,6 +91,10 @@ impl Environment<'_> {
     fn output(&self, task: TaskId) -> Result<TopicOutput> {
         let (shared, topic) = (&self.context.shared, self.layout.stages[task.stage].output.clone());
         let registry = shared.registry_of(&*self.query.owner);
+        let copying = match &self.query.topology.stages[task.stage].inputs[..] {
+            [Input::Source(source)] => source.copying(),
+            _ => Default::default(),
+        };
         let route = match shuffle::consumer(&self.query.topology, task.stage) {
             Some((.., partitioning)) => {
                 Route::Repartition(Partitioner::new(partitioning, topic.partitions, &registry)?)
@@ -99,6 +103,7 @@ impl Environment<'_> {
                 encoder: Box::new(
                     Encoder::new(Arc::clone(&self.query.sink), &registry)?
                         .with_computed_keys(self.query.topology.computes_key())
+                        .with_copying(copying)
                         .with_rounding(),
                 ),
                 limits: self.limits,
@@ -159,8 +164,9 @@ impl ActiveTasks {
             for (index, input) in stage.inputs.iter().enumerate() {
                 let origin = match input {
                     Input::Source(source) => {
-                        let decoder =
-                            Box::new(Decoder::new(Arc::clone(source), &registry)?.with_headers());
+                        let decoder = Box::new(
+                            Decoder::new(Arc::clone(source), &registry)?.writing_to(&query.sink),
+                        );
                         sources.next().map(|reader| Origin::Source(reader, decoder))
                     }
                     Input::Shuffle { stage: from, .. } => {

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     encoding,
     format::Decoder,
-    model::{Event, Headers, Result, Value, event_size, headers_size},
+    model::{Event, Headers, Result, Value, event_size},
 };
 
 /// The size of an input's decoded events at which it decodes no more.
@@ -107,7 +107,7 @@ impl Decoded {
     }
 
     fn size(&self) -> usize {
-        event_size(&self.event) + headers_size(&self.headers)
+        event_size(&self.event) + self.headers.size()
     }
 }
 

@@ -104,25 +104,28 @@ impl Destination for TopicOutput {
                 let mut encoded = Vec::with_capacity(events.len());
                 worker.wait(encoder.encode_with_headers(
                     &events,
-                    |(cause, event)| (event, &cause.headers),
+                    |(cause, event)| (event, Some(&cause.headers)),
                     &mut encoded,
                 ))?;
                 match encoder.take_rounded() {
                     0 => {}
                     records => log.rounded(&topic.name, records),
                 }
-                match encoder.take_zeroed() {
-                    0 => {}
-                    records => log.zeroed(&topic.name, records),
+                let changed = encoder.take_changed();
+                if changed.zeroed > 0 {
+                    log.zeroed(&topic.name, changed.zeroed);
+                }
+                if changed.uncopied > 0 {
+                    log.uncopied(&topic.name, changed.uncopied);
                 }
                 let mut records = Vec::with_capacity(encoded.len());
-                for record in &encoded {
+                for (index, record) in encoded.iter().enumerate() {
                     match record.as_ref().map(|record| (record, limits.violation(record, now_ms))) {
                         Err(rejected) => log.reject(rejected),
                         Ok((_, Some(cause))) => reject(cause),
                         Ok((record, None)) => records.push((
                             encoder
-                                .partition(record, topic.partitions)
+                                .partition_at(index, record, topic.partitions)
                                 .unwrap_or(*default_partition),
                             record.key.as_deref(),
                             record.value.as_deref(),

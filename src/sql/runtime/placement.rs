@@ -4,7 +4,7 @@ use ottla_client::partition_for_key;
 
 use super::{compute::Worker, processing_log::Logger, shuffle::Partitioner};
 use crate::{
-    format::Registry,
+    format::{Encoder, Registry},
     model::{
         Event, Result,
         plan::{Input, Stage},
@@ -15,8 +15,8 @@ use crate::{
 pub(super) enum Placement {
     /// Where the query sends the keys of its repartitioned input.
     Repartitioned(Partitioner),
-    /// Where the sources' producers agree to put them.
-    Produced(Producers),
+    /// Where the sources' producers agree to put them. The encoder has the sources' key format.
+    Produced(Producers, Box<Encoder>),
 }
 
 impl Placement {
@@ -30,9 +30,14 @@ impl Placement {
             Input::Shuffle { partitioning, .. } => Some(partitioning),
             Input::Source(_) => None,
         });
-        Ok(Some(match shuffle {
-            Some(shuffle) => Self::Repartitioned(Partitioner::new(shuffle, partitions, registry)?),
-            None => Self::Produced(Producers { partitions, is_java: true, is_librdkafka: true }),
+        Ok(Some(match (shuffle, &stage.inputs[0]) {
+            (Some(shuffle), _) | (None, Input::Shuffle { partitioning: shuffle, .. }) => {
+                Self::Repartitioned(Partitioner::new(shuffle, partitions, registry)?)
+            }
+            (None, Input::Source(source)) => Self::Produced(
+                Producers { partitions, is_java: true, is_librdkafka: true },
+                Encoder::new(source.clone(), registry)?.into(),
+            ),
         }))
     }
 
@@ -48,7 +53,16 @@ impl Placement {
             Self::Repartitioned(partitioner) => {
                 partitioner.partition(event, log, worker)?.is_none_or(|it| it == partition)
             }
-            Self::Produced(producers) => producers.agree(key, partition),
+            Self::Produced(producers, encoder) => {
+                let is_java =
+                    |key: &[u8]| partition_for_key(key, producers.partitions) == partition;
+                // A query partitions a key that it copies by the encoding of its columns.
+                let encoded = (producers.is_java && !is_java(key))
+                    .then(|| worker.wait(encoder.encode_key(&event.key)).ok()?)
+                    .flatten()
+                    .filter(|encoded| is_java(encoded));
+                producers.agree(encoded.as_deref().unwrap_or(key), partition)
+            }
         })
     }
 }

@@ -206,7 +206,16 @@ impl Logger {
         let message = format!(
             "wrote NULL as zero, false or an empty value in {records} records of topic {topic}; to \
              keep it, mark the schema's field optional, or set \
-             VALUE_PROTOBUF_NULLABLE_REPRESENTATION='OPTIONAL' for a derived schema"
+             KEY_ or VALUE_PROTOBUF_NULLABLE_REPRESENTATION='OPTIONAL' for a derived schema"
+        );
+        self.frequent(&processing(&message, None), records, |errors| errors.altered += records);
+    }
+
+    pub(super) fn uncopied(&self, topic: &str, records: u64) {
+        let message = format!(
+            "changed a value that its column cannot hold in {records} records of topic {topic}, \
+             because that topic does not accept their schema; register the schema in its subject, \
+             and restart the query"
         );
         self.frequent(&processing(&message, None), records, |errors| errors.altered += records);
     }

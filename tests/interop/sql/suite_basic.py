@@ -9,6 +9,7 @@ import sys
 import time
 from pathlib import Path
 
+import identity
 import suite_random
 import tutorial
 from checks import expect, expect_true
@@ -192,6 +193,12 @@ def schema_ids_in_headers() -> None:
         expect([results.deserialize(record)["NOTE"] for record in read(results.topic, 3)], notes, f"results of {name}")
 
 
+def identity_queries() -> None:
+    """SELECT * keeps values that its columns cannot hold"""
+    with Server(service_settings({"ksql.schema.registry.url": os.environ["REGISTRY_URLS"]})) as server:
+        identity.run(server)
+
+
 def bad_statements() -> None:
     """errors have a position, limits hold, and SQL reaches no file"""
     SERVER.execute("CREATE STREAM s (n INT) WITH (KAFKA_TOPIC='numbers', VALUE_FORMAT='JSON', PARTITIONS=1);")
@@ -265,5 +272,5 @@ def restart() -> None:
 if __name__ == "__main__":
     with SERVER:
         checks = [npm_client, python_client, flights, assertions, bad_records, schema_ids_in_headers]
-        checks += [connectors, skipped_records, random_queries, bad_statements, slow_client, restart]
+        checks += [identity_queries, connectors, skipped_records, random_queries, bad_statements, slow_client, restart]
         sys.exit(run_suite(checks, label="sql"))

@@ -97,7 +97,7 @@ async fn invalid_utf8_in_a_key_a_value_or_a_header_name_is_counted() {
     let script = "
         CREATE STREAM s (k STRING KEY, v STRING, h ARRAY<STRUCT<key STRING, value BYTES>> HEADERS) \
             WITH (KAFKA_TOPIC='$s', FORMAT='KAFKA', PARTITIONS=1);
-        CREATE STREAM o AS SELECT k, v FROM s;";
+        CREATE STREAM o AS SELECT k, LEN(k + v) FROM s;";
     server.check(script).await;
     let valid = "\u{fffd}".as_bytes();
     server.produce("s", [record(valid, valid), record(b"\x80", b"v"), record(b"k", b"\xff")]).await;
@@ -195,10 +195,11 @@ async fn an_untyped_json_value_that_loses_its_type_is_counted() {
     let values = values.map(|value| wire::join(id, format!(r#"{{"x":{value}}}"#).as_bytes()));
     server.produce("s", values.iter().map(|value| record(b"k", value))).await;
     let script = "CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON_SR');
-        CREATE STREAM o AS SELECT * FROM s;";
+        CREATE STREAM o AS SELECT x, 1 FROM s;";
     server.check(script).await;
+    // The derived schema also turns the array into a string.
     let errors = server.counts_after(6).await;
-    assert_eq!((errors.altered, errors.all.records), (3, 3));
+    assert_eq!((errors.altered, errors.all.records), (4, 4));
     let [_, warning] = server.rows_and_warning("SELECT MAX(x) FROM s;").await;
     assert!(
         warning.contains("3 like the one at offset 3 of $s-0 (lost the JSON type"),

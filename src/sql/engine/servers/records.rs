@@ -13,7 +13,7 @@ use ottla_schema::{
 
 use super::*;
 
-fn header(name: &str, value: Option<&[u8]>) -> Header {
+pub(super) fn header(name: &str, value: Option<&[u8]>) -> Header {
     Header { name: name.into(), value: value.map(Bytes::copy_from_slice) }
 }
 
@@ -25,6 +25,11 @@ fn trace(id: &str) -> Vec<Header> {
 fn record(key: &str, value: &str, headers: Vec<Header>) -> Record {
     let bytes = |text: &str| (!text.is_empty()).then(|| Bytes::from(text.to_owned()));
     Record { key: bytes(key), value: bytes(value), headers, timestamp_ms: 1000 }
+}
+
+pub(super) fn registry() -> RegistryClient {
+    let urls = [env::var("OTTLA_TEST_REGISTRY").unwrap().parse().unwrap()];
+    RegistryClient::new(&urls, &ClientSecurity::default(), DEADLINE).unwrap()
 }
 
 impl Server {
@@ -76,12 +81,20 @@ impl Server {
         timeout(DEADLINE, read).await.unwrap()
     }
 
-    pub(super) async fn register(&self, topic: &str, schema_type: SchemaType, schema: &str) -> i32 {
-        let urls = [env::var("OTTLA_TEST_REGISTRY").unwrap().parse().unwrap()];
-        let registry = RegistryClient::new(&urls, &ClientSecurity::default(), DEADLINE).unwrap();
+    pub(super) async fn register_in(
+        &self,
+        subject: &str,
+        schema_type: SchemaType,
+        schema: &str,
+    ) -> i32 {
         let definition = Definition { schema_type, schema: schema.into(), ..Definition::default() };
+        registry().register(&format!("{}{subject}", self.prefix), &definition, false).await.unwrap()
+    }
+
+    /// Creates a topic with a schema for its values.
+    pub(super) async fn register(&self, topic: &str, schema_type: SchemaType, schema: &str) -> i32 {
+        let id = self.register_in(&format!("{topic}-value"), schema_type, schema).await;
         let topic = format!("{}{topic}", self.prefix);
-        let id = registry.register(&format!("{topic}-value"), &definition, false).await.unwrap();
         let topic = NewTopic { name: topic, partitions: Some(1), ..NewTopic::default() };
         client("test").create_topic(&topic, false).await.unwrap();
         id
@@ -90,54 +103,6 @@ impl Server {
 
 const S: &str = "CREATE STREAM s (k STRING KEY, a STRING, b STRING) WITH (KAFKA_TOPIC='$s', \
                  VALUE_FORMAT='JSON', PARTITIONS=1);";
-
-async fn check_identity(format: &str, options: &str, has_schema_id: bool) {
-    let server = Server::start().await;
-    let script = format!(
-        "CREATE STREAM s (k STRING KEY, v STRING) WITH (KAFKA_TOPIC='$s', PARTITIONS=1, \
-             FORMAT='{format}'{options});
-         INSERT INTO s (ROWTIME, k, v) VALUES (7, 'a', 'x'), (5, NULL, 'y'), (6, 'b', NULL);"
-    );
-    server.check(&script).await;
-    let first = server.consume("s", 3).await.remove(0);
-    let headers = vec![header("h", Some(b"\xff")), header("é", None), header("h", Some(b""))];
-    let with_headers = Record { headers, ..first.clone() };
-    let more = [
-        with_headers.clone(),
-        Record { value: None, timestamp_ms: 8, ..with_headers },
-        first,
-        Record { timestamp_ms: 9, ..Record::default() },
-    ];
-    server.produce("s", more.map(|record| (0, record))).await;
-    server.check("CREATE STREAM o AS SELECT * FROM s;").await;
-    // The name of a key's schema, and so its ID, depends on the stream.
-    let payload = |it: Option<Bytes>| it.map(|it| it.slice(if has_schema_id { 5.. } else { 0.. }));
-    let payloads = async |topic| {
-        let strip = |it: Record| Record { key: payload(it.key), value: payload(it.value), ..it };
-        Vec::from_iter(server.consume(topic, 7).await.into_iter().map(strip))
-    };
-    assert_eq!(payloads("O").await, payloads("s").await, "{format}{options}");
-    assert_eq!(server.errors_after(7).await, 0);
-    if !options.is_empty() {
-        server.check("SELECT k FROM o WHERE v IS NULL;\n= [\"b\"]").await;
-    }
-    server.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a cluster with a registry"]
-async fn an_identity_query_keeps_keys_values_nulls_headers_and_timestamps() {
-    let optional = ", VALUE_PROTOBUF_NULLABLE_REPRESENTATION='OPTIONAL'";
-    let wrappers = ", KEY_PROTOBUF_NULLABLE_REPRESENTATION='WRAPPER', \
-                    VALUE_PROTOBUF_NULLABLE_REPRESENTATION='wrapper'";
-    let mut cases = vec![("KAFKA", "", false), ("DELIMITED", "", false), ("JSON", "", false)];
-    cases.extend([("JSON_SR", "", true), ("AVRO", "", true)]);
-    for options in ["", optional, wrappers] {
-        cases.extend([("PROTOBUF", options, true), ("PROTOBUF_NOSR", options, false)]);
-    }
-    let checks = cases.into_iter().map(|it| check_identity(it.0, it.1, it.2));
-    futures::future::join_all(checks).await;
-}
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]

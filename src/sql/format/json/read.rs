@@ -12,8 +12,8 @@ use serde::{
 use serde_json::value::RawValue;
 
 use crate::{
-    format::{Budget, map_of, scalar},
-    model::{Column, Error, Result, Row, SqlType, Value},
+    format::{Budget, alteration::Alteration, bare_column, map_of, scalar},
+    model::{Column, Error, Format, Result, Row, SqlType, Value},
 };
 
 /// The members of an object, and the length of their names, up to which a match is remembered.
@@ -35,6 +35,37 @@ pub(in crate::format) struct Reader {
     root: Root,
     /// Whether an integer column drops the fraction of a number.
     truncates: bool,
+    /// Whether each scalar becomes a string with its JSON text.
+    keeps_text: bool,
+    /// What the last read has changed. The caller resets it.
+    pub(in crate::format) changes: Changes,
+}
+
+/// How the values that were read differ from their JSON.
+#[derive(Clone, Copy, Default)]
+pub(in crate::format) struct Changes {
+    pub(in crate::format) alteration: Option<Alteration>,
+    /// Whether a value would be written as another JSON type.
+    pub(in crate::format) has_retyped: bool,
+}
+
+impl Changes {
+    fn note(&mut self, node: &Node, text: &str, value: &Value) {
+        let is_quoted = text.starts_with('"');
+        let is_written_quoted = match value {
+            Value::Null => return,
+            Value::String(_) | Value::Bytes(_) => true,
+            Value::Double(number) => !number.is_finite(),
+            _ => false,
+        };
+        if is_quoted != is_written_quoted {
+            self.has_retyped = true;
+            if node.is_watched && node.sql_type == SqlType::String {
+                self.alteration = self.alteration.max(Some(Alteration::QuotedJson));
+            }
+        }
+        self.alteration = self.alteration.max(scalar::loss(text, value));
+    }
 }
 
 enum Root {
@@ -44,11 +75,38 @@ enum Root {
 
 impl Reader {
     pub(in crate::format) fn bare(sql_type: &SqlType) -> Self {
-        Self { root: Root::Bare(Node::new(sql_type)), truncates: true }
+        Self::new(Root::Bare(Node::new(sql_type)))
     }
 
     pub(in crate::format) fn object(columns: &[Column]) -> Self {
-        Self { root: Root::Object(Fields::new(columns)), truncates: true }
+        Self::new(Root::Object(Fields::new(columns)))
+    }
+
+    pub(in crate::format) fn of(format: &Format, columns: &[Column]) -> Self {
+        bare_column(format, columns)
+            .map_or_else(|| Self::object(columns), |it| Self::bare(&it.sql_type))
+    }
+
+    fn new(root: Root) -> Self {
+        Self { root, truncates: true, keeps_text: false, changes: Changes::default() }
+    }
+
+    /// Reports [`Alteration::QuotedJson`] for the column at this position.
+    pub(in crate::format) fn watch(&mut self, column: usize) {
+        match &mut self.root {
+            Root::Bare(node) => node.watch(),
+            Root::Object(fields) => fields.slots[column].node.watch(),
+        }
+    }
+
+    /// The columns of a record that [`read`](Self::read) accepts, with each scalar as its JSON text.
+    /// `None` if the record is `null`.
+    pub(in crate::format) fn read_text(&mut self, bytes: &[u8], columns: usize) -> Option<Row> {
+        let mut row = vec![Value::Null; columns];
+        self.keeps_text = true;
+        let result = self.read(bytes, &mut row);
+        self.keeps_text = false;
+        result.ok()?.then_some(row)
     }
 
     /// If `is_exact`, a fraction in an integer column is an error.
@@ -89,7 +147,14 @@ impl Reader {
         let text = str::from_utf8(bytes).map_err(|_| Error::data("it is not UTF-8"))?;
         let mut input = serde_json::Deserializer::from_str(text);
         let truncates = self.truncates && !is_strict;
-        let mut state = State { is_strict, truncates, budget: *budget, failure: None };
+        let mut state = State {
+            is_strict,
+            truncates,
+            keeps_text: self.keeps_text,
+            budget: *budget,
+            changes: Changes::default(),
+            failure: None,
+        };
         let result = match &mut self.root {
             Root::Object(fields) => {
                 input.deserialize_any(Object { fields, out, state: &mut state })
@@ -101,7 +166,7 @@ impl Reader {
                 })
             }
         };
-        *budget = state.budget;
+        (*budget, self.changes) = (state.budget, state.changes);
         // The messages of `serde_json` quote the record.
         result.and_then(|is_present| input.end().map(|()| is_present)).map_err(|error| {
             if error.is_data() {
@@ -116,6 +181,7 @@ impl Reader {
 struct Node {
     sql_type: SqlType,
     children: Children,
+    is_watched: bool,
 }
 
 enum Children {
@@ -132,7 +198,16 @@ impl Node {
             SqlType::Struct(fields) => Children::Fields(Fields::new(fields)),
             _ => Children::None,
         };
-        Self { sql_type: sql_type.clone(), children }
+        Self { sql_type: sql_type.clone(), children, is_watched: false }
+    }
+
+    fn watch(&mut self) {
+        self.is_watched = true;
+        match &mut self.children {
+            Children::None => {}
+            Children::Items(node) => node.watch(),
+            Children::Fields(fields) => fields.slots.iter_mut().for_each(|slot| slot.node.watch()),
+        }
     }
 }
 
@@ -203,7 +278,9 @@ struct State {
     /// Whether unknown names and coercions to a string are errors.
     is_strict: bool,
     truncates: bool,
+    keeps_text: bool,
     budget: Budget,
+    changes: Changes,
     failure: Option<Error>,
 }
 
@@ -227,8 +304,15 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
         let Self { node, state } = self;
         if matches!(node.children, Children::None) {
             let text = <&RawValue>::deserialize(input)?.get();
-            let value = read_scalar(&node.sql_type, text, state.is_strict, state.truncates);
-            return value.ok_or_else(|| state.fail(scalar::mismatch(&node.sql_type)));
+            if state.keeps_text {
+                return Ok(text.into());
+            }
+            let Some(value) = read_scalar(&node.sql_type, text, state.is_strict, state.truncates)
+            else {
+                return Err(state.fail(scalar::mismatch(&node.sql_type)));
+            };
+            state.changes.note(node, text, &value);
+            return Ok(value);
         }
         let value = input.deserialize_any(Seed { node: &mut *node, state: &mut *state });
         if value.is_err() && state.failure.is_none() {

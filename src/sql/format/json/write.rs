@@ -3,13 +3,13 @@
 use ottla_data::converter::json::write_string;
 
 use crate::{
-    format::scalar,
-    model::{Column, SqlType, Value},
+    format::{bare_column, scalar},
+    model::{Column, Format, SqlType, Value},
 };
 
 /// Appends one value for the REST API. A decimal keeps all its digits.
 pub fn write(out: &mut Vec<u8>, sql_type: &SqlType, value: &Value) {
-    append::<true>(out, sql_type, value);
+    append::<true, false>(out, sql_type, value);
 }
 
 /// Appends a row for the REST API, as an array.
@@ -27,6 +27,11 @@ pub(in crate::format) enum Writer {
 }
 
 impl Writer {
+    pub(in crate::format) fn of(format: &Format, columns: &[Column]) -> Self {
+        bare_column(format, columns)
+            .map_or_else(|| Self::object(columns), |it| Self::Bare(it.sql_type.clone()))
+    }
+
     pub(in crate::format) fn object(columns: &[Column]) -> Self {
         let member = |column: &Column| {
             let mut name = Vec::new();
@@ -38,41 +43,54 @@ impl Writer {
     }
 
     pub(in crate::format) fn write(&self, out: &mut Vec<u8>, values: &[Value]) {
+        self.write_as::<false>(out, values);
+    }
+
+    /// Writes the result of [`Reader::read_text`](super::Reader::read_text).
+    pub(in crate::format) fn write_text(&self, out: &mut Vec<u8>, values: &[Value]) {
+        self.write_as::<true>(out, values);
+    }
+
+    fn write_as<const TEXT: bool>(&self, out: &mut Vec<u8>, values: &[Value]) {
         match self {
-            Self::Bare(sql_type) => values.iter().for_each(|it| append::<false>(out, sql_type, it)),
+            Self::Bare(sql_type) => {
+                values.iter().for_each(|it| append::<false, TEXT>(out, sql_type, it));
+            }
             Self::Object(members) => {
                 list(out, *b"{}", members.iter().zip(values), |out, ((name, sql_type), value)| {
                     out.extend_from_slice(name);
-                    append::<false>(out, sql_type, value);
+                    append::<false, TEXT>(out, sql_type, value);
                 });
             }
         }
     }
 }
 
-fn append<const ISO: bool>(out: &mut Vec<u8>, sql_type: &SqlType, value: &Value) {
+/// With `TEXT`, a string is JSON text, unless it is the key of a map.
+fn append<const ISO: bool, const TEXT: bool>(out: &mut Vec<u8>, sql_type: &SqlType, value: &Value) {
     match (value, sql_type) {
+        (Value::String(text), _) if TEXT => out.extend_from_slice(text.as_bytes()),
         (Value::String(text), _) => write_string(out, text),
         (Value::Array(items), SqlType::Array(element)) => {
-            list(out, *b"[]", items, |out, item| append::<ISO>(out, element, item));
+            list(out, *b"[]", items, |out, item| append::<ISO, TEXT>(out, element, item));
         }
         (Value::Map(entries), SqlType::Map(key_type, value_type)) => {
             list(out, *b"{}", entries, |out, (key, value)| {
                 let start = out.len();
-                append::<ISO>(out, key_type, key);
+                append::<ISO, false>(out, key_type, key);
                 if out[start] != b'"' {
                     let text = out.split_off(start);
                     write_string(out, &String::from_utf8_lossy(&text));
                 }
                 out.push(b':');
-                append::<ISO>(out, value_type, value);
+                append::<ISO, TEXT>(out, value_type, value);
             });
         }
         (Value::Struct(values), SqlType::Struct(fields)) => {
             list(out, *b"{}", fields.iter().zip(values), |out, (field, value)| {
                 write_string(out, &field.name);
                 out.push(b':');
-                append::<ISO>(out, &field.sql_type, value);
+                append::<ISO, TEXT>(out, &field.sql_type, value);
             });
         }
         (Value::Null | Value::Array(_) | Value::Map(_) | Value::Struct(_), _) => {

@@ -6,6 +6,7 @@
 
 mod nulls;
 mod read;
+mod retain;
 mod write;
 
 use jiff::civil::Date;
@@ -14,6 +15,7 @@ use ottla_schema::protobuf::WireType;
 pub(super) use self::{
     nulls::{Nulls, Outcome},
     read::read,
+    retain::retain,
     write::write,
 };
 use crate::model::{Column, SqlType, Value};

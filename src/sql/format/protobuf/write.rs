@@ -83,7 +83,7 @@ fn present(
     body(out, nullable, sql_type, value)
 }
 
-fn delimited(
+pub(super) fn delimited(
     out: &mut Vec<u8>,
     number: u32,
     body: impl FnOnce(&mut Vec<u8>) -> Result<()>,

@@ -2,10 +2,10 @@
 //!
 //! A subject is named after its topic, as `orders-key` or `orders-value`.
 
+mod copies;
 mod read;
 mod rights;
 mod schema;
-mod times;
 mod write;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
@@ -25,6 +25,7 @@ use ottla_schema::{
 };
 use ottla_service::Sandbox;
 
+pub(crate) use self::copies::Copies;
 pub use self::rights::{RecordedNeeds, SubjectNeed, SubjectRights};
 pub(super) use self::{read::Reader, rights::IdGuard, write::Writer};
 use super::{Part, name_of};
@@ -167,24 +168,40 @@ impl Registry {
     /// incompatible. Without `replaces`, as for `CREATE STREAM`, a subject that exists is left alone.
     /// It does nothing for a format without a registry.
     pub async fn register(&self, source: &Source, replaces: bool) -> Result<()> {
-        self.register_parts(source, replaces, false).await
+        self.register_parts(source, &Copies::default(), replaces, false).await
     }
 
     /// Fails if [`register`](Self::register) would, and changes nothing.
     pub async fn check(&self, source: &Source, replaces: bool) -> Result<()> {
-        self.register_parts(source, replaces, true).await
+        self.register_parts(source, &Copies::default(), replaces, true).await
+    }
+
+    /// Like [`register`](Self::register) or [`check`](Self::check), for the sink of a new query.
+    pub(crate) async fn register_sink(
+        &self,
+        sink: &Source,
+        copies: &Copies,
+        is_dry_run: bool,
+    ) -> Result<()> {
+        self.register_parts(sink, copies, true, is_dry_run).await
     }
 
     async fn register_parts(
         &self,
         source: &Source,
+        copies: &Copies,
         replaces: bool,
         is_dry_run: bool,
     ) -> Result<()> {
         for part in registered_parts(source) {
             let connection = self.connection(part.of(source).0.kind)?;
-            let registered = write::register(connection, source, part, replaces, is_dry_run);
-            registered.await.map_err(|error| {
+            let registered = match &copies.schemas[part as usize] {
+                Some(all) => {
+                    write::register_copied(connection, source, part, all, is_dry_run).await
+                }
+                None => write::register(connection, source, part, replaces, is_dry_run).await,
+            };
+            registered.map_err(|error| {
                 let subject = subject(&source.topic, part);
                 in_statement(error)
                     .context(format_args!("cannot register a schema in subject {subject}"))
@@ -313,7 +330,7 @@ fn registered_parts(source: &Source) -> Vec<Part> {
         let (format, columns) = part.of(source);
         format.uses_registry() && !columns.is_empty()
     };
-    [Part::Key, Part::Value].into_iter().filter(is_registered).collect()
+    Part::BOTH.into_iter().filter(is_registered).collect()
 }
 
 fn subject(topic: &str, part: Part) -> String {

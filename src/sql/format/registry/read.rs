@@ -1,16 +1,19 @@
 //! Reads AVRO, PROTOBUF and JSON_SR. Each record has its own schema, which is mapped to the columns.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use ottla_data::{
-    api::{self, Converter, Schema, SchemaCache, SchemaRef, Type, logical},
+    api::{self, Converter, Losses, Schema, SchemaCache, SchemaRef, Type, logical},
     converter::json::{self as connect_json, DecimalFormat, Style},
 };
+use ottla_schema::{format::Format as SchemaType, wire::Frame};
 use serde::de::IgnoredAny;
 
-use super::{IdGuard, Registry, converted, schema, times::Times, wrappers};
+use super::{IdGuard, Registry, converted, schema, schema_type, wrappers};
 use crate::{
     format::{Budget, Part, alteration::Alteration, bare_column, json, map_of, scalar},
-    model::{EXACT, Error, FormatKind, Result, Source, SqlType, Value},
+    model::{Column, EXACT, Error, Format, Original, Result, Source, SqlType, Value},
 };
 
 pub(in crate::format) struct Reader {
@@ -20,13 +23,25 @@ pub(in crate::format) struct Reader {
     sql_type: SqlType,
     is_bare: bool,
     is_exact: bool,
-    is_protobuf: bool,
+    schema_type: SchemaType,
     /// For each column. Empty if all are needed.
     needed: Vec<bool>,
-    plans: SchemaCache<(Plan, Option<Times>)>,
-    schemaless: Plan,
+    /// See [`watch`](Self::watch).
+    watched: Vec<usize>,
+    plans: SchemaCache<Mapping>,
+    schemaless: Mapping,
+    /// Whether everything in the last record has a column.
+    is_covered: bool,
     /// What the last read has changed. The caller resets it.
     pub(in crate::format) alteration: Option<Alteration>,
+}
+
+/// How one schema relates to the columns.
+struct Mapping {
+    plan: Plan,
+    is_covered: bool,
+    /// The [bits](Losses::bit) of the fields that are read.
+    fields: u64,
 }
 
 /// What reading one record keeps track of.
@@ -50,10 +65,16 @@ impl Reader {
             topic: source.topic.clone(),
             is_bare: bare_column(format, columns).is_some(),
             needed: Vec::new(),
+            watched: Vec::new(),
             alteration: None,
-            is_protobuf: format.kind == FormatKind::Protobuf,
+            schema_type: schema_type(format.kind),
+            is_covered: false,
             plans: SchemaCache::default(),
-            schemaless: Plan::Coerce(None, json::Reader::bare(&sql_type).exact(is_exact).into()),
+            schemaless: Mapping {
+                plan: Plan::Coerce(None, json::Reader::bare(&sql_type).exact(is_exact).into()),
+                is_covered: schema::covers(&sql_type, None),
+                fields: u64::MAX,
+            },
             sql_type,
         })
     }
@@ -61,6 +82,14 @@ impl Reader {
     pub(in crate::format) fn mask(&mut self, needed: &[bool]) {
         if !self.is_bare {
             (self.needed, self.plans) = (needed.to_vec(), SchemaCache::default());
+        }
+    }
+
+    /// Reports [`Alteration::QuotedJson`] for the untyped values in the column at this position.
+    pub(in crate::format) fn watch(&mut self, column: usize) {
+        self.watched.push(column);
+        if let Plan::Coerce(_, reader) = &mut self.schemaless.plan {
+            reader.watch(column);
         }
     }
 
@@ -75,30 +104,35 @@ impl Reader {
             self.guard.check(id).await?;
         }
         let mut state = State { budget: Budget::for_payload(bytes.len()), alteration: None };
-        let payload = self.is_protobuf.then(|| bytes.clone());
         let data =
             self.converter.deserialize_with_header(&self.topic, Some(bytes), header.cloned());
         let data = data.await.map_err(converted)?;
-        let plan = match &data.schema {
+        let mapping = match &data.schema {
             Some(schema) => {
                 let create = || {
-                    let (target, needed) = (&self.sql_type, &self.needed[..]);
-                    let times = self.is_protobuf.then(|| Times::new(target, schema, needed));
-                    Ok((Plan::new(target, schema, needed, self.is_exact), times.flatten()))
+                    let mut plan = Plan::new(&self.sql_type, schema, &self.needed, self.is_exact);
+                    for column in &self.watched {
+                        match &mut plan {
+                            Plan::Struct(plans) if !self.is_bare => {
+                                plans[*column].iter_mut().for_each(|(.., plan)| plan.watch());
+                            }
+                            plan => plan.watch(),
+                        }
+                    }
+                    let is_covered = schema::covers(&self.sql_type, Some(schema));
+                    Ok(Mapping { fields: plan.fields(), plan, is_covered })
                 };
-                let (plan, times) =
-                    self.plans.get_or_try_insert(schema, create).map_err(converted)?;
-                if let (Some(times), Some(payload)) = (times, &payload)
-                    && times.are_truncated(header.map(|it| &it[..]), payload)
-                {
-                    state.alteration = Some(Alteration::TruncatedTime);
-                }
-                plan
+                self.plans.get_or_try_insert(schema, create).map_err(converted)?
             }
             None => &mut self.schemaless,
         };
-        let value = plan.apply(&data.value, &mut state)?;
-        self.alteration = state.alteration;
+        let value = mapping.plan.apply(&data.value, &mut state)?;
+        let losses = self.converter.losses();
+        let is_truncated = losses.truncated_times & mapping.fields != 0;
+        self.is_covered = mapping.is_covered && !losses.has_dropped_property;
+        self.alteration = (state.alteration)
+            .max(is_truncated.then_some(Alteration::TruncatedTime))
+            .max(losses.has_rounded_number.then_some(Alteration::RoundedNumber));
         match value {
             Value::Null => return Ok(false),
             Value::Struct(values) if !self.is_bare => {
@@ -107,6 +141,44 @@ impl Reader {
             value => out[0] = value,
         }
         Ok(true)
+    }
+
+    /// What follows the schema ID in the record that was read last, if all of it has columns.
+    pub(in crate::format) fn payload(
+        &self,
+        bytes: &Bytes,
+        header: Option<&Bytes>,
+    ) -> Option<Original> {
+        let frame = Frame::read(header.map(|it| &**it), bytes).ok().filter(|_| self.is_covered)?;
+        let payload = match frame.payload(self.schema_type).ok()? {
+            Cow::Borrowed(payload) => bytes.slice_ref(payload),
+            Cow::Owned(payload) => payload.into(),
+        };
+        Some(Original::Payload {
+            id: frame.id,
+            bytes: payload,
+            is_altered: self.alteration.is_some(),
+        })
+    }
+
+    /// The JSON of the `values` that were read last, if a `DOUBLE` among them has lost digits.
+    pub(in crate::format) fn unrounded(
+        &self,
+        bytes: &[u8],
+        (format, columns): (&Format, &[Column]),
+        values: &[Value],
+    ) -> Option<Original> {
+        if self.alteration != Some(Alteration::RoundedNumber) {
+            return None;
+        }
+        // The text fits the derived schema only if the record's schema had no part in reading it.
+        let (mut reader, mut plain) =
+            (json::Reader::of(format, columns), vec![Value::Null; values.len()]);
+        reader
+            .read(bytes, &mut plain)
+            .ok()
+            .filter(|_| plain == values && !reader.changes.has_retyped)?;
+        reader.read_text(bytes, values.len()).map(Original::Json)
     }
 }
 
@@ -158,7 +230,7 @@ impl Plan {
                 Self::Map(inner(key_type, key).into(), inner(value_type, value).into())
             }
             _ if source.is_named(connect_json::UNTYPED) => Self::Untyped(reader()),
-            (_, Type::Int64) if is_unsigned(source) => {
+            (_, Type::Int64) if schema::is_unsigned(source) => {
                 Self::Unsigned((*target != SqlType::Bigint).then(reader))
             }
             _ => match (target, schema::sql_type(source, false)) {
@@ -169,6 +241,22 @@ impl Plan {
                 _ => Self::Coerce(Some(source.clone()), reader()),
             },
         }
+    }
+
+    fn watch(&mut self) {
+        match self {
+            Self::Untyped(reader) => reader.watch(0),
+            Self::Array(plan) | Self::Map(_, plan) => plan.watch(),
+            Self::Struct(plans) => plans.iter_mut().flatten().for_each(|(.., plan)| plan.watch()),
+            Self::Union(plans) => plans.iter_mut().for_each(Self::watch),
+            _ => {}
+        }
+    }
+
+    /// The [bits](Losses::bit) of the top-level fields that it reads.
+    fn fields(&self) -> u64 {
+        let Self::Struct(plans) = self else { return u64::MAX };
+        plans.iter().flatten().fold(0, |bits, (_, index, _)| bits | Losses::bit(*index))
     }
 
     fn apply(&mut self, value: &api::Value, state: &mut State) -> Result<Value> {
@@ -215,7 +303,7 @@ impl Plan {
                 connect_json::write(&mut text, schema.as_deref(), value, style)
                     .map_err(converted)?;
                 match schema {
-                    Some(_) => read_json(reader, &text, &mut state.budget)?,
+                    Some(_) => read_json(reader, &text, state)?,
                     None => read_untyped(reader, &text, state)?,
                 }
             }
@@ -226,17 +314,12 @@ impl Plan {
                 Value::Bigint(*number)
             }
             (Self::Unsigned(Some(reader)), api::Value::Int64(number)) => {
-                read_json(reader, number.cast_unsigned().to_string().as_bytes(), &mut state.budget)?
+                read_json(reader, number.cast_unsigned().to_string().as_bytes(), state)?
             }
             (Self::Mismatch(error), _) => return Err(error.clone()),
             _ => return Err(Error::data("it does not match its own schema")),
         })
     }
-}
-
-fn is_unsigned(schema: &Schema) -> bool {
-    let declared = schema.parameters.get("io.confluent.connect.protobuf.Type");
-    declared.is_some_and(|it| it == "uint64" || it == "fixed64")
 }
 
 fn is_decimal(schema: &Schema) -> bool {
@@ -245,7 +328,7 @@ fn is_decimal(schema: &Schema) -> bool {
 
 /// A `STRING` is written back as a JSON object or array if it holds one, and otherwise as a string.
 fn read_untyped(reader: &mut json::Reader, json: &[u8], state: &mut State) -> Result<Value> {
-    let value = read_json(reader, json, &mut state.budget)?;
+    let value = read_json(reader, json, state)?;
     let has_lost_type = match (&value, json.first()) {
         (Value::String(text), Some(b'"')) => {
             text.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok()
@@ -254,13 +337,14 @@ fn read_untyped(reader: &mut json::Reader, json: &[u8], state: &mut State) -> Re
         _ => false,
     };
     if has_lost_type {
-        state.alteration = Some(Alteration::LostJsonType);
+        state.alteration = state.alteration.max(Some(Alteration::LostJsonType));
     }
     Ok(value)
 }
 
-fn read_json(reader: &mut json::Reader, text: &[u8], budget: &mut Budget) -> Result<Value> {
+fn read_json(reader: &mut json::Reader, text: &[u8], state: &mut State) -> Result<Value> {
     let mut value = [Value::Null];
-    reader.read_within(text, budget, &mut value)?;
+    reader.read_within(text, &mut state.budget, &mut value)?;
+    state.alteration = state.alteration.max(reader.changes.alteration);
     Ok(std::mem::take(&mut value[0]))
 }

@@ -150,6 +150,35 @@ pub(super) fn is_union(schema: &Schema) -> bool {
     schema.is_named(avro::UNION) || schema.is_named(json::UNION)
 }
 
+pub(super) fn is_unsigned(schema: &Schema) -> bool {
+    let declared = schema.parameters.get("io.confluent.connect.protobuf.Type");
+    declared.is_some_and(|it| it == "uint64" || it == "fixed64")
+}
+
+/// Whether `target` has a place for every field of `schema`, at any depth. `None` is any value.
+pub(super) fn covers(target: &SqlType, schema: Option<&Schema>) -> bool {
+    match (target, schema.map(|it| (it, &it.kind))) {
+        (SqlType::Struct(columns), Some((_, Type::Struct(fields)))) => {
+            let mut is_covered = vec![false; fields.len()];
+            for (column, index) in columns.iter().zip(match_fields(columns, fields)) {
+                if let Some(index) = index {
+                    is_covered[index] |= covers(&column.sql_type, Some(&fields[index].schema));
+                }
+            }
+            !is_covered.contains(&false)
+        }
+        (_, Some((schema, Type::Struct(members)))) if is_union(schema) => {
+            members.iter().all(|member| covers(target, Some(&member.schema)))
+        }
+        (SqlType::Array(target), Some((_, Type::Array(inner))))
+        | (SqlType::Map(_, target), Some((_, Type::Map { value: inner, .. }))) => {
+            covers(target, Some(inner))
+        }
+        (SqlType::Array(target) | SqlType::Map(_, target), _) => covers(target, None),
+        _ => !matches!(target, SqlType::Struct(_)),
+    }
+}
+
 /// Whether a floating-point number can be written to `schema` only with 32 bits.
 fn takes_only_floats(schema: &Schema) -> bool {
     let has = |kind: Type| {

@@ -3,8 +3,10 @@
 //! A writer uses the first of these: the format's schema ID; the derived schema, if the subject has
 //! it; the subject's latest version, if that can hold the columns; the derived schema, which it then
 //! registers. So a key has the same schema ID, and partition, as that of another producer.
+//!
+//! A [copied](super::copies) key or value keeps its own schema.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bigdecimal::{BigDecimal, num_bigint::BigInt};
 use ottla_core::security::Operation;
@@ -12,22 +14,29 @@ use ottla_data::{
     api::{self, Converter, Data, Field, Schema, SchemaRef, Type, logical},
     converter::{json, registry::classify},
 };
-use ottla_schema::client::Definition;
+use ottla_schema::{
+    client::{Definition, VersionName},
+    wire::{self, SchemaId},
+};
 use serde::de::IgnoredAny;
 
 use super::{
-    Connection, Reader, Registry, converted, found, schema, schema_type, subject, wrappers,
+    Connection, Reader, Registry, converted, copies, found, schema, schema_type, subject, wrappers,
 };
 use crate::{
     format::{
         Part, bare_column,
         protobuf::{Nulls, Outcome},
     },
-    model::{Error, ErrorKind, Result, Source, SqlType, Value},
+    model::{Error, ErrorKind, Original, Result, Source, SqlType, Value},
 };
 
 /// Parsing a number takes quadratic time.
 const DECIMAL_TEXT_BYTES: usize = 16 << 10;
+/// The schemas for which a writer remembers its subject's ID.
+const COPIED_IDS: usize = 1024;
+/// The versions before the latest in which a writer that copies looks for one that holds its columns.
+const EARLIER_VERSIONS: usize = 1000;
 
 pub(in crate::format) struct Writer {
     connection: Arc<Connection>,
@@ -39,6 +48,10 @@ pub(in crate::format) struct Writer {
     target: Option<Target>,
     /// The records in which it has rounded a number to a float. With `None`, it rejects them.
     pub(in crate::format) rounded: Option<u64>,
+    /// The subject's ID for each schema of a copied record, unless the subject rejects it.
+    copied_ids: BTreeMap<SchemaId, Option<i32>>,
+    /// Whether it also tries earlier versions, because a copied record may have added the latest.
+    pub(in crate::format) tries_earlier: bool,
 }
 
 struct Target {
@@ -61,6 +74,8 @@ impl Writer {
             part,
             target: None,
             rounded: None,
+            copied_ids: BTreeMap::new(),
+            tries_earlier: false,
         })
     }
 
@@ -92,6 +107,45 @@ impl Writer {
         Ok(nulls.of_row(values) != Outcome::Kept)
     }
 
+    /// Appends the original of `values`. Returns false if the subject has no schema for it.
+    pub(in crate::format) async fn copy(
+        &mut self,
+        out: &mut Vec<u8>,
+        original: &Original,
+        values: &[Value],
+    ) -> Result<bool> {
+        match original {
+            Original::Payload { id, bytes, .. } => {
+                let own = match self.copied_ids.get(id) {
+                    Some(own) => *own,
+                    None => {
+                        let own =
+                            copies::id_in_sink(&self.connection, &self.source, self.part, *id);
+                        let own = Box::pin(own).await?;
+                        if self.copied_ids.len() >= COPIED_IDS {
+                            self.copied_ids.clear();
+                        }
+                        self.copied_ids.insert(*id, own);
+                        own
+                    }
+                };
+                let Some(own) = own else { return Ok(false) };
+                out.push(0);
+                out.extend(own.to_be_bytes());
+                out.extend_from_slice(bytes);
+                Ok(true)
+            }
+            Original::Json(row) => {
+                Box::pin(self.write(out, values, true)).await?;
+                out.truncate(out.len() - wire::split(out).map_or(0, |(_, payload)| payload.len()));
+                let (format, columns) = self.part.of(&self.source);
+                crate::format::json::Writer::of(format, columns).write_text(out, row);
+                Ok(self.uses_derived_schema())
+            }
+            Original::Bytes(_) => Ok(false),
+        }
+    }
+
     /// Without `registers`, a subject that has no suitable schema is a data error.
     pub(in crate::format) async fn write(
         &mut self,
@@ -103,7 +157,9 @@ impl Writer {
             Some(target) => target,
             None => {
                 let subject = Subject::new(&self.connection, &self.source, self.part);
-                let target = Box::pin(async { subject?.target(registers).await }).await;
+                let tries_earlier = self.tries_earlier;
+                let target =
+                    Box::pin(async { subject?.target(registers, tries_earlier).await }).await;
                 // It would reject every record, so the query must stop instead.
                 self.target.insert(target.map_err(|error| match error.kind {
                     ErrorKind::Data if registers => Error::fatal(error.message),
@@ -153,6 +209,25 @@ pub(super) async fn register(
         }
         (result, _) => result,
     }
+}
+
+/// Registers the versions of a source's schema for its sink. Only the last one must be accepted.
+pub(super) async fn register_copied(
+    connection: &Connection,
+    sink: &Source,
+    part: Part,
+    versions: &[Definition],
+    is_dry_run: bool,
+) -> Result<()> {
+    let mut subject = Subject { is_dry_run, ..Subject::new(connection, sink, part)? };
+    let Some((last, earlier)) = versions.split_last() else { return Ok(()) };
+    for version in earlier.iter().filter(|_| !is_dry_run) {
+        match subject.register(version).await {
+            Err(error) if error.kind == ErrorKind::Data => {}
+            result => result?,
+        }
+    }
+    subject.register(last).await
 }
 
 /// The subject of a source's key or value.
@@ -216,7 +291,7 @@ impl<'a> Subject<'a> {
         aligned.map_err(|error| error.context(format_args!("cannot write with schema {id}")))
     }
 
-    async fn target(mut self, registers: bool) -> Result<Target> {
+    async fn target(mut self, registers: bool, tries_earlier: bool) -> Result<Target> {
         let (connection, source, part) = (self.connection, self.source, self.part);
         let format = part.of(source).0;
         let with_id = |id: i32, schema: Schema| {
@@ -234,12 +309,20 @@ impl<'a> Subject<'a> {
         let definition = self.definition()?;
         connection.require(Operation::Read, &self.name).await?;
         if found(connection.client.look_up(&self.name, &definition, false).await)?.is_none() {
-            if let Some(latest) = connection.latest(&source.topic, part).await? {
-                match self.aligned(latest.id).await {
-                    Ok(schema) => return with_id(latest.id, schema),
-                    Err(error) if error.kind == ErrorKind::Data => {}
-                    Err(error) => return Err(error),
+            let mut version = connection.latest(&source.topic, part).await?;
+            let latest = version.as_ref().map_or(0, |it| it.version);
+            let mut earlier =
+                (1..latest).rev().take(if tries_earlier { EARLIER_VERSIONS } else { 0 });
+            loop {
+                if let Some(version) = version {
+                    match self.aligned(version.id).await {
+                        Ok(schema) => return with_id(version.id, schema),
+                        Err(error) if error.kind == ErrorKind::Data => {}
+                        Err(error) => return Err(error),
+                    }
                 }
+                let Some(number) = earlier.next().map(VersionName::Number) else { break };
+                version = found(connection.client.version(&self.name, number, false).await)?;
             }
             if !registers {
                 return Err(Error::data(format!("subject {} has no schema for it", self.name)));

@@ -1,0 +1,423 @@
+//! What `SELECT *` keeps of a record, in every format.
+
+use bytes::Bytes;
+use futures::future::join_all;
+use ottla_client::{Record, partition_for_key};
+use ottla_schema::{
+    client::{Definition, VersionName},
+    format::Format as SchemaType,
+    subject::Reference,
+    wire,
+};
+
+use super::{
+    records::{header, registry},
+    *,
+};
+
+async fn check_identity(format: &str, options: &str, has_schema_id: bool) {
+    let server = Server::start().await;
+    let script = format!(
+        "CREATE STREAM s (k STRING KEY, v STRING) WITH (KAFKA_TOPIC='$s', PARTITIONS=1, \
+             FORMAT='{format}'{options});
+         INSERT INTO s (ROWTIME, k, v) VALUES (7, 'a', 'x'), (5, NULL, 'y'), (6, 'b', NULL);"
+    );
+    server.check(&script).await;
+    let first = server.consume("s", 3).await.remove(0);
+    let headers = vec![header("h", Some(b"\xff")), header("é", None), header("h", Some(b""))];
+    let with_headers = Record { headers, ..first.clone() };
+    let more = [
+        with_headers.clone(),
+        Record { value: None, timestamp_ms: 8, ..with_headers },
+        first,
+        Record { timestamp_ms: 9, ..Record::default() },
+    ];
+    server.produce("s", more.map(|record| (0, record))).await;
+    server.check("CREATE STREAM o AS SELECT * FROM s;").await;
+    // The name of a key's schema, and so its ID, depends on the stream.
+    let payload = |it: Option<Bytes>| it.map(|it| it.slice(if has_schema_id { 5.. } else { 0.. }));
+    let payloads = async |topic| {
+        let strip = |it: Record| Record { key: payload(it.key), value: payload(it.value), ..it };
+        Vec::from_iter(server.consume(topic, 7).await.into_iter().map(strip))
+    };
+    assert_eq!(payloads("O").await, payloads("s").await, "{format}{options}");
+    assert_eq!(server.errors_after(7).await, 0);
+    if !options.is_empty() {
+        server.check("SELECT k FROM o WHERE v IS NULL;\n= [\"b\"]").await;
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster with a registry"]
+async fn an_identity_query_keeps_keys_values_nulls_headers_and_timestamps() {
+    let optional = ", VALUE_PROTOBUF_NULLABLE_REPRESENTATION='OPTIONAL'";
+    let wrappers = ", KEY_PROTOBUF_NULLABLE_REPRESENTATION='WRAPPER', \
+                    VALUE_PROTOBUF_NULLABLE_REPRESENTATION='wrapper'";
+    let mut cases = vec![("KAFKA", "", false), ("DELIMITED", "", false), ("JSON", "", false)];
+    cases.extend([("JSON_SR", "", true), ("AVRO", "", true)]);
+    for options in ["", optional, wrappers] {
+        cases.extend([("PROTOBUF", options, true), ("PROTOBUF_NOSR", options, false)]);
+    }
+    let checks = cases.into_iter().map(|it| check_identity(it.0, it.1, it.2));
+    join_all(checks).await;
+}
+
+fn record(key: &[u8], value: &[u8]) -> Record {
+    let [key, value] = [key, value].map(|it| Some(Bytes::copy_from_slice(it)));
+    Record { key, value, headers: vec![header("h", Some(b"x"))], timestamp_ms: 1 }
+}
+
+impl Server {
+    async fn send(&self, records: &[Record]) {
+        self.produce("s", records.iter().map(|record| (0, record.clone()))).await;
+    }
+
+    /// Waits until the query whose ID starts with `id` has read `records`, and returns its errors.
+    async fn errors_of(&self, id: &str, records: usize) -> u64 {
+        let read = async {
+            loop {
+                let queries = self.session().await.queries().await.unwrap();
+                let counters =
+                    queries.iter().find(|it| it.id.starts_with(id)).unwrap().status.counters;
+                if counters.consumed >= records as u64 {
+                    return counters.rejected;
+                }
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(DEADLINE, read).await.unwrap()
+    }
+
+    /// Checks each kind of identity query over the topic `s`. `source` has the columns and the
+    /// properties. An equal schema ID means an equal schema.
+    async fn check_copies(self, source: &str, input: &[Record], expected: &[Record]) {
+        let source = source.replace("WITH (", "WITH (KAFKA_TOPIC='$s', PARTITIONS=1, ");
+        let table = source.replace(" KEY,", " PRIMARY KEY,").replace(" KEY)", " PRIMARY KEY)");
+        self.check(&format!("CREATE STREAM s {source}; CREATE TABLE t {table};")).await;
+        self.send(input).await;
+        let script = "CREATE STREAM o AS SELECT * FROM s;
+                      CREATE TABLE p AS SELECT * FROM t WHERE ROWTIME > 0;";
+        self.check(script).await;
+        for topic in ["O", "P"] {
+            assert_eq!(self.consume(topic, input.len()).await, expected, "{topic}: {source}");
+        }
+        assert_eq!(self.run("SELECT * FROM o;").await, self.run("SELECT * FROM s;").await);
+        self.check("INSERT INTO o SELECT * FROM s WHERE ROWTIME > 0;").await;
+        assert_eq!(self.consume("O", 2 * input.len()).await[input.len()..], *expected, "{source}");
+        for id in ["CSAS", "INSERT"] {
+            assert_eq!(self.errors_of(id, input.len()).await, 0, "{id}: {source}");
+        }
+        self.stop().await;
+    }
+}
+
+const MAX: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster with a registry"]
+async fn an_identity_query_keeps_what_columns_cannot_hold() {
+    let same = |key: &[u8], value: &[u8]| [record(key, value), record(key, value)];
+    let json = concat!(
+        r#"{"S":5,"N":12.9,"D":0.12345678901234567890123,"T":"2024-05-31T13:00:00.000001+02:00","#,
+        r#""R":[{"X":{"a":[true]}},{"X":"[1]"}],"M":{"a":9007199254740993,"b":-0.0}}"#
+    );
+    let nulls = br#"{"S":true,"N":null,"D":null,"T":null,"R":[{"X":null}],"M":null}"#;
+    let cases = [
+        (
+            "(k STRING KEY, v STRING) WITH (FORMAT='KAFKA')",
+            vec![same(b"\x80", b"a\xff"), same(b"", b"")],
+        ),
+        (
+            "(k INT KEY, v DOUBLE) WITH (FORMAT='KAFKA')",
+            vec![same(&[0; 4], &[0xff; 8]), same(&[1; 4], &(-0.0_f64).to_be_bytes())],
+        ),
+        (
+            "(k INT KEY, a STRING, b STRING, d DOUBLE, t TIME) WITH (FORMAT='DELIMITED')",
+            vec![same(b"007", br#","",0.12345678901234567890123,13:00:00.000001"#)],
+        ),
+        (
+            "(k INT KEY, v STRING) WITH (FORMAT='DELIMITED')",
+            vec![same(b"1", br#""""#), same(b"2", b"")],
+        ),
+        (
+            "(k STRING KEY, s STRING, n INT, d DOUBLE, t TIMESTAMP, r ARRAY<STRUCT<x STRING>>, \
+             m MAP<STRING, DOUBLE>) WITH (FORMAT='JSON')",
+            vec![
+                same(b"7", json.as_bytes()),
+                // The names and the missing members are those of the columns.
+                [record(b"8", br#"{"secret":1,"s":true,"r":[{"secret":1}]}"#), record(b"8", nulls)],
+            ],
+        ),
+        (
+            "(k BIGINT KEY, u BIGINT, t TIMESTAMP, f DOUBLE, r ARRAY<STRUCT<x INT>>, \
+             m MAP<INT, STRUCT<x INT>>) WITH (FORMAT='PROTOBUF_NOSR')",
+            vec![
+                same(
+                    &[b"\x08", MAX].concat(),
+                    &[b"\x08", MAX, b"\x12\x02\x10\x01\x1d\xcd\xcc\xcc\x3d"].concat(),
+                ),
+                same(b"\x08\x00", b"\x08\x00"),
+                // Fields without a column are dropped at every level.
+                [
+                    record(
+                        b"\x08\x01\x10\x07",
+                        b"\x22\x04\x08\x01\x10\x07\x2a\x04\x12\x02\x10\x07\x30\x07",
+                    ),
+                    record(b"\x08\x01", b"\x22\x02\x08\x01\x2a\x02\x12\x00"),
+                ],
+            ],
+        ),
+    ];
+    let check = async |(source, pairs): (&str, Vec<[Record; 2]>)| {
+        let [input, expected] =
+            [0, 1].map(|side| Vec::from_iter(pairs.iter().map(|it| it[side].clone())));
+        Server::start().await.check_copies(source, &input, &expected).await;
+    };
+    join_all(cases.map(check)).await;
+}
+
+const TIMESTAMP: &str = "import \"google/protobuf/timestamp.proto\";";
+
+/// Each case has only one feature that the derived schema lacks.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster with a registry"]
+async fn an_identity_query_keeps_a_schema_that_columns_cannot_hold() {
+    let protobuf = |import: &str, fields: &str, messages: &[&[u8]]| {
+        let schema = format!("syntax = \"proto3\"; {import} message M {{ {fields} }}");
+        ("PROTOBUF", schema, Vec::from_iter(messages.iter().map(|it| [b"\0", *it].concat())))
+    };
+    let avro = |field: &str, values: &[&[u8]]| {
+        let schema =
+            format!(r#"{{"type":"record","name":"R","fields":[{{"name":"a","type":{field}}}]}}"#);
+        ("AVRO", schema, Vec::from_iter(values.iter().map(|it| it.to_vec())))
+    };
+    let json = |property: &str, values: &[&str]| {
+        let schema = format!(r#"{{"type":"object","properties":{{"a":{property}}}}}"#);
+        (
+            "JSON_SR",
+            schema,
+            Vec::from_iter(values.iter().map(|it| format!(r#"{{"a":{it}}}"#).into_bytes())),
+        )
+    };
+    let cases = [
+        protobuf(TIMESTAMP, "google.protobuf.Timestamp a = 1;", &[b"\x0a\x02\x10\x01", b""]),
+        protobuf(
+            "import \"google/type/timeofday.proto\";",
+            "repeated google.type.TimeOfDay a = 1;",
+            &[b"\x0a\x02\x20\x01"],
+        ),
+        protobuf("", "optional int32 a = 4;", &[b"", b"\x20\x00"]),
+        protobuf(
+            "import \"google/protobuf/wrappers.proto\";",
+            "google.protobuf.Int32Value a = 1;",
+            &[b"", b"\x0a\x00"],
+        ),
+        protobuf("", "oneof o { int32 a = 1; string b = 2; }", &[b"", b"\x08\x00", b"\x12\x00"]),
+        protobuf(
+            "",
+            "uint64 a = 1; fixed64 b = 2;",
+            &[&[b"\x08", MAX, b"\x11", &MAX[..8]].concat()],
+        ),
+        protobuf("", "enum E { Z = 0; } E a = 1;", &[b"", b"\x08\x07", b"\x10\x07"]),
+        avro(r#"{"type":"long","logicalType":"timestamp-micros"}"#, &[b"\x02"]),
+        avro(r#"["null","int","string"]"#, &[b"\0", b"\x02\x02", b"\x04\x021"]),
+        json("{}", &["1", r#""1""#, "true", r#""[1]""#, "[1]", "null", "1e400"]),
+        json(r#"{"oneOf":[{"type":"integer"},{"type":"string"}]}"#, &["1", r#""1""#]),
+    ];
+    let check = async |(format, schema, payloads): (&str, String, Vec<Vec<u8>>)| {
+        let server = Server::start().await;
+        let schema_type = match format {
+            "AVRO" => SchemaType::Avro,
+            "JSON_SR" => SchemaType::Json,
+            _ => SchemaType::Protobuf,
+        };
+        let id = server.register("s", schema_type, &schema).await;
+        let records = (b'a'..).zip(&payloads).map(|(key, it)| record(&[key], &wire::join(id, it)));
+        let (records, source) =
+            (Vec::from_iter(records), format!("(k STRING KEY) WITH (VALUE_FORMAT='{format}')"));
+        // The kind of query does not interact with the schema, so only one case of each format has all.
+        if ["Timestamp", "micros", "{}"].iter().any(|it| schema.contains(it)) {
+            return server.check_copies(&source, &records, &records).await;
+        }
+        server.send(&records).await;
+        let source = source.replace("WITH (", "WITH (KAFKA_TOPIC='$s', ");
+        server
+            .check(&format!("CREATE STREAM s {source}; CREATE STREAM o AS SELECT * FROM s;"))
+            .await;
+        assert_eq!(server.consume("O", records.len()).await, records, "{schema}");
+        server.stop().await;
+    };
+    join_all(cases.map(check)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_null_in_a_protobuf_key_is_kept_or_counted() {
+    let server = Server::start().await;
+    let schema = r#"syntax = "proto3"; message K { optional int32 a = 1; optional int32 b = 2; }"#;
+    let id = server.register_in("s-key", SchemaType::Protobuf, schema).await;
+    server.check("CREATE STREAM s (v STRING) WITH (KAFKA_TOPIC='$s', PARTITIONS=1, KEY_FORMAT='PROTOBUF', VALUE_FORMAT='KAFKA');").await;
+    let keys: [&[u8]; 3] = [b"\0\x08\x01", b"\0\x08\x01\x10\x00", b"\0"];
+    let records = keys.map(|key| record(&wire::join(id, key), b"V"));
+    server.send(&records).await;
+    let script = "CREATE STREAM o AS SELECT a, b, UCASE(v) FROM s;
+                  CREATE STREAM p WITH (KEY_FORMAT='PROTOBUF_NOSR') AS SELECT * FROM s;";
+    server.check(script).await;
+    assert_eq!(server.consume("O", 3).await, records);
+    assert_eq!([server.errors_of("CSAS_O", 3).await, server.errors_of("CSAS_P", 3).await], [0, 1]);
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_copy_follows_versions_and_references_but_reveals_no_other_field() {
+    let server = Server::start().await;
+    let time = format!(
+        "syntax = \"proto3\"; {TIMESTAMP} message T {{ google.protobuf.Timestamp t = 1; }}"
+    );
+    server.register_in("time", SchemaType::Protobuf, &time).await;
+    let register = async |fields: &str| {
+        let schema =
+            format!("syntax = \"proto3\"; import \"t.proto\"; message M {{ T a = 1; {fields} }}");
+        let reference = Reference {
+            name: "t.proto".into(),
+            subject: format!("{}time", server.prefix),
+            version: 1,
+        };
+        let definition = Definition {
+            schema_type: SchemaType::Protobuf,
+            schema,
+            references: vec![reference],
+            ..Definition::default()
+        };
+        registry().register(&format!("{}s-value", server.prefix), &definition, false).await.unwrap()
+    };
+    let value = |id, rest: &[u8]| {
+        record(b"k", &wire::join(id, &[b"\0\x0a\x04\x0a\x02\x10\x01", rest].concat()))
+    };
+    let (first, second) = (register("").await, register("int32 b = 2;").await);
+    let declare = "STREAM s WITH (KAFKA_TOPIC='$s', PARTITIONS=1, VALUE_FORMAT='PROTOBUF');";
+    let derive = "STREAM o AS SELECT * FROM s;";
+    server.check(&format!("CREATE {declare} CREATE {derive}")).await;
+    let third = register("int32 b = 2; int32 c = 3;").await;
+    let mut records = [value(second, b"\x10\x02"), value(first, b""), value(third, b"\x18\x03")];
+    server.send(&records).await;
+    // The last has a field without a column, so it is written from the columns.
+    let with_third = records[2].clone();
+    records[2].value = Some(wire::join(second, b"\0\x0a\x02\x0a\x00").into());
+    let keyless = |it: &Record| Record { key: None, ..it.clone() };
+    assert_eq!(server.consume("O", 3).await, records.each_ref().map(keyless));
+    assert_eq!(server.errors_of("CSAS", 3).await, 1);
+    let subject = format!("{}O-value", server.prefix);
+    assert_eq!(registry().version(&subject, VersionName::Latest, false).await.unwrap().id, second);
+
+    server.check("CREATE OR REPLACE STREAM o AS SELECT * FROM s WHERE ROWTIME > 0;").await;
+    server.send(&records[..1]).await;
+    assert_eq!(server.consume("O", 4).await[3], keyless(&records[0]));
+
+    server.check("INSERT INTO o (b) VALUES (5);").await;
+    server.check(&format!("CREATE OR REPLACE {declare} CREATE OR REPLACE {derive}")).await;
+    server.send(std::slice::from_ref(&with_third)).await;
+    assert_eq!(server.consume("O", 6).await[5], keyless(&with_third));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster with a registry"]
+async fn what_a_query_does_not_copy_is_counted() {
+    let schema = format!(
+        "syntax = \"proto3\"; {TIMESTAMP} message M {{ google.protobuf.Timestamp T = 1; uint64 U = 2; }}"
+    );
+    // The statements, whether the value is copied, and whether the record is counted.
+    let cases = [
+        ("CREATE STREAM o WITH (VALUE_SCHEMA_ID=#) AS SELECT * FROM s;", true, 0),
+        ("CREATE STREAM o AS SELECT * FROM s WHERE u = 0;", true, 0),
+        ("CREATE STREAM o AS SELECT * FROM s WHERE t IS NOT NULL;", true, 1),
+        ("CREATE STREAM o AS SELECT t FROM s;", false, 1),
+        ("CREATE STREAM o WITH (VALUE_SCHEMA_FULL_NAME='N') AS SELECT * FROM s;", false, 1),
+        ("SET 'ottla.sql.match.ksqldb'='true'; CREATE STREAM o AS SELECT * FROM s;", false, 1),
+        (
+            "CREATE STREAM o (t TIMESTAMP, u BIGINT) WITH (KAFKA_TOPIC='$O', PARTITIONS=1, \
+             VALUE_FORMAT='PROTOBUF'); INSERT INTO o SELECT * FROM s;",
+            false,
+            1,
+        ),
+    ];
+    let check = async |(script, is_copied, errors): (&str, bool, u64)| {
+        let server = Server::start().await;
+        let id = server.register("s", SchemaType::Protobuf, &schema).await;
+        let input = [record(b"k", &wire::join(id, b"\0\x0a\x02\x10\x01"))];
+        server.send(&input).await;
+        server.check("CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='PROTOBUF');").await;
+        server.check(&script.replace('#', &id.to_string())).await;
+        let has_copied = server.consume("O", 1).await[0].value == input[0].value;
+        assert_eq!((has_copied, server.errors_after(1).await), (is_copied, errors), "{script}");
+        server.stop().await;
+    };
+    join_all(cases.map(check)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_plain_schema_is_derived_and_keeps_its_digits() {
+    let server = Server::start().await;
+    let schema = r#"{"type":"object","properties":{"d":{"type":"number"}}}"#;
+    let id = server.register("s", SchemaType::Json, schema).await;
+    let numbers = ["1.5", "0.12345678901234567890123"];
+    let value = |number| format!(r#"{{"d":{number},"secret":1}}"#);
+    server.send(&numbers.map(|it| record(b"k", &wire::join(id, value(it).as_bytes())))).await;
+    let script = "CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON_SR');
+                  CREATE STREAM o AS SELECT * FROM s;
+                  CREATE STREAM p AS SELECT d, 1 FROM s;";
+    server.check(script).await;
+    let written = server.consume("O", 2).await.into_iter().map(|it| it.value.unwrap().slice(5..));
+    assert_eq!(Vec::from_iter(written), numbers.map(|it| format!(r#"{{"D":{it}}}"#)));
+    assert_eq!([server.errors_of("CSAS_O", 2).await, server.errors_of("CSAS_P", 2).await], [0, 1]);
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn json_that_is_written_from_columns_counts_its_changes() {
+    let server = Server::start().await;
+    let script = "
+        CREATE STREAM s (s STRING, x STRING, n INT, d DOUBLE, t TIME) \
+            WITH (KAFKA_TOPIC='$s', PARTITIONS=1, VALUE_FORMAT='JSON');
+        CREATE STREAM o AS SELECT s, LEN(x), n, d, t FROM s;";
+    server.check(script).await;
+    let kept =
+        [r#"{"x":{},"n":"12","t":"13:00:00.250000"}"#, r#"{"n":1.0e1,"d":0.30000000000000004}"#];
+    let changed = [
+        r#"{"s":1}"#,
+        r#"{"n":12.9}"#,
+        r#"{"d":9007199254740993}"#,
+        r#"{"d":1e-999}"#,
+        r#"{"t":"13:00:00.0001"}"#,
+    ];
+    for (values, records, errors) in [(&kept[..], 2, 0), (&changed, 7, 5)] {
+        server.send(&Vec::from_iter(values.iter().map(|it| record(b"k", it.as_bytes())))).await;
+        assert_eq!(server.errors_after(records).await, errors);
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn a_copied_key_is_where_a_join_expects_it() {
+    let server = Server::start().await;
+    let script = "
+        CREATE STREAM s (k STRING KEY, a INT) WITH (KAFKA_TOPIC='$s', FORMAT='JSON', PARTITIONS=4);
+        CREATE TABLE t (k STRING PRIMARY KEY, b INT) WITH (KAFKA_TOPIC='$t', FORMAT='JSON', PARTITIONS=4);
+        INSERT INTO t (ROWTIME, k, b) VALUES (0, '1', 1), (0, '2', 2), (0, '3', 3);
+        CREATE STREAM o AS SELECT * FROM s;
+        CREATE STREAM j WITH (PARTITIONS=1) AS SELECT o.k, b FROM o JOIN t ON o.k = t.k;";
+    server.check(script).await;
+    let keys = ["1", "2", "3"];
+    let partition = |key: &str| partition_for_key(key.as_bytes(), 4);
+    assert!(keys.iter().any(|key| partition(key) != partition(&format!("\"{key}\""))));
+    server.send(&keys.map(|key| record(key.as_bytes(), b"{}"))).await;
+    assert_eq!(server.consume("J", 3).await.len(), 3);
+    assert_eq!(server.errors_of("CSAS_J", 6).await, 0);
+    server.stop().await;
+}
