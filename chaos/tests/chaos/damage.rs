@@ -18,11 +18,6 @@ fn every_kind_of_file_and_damage_is_repaired() {
     damage("--sim --table covering");
 }
 
-#[test]
-fn random_damage_loses_nothing() {
-    assert!(!damage("--sim --seeds 2").contains("\n0 faults applied"));
-}
-
 /// The `damage` step of `scripts/test long` runs the full table, which exceeds a test's time limit.
 mod long {
     use super::*;
@@ -41,5 +36,10 @@ mod long {
     fn equal_seeds_give_equal_runs() {
         let run = || damage("--sim --seed 7 --trace");
         assert!(run() == run(), "two runs of seed 7 differ");
+    }
+
+    #[test]
+    fn random_damage_loses_nothing() {
+        assert!(!damage("--sim --seeds 2").contains("\n0 faults applied"));
     }
 }

@@ -36,25 +36,6 @@ fn trace(arguments: &[&str]) -> String {
     trace
 }
 
-#[test]
-fn the_survivors_of_a_quorum_recovery_keep_every_record() {
-    let trace = trace(&["quorum-recovered", "--nodes", "4"]);
-    assert_eq!(trace.matches("rejoining as a learner").count(), 1);
-}
-
-/// A run passes only if it committed, aborted and rebalanced, and no check failed.
-#[test]
-fn committed_transactions_survive_power_cuts_of_all_nodes() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
-    command.args(["sim", "blackout", "--workload", "transactions", "--dir"]).arg(dir.path());
-    let ran = command.output().unwrap();
-    let printed = String::from_utf8_lossy(&ran.stdout);
-    assert!(ran.status.success() && !printed.contains("skipped: "), "{printed}");
-    let total = printed.lines().find_map(|line| line.strip_prefix("all seeds: ")).unwrap();
-    assert!(total.parse::<TransactionSummary>().unwrap().committed >= 20, "{printed}");
-}
-
 /// Its process may have a second of the processor's time; the system ends it then, as a panic does.
 #[test]
 fn a_simulation_that_ends_by_itself_is_reported() {
@@ -183,5 +164,24 @@ mod long {
     #[test]
     fn equal_seeds_give_equal_runs_of_clusters() {
         equal(&["--nodes", "3"]);
+    }
+
+    #[test]
+    fn the_survivors_of_a_quorum_recovery_keep_every_record() {
+        let trace = trace(&["quorum-recovered", "--nodes", "4"]);
+        assert_eq!(trace.matches("rejoining as a learner").count(), 1);
+    }
+
+    /// A run passes only if it committed, aborted and rebalanced, and no check failed.
+    #[test]
+    fn committed_transactions_survive_power_cuts_of_all_nodes() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
+        command.args(["sim", "blackout", "--workload", "transactions", "--dir"]).arg(dir.path());
+        let ran = command.output().unwrap();
+        let printed = String::from_utf8_lossy(&ran.stdout);
+        assert!(ran.status.success() && !printed.contains("skipped: "), "{printed}");
+        let total = printed.lines().find_map(|line| line.strip_prefix("all seeds: ")).unwrap();
+        assert!(total.parse::<TransactionSummary>().unwrap().committed >= 20, "{printed}");
     }
 }

@@ -88,7 +88,7 @@ test("the diagram, the tables and a node's page describe the cluster", async ({
   await expect(page.getByText("This node is not registered")).toBeVisible();
 });
 
-test("a plan starts only if it still applies, and its throttle is removed", async ({
+test("a plan starts only if it still applies, and its throttle is removed @long", async ({
   page,
   startCluster,
 }) => {
@@ -137,7 +137,7 @@ test("a plan starts only if it still applies, and its throttle is removed", asyn
   await expect(page.getByText("Replication is throttled")).toBeHidden();
 });
 
-test("a node leaves and rejoins the voters, and drains without the browser", async ({
+test("a node leaves and rejoins the voters, and drains without the browser @long", async ({
   page,
   startCluster,
 }) => {
