@@ -1,11 +1,13 @@
 //! What converters and their users share: values, schemas, configs, errors and traits.
 
 mod data;
+mod details;
 pub mod logical;
 mod plugin;
 mod schema;
 
 pub use data::{Data, Value};
+pub use details::PRESENCE;
 pub(crate) use ottla_service::{
     Config, ConfigDef, Error, Importance, Key, KeyType, Result, Sandbox, with_prefix,
 };

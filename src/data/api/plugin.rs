@@ -99,6 +99,15 @@ pub trait Converter: Send {
         Losses::default()
     }
 
+    /// Makes later reads keep a Protobuf time's nanoseconds, and the digits of a number that has a
+    /// JSON Schema type, as [details](super::Value::with_detail).
+    #[doc(hidden)]
+    fn keep_details(&mut self) {}
+
+    /// Makes the schemas that it reads have the parameter [`PRESENCE`](super::PRESENCE). Call it first.
+    #[doc(hidden)]
+    fn mark_presence(&mut self) {}
+
     /// The text of the registry schema that values of `schema` are written with.
     fn derive_schema(&self, _schema: &Schema) -> Result<String> {
         Err(Error::fatal("the converter does not use a Schema Registry"))

@@ -28,9 +28,15 @@ pub(crate) struct Replaced {
     /// Whether a default has replaced a null.
     null: Cell<bool>,
     pub(super) losses: Cell<Losses>,
+    /// Whether a read also puts what it loses into [details](Value::with_detail).
+    pub(super) keeps_details: bool,
 }
 
 impl Replaced {
+    pub(super) fn for_read(keeps_details: bool) -> Self {
+        Self { keeps_details, ..Self::default() }
+    }
+
     /// Like [`or_default`], for a value that the record has rather than an absent one.
     pub(super) fn or_default<'a>(
         &self,

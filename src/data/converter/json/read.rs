@@ -125,7 +125,14 @@ impl<'a> Reader<'a> {
                 values::integer(&schema.kind, number?)?
             }
             (Type::Float32 | Type::Float64, Json::Number(text)) => {
-                float(&schema.kind, text, &mut self.fit.has_rounded)?
+                let mut is_rounded = false;
+                let number = float(&schema.kind, text, &mut is_rounded)?;
+                self.fit.has_rounded |= is_rounded;
+                if is_rounded && self.replaced.is_some_and(|it| it.keeps_details) {
+                    number.with_detail(Value::from(&**text))
+                } else {
+                    number
+                }
             }
             (Type::Float32 | Type::Float64, Json::String(text))
                 if ["NaN", "Infinity", "-Infinity"].contains(&&**text) =>

@@ -131,6 +131,11 @@ impl Writer<'_> {
             (None | Some(Type::Float64), Value::Float64(number)) => {
                 self.float(text::float64(*number), number.is_finite());
             }
+            (Some(kind @ Type::Float64), Value::Array(_)) => {
+                let text = value.detail().and_then(|(_, text)| text.as_str());
+                let text = text.ok_or_else(|| mismatch(kind.name(), value))?;
+                self.out.extend_from_slice(text.as_bytes());
+            }
             (Some(Type::String), Value::String(text)) if is_special(UNTYPED) => {
                 Json::parse(text.as_bytes())?.write(self.out);
             }

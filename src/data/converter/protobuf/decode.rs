@@ -24,7 +24,8 @@ pub(super) fn read(
     replaced: &Replaced,
 ) -> Result<Value> {
     let budget = ValueBudget::for_payload(payload.len());
-    let mut decoder = Decoder { budget, top_field: None, losses: Losses::default() };
+    let keeps_details = replaced.keeps_details;
+    let mut decoder = Decoder { budget, top_field: None, losses: Losses::default(), keeps_details };
     let value = decoder.value(shape, schema, Raw::delimited(payload));
     replaced.losses.set(decoder.losses);
     value
@@ -108,14 +109,18 @@ struct Decoder {
     /// The position of the top-level field that it is reading.
     top_field: Option<usize>,
     losses: Losses,
+    keeps_details: bool,
 }
 
 impl Decoder {
-    fn millis(&mut self, nanos: i128) -> i128 {
-        if nanos % 1_000_000 != 0 {
-            self.losses.truncated_times |= Losses::bit(self.top_field.unwrap_or(0));
+    /// Notes the part of `nanos` that a time in milliseconds lacks.
+    fn time(&mut self, millis: Value, nanos: i128) -> Value {
+        let rest = (nanos % 1_000_000) as i32;
+        if rest == 0 {
+            return millis;
         }
-        nanos / 1_000_000
+        self.losses.truncated_times |= Losses::bit(self.top_field.unwrap_or(0));
+        if self.keeps_details { millis.with_detail(Value::Int32(rest)) } else { millis }
     }
 
     fn value(&mut self, shape: &Shape, schema: &Schema, raw: Raw<'_>) -> Result<Value> {
@@ -165,13 +170,13 @@ impl Decoder {
             }
             Shape::Time => {
                 let [hours, minutes, seconds, nanos] = integers(bytes)?.map(i128::from);
-                let millis = (hours * 3600 + minutes * 60 + seconds) * 1000 + self.millis(nanos);
-                millis.try_into().map(Value::Int32).map_err(|_| out_of_range())
+                let millis = (hours * 3600 + minutes * 60 + seconds) * 1000 + nanos / 1_000_000;
+                Ok(self.time(Value::Int32(millis.try_into().map_err(|_| out_of_range())?), nanos))
             }
             Shape::Timestamp => {
                 let [seconds, nanos] = integers(bytes)?.map(i128::from);
-                let millis = seconds * 1000 + self.millis(nanos);
-                millis.try_into().map(Value::Int64).map_err(|_| out_of_range())
+                let millis = seconds * 1000 + nanos / 1_000_000;
+                Ok(self.time(Value::Int64(millis.try_into().map_err(|_| out_of_range())?), nanos))
             }
         }
     }

@@ -9,7 +9,7 @@ use super::{
     metadata::{FIELD_OPTION, ITEMS, MESSAGE_OPTION, Metadata, OWN},
 };
 use crate::{
-    api::{Error, Field, Result, Schema, Type, logical},
+    api::{Error, Field, PRESENCE, Result, Schema, Type, logical},
     converter::{
         limits::{SchemaBudget, deeper},
         values::{self, in_field},
@@ -181,6 +181,7 @@ impl<'a> File<'a> {
                         ("", format!(".google.protobuf.{wrapper}"), true)
                     }
                     _ if self.options.optional_for_nullables => ("optional ", kind, true),
+                    _ if schema.parameters.contains_key(PRESENCE) => ("optional ", kind, true),
                     _ => ("", kind, false),
                 }
             }

@@ -22,6 +22,11 @@ impl Encoder<'_> {
     /// Appends a value without its tag and length. `shape` matches `schema`.
     pub(super) fn body(&mut self, shape: &Shape, schema: &Schema, value: &Value) -> Result<()> {
         let integer = || value.as_i64().ok_or_else(|| mismatch(schema.kind.name(), value));
+        // Its milliseconds, and the nanoseconds below them.
+        let time = || match value.detail().and_then(|(ms, rest)| ms.as_i64().zip(rest.as_i64())) {
+            Some(parts) => Ok(parts),
+            None => integer().map(|millis| (millis, 0)),
+        };
         match (shape, value) {
             (Shape::Scalar(scalar), _) => self.scalar(*scalar, schema, value)?,
             (Shape::Enum(values), Value::String(name)) => self.varint(number(values, name)?.into()),
@@ -56,12 +61,14 @@ impl Encoder<'_> {
                 self.integers(&[date.year().into(), date.month().into(), date.day().into()]);
             }
             (Shape::Time, _) => {
-                let (seconds, nanos) = (integer()? / 1000, integer()? % 1000 * 1_000_000);
+                let (millis, rest) = time()?;
+                let (seconds, nanos) = (millis / 1000, millis % 1000 * 1_000_000 + rest);
                 self.integers(&[seconds / 3600, seconds / 60 % 60, seconds % 60, nanos]);
             }
             (Shape::Timestamp, _) => {
-                let millis = integer()?;
-                self.integers(&[millis.div_euclid(1000), millis.rem_euclid(1000) * 1_000_000]);
+                let (millis, rest) = time()?;
+                let nanos = millis.rem_euclid(1000) * 1_000_000 + rest;
+                self.integers(&[millis.div_euclid(1000), nanos]);
             }
             _ => return Err(mismatch(schema.kind.name(), value)),
         }

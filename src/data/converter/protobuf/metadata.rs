@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use prost_reflect::{DescriptorPool, DynamicMessage};
 
 use crate::{
-    api::{Result, Schema, Type},
+    api::{PRESENCE, Result, Schema, Type},
     converter::json::{self, Style},
 };
 
@@ -59,7 +59,7 @@ impl Metadata {
         for (name, value) in entries {
             self.0.extend(value.map(|value| (format!("{prefix}{name}"), value)));
         }
-        for (name, value) in &schema.parameters {
+        for (name, value) in schema.parameters.iter().filter(|(name, _)| *name != PRESENCE) {
             self.0.insert(format!("{prefix}parameters.{name}"), value.clone());
         }
         if matches!(schema.kind, Type::Int8 | Type::Int16) {

@@ -52,6 +52,7 @@ pub(super) const PLUGIN: Plugin<dyn Converter> = Plugin {
             wrapper_for_raw_primitives: config.flag(RAW_PRIMITIVES),
             index_for_unions: config.flag(UNION_INDEX),
             int_for_enums: config.flag(INT_ENUMS),
+            marks_presence: false,
         };
         registry::create(options, config, part, environment)
     },
@@ -85,6 +86,7 @@ struct Options {
     wrapper_for_raw_primitives: bool,
     index_for_unions: bool,
     int_for_enums: bool,
+    marks_presence: bool,
 }
 
 impl Mapping for Options {
@@ -100,6 +102,10 @@ impl Mapping for Options {
         let (schema, root) = parse::parse(&descriptor, *self)?;
         let prefix = write_indexes(indexes);
         Ok(Arc::new(ProtobufCodec { schema, root, prefix, replaces_null: self.replaces_null }))
+    }
+
+    fn mark_presence(&mut self) {
+        self.marks_presence = true;
     }
 
     fn read_indexes(payload: &mut &[u8]) -> Result<Indexes> {

@@ -11,7 +11,7 @@ use super::{
     metadata::{FIELD_OPTION, ITEMS, MESSAGE_OPTION, Metadata, OWN},
 };
 use crate::{
-    api::{Error, Field, Result, Schema, SchemaRef, Type, Value, logical},
+    api::{Error, Field, PRESENCE, Result, Schema, SchemaRef, Type, Value, logical},
     converter::{
         limits::{SchemaBudget, deeper},
         values::{self, in_field},
@@ -131,6 +131,13 @@ impl Parser {
             schema.optional = field.cardinality() != Label::Required;
             schema.default = declared_default(field, &schema.kind);
             schema.parameters.insert(TAG.to_owned(), field.number().to_string());
+        }
+        if self.options.marks_presence
+            && cardinality == Cardinality::Explicit
+            && schema.optional
+            && matches!(shape, Shape::Scalar(_) | Shape::Enum(_) | Shape::Wrapper(_))
+        {
+            schema.parameters.insert(PRESENCE.to_owned(), String::new());
         }
         self.budget.charge(&schema)?;
         Ok((schema, Member { number: field.number(), shape, cardinality }))

@@ -46,6 +46,9 @@ pub(super) trait Mapping: Send + Sync + 'static {
 
     fn codec(&self, parsed: &Arc<Parsed>, indexes: &[usize]) -> Result<Arc<dyn Codec>>;
 
+    /// See [`Converter::mark_presence`].
+    fn mark_presence(&mut self) {}
+
     /// Removes the indexes from the start of a payload.
     fn read_indexes(_payload: &mut &[u8]) -> Result<Indexes> {
         Ok(Indexes::new())
@@ -98,6 +101,7 @@ pub(super) fn create<M: Mapping>(
         writers: SchemaCache::default(),
         schemaless: None,
         replaced: Replaced::default(),
+        keeps_details: false,
     }))
 }
 
@@ -106,6 +110,7 @@ struct RegistryConverter<M> {
     writers: SchemaCache<Writer>,
     schemaless: Option<Writer>,
     replaced: Replaced,
+    keeps_details: bool,
 }
 
 /// How the values of one Connect schema are written.
@@ -237,7 +242,7 @@ impl<M: Mapping> Converter for RegistryConverter<M> {
         header: Option<Bytes>,
     ) -> BoxFuture<'a, Result<Data>> {
         Box::pin(async move {
-            self.replaced = Replaced::default();
+            self.replaced = Replaced::for_read(self.keeps_details);
             let Some(bytes) = bytes else { return Ok(Data::default()) };
             let header = header.as_deref().filter(|_| self.registry.settings.reads_header);
             let frame = Frame::read(header, &bytes).map_err(|error| match error {
@@ -268,6 +273,14 @@ impl<M: Mapping> Converter for RegistryConverter<M> {
 
     fn losses(&self) -> Losses {
         self.replaced.losses.get()
+    }
+
+    fn keep_details(&mut self) {
+        self.keeps_details = true;
+    }
+
+    fn mark_presence(&mut self) {
+        self.registry.mapping.mark_presence();
     }
 
     fn derive_schema(&self, schema: &Schema) -> Result<String> {

@@ -56,6 +56,7 @@ fn fit(
     }
     let inner = source.map(|schema| &schema.kind);
     Ok(match (&target.kind, value) {
+        (kind, _) if value.detail().is_some() && inner == Some(kind) => value.clone(),
         (Type::Bytes, _) if values::is_decimal(target) => {
             let number = match (source.filter(|schema| values::is_decimal(schema)), value) {
                 (Some(schema), Value::Bytes(bytes)) => Some(values::decimal(schema, bytes)?),
