@@ -19,7 +19,7 @@ use super::{
     with::{With, column_list, plain, prefix},
 };
 use crate::{
-    format::{Copies, Part},
+    format::{Part, can_copy},
     model::{
         Catalog, Column, Error, Format, FormatKind, MATCH_KSQLDB, Result, Source, SourceKind,
         ast::{self, Create, Name, Query},
@@ -146,8 +146,9 @@ impl Session {
             None => self.access.require(Operation::Write, &definition.sink.topic).await?,
         }
         let registry = self.registry();
-        let copies = self.choose_copies(&mut definition, query, replaced).await?;
-        registry.register_sink(&definition.sink, &copies, true).await?;
+        choose_copying(&mut definition, query, replaced)?;
+        let origins = Box::pin(registry.origins(&definition.sources[0], &definition.sink)).await?;
+        registry.register_sink(&definition.sink, &origins, true).await?;
         let offsets = match replaced {
             Some(old) => {
                 definition.start = old.start.clone();
@@ -161,7 +162,7 @@ impl Session {
             topics::create(&self.access, topic).await?;
             self.access.require(Operation::Write, &topic.name).await?;
         }
-        registry.register_sink(&definition.sink, &copies, false).await?;
+        registry.register_sink(&definition.sink, &origins, false).await?;
         let message = format!("Created query with ID {}", definition.id);
         let decision = Decision::new(noun(create.kind), &create.name.text, "create", message);
         Ok(Decision { offsets, ..decision.with(Action::Derive(definition)) })
@@ -188,32 +189,11 @@ impl Session {
         let mut definition = definition(id, &inputs, sink, origin, &self.properties());
         state.check(&Action::Insert(definition.clone()))?;
         self.check_capacity(state)?;
-        self.choose_copies(&mut definition, query, None).await?;
+        choose_copying(&mut definition, query, None)?;
         let offsets = Some(self.prepare(state, &mut definition, is_id_stated, attempt).await?);
         let message = format!("Created query with ID {}", definition.id);
         let decision = Decision::new("stream", &target.text, "create", message);
         Ok(Decision { offsets, ..decision.with(Action::Insert(definition)) })
-    }
-
-    /// Decides whether the query copies its source's keys and values, and stores that in `definition`.
-    async fn choose_copies(
-        &self,
-        definition: &mut Definition,
-        query: &Query,
-        replaced: Option<&Definition>,
-    ) -> Result<Copies> {
-        let planner = definition.planner();
-        let passed = planner.passed(query, &definition.catalog())?;
-        let passed = passed.filter(|_| !planner.semantics.matches_ksqldb);
-        let (Some(passed), [source]) = (passed, &mut definition.sources[..]) else {
-            return Ok(Copies::default());
-        };
-        let before = replaced.and_then(|old| old.sources.first()).map(Source::copying);
-        let registry = self.registry();
-        let copies = registry.copies(source, &definition.sink, passed.has_value, before);
-        let copies = Box::pin(copies).await?;
-        source.set_copying(copies.copying, &passed.read);
-        Ok(copies)
     }
 
     /// Creates a new query's internal topics and sets its start. It sets `attempt` first.
@@ -364,6 +344,27 @@ fn definition(
         properties: properties.values().clone(),
         start: Start::default(),
     }
+}
+
+/// Decides what the query copies from its source's records, and stores that in `definition`.
+fn choose_copying(
+    definition: &mut Definition,
+    query: &Query,
+    replaced: Option<&Definition>,
+) -> Result<()> {
+    let planner = definition.planner();
+    let copying = planner.passed(query, &definition.catalog(), &definition.sink.values)?;
+    let copying = copying.filter(|_| !planner.semantics.matches_ksqldb);
+    let (Some(mut copying), [source]) = (copying, &mut definition.sources[..]) else {
+        return Ok(());
+    };
+    let before = replaced.and_then(|old| old.sources.first()).map(|it| it.copying().parts);
+    copying.parts = [Part::Key, Part::Value].map(|part| {
+        before.is_none_or(|parts| parts[part as usize])
+            && can_copy(source, &definition.sink, part, &copying)
+    });
+    source.set_copying(&copying);
+    Ok(())
 }
 
 pub(super) fn check_kind(create: &Create, result: &ResultShape) -> Result<()> {

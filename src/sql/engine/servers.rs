@@ -5,6 +5,7 @@ mod identity;
 mod records;
 mod resources;
 mod semantics;
+mod sink_schemas;
 
 use std::{collections::BTreeMap, env, sync::Arc, time::Duration};
 

@@ -10,8 +10,8 @@ use super::{
     timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Copying, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
-    Rejected, RejectedAt, Result, Source, SourceKind, SqlType, THROW_ON_INVALID_TIMESTAMP, Value,
+    Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original, Rejected,
+    RejectedAt, Result, Source, SourceKind, SqlType, THROW_ON_INVALID_TIMESTAMP, Value,
 };
 
 /// Reads a source's records.
@@ -23,8 +23,8 @@ pub struct Decoder {
     /// For each of [`Source::row_columns`].
     needed: Vec<bool>,
     is_persistent: bool,
-    /// For the key and for the value.
-    copying: [Copying; 2],
+    /// Whether it copies from the key, and from the value.
+    copies: [bool; 2],
     /// The types of their columns that affect the results even if they are copied.
     read_types: [Vec<SqlType>; 2],
     /// What the last call of [`decode`](Self::decode) has kept for copying, by offset.
@@ -101,20 +101,18 @@ impl Reader {
             }
             Self::Json(reader) => reader.read(payload, out),
             Self::Registry(reader) => {
-                reader.read(bytes.slice(..length), part.schema_header(headers), out).await
+                reader.read((bytes, length), part.schema_header(headers), out).await
             }
         };
         result.map_err(|error| unreadable(source, part, error))
     }
 
-    /// What the last read has turned into `values`. `None` if the sink gets the same from those, or
-    /// if it would reveal a field that has no column.
+    /// What the last read has turned into `values`. `None` if the sink gets the same from those.
     fn original(
         &mut self,
         source: &Source,
-        (part, copying): (Part, Copying),
+        part: Part,
         bytes: &Bytes,
-        headers: &[Header],
         values: &[Value],
     ) -> Option<Original> {
         // A table holds its updates back, and a slice would keep the whole fetch response in memory.
@@ -141,10 +139,7 @@ impl Reader {
                 reader.changes = changes;
                 Some(row.map_or_else(|| Original::Bytes(owned()), Original::Json))
             }
-            Self::Registry(reader) if copying == Copying::Schemas => {
-                reader.payload(&owned(), part.schema_header(headers))
-            }
-            Self::Registry(reader) => reader.unrounded(bytes, part.of(source), values),
+            Self::Registry(reader) => reader.original.take(),
         }
     }
 
@@ -176,7 +171,7 @@ impl Decoder {
             timestamp: TimestampReader::new(&source)?,
             needed: vec![true; source.row_columns().len()],
             is_persistent: false,
-            copying: Default::default(),
+            copies: [false; 2],
             read_types: Default::default(),
             originals: VecDeque::new(),
             altered: Vec::new(),
@@ -188,13 +183,19 @@ impl Decoder {
     /// Makes it read for a persistent query that writes to `sink`, and enables [`headers`](Self::headers).
     pub(crate) fn writing_to(mut self, sink: &Source) -> Self {
         let source = &*self.source;
-        (self.is_persistent, self.copying) = (true, source.copying());
+        let copying = source.copying();
+        (self.is_persistent, self.copies) = (true, copying.parts);
+        for (part, reader) in Part::BOTH.into_iter().zip([&mut self.key, &mut self.value]) {
+            if let (Reader::Registry(reader), true) = (reader, copying.parts[part as usize]) {
+                reader.copy_to(registry::Copier::new(source, sink, part, &copying));
+            }
+        }
         for (position, column) in source.keys.iter().chain(&source.values).enumerate() {
             let (part, reader, index) = match position.checked_sub(source.keys.len()) {
                 None => (Part::Key, &mut self.key, position),
                 Some(index) => (Part::Value, &mut self.value, index),
             };
-            if source.is_read(position) {
+            if copying.read.contains(&position) {
                 self.read_types[part as usize].push(column.sql_type.clone());
             }
             let (format, columns) = part.of(sink);
@@ -303,21 +304,20 @@ impl Decoder {
     ) -> Option<(Part, Alteration)> {
         let source = &*self.source;
         let mut originals = [None, None];
-        let [key_copying, value_copying] = self.copying;
+        let [copies_key, copies_value] = self.copies;
         if let (Some(event), Some(bytes)) = (event, &record.key)
-            && key_copying != Copying::None
+            && copies_key
         {
             let suffix = source.window.map_or(0, |it| window::suffix_bytes(it.kind));
             let unwindowed = (suffix > 0).then(|| bytes.slice(..bytes.len() - suffix));
-            let (part, bytes) = ((Part::Key, key_copying), unwindowed.as_ref().unwrap_or(bytes));
-            originals[0] = self.key.original(source, part, bytes, &record.headers, &event.key);
+            let bytes = unwindowed.as_ref().unwrap_or(bytes);
+            originals[0] = self.key.original(source, Part::Key, bytes, &event.key);
         }
         if let (Some(row), Some(bytes)) = (event.and_then(|it| it.row.as_ref()), &record.value)
-            && value_copying != Copying::None
+            && copies_value
         {
-            let (part, values) =
-                ((Part::Value, value_copying), &row[source.keys.len()..][..source.values.len()]);
-            originals[1] = self.value.original(source, part, bytes, &record.headers, values);
+            let values = &row[source.keys.len()..][..source.values.len()];
+            originals[1] = self.value.original(source, Part::Value, bytes, values);
         }
         let found = [self.key.take_alteration(), self.value.take_alteration()];
         let counted = Part::BOTH.into_iter().zip(found).find_map(|(part, alteration)| {
@@ -325,7 +325,8 @@ impl Decoder {
             // A table identifies its rows by their key columns, in which different keys can be equal.
             let merges_rows = (part, source.kind) == (Part::Key, SourceKind::Table)
                 && alteration.drops_information();
-            let is_relevant = if originals[index].is_some() {
+            // The reader of a format with a registry reports only the changes that count.
+            let is_relevant = if originals[index].is_some() && !part.of(source).0.uses_registry() {
                 merges_rows || self.read_types[index].iter().any(|it| alteration.can_affect(it))
             } else {
                 self.is_persistent || alteration != Alteration::RoundedNumber

@@ -10,7 +10,7 @@ use super::{
     timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Copying, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
+    Detail, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
     Rejected, RejectedAt, Result, Row, Source, Value,
 };
 
@@ -38,7 +38,7 @@ pub struct Encoder {
 pub(crate) struct Changed {
     /// Protobuf has turned a null into a zero.
     pub zeroed: u64,
-    /// The sink's subject does not accept the schema that they would be copied with.
+    /// The sink's schema cannot hold what the query would copy.
     pub uncopied: u64,
 }
 
@@ -76,6 +76,7 @@ impl Writer {
         source: &Source,
         part: Part,
         values: &[Value],
+        details: &Detail,
         registers: bool,
         out: &mut Vec<u8>,
     ) -> Result<bool> {
@@ -102,7 +103,7 @@ impl Writer {
                 writer.write(out, values);
                 Ok(())
             }
-            Self::Registry(writer) => writer.write(out, values, registers).await,
+            Self::Registry(writer) => writer.write(out, values, details, registers).await,
         };
         result.map(|()| true).map_err(|error| {
             let (topic, format) = (&source.topic, format.name());
@@ -111,21 +112,15 @@ impl Writer {
         })
     }
 
-    /// Replaces the contents of `out` with the original of `values`. Returns false if it cannot.
-    async fn copy(
-        &mut self,
-        original: &Original,
-        values: &[Value],
-        out: &mut Vec<u8>,
-    ) -> Result<bool> {
+    /// Replaces the contents of `out` with a whole original. Returns false for any other.
+    fn copy(&self, original: &Original, out: &mut Vec<u8>) -> bool {
         out.clear();
         match (self, original) {
-            (Self::Registry(writer), _) => return writer.copy(out, original, values).await,
             (Self::Json(writer), Original::Json(row)) => writer.write_text(out, row),
             (_, Original::Bytes(bytes)) => out.extend_from_slice(bytes),
-            _ => return Ok(false),
+            _ => return false,
         }
-        Ok(true)
+        true
     }
 
     /// Whether Protobuf has turned a null of `values` into a zero in `bytes`.
@@ -138,7 +133,7 @@ impl Writer {
     ) -> Result<bool> {
         let (format, columns) = part.of(source);
         match self {
-            Self::Registry(writer) if !writer.uses_derived_schema() => {
+            Self::Registry(writer) if !writer.uses_plain_schema() => {
                 writer.has_zeroed(values, bytes).await
             }
             _ => Ok(format.nullable().is_none() && protobuf::has_null_primitive(columns, values)),
@@ -182,16 +177,6 @@ impl Encoder {
     pub(crate) fn take_rounded(&mut self) -> u64 {
         let Writer::Registry(writer) = &mut self.value else { return 0 };
         writer.rounded.as_mut().map_or(0, std::mem::take)
-    }
-
-    /// Declares how the query [copies](Source::copying) keys and values.
-    pub(crate) fn with_copying(mut self, copying: [Copying; 2]) -> Self {
-        for (writer, copying) in [&mut self.key, &mut self.value].into_iter().zip(copying) {
-            if let Writer::Registry(writer) = writer {
-                writer.tries_earlier = copying == Copying::Schemas;
-            }
-        }
-        self
     }
 
     /// The changes since the last call.
@@ -268,28 +253,44 @@ impl Encoder {
         ];
         for (part, writer, values, original) in parts {
             let format = part.of(source).0;
+            let details = match original {
+                Some(Original::Details(details)) => Some(details),
+                _ => None,
+            };
             let mut is_written = false;
             if let Some(original) = original {
-                let values = values.map_or(&[][..], Vec::as_slice);
                 let is_placed = part == Part::Key && has_key && !format.uses_registry();
-                let encoded =
-                    if is_placed && writer.write(source, part, values, true, buffer).await? {
-                        Some(chunks.copy(buffer))
-                    } else {
-                        None
-                    };
-                is_written = writer.copy(original, values, buffer).await?;
-                is_uncopied |= !is_written && original.is_altered();
+                let is_encoded = is_placed
+                    && writer.write(source, part, &event.key, &Detail::None, true, buffer).await?;
+                let encoded = is_encoded.then(|| chunks.copy(buffer));
+                is_written = writer.copy(original, buffer);
                 encoded_keys
                     .extend(encoded.filter(|it| it[..] != buffer[..]).map(|it| (index, it)));
             }
             if !is_written {
-                let Some(values) = values else { continue };
-                if !writer.write(source, part, values, true, buffer).await? {
-                    continue;
+                // A key that has details is not null, even if its columns are.
+                let has_only_nulls = values.is_none();
+                let Some(values) = values.or(details.and(Some(&event.key))) else { continue };
+                let details = details.unwrap_or(&Detail::None);
+                match writer.write(source, part, values, details, true, buffer).await {
+                    Ok(true) => {}
+                    Ok(false) => continue,
+                    Err(error) if has_only_nulls && error.kind == ErrorKind::Data => {
+                        is_uncopied = true;
+                        continue;
+                    }
+                    Err(error) => return Err(error),
                 }
-                if format.kind == FormatKind::Protobuf {
-                    is_zeroed |= writer.has_zeroed(source, part, values, buffer).await?;
+                is_uncopied |= matches!(writer, Writer::Registry(it) if it.has_changed);
+                if format.kind == FormatKind::Protobuf
+                    && writer.has_zeroed(source, part, values, buffer).await?
+                {
+                    // As a key of zeros, it would equal another key.
+                    if has_only_nulls {
+                        is_uncopied = true;
+                        continue;
+                    }
+                    is_zeroed = true;
                 }
             }
             if part == Part::Value {
@@ -313,7 +314,10 @@ impl Encoder {
     /// The bytes of a key without a window, or `None` for a null key. It registers no schema.
     pub async fn encode_key(&mut self, key: &Row) -> Result<Option<Bytes>> {
         let written = !self.is_null_key(key)
-            && self.key.write(&self.source, Part::Key, key, false, &mut self.buffer).await?;
+            && self
+                .key
+                .write(&self.source, Part::Key, key, &Detail::None, false, &mut self.buffer)
+                .await?;
         Ok(written.then(|| Bytes::copy_from_slice(&self.buffer)))
     }
 

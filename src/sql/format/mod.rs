@@ -5,6 +5,7 @@
 
 mod alteration;
 mod check;
+mod copying;
 mod decoder;
 mod delimited;
 mod encoder;
@@ -39,8 +40,8 @@ pub use self::{
     registry::{Inferred, RecordedNeeds, Registry, SubjectNeed, SubjectRights},
 };
 pub(crate) use self::{
+    copying::can_copy,
     records::{RENAMED_HEADER, read_noting_renamed},
-    registry::Copies,
 };
 use crate::model::{Column, Error, Format, FormatKind, Result, Source, Value};
 

@@ -1,59 +1,53 @@
-//! The keys and values that a query copies from its source, because their columns cannot hold them.
+//! What a query copies from its source's records, because their columns cannot hold it.
 //!
 //! The choice is made when the query is created, and stored as flags of the query's own copy of its
 //! source. A query without these flags encodes every record from its columns.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use ottla_schema::wire::SchemaId;
 
 use super::{Row, Source, row_size};
 
-/// How a query writes a key or a value that it passes on.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Copying {
-    /// From its columns.
-    #[default]
-    None,
-    /// As the record has it, with the names and the schema of the sink's columns.
-    Values,
-    /// As the record has it, with the record's own schema.
-    Schemas,
+/// What a query does with the columns of its only source.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Copying {
+    /// Whether it copies from the key, and from the value.
+    pub parts: [bool; 2],
+    /// For each value column of the sink, the source's value column that it passes on.
+    pub values: Vec<Option<usize>>,
+    /// The positions among all of the source's columns that its expressions read.
+    pub read: Vec<usize>,
 }
 
-/// The flags for the key and for the value.
-const FLAGS: [(Copying, [&str; 2]); 2] = [
-    (Copying::Values, ["copy.key", "copy.value"]),
-    (Copying::Schemas, ["copy.key.schema", "copy.value.schema"]),
-];
-
-fn read_flag(column: usize) -> String {
-    format!("read.column.{column}")
-}
+const PARTS: [&str; 2] = ["copy.key", "copy.value"];
+const VALUES: &str = "copy.columns.";
+const READ: &str = "read.columns.";
 
 impl Source {
-    /// For its key and for its value.
-    pub(crate) fn copying(&self) -> [Copying; 2] {
-        [0, 1].map(|part| {
-            let found = FLAGS.iter().find(|(_, flags)| self.has_flag(flags[part]));
-            found.map_or(Copying::None, |(copying, _)| *copying)
-        })
+    pub(crate) fn copying(&self) -> Copying {
+        let list = |prefix: &str| -> Vec<Option<usize>> {
+            let items = self.flags_after(prefix).into_iter().flat_map(|it| it.split('.'));
+            items.map(|it| it.parse().ok()).collect()
+        };
+        Copying {
+            parts: PARTS.map(|flag| self.has_flag(flag)),
+            values: list(VALUES),
+            read: list(READ).into_iter().flatten().collect(),
+        }
     }
 
-    /// `read` has the positions of the columns that the query's expressions read.
-    pub(crate) fn set_copying(&mut self, copying: [Copying; 2], read: &[usize]) {
-        for (mode, flags) in FLAGS {
-            for (_, flag) in copying.iter().zip(flags).filter(|(it, _)| **it == mode) {
-                self.set_flag(flag);
+    pub(crate) fn set_copying(&mut self, copying: &Copying) {
+        for (flag, _) in PARTS.into_iter().zip(copying.parts).filter(|(_, is_set)| *is_set) {
+            self.set_flag(flag);
+        }
+        let read = Vec::from_iter(copying.read.iter().copied().map(Some));
+        for (prefix, list) in [(VALUES, &copying.values), (READ, &read)] {
+            if copying.parts.contains(&true) && !list.is_empty() {
+                let items = list.iter().map(|it| it.map_or("_".to_owned(), |it| it.to_string()));
+                self.set_flag(&format!("{prefix}{}", Vec::from_iter(items).join(".")));
             }
         }
-        if copying != [Copying::None; 2] {
-            read.iter().for_each(|column| self.set_flag(&read_flag(*column)));
-        }
-    }
-
-    /// Whether an expression of a query that copies reads the column at this position.
-    pub(crate) fn is_read(&self, column: usize) -> bool {
-        self.has_flag(&read_flag(column))
     }
 }
 
@@ -61,29 +55,61 @@ impl Source {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Original {
     Bytes(Bytes),
-    /// What follows a schema ID.
-    Payload {
-        id: SchemaId,
-        bytes: Bytes,
-        /// Whether its columns have changed it.
-        is_altered: bool,
-    },
     /// Its columns, in which each scalar is a string with its JSON text.
     Json(Row),
+    /// What the sink's columns lack. It has a member for each.
+    Details(Detail),
 }
 
 impl Original {
     pub(super) fn size(&self) -> usize {
         size_of::<Self>()
             + match self {
-                Self::Bytes(bytes) | Self::Payload { bytes, .. } => bytes.len(),
+                Self::Bytes(bytes) => bytes.len(),
                 Self::Json(row) => row_size(row),
+                Self::Details(detail) => detail.size(),
             }
     }
+}
 
-    /// Whether writing its columns instead would change it.
-    pub(crate) const fn is_altered(&self) -> bool {
-        !matches!(self, Self::Payload { is_altered: false, .. })
+/// What a value of a format with a registry has lost in its column.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Detail {
+    None,
+    /// Those of a time below a millisecond.
+    Nanos(i32),
+    /// A negative `BIGINT` has the bits of an unsigned number.
+    Unsigned,
+    /// The JSON text of a `DOUBLE`.
+    Digits(Arc<str>),
+    /// The JSON text of a `STRING` whose schema has no type.
+    Json(Arc<str>),
+    /// A conversion to the column's type has changed it, so no sink can restore it.
+    Lost,
+    /// For a struct's fields, an array's items or a map's values.
+    Members(Vec<Self>),
+}
+
+impl Detail {
+    pub(crate) fn of(members: impl IntoIterator<Item = Self>) -> Self {
+        let members = Vec::from_iter(members);
+        if members.iter().all(|it| *it == Self::None) { Self::None } else { Self::Members(members) }
+    }
+
+    pub(crate) fn member(&self, index: usize) -> &Self {
+        match self {
+            Self::Members(members) => members.get(index).unwrap_or(&Self::None),
+            Self::Lost => self,
+            _ => &Self::None,
+        }
+    }
+
+    fn size(&self) -> usize {
+        match self {
+            Self::Digits(text) | Self::Json(text) => text.len(),
+            Self::Members(all) => size_of_val(&all[..]) + all.iter().map(Self::size).sum::<usize>(),
+            _ => 0,
+        }
     }
 }
 
@@ -98,21 +124,13 @@ mod tests {
             r#"{{"name":"S","kind":"stream","topic":"s","partitions":1,"keys":[],"values":[],"headers":[],
                 "key_format":{format},"value_format":{format},"is_read_only":false,"statement":""}}"#
         );
-        let old: Source = serde_json::from_str(&stored).unwrap();
-        assert_eq!(old.copying(), [Copying::None; 2]);
-        for (copying, flags) in [
-            ([Copying::Values, Copying::Schemas], ["copy.value.schema", "copy.key"]),
-            ([Copying::Schemas, Copying::Values], ["copy.key.schema", "copy.value"]),
-        ] {
-            let mut source = old.clone();
-            source.set_copying(copying, &[2]);
-            let lines =
-                ["read.column.2", flags[0], flags[1]].map(|it| format!("SET '{it}'='true';\n"));
-            assert_eq!(source.statement, lines.concat());
-            assert_eq!(
-                (source.copying(), source.is_read(2), source.is_read(1)),
-                (copying, true, false)
-            );
-        }
+        let mut source: Source = serde_json::from_str(&stored).unwrap();
+        assert_eq!(source.copying(), Copying::default());
+        let copying =
+            Copying { parts: [true; 2], values: vec![Some(1), None, Some(0)], read: vec![0, 2] };
+        source.set_copying(&copying);
+        let flags = ["read.columns.0.2", "copy.columns.1._.0", "copy.value", "copy.key"];
+        assert_eq!(source.statement, flags.map(|it| format!("SET '{it}'='true';\n")).concat());
+        assert_eq!(source.copying(), copying);
     }
 }

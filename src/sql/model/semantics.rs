@@ -36,6 +36,12 @@ impl Source {
         self.flags().any(|line| line == flag(property))
     }
 
+    /// What follows `prefix` in each flag that starts with it.
+    pub(crate) fn flags_after(&self, prefix: &str) -> Vec<&str> {
+        let names = self.flags().filter_map(|line| line.split('\'').nth(1));
+        names.filter_map(|name| name.strip_prefix(prefix)).collect()
+    }
+
     pub(crate) fn set_flag(&mut self, property: &str) {
         self.statement.insert_str(0, &flag(property));
     }

@@ -27,7 +27,7 @@ use std::{fmt::Display, ops::RangeInclusive, sync::Arc};
 pub(crate) use self::pull::is_key_range;
 use crate::{
     model::{
-        Catalog, Column, Error, Result, Row, Semantics, Source,
+        Catalog, Column, Copying, Error, Result, Row, Semantics, Source,
         ast::{Expr, Query},
         plan::Topology,
     },
@@ -86,8 +86,13 @@ impl Planner<'_> {
     }
 
     /// `None` if a result of the persistent query can have another key than its record.
-    pub(crate) fn passed(self, query: &Query, catalog: &Catalog) -> Result<Option<passed::Passed>> {
-        planning(query, || passed::find(query, catalog, self))
+    pub(crate) fn passed(
+        self,
+        query: &Query,
+        catalog: &Catalog,
+        sink: &[Column],
+    ) -> Result<Option<Copying>> {
+        planning(query, || passed::find(query, catalog, self, sink))
     }
 
     pub(crate) fn explain(

@@ -29,6 +29,13 @@ pub(super) struct Item {
     position: Option<Position>,
 }
 
+impl Item {
+    /// Whether it stands for all fields of its expression.
+    pub(super) const fn expands(&self) -> bool {
+        matches!(self.naming, Naming::Fields)
+    }
+}
+
 enum Naming {
     Given(String),
     Generated,

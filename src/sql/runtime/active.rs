@@ -91,10 +91,6 @@ impl Environment<'_> {
     fn output(&self, task: TaskId) -> Result<TopicOutput> {
         let (shared, topic) = (&self.context.shared, self.layout.stages[task.stage].output.clone());
         let registry = shared.registry_of(&*self.query.owner);
-        let copying = match &self.query.topology.stages[task.stage].inputs[..] {
-            [Input::Source(source)] => source.copying(),
-            _ => Default::default(),
-        };
         let route = match shuffle::consumer(&self.query.topology, task.stage) {
             Some((.., partitioning)) => {
                 Route::Repartition(Partitioner::new(partitioning, topic.partitions, &registry)?)
@@ -103,7 +99,6 @@ impl Environment<'_> {
                 encoder: Box::new(
                     Encoder::new(Arc::clone(&self.query.sink), &registry)?
                         .with_computed_keys(self.query.topology.computes_key())
-                        .with_copying(copying)
                         .with_rounding(),
                 ),
                 limits: self.limits,

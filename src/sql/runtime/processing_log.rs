@@ -213,9 +213,9 @@ impl Logger {
 
     pub(super) fn uncopied(&self, topic: &str, records: u64) {
         let message = format!(
-            "changed a value that its column cannot hold in {records} records of topic {topic}, \
-             because that topic does not accept their schema; register the schema in its subject, \
-             and restart the query"
+            "changed a number's sign or digits, a JSON type or a key of nulls in {records} records \
+             of topic {topic}, because that topic's schema cannot hold it; write to a new topic \
+             without a schema"
         );
         self.frequent(&processing(&message, None), records, |errors| errors.altered += records);
     }

@@ -195,9 +195,9 @@ async fn an_untyped_json_value_that_loses_its_type_is_counted() {
     let values = values.map(|value| wire::join(id, format!(r#"{{"x":{value}}}"#).as_bytes()));
     server.produce("s", values.iter().map(|value| record(b"k", value))).await;
     let script = "CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON_SR');
-        CREATE STREAM o AS SELECT x, 1 FROM s;";
+        CREATE STREAM o WITH (VALUE_FORMAT='JSON') AS SELECT x FROM s;";
     server.check(script).await;
-    // The derived schema also turns the array into a string.
+    // The other format also turns the array into a string.
     let errors = server.counts_after(6).await;
     assert_eq!((errors.altered, errors.all.records), (4, 4));
     let [_, warning] = server.rows_and_warning("SELECT MAX(x) FROM s;").await;

@@ -3,17 +3,9 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use ottla_client::{Record, partition_for_key};
-use ottla_schema::{
-    client::{Definition, VersionName},
-    format::Format as SchemaType,
-    subject::Reference,
-    wire,
-};
+use ottla_schema::{format::Format as SchemaType, wire};
 
-use super::{
-    records::{header, registry},
-    *,
-};
+use super::{records::header, *};
 
 async fn check_identity(format: &str, options: &str, has_schema_id: bool) {
     let server = Server::start().await;
@@ -63,18 +55,18 @@ async fn an_identity_query_keeps_keys_values_nulls_headers_and_timestamps() {
     join_all(checks).await;
 }
 
-fn record(key: &[u8], value: &[u8]) -> Record {
+pub(super) fn record(key: &[u8], value: &[u8]) -> Record {
     let [key, value] = [key, value].map(|it| Some(Bytes::copy_from_slice(it)));
     Record { key, value, headers: vec![header("h", Some(b"x"))], timestamp_ms: 1 }
 }
 
 impl Server {
-    async fn send(&self, records: &[Record]) {
+    pub(super) async fn send(&self, records: &[Record]) {
         self.produce("s", records.iter().map(|record| (0, record.clone()))).await;
     }
 
     /// Waits until the query whose ID starts with `id` has read `records`, and returns its errors.
-    async fn errors_of(&self, id: &str, records: usize) -> u64 {
+    pub(super) async fn errors_of(&self, id: &str, records: usize) -> u64 {
         let read = async {
             loop {
                 let queries = self.session().await.queries().await.unwrap();
@@ -90,7 +82,7 @@ impl Server {
     }
 
     /// Checks each kind of identity query over the topic `s`. `source` has the columns and the
-    /// properties. An equal schema ID means an equal schema.
+    /// properties.
     async fn check_copies(self, source: &str, input: &[Record], expected: &[Record]) {
         let source = source.replace("WITH (", "WITH (KAFKA_TOPIC='$s', PARTITIONS=1, ");
         let table = source.replace(" KEY,", " PRIMARY KEY,").replace(" KEY)", " PRIMARY KEY)");
@@ -112,7 +104,7 @@ impl Server {
     }
 }
 
-const MAX: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
+pub(super) const MAX: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster with a registry"]
@@ -177,187 +169,6 @@ async fn an_identity_query_keeps_what_columns_cannot_hold() {
     join_all(cases.map(check)).await;
 }
 
-const TIMESTAMP: &str = "import \"google/protobuf/timestamp.proto\";";
-
-/// Each case has only one feature that the derived schema lacks.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a cluster with a registry"]
-async fn an_identity_query_keeps_a_schema_that_columns_cannot_hold() {
-    let protobuf = |import: &str, fields: &str, messages: &[&[u8]]| {
-        let schema = format!("syntax = \"proto3\"; {import} message M {{ {fields} }}");
-        ("PROTOBUF", schema, Vec::from_iter(messages.iter().map(|it| [b"\0", *it].concat())))
-    };
-    let avro = |field: &str, values: &[&[u8]]| {
-        let schema =
-            format!(r#"{{"type":"record","name":"R","fields":[{{"name":"a","type":{field}}}]}}"#);
-        ("AVRO", schema, Vec::from_iter(values.iter().map(|it| it.to_vec())))
-    };
-    let json = |property: &str, values: &[&str]| {
-        let schema = format!(r#"{{"type":"object","properties":{{"a":{property}}}}}"#);
-        (
-            "JSON_SR",
-            schema,
-            Vec::from_iter(values.iter().map(|it| format!(r#"{{"a":{it}}}"#).into_bytes())),
-        )
-    };
-    let cases = [
-        protobuf(TIMESTAMP, "google.protobuf.Timestamp a = 1;", &[b"\x0a\x02\x10\x01", b""]),
-        protobuf(
-            "import \"google/type/timeofday.proto\";",
-            "repeated google.type.TimeOfDay a = 1;",
-            &[b"\x0a\x02\x20\x01"],
-        ),
-        protobuf("", "optional int32 a = 4;", &[b"", b"\x20\x00"]),
-        protobuf(
-            "import \"google/protobuf/wrappers.proto\";",
-            "google.protobuf.Int32Value a = 1;",
-            &[b"", b"\x0a\x00"],
-        ),
-        protobuf("", "oneof o { int32 a = 1; string b = 2; }", &[b"", b"\x08\x00", b"\x12\x00"]),
-        protobuf(
-            "",
-            "uint64 a = 1; fixed64 b = 2;",
-            &[&[b"\x08", MAX, b"\x11", &MAX[..8]].concat()],
-        ),
-        protobuf("", "enum E { Z = 0; } E a = 1;", &[b"", b"\x08\x07", b"\x10\x07"]),
-        avro(r#"{"type":"long","logicalType":"timestamp-micros"}"#, &[b"\x02"]),
-        avro(r#"["null","int","string"]"#, &[b"\0", b"\x02\x02", b"\x04\x021"]),
-        json("{}", &["1", r#""1""#, "true", r#""[1]""#, "[1]", "null", "1e400"]),
-        json(r#"{"oneOf":[{"type":"integer"},{"type":"string"}]}"#, &["1", r#""1""#]),
-    ];
-    let check = async |(format, schema, payloads): (&str, String, Vec<Vec<u8>>)| {
-        let server = Server::start().await;
-        let schema_type = match format {
-            "AVRO" => SchemaType::Avro,
-            "JSON_SR" => SchemaType::Json,
-            _ => SchemaType::Protobuf,
-        };
-        let id = server.register("s", schema_type, &schema).await;
-        let records = (b'a'..).zip(&payloads).map(|(key, it)| record(&[key], &wire::join(id, it)));
-        let (records, source) =
-            (Vec::from_iter(records), format!("(k STRING KEY) WITH (VALUE_FORMAT='{format}')"));
-        // The kind of query does not interact with the schema, so only one case of each format has all.
-        if ["Timestamp", "micros", "{}"].iter().any(|it| schema.contains(it)) {
-            return server.check_copies(&source, &records, &records).await;
-        }
-        server.send(&records).await;
-        let source = source.replace("WITH (", "WITH (KAFKA_TOPIC='$s', ");
-        server
-            .check(&format!("CREATE STREAM s {source}; CREATE STREAM o AS SELECT * FROM s;"))
-            .await;
-        assert_eq!(server.consume("O", records.len()).await, records, "{schema}");
-        server.stop().await;
-    };
-    join_all(cases.map(check)).await;
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster with a registry"]
-async fn a_null_in_a_protobuf_key_is_kept_or_counted() {
-    let server = Server::start().await;
-    let schema = r#"syntax = "proto3"; message K { optional int32 a = 1; optional int32 b = 2; }"#;
-    let id = server.register_in("s-key", SchemaType::Protobuf, schema).await;
-    server.check("CREATE STREAM s (v STRING) WITH (KAFKA_TOPIC='$s', PARTITIONS=1, KEY_FORMAT='PROTOBUF', VALUE_FORMAT='KAFKA');").await;
-    let keys: [&[u8]; 3] = [b"\0\x08\x01", b"\0\x08\x01\x10\x00", b"\0"];
-    let records = keys.map(|key| record(&wire::join(id, key), b"V"));
-    server.send(&records).await;
-    let script = "CREATE STREAM o AS SELECT a, b, UCASE(v) FROM s;
-                  CREATE STREAM p WITH (KEY_FORMAT='PROTOBUF_NOSR') AS SELECT * FROM s;";
-    server.check(script).await;
-    assert_eq!(server.consume("O", 3).await, records);
-    assert_eq!([server.errors_of("CSAS_O", 3).await, server.errors_of("CSAS_P", 3).await], [0, 1]);
-    server.stop().await;
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster with a registry"]
-async fn a_copy_follows_versions_and_references_but_reveals_no_other_field() {
-    let server = Server::start().await;
-    let time = format!(
-        "syntax = \"proto3\"; {TIMESTAMP} message T {{ google.protobuf.Timestamp t = 1; }}"
-    );
-    server.register_in("time", SchemaType::Protobuf, &time).await;
-    let register = async |fields: &str| {
-        let schema =
-            format!("syntax = \"proto3\"; import \"t.proto\"; message M {{ T a = 1; {fields} }}");
-        let reference = Reference {
-            name: "t.proto".into(),
-            subject: format!("{}time", server.prefix),
-            version: 1,
-        };
-        let definition = Definition {
-            schema_type: SchemaType::Protobuf,
-            schema,
-            references: vec![reference],
-            ..Definition::default()
-        };
-        registry().register(&format!("{}s-value", server.prefix), &definition, false).await.unwrap()
-    };
-    let value = |id, rest: &[u8]| {
-        record(b"k", &wire::join(id, &[b"\0\x0a\x04\x0a\x02\x10\x01", rest].concat()))
-    };
-    let (first, second) = (register("").await, register("int32 b = 2;").await);
-    let declare = "STREAM s WITH (KAFKA_TOPIC='$s', PARTITIONS=1, VALUE_FORMAT='PROTOBUF');";
-    let derive = "STREAM o AS SELECT * FROM s;";
-    server.check(&format!("CREATE {declare} CREATE {derive}")).await;
-    let third = register("int32 b = 2; int32 c = 3;").await;
-    let mut records = [value(second, b"\x10\x02"), value(first, b""), value(third, b"\x18\x03")];
-    server.send(&records).await;
-    // The last has a field without a column, so it is written from the columns.
-    let with_third = records[2].clone();
-    records[2].value = Some(wire::join(second, b"\0\x0a\x02\x0a\x00").into());
-    let keyless = |it: &Record| Record { key: None, ..it.clone() };
-    assert_eq!(server.consume("O", 3).await, records.each_ref().map(keyless));
-    assert_eq!(server.errors_of("CSAS", 3).await, 1);
-    let subject = format!("{}O-value", server.prefix);
-    assert_eq!(registry().version(&subject, VersionName::Latest, false).await.unwrap().id, second);
-
-    server.check("CREATE OR REPLACE STREAM o AS SELECT * FROM s WHERE ROWTIME > 0;").await;
-    server.send(&records[..1]).await;
-    assert_eq!(server.consume("O", 4).await[3], keyless(&records[0]));
-
-    server.check("INSERT INTO o (b) VALUES (5);").await;
-    server.check(&format!("CREATE OR REPLACE {declare} CREATE OR REPLACE {derive}")).await;
-    server.send(std::slice::from_ref(&with_third)).await;
-    assert_eq!(server.consume("O", 6).await[5], keyless(&with_third));
-    server.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a cluster with a registry"]
-async fn what_a_query_does_not_copy_is_counted() {
-    let schema = format!(
-        "syntax = \"proto3\"; {TIMESTAMP} message M {{ google.protobuf.Timestamp T = 1; uint64 U = 2; }}"
-    );
-    // The statements, whether the value is copied, and whether the record is counted.
-    let cases = [
-        ("CREATE STREAM o WITH (VALUE_SCHEMA_ID=#) AS SELECT * FROM s;", true, 0),
-        ("CREATE STREAM o AS SELECT * FROM s WHERE u = 0;", true, 0),
-        ("CREATE STREAM o AS SELECT * FROM s WHERE t IS NOT NULL;", true, 1),
-        ("CREATE STREAM o AS SELECT t FROM s;", false, 1),
-        ("CREATE STREAM o WITH (VALUE_SCHEMA_FULL_NAME='N') AS SELECT * FROM s;", false, 1),
-        ("SET 'ottla.sql.match.ksqldb'='true'; CREATE STREAM o AS SELECT * FROM s;", false, 1),
-        (
-            "CREATE STREAM o (t TIMESTAMP, u BIGINT) WITH (KAFKA_TOPIC='$O', PARTITIONS=1, \
-             VALUE_FORMAT='PROTOBUF'); INSERT INTO o SELECT * FROM s;",
-            false,
-            1,
-        ),
-    ];
-    let check = async |(script, is_copied, errors): (&str, bool, u64)| {
-        let server = Server::start().await;
-        let id = server.register("s", SchemaType::Protobuf, &schema).await;
-        let input = [record(b"k", &wire::join(id, b"\0\x0a\x02\x10\x01"))];
-        server.send(&input).await;
-        server.check("CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='PROTOBUF');").await;
-        server.check(&script.replace('#', &id.to_string())).await;
-        let has_copied = server.consume("O", 1).await[0].value == input[0].value;
-        assert_eq!((has_copied, server.errors_after(1).await), (is_copied, errors), "{script}");
-        server.stop().await;
-    };
-    join_all(cases.map(check)).await;
-}
-
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
 async fn a_plain_schema_is_derived_and_keeps_its_digits() {
@@ -369,7 +180,7 @@ async fn a_plain_schema_is_derived_and_keeps_its_digits() {
     server.send(&numbers.map(|it| record(b"k", &wire::join(id, value(it).as_bytes())))).await;
     let script = "CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON_SR');
                   CREATE STREAM o AS SELECT * FROM s;
-                  CREATE STREAM p AS SELECT d, 1 FROM s;";
+                  CREATE STREAM p AS SELECT d * 2 FROM s;";
     server.check(script).await;
     let written = server.consume("O", 2).await.into_iter().map(|it| it.value.unwrap().slice(5..));
     assert_eq!(Vec::from_iter(written), numbers.map(|it| format!(r#"{{"D":{it}}}"#)));

@@ -2,17 +2,19 @@
 //!
 //! A subject is named after its topic, as `orders-key` or `orders-value`.
 
-mod copies;
+mod details;
 mod read;
+mod refine;
 mod rights;
 mod schema;
+mod subjects;
 mod write;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use ottla_core::{base::SystemClock, security::Operation};
 use ottla_data::{
-    api::{self, Converter, Environment},
+    api::{self, Converter, Environment, Schema},
     converter::{
         self,
         registry::{classify, connection},
@@ -25,9 +27,8 @@ use ottla_schema::{
 };
 use ottla_service::Sandbox;
 
-pub(crate) use self::copies::Copies;
 pub use self::rights::{RecordedNeeds, SubjectNeed, SubjectRights};
-pub(super) use self::{read::Reader, rights::IdGuard, write::Writer};
+pub(super) use self::{details::Copier, read::Reader, rights::IdGuard, write::Writer};
 use super::{Part, name_of};
 use crate::model::{
     Column, Error, ErrorKind, Format, FormatKind, NullableRepresentation, Result, Source, SqlType,
@@ -168,40 +169,38 @@ impl Registry {
     /// incompatible. Without `replaces`, as for `CREATE STREAM`, a subject that exists is left alone.
     /// It does nothing for a format without a registry.
     pub async fn register(&self, source: &Source, replaces: bool) -> Result<()> {
-        self.register_parts(source, &Copies::default(), replaces, false).await
+        self.register_parts(source, &[None, None], replaces, false).await
     }
 
     /// Fails if [`register`](Self::register) would, and changes nothing.
     pub async fn check(&self, source: &Source, replaces: bool) -> Result<()> {
-        self.register_parts(source, &Copies::default(), replaces, true).await
+        self.register_parts(source, &[None, None], replaces, true).await
     }
 
-    /// Like [`register`](Self::register) or [`check`](Self::check), for the sink of a new query.
+    /// Like [`register`](Self::register) or [`check`](Self::check), for the sink of a new query
+    /// and its [`origins`](Self::origins).
     pub(crate) async fn register_sink(
         &self,
         sink: &Source,
-        copies: &Copies,
+        origins: &[Option<Schema>; 2],
         is_dry_run: bool,
     ) -> Result<()> {
-        self.register_parts(sink, copies, true, is_dry_run).await
+        self.register_parts(sink, origins, true, is_dry_run).await
     }
 
     async fn register_parts(
         &self,
         source: &Source,
-        copies: &Copies,
+        origins: &[Option<Schema>; 2],
         replaces: bool,
         is_dry_run: bool,
     ) -> Result<()> {
         for part in registered_parts(source) {
             let connection = self.connection(part.of(source).0.kind)?;
-            let registered = match &copies.schemas[part as usize] {
-                Some(all) => {
-                    write::register_copied(connection, source, part, all, is_dry_run).await
-                }
-                None => write::register(connection, source, part, replaces, is_dry_run).await,
-            };
-            registered.map_err(|error| {
+            let origin = origins[part as usize].as_ref();
+            let registered =
+                subjects::register(connection, source, part, origin, replaces, is_dry_run);
+            Box::pin(registered).await.map_err(|error| {
                 let subject = subject(&source.topic, part);
                 in_statement(error)
                     .context(format_args!("cannot register a schema in subject {subject}"))
@@ -350,6 +349,14 @@ fn found<T>(result: Result<T, RegistryError>) -> Result<Option<T>> {
     match result {
         Err(error) if matches!(error.code(), Some(40401..=40403)) => Ok(None),
         result => result.map(Some).map_err(|error| converted(classify(&error))),
+    }
+}
+
+/// `None` for a schema that is invalid, that does not fit, or that the user may not use.
+fn tolerate<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind != ErrorKind::Retriable => Ok(None),
+        result => result.map(Some),
     }
 }
 

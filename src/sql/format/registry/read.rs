@@ -1,6 +1,6 @@
 //! Reads AVRO, PROTOBUF and JSON_SR. Each record has its own schema, which is mapped to the columns.
 
-use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ottla_data::{
@@ -10,13 +10,18 @@ use ottla_data::{
 use ottla_schema::{format::Format as SchemaType, wire::Frame};
 use serde::de::IgnoredAny;
 
-use super::{IdGuard, Registry, converted, schema, schema_type, wrappers};
+use super::{
+    Connection, IdGuard, Registry, converted,
+    details::{Copier, Walk},
+    schema, schema_type, wrappers,
+};
 use crate::{
     format::{Budget, Part, alteration::Alteration, bare_column, json, map_of, scalar},
-    model::{Column, EXACT, Error, Format, Original, Result, Source, SqlType, Value},
+    model::{Detail, EXACT, Error, Original, Result, Source, SqlType, Value},
 };
 
 pub(in crate::format) struct Reader {
+    connection: Arc<Connection>,
     converter: Box<dyn Converter>,
     guard: IdGuard,
     topic: String,
@@ -30,33 +35,45 @@ pub(in crate::format) struct Reader {
     watched: Vec<usize>,
     plans: SchemaCache<Mapping>,
     schemaless: Mapping,
-    /// Whether everything in the last record has a column.
-    is_covered: bool,
-    /// What the last read has changed. The caller resets it.
+    copier: Option<Copier>,
+    /// What the copier has kept of the last record.
+    pub(in crate::format) original: Option<Original>,
+    /// What the last read has changed, unless the copier makes up for it. The caller resets it.
     pub(in crate::format) alteration: Option<Alteration>,
 }
 
 /// How one schema relates to the columns.
 struct Mapping {
     plan: Plan,
+    /// Whether every field has a column.
     is_covered: bool,
     /// The [bits](Losses::bit) of the fields that are read.
     fields: u64,
 }
 
 /// What reading one record keeps track of.
-struct State {
+pub(super) struct State {
     budget: Budget,
-    alteration: Option<Alteration>,
+    pub(super) alteration: Option<Alteration>,
+    /// Whether an untyped value would be written as another JSON type.
+    has_retyped: bool,
+}
+
+impl State {
+    pub(super) const fn new(budget: Budget) -> Self {
+        Self { budget, alteration: None, has_retyped: false }
+    }
 }
 
 impl Reader {
     pub(in crate::format) fn new(registry: &Registry, source: &Source, part: Part) -> Result<Self> {
         let ((format, columns), sql_type) = (part.of(source), schema::type_of(source, part));
         let is_exact = source.has_flag(EXACT);
+        let connection = registry.connection(format.kind)?;
         Ok(Self {
             is_exact,
-            converter: registry.connection(format.kind)?.converter_of(
+            connection: Arc::clone(connection),
+            converter: connection.converter_of(
                 format,
                 part,
                 &[wrappers(source.matches_ksqldb())],
@@ -68,7 +85,8 @@ impl Reader {
             watched: Vec::new(),
             alteration: None,
             schema_type: schema_type(format.kind),
-            is_covered: false,
+            copier: None,
+            original: None,
             plans: SchemaCache::default(),
             schemaless: Mapping {
                 plan: Plan::Coerce(None, json::Reader::bare(&sql_type).exact(is_exact).into()),
@@ -93,20 +111,38 @@ impl Reader {
         }
     }
 
-    /// Fills `out`, which has a null for each column. Returns false if the record is null.
+    /// Makes each read set [`original`](Self::original).
+    pub(in crate::format) fn copy_to(&mut self, copier: Copier) {
+        self.converter.keep_details();
+        self.copier = Some(copier);
+    }
+
+    /// Fills `out`, which has a null for each column, from the first `length` bytes. Returns false
+    /// if the record is null.
     pub(in crate::format) async fn read(
         &mut self,
-        bytes: Bytes,
+        (bytes, length): (&Bytes, usize),
         header: Option<&Bytes>,
         out: &mut [Value],
     ) -> Result<bool> {
-        if let Some(id) = self.guard.unchecked(header, &bytes) {
+        let frame = || Frame::read(header.map(|it| &**it), &bytes[..length]).ok();
+        if let Some(id) = self.guard.unchecked(header, &bytes[..length]) {
             self.guard.check(id).await?;
         }
-        let mut state = State { budget: Budget::for_payload(bytes.len()), alteration: None };
-        let data =
-            self.converter.deserialize_with_header(&self.topic, Some(bytes), header.cloned());
-        let data = data.await.map_err(converted)?;
+        self.original = None;
+        let mut state = State::new(Budget::for_payload(length));
+        let data = self.converter.deserialize_with_header(
+            &self.topic,
+            Some(bytes.slice(..length)),
+            header.cloned(),
+        );
+        let mut data = data.await.map_err(converted)?;
+        let losses = self.converter.losses();
+        let has_losses = losses.truncated_times != 0 || losses.has_rounded_number;
+        let detailed = (has_losses && self.copier.is_some()).then(|| data.value.clone());
+        if detailed.is_some() {
+            data.value.remove_details();
+        }
         let mapping = match &data.schema {
             Some(schema) => {
                 let create = || {
@@ -127,12 +163,25 @@ impl Reader {
             None => &mut self.schemaless,
         };
         let value = mapping.plan.apply(&data.value, &mut state)?;
-        let losses = self.converter.losses();
         let is_truncated = losses.truncated_times & mapping.fields != 0;
-        self.is_covered = mapping.is_covered && !losses.has_dropped_property;
         self.alteration = (state.alteration)
             .max(is_truncated.then_some(Alteration::TruncatedTime))
             .max(losses.has_rounded_number.then_some(Alteration::RoundedNumber));
+        let is_json = self.schema_type == SchemaType::Json;
+        let dropped = if is_json { Alteration::RoundedNumber } else { Alteration::TruncatedTime };
+        let (mut walk, mut details) = (Walk { dropped, lost: None }, Detail::None);
+        if self.copier.is_some() && (self.alteration.is_some() || state.has_retyped) {
+            details = match &mut mapping.plan {
+                Plan::Coerce(None, reader) if is_json => {
+                    let text = frame().and_then(|it| it.payload(SchemaType::Json).ok());
+                    walk.json(text.and_then(|text| reader.read_text(&text, 1)), &value)
+                }
+                plan => walk.value(plan, detailed.as_ref().unwrap_or(&data.value)),
+            };
+            if self.is_bare {
+                details = Detail::of([details]);
+            }
+        }
         match value {
             Value::Null => return Ok(false),
             Value::Struct(values) if !self.is_bare => {
@@ -140,50 +189,24 @@ impl Reader {
             }
             value => out[0] = value,
         }
-        Ok(true)
-    }
-
-    /// What follows the schema ID in the record that was read last, if all of it has columns.
-    pub(in crate::format) fn payload(
-        &self,
-        bytes: &Bytes,
-        header: Option<&Bytes>,
-    ) -> Option<Original> {
-        let frame = Frame::read(header.map(|it| &**it), bytes).ok().filter(|_| self.is_covered)?;
-        let payload = match frame.payload(self.schema_type).ok()? {
-            Cow::Borrowed(payload) => bytes.slice_ref(payload),
-            Cow::Owned(payload) => payload.into(),
-        };
-        Some(Original::Payload {
-            id: frame.id,
-            bytes: payload,
-            is_altered: self.alteration.is_some(),
-        })
-    }
-
-    /// The JSON of the `values` that were read last, if a `DOUBLE` among them has lost digits.
-    pub(in crate::format) fn unrounded(
-        &self,
-        bytes: &[u8],
-        (format, columns): (&Format, &[Column]),
-        values: &[Value],
-    ) -> Option<Original> {
-        if self.alteration != Some(Alteration::RoundedNumber) {
-            return None;
+        let Some(copier) = &mut self.copier else { return Ok(true) };
+        let mut whole = None;
+        if copier.has_stated_schema() && mapping.is_covered && !losses.has_dropped_property {
+            whole = copier.whole(&self.connection, frame(), data.schema.as_deref()).await?;
         }
-        // The text fits the derived schema only if the record's schema had no part in reading it.
-        let (mut reader, mut plain) =
-            (json::Reader::of(format, columns), vec![Value::Null; values.len()]);
-        reader
-            .read(bytes, &mut plain)
-            .ok()
-            .filter(|_| plain == values && !reader.changes.has_retyped)?;
-        reader.read_text(bytes, values.len()).map(Original::Json)
+        // Without a schema, the converter rounds numbers before the columns are read from them.
+        let is_rounded = data.schema.is_none()
+            && losses.has_rounded_number
+            && (copier.reads_any() || (whole.is_none() && self.sql_type != SqlType::String));
+        let lost = walk.lost.unwrap_or(Alteration::LostJsonType);
+        (self.original, self.alteration) = copier.finish((&details, lost), whole, out);
+        self.alteration = self.alteration.max(is_rounded.then_some(Alteration::RoundedNumber));
+        Ok(true)
     }
 }
 
 /// How the values of one schema become values of one type.
-enum Plan {
+pub(super) enum Plan {
     /// A primitive that keeps its representation, or is widened.
     Same(SqlType),
     Array(Box<Self>),
@@ -259,7 +282,7 @@ impl Plan {
         plans.iter().flatten().fold(0, |bits, (_, index, _)| bits | Losses::bit(*index))
     }
 
-    fn apply(&mut self, value: &api::Value, state: &mut State) -> Result<Value> {
+    pub(super) fn apply(&mut self, value: &api::Value, state: &mut State) -> Result<Value> {
         Ok(match (self, value) {
             (_, api::Value::Null) => Value::Null,
             (Self::Same(_), api::Value::Boolean(flag)) => Value::Boolean(*flag),
@@ -329,6 +352,7 @@ fn is_decimal(schema: &Schema) -> bool {
 /// A `STRING` is written back as a JSON object or array if it holds one, and otherwise as a string.
 fn read_untyped(reader: &mut json::Reader, json: &[u8], state: &mut State) -> Result<Value> {
     let value = read_json(reader, json, state)?;
+    state.has_retyped |= reader.changes.has_retyped;
     let has_lost_type = match (&value, json.first()) {
         (Value::String(text), Some(b'"')) => {
             text.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok()

@@ -16,6 +16,9 @@ use crate::{
 /// The namespace that ksqlDB gives its Avro records.
 const NAMESPACE: &str = "io.confluent.ksql.avro_schemas";
 
+/// The parameter with an integer's Protobuf type.
+const PROTOBUF_TYPE: &str = "io.confluent.connect.protobuf.Type";
+
 /// The Connect schema of a schema ID. The format's schema name selects a Protobuf message.
 pub(super) async fn registered(
     converter: &mut dyn Converter,
@@ -151,8 +154,12 @@ pub(super) fn is_union(schema: &Schema) -> bool {
 }
 
 pub(super) fn is_unsigned(schema: &Schema) -> bool {
-    let declared = schema.parameters.get("io.confluent.connect.protobuf.Type");
+    let declared = schema.parameters.get(PROTOBUF_TYPE);
     declared.is_some_and(|it| it == "uint64" || it == "fixed64")
+}
+
+pub(super) fn unsigned(schema: Schema) -> Schema {
+    schema.with_parameter(PROTOBUF_TYPE, "uint64")
 }
 
 /// Whether `target` has a place for every field of `schema`, at any depth. `None` is any value.
@@ -225,6 +232,9 @@ pub(super) fn aligned(own: &SqlType, target: &Schema, part: Part) -> Result<Sche
         // A key stays a JSON string, because its bytes select its partition.
         (SqlType::String, _) if target.is_named(json::UNTYPED) && part == Part::Value => {
             return Ok(untyped());
+        }
+        (SqlType::Bigint, _) if is_unsigned(target) => {
+            return Ok(unsigned(connect_schema(own, None)));
         }
         _ if is_union(target) || target.is_named(json::UNTYPED) => {
             return Ok(connect_schema(own, None));
