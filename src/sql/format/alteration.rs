@@ -5,6 +5,8 @@ use crate::model::SqlType;
 /// A record with several reports the last in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Alteration {
+    /// A `DELIMITED` empty string or a `PROTOBUF_NOSR` zero is explicit, but is read like an absent one.
+    LostPresence,
     /// A `DOUBLE` holds only some digits of a number.
     RoundedNumber,
     /// A JSON value other than a string is in a `STRING` column that a query writes to JSON.
@@ -21,6 +23,10 @@ impl Alteration {
     /// The change, and how to avoid it.
     pub(super) const fn describe(self) -> (&'static str, &'static str) {
         match self {
+            Self::LostPresence => (
+                "read an explicit zero or empty value like an absent one",
+                "use another key format, or a nullable representation for Protobuf",
+            ),
             Self::RoundedNumber => {
                 ("rounded a number to a DOUBLE", "declare the column as DECIMAL or STRING")
             }
@@ -45,11 +51,6 @@ impl Alteration {
                 "declare the column as DECIMAL(20, 0)",
             ),
         }
-    }
-
-    /// Whether values with different text can become equal.
-    pub(super) const fn drops_information(self) -> bool {
-        !matches!(self, Self::QuotedJson | Self::LostJsonType | Self::WrappedUnsigned)
     }
 
     /// Whether it can change the result of an expression that reads a column of this type.

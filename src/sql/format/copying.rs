@@ -1,7 +1,7 @@
 //! Decides whether a query can copy from its source's keys or values.
 
 use super::Part;
-use crate::model::{Copying, Format, FormatKind, Source};
+use crate::model::{Copying, Format, FormatKind, Source, SourceKind};
 
 /// A format with a registry copies single columns. The others copy a key or a value as a whole.
 pub(crate) fn can_copy(source: &Source, sink: &Source, part: Part, copying: &Copying) -> bool {
@@ -13,6 +13,8 @@ pub(crate) fn can_copy(source: &Source, sink: &Source, part: Part, copying: &Cop
     let is_whole = is_whole(source, sink, part, copying);
     match to.uses_registry() {
         true => is_whole || part == Part::Value,
+        // Compaction needs the same bytes for every record of a row, and its columns identify it.
+        false if (part, source.kind) == (Part::Key, SourceKind::Table) => false,
         false => is_whole && options(from) == options(to),
     }
 }

@@ -107,7 +107,7 @@ impl Reader {
         result.map_err(|error| unreadable(source, part, error))
     }
 
-    /// What the last read has turned into `values`. `None` if the sink gets the same from those.
+    /// What the last read has turned into `values`. `None` if those have lost nothing.
     fn original(
         &mut self,
         source: &Source,
@@ -120,18 +120,23 @@ impl Reader {
             SourceKind::Stream => bytes.clone(),
             SourceKind::Table => Bytes::copy_from_slice(bytes),
         };
+        let (columns, has_only_nulls) = (part.of(source).1, values.iter().all(Value::is_null));
+        let is_null_key = part == Part::Key && has_only_nulls;
         match self {
-            Self::Nothing => None,
             Self::Kafka { has_replaced } => has_replaced.then(|| Original::Bytes(owned())),
-            Self::Delimited(..) => Some(Original::Bytes(owned())),
-            Self::Protobuf(..) => {
-                let mut kept = Vec::with_capacity(bytes.len());
-                protobuf::retain(&mut kept, bytes, part.of(source).1).ok()?;
+            // A single null would also become a tombstone.
+            Self::Delimited(delimiter, alteration) if alteration.is_some() || has_only_nulls => {
+                let kept = delimited::retain(bytes, *delimiter, columns, values)?;
                 Some(Original::Bytes(kept.into()))
             }
+            Self::Protobuf(_, alteration) if alteration.is_some() || is_null_key => {
+                let mut kept = Vec::with_capacity(bytes.len());
+                protobuf::retain(&mut kept, bytes, columns).ok()?;
+                Some(Original::Bytes(kept.into()))
+            }
+            Self::Nothing | Self::Delimited(..) | Self::Protobuf(..) => None,
             Self::Json(reader) => {
                 let changes = reader.changes;
-                let is_null_key = part == Part::Key && values.iter().all(Value::is_null);
                 if !(changes.has_retyped || changes.alteration.is_some() || is_null_key) {
                     return None;
                 }
@@ -322,12 +327,12 @@ impl Decoder {
         let found = [self.key.take_alteration(), self.value.take_alteration()];
         let counted = Part::BOTH.into_iter().zip(found).find_map(|(part, alteration)| {
             let (alteration, index) = (alteration?, part as usize);
-            // A table identifies its rows by their key columns, in which different keys can be equal.
-            let merges_rows = (part, source.kind) == (Part::Key, SourceKind::Table)
-                && alteration.drops_information();
-            // The reader of a format with a registry reports only the changes that count.
-            let is_relevant = if originals[index].is_some() && !part.of(source).0.uses_registry() {
-                merges_rows || self.read_types[index].iter().any(|it| alteration.can_affect(it))
+            let is_relevant = if alteration == Alteration::LostPresence {
+                // Different keys of the source become one key of the sink.
+                self.is_persistent && (part, source.kind) == (Part::Key, SourceKind::Table)
+            } else if originals[index].is_some() && !part.of(source).0.uses_registry() {
+                // The reader of a format with a registry reports only the changes that count.
+                self.read_types[index].iter().any(|it| alteration.can_affect(it))
             } else {
                 self.is_persistent || alteration != Alteration::RoundedNumber
             };

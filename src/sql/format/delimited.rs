@@ -26,6 +26,9 @@ pub(super) fn read(
         (field, rest) = split(text, delimiter)?;
         if needed.get(count) == Some(&true) {
             let Column { name, sql_type } = &columns[count];
+            if is_empty_string(sql_type, text, &field) {
+                alteration = alteration.max(Some(Alteration::LostPresence));
+            }
             let field = if *sql_type == SqlType::String { &*field } else { field.trim_ascii() };
             if !field.is_empty() {
                 out[count] = scalar::parse(sql_type, field, false).ok_or_else(|| {
@@ -40,6 +43,33 @@ pub(super) fn read(
         return Err(Error::data(format!("it has {count} fields instead of {}", columns.len())));
     }
     Ok(alteration)
+}
+
+/// Writes the `values` that [`read`] has returned for `bytes`. A field keeps its text if its value
+/// has lost some of it.
+pub(super) fn retain(
+    bytes: &[u8],
+    delimiter: char,
+    columns: &[Column],
+    values: &[Value],
+) -> Option<Vec<u8>> {
+    let mut text = str::from_utf8(bytes).ok()?.trim_end_matches(['\r', '\n']);
+    let (mut out, mut buffer) = (Vec::with_capacity(bytes.len()), [0; 4]);
+    let encoded = delimiter.encode_utf8(&mut buffer).as_bytes();
+    for (index, (column, value)) in columns.iter().zip(values).enumerate() {
+        let (field, rest) = split(text, delimiter).ok()?;
+        let is_empty = is_empty_string(&column.sql_type, text, &field);
+        let field = field.trim_ascii();
+        let kept = (is_empty || scalar::loss(field, value).is_some()).then(|| Value::from(field));
+        write_field(&mut out, encoded, index, kept.as_ref().unwrap_or(value), |_| is_empty);
+        text = rest.unwrap_or_default();
+    }
+    Some(out)
+}
+
+/// `field` is the first one of `text`.
+fn is_empty_string(sql_type: &SqlType, text: &str, field: &str) -> bool {
+    field.is_empty() && *sql_type == SqlType::String && text.starts_with('"')
 }
 
 /// Returns the first field, and the text after its delimiter if it has one.
@@ -73,24 +103,34 @@ pub(super) fn write(out: &mut Vec<u8>, delimiter: char, values: &[Value], matche
     let mut buffer = [0; 4];
     let delimiter = delimiter.encode_utf8(&mut buffer).as_bytes();
     for (index, value) in values.iter().enumerate() {
-        if index > 0 {
-            out.extend_from_slice(delimiter);
+        write_field(out, delimiter, index, value, |field| {
+            matches_ksqldb
+                && index == 0
+                && field.first().is_some_and(|first| !first.is_ascii_alphanumeric())
+        });
+    }
+}
+
+fn write_field(
+    out: &mut Vec<u8>,
+    delimiter: &[u8],
+    index: usize,
+    value: &Value,
+    forces_quotes: impl FnOnce(&[u8]) -> bool,
+) {
+    if index > 0 {
+        out.extend_from_slice(delimiter);
+    }
+    let start = out.len();
+    scalar::write(out, value);
+    let field = &out[start..];
+    if !value.is_null() && (forces_quotes(field) || needs_quotes(field, delimiter, index == 0)) {
+        let field = out.split_off(start);
+        out.push(b'"');
+        for byte in field {
+            out.extend(std::iter::repeat_n(byte, if byte == b'"' { 2 } else { 1 }));
         }
-        let start = out.len();
-        scalar::write(out, value);
-        let (field, is_first) = (&out[start..], index == 0);
-        let is_unusual = field.first().is_some_and(|first| !first.is_ascii_alphanumeric());
-        if !value.is_null()
-            && ((matches_ksqldb && is_first && is_unusual)
-                || needs_quotes(field, delimiter, is_first))
-        {
-            let field = out.split_off(start);
-            out.push(b'"');
-            for byte in field {
-                out.extend(std::iter::repeat_n(byte, if byte == b'"' { 2 } else { 1 }));
-            }
-            out.push(b'"');
-        }
+        out.push(b'"');
     }
 }
 

@@ -55,7 +55,7 @@ impl Source {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Original {
     Bytes(Bytes),
-    /// Its columns, in which each scalar is a string with its JSON text.
+    /// Its columns, in which each string is JSON text. A scalar that its type would change is one.
     Json(Row),
     /// What the sink's columns lack. It has a member for each.
     Details(Detail),

@@ -214,8 +214,8 @@ impl Logger {
     pub(super) fn uncopied(&self, topic: &str, records: u64) {
         let message = format!(
             "changed a number's sign or digits, a JSON type or a key of nulls in {records} records \
-             of topic {topic}, because that topic's schema cannot hold it; write to a new topic \
-             without a schema"
+             of topic {topic}, because that topic's schema cannot hold it; declare the column \
+             with a type that holds the value, or write to a topic whose schema does"
         );
         self.frequent(&processing(&message, None), records, |errors| errors.altered += records);
     }

@@ -114,7 +114,7 @@ def protobuf_case(client: SchemaRegistryClient) -> Case:
 
 def cases(client: SchemaRegistryClient) -> dict[str, Case]:
     untyped = [1, "1", True, "[1]", [1], None, 2**70]
-    plain = [{"S": it, "D": 2**53 + 1} for it in untyped]
+    plain = [{"S": it, "D": 2**53 + 1, "T": 1717160400000, "N": 2} for it in untyped]
     return {
         "AVRO": avro_case(client),
         "PROTOBUF": protobuf_case(client),
@@ -128,10 +128,10 @@ def cases(client: SchemaRegistryClient) -> dict[str, Case]:
         "JSON": Case(
             lambda value, _: json.dumps(value).encode(),
             lambda data, _: json.loads(data),
-            plain,
-            [*plain, {"S": "a", "D": None}],
+            [it | {"T": "2024-05-31T13:00:00Z", "N": "2"} for it in plain],
+            [*plain, {"S": "a", "D": None, "T": None, "N": None}],
             "(s) VALUES ('a')",
-            "(s STRING, d DOUBLE)",
+            "(s STRING, d DOUBLE, t TIMESTAMP, n INT)",
         ),
     }
 

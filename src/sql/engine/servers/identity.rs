@@ -91,9 +91,11 @@ impl Server {
         let script = "CREATE STREAM o AS SELECT * FROM s;
                       CREATE TABLE p AS SELECT * FROM t WHERE ROWTIME > 0;";
         self.check(script).await;
-        for topic in ["O", "P"] {
-            assert_eq!(self.consume(topic, input.len()).await, expected, "{topic}: {source}");
-        }
+        assert_eq!(self.consume("O", input.len()).await, expected, "{source}");
+        let keyless = |all: &[Record]| {
+            Vec::from_iter(all.iter().map(|it| Record { key: None, ..it.clone() }))
+        };
+        assert_eq!(keyless(&self.consume("P", input.len()).await), keyless(expected), "{table}");
         assert_eq!(self.run("SELECT * FROM o;").await, self.run("SELECT * FROM s;").await);
         self.check("INSERT INTO o SELECT * FROM s WHERE ROWTIME > 0;").await;
         assert_eq!(self.consume("O", 2 * input.len()).await[input.len()..], *expected, "{source}");
@@ -126,7 +128,11 @@ async fn an_identity_query_keeps_what_columns_cannot_hold() {
         ),
         (
             "(k INT KEY, a STRING, b STRING, d DOUBLE, t TIME) WITH (FORMAT='DELIMITED')",
-            vec![same(b"007", br#","",0.12345678901234567890123,13:00:00.000001"#)],
+            vec![
+                same(b"7", br#","",0.12345678901234567890123,13:00:00.000001"#),
+                [record(b"008", b" a,b, 1.50 ,00:00:01"), record(b"8", br#"" a",b,1.5,1000"#)],
+                [record(b" 9", br#""a","", 2 ,00:00:01"#), record(b"9", br#"a,"",2.0,1000"#)],
+            ],
         ),
         (
             "(k INT KEY, v STRING) WITH (FORMAT='DELIMITED')",
@@ -142,21 +148,41 @@ async fn an_identity_query_keeps_what_columns_cannot_hold() {
             ],
         ),
         (
+            "(k INT KEY, t TIMESTAMP, d DATE, n INT, b BOOLEAN, m DECIMAL(4, 2), s STRING) \
+             WITH (FORMAT='JSON')",
+            // Only a value that its column cannot hold keeps its spelling.
+            Vec::from_iter([(1, r#""2""#, "2"), (2, "2.5", "2.5")].map(|(key, read, written)| {
+                let input = format!(
+                    r#"{{"t":"2024-05-31T13:00:00Z","d":"1970-01-03","n":{read},"b":"true","m":"1.5","s":"\u0041"}}"#
+                );
+                let output =
+                    format!(r#"{{"T":1717160400000,"D":2,"N":{written},"B":true,"M":1.50,"S":"A"}}"#);
+                [(format!("\"{key}\""), input), (key.to_string(), output)]
+                    .map(|(key, value)| record(key.as_bytes(), value.as_bytes()))
+            })),
+        ),
+        (
             "(k BIGINT KEY, u BIGINT, t TIMESTAMP, f DOUBLE, r ARRAY<STRUCT<x INT>>, \
              m MAP<INT, STRUCT<x INT>>) WITH (FORMAT='PROTOBUF_NOSR')",
             vec![
                 same(
                     &[b"\x08", MAX].concat(),
-                    &[b"\x08", MAX, b"\x12\x02\x10\x01\x1d\xcd\xcc\xcc\x3d"].concat(),
+                    &[b"\x08", MAX, b"\x12\x02\x10\x01"].concat(),
                 ),
+                // A float becomes a double, also beside nanoseconds.
+                [record(b"\x08\x02", b"\x1d\0\0\0\x40"), record(b"\x08\x02", b"\x19\0\0\0\0\0\0\0\x40")],
+                [
+                    record(b"\x08\x03", b"\x12\x02\x10\x01\x1d\0\0\0\x40"),
+                    record(b"\x08\x03", b"\x12\x02\x10\x01\x19\0\0\0\0\0\0\0\x40"),
+                ],
                 same(b"\x08\x00", b"\x08\x00"),
                 // Fields without a column are dropped at every level.
                 [
                     record(
                         b"\x08\x01\x10\x07",
-                        b"\x22\x04\x08\x01\x10\x07\x2a\x04\x12\x02\x10\x07\x30\x07",
+                        b"\x22\x04\x08\x00\x10\x07\x2a\x04\x12\x02\x10\x07\x30\x07",
                     ),
-                    record(b"\x08\x01", b"\x22\x02\x08\x01\x2a\x02\x12\x00"),
+                    record(b"\x08\x01", b"\x22\x02\x08\x00\x2a\x02\x12\x00"),
                 ],
             ],
         ),
@@ -165,6 +191,40 @@ async fn an_identity_query_keeps_what_columns_cannot_hold() {
         let [input, expected] =
             [0, 1].map(|side| Vec::from_iter(pairs.iter().map(|it| it[side].clone())));
         Server::start().await.check_copies(source, &input, &expected).await;
+    };
+    join_all(cases.map(check)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cluster with a registry"]
+async fn a_row_and_its_tombstone_have_the_same_key() {
+    // The tombstone's key is the encoding of the columns.
+    let cases = [
+        ("JSON", "k INT", r#""1""#, "1", 0),
+        ("JSON", "k TIMESTAMP", r#""1970-01-01T00:00:01Z""#, "1000", 0),
+        ("JSON", "k INT", "1.5", "1", 1),
+        ("JSON", "k STRING", "1", r#""1""#, 1),
+        ("DELIMITED", "k INT", " 01", "1", 0),
+        ("DELIMITED", "j INT PRIMARY KEY, k STRING", r#"1,"""#, "1,", 1),
+        ("PROTOBUF_NOSR", "j INT PRIMARY KEY, k INT", "\x08\x01\x10\0", "\x08\x01", 1),
+    ];
+    let check = async |(format, keys, row, tombstone, errors): (&str, &str, &str, &str, u64)| {
+        let server = Server::start().await;
+        let script = format!(
+            "CREATE TABLE s ({keys} PRIMARY KEY, v INT) \
+                 WITH (KAFKA_TOPIC='$s', PARTITIONS=1, KEY_FORMAT='{format}', VALUE_FORMAT='JSON');
+             CREATE TABLE o AS SELECT * FROM s WHERE v > 0;"
+        );
+        server.check(&script).await;
+        let value = br#"{"V":1}"#;
+        let kept = record(tombstone.as_bytes(), value);
+        let expected = [kept.clone(), Record { value: None, ..kept }];
+        server.send(&[record(row.as_bytes(), value)]).await;
+        server.consume("O", 1).await;
+        server.send(&expected[1..]).await;
+        assert_eq!(server.consume("O", 2).await, expected, "{format} {row}");
+        assert_eq!(server.errors_after(2).await, errors, "{format} {row}");
+        server.stop().await;
     };
     join_all(cases.map(check)).await;
 }

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use ottla_data::converter::json::write_string;
 use serde::{
     Deserialize as _, Deserializer,
     de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor},
@@ -35,7 +36,7 @@ pub(in crate::format) struct Reader {
     root: Root,
     /// Whether an integer column drops the fraction of a number.
     truncates: bool,
-    /// Whether each scalar becomes a string with its JSON text.
+    /// See [`read_text`](Self::read_text).
     keeps_text: bool,
     /// What the last read has changed. The caller resets it.
     pub(in crate::format) changes: Changes,
@@ -45,26 +46,33 @@ pub(in crate::format) struct Reader {
 #[derive(Clone, Copy, Default)]
 pub(in crate::format) struct Changes {
     pub(in crate::format) alteration: Option<Alteration>,
-    /// Whether a value would be written as another JSON type.
+    /// Whether a value of another JSON type has become a `STRING`.
     pub(in crate::format) has_retyped: bool,
 }
 
 impl Changes {
     fn note(&mut self, node: &Node, text: &str, value: &Value) {
-        let is_quoted = text.starts_with('"');
-        let is_written_quoted = match value {
-            Value::Null => return,
-            Value::String(_) | Value::Bytes(_) => true,
-            Value::Double(number) => !number.is_finite(),
-            _ => false,
-        };
-        if is_quoted != is_written_quoted {
+        if matches!(value, Value::String(_)) && !text.starts_with('"') {
             self.has_retyped = true;
-            if node.is_watched && node.sql_type == SqlType::String {
+            if node.is_watched {
                 self.alteration = self.alteration.max(Some(Alteration::QuotedJson));
             }
         }
         self.alteration = self.alteration.max(scalar::loss(text, value));
+    }
+}
+
+/// What [`Reader::read_text`] returns for the `value` that was read from `text`.
+fn retained(text: &str, value: Value) -> Value {
+    match &value {
+        Value::String(own) if text.starts_with('"') => {
+            let mut quoted = Vec::with_capacity(text.len());
+            write_string(&mut quoted, own);
+            Value::from(&*String::from_utf8_lossy(&quoted))
+        }
+        Value::Null | Value::String(_) => text.into(),
+        _ if scalar::loss(text, &value).is_some() => text.into(),
+        _ => value,
     }
 }
 
@@ -99,8 +107,8 @@ impl Reader {
         }
     }
 
-    /// The columns of a record that [`read`](Self::read) accepts, with each scalar as its JSON text.
-    /// `None` if the record is `null`.
+    /// The columns of a record that [`read`](Self::read) accepts. Each string is JSON text, and a
+    /// scalar that its type would change is such a string. `None` if the record is `null`.
     pub(in crate::format) fn read_text(&mut self, bytes: &[u8], columns: usize) -> Option<Row> {
         let mut row = vec![Value::Null; columns];
         self.keeps_text = true;
@@ -304,15 +312,12 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
         let Self { node, state } = self;
         if matches!(node.children, Children::None) {
             let text = <&RawValue>::deserialize(input)?.get();
-            if state.keeps_text {
-                return Ok(text.into());
-            }
             let Some(value) = read_scalar(&node.sql_type, text, state.is_strict, state.truncates)
             else {
                 return Err(state.fail(scalar::mismatch(&node.sql_type)));
             };
             state.changes.note(node, text, &value);
-            return Ok(value);
+            return Ok(if state.keeps_text { retained(text, value) } else { value });
         }
         let value = input.deserialize_any(Seed { node: &mut *node, state: &mut *state });
         if value.is_err() && state.failure.is_none() {

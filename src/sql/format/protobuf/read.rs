@@ -6,7 +6,7 @@ use bigdecimal::num_bigint::BigInt;
 use jiff::civil::{Date, Time};
 use ottla_schema::protobuf::{Reader, WireError, WireType};
 
-use super::{EPOCH, packed, primitive};
+use super::{EPOCH, packed, primitive, write::is_zero};
 use crate::{
     format::{Budget, alteration::Alteration, map_of, scalar},
     model::{Column, Error, NullableRepresentation, Result, SqlType, Value},
@@ -104,6 +104,9 @@ impl Decoder {
                 let Column { name, sql_type } = &columns[index];
                 let value = self.field(self.nullable, sql_type, found);
                 out[index] = value.map_err(|error| error.context(format_args!("field {name}")))?;
+                if self.nullable.is_none() && !found.is_empty() && is_zero(&out[index]) {
+                    self.alteration = self.alteration.max(Some(Alteration::LostPresence));
+                }
             }
         }
         Ok(())

@@ -1,6 +1,6 @@
-//! Copies a message without the fields that have no column.
+//! Copies a message without the fields that have no column, and widens each `float`.
 
-use ottla_schema::protobuf::{Reader, WireType};
+use ottla_schema::protobuf::{Reader, Tag, WireType};
 
 use super::write::delimited;
 use crate::model::{Column, Error, Result, SqlType};
@@ -33,6 +33,22 @@ fn fields<'a>(
             Some(SqlType::Map(key, value)) if tag.wire_type == WireType::Delimited => {
                 let (entry, types) = (reader.delimited().map_err(Error::data)?, [&**key, &**value]);
                 delimited(out, tag.number, |out| fields(out, entry, &|it| types.get(it).copied()))?;
+            }
+            Some(SqlType::Double) if tag.wire_type == WireType::Fixed32 => {
+                let mut bits = [0; 4];
+                bits.copy_from_slice(reader.take(4).map_err(Error::data)?);
+                Tag { number: tag.number, wire_type: WireType::Fixed64 }.write(out);
+                out.extend(f64::from(f32::from_le_bytes(bits)).to_le_bytes());
+            }
+            // A wrapper, and not a packed array.
+            Some(SqlType::Double)
+                if tag.wire_type == WireType::Delimited && sql_type == Some(&SqlType::Double) =>
+            {
+                let wrapper = reader.delimited().map_err(Error::data)?;
+                // As an array, its field cannot be another wrapper, which bounds the recursion.
+                let inner = SqlType::Array(SqlType::Double.into());
+                let type_of = |index: usize| (index == 0).then_some(&inner);
+                delimited(out, tag.number, |out| fields(out, wrapper, &type_of))?;
             }
             other => {
                 reader.skip(tag, 0).map_err(Error::data)?;

@@ -59,7 +59,7 @@ fn field(
     }
 }
 
-fn is_zero(value: &Value) -> bool {
+pub(super) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Double(number) => number.to_bits() == 0,
         Value::String(text) => text.is_empty(),
