@@ -136,10 +136,13 @@ impl Partition {
         let now_ms = self.shared.now_ms();
         if let Role::Leading(leading) = &mut inner.role {
             leading.core.handle_own_acknowledged(inner.flushed, now_ms);
-            if leading.timed.is_none() && inner.flushed > inner.high_watermark {
-                leading.timed = Some((inner.flushed, Instant::now()));
-            }
             self.lead_on(inner);
+        }
+        if let Role::Leading(leading) = &mut inner.role
+            && leading.timed.is_none()
+            && inner.flushed > inner.high_watermark
+        {
+            leading.timed = Some((inner.flushed, Instant::now()));
         }
         inner.writes.complete(inner.flushed, inner.high_watermark);
     }
