@@ -50,7 +50,10 @@ pub(super) fn run(command: Log, out: &mut Out) -> Result<(), Failure> {
     match command {
         Log::Dump { path, records } => dump(&path, records, out),
         Log::Verify { path: Some(path), .. } => verify(&path, out),
-        Log::Verify { path: None, dirs, .. } => replicas::verify(&dirs, out),
+        Log::Verify { path: None, dirs, .. } => {
+            dirs.iter().for_each(|dir| warn_of_journal(dir));
+            replicas::verify(&dirs, out)
+        }
     }
 }
 
@@ -79,7 +82,26 @@ fn named_segments(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     if found.is_empty() {
         warn(&format!("{} contains no log segments", path.display()));
     }
+    warn_of_journal(path);
     Ok(found)
+}
+
+/// The log directory that `path` is, or is in, if it has a journal. A clean shutdown removes that.
+fn journaled_directory(path: &Path) -> Option<PathBuf> {
+    let has_journal = |dir: &&Path| {
+        ["ottla-journal.0", "ottla-journal.1"].iter().any(|name| dir.join(name).exists())
+    };
+    path.canonicalize().ok()?.ancestors().take(3).find(has_journal).map(Path::to_owned)
+}
+
+fn warn_of_journal(path: &Path) {
+    if let Some(directory) = journaled_directory(path) {
+        warn(&format!(
+            "the node of {} is running or has crashed, so its newest records may be only in the \
+             journal; to read them here, let the node start and then stop it cleanly",
+            directory.display()
+        ));
+    }
 }
 
 /// Whether a file is named as a segment: 20 digits. The metadata store has `.log` files too.
@@ -325,5 +347,19 @@ mod tests {
             fs::write(path, b"").unwrap();
         }
         assert_eq!(segments(root.path()).unwrap(), [segment]);
+    }
+
+    #[test]
+    fn a_journal_is_found_from_its_directory_a_log_and_a_segment() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path().canonicalize().unwrap();
+        let segment = root.join("t-0/00000000000000000000.log");
+        fs::create_dir(root.join("t-0")).unwrap();
+        fs::write(&segment, b"").unwrap();
+        assert_eq!(journaled_directory(&segment), None);
+        fs::write(root.join("ottla-journal.1"), b"").unwrap();
+        for path in segment.ancestors().take(3) {
+            assert_eq!(journaled_directory(path).as_ref(), Some(&root));
+        }
     }
 }
