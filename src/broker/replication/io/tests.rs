@@ -72,7 +72,7 @@ fn cost_of_produce_is_one_write_and_one_sync_for_all_partitions() {
     assert!((201..=202).contains(&writes) && syncs == 1, "{writes} writes, {syncs} syncs");
 
     let directory = &node.directories()[0];
-    directory.set_buffering(directory.adapt_buffering().unwrap()).unwrap();
+    directory.set_buffering(true).unwrap();
     let reads = dir.operations(SimOperation::Read);
     let (writes, syncs, allocations) = cost(3..4);
     assert_eq!(dir.operations(SimOperation::Read), reads, "a commit reads nothing back");
