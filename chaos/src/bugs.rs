@@ -169,6 +169,10 @@ fn simulated(
         // Only a failover has open transactions to abort.
         command.args(["link", "--sim", "--ending", "failback"]);
         link_command::report_file(directory.path(), true, seed)
+    } else if args.workload == Workload::Records {
+        // Only busy nodes use write buffers, and another replica hides the loss unless all lose power.
+        command.args(["sim", "blackout", "--rate", "600"]);
+        directory.path().join(format!("blackout-3-simulated-seed-{seed}/report.json"))
     } else {
         command.args(["sim", "--workload", args.workload.name()]);
         directory.path().join(format!("random-3-simulated-seed-{seed}/report.json"))

@@ -57,6 +57,10 @@ pub(crate) struct SimArgs {
     /// Flush each write to disk before acknowledging it
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     flush: bool,
+    /// Records produced per second, by the default workload on a cluster. From about 500, nodes use
+    /// their write buffers [default: 100]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
     /// Duration of the random faults, in simulated seconds; 10 for the transactional workload and
     /// 30 for the registry
     #[arg(long, default_value_t = 20.0)]
@@ -102,6 +106,9 @@ pub(crate) fn run(args: &SimArgs) -> anyhow::Result<bool> {
     if args.nodes == 1 && args.workload != Workload::Records {
         bail!("the {} workload needs a simulated cluster; pass --nodes 3", args.workload.name());
     }
+    if args.rate.is_some() && (args.nodes == 1 || args.workload != Workload::Records) {
+        bail!("--rate applies only to the default workload on several nodes; remove it");
+    }
     let place = Place::new(None)?;
     let (args, at) = (args.clone(), place.path);
     unless_ended(move || match (args.here, args.nodes) {
@@ -128,7 +135,7 @@ fn alone(args: &SimArgs) -> anyhow::Result<bool> {
 
 /// One seed of a cluster, with certificates in the directory `pki`.
 fn once(args: &SimArgs, pki: &Path) -> anyhow::Result<bool> {
-    let outcome = cluster::run_workload(&config(args, args.seed)?, args.workload, pki)?;
+    let outcome = cluster::run_at_rate(&config(args, args.seed)?, args.workload, args.rate, pki)?;
     tell(args, &outcome)?;
     Ok(outcome.report.holds())
 }
@@ -362,6 +369,7 @@ fn options(args: &SimArgs, seed: u64) -> Vec<String> {
         ("nodes", args.nodes.to_string()),
         ("replication-factor", args.replication_factor.to_string()),
         ("flush", args.flush.to_string()),
+        ("rate", args.rate.map(|rate| rate.to_string()).unwrap_or_default()),
         ("seconds", args.seconds.to_string()),
         ("per-minute", args.per_minute.to_string()),
         ("fault", args.fault.join(",")),

@@ -202,8 +202,8 @@ pub async fn run_workload(
     live::run(nodes, config.nodes, start, progress).await
 }
 
-/// The longest time between two records of a writer, where so many share the rate: up to twice the mean.
-fn pause(rate: u32, writers: u32) -> Duration {
+/// The longest time between two records of one writer, if `writers` share the rate: twice the mean.
+pub(crate) fn pause(rate: u32, writers: u32) -> Duration {
     Duration::from_secs(2) * writers / rate.max(1)
 }
 

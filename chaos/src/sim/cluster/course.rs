@@ -77,6 +77,7 @@ pub(super) struct Course {
 impl Course {
     pub(super) fn new(
         config: &ClusterConfig,
+        records_per_second: u32,
         world: Arc<World>,
         rng: &mut StdRng,
     ) -> anyhow::Result<Self> {
@@ -86,7 +87,7 @@ impl Course {
             replication_factor: config.replication_factor,
             min_insync_replicas: 2.min(config.replication_factor),
             compression: Compression::None,
-            pause: Duration::from_millis(40),
+            pause: crate::run::pause(records_per_second, 2),
             filling_bytes: 300,
             started_ms: i64::try_from(EPOCH_MS)?,
             seed: rng.random(),

@@ -232,8 +232,22 @@ pub fn run_workload(
     workload: Workload,
     pki: &Path,
 ) -> anyhow::Result<Outcome> {
+    run_at_rate(config, workload, None, pki)
+}
+
+/// Like [`run_workload`]. `rate` replaces the default workload's 100 records per second.
+///
+/// # Errors
+/// As for [`run`].
+#[doc(hidden)]
+pub fn run_at_rate(
+    config: &ClusterConfig,
+    workload: Workload,
+    rate: Option<u32>,
+    pki: &Path,
+) -> anyhow::Result<Outcome> {
     let trace = Trace::without(pki, config.keep_trace);
-    trace.clone().capture_nodes(|| run_captured(config, workload, pki, trace))
+    trace.clone().capture_nodes(|| run_captured(config, workload, rate, pki, trace))
 }
 
 fn simulation<'a>(seed: u64, tick: Duration) -> turmoil::Sim<'a> {
@@ -267,6 +281,7 @@ fn run_to_end(sim: &mut turmoil::Sim<'_>, worlds: &[Arc<World>]) -> Option<Strin
 fn run_captured(
     config: &ClusterConfig,
     workload: Workload,
+    rate: Option<u32>,
     pki: &Path,
     trace: Trace,
 ) -> anyhow::Result<Outcome> {
@@ -275,7 +290,7 @@ fn run_captured(
     let world = World::new(Site::SINGLE, config, workload, settings, pki, &mut rng)?;
     let mut sim = simulation(rng.random(), TICK);
     world.install(&mut sim);
-    let course = Course::new(config, Arc::clone(&world), &mut rng)?;
+    let course = Course::new(config, rate.unwrap_or(100), Arc::clone(&world), &mut rng)?;
     let result: Arc<Mutex<CourseResult>> = Arc::default();
     let kept = Arc::clone(&result);
     sim.client(course::HOST, async move {
