@@ -50,7 +50,8 @@ const PLANTED: [(&str, &str, u32); 6] = [
 ];
 
 /// The bugs that the default workload must find in the simulation, whose small journal is reused
-/// within a run. Each comes with the anomalies that reveal it.
+/// within a run. Each comes with the anomalies that reveal it. A partition whose replicas have all
+/// lost records is unavailable.
 const SIMULATED: [(&str, &[Kind]); 1] =
     [("sync-without-write-buffer", &[Kind::LostWrite, Kind::LostRead, Kind::Unavailable])];
 
@@ -265,9 +266,18 @@ fn one(
             String::from_utf8_lossy(&child.stderr).trim()
         );
     }
-    found(&directory.path().join("report.json")).with_context(|| {
+    let mut kinds = found(&directory.path().join("report.json")).with_context(|| {
         format!("{scenario} with seed {seed}: {}", String::from_utf8_lossy(&child.stderr).trim())
-    })
+    })?;
+    // A busy machine can cause these without a bug. A client that has given up records no longer
+    // tracks them, so it may also write duplicates.
+    let gave_up = kinds.contains(&Kind::GivenUp);
+    kinds.retain(|kind| match kind {
+        Kind::Unavailable | Kind::Unread | Kind::GivenUp => false,
+        Kind::Duplicate => !gave_up,
+        _ => true,
+    });
+    Ok(kinds)
 }
 
 /// The part that all reports have in common.
@@ -281,13 +291,5 @@ fn found(report: &Path) -> anyhow::Result<Vec<Kind>> {
     let mut kinds: Vec<Kind> = report.anomalies.iter().map(|anomaly| anomaly.kind).collect();
     kinds.sort_unstable();
     kinds.dedup();
-    // A cluster that is slow on a busy machine is not what was planted; nor are records that a
-    // client wrote twice when it had given others up, after which it keeps no count of them.
-    let gave_up = kinds.contains(&Kind::GivenUp);
-    kinds.retain(|kind| match kind {
-        Kind::Unavailable | Kind::Unread | Kind::GivenUp => false,
-        Kind::Duplicate => !gave_up,
-        _ => true,
-    });
     Ok(kinds)
 }
