@@ -14,6 +14,8 @@ pub(super) enum Alteration {
     /// A value without a JSON Schema type has the same text as a value of another type.
     LostJsonType,
     TruncatedTime,
+    /// The text for a `DATE` also has a time of day, or that for a `TIME` has a date or an offset.
+    PartialTimestamp,
     DroppedFraction,
     ReplacedUtf8,
     WrappedUnsigned,
@@ -42,6 +44,10 @@ impl Alteration {
                 "dropped the digits of a time below a millisecond",
                 "have the producer write them to an integer field",
             ),
+            Self::PartialTimestamp => (
+                "kept only the date or the local time of a timestamp",
+                "declare the column as TIMESTAMP or STRING",
+            ),
             Self::DroppedFraction => {
                 ("dropped the fraction of a number", "declare the column as DECIMAL or DOUBLE")
             }
@@ -62,6 +68,7 @@ impl Alteration {
             (_, Struct(fields)) => fields.iter().any(|field| self.can_affect(&field.sql_type)),
             (Self::RoundedNumber, Double)
             | (Self::TruncatedTime, Time | Timestamp)
+            | (Self::PartialTimestamp, Date | Time)
             | (Self::DroppedFraction, Integer | Bigint | Date | Time | Timestamp)
             | (Self::ReplacedUtf8, SqlType::String)
             | (Self::WrappedUnsigned, Bigint) => true,

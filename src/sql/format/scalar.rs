@@ -49,6 +49,13 @@ pub(super) fn parse(sql_type: &SqlType, text: &str, truncates: bool) -> Option<V
 pub(super) fn loss(text: &str, value: &Value) -> Option<Alteration> {
     match value {
         Value::Double(number) => is_rounded(text, *number).then_some(Alteration::RoundedNumber),
+        Value::Date(_) if text.contains(['T', 't', ' ']) => {
+            let time = text.parse::<civil::DateTime>().ok()?.time();
+            (time != civil::Time::midnight()).then_some(Alteration::PartialTimestamp)
+        }
+        Value::Time(_) if text.contains(':') && text.contains(['+', '-']) => {
+            Some(Alteration::PartialTimestamp)
+        }
         Value::Time(_) | Value::Timestamp(_) if text.contains(':') => {
             let fraction = text.split_once(['.', ','])?.1.bytes().take_while(u8::is_ascii_digit);
             fraction.skip(3).any(|digit| digit != b'0').then_some(Alteration::TruncatedTime)
@@ -176,4 +183,22 @@ pub(super) fn write_iso(out: &mut Vec<u8>, value: &Value) {
 
 fn display(out: &mut Vec<u8>, text: impl fmt::Display) {
     let _ = write!(out, "{text}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_date_or_a_time_reports_the_rest_of_a_timestamp() {
+        let lost = |sql_type, text| loss(text, &parse(&sql_type, text, true).unwrap());
+        for text in ["2024-05-31T13:00:00", "2024-05-31 13:00:00.5+02:00"] {
+            assert_eq!(lost(SqlType::Date, text), Some(Alteration::PartialTimestamp));
+            assert_eq!(lost(SqlType::Time, text), Some(Alteration::PartialTimestamp));
+            assert_eq!(lost(SqlType::Timestamp, text), None);
+        }
+        assert_eq!(lost(SqlType::Date, "2024-05-31"), None);
+        assert_eq!(lost(SqlType::Date, "2024-05-31T00:00:00"), None);
+        assert_eq!(lost(SqlType::Time, "13:00:00.250"), None);
+    }
 }
