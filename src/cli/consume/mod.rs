@@ -4,6 +4,7 @@
 //! fetch is fully written before the next `poll`, and unprinted records are taken back before
 //! `close`. A share group acknowledges single records instead; see [`share`].
 
+mod release;
 mod share;
 
 use std::{collections::BTreeMap, fs::File, io, os::fd::AsFd as _, time::Duration};

@@ -9,7 +9,7 @@ use std::{collections::VecDeque, io, pin::pin, time::Duration};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::{ConsumeArgs, POLL, Start, warn_if_missing};
+use super::{ConsumeArgs, POLL, Start, release::Limits, warn_if_missing};
 use crate::{
     cli::{
         failure::Failure,
@@ -86,6 +86,8 @@ pub(super) async fn run(
     warn_if_missing(&args.topic, client).await;
     let mut config = ShareConfig::new(group, &[&args.topic]);
     (config.is_limit_exact, config.max_wait) = (true, MAX_WAIT);
+    let limits =
+        if args.share.release { Limits::read(group, client).await } else { Limits::default() };
     let mut signals = StopSignals::install()?;
     let mut session = Session {
         args,
@@ -96,6 +98,7 @@ pub(super) async fn run(
         formatted_bytes: 0,
         unprinted: VecDeque::new(),
         kept: Vec::new(),
+        limits,
         unconfirmed: None,
     };
     let reader_exited = printer.closed();
@@ -141,6 +144,7 @@ struct Session<'a> {
     /// With `--release`, the printed records. Releasing one earlier would print it again, until its
     /// delivery attempts are used up.
     kept: Vec<Held>,
+    limits: Limits,
     /// How many acknowledgements were not confirmed, and why the first was not.
     unconfirmed: Option<(usize, ClientError)>,
 }
@@ -173,6 +177,8 @@ impl Session<'_> {
             }
             let is_idle = self.args.idle_timeout.is_some_and(|idle| idle_since.elapsed() >= idle);
             if self.consumer.is_caught_up() {
+                let held: Vec<_> = self.kept.iter().map(|held| &held.acquisition).collect();
+                self.limits.warn_if_blocking(&held);
                 if is_idle {
                     return Ok(());
                 }
@@ -285,7 +291,8 @@ impl Session<'_> {
                  up on a record after share.delivery.count.limit attempts"
             ));
         }
-        self.kept.clear();
+        let released: Vec<_> = self.kept.drain(..).map(|held| held.acquisition).collect();
+        self.limits.warn_of_attempts(&released);
         self.commit().await;
         if let Err(error) = self.consumer.close().await {
             warn(&format!("cannot leave group {group}, so the member must time out: {error}"));

@@ -149,6 +149,30 @@ async fn a_share_group_is_listed_described_reset_and_deleted() {
     assert_eq!(shell.run("ottla group list --type share -o json").await.ok(), "[]\n");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn releasing_warns_before_and_when_it_uses_the_last_attempt() {
+    let node = node_with_queue().await;
+    let shell = Shell::new(&node);
+    shell.start_at_earliest("q").await;
+    let script = "seq 2 | ottla produce t; ottla config set --group q share.delivery.count.limit=3";
+    shell.run(script).await.ok();
+    let release = "ottla consume t --share-group q -n 2 --release";
+    shell.run(release).await.ok();
+    shell.run(release).await.reports(0, "up to 2 of 3 delivery attempts");
+    shell.run(release).await.reports(0, "2 released record(s), the first at offset 0 of t-0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holding_the_whole_lock_window_is_reported() {
+    let node = node_with_queue().await;
+    let shell = Shell::new(&node);
+    shell.start_at_earliest("q").await;
+    let script = "seq 200 | ottla produce t --batch-bytes 200
+        ottla config set --group q share.partition.max.record.locks=100
+        ottla consume t --share-group q --release --idle-timeout 1ms";
+    shell.run(script).await.reports(0, "fill the lock window of t-0");
+}
+
 mod long {
     use super::*;
 
