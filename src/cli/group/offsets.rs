@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::{
     cli::{
         failure::Failure,
-        output::{Out, or_dash},
+        output::{Out, or_dash, warn},
         partitions, times,
         topic::per_element,
     },
@@ -118,6 +118,8 @@ async fn check_can_share(group: &str, client: &Client) -> Result<(), Failure> {
 struct Current {
     offsets: BTreeMap<Partition, Committed>,
     unreadable: BTreeMap<Partition, ClientError>,
+    /// The partitions that a share group knows, even if it has no start offset in them yet.
+    known: BTreeSet<Partition>,
 }
 
 impl Current {
@@ -131,6 +133,7 @@ impl Current {
             found => found?,
         };
         for (partition, found) in found {
+            current.known.insert(partition.clone());
             if let Some(error) = found.error {
                 current.unreadable.insert(partition, error);
             } else if let Some(start_offset) = found.start_offset {
@@ -139,6 +142,28 @@ impl Current {
         }
         Ok(current)
     }
+}
+
+/// A share group takes the unknown partitions of a known topic for added ones, and reads them from the
+/// beginning (KAFKA-20742). Warns of those that a reset of the sorted `partitions` leaves behind.
+async fn warn_of_omitted(
+    partitions: &[Partition],
+    known: &BTreeSet<Partition>,
+    client: &Client,
+) -> Result<(), Failure> {
+    for named in partitions.chunk_by(|a, b| a.topic == b.topic) {
+        let topic = client.topic(&named[0].topic).await?;
+        let mut omitted = partitions::select(&topic, &[])?;
+        omitted.retain(|it| named.binary_search(it).is_err() && !known.contains(it));
+        if let Some(first) = omitted.first() {
+            warn(&format!(
+                "the group will read {} other partition(s), such as {first}, from the beginning, \
+                 regardless of share.auto.offset.reset; reset them too to choose their start",
+                omitted.len()
+            ));
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn reset(args: Reset, client: &Client, out: &mut Out) -> Result<(), Failure> {
@@ -155,10 +180,10 @@ pub(super) async fn reset(args: Reset, client: &Client, out: &mut Out) -> Result
         check_can_share(&args.group, client).await?;
     }
     let is_share = exists_as_share || args.share;
-    let Current { offsets: committed, unreadable } =
+    let Current { offsets: committed, unreadable, known } =
         Current::read(&args.group, is_share, client).await?;
     let partitions = if args.topic.is_empty() {
-        committed.keys().chain(unreadable.keys()).cloned().collect()
+        Vec::from_iter(BTreeSet::from_iter(committed.keys().chain(unreadable.keys()).cloned()))
     } else {
         partitions::named(&args.topic, client).await?
     };
@@ -176,6 +201,9 @@ pub(super) async fn reset(args: Reset, client: &Client, out: &mut Out) -> Result
         return Err(error.clone().into());
     }
     let targets = group_offsets::plan_reset(client, target, &partitions, &committed).await?;
+    if is_share {
+        warn_of_omitted(&partitions, &known, client).await?;
+    }
     if args.execute && is_share {
         let offsets = targets.iter().map(|(p, to)| (p.clone(), to.offset)).collect();
         share_groups::alter_offsets(client, &args.group, &offsets).await?;

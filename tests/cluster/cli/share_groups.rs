@@ -173,6 +173,19 @@ async fn holding_the_whole_lock_window_is_reported() {
     shell.run(script).await.reports(0, "fill the lock window of t-0");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_warns_of_the_partitions_that_will_start_at_the_beginning() {
+    let node = node_with_queue().await;
+    let shell = Shell::new(&node);
+    create_topic(&node.shared_client, "u", 2).await;
+    let reset =
+        |topic| format!("ottla group reset-offsets q --share -t {topic} --to-latest --execute");
+    shell.run("echo old | ottla produce u -p 1").await.ok();
+    shell.run(&reset("u:0")).await.reports(0, "1 other partition(s), such as u-1");
+    assert_eq!(shell.run("ottla consume u --share-group q -n 1").await.ok(), "old\n");
+    shell.run(&reset("u:0")).await.ok();
+}
+
 mod long {
     use super::*;
 
