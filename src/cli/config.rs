@@ -146,6 +146,9 @@ pub(super) async fn run(command: Config, shared: &Shared, out: &mut Out) -> Resu
             let client = shared.client()?;
             client.alter_configs(&resource, &changes, dry_run).await?;
             warn_of_oversized_reserve(&client, &resource, &settings).await;
+            if matches!(resource, Resource::Group(_)) {
+                super::dead_letters::warn_if_unusable(&client, &settings).await;
+            }
             let scope = match resource {
                 Resource::Topic(_) => Some(Scope::Topic),
                 Resource::Broker(_) | Resource::BrokerDefaults => Some(Scope::Broker),

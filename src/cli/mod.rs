@@ -20,6 +20,7 @@ mod console;
 mod consume;
 mod control;
 mod damage;
+mod dead_letters;
 mod delete_records;
 mod describe;
 mod dev;

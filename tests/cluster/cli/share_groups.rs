@@ -186,6 +186,28 @@ async fn a_reset_warns_of_the_partitions_that_will_start_at_the_beginning() {
     shell.run(&reset("u:0")).await.ok();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_topic_that_cannot_work_is_reported_when_it_is_set() {
+    let node = node_with_queue().await;
+    let shell = Shell::new(&node);
+    let script = "ottla topic create dlq.closed
+        ottla topic create dlq.open --config errors.deadletterqueue.group.enable=true";
+    shell.run(script).await.ok();
+    let set =
+        |topic| format!("ottla config set --group q errors.deadletterqueue.topic.name={topic}");
+    for (topic, problem) in [
+        ("failed", "does not start with 'dlq.'"),
+        ("dlq.a/b", "has an invalid name"),
+        ("dlq.missing", "does not exist"),
+        ("dlq.closed", "accepts no dead letters"),
+    ] {
+        shell.run(&set(topic)).await.reports(0, problem);
+    }
+    for topic in ["dlq.open", ""] {
+        shell.run(&set(topic)).await.ok();
+    }
+}
+
 mod long {
     use super::*;
 
