@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{
     Alter, Create, DEFAULT_LIMITS, Delete, StorageLimit, TenantError,
     client_settings::{ClientOptions, ClientSettings, Endpoint},
-    credentials,
+    credentials, group_configs,
     isolation::{Finding, Policies, Severity, quota_entities, tenant_acls},
     printable, require_tenant, token_count,
 };
@@ -374,6 +374,13 @@ pub(super) async fn delete(
         let topics = topics(client, &prefix).await?;
         if with_data {
             delete_data(client, &topics, &prefix).await?;
+            match group_configs::delete(client, &prefix).await {
+                Err(error) if group_configs::is_denied(&error) => frontend.warn(&format!(
+                    "group configs under '{prefix}' may remain: {error}; remove them with 'ottla \
+                     config unset --group'"
+                )),
+                result => result?,
+            }
         }
         delete_quotas(client, name, &quotas).await?;
         Ok::<_, Failure>(topics.len())

@@ -6,6 +6,7 @@
 mod change;
 mod client_settings;
 pub(super) mod console;
+mod group_configs;
 mod isolation;
 mod report;
 

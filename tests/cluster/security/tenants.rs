@@ -153,12 +153,22 @@ async fn a_tenant_cannot_list_read_or_write_the_resources_of_another() {
     fixture.admin("acl add team --operation read --topic team2.t", 0, "").await;
     fixture.admin("tenant describe team2", 0, "not-isolated").await;
 
+    let configured = ["team.g", "team.unused", "team2.g"];
+    for group in configured {
+        let line = format!("config set --group {group} share.auto.offset.reset=earliest");
+        fixture.admin(&line, 0, "").await;
+    }
+
     // Deletion also stops a client that is logged in, and leaves the other tenant alone.
     fixture.admin("tenant delete team --delete-data", 0, "1 topic(s)").await;
     assert!(create_topic(&team, "team.late", 1).await.is_err());
     assert!(fixture.node.node.context().image().topic_by_name("team.t").is_none());
     let groups = fixture.node.client().list_groups().await.unwrap();
     assert_eq!(groups.iter().map(|one| &*one.group).collect::<Vec<_>>(), ["team2.g"]);
+    for (group, value) in configured.into_iter().zip(["latest", "latest", "earliest"]) {
+        let line = format!("config get --group {group} share.auto.offset.reset");
+        assert_eq!(fixture.json(&line).await[0]["value"], value, "{group}");
+    }
     assert_eq!(fixture.json("tenant describe team2").await["status"], "isolated");
     fixture.node.stop().await;
 }
