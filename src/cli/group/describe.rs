@@ -1,5 +1,7 @@
 //! `group describe`.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
 use super::{
@@ -9,11 +11,12 @@ use super::{
 use crate::{
     cli::{
         failure::Failure,
-        output::{Out, or_dash, printable},
+        output::{Out, or_dash, printable, warn},
     },
     client::{
-        Client,
+        Client, WireError,
         group_types::{self, GroupDetails, GroupType},
+        streams_groups::StreamsGroup,
     },
 };
 
@@ -38,6 +41,11 @@ pub(super) async fn run(groups: &[String], client: &Client, out: &mut Out) -> Re
     let (mut all, mut gaps) = (Vec::new(), Gaps::default());
     for group in groups {
         let (summary, details) = group_types::describe(client, group).await?;
+        if let GroupDetails::Streams(streams) = &details
+            && summary.state == "NotReady"
+        {
+            warn_not_ready(group, streams, client).await;
+        }
         let is_share = details.group_type() == GroupType::Share;
         let partitions =
             Progress::read(group, is_share, &summary.members, client, &mut gaps).await?;
@@ -62,6 +70,26 @@ pub(super) async fn run(groups: &[String], client: &Client, out: &mut Out) -> Re
         all.iter().try_for_each(|group| print(group, out))?;
     }
     gaps.check()
+}
+
+/// Only heartbeats return the cause, so this shows what it usually follows from: the source topics.
+async fn warn_not_ready(group: &str, streams: &StreamsGroup, client: &Client) {
+    let sources = streams.subtopologies.iter().flat_map(|it| &it.source_topics);
+    let mut shown = Vec::new();
+    for name in BTreeSet::from_iter(sources) {
+        shown.push(match client.topic(name).await {
+            Ok(topic) => format!("{name} has {} partition(s)", topic.partitions.len()),
+            Err(error) if error.wire() == Some(WireError::UnknownTopicOrPartition) => {
+                format!("{name} is missing")
+            }
+            Err(error) => error.to_string(),
+        });
+    }
+    warn(&printable(&format!(
+        "group {group} has no tasks, because a topic is missing or partition counts do not match \
+         (source topics: {}); the application's log has the cause",
+        shown.join(", ")
+    )));
 }
 
 /// The group epoch and the assignment epoch.

@@ -85,6 +85,31 @@ async fn both_group_types_are_shown_with_their_total_lag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_streams_group_that_is_not_ready_is_shown_with_its_source_topics() {
+    use streams_group_heartbeat_request::{Subtopology, Topology};
+    let node = TestCluster::standalone(&Machine::default(), &[]).await;
+    node.create_topic("t").await;
+    let shell = Shell::new(&node);
+    // This also waits for the coordinator.
+    shell.run("ottla group reset-offsets app -t t --to-earliest --execute").await.ok();
+    let subtopology = Subtopology::default()
+        .with_subtopology_id("0".into())
+        .with_source_topics(vec![TopicName("t".into()), TopicName("later".into())]);
+    let join = StreamsGroupHeartbeatRequest::default()
+        .with_group_id(GroupId("app".into()))
+        .with_member_id("thread".into())
+        .with_rebalance_timeout_ms(60_000)
+        .with_process_id(Some("process".into()))
+        .with_topology(Some(Topology::default().with_subtopologies(vec![subtopology])))
+        .with_active_tasks(Some(Vec::new()))
+        .with_standby_tasks(Some(Vec::new()))
+        .with_warmup_tasks(Some(Vec::new()));
+    let response = node.shared_client.call(Target::Any, Lane::GENERAL, &join).await.unwrap();
+    assert_eq!(response.error_code, 0, "{response:?}");
+    shell.run("ottla group describe app").await.reports(0, "later is missing, t has 1 partition");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_streams_group_is_shown_with_its_tasks_and_topology() {
     use streams_group_heartbeat_request::{Subtopology, Topology};
     let settings = [
