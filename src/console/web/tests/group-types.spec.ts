@@ -50,6 +50,7 @@ test("shows and manages a share group, within the user's rights @long", async ({
   const consume = ["consume", topic, "--share-group", group];
   await cluster.ottla([...consume, "-n", "4"]);
   await cluster.ottla([...consume, "-n", "1", "--reject"]);
+  await cluster.ottla([...consume, "-n", "2", "--release"]);
   const holder = cluster.spawn([...consume, "--release"]);
   await once(holder.stdout as NodeJS.ReadableStream, "data");
 
@@ -66,10 +67,11 @@ test("shows and manages a share group, within the user's rights @long", async ({
     "10",
     "6",
     "5",
-    /^\d$/,
+    "2",
     "Stuck 1",
     "1",
   ]);
+  await expect(page.locator(".stat-value")).toHaveText(["6", "5", "2", "1", "1", "1", /^Node/]);
   await expect(page.getByText(`topic ${letters} does not exist`)).toBeVisible();
   await checkAccessibility(page);
   await page.getByRole("link", { name: "Members" }).click();

@@ -20,12 +20,12 @@ function total(
 }
 
 function deadLetterTopic({ dead_letters: letters }: Share): VNode {
-  if (letters === null) return <>topic unknown</>;
+  if (letters === null) return <>pending, topic unknown</>;
   return letters.topic === null ? (
     <>no dead-letter topic</>
   ) : (
     <>
-      for <TopicLink topic={letters.topic} />
+      pending for <TopicLink topic={letters.topic} />
     </>
   );
 }
@@ -36,7 +36,7 @@ export function shareStats({ lag, partitions }: Group, share: Share): Stat[] {
     return (detail?: string): Stat => total(label, share[key], values, detail);
   };
   const lags = partitions.map((row) => row.lag);
-  const pending = of("Pending dead letters", "pending_dead_letters")();
+  const pending = of("Dead letters", "pending_dead_letters")();
   return [
     total("Backlog", lag, lags, "unfinished records"),
     of("In flight", "in_flight")("held by members"),
