@@ -71,10 +71,18 @@ async fn internal_topics_are_created_with_the_callers_rights() {
     topic_id(&node, "late").await;
     let response = call(guest, &joining("late"), 1).await;
     let detail = missing_topics(&response);
-    assert!(detail.contains("; Unauthorized to CREATE on topics denied."), "{detail}");
+    assert!(detail.ends_with("; Unauthorized to CREATE on topics denied."), "{detail}");
+
+    // The node applies this ACL after any topic that the heartbeat has created.
+    create_acls(&node, vec![allow(GUEST, CREATE, TOPIC, "denied")]).await;
+    for name in ["allowed", "denied"] {
+        assert!(node.node.context().image().topic_by_name(name).is_none(), "{name}");
+    }
+    let response = call(guest, &joining("late"), 1).await;
+    let detail = missing_topics(&response);
     assert!(detail.contains("; Creation failed: unplaceable ("), "{detail}");
     node.hears_of("allowed").await;
-    assert!(node.node.context().image().topic_by_name("denied").is_none());
+    node.hears_of("denied").await;
     assert_eq!(errors(&call(guest, &describe, 1).await), []);
     node.stop().await;
 }

@@ -84,6 +84,7 @@ async fn try_heartbeat(
 }
 
 /// Creates topics as if the caller had sent a CreateTopics: with its rights, quotas and audit events.
+/// If any topic is denied, it creates none, because the application could not run.
 ///
 /// Differs from Kafka, which creates them in the background and reports failures a heartbeat later.
 async fn create_topics(
@@ -93,10 +94,10 @@ async fn create_topics(
     let mut request =
         CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(CREATE_TIMEOUT_MS);
     match MayCreate.check(context, &mut request) {
-        Access::Denied(response) => response,
-        access => {
+        Access::Denied(denied) | Access::Partial(denied, _) => denied,
+        Access::Granted => {
             let change = PendingChange::start(context, &request).await;
-            access.complete(change.finish(admin::create_topics(context, request).await))
+            change.finish(admin::create_topics(context, request).await)
         }
     }
 }
