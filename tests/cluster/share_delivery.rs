@@ -133,8 +133,9 @@ async fn members_share_a_partition_until_their_sessions_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rejected_record_waits_for_its_dead_letter_topic() {
-    let node = serve_with(&[SMALL_STATE_TOPIC]).await;
+async fn a_rejected_record_waits_for_its_dead_letter_topic_also_after_a_restart_without_members() {
+    let machine = Machine::default();
+    let node = TestCluster::standalone(&machine, &[SMALL_STATE_TOPIC]).await;
     node.create_topic("t").await;
     node.set(Resource::Group("g".into()), "errors.deadletterqueue.topic.name", "dlq.t").await;
     produce(&node, 2).await;
@@ -143,7 +144,12 @@ async fn a_rejected_record_waits_for_its_dead_letter_topic() {
     assert_eq!(member.fetch(2).await, [(0, 1, 1)]);
     assert_eq!(member.acknowledge(&[(0, 0, REJECT), (1, 1, ACCEPT)]).await, None);
     assert_eq!(metric(&node, "pending_dead_letters"), Some(1.0));
+    drop(member);
+    node.stop().await;
 
+    let node = TestCluster::standalone(&machine, &[SMALL_STATE_TOPIC]).await;
+    let is_pending = || (metric(&node, "pending_dead_letters")? == 1.0).then_some(());
+    eventually("the dead letter is pending again", is_pending).await;
     node.create_topic_with("dlq.t", &[("errors.deadletterqueue.group.enable", "true")]).await;
     let is_written = || (metric(&node, "pending_dead_letters")? == 0.0).then_some(());
     eventually("the dead letter is written", is_written).await;

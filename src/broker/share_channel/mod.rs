@@ -38,7 +38,7 @@ use self::{
 };
 use crate::{
     base::{Clock, NodeId, PartitionIndex, TopicPartition},
-    budget::Budgets,
+    budget::{Budgets, Owner},
     cluster::{Cluster, view::Published},
     config::{NodeConfig, ShareCoordinatorConfig},
     coordinator::{self, Runtime},
@@ -58,6 +58,10 @@ const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// Validates a batch as if a producer had sent it, and commits it in a partition that this node leads.
 pub(crate) type Append =
     Box<dyn Fn(TopicPartition, Bytes) -> BoxFuture<'static, Result<(), StateError>> + Send + Sync>;
+
+/// Loads a share partition whose replica this node leads, unless it is loaded.
+pub(crate) type Resume =
+    Box<dyn Fn(ShareKey, &Arc<Partition>, Owner) -> Result<(), StateError> + Send + Sync>;
 
 /// The parts of the node that the channel uses.
 pub(crate) struct Routes {
@@ -79,6 +83,7 @@ struct Shared {
     config: ShareCoordinatorConfig,
     clock: Arc<dyn Clock>,
     append: OnceLock<Append>,
+    resume: OnceLock<Resume>,
     /// Held while this node creates a topic, so that concurrent calls send one request.
     creating: Mutex<()>,
     timeouts: Counter,
@@ -112,24 +117,31 @@ impl ShareChannel {
             ..coordinator::Settings::default()
         };
         let (routes, metrics) = (Arc::new(routes), Metrics::new());
-        let executor = Arc::clone(&routes);
-        let runtime = Runtime::with_outbox(
-            settings,
-            Arc::clone(&clock),
-            move |index, epoch| ShareShard::new(limits, index, epoch, metrics.clone(), &budgets),
-            move |effect| upkeep::execute(Arc::clone(&executor), effect).boxed(),
-        );
+        let runtime = |shared: &Weak<Shared>| {
+            let (shared, routes) = (Weak::clone(shared), Arc::clone(&routes));
+            Runtime::with_outbox(
+                settings,
+                Arc::clone(&clock),
+                move |index, epoch| {
+                    ShareShard::new(limits, index, epoch, metrics.clone(), &budgets)
+                },
+                move |effect| {
+                    upkeep::execute(Weak::clone(&shared), Arc::clone(&routes), effect).boxed()
+                },
+            )
+        };
         describe_counter!(
             "ottla_share_state_timeouts_total",
             "Operations on share state for which this node found no working coordinator in time"
         );
-        let shared = Arc::new(Shared {
-            runtime,
+        let shared = Arc::new_cyclic(|shared| Shared {
+            runtime: runtime(shared),
             peers: Arc::new(Peers::new(routes.cluster.clone())),
-            routes,
+            routes: Arc::clone(&routes),
             config,
-            clock,
+            clock: Arc::clone(&clock),
             append: OnceLock::new(),
+            resume: OnceLock::new(),
             creating: Mutex::new(()),
             timeouts: counter!("ottla_share_state_timeouts_total"),
             omissions: Omissions::new(),
@@ -148,6 +160,11 @@ impl ShareChannel {
     /// Sets how this node appends dead letters. Only the first call has an effect.
     pub(crate) fn set_append(&self, append: Append) {
         drop(self.0.append.set(append));
+    }
+
+    /// Sets how this node resumes pending dead letters. Only the first call has an effect.
+    pub(crate) fn set_resume(&self, resume: Resume) {
+        drop(self.0.resume.set(resume));
     }
 
     /// Has the key's coordinator, on any node, apply `operation` and commit its outcome.
@@ -288,7 +305,12 @@ impl ShareChannel {
             Call::Append(at, batch) => {
                 let append = self.0.append.get().ok_or(ResponseError::LeaderNotAvailable)?;
                 let appended = timeout(dead_letters::APPEND_TIMEOUT, append(at, batch)).await;
-                appended.map_err(|_| ResponseError::RequestTimedOut)?.map(|()| Reply::Appended)
+                appended.map_err(|_| ResponseError::RequestTimedOut)?.map(|()| Reply::Done)
+            }
+            Call::Resume(key, owner) => {
+                let resume = self.0.resume.get().ok_or(ResponseError::LeaderNotAvailable)?;
+                let replica = self.0.routes.replica(source(&key))?;
+                resume(key, &replica, owner).map(|()| Reply::Done)
             }
         }
     }
@@ -345,6 +367,7 @@ fn route(image: &MetadataImage, call: &Call) -> Result<(TopicPartition, NodeId),
             TopicPartition { topic: topic.id, partition: PartitionIndex(index) }
         }
         Call::EndOffset(at) | Call::Append(at, _) => *at,
+        Call::Resume(key, _) => source(key),
     };
     let partition = image.partition(at).ok_or(ResponseError::UnknownTopicOrPartition)?;
     Ok((at, partition.leader.ok_or(ResponseError::LeaderNotAvailable)?))

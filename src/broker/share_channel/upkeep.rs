@@ -1,21 +1,26 @@
-//! Performs the effects of the shards. A shard repeats one that failed at its next pruning.
+//! Performs the effects of the shards. A shard repeats one that failed.
 
-use std::{slice, sync::Arc, time::Duration};
+use std::{
+    slice,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
-use tokio::time::timeout;
+use futures::future::join_all;
+use tokio::time::{Instant, timeout};
 use tracing::warn;
 
-use super::Routes;
+use super::{Routes, ShareChannel, Shared, wire::Call};
 use crate::{
     base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition},
     metadata::SHARE_STATE_TOPIC,
     replication::{FetchError, Partition},
-    share::coordinator::{Effect, Request},
+    share::coordinator::{Effect, RESUME_INTERVAL, Request},
 };
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn execute(routes: Arc<Routes>, effect: Effect) -> Request {
+pub(super) async fn execute(shared: Weak<Shared>, routes: Arc<Routes>, effect: Effect) -> Request {
     match effect {
         Effect::FindDeleted(topics) => {
             let deleted = timeout(CATCH_UP_TIMEOUT, find_deleted(&routes, topics)).await;
@@ -24,10 +29,18 @@ pub(super) async fn execute(routes: Arc<Routes>, effect: Effect) -> Request {
         Effect::Prune { shard, leader_epoch, before } => {
             Request::Pruned(prune(&routes, shard, leader_epoch, before).await)
         }
+        Effect::Resume(keys) => {
+            let Some(channel) = shared.upgrade().map(ShareChannel) else { return Request::Done };
+            let deadline = Instant::now() + RESUME_INTERVAL;
+            let calls = keys.into_iter().map(|(key, owner)| Call::Resume(key, owner));
+            let calls: Vec<_> = calls.map(|call| channel.send(call, deadline)).collect();
+            join_all(calls).await;
+            Request::Done
+        }
     }
 }
 
-/// Each topic existed when its state was written. If current metadata lacks it, it is gone for good.
+/// Each topic existed when its state was written. If current metadata lacks it, it was deleted.
 async fn find_deleted(routes: &Routes, mut topics: Vec<TopicId>) -> Option<Vec<TopicId>> {
     let index = routes.quorum.read_index().await.ok()?;
     routes.published.catch_up(&routes.quorum, index).await;

@@ -27,6 +27,8 @@ pub(super) enum Call {
     EndOffset(TopicPartition),
     /// A record batch of dead letters, to the leader of their partition.
     Append(TopicPartition, Bytes),
+    /// To the partition's leader, which loads the share partition and charges it to the owner.
+    Resume(ShareKey, Owner),
 }
 
 /// The results of the calls, in their order.
@@ -34,7 +36,7 @@ pub(super) enum Call {
 pub(super) enum Reply {
     State(StoredState),
     Offset(i64),
-    Appended,
+    Done,
 }
 
 impl Call {
@@ -51,6 +53,7 @@ impl Call {
             }
             Self::EndOffset(_) => 0,
             Self::Append(_, batch) => batch.len(),
+            Self::Resume(key, _) => key.group.len(),
         };
         CALL_BYTES + variable
     }
@@ -70,7 +73,7 @@ struct CallMessage {
     topic: Vec<u8>,
     #[prost(int32, tag = "3")]
     partition: i32,
-    #[prost(oneof = "Action", tags = "4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Action", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
     action: Option<Action>,
 }
 
@@ -93,6 +96,9 @@ enum Action {
     Append(Bytes),
     #[prost(int32, tag = "11")]
     DeleteOlder(i32),
+    /// The owner.
+    #[prost(fixed64, tag = "12")]
+    Resume(u64),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -190,6 +196,9 @@ fn encode_call(call: Call) -> CallMessage {
         }
         Call::EndOffset(at) => (String::new(), at, Action::EndOffset(())),
         Call::Append(at, batch) => (String::new(), at, Action::Append(batch)),
+        Call::Resume(key, owner) => {
+            (key.group.to_string(), super::source(&key), Action::Resume(owner.0))
+        }
     };
     let topic = at.topic.0.as_bytes().to_vec();
     CallMessage { group, topic, partition: at.partition.0, action: Some(action) }
@@ -202,6 +211,7 @@ pub(super) fn decode_calls(bytes: Bytes) -> Option<Vec<Call>> {
 fn decode_call(message: CallMessage) -> Option<Call> {
     let topic = TopicId(Uuid::from_slice(&message.topic).ok()?);
     let partition = PartitionIndex(message.partition);
+    let key = ShareKey { group: message.group.into(), topic, partition };
     let operation = match message.action? {
         Action::Initialize(Initialize { state_epoch, start_offset, owner }) => {
             StateOperation::Initialize { state_epoch, start_offset, owner: Owner(owner) }
@@ -215,8 +225,9 @@ fn decode_call(message: CallMessage) -> Option<Call> {
         Action::Append(batch) => {
             return Some(Call::Append(TopicPartition { topic, partition }, batch));
         }
+        Action::Resume(owner) => return Some(Call::Resume(key, Owner(owner))),
     };
-    Some(Call::Operate(ShareKey { group: message.group.into(), topic, partition }, operation))
+    Some(Call::Operate(key, operation))
 }
 
 pub(super) fn encode_replies(replies: Vec<Result<Reply, StateError>>) -> Bytes {
@@ -225,7 +236,7 @@ pub(super) fn encode_replies(replies: Vec<Result<Reply, StateError>>) -> Bytes {
         match reply {
             Ok(Reply::State(state)) => message.state = Some(State::encode_state(&state)),
             Ok(Reply::Offset(offset)) => message.offset = Some(offset),
-            Ok(Reply::Appended) => {}
+            Ok(Reply::Done) => {}
             Err(StateError { code, message: text }) => {
                 (message.error_code, message.error_message) = (code.code().into(), text);
             }
@@ -242,7 +253,7 @@ pub(super) fn decode_replies(bytes: Bytes) -> Option<Vec<Result<Reply, StateErro
         }
         Some(Ok(match message.state {
             Some(state) => Reply::State(state.decode_state()?),
-            None => message.offset.map_or(Reply::Appended, Reply::Offset),
+            None => message.offset.map_or(Reply::Done, Reply::Offset),
         }))
     };
     Replies::decode(bytes).ok()?.replies.into_iter().map(decode).collect()
@@ -281,12 +292,13 @@ mod tests {
         ];
         let mut calls = operations.map(|operation| Call::Operate(key.clone(), operation)).to_vec();
         calls.extend([Call::EndOffset(at), Call::Append(at, Bytes::from_static(b"batch"))]);
+        calls.push(Call::Resume(key, Owner(9)));
         assert_eq!(decode_calls(encode_calls(calls.clone())).unwrap(), calls);
         assert!(calls.iter().all(|call| encode_calls(vec![call.clone()]).len() < call.max_bytes()));
 
         let failed = StateError::new(ResponseError::UnknownServerError, "cause");
         let replies =
-            vec![Ok(Reply::Appended), Ok(Reply::State(state)), Ok(Reply::Offset(0)), Err(failed)];
+            vec![Ok(Reply::Done), Ok(Reply::State(state)), Ok(Reply::Offset(0)), Err(failed)];
         assert_eq!(decode_replies(encode_replies(replies.clone())).unwrap(), replies);
     }
 }

@@ -41,7 +41,7 @@ use self::{
 };
 use crate::{
     base::{Clock, LogLimit, Offset, TopicPartition},
-    budget::{Budget, Exceeded, Need, Sender},
+    budget::{Budget, Exceeded, Need, Owner, Sender},
     cluster::view::Published,
     config::NodeConfig,
     metadata::{GroupSettings, MetadataImage},
@@ -202,7 +202,14 @@ impl ShareLeader {
             state_failures: LogLimit::default(),
             dead_letter_failures: LogLimit::default(),
         });
-        Arc::new(Self { shared, sessions, connections: AtomicU64::new(0), tasks: Mutex::default() })
+        let (connections, tasks) = Default::default();
+        let leader = Arc::new(Self { shared, sessions, connections, tasks });
+        // Weak, because the leader holds the channel.
+        let weak = Arc::downgrade(&leader);
+        leader.shared.parts.channel.set_resume(Box::new(move |key, replica, owner| {
+            weak.upgrade().ok_or(ResponseError::NotLeaderOrFollower)?.resume(key, replica, owner)
+        }));
+        leader
     }
 
     /// Opens a session. A member that replaces its session keeps its records.
@@ -300,7 +307,6 @@ impl ShareLeader {
         let (queue, reads) = match known.and_then(|it| Some((Arc::clone(it), it.request_read()?))) {
             Some(attached) => attached,
             None => {
-                let epoch = replica.leader_epoch().ok_or(ResponseError::NotLeaderOrFollower)?;
                 let bytes = queue::FIXED_BYTES + group.len() as u64;
                 let budget = &self.shared.parts.budget;
                 budget.admit(&session.sender, group, bytes, Need::New).map_err(|error| {
@@ -308,18 +314,49 @@ impl ShareLeader {
                 })?;
                 let key =
                     ShareKey { group: Arc::clone(group), topic: id.topic, partition: id.partition };
-                let queue = Queue::new(key, Arc::clone(replica), epoch, turn.config);
-                queues.entry(Arc::clone(group)).or_default().insert(id, Arc::clone(&queue));
-                let mut tasks = self.tasks.lock();
-                while tasks.try_join_next().is_some() {}
-                tasks.spawn(driver::start(&self.shared, &queue, session.sender.owner));
-                (queue, 1)
+                let owner = session.sender.owner;
+                (self.start_queue(&mut queues, key, replica, turn.config, owner)?, 1)
             }
         };
         if let Some(attachment) = session.partitions.get_mut(&id) {
             (attachment.queue, attachment.reads) = (Arc::downgrade(&queue), reads);
         }
         Ok((queue, reads))
+    }
+
+    /// Creates the queue of a share partition with pending dead letters, unless it exists. The budget
+    /// has admitted it on an earlier leader.
+    fn resume(
+        &self,
+        key: ShareKey,
+        replica: &Arc<Partition>,
+        owner: Owner,
+    ) -> Result<(), StateError> {
+        let mut queues = self.shared.queues.lock();
+        let known = queues.get(&key.group).and_then(|group| group.get(&replica.id()));
+        if known.is_some_and(|queue| queue.serves(replica) && queue.is_open()) {
+            return Ok(());
+        }
+        let config = self.shared.config(&self.shared.parts.published.image(), &key.group);
+        self.start_queue(&mut queues, key, replica, config, owner).map(drop)
+    }
+
+    fn start_queue(
+        &self,
+        queues: &mut BTreeMap<Arc<str>, GroupQueues>,
+        key: ShareKey,
+        replica: &Arc<Partition>,
+        config: Config,
+        owner: Owner,
+    ) -> Result<Arc<Queue>, StateError> {
+        let epoch = replica.leader_epoch().ok_or(ResponseError::NotLeaderOrFollower)?;
+        let queue = Queue::new(key, Arc::clone(replica), epoch, config);
+        let group = queues.entry(Arc::clone(&queue.key.group)).or_default();
+        group.insert(replica.id(), Arc::clone(&queue));
+        let mut tasks = self.tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(driver::start(&self.shared, &queue, owner));
+        Ok(queue)
     }
 
     fn set_reported(&self, key: &MemberKey, id: TopicPartition, is_reported: bool) {

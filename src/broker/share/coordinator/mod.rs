@@ -12,6 +12,7 @@
 //!
 //! References: KIP-932 ("Durable share-partition state"), KIP-1226 (delivery complete count).
 
+mod contents;
 mod entry;
 mod merge;
 mod records;
@@ -25,11 +26,17 @@ use metrics::{Counter, counter, describe_counter};
 
 pub(crate) use self::shard::ShareShard;
 use super::{ShareKey, StateOperation};
-use crate::base::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use crate::{
+    base::{LeaderEpoch, Offset, PartitionIndex, TopicId},
+    budget::Owner,
+};
 
 /// The most batches of one share partition. Its snapshot then fits in a record batch of the default
 /// size. A leader locks at most 10,000 records, and so needs far fewer.
 pub(crate) const MAX_BATCHES: usize = 32_768;
+
+/// How often the leader of a partition is reminded of its pending dead letters.
+pub(crate) const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The coordinator's settings.
 #[derive(Debug, Clone, Copy)]
@@ -60,6 +67,8 @@ pub(crate) enum Request {
     TopicsDeleted(Vec<TopicId>),
     /// The outcome of [`Effect::Prune`]: the new log start offset, or `None` after a failure.
     Pruned(Option<Offset>),
+    /// The outcome of an effect that has nothing to report.
+    Done,
 }
 
 /// An outbound effect of a shard.
@@ -69,6 +78,9 @@ pub(crate) enum Effect {
     FindDeleted(Vec<TopicId>),
     /// Deletes the shard's records before an offset.
     Prune { shard: PartitionIndex, leader_epoch: LeaderEpoch, before: Offset },
+    /// Has the partitions' leaders load these share partitions, because they have pending dead letters.
+    /// A new leader would otherwise learn of those only when a member fetches.
+    Resume(Vec<(ShareKey, Owner)>),
 }
 
 /// Shared by the shards of a node.

@@ -7,10 +7,11 @@ use std::{
     time::Duration,
 };
 
-use imbl::{OrdMap, ordmap::DiffItem};
+use imbl::ordmap::DiffItem;
 
 use super::{
-    Caller, Config, Effect, MAX_BATCHES, Metrics, Request,
+    Caller, Config, Effect, MAX_BATCHES, Metrics, RESUME_INTERVAL, Request,
+    contents::Contents,
     entry::{Entry, NO_LEADER, Origin},
     merge,
     records::{self, Change, MAX_GROUP_BYTES},
@@ -38,22 +39,6 @@ const UNINITIALIZED: StoredState = StoredState {
 
 type Outcome = Result<StoredState, StateError>;
 
-/// What the records make up. Clones share structure.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Contents {
-    pub(super) entries: OrdMap<ShareKey, Arc<Entry>>,
-    /// The offset of the next record. If something else appends, such as a forced transaction marker,
-    /// this and the snapshots' offsets are too low until the next load. Less is then pruned.
-    next_offset: Offset,
-}
-
-impl Contents {
-    /// The first offset that a replay needs.
-    fn first_needed(&self) -> Offset {
-        self.entries.values().map(|entry| entry.snapshot_offset).min().unwrap_or(self.next_offset)
-    }
-}
-
 /// Continues the cold snapshots of the entries whose snapshot is before this offset.
 #[derive(Debug)]
 pub(crate) struct ColdBefore(Offset);
@@ -76,6 +61,7 @@ pub(crate) struct ShareShard {
     pruned_to: Offset,
     snapshot_at: Duration,
     prune_at: Duration,
+    resume_at: Duration,
     outbox: VecDeque<Effect>,
 }
 
@@ -105,7 +91,7 @@ impl ShareShard {
         metrics: Metrics,
         budgets: &Budgets,
     ) -> Self {
-        let contents = Contents { entries: OrdMap::new(), next_offset: Offset::ZERO };
+        let contents = Contents::new();
         Self {
             config,
             index,
@@ -119,6 +105,7 @@ impl ShareShard {
             pruned_to: Offset::ZERO,
             snapshot_at: Duration::ZERO,
             prune_at: Duration::ZERO,
+            resume_at: Duration::ZERO,
             outbox: VecDeque::new(),
         }
     }
@@ -336,10 +323,7 @@ impl ShareShard {
         out: &mut Effects<Self>,
     ) {
         let charge = entry.as_ref().map(|entry| entry.charge(key));
-        let former = match entry {
-            Some(entry) => self.contents.entries.insert(key.clone(), Arc::new(entry)),
-            None => self.contents.entries.remove(key),
-        };
+        let former = self.contents.set(key, entry);
         self.account.replace(former.map(|former| former.charge(key)), charge);
         self.contents.next_offset = self.contents.next_offset.plus(1);
         out.write(vec![record], self.contents.clone());
@@ -388,17 +372,13 @@ impl Shard for ShareShard {
 
     fn replay(&mut self, record: &Record, _: Source) -> Result<(), ReplayError> {
         let (key, change) = records::decode(record, self.contents.next_offset)?;
-        let entries = &mut self.contents.entries;
-        match change {
-            Change::Snapshot(entry) => drop(entries.insert(key, Arc::new(entry))),
-            Change::Tombstone => drop(entries.remove(&key)),
+        let entry = match change {
+            Change::Snapshot(entry) => Some(entry),
+            Change::Tombstone => None,
             // Without an entry, its snapshot was pruned. A newer one or a tombstone then follows.
-            Change::Update(update) => {
-                if let Some(entry) = entries.get_mut(&key) {
-                    *entry = Arc::new(entry.updated(&update));
-                }
-            }
-        }
+            Change::Update(update) => self.contents.entries.get(&key).map(|it| it.updated(&update)),
+        };
+        self.contents.set(&key, entry);
         Ok(())
     }
 
@@ -434,6 +414,7 @@ impl Shard for ShareShard {
                 self.delete_topics(&topics.into_iter().collect(), out);
             }
             Request::Pruned(start) => self.pruned_to = start.unwrap_or(self.pruned_to),
+            Request::Done => {}
         }
     }
 
@@ -457,10 +438,18 @@ impl Shard for ShareShard {
                 self.snapshot_cold(before, now, out);
             }
         }
+        let Contents { entries, archiving, .. } = &self.contents;
+        if self.resume_at <= now.monotonic && !archiving.is_empty() {
+            self.resume_at = now.monotonic + RESUME_INTERVAL;
+            let keys = archiving.iter().map(|key| (key.clone(), entries[key].origin.owner));
+            self.outbox.push_back(Effect::Resume(keys.collect()));
+        }
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        Some(self.prune_at.min(self.snapshot_at))
+        let upkeep_at = self.prune_at.min(self.snapshot_at);
+        let is_archiving = !self.contents.archiving.is_empty();
+        Some(if is_archiving { upkeep_at.min(self.resume_at) } else { upkeep_at })
     }
 
     fn complete(

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    budget::{Budgets, Kind, Owner},
+    budget::{Budgets, Kind},
     coordinator::{AppendError, Now, Outbox, Pipeline, Record, Shard, Source, Token},
     metadata::{
         Batch, MetadataImage,
@@ -150,7 +150,8 @@ impl Harness {
         self.now.monotonic += INTERVAL;
         self.pipeline.expire(self.now);
         while let Some(effect) = self.effect() {
-            let Effect::Prune { before, .. } = effect else { panic!("{effect:?}") };
+            assert!(!matches!(effect, Effect::FindDeleted(_)), "{effect:?}");
+            let Effect::Prune { before, .. } = effect else { continue };
             assert!(before.0 as usize <= self.log.records.len(), "pruned uncommitted records");
             self.log.start = self.log.start.max(before.0 as usize);
             self.request(Request::Pruned(Some(before)));

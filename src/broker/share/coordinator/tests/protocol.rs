@@ -169,6 +169,29 @@ fn the_state_of_a_missing_topic_is_deleted_only_after_a_confirmation() {
 }
 
 #[test]
+fn leaders_are_reminded_of_dead_letters_until_these_are_written_also_after_a_reload() {
+    let (mut shard, key) = started();
+    let wait = |shard: &mut Harness| {
+        shard.now.monotonic += RESUME_INTERVAL;
+        let is_due = shard.pipeline.shard().next_deadline() <= Some(shard.now.monotonic);
+        is_due.then(|| shard.pipeline.expire(shard.now));
+        shard.effect()
+    };
+    let resume = Some(Effect::Resume(vec![(key.clone(), Owner(9))]));
+    assert_eq!(wait(&mut shard), None);
+    shard.call(&key, write((1, 2), 0, &[batch(0, 1, Archiving, 1)])).unwrap();
+    assert_eq!(wait(&mut shard), resume);
+    shard.reload();
+    shard.call(&key, write((1, 2), 1, &[])).unwrap();
+    assert_eq!(wait(&mut shard), resume);
+    shard.send(&key, write((1, 2), 2, &[]));
+    shard.reject();
+    assert_eq!(wait(&mut shard), resume);
+    shard.call(&key, write((1, 2), 2, &[])).unwrap();
+    assert_eq!(wait(&mut shard), None);
+}
+
+#[test]
 fn a_full_budget_rejects_only_new_share_partitions() {
     let (mut shard, known) = started();
     shard.budgets.of(Kind::Share).set_limit(1);
