@@ -1,5 +1,7 @@
 //! ShareFetch and ShareAcknowledge, with raw requests.
 
+use std::time::Duration;
+
 use kafka_protocol::messages::{
     share_fetch_request::{AcknowledgementBatch, FetchPartition, FetchTopic},
     *,
@@ -12,10 +14,13 @@ use ottla::{
         batch::Batches,
     },
 };
-use tokio::net::TcpStream;
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 use uuid::Uuid;
 
-use crate::common::{Machine, TestCluster, TestNode, call, eventually, record, serve_with};
+use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, record, serve_with};
 
 const ACCEPT: i8 = 1;
 const REJECT: i8 = 3;
@@ -154,6 +159,35 @@ async fn a_rejected_record_waits_for_its_dead_letter_topic_also_after_a_restart_
     let is_written = || (metric(&node, "pending_dead_letters")? == 0.0).then_some(());
     eventually("the dead letter is written", is_written).await;
     assert_eq!(node.consume("dlq.t").await.len(), 1);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delivery_resumes_if_the_stored_leader_epoch_is_ahead_as_after_a_quorum_recovery() {
+    use read_share_group_state_request::{PartitionData, ReadStateData};
+    let node = serve_with(&[SMALL_STATE_TOPIC]).await;
+    node.create_topic("t").await;
+    produce(&node, 2).await;
+    reset(&node, 1).await;
+    let mut member = Member::new(&node, "a").await;
+    let partition = PartitionData::default().with_leader_epoch(9);
+    let topic =
+        ReadStateData::default().with_topic_id(member.topic).with_partitions(vec![partition]);
+    let read =
+        ReadShareGroupStateRequest::default().with_group_id("g".into()).with_topics(vec![topic]);
+    assert_eq!(call(&mut member.stream, &read, 0).await.results[0].partitions[0].error_code, 0);
+
+    assert_eq!(member.send(9, &[]).await, Err(NotLeaderOrFollower));
+    let retries = async {
+        loop {
+            match member.send(9, &[]).await {
+                Err(NotLeaderOrFollower) => sleep(Duration::from_millis(20)).await,
+                outcome => return outcome,
+            }
+        }
+    };
+    assert_eq!(timeout(LONG, retries).await.unwrap(), Ok(vec![(1, 1, 1)]));
+    assert_eq!(member.acknowledge(&[(1, 1, ACCEPT)]).await, None);
     node.stop().await;
 }
 

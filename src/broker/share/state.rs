@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    base::{PartitionIndex, TopicId},
+    base::{PartitionIndex, TopicId, TopicPartition},
     budget::Owner,
     protocol::ResponseError,
 };
@@ -17,6 +17,11 @@ pub(crate) struct ShareKey {
 }
 
 impl ShareKey {
+    /// The partition whose records it delivers.
+    pub(crate) const fn topic_partition(&self) -> TopicPartition {
+        TopicPartition { topic: self.topic, partition: self.partition }
+    }
+
     /// The key of FindCoordinator, whose hash selects the partition of the state topic.
     pub(crate) fn coordinator_key(&self) -> String {
         format!("{}:{}:{}", self.group, self.topic, self.partition)

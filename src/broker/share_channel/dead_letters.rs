@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{
     DeadLetters, ShareChannel,
     copies::{self, Content, Letter, Omission},
-    source, topics,
+    topics,
     wire::Call,
 };
 use crate::{
@@ -56,7 +56,7 @@ impl ShareChannel {
         letters: &[DeadLetters],
     ) -> Result<(), StateError> {
         let routes = &self.0.routes;
-        let partition = routes.replica(source(key))?;
+        let partition = routes.replica(key.topic_partition())?;
         partition.leader_epoch().ok_or(ResponseError::NotLeaderOrFollower)?;
         let settings = GroupSettings::new(Arc::clone(&routes.node));
         let image = routes.published.image();

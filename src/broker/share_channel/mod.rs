@@ -214,7 +214,7 @@ impl ShareChannel {
     /// The end offset that counts for a share partition's lag, from the partition's leader on any node.
     pub(crate) async fn end_offset(&self, key: &ShareKey) -> Result<i64, StateError> {
         let (call, deadline) =
-            (Call::EndOffset(source(key)), Instant::now() + self.write_timeout());
+            (Call::EndOffset(key.topic_partition()), Instant::now() + self.write_timeout());
         match self.retry(key, call, deadline).await? {
             Reply::Offset(offset) => Ok(offset),
             _ => Err(ResponseError::UnknownServerError.into()),
@@ -251,7 +251,7 @@ impl ShareChannel {
         match error.code {
             // The other node's metadata may be older than the partition.
             E::UnknownTopicOrPartition => {
-                self.0.routes.published.image().partition(source(key)).is_some()
+                self.0.routes.published.image().partition(key.topic_partition()).is_some()
             }
             code => matches!(
                 code,
@@ -309,7 +309,7 @@ impl ShareChannel {
             }
             Call::Resume(key, owner) => {
                 let resume = self.0.resume.get().ok_or(ResponseError::LeaderNotAvailable)?;
-                let replica = self.0.routes.replica(source(&key))?;
+                let replica = self.0.routes.replica(key.topic_partition())?;
                 resume(key, &replica, owner).map(|()| Reply::Done)
             }
         }
@@ -348,11 +348,6 @@ fn millis(setting: i32) -> Duration {
     Duration::from_millis(setting.unsigned_abs().into())
 }
 
-/// The partition whose records a share partition delivers.
-const fn source(key: &ShareKey) -> TopicPartition {
-    TopicPartition { topic: key.topic, partition: key.partition }
-}
-
 /// The partition whose leader performs `call`, and that leader.
 fn route(image: &MetadataImage, call: &Call) -> Result<(TopicPartition, NodeId), ResponseError> {
     if !image.supports_share_groups() {
@@ -367,7 +362,7 @@ fn route(image: &MetadataImage, call: &Call) -> Result<(TopicPartition, NodeId),
             TopicPartition { topic: topic.id, partition: PartitionIndex(index) }
         }
         Call::EndOffset(at) | Call::Append(at, _) => *at,
-        Call::Resume(key, _) => source(key),
+        Call::Resume(key, _) => key.topic_partition(),
     };
     let partition = image.partition(at).ok_or(ResponseError::UnknownTopicOrPartition)?;
     Ok((at, partition.leader.ok_or(ResponseError::LeaderNotAvailable)?))

@@ -12,8 +12,8 @@ use tracing::warn;
 
 use super::{Routes, ShareChannel, Shared, wire::Call};
 use crate::{
-    base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition},
-    metadata::SHARE_STATE_TOPIC,
+    base::{LeaderEpoch, Offset, PartitionIndex, TopicPartition},
+    metadata::{MetadataImage, SHARE_STATE_TOPIC},
     replication::{FetchError, Partition},
     share::coordinator::{Effect, RESUME_INTERVAL, Request},
 };
@@ -22,12 +22,28 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn execute(shared: Weak<Shared>, routes: Arc<Routes>, effect: Effect) -> Request {
     match effect {
-        Effect::FindDeleted(topics) => {
-            let deleted = timeout(CATCH_UP_TIMEOUT, find_deleted(&routes, topics)).await;
-            Request::TopicsDeleted(deleted.ok().flatten().unwrap_or_default())
+        Effect::FindDeleted(mut topics) => {
+            // Each topic existed when its state was written. If current metadata lacks it, it was deleted.
+            let Some(image) = current_image(&routes).await else { return Request::Done };
+            topics.retain(|id| image.topic(*id).is_none());
+            Request::TopicsDeleted(topics)
         }
         Effect::Prune { shard, leader_epoch, before } => {
             Request::Pruned(prune(&routes, shard, leader_epoch, before).await)
+        }
+        Effect::CheckEpoch { key, stored } => {
+            let image = current_image(&routes).await;
+            let current =
+                image.and_then(|it| Some(it.partition(key.topic_partition())?.leader_epoch.0));
+            let Some(current) = current.filter(|current| *current < stored) else {
+                return Request::Done;
+            };
+            warn!(
+                group = &*key.group, topic = %key.topic, partition = key.partition.0, stored, current,
+                "lowering the leader epoch in a share group's state, because the partition's is lower; \
+                 this is expected after a quorum recovery"
+            );
+            Request::EpochLost { key, stored, current }
         }
         Effect::Resume(keys) => {
             let Some(channel) = shared.upgrade().map(ShareChannel) else { return Request::Done };
@@ -40,13 +56,14 @@ pub(super) async fn execute(shared: Weak<Shared>, routes: Arc<Routes>, effect: E
     }
 }
 
-/// Each topic existed when its state was written. If current metadata lacks it, it was deleted.
-async fn find_deleted(routes: &Routes, mut topics: Vec<TopicId>) -> Option<Vec<TopicId>> {
-    let index = routes.quorum.read_index().await.ok()?;
-    routes.published.catch_up(&routes.quorum, index).await;
-    let image = routes.published.image();
-    topics.retain(|id| image.topic(*id).is_none());
-    Some(topics)
+/// An image with every change that was committed before this call.
+async fn current_image(routes: &Routes) -> Option<Arc<MetadataImage>> {
+    let catch_up = async {
+        let index = routes.quorum.read_index().await.ok()?;
+        routes.published.catch_up(&routes.quorum, index).await;
+        Some(routes.published.image())
+    };
+    timeout(CATCH_UP_TIMEOUT, catch_up).await.ok().flatten()
 }
 
 /// Returns the new log start offset.

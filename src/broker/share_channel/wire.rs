@@ -192,12 +192,12 @@ fn encode_call(call: Call) -> CallMessage {
                 StateOperation::Delete => Action::Delete(()),
                 StateOperation::DeleteOlder { state_epoch } => Action::DeleteOlder(state_epoch),
             };
-            (key.group.to_string(), super::source(&key), action)
+            (key.group.to_string(), key.topic_partition(), action)
         }
         Call::EndOffset(at) => (String::new(), at, Action::EndOffset(())),
         Call::Append(at, batch) => (String::new(), at, Action::Append(batch)),
         Call::Resume(key, owner) => {
-            (key.group.to_string(), super::source(&key), Action::Resume(owner.0))
+            (key.group.to_string(), key.topic_partition(), Action::Resume(owner.0))
         }
     };
     let topic = at.topic.0.as_bytes().to_vec();

@@ -67,6 +67,12 @@ pub(crate) enum Request {
     TopicsDeleted(Vec<TopicId>),
     /// The outcome of [`Effect::Prune`]: the new log start offset, or `None` after a failure.
     Pruned(Option<Offset>),
+    /// The outcome of [`Effect::CheckEpoch`], if the partition's `current` leader epoch is lower.
+    EpochLost {
+        key: ShareKey,
+        stored: i32,
+        current: i32,
+    },
     /// The outcome of an effect that has nothing to report.
     Done,
 }
@@ -78,6 +84,9 @@ pub(crate) enum Effect {
     FindDeleted(Vec<TopicId>),
     /// Deletes the shard's records before an offset.
     Prune { shard: PartitionIndex, leader_epoch: LeaderEpoch, before: Offset },
+    /// Finds out whether a quorum recovery has lost the `stored` leader epoch, or whether that is merely
+    /// newer than this node's metadata.
+    CheckEpoch { key: ShareKey, stored: i32 },
     /// Has the partitions' leaders load these share partitions, because they have pending dead letters.
     /// A new leader would otherwise learn of those only when a member fetches.
     Resume(Vec<(ShareKey, Owner)>),

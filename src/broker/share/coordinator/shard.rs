@@ -17,7 +17,7 @@ use super::{
     records::{self, Change, MAX_GROUP_BYTES},
 };
 use crate::{
-    base::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition},
+    base::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId},
     budget::{Account, Budgets, Exceeded, Kind, Need, Owner, Sender},
     coordinator::{Effects, Failure, Now, Outbox, Record, ReplayError, Shard, Source, Token},
     metadata::MetadataImage,
@@ -131,6 +131,9 @@ impl ShareShard {
             }
             StateOperation::Read { leader_epoch } => {
                 check_epoch("leader", leader_epoch)?;
+                if caller == Caller::Node {
+                    self.look_for_lost_epoch(key, leader_epoch);
+                }
                 let entry = self.entry_for_leader(key, leader_epoch)?;
                 self.check_exists(key)?;
                 let update = StoredState { leader_epoch, ..entry.summary() };
@@ -247,9 +250,37 @@ impl ShareShard {
         Ok(Arc::clone(entry))
     }
 
+    /// Starts a check if a reader is fenced by a leader epoch that the partition has not reached.
+    fn look_for_lost_epoch(&mut self, key: &ShareKey, reader_epoch: i32) {
+        let Some(stored) = self.contents.entries.get(key).map(|it| it.min_leader_epoch()) else {
+            return;
+        };
+        let partition = self.image.partition(key.topic_partition());
+        if reader_epoch < stored && partition.is_some_and(|it| it.leader_epoch.0 < stored) {
+            self.outbox.push_back(Effect::CheckEpoch { key: key.clone(), stored });
+        }
+    }
+
+    /// Attributes the state to the leader before the `current` one, which then compares it with its log.
+    // Differs from Kafka, which has no quorum recovery.
+    fn forget_epoch(
+        &mut self,
+        key: &ShareKey,
+        stored: i32,
+        current: i32,
+        now: Now,
+        out: &mut Effects<Self>,
+    ) {
+        let entry = self.contents.entries.get(key).filter(|it| it.min_leader_epoch() == stored);
+        let Some(mut entry) = entry.map(|it| Entry::clone(it)) else { return };
+        for epoch in [&mut entry.state.leader_epoch, &mut entry.origin.leader_epoch] {
+            *epoch = (current - 1).min(*epoch);
+        }
+        self.snapshot(key, entry, now, out);
+    }
+
     fn check_exists(&self, key: &ShareKey) -> Result<(), StateError> {
-        let at = TopicPartition { topic: key.topic, partition: key.partition };
-        self.image.partition(at).map(drop).ok_or_else(|| {
+        self.image.partition(key.topic_partition()).map(drop).ok_or_else(|| {
             let message = format!("Topic id {} has no partition {}.", key.topic, key.partition);
             StateError::new(ResponseError::UnknownTopicOrPartition, message)
         })
@@ -414,6 +445,9 @@ impl Shard for ShareShard {
                 self.delete_topics(&topics.into_iter().collect(), out);
             }
             Request::Pruned(start) => self.pruned_to = start.unwrap_or(self.pruned_to),
+            Request::EpochLost { key, stored, current } => {
+                self.forget_epoch(&key, stored, current, now, out);
+            }
             Request::Done => {}
         }
     }

@@ -63,6 +63,26 @@ fn stale_epochs_are_fenced_also_after_a_reload() {
 }
 
 #[test]
+fn a_leader_epoch_that_the_metadata_has_lost_stops_fencing_once_that_is_confirmed() {
+    for is_reset in [false, true] {
+        let (mut shard, key) = started();
+        shard.call(&key, write((1, 7), 5, &[])).unwrap();
+        shard.call(&key, init(1 + i32::from(is_reset), if is_reset { 5 } else { 0 })).unwrap();
+        shard.assert_rejected(&key, read(3), FencedLeaderEpoch);
+        assert_eq!(shard.effect(), Some(Effect::CheckEpoch { key: key.clone(), stored: 7 }));
+        // This check was about an earlier state.
+        shard.request(Request::EpochLost { key: key.clone(), stored: 6, current: 3 });
+        shard.assert_rejected(&key, read(3), FencedLeaderEpoch);
+
+        shard.request(Request::EpochLost { key: key.clone(), stored: 7, current: 3 });
+        shard.commit();
+        shard.reload();
+        assert_eq!(shard.call(&key, read(3)).unwrap().start_offset, 5);
+        shard.assert_rejected(&key, read(2), FencedLeaderEpoch);
+    }
+}
+
+#[test]
 fn a_late_deletion_leaves_newer_state_in_place() {
     let (mut shard, key) = (Harness::new(), key(0));
     let delete = |state_epoch| StateOperation::DeleteOlder { state_epoch };
