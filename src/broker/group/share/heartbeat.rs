@@ -122,7 +122,7 @@ impl GroupShard {
         let mut is_up_to_date = true;
         if has_new_topics || !self.environment.up_to_date.contains(&update.id) {
             update.update_epoch(has_new_topics, image);
-            update.add_partitions(image, self.share_jobs.min_epoch(now));
+            update.add_partitions(image, self.decided.shares.min_epoch(now));
         }
         update.update_target(image, config.assignment_interval_ms, now);
         if !update.records.is_empty()

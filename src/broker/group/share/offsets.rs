@@ -4,11 +4,16 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use kafka_protocol::{error::ResponseError, messages::TopicName};
 
-use super::{partitions::UNSET_OFFSET, request::StartOffset, state::Change, update::Update};
+use super::{
+    partitions::UNSET_OFFSET,
+    request::StartOffset,
+    state::{Change, RETIRED_ID},
+    update::Update,
+};
 use crate::{
     base::{PartitionIndex, TopicId},
     coordinator::{Effects, Now},
-    group::{GroupShard, Rejection, join::MAX_NAME_BYTES, types::ManagedGroup},
+    group::{GroupShard, Rejection, Str, join::MAX_NAME_BYTES, types::ManagedGroup},
 };
 
 impl Rejection {
@@ -56,7 +61,7 @@ impl GroupShard {
             Ok(())
         });
         let results = results.collect();
-        update.start_work(partitions, self.share_jobs.min_epoch(now));
+        update.start_work(partitions, self.decided.shares.min_epoch(now));
         if !update.records.is_empty() {
             self.accounts.admit_managed_group(id, update.group.bytes())?;
         }
@@ -84,7 +89,7 @@ impl GroupShard {
             Err(Rejection::new(ResponseError::UnknownTopicOrPartition, message))
         });
         let results = results.collect();
-        update.start_work(partitions, self.share_jobs.min_epoch(now));
+        update.start_work(partitions, self.decided.shares.min_epoch(now));
         self.write_share_update(update, out);
         Ok(results)
     }
@@ -102,7 +107,11 @@ impl GroupShard {
         let group = Arc::clone(&update.group);
         let mut partitions = group.partitions().clone();
         let result = if partitions.is_empty() {
-            self.share_jobs.retire_epoch(partitions.state_epoch);
+            if partitions.state_epoch > self.decided.shares.retired_epoch {
+                let (id, retired) = (Str::from(RETIRED_ID), Change::Partitions(Some(partitions)));
+                update.records.push(retired.encode(&id));
+                self.decided.shares.apply(&id, retired);
+            }
             group.currents.keys().for_each(|id| update.push(Change::Current(id.clone(), None)));
             group.targets.keys().for_each(|id| update.push(Change::Target(id.clone(), None)));
             update.push(Change::TargetEpoch(None));
@@ -113,7 +122,7 @@ impl GroupShard {
             for topic in group.partitions().topics.keys() {
                 partitions.delete(*topic);
             }
-            update.start_work(partitions, self.share_jobs.min_epoch(now));
+            update.start_work(partitions, self.decided.shares.min_epoch(now));
             Err(ResponseError::CoordinatorLoadInProgress)
         };
         self.write_share_update(update, out);

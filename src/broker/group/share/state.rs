@@ -38,6 +38,10 @@ pub(super) struct Current {
     pub(super) assigned: Assignment,
 }
 
+/// The ID under which a shard stores the highest state epoch of its deleted groups. No share group can
+/// have it.
+pub(super) const RETIRED_ID: &str = "";
+
 static UNASSIGNED: Current = Current { epoch: 0, previous_epoch: -1, assigned: Assignment::new() };
 static NO_PARTITIONS: Partitions = Partitions::NONE;
 
@@ -187,33 +191,41 @@ impl ManagedGroup for ShareGroup {
 
 /// The share groups of a shard. A group exists while it has a record that is not a tombstone.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::group) struct ShareGroups(OrdMap<Str, Arc<ShareGroup>>);
+pub(in crate::group) struct ShareGroups {
+    groups: OrdMap<Str, Arc<ShareGroup>>,
+    /// The highest state epoch of a deleted group.
+    pub(super) retired_epoch: i32,
+}
 
 impl ShareGroups {
     pub(in crate::group) fn get(&self, id: &str) -> Option<&Arc<ShareGroup>> {
-        self.0.get(id)
+        self.groups.get(id)
     }
 
     pub(super) fn entry(&self, id: &str) -> Option<(&Str, &Arc<ShareGroup>)> {
-        self.0.get_key_value(id)
+        self.groups.get_key_value(id)
     }
 
     pub(in crate::group) fn iter(&self) -> impl Iterator<Item = (&Str, &Arc<ShareGroup>)> {
-        self.0.iter()
+        self.groups.iter()
     }
 
     pub(super) fn store(&mut self, id: &Str, group: Arc<ShareGroup>) {
-        set(&mut self.0, id, group.has_records().then_some(group));
+        set(&mut self.groups, id, group.has_records().then_some(group));
     }
 
     pub(super) fn apply(&mut self, id: &Str, change: Change) {
-        let mut group = self.0.remove(id).unwrap_or_default();
+        if let (RETIRED_ID, Change::Partitions(retired)) = (&**id, &change) {
+            self.retired_epoch = retired.as_ref().map_or(0, |it| it.state_epoch);
+            return;
+        }
+        let mut group = self.groups.remove(id).unwrap_or_default();
         Arc::make_mut(&mut group).apply(change);
         self.store(id, group);
     }
 
     /// The topics that have share partitions, once per group.
     pub(in crate::group) fn topics(&self) -> impl Iterator<Item = (TopicId, &str)> {
-        self.0.values().flat_map(|group| group.partitions().names())
+        self.groups.values().flat_map(|group| group.partitions().names())
     }
 }

@@ -90,8 +90,6 @@ pub(in crate::group) struct Jobs {
     /// Only groups with unfinished work.
     groups: BTreeMap<Str, Job>,
     outbox: VecDeque<StateWork>,
-    /// The highest state epoch of a group that was deleted since the load.
-    retired_epoch: i32,
 }
 
 #[derive(Debug, Default)]
@@ -101,21 +99,20 @@ struct Job {
     waiters: Vec<(Token, Slot<Unfinished>)>,
 }
 
-impl Jobs {
+impl ShareGroups {
     /// The lowest state epoch for new work.
     ///
     /// Differs from Kafka, which uses the group epoch. That restarts when a group is recreated, so a
-    /// late operation for the deleted group could replace the state of the new one.
+    /// late operation for the deleted group could replace the state of the new one. The clock only
+    /// leaves gaps, in which a partition's leader can raise the epoch to rewind the state.
     pub(super) fn min_epoch(&self, now: Now) -> i32 {
         let seconds = (now.wall_ms.saturating_sub(EPOCH_ORIGIN_MS) / 1_000).max(0);
         let seconds = i32::try_from(seconds).unwrap_or(i32::MAX).min(MAX_CLOCK_EPOCH);
         seconds.max(self.retired_epoch.saturating_add(1))
     }
+}
 
-    pub(super) fn retire_epoch(&mut self, epoch: i32) {
-        self.retired_epoch = self.retired_epoch.max(epoch);
-    }
-
+impl Jobs {
     pub(in crate::group) fn unload(&mut self, out: &mut Effects<GroupShard>) {
         for (token, _) in std::mem::take(self).groups.into_values().flat_map(|job| job.waiters) {
             out.fail(token, ResponseError::NotCoordinator);

@@ -46,8 +46,6 @@ fn run(seed: u64) {
                 late.extend(shares.effect());
                 let committed = shares.sim.shard().committed.shares.clone();
                 compact(&mut shares.sim.log, rng);
-                // An election takes time, which is what orders the epochs of a recreated group.
-                shares.sim.now_ms += 30_000;
                 shares.sim.resign();
                 assert_eq!(shares.sim.shard().committed.shares, committed, "seed {seed}");
             }

@@ -115,7 +115,7 @@ fn a_group_is_deleted_after_its_state_even_if_the_coordinator_fails_in_between()
 }
 
 #[test]
-fn late_operations_leave_a_recreated_group_alone() {
+fn late_operations_leave_a_group_alone_that_was_recreated_after_a_failover() {
     let mut shares = Shares::idle();
     let mut late = vec![];
     let mut delay = |shares: &mut Shares| {
@@ -132,6 +132,10 @@ fn late_operations_leave_a_recreated_group_alone() {
     shares.delete_group();
     delay(&mut shares);
     assert_eq!(shares.delete_group(), None);
+    // The new coordinator's clock is behind.
+    shares.sim.now_ms = 0;
+    shares.sim.resign();
+    assert!(shares.sim.listed().is_empty());
     shares.alter('t', &[(0, 70), (1, 80)]).unwrap();
     shares.work();
     for work in &late {
