@@ -45,15 +45,19 @@ struct Route<'a> {
     source_topic: &'a str,
     target: TopicPartition,
     target_topic: &'a str,
+    /// The offset after that of the last committed letter.
+    written_to: &'a mut i64,
 }
 
 impl ShareChannel {
     /// Commits one dead letter for each offset in `letters` to the group's dead-letter topic. This node
-    /// must lead the key's partition. It makes one attempt; after an error, some may have been written.
+    /// must lead the key's partition. It makes one attempt, in the order of the offsets, and moves
+    /// `written_to` past each committed letter. After an error, later ones may have been written too.
     pub(crate) async fn write_dead_letters(
         &self,
         key: &ShareKey,
         letters: &[DeadLetters],
+        written_to: &mut i64,
     ) -> Result<(), StateError> {
         let routes = &self.0.routes;
         let partition = routes.replica(key.topic_partition())?;
@@ -73,7 +77,7 @@ impl ShareChannel {
             self.create_topic(topic, Instant::now() + APPEND_TIMEOUT).await?;
         }
         let target = find_target(&routes.published.image(), name, key.partition)?;
-        let route = Route { key, source_topic, target, target_topic: name };
+        let mut route = Route { key, source_topic, target, target_topic: name, written_to };
 
         let (mut ranges, mut step) = (letters.to_vec(), Vec::new());
         ranges.sort_by_key(|range| range.first_offset);
@@ -81,17 +85,18 @@ impl ShareChannel {
             for offset in range.first_offset..=range.last_offset {
                 if step.len() == STEP_LETTERS {
                     let full = std::mem::take(&mut step);
-                    self.write_step(&route, &partition, group.copies_dead_letters, full).await?;
+                    self.write_step(&mut route, &partition, group.copies_dead_letters, full)
+                        .await?;
                 }
                 step.push(Letter { offset, range, content: Content::NotWanted });
             }
         }
-        self.write_step(&route, &partition, group.copies_dead_letters, step).await
+        self.write_step(&mut route, &partition, group.copies_dead_letters, step).await
     }
 
     async fn write_step(
         &self,
-        route: &Route<'_>,
+        route: &mut Route<'_>,
         partition: &Arc<Partition>,
         copies: bool,
         mut letters: Vec<Letter>,
@@ -117,7 +122,11 @@ impl ShareChannel {
 
     /// Appends the letters in order. If the topic rejects a batch for its contents, it tries half as
     /// many, and finally one letter without its copy.
-    async fn append(&self, route: &Route<'_>, letters: &mut [Letter]) -> Result<(), StateError> {
+    async fn append(
+        &self,
+        route: &mut Route<'_>,
+        letters: &mut [Letter],
+    ) -> Result<(), StateError> {
         let (mut done, mut limit) = (0, letters.len());
         while done < letters.len() {
             let count = limit.min(batch_len(route.key, &letters[done..]));
@@ -126,6 +135,7 @@ impl ShareChannel {
             let Err(error) = self.send(call, Instant::now() + APPEND_TIMEOUT).await else {
                 for letter in &letters[done..][..count] {
                     self.0.omissions.report(route.key, route.source_topic, letter);
+                    *route.written_to = letter.offset + 1;
                 }
                 (done, limit) = (done + count, 2 * count);
                 continue;

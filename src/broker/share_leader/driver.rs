@@ -34,6 +34,7 @@ enum Done {
     Load(Result<Loaded, StateError>),
     Write(Result<(), StateError>),
     Read(Isolation, Result<Option<Run>, FetchError>),
+    /// The letters that are committed, and the error of the others.
     DeadLetters(Vec<Undeliverable>, Result<(), StateError>),
 }
 
@@ -226,13 +227,11 @@ impl Driver {
                 inner.has_dead_letter_failure = outcome.is_err();
                 let is_stale = take(&mut self.has_stale_letters);
                 let Some(core) = inner.core.as_mut().filter(|_| !is_stale) else { return Ok(()) };
-                match outcome {
-                    Ok(()) => core.handle_dead_letters(&letters),
-                    Err(error) => {
-                        self.log_dead_letters(&error, core.pending_dead_letters());
-                        // The group may have been deleted or reset, and no write would show that.
-                        inner.reads_wanted = inner.reads_started + 1;
-                    }
+                core.handle_dead_letters(&letters);
+                if let Err(error) = outcome {
+                    self.log_dead_letters(&error, core.pending_dead_letters());
+                    // The group may have been deleted or reset, and no write would show that.
+                    inner.reads_wanted = inner.reads_started + 1;
                 }
             }
         }
@@ -338,7 +337,7 @@ impl Driver {
 
     fn start_dead_letters(&mut self, inner: &Inner, now_ms: u64) {
         let core = inner.core.as_ref().filter(|_| self.dead_letters.may_start(now_ms));
-        let pending = core.map(SharePartition::poll_dead_letters).unwrap_or_default();
+        let mut pending = core.map(SharePartition::poll_dead_letters).unwrap_or_default();
         if pending.is_empty() {
             return;
         }
@@ -350,8 +349,13 @@ impl Driver {
                 delivery_count: it.delivery_count,
                 is_rejected: it.is_rejected,
             });
-            let letters: Vec<_> = letters.collect();
-            let outcome = shared.parts.channel.write_dead_letters(&queue.key, &letters).await;
+            let (letters, mut end): (Vec<_>, _) = (letters.collect(), 0);
+            let outcome =
+                shared.parts.channel.write_dead_letters(&queue.key, &letters, &mut end).await;
+            pending.retain_mut(|it| {
+                it.offsets.end = it.offsets.end.min(end);
+                !it.offsets.is_empty()
+            });
             Done::DeadLetters(pending, outcome)
         };
         self.dead_letters.is_running = true;
