@@ -10,7 +10,7 @@ use ottla::{
     base::{NodeId, PartitionIndex, ProducerEpoch, ProducerId},
     client::{
         Committed, Lane, NewTopic, OffsetSpec, Partition, Resource, Target, TransactionConfig,
-        TransactionalProducer,
+        TransactionalProducer, share_groups,
     },
     log::{Dir as _, SimDir},
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord, Producer},
@@ -89,6 +89,24 @@ async fn write(node: &TestNode, topic: &str) {
 async fn commit(node: &TestNode, offset: i64) {
     let offsets = BTreeMap::from([(Partition::new("kept", 0), Committed::at(offset))]);
     node.shared_client.commit("group", &offsets).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn share_state_is_throttled_but_still_written_on_a_full_disk() {
+    let settings = [SETTINGS, &[("share.coordinator.state.topic.num.partitions", "1")]].concat();
+    let node = TestCluster::standalone(&small_machine(), &settings).await;
+    node.create_topic("t").await;
+    let (group, throttled) = ("g".repeat(12_000), "ottla_share_state_throttled_total");
+    let reset = async |offset| {
+        let offsets = [(Partition::new("t", 0), offset)].into();
+        share_groups::alter_offsets(&node.shared_client, &group, &offsets).await.unwrap();
+    };
+    reset(0).await;
+    assert_eq!(node.metric(throttled), Some(0.0));
+    fill(&node, "t").await;
+    reset(1).await;
+    assert!(node.metric(throttled) >= Some(1.0));
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

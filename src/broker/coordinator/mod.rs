@@ -21,6 +21,7 @@ mod pipeline;
 mod runtime;
 mod shard;
 mod task;
+mod throttle;
 
 pub use log::{AppendError, BoxFuture, ReadError, ShardLog};
 pub use pipeline::Pipeline;
@@ -29,3 +30,4 @@ pub use runtime::{Runtime, Settings};
 #[doc(hidden)]
 pub use shard::Outbox;
 pub use shard::{Effects, Failure, Now, Record, ReplayError, Shard, Source, Token};
+pub(crate) use throttle::{InFlight, WriteThrottle};

@@ -9,6 +9,7 @@
 mod copies;
 mod dead_letters;
 mod peers;
+mod throttle;
 mod topics;
 mod upkeep;
 mod wire;
@@ -34,6 +35,7 @@ pub(crate) use self::topics::state_topic;
 use self::{
     copies::Omissions,
     peers::Peers,
+    throttle::Throttle,
     wire::{Call, Reply},
 };
 use crate::{
@@ -88,6 +90,7 @@ struct Shared {
     creating: Mutex<()>,
     timeouts: Counter,
     omissions: Omissions,
+    throttle: Throttle,
 }
 
 impl Drop for Shared {
@@ -145,6 +148,7 @@ impl ShareChannel {
             creating: Mutex::new(()),
             timeouts: counter!("ottla_share_state_timeouts_total"),
             omissions: Omissions::new(),
+            throttle: Throttle::new(),
         });
         // Weak, because this holds the cluster.
         let weak = Arc::downgrade(&shared);
@@ -324,6 +328,8 @@ impl ShareChannel {
     ) -> Result<StoredState, StateError> {
         let shard = self.runtime().partition_for(&key.coordinator_key());
         let shard = shard.map_err(|_| ResponseError::NotCoordinator)?;
+        let admitted = self.0.throttle.admit(&self.0.routes, shard, (&key, &operation), wait / 2);
+        let _in_flight = admitted.await?;
         self.runtime().call(shard, Request::Operate { key, operation, caller }, wait).await?
     }
 }

@@ -14,7 +14,6 @@ use super::{
 use crate::{
     api::{
         admin::{links::LinkCommands, liveness::OutOfReach, node_report::Host, probes::Probes},
-        groups::commit_throttle::CommitThrottle,
         records::{
             fetch_session::{FetchSessions, Limits},
             traffic::Traffic,
@@ -32,6 +31,7 @@ use crate::{
     },
     config::{BrokerConfig, BudgetConfig, NodeConfig, TelemetryConfig},
     controller::{ControllerRequest, Request, Requester},
+    coordinator::WriteThrottle,
     group::Groups,
     metadata::{MetadataImage, features},
     net::ListenerControl,
@@ -110,7 +110,7 @@ pub struct Shared {
     pub(in crate::api) validation_slots: ValidationSlots,
     pub(in crate::api) default_produce_config: DefaultProduceConfig,
     pub(in crate::api) throttler: Throttler,
-    pub(in crate::api) commit_throttle: CommitThrottle,
+    pub(in crate::api) commit_throttle: WriteThrottle,
     pub(in crate::api) traffic: Traffic,
     pub(crate) error_counts: Arc<ErrorCounts>,
 }
@@ -172,7 +172,7 @@ impl Context {
             // Another seed, so that instance ids are independent of fetch session ids.
             telemetry: Arc::new(Telemetry::new(&telemetry, budgets, !parts.seed)),
             throttler: Throttler::new(&parts.node),
-            commit_throttle: CommitThrottle::default(),
+            commit_throttle: WriteThrottle::default(),
             traffic: Traffic::new(),
             error_counts: Arc::default(),
             authorizer: parts.node.authorizer(),
