@@ -125,7 +125,8 @@ impl<S: Default, P: Default> Sessions<S, P> {
         let (owner, bytes) = (session.sender.owner, session.bytes(key));
         let freed = before.filter(|(old, _)| *old == owner).map_or(0, |(_, bytes)| bytes);
         let budget = self.account.budget();
-        budget.admit(&session.sender, &key.group, bytes.saturating_sub(freed), Need::New)?;
+        // Growth, so that groups are still consumed when the coordinator can store no more of them.
+        budget.admit(&session.sender, &key.group, bytes.saturating_sub(freed), Need::Growth)?;
         self.account.replace(before, Some((owner, bytes)));
         self.sessions.remove(key);
         Ok(self.sessions.entry(key.clone()).or_insert(session))
@@ -212,6 +213,15 @@ mod tests {
         );
         assert_eq!(sessions.of_connection(1), []);
         assert_eq!(sessions.of_connection(3), [key("a")]);
+    }
+
+    #[test]
+    fn a_session_opens_although_stored_state_has_used_up_its_part_of_the_budget() {
+        let ((mut sessions, budget), sender) = (sessions(), Sender::default());
+        budget.set_limit(100_000);
+        let mut stored = Account::new(&budget);
+        stored.set(sender.owner, budget.available(sender.owner, Need::New));
+        sessions.open(&key("a"), 1, sender, &ids(0..9), 9).unwrap();
     }
 
     #[test]

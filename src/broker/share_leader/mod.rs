@@ -309,7 +309,7 @@ impl ShareLeader {
             None => {
                 let bytes = queue::FIXED_BYTES + group.len() as u64;
                 let budget = &self.shared.parts.budget;
-                budget.admit(&session.sender, group, bytes, Need::New).map_err(|error| {
+                budget.admit(&session.sender, group, bytes, Need::Growth).map_err(|error| {
                     StateError { code: Exceeded::CODE, message: Some(error.to_string()) }
                 })?;
                 let key =
