@@ -229,6 +229,14 @@ groups:
           summary: "share group {{ $labels.group }} cannot write {{ $value }} dead letters of {{ $labels.topic }}, so its delivery will stop"
           action: "Create or enable the topic in the group's errors.deadletterqueue.topic.name. The node's log has the cause."
           runbook: docs/share-groups.md#dead-letters
+      - alert: OttlaShareStateUnavailable
+        expr: rate(ottla_share_state_timeouts_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read or store the state of share groups, so their delivery pauses"
+          action: "Run ottla doctor. The partitions of __share_group_state need leaders, enough in-sync replicas and disk space."
+          runbook: docs/share-groups.md#guarantees
       - alert: OttlaServerErrors
         expr: >
           sum by (instance, api, error) (rate(ottla_request_errors_total{error=~"UNKNOWN_SERVER_ERROR|KAFKA_STORAGE_ERROR|NOT_ENOUGH_REPLICAS|REQUEST_TIMED_OUT|COORDINATOR_NOT_AVAILABLE"}[5m])) > 0

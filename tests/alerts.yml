@@ -92,6 +92,16 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="OttlaDeadLettersPending",group="stuck"}', value: 1}
+  - name: timeouts of the share coordinator alert if they last, but not those of a failover
+    interval: 1m
+    input_series:
+      - {series: 'ottla_share_state_timeouts_total{instance="stuck"}', values: 0+12x20}
+      - {series: 'ottla_share_state_timeouts_total{instance="failover"}', values: 0+0x16 40+0x3}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="OttlaShareStateUnavailable",instance="stuck"}', value: 1}
   - name: errors alert if they last, but not those of a failover or a rebalance
     interval: 1m
     input_series:

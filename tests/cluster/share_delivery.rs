@@ -227,6 +227,23 @@ mod long {
         .await;
     }
 
+    /// The lag is refreshed every five seconds.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_lag_is_reported_with_and_without_members() {
+        let node = serve_with(&[SMALL_STATE_TOPIC]).await;
+        node.create_topic("t").await;
+        produce(&node, 5).await;
+        reset(&node, 1).await;
+        let name = r#"ottla_group_lag_records{group="g",topic="t",partition="0"}"#;
+        let has_lag = |records| (node.metric(name)? == records).then_some(());
+        eventually("the lag of an empty group", || has_lag(4.0)).await;
+        let mut member = Member::new(&node, "a").await;
+        assert_eq!(member.fetch(3).await, [(1, 3, 1)]);
+        assert_eq!(member.acknowledge(&[(2, 3, ACCEPT)]).await, None);
+        eventually("the lag without the accepted records", || has_lag(2.0)).await;
+        node.stop().await;
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn an_unclean_election_rewinds_a_group_but_not_a_later_reset() {
         let cluster = TestCluster::new(3);

@@ -369,7 +369,9 @@ impl Node {
             Arc::clone(&partitions),
             &cluster,
         );
-        tasks.spawn(Arc::clone(&lag).run(groups.clone(), cluster.clone(), stop.clone()));
+        let refresh =
+            Arc::clone(&lag).run(groups.clone(), shares.clone(), cluster.clone(), stop.clone());
+        tasks.spawn(refresh);
         let collector = collector::Collector {
             published: published.clone(),
             partitions: Arc::clone(&partitions),

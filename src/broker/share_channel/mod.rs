@@ -38,6 +38,7 @@ use self::{
     throttle::Throttle,
     wire::{Call, Reply},
 };
+pub(crate) use crate::share::coordinator::Contents as ShareStates;
 use crate::{
     base::{Clock, NodeId, PartitionIndex, TopicPartition},
     budget::{Budgets, Owner},
@@ -223,6 +224,18 @@ impl ShareChannel {
             Reply::Offset(offset) => Ok(offset),
             _ => Err(ResponseError::UnknownServerError.into()),
         }
+    }
+
+    /// The committed state of each shard on this node, or `None` if it is loading or does not respond.
+    pub(crate) async fn committed(&self) -> Vec<Option<ShareStates>> {
+        let calls = self.runtime().partitions().into_iter().map(|shard| async move {
+            let slot = Arc::new(OnceLock::new());
+            let request = Request::Committed(Arc::clone(&slot));
+            drop(self.runtime().call(shard, request, self.write_timeout()).await);
+            slot.get().cloned()
+        });
+        let calls: Vec<_> = calls.collect();
+        join_all(calls).await
     }
 
     fn write_timeout(&self) -> Duration {

@@ -20,11 +20,14 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use metrics::{Counter, counter, describe_counter};
 
-pub(crate) use self::shard::ShareShard;
+pub(crate) use self::{contents::Contents, shard::ShareShard};
 use super::{ShareKey, StateOperation};
 use crate::{
     base::{LeaderEpoch, Offset, PartitionIndex, TopicId},
@@ -55,7 +58,7 @@ pub(crate) enum Caller {
     Client,
 }
 
-/// A request to a shard. Only an operation gets a response.
+/// A request to a shard. The outcome of an effect gets no response.
 #[derive(Debug, Clone)]
 pub(crate) enum Request {
     Operate {
@@ -63,6 +66,8 @@ pub(crate) enum Request {
         operation: StateOperation,
         caller: Caller,
     },
+    /// Puts the committed state into the slot.
+    Committed(Arc<OnceLock<Contents>>),
     /// The outcome of [`Effect::FindDeleted`].
     TopicsDeleted(Vec<TopicId>),
     /// The outcome of [`Effect::Prune`]: the new log start offset, or `None` after a failure.

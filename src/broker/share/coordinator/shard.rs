@@ -441,6 +441,10 @@ impl Shard for ShareShard {
                 let outcome = self.operate(&key, operation, caller, now, out);
                 out.reply(token, outcome);
             }
+            Request::Committed(slot) => {
+                slot.get_or_init(|| self.committed.clone());
+                out.reply_now(token, Ok(UNINITIALIZED));
+            }
             Request::TopicsDeleted(topics) => {
                 self.delete_topics(&topics.into_iter().collect(), out);
             }

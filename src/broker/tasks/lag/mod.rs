@@ -1,4 +1,4 @@
-//! The lag of the consumer groups that this node coordinates.
+//! The lag of the consumer groups and share partitions that this node coordinates.
 //!
 //! A task periodically reads the committed offsets, requests the log offsets that this node lacks
 //! from its peers, and fits the result into the limit on series. A scrape renders that result, so its
@@ -34,6 +34,7 @@ use crate::{
     metadata::MetadataImage,
     observability::{OTHER, Render},
     replication::Partitions,
+    share_channel::{ShareChannel, ShareStates},
 };
 
 /// The pause between two refreshes.
@@ -52,7 +53,7 @@ struct Snapshot {
     series: LagSeries,
     /// Committed offsets of partitions whose end offset is unknown.
     partitions_left_out: usize,
-    /// Partitions of the offsets topic that are led here but could not be read.
+    /// Partitions of the offsets topic and the share state topic that are led here but could not be read.
     shards_left_out: usize,
 }
 
@@ -85,11 +86,12 @@ impl GroupLag {
     pub(crate) async fn run(
         self: Arc<Self>,
         groups: Groups,
+        shares: ShareChannel,
         cluster: Cluster,
         mut stop: watch::Receiver<bool>,
     ) {
         let refresh = async {
-            while let Some(snapshot) = self.refresh(&groups, &cluster).await {
+            while let Some(snapshot) = self.refresh(&groups, &shares, &cluster).await {
                 *self.snapshot.lock() = Arc::new(snapshot);
                 time::sleep(REFRESH).await;
             }
@@ -104,7 +106,12 @@ impl GroupLag {
     }
 
     /// Returns `None` if the node is stopping.
-    async fn refresh(&self, groups: &Groups, cluster: &Cluster) -> Option<Snapshot> {
+    async fn refresh(
+        &self,
+        groups: &Groups,
+        shares: &ShareChannel,
+        cluster: &Cluster,
+    ) -> Option<Snapshot> {
         let led = groups.led();
         let calls = led.iter().map(|shard| groups.call_partition(*shard, Request::Committed));
         let mut shards = Vec::new();
@@ -113,9 +120,12 @@ impl GroupLag {
                 shards.push(offsets);
             }
         }
-        let shards_left_out = led.len() - shards.len();
+        let states = shares.committed().await;
+        let shards_left_out =
+            led.len() - shards.len() + states.iter().filter(|it| it.is_none()).count();
+        let shards = (shards, states.into_iter().flatten().collect());
         let image = self.published.image();
-        if shards.iter().all(|shard| shard.iter_in(&image).next().is_none()) {
+        if commits(&shards, &image).next().is_none() {
             return Some(Snapshot { shards_left_out, ..Snapshot::default() });
         }
         // Both passes visit every committed offset, which takes too long for an async worker.
@@ -223,8 +233,8 @@ impl GroupLag {
         );
         render.gauge(
             "ottla_group_lag_shards_left_out",
-            "Partitions of __consumer_offsets led by this node whose groups the lag omits because \
-             they are loading or did not respond.",
+            "Partitions of __consumer_offsets and __share_group_state led by this node whose groups \
+             the lag omits because they are loading or did not respond.",
             &[],
             snapshot.shards_left_out as f64,
         );
@@ -238,19 +248,21 @@ impl GroupLag {
     }
 }
 
-/// The group, partition and offset of each commit for a partition that exists.
+/// The group, partition and offset of each commit and share partition, if the partition exists.
 fn commits<'a>(
-    shards: &'a [CommittedOffsets],
+    (shards, states): &'a (Vec<CommittedOffsets>, Vec<ShareStates>),
     image: &'a MetadataImage,
 ) -> impl Iterator<Item = (&'a str, TopicPartition, Offset)> {
-    shards.iter().flat_map(|shard| shard.iter_in(image)).filter_map(|commit| {
+    let commits = shards.iter().flat_map(|shard| shard.iter_in(image)).filter_map(|commit| {
         let (topic, partition) =
             (image.topic_by_name(commit.topic)?, PartitionIndex(commit.partition));
         topic.partition(partition)?;
         // Clients read a negative offset as no commit.
         (commit.offset >= 0).then_some(())?;
         Some((commit.group, TopicPartition { topic: topic.id, partition }, Offset(commit.offset)))
-    })
+    });
+    let positions = states.iter().flat_map(ShareStates::positions);
+    commits.chain(positions.filter(|(_, id, _)| image.partition(*id).is_some()))
 }
 
 /// The leader and then its in-sync followers. Empty if the partition is leaderless.

@@ -212,6 +212,23 @@ fn leaders_are_reminded_of_dead_letters_until_these_are_written_also_after_a_rel
 }
 
 #[test]
+fn the_lag_counts_from_the_committed_start_offset_and_the_finished_records() {
+    let (mut shard, key) = started();
+    shard.call(&super::key(1), init(1, -1)).unwrap();
+    let StateOperation::Write(update) = write((1, 2), 4, &[batch(6, 7, Acknowledged, 1)]) else {
+        unreachable!()
+    };
+    let update = StoredState { delivery_complete_count: 2, ..update };
+    shard.call(&key, StateOperation::Write(update)).unwrap();
+    shard.send(&key, write((1, 2), 9, &[]));
+    let slot = Arc::new(OnceLock::new());
+    let token = shard.request(Request::Committed(Arc::clone(&slot)));
+    assert!(shard.outcome(token).is_some());
+    let positions = Vec::from_iter(slot.get().unwrap().positions());
+    assert_eq!(positions, [("workers", key.topic_partition(), Offset(6))]);
+}
+
+#[test]
 fn a_full_budget_rejects_only_new_share_partitions() {
     let (mut shard, known) = started();
     shard.budgets.of(Kind::Share).set_limit(1);
