@@ -169,6 +169,11 @@ impl Session<'_> {
                 }
                 let is_fast = started.elapsed() < BATCH_TIME;
                 batch = if is_fast { records.len() * 2 } else { batch / 2 }.clamp(1, BATCH_MAX);
+                // An exit costs each unprinted record an attempt, and no acknowledgement returns it.
+                // One at a time, only the record that the next run prints first can lose another.
+                if records.iter().any(|it| it.acquisition.delivery_count > 1) {
+                    batch = 1;
+                }
             }
             self.commit().await;
             if !records.is_empty() || self.consumer.assignment() != assignment {

@@ -75,6 +75,22 @@ async fn only_the_records_that_reach_the_reader_are_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_exits_early_costs_at_most_one_redelivered_record_an_attempt() {
+    let node = node_with_queue().await;
+    let shell = Shell::new(&node);
+    shell.start_at_earliest("q").await;
+    let consume = "ottla consume t --share-group q";
+    let script = format!(
+        "seq 9 | ottla produce t
+        {consume} -n 9 --release > /dev/null
+        {consume} 2> /dev/null | {{ read -r; read -r; read -r; read -r; }}
+        {consume} -n 5 -f '%d'"
+    );
+    let counts = shell.run(&script).await.ok();
+    assert!(counts.ends_with("2222"), "{counts}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn records_are_counted_exactly_and_can_be_released_or_rejected() {
     let node = node_with_queue().await;
     let shell = Shell::new(&node);
