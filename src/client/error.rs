@@ -28,7 +28,7 @@ pub enum ClientError {
         address: Arc<str>,
     },
     /// A broker did not answer in time.
-    #[error("no response from {address} to {api:?} within {timeout_ms} ms")]
+    #[error("no response from {address} to {} within {timeout_ms} ms", name(*.api, None))]
     Timeout {
         /// `host:port`.
         address: Arc<str>,
@@ -46,7 +46,7 @@ pub enum ClientError {
         last: Arc<Self>,
     },
     /// Broker and client share no version of an API.
-    #[error("{address} supports no version of {api:?} in this client's range ({min} to {max})")]
+    #[error("{address} supports no version of {} in this client's range ({min} to {max})", name(*.api, None))]
     UnsupportedVersion {
         /// `host:port`.
         address: Arc<str>,
@@ -58,7 +58,7 @@ pub enum ClientError {
         max: i16,
     },
     /// A response that is not what the protocol says, so the connection was closed.
-    #[error("{address} sent a malformed response to {api:?}: {source}")]
+    #[error("{address} sent a malformed response to {}: {source}", name(*.api, None))]
     Malformed {
         /// `host:port`.
         address: Arc<str>,
@@ -79,7 +79,7 @@ pub enum ClientError {
         version: i16,
     },
     /// The cluster said no.
-    #[error("{api:?} of {subject} failed with {error:?}{}", detail(*.api, *.error, .message))]
+    #[error("{} of {subject} failed with {error:?}{}", name(*.api, Some(.subject)), detail(*.api, *.error, .message))]
     Refused {
         /// What was asked.
         api: ApiKey,
@@ -91,7 +91,7 @@ pub enum ClientError {
         message: Option<Arc<str>>,
     },
     /// A response left out what was asked for.
-    #[error("the {api:?} response has no entry for {subject}")]
+    #[error("the {} response has no entry for {subject}", name(*.api, Some(.subject)))]
     Missing {
         /// What was asked.
         api: ApiKey,
@@ -200,6 +200,19 @@ pub enum Malformed {
     /// A frame longer than the client allows, or with a negative length.
     #[error("its frame declares a length of {0} bytes")]
     FrameLength(i32),
+}
+
+/// Starts the subject of an error about a Streams group.
+pub(crate) const STREAMS_GROUP: &str = "Streams group ";
+
+/// The released variants cannot hold StreamsGroupDescribe, so only a subject tells it from its
+/// [relative](super::codec::nearest).
+fn name(api: ApiKey, subject: Option<&Arc<str>>) -> String {
+    match (api, subject.map(|subject| subject.starts_with(STREAMS_GROUP))) {
+        (ApiKey::ConsumerGroupDescribe, Some(true)) => "StreamsGroupDescribe".to_owned(),
+        (ApiKey::ConsumerGroupDescribe, None) => format!("{api:?} or StreamsGroupDescribe"),
+        _ => format!("{api:?}"),
+    }
 }
 
 fn detail(api: ApiKey, error: WireError, message: &Option<Arc<str>>) -> String {

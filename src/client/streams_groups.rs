@@ -12,6 +12,7 @@ use super::{
     admin::words,
     bulk::{Each, at_coordinator, match_results},
     codec::api_of,
+    error::STREAMS_GROUP,
     group_offsets::group_ids,
 };
 use crate::protocol::generated::{
@@ -153,13 +154,19 @@ pub async fn describe_at(
     let results = response.map_err(disabled).map(|response| {
         let results = response.groups.iter().map(|found| {
             let (id, message) = (found.group_id.to_string(), words(&found.error_message));
-            let subject = || format!("Streams group {id}");
+            let subject = || format!("{STREAMS_GROUP}{id}");
             let checked = ClientError::check(api, found.error_code, message, subject);
             (id, checked.map_err(disabled).map(|()| group(found, coordinator)))
         });
         results.collect()
     });
-    match_results(api, groups, results)
+    let mut results = match_results(api, groups, results);
+    for (id, result) in &mut results {
+        if let Err(ClientError::Missing { subject, .. }) = result {
+            *subject = format!("{STREAMS_GROUP}{id}").into();
+        }
+    }
+    results
 }
 
 fn group(found: &wire::DescribedGroup, coordinator: i32) -> StreamsGroup {

@@ -161,6 +161,9 @@ async fn a_streams_group_is_shown_with_its_tasks_and_topology() {
 
     let reset = "ottla group reset-offsets app --to-latest --execute";
     shell.run(reset).await.reports(1, "stop the group's consumers");
+    let error =
+        ottla::client::streams_groups::describe(&node.shared_client, "none").await.unwrap_err();
+    assert!(error.to_string().starts_with("StreamsGroupDescribe of Streams group none"), "{error}");
     heartbeat(member.with_member_epoch(-1)).await;
     shell.run(reset).await.ok();
     assert_eq!(committed(&node, "app").await, Some(10));
