@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use kafka_protocol::{messages::*, protocol::StrBytes};
-use ottla::protocol::ResponseError;
+use ottla::{
+    client::{Partition, share_groups},
+    protocol::ResponseError,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{LONG, TestCluster, TestNode, call, serve_with};
@@ -138,6 +141,17 @@ async fn pending_offsets_survive_a_failover_of_the_group_coordinator() {
     for node in nodes {
         node.stop().await;
     }
+}
+
+#[tokio::test]
+async fn an_older_client_learns_that_a_share_group_has_no_offsets() {
+    let settings = [SETTINGS, &[("share.coordinator.state.topic.num.partitions", "1")]].concat();
+    let nodes = [serve_with(&settings).await];
+    nodes[0].create_topic("orders").await;
+    let offsets = [(Partition::new("orders", 0), 0)].into();
+    share_groups::alter_offsets(&nodes[0].shared_client, "billing", &offsets).await.unwrap();
+    let producer = init(&nodes).await;
+    assert_eq!(commit(&nodes, &producer, 5, 10).await, Some(ResponseError::GroupIdNotFound));
 }
 
 #[tokio::test]

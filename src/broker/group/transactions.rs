@@ -111,6 +111,10 @@ impl GroupShard {
                 }
             };
         match admitted {
+            // Not a partition's error, which older versions would receive as ILLEGAL_GENERATION.
+            Ok(()) if self.decided.shares.get(&commit.request.group_id).is_some() => {
+                out.fail(token, ResponseError::GroupIdNotFound);
+            }
             Ok(()) => {
                 let committer = Committer::Producer(commit.producer_id, commit.producer_epoch);
                 self.commit_offsets(token, &commit.request, committer, now, out);

@@ -61,7 +61,11 @@ pub(in crate::api) async fn txn_offset_commit(
     let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     for partition in partitions.filter(|partition| partition.error_code == 0) {
         if let Some(error) = errors.next().unwrap_or(failure) {
-            partition.error_code = error_for_version(error, context.version).code();
+            // As in Kafka, every version learns that the group is a share group.
+            let is_share_group = failure == Some(ResponseError::GroupIdNotFound);
+            let error =
+                if is_share_group { error } else { error_for_version(error, context.version) };
+            partition.error_code = error.code();
         }
     }
     response
