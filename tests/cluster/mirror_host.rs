@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 };
 use ottla::{
     base::{Offset, PartitionIndex, TopicId, TopicPartition},
-    client::{TransactionConfig, TransactionalProducer, WireError},
+    client::{Partition, TransactionConfig, TransactionalProducer, WireError, share_groups},
     metadata::Release,
 };
 use ottla_core::{
@@ -114,6 +114,20 @@ impl Linked {
         };
         timeout(LONG, committed).await.unwrap()
     }
+
+    /// Sets a share group's start offset as the service, and returns the error.
+    async fn alter(&self, node: &TestNode, topic: &'static str) -> Option<WireError> {
+        use kafka_protocol::messages::alter_share_group_offsets_request::*;
+        let connection = self.host.connect(&Actor::Service, "127.0.0.1", node.address.port());
+        let topic = AlterShareGroupOffsetsRequestTopic::default()
+            .with_topic_name(TopicName(topic.into()))
+            .with_partitions(vec![AlterShareGroupOffsetsRequestPartition::default()]);
+        let request = AlterShareGroupOffsetsRequest::default()
+            .with_group_id(kafka_protocol::messages::GroupId("queue".into()))
+            .with_topics(vec![topic]);
+        let response = call(&mut connection.await.unwrap(), &request, 0).await;
+        WireError::try_from_code(response.responses[0].partitions[0].error_code)
+    }
 }
 
 #[tokio::test]
@@ -141,6 +155,22 @@ async fn until_its_promotion_a_mirror_takes_offsets_from_the_link_and_no_writes_
     node.produce("orders", [record("a", None, 0)]).await.remove(0).unwrap();
     node.stop().await;
     timeout(LONG, async { while links.changed().await.is_ok() {} }).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_link_sets_the_start_offsets_of_share_groups_only_in_a_read_only_mirror() {
+    let node = serve_with(&[("share.coordinator.state.topic.num.partitions", "1")]).await;
+    node.create_topic("orders").await;
+    node.produce("orders", [record("a", None, 0)]).await.remove(0).unwrap();
+    let offsets = [(Partition::new("orders", 0), 1)].into();
+    share_groups::alter_offsets(&node.shared_client, "queue", &offsets).await.unwrap();
+    let (linked, rejected) = (Linked::start(&node).await, Some(WireError::PolicyViolation));
+    assert_eq!(linked.alter(&node, "orders").await, rejected);
+    linked.adopt("orders", 1).await;
+    assert_eq!(linked.alter(&node, "orders").await, None);
+    linked.promote("orders", 1).await;
+    assert_eq!(linked.alter(&node, "orders").await, rejected);
+    node.stop().await;
 }
 
 #[tokio::test]

@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::{
-    share_fetch_request::{AcknowledgementBatch, FetchPartition, FetchTopic},
+    share_fetch_request::{AcknowledgementBatch, FetchPartition, FetchTopic, ForgottenTopic},
     *,
 };
 use ottla::{
-    base::{NodeId, PartitionIndex},
-    client::{NewTopic, Partition, Record, Resource, share_groups},
+    base::{Clock as _, NodeId, PartitionIndex, SystemClock},
+    client::{
+        NewTopic, Partition, Record, Resource, TransactionConfig, TransactionalProducer,
+        share_groups,
+    },
     protocol::{
         ResponseError::{self, *},
         batch::Batches,
@@ -23,6 +26,7 @@ use uuid::Uuid;
 use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, record, serve_with};
 
 const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
 const SMALL_STATE_TOPIC: (&str, &str) = ("share.coordinator.state.topic.num.partitions", "1");
 
@@ -35,12 +39,14 @@ struct Member {
     id: &'static str,
     topic: Uuid,
     epoch: i32,
+    /// That of the latest response.
+    throttle_time_ms: i32,
 }
 
 impl Member {
     async fn new(node: &TestNode, id: &'static str) -> Self {
         let topic = node.node.context().image().topic_by_name("t").unwrap().id.0;
-        Self { stream: node.connect().await, id, topic, epoch: 0 }
+        Self { stream: node.connect().await, id, topic, epoch: 0, throttle_time_ms: 0 }
     }
 
     async fn send(&mut self, records: i32, acks: &[(i64, i64, i8)]) -> Result<Got, ResponseError> {
@@ -62,7 +68,7 @@ impl Member {
         let response = call(&mut self.stream, &request, 1).await;
         let check = |code| ResponseError::try_from_code(code).map_or(Ok(()), Err);
         check(response.error_code)?;
-        self.epoch += 1;
+        (self.epoch, self.throttle_time_ms) = (self.epoch + 1, response.throttle_time_ms);
         let mut got = Got::new();
         for data in response.responses.iter().flat_map(|topic| &topic.partitions) {
             check(data.error_code).and(check(data.acknowledge_error_code))?;
@@ -76,6 +82,18 @@ impl Member {
             );
         }
         Ok(got)
+    }
+
+    /// Removes the partition from the session, as a consumer does once it is revoked.
+    async fn forget(&mut self) {
+        let topic = ForgottenTopic::default().with_topic_id(self.topic).with_partitions(vec![0]);
+        let request = ShareFetchRequest::default()
+            .with_group_id(Some(GroupId("g".into())))
+            .with_member_id(Some(self.id.into()))
+            .with_share_session_epoch(self.epoch)
+            .with_forgotten_topics_data(vec![topic]);
+        assert_eq!(call(&mut self.stream, &request, 1).await.error_code, 0);
+        self.epoch += 1;
     }
 
     async fn fetch(&mut self, records: i32) -> Got {
@@ -213,6 +231,66 @@ async fn delivery_resumes_if_the_stored_leader_epoch_is_ahead_as_after_a_quorum_
     };
     assert_eq!(timeout(LONG, retries).await.unwrap(), Ok(vec![(1, 1, 1)]));
     assert_eq!(member.acknowledge(&[(1, 1, ACCEPT)]).await, None);
+    node.stop().await;
+}
+
+/// Kafka deadlocked when it completed a waiting fetch under the partition's lock (KAFKA-20505).
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_completes_a_waiting_fetch_and_is_valid_after_a_revocation() {
+    let node = serve_with(&[SMALL_STATE_TOPIC]).await;
+    node.create_topic("t").await;
+    produce(&node, 1).await;
+    reset(&node, 0).await;
+    let (mut holder, mut waiter) = (Member::new(&node, "a").await, Member::new(&node, "b").await);
+    assert_eq!(holder.fetch(1).await, [(0, 0, 1)]);
+    for count in 2..=4 {
+        let release = async {
+            holder.forget().await;
+            holder.acknowledge(&[(0, 0, RELEASE)]).await
+        };
+        assert_eq!(tokio::join!(waiter.fetch(1), release), (vec![(0, 0, count)], None));
+        (holder, waiter) = (waiter, holder);
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_starts_by_duration_and_can_skip_aborted_records() {
+    let settings = [SMALL_STATE_TOPIC, ("transaction.state.log.num.partitions", "1")];
+    let node = serve_with(&settings).await;
+    node.create_topic("t").await;
+    let group = || Resource::Group("g".into());
+    node.set(group(), "share.auto.offset.reset", "by_duration:PT1H").await;
+    node.set(group(), "share.isolation.level", "read_committed").await;
+    let aged =
+        |minutes: i64| record("k", Some(vec![0; 200]), SystemClock.wall_ms() - minutes * 60_000);
+    for minutes in [90, 30] {
+        node.produce("t", [aged(minutes)]).await.remove(0).unwrap();
+    }
+    let config = TransactionConfig::new("x");
+    let mut producer = TransactionalProducer::init(node.client(), config).await.unwrap();
+    producer.begin().await.unwrap();
+    drop(producer.send("t", Some(0), aged(0)).await.unwrap());
+    producer.flush().await.unwrap();
+    producer.abort().await.unwrap();
+    // InitProducerId waits for the marker, which has offset 3.
+    TransactionalProducer::init(node.client(), TransactionConfig::new("x")).await.unwrap();
+    node.produce("t", [aged(0)]).await.remove(0).unwrap();
+    reset(&node, -1).await;
+    assert_eq!(Member::new(&node, "a").await.fetch(9).await, [(1, 1, 1), (4, 4, 1)]);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_beyond_the_consumer_quota_acquires_one_batch_and_is_throttled() {
+    let node = serve_with(&[SMALL_STATE_TOPIC]).await;
+    node.create_topic("t").await;
+    produce(&node, 3).await;
+    reset(&node, 0).await;
+    crate::security::quotas::set(&node, "user", "consumer_byte_rate", 1.0).await;
+    let mut member = Member::new(&node, "a").await;
+    assert_eq!(member.fetch(9).await, [(0, 0, 1)]);
+    assert!(member.throttle_time_ms > 200_000, "{}", member.throttle_time_ms);
     node.stop().await;
 }
 

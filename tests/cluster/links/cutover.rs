@@ -76,7 +76,7 @@ async fn a_failover_without_the_source_aborts_an_open_transaction() {
     mirror.stop().await;
 }
 
-fn fail_back(source: &Site, truncate: bool) -> Command {
+pub(super) fn fail_back(source: &Site, truncate: bool) -> Command {
     let (spec, secrets) = (source.as_source(), Secrets::default());
     Command::Create { spec, secrets, dry_run: false, failback: true, truncate }
 }

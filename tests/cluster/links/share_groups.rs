@@ -48,3 +48,36 @@ async fn after_a_promotion_a_share_group_continues_at_its_oldest_unfinished_reco
     assert_eq!(records.iter().map(|it| it.acquisition.offset).collect::<Vec<_>>(), [1, 2, 3]);
     tokio::join!(mirror.stop(), source.stop());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_failback_a_share_group_receives_the_records_that_replace_those_it_had_accepted() {
+    let (east, west) = two_sites(&[
+        ("share.coordinator.state.topic.num.partitions", "1"),
+        ("group.share.assignment.interval.ms", "0"),
+    ])
+    .await;
+    east.create_topic("t").await;
+    east.write("t", &["a", "b"]).await;
+    west.create_link(east.as_source()).await;
+    west.assert_copy(&east, "t").await;
+    west.pause("t").await;
+    east.write("t", &["lost"]).await;
+    west.fail_over().await;
+    west.write("t", &["c", "d"]).await;
+
+    let start = BTreeMap::from([(first("t"), 0)]);
+    share_groups::alter_offsets(&east.shared_client, "q", &start).await.unwrap();
+    let (mut consumer, records) = acquire(&east, 3).await;
+    for record in &records {
+        consumer.acknowledge(&record.acquisition, AckType::Accept);
+    }
+    assert!(consumer.commit().await.iter().all(|it| it.outcome.error().is_none()));
+    consumer.close().await.unwrap();
+
+    east.plan(cutover::fail_back(&west, true)).await;
+    east.assert_copy(&west, "t").await;
+    east.promote().await;
+    let (_, records) = acquire(&east, 2).await;
+    assert_eq!(records.iter().map(|it| it.acquisition.offset).collect::<Vec<_>>(), [2, 3]);
+    tokio::join!(east.stop(), west.stop());
+}

@@ -7,7 +7,7 @@ mod every_api;
 mod http;
 mod newest_versions;
 mod oauth;
-mod quotas;
+pub(crate) mod quotas;
 mod requests;
 mod sasl;
 mod streams_groups;

@@ -56,7 +56,7 @@ async fn alter(node: &TestNode, entries: Vec<EntryData>) -> Vec<i16> {
     response.entries.iter().map(|entry| entry.error_code).collect()
 }
 
-async fn set(node: &TestNode, entity: &str, key: &str, value: impl Into<Option<f64>>) {
+pub(crate) async fn set(node: &TestNode, entity: &str, key: &str, value: impl Into<Option<f64>>) {
     assert_eq!(alter(node, vec![entry(entity, &[(key, value.into())])]).await, [0]);
 }
 
