@@ -58,6 +58,19 @@ impl Committer {
     pub(super) const fn is_transactional(self) -> bool {
         matches!(self, Self::Producer(..))
     }
+
+    /// Producers before TxnOffsetCommit 3 do not identify the member.
+    pub(super) fn is_anonymous(self, request: &OffsetCommitRequest) -> bool {
+        self.is_transactional()
+            && request.generation_id_or_member_epoch == -1
+            && request.member_id.is_empty()
+            && request.group_instance_id.is_none()
+    }
+
+    /// OffsetCommit carries a member epoch from version 9 on.
+    pub(super) const fn lacks_member_epoch(self) -> bool {
+        matches!(self, Self::Consumer { version: ..9 })
+    }
 }
 
 impl GroupShard {

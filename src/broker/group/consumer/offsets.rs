@@ -8,9 +8,6 @@ use kafka_protocol::{
 use super::state::Member;
 use crate::group::{GroupShard, offsets::Committer};
 
-/// The first version of OffsetCommit that carries a member epoch.
-const FIRST_VERSION_WITH_EPOCH: i16 = 9;
-
 impl Member {
     const fn stale_epoch_error(&self) -> ResponseError {
         match self.classic {
@@ -31,21 +28,13 @@ impl GroupShard {
     ) -> Option<Result<(), ResponseError>> {
         let group = self.decided.consumers.get(&request.group_id)?;
         let (id, epoch) = (request.member_id.as_str(), request.generation_id_or_member_epoch);
-        // Producers before TxnOffsetCommit 3 do not identify the member.
-        let is_anonymous = committer.is_transactional()
-            && epoch == -1
-            && id.is_empty()
-            && request.group_instance_id.is_none();
-        if is_anonymous || (epoch < 0 && group.is_empty()) {
+        if committer.is_anonymous(request) || (epoch < 0 && group.is_empty()) {
             return Some(Ok(()));
         }
         let Some(member) = group.members.get(id) else {
             return Some(Err(ResponseError::UnknownMemberId));
         };
-        if let Committer::Consumer { version } = committer
-            && version < FIRST_VERSION_WITH_EPOCH
-            && member.classic.is_none()
-        {
+        if committer.lacks_member_epoch() && member.classic.is_none() {
             return Some(Err(ResponseError::UnsupportedVersion));
         }
         let current = group.current(id);

@@ -8,9 +8,6 @@ use kafka_protocol::{
 use super::state::{Current, Role, StreamsGroup};
 use crate::group::{GroupShard, offsets::Committer};
 
-/// The first version of OffsetCommit that carries a member epoch.
-const FIRST_VERSION_WITH_EPOCH: i16 = 9;
-
 impl StreamsGroup {
     /// Whether the member has run the partition's task without a break since `epoch`.
     fn has_run_since(&self, current: &Current, topic: &str, partition: i32, epoch: i32) -> bool {
@@ -35,19 +32,13 @@ impl GroupShard {
     ) -> Option<Result<(), ResponseError>> {
         let group = self.decided.streams.get(&request.group_id)?;
         let (id, epoch) = (request.member_id.as_str(), request.generation_id_or_member_epoch);
-        // Producers before TxnOffsetCommit 3 do not identify the member.
-        let is_anonymous = committer.is_transactional()
-            && epoch == -1
-            && id.is_empty()
-            && request.group_instance_id.is_none();
-        if is_anonymous || (epoch < 0 && group.is_empty()) {
+        if committer.is_anonymous(request) || (epoch < 0 && group.is_empty()) {
             return Some(Ok(()));
         }
         if !group.members.contains_key(id) {
             return Some(Err(ResponseError::UnknownMemberId));
         }
-        if matches!(committer, Committer::Consumer { version } if version < FIRST_VERSION_WITH_EPOCH)
-        {
+        if committer.lacks_member_epoch() {
             return Some(Err(ResponseError::UnsupportedVersion));
         }
         let current = group.current(id);
