@@ -19,7 +19,7 @@ fn is_protected(image: &MetadataImage, topic: &str) -> bool {
     topic == SHARE_STATE_TOPIC && image.metadata_version() >= features::SHARE_AND_STREAMS
 }
 
-/// Adds the required configs to those of a new topic, whoever creates it.
+/// Adds the required configs to those of a new topic, whether a node or a client creates it.
 pub(super) fn complete_configs(
     image: &MetadataImage,
     topic: &str,
