@@ -171,7 +171,7 @@ async fn a_rejected_record_waits_for_its_dead_letter_topic_also_after_a_restart_
     node.stop().await;
 
     let node = TestCluster::standalone(&machine, &[SMALL_STATE_TOPIC]).await;
-    let is_pending = || (metric(&node, "pending_dead_letters")? == 1.0).then_some(());
+    let is_pending = || (metric(&node, "pending_dead_letters") == Some(1.0)).then_some(());
     eventually("the dead letter is pending again", is_pending).await;
     node.create_topic_with("dlq.t", &[("errors.deadletterqueue.group.enable", "true")]).await;
     let is_written = || (metric(&node, "pending_dead_letters")? == 0.0).then_some(());
@@ -196,7 +196,7 @@ async fn a_dead_letter_that_its_topic_rejects_does_not_duplicate_the_earlier_one
     let mut member = Member::new(&node, "a").await;
     assert_eq!(member.fetch(3).await, [(0, 2, 1)]);
     assert_eq!(member.acknowledge(&[(0, 2, REJECT)]).await, None);
-    let has_pending = |count| (metric(&node, "pending_dead_letters")? == count).then_some(());
+    let has_pending = |count| (metric(&node, "pending_dead_letters") == Some(count)).then_some(());
     eventually("only the letter without a key is pending", || has_pending(1.0)).await;
 
     node.set(Resource::Topic("dlq.t".into()), "cleanup.policy", "delete").await;
@@ -313,7 +313,7 @@ mod long {
         produce(&node, 5).await;
         reset(&node, 1).await;
         let name = r#"ottla_group_lag_records{group="g",topic="t",partition="0"}"#;
-        let has_lag = |records| (node.metric(name)? == records).then_some(());
+        let has_lag = |records| (node.metric(name) == Some(records)).then_some(());
         eventually("the lag of an empty group", || has_lag(4.0)).await;
         let mut member = Member::new(&node, "a").await;
         assert_eq!(member.fetch(3).await, [(1, 3, 1)]);

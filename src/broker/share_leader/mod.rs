@@ -28,7 +28,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{runtime::Handle, task::JoinSet, time::Instant};
 
 pub(crate) use self::{
     fetch::{Delivery, Fetch, Limits, Target},
@@ -188,6 +188,8 @@ pub(crate) struct ShareLeader {
     sessions: Mutex<Sessions<SessionState, Attachment>>,
     connections: AtomicU64,
     tasks: Mutex<JoinSet<()>>,
+    /// The data runtime. A peer's call can start a task from another one.
+    runtime: Handle,
 }
 
 impl ShareLeader {
@@ -203,7 +205,8 @@ impl ShareLeader {
             dead_letter_failures: LogLimit::default(),
         });
         let (connections, tasks) = Default::default();
-        let leader = Arc::new(Self { shared, sessions, connections, tasks });
+        let leader =
+            Arc::new(Self { shared, sessions, connections, tasks, runtime: Handle::current() });
         // Weak, because the leader holds the channel.
         let weak = Arc::downgrade(&leader);
         leader.shared.parts.channel.set_resume(Box::new(move |key, replica, owner| {
@@ -355,7 +358,7 @@ impl ShareLeader {
         group.insert(replica.id(), Arc::clone(&queue));
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(driver::start(&self.shared, &queue, owner));
+        tasks.spawn_on(driver::start(&self.shared, &queue, owner), &self.runtime);
         Ok(queue)
     }
 

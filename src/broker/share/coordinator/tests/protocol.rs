@@ -193,8 +193,9 @@ fn leaders_are_reminded_of_dead_letters_until_these_are_written_also_after_a_rel
     let (mut shard, key) = started();
     let wait = |shard: &mut Harness| {
         shard.now.monotonic += RESUME_INTERVAL;
-        let is_due = shard.pipeline.shard().next_deadline() <= Some(shard.now.monotonic);
-        is_due.then(|| shard.pipeline.expire(shard.now));
+        if shard.pipeline.shard().next_deadline() <= Some(shard.now.monotonic) {
+            shard.pipeline.expire(shard.now);
+        }
         shard.effect()
     };
     let resume = Some(Effect::Resume(vec![(key.clone(), Owner(9))]));
