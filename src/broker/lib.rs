@@ -3,9 +3,13 @@
 //! `ARCHITECTURE.md` has the module map, and `tests/architecture.rs` checks its import rules. Items
 //! marked `#[doc(hidden)]` are public only for the `ottla` command line and may change.
 
+#![allow(dead_code, unused_imports)]
+
 pub mod api;
 mod audit;
 mod auth;
+mod backup;
+mod bucket;
 mod budget;
 #[cfg(test)]
 mod captured_logs;
@@ -27,6 +31,9 @@ mod share_channel;
 mod share_leader;
 mod tasks;
 mod telemetry;
+mod tier;
+mod tier_reader;
+mod tier_writer;
 mod transaction;
 pub mod transport;
 mod txn_channel;

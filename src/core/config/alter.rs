@@ -12,7 +12,7 @@ use super::layers::{BrokerLayers, Layer, TopicLayers};
 use super::rules::{Violation, check_change};
 use super::topic::TopicConfig;
 use super::value::{InvalidReason, Value};
-use super::{group_rules, telemetry};
+use super::{REMOTE_STORAGE_ENABLE, REMOTE_URL, group_rules, telemetry};
 
 /// What is done with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,8 +150,8 @@ pub enum AlterError {
         /// Its value.
         high: i64,
     },
-    /// Tiered storage is asked for, and there is none.
-    #[error("remote.storage.enable requires tiered storage, which this cluster does not support")]
+    /// The topic needs tiered storage, which is not configured.
+    #[error("remote.storage.enable requires tiered storage; set ottla.remote.url on every node")]
     NoRemoteStorage,
     /// A value of a group or a subscription breaks a rule beyond its key's type and range.
     #[error("invalid value {value} for {name}: {cause}")]
@@ -371,8 +371,10 @@ fn check_topic(
     let after = Changed { before: current, changes };
     let layers = TopicLayers { topic: &after, broker: brokers };
     let is_changed = |key: &str| changes.iter().any(|one| one.name == key);
-    let remote = "remote.storage.enable";
-    if is_changed(remote) && layers.find(remote).value == Some(Value::Boolean(true)) {
+    if is_changed(REMOTE_STORAGE_ENABLE)
+        && layers.find(REMOTE_STORAGE_ENABLE).value == Some(Value::Boolean(true))
+        && brokers.find(REMOTE_URL).value.is_none()
+    {
         return Err(AlterError::NoRemoteStorage);
     }
     if is_changed(MIN_LAG) || is_changed(MAX_LAG) {

@@ -167,6 +167,7 @@ impl Definition {
             || super::TelemetryConfig::KEYS.contains(&self.name)
             || super::telemetry::SUBSCRIPTION_KEYS.contains(&self.name)
             || super::group_rules::KEYS.contains(&self.name)
+            || super::remote::has_effect(self.name)
             || super::share::has_effect(self.name)
             || super::streams::has_effect(self.name)
             || of_topics(self.name)

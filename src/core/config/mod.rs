@@ -50,6 +50,7 @@ mod node;
 #[doc(hidden)]
 pub mod properties;
 mod ranges;
+mod remote;
 mod repair;
 mod rules;
 mod schema_validation;
@@ -110,6 +111,11 @@ pub use node::{
 };
 #[doc(hidden)]
 pub use ranges::check_ranges;
+#[doc(hidden)]
+pub use remote::{
+    REMOTE_STORAGE_ENABLE, REMOTE_URL, RemoteConfig, RemoteCredentials, RemoteSecret,
+    RemoteStoreConfig, RemoteTopicConfig,
+};
 #[doc(hidden)]
 pub use repair::RepairConfig;
 #[doc(hidden)]

@@ -185,8 +185,8 @@ definitions! {
          the cgroup limit, the process's data and address space limits, and the machine's memory. \
          The budgets first subtract 256 MiB, or half of a limit below 512 MiB";
     "ottla.metrics.max.group.lag.series": Int = Some("10000"), at_least(0), Low, ClusterWide,
-        "Series of consumer lag that a node exports; beyond this, partitions and then groups are \
-         added up";
+        "Series of consumer and share group lag that a node exports; beyond this, partitions and \
+         then groups are added up";
     "ottla.metrics.max.topics": Int = Some("2000"), at_least(0), Low, ClusterWide,
         "Topics for which a node exports traffic and size; the others are added up in one series";
     "ottla.quorum.election.timeout.ms": Int = Some("500"), Between(300, 4_000), Medium, ReadOnly,
@@ -208,6 +208,34 @@ definitions! {
     "ottla.registry.tls.enable": Boolean = Some("false"), Any, High, ReadOnly,
         "Serve HTTPS on ottla.registry.listener, with the file's ssl.* keys; the prefix \
          listener.name.ottla_registry. overrides them";
+    "ottla.remote.access.key": Password = None, Any, High, ReadOnly,
+        "Secret for the object store: S3's secret access key, Azure's account key, or the JSON key \
+         of a Google service account";
+    "ottla.remote.access.key.id": String = None, Any, High, ReadOnly,
+        "Access key ID for an S3 store";
+    "ottla.remote.backup.interval.ms": Long = Some("60000"), at_least(100), Medium, ClusterWide,
+        "Maximum time before changed metadata, group offsets and service state are uploaded for a \
+         restore";
+    "ottla.remote.cache.bytes": Long = None, at_least(1_048_576), Low, ReadOnly,
+        "Memory for records and indexes read from the object store; defaults to a share of \
+         ottla.memory.limit.bytes";
+    "ottla.remote.credentials": String = Some("config"),
+        OneOf(&["config", "environment", "instance", "none"]), Medium, ReadOnly,
+        "Source of the credentials for the object store: config for ottla.remote.access.key, \
+         environment for the provider's variables, instance for the cloud's metadata service, or \
+         none for unsigned requests";
+    "ottla.remote.delete.delay.ms": Long = Some("3600000"), at_least(0), Low, ClusterWide,
+        "Time between dropping an object from its manifest and deleting it";
+    "ottla.remote.encryption.key": Password = None, Any, High, ReadOnly,
+        "Random text, equal on all nodes, that encrypts the cluster's metadata in the object \
+         store; a restore needs it. List the new and the old one during a rotation";
+    "ottla.remote.upload.bytes": Int = Some("67108864"), Between(1_024, 1_073_741_824), Medium,
+        ClusterWide, "Bytes of committed records at which a tiered partition uploads an object";
+    "ottla.remote.upload.interval.ms": Long = Some("600000"), at_least(100), Medium, ClusterWide,
+        "Time after which a tiered partition uploads committed records that do not fill an object";
+    "ottla.remote.url": String = None, Any, High, ReadOnly,
+        "Object store for tiered storage, equal on all nodes: s3://BUCKET/PREFIX, \
+         az://ACCOUNT/CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY";
     "ottla.sasl.oauthbearer.allowed.algorithms": List =
         Some("RS256,RS384,RS512,PS256,PS384,PS512,ES256,ES384,EdDSA"), Any, Medium, ReadOnly,
         "Signature algorithms that an OAuth token may use; a subset of the default";

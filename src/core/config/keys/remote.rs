@@ -30,7 +30,7 @@ definitions! {
         "Time an unused index from remote storage stays cached";
     "remote.log.manager.copier.thread.pool.size": Int = Some("10"),
         at_least(1), Medium, ClusterWide,
-        "Threads that copy segments to remote storage";
+        "Maximum number of concurrent uploads to remote storage";
     "remote.log.manager.copy.max.bytes.per.second": Long = Some("9223372036854775807"),
         at_least(1), Medium, ClusterWide,
         "Rate limit for copying to remote storage, in bytes per second";
@@ -54,7 +54,7 @@ definitions! {
         at_least(1), Medium, ClusterWide,
         "Threads that build a follower's state from remote storage";
     "remote.log.manager.task.interval.ms": Long = Some("30000"), at_least(1), Low, ReadOnly,
-        "Interval between runs of the remote storage tasks";
+        "Maximum time between checks of a tiered partition's uploads and retention";
     internal "remote.log.manager.task.retry.backoff.max.ms": Long = Some("30000"),
         at_least(1), Low, ReadOnly,
         "Maximum backoff before retrying a remote storage task";
@@ -81,7 +81,7 @@ definitions! {
     "remote.log.reader.max.pending.tasks": Int = Some("100"), at_least(1), Medium, ReadOnly,
         "Maximum number of queued reads from remote storage";
     "remote.log.reader.threads": Int = Some("10"), at_least(1), Medium, ClusterWide,
-        "Threads that read from remote storage";
+        "Maximum number of concurrent downloads from remote storage";
     "remote.log.storage.manager.class.name": String = None, NonEmpty, Medium, ReadOnly,
         "Class of the remote storage manager";
     "remote.log.storage.manager.class.path": String = None, Any, Medium, ReadOnly,

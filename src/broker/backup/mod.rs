@@ -1,0 +1,1 @@
+//! Backups of the cluster's metadata in the bucket.

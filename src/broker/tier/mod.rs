@@ -1,0 +1,1 @@
+//! The formats and decisions of tiered storage, without I/O.

@@ -1,0 +1,1 @@
+//! Uploads records to the bucket, and evicts their local copies.
