@@ -151,7 +151,7 @@ impl Log {
         let point = self.disk.cleaner_points.offsets.lock().get(&*self.name).copied();
         let state = self.state.read();
         let point = point.filter(|point| *point <= state.log_end_offset);
-        point.unwrap_or_default().max(state.log_start_offset)
+        point.unwrap_or_default().max(state.local_start())
     }
 
     pub(super) fn plan(
@@ -160,7 +160,8 @@ impl Log {
         now_ms: i64,
         stable_offset: Offset,
     ) -> Option<Plan> {
-        if self.is_damaged() {
+        // An evicted value would outlive its tombstone.
+        if self.is_damaged() || self.evicted_offsets().is_some() {
             return None;
         }
         let first_dirty = self.clean_to();

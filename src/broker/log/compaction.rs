@@ -282,7 +282,7 @@ impl Compaction {
         let aborted = {
             let _cutting = log.cutting.lock();
             log.check_open()?;
-            log.aborted_transactions(log.log_start_offset(), plan.end)?
+            log.aborted_transactions(log.local_start_offset(), plan.end)?
         };
         let floor = self.floor.map_or(plan.end, |floor| floor.min(plan.first_dirty));
         let filter = Filter {

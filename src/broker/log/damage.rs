@@ -76,7 +76,7 @@ impl Log {
     pub(crate) fn damage_at(&self, offset: Offset) -> Option<LogError> {
         let state = self.state.read();
         let error = state.segments[state.segment_at(offset)].check_intact().err();
-        error.filter(|_| (state.log_start_offset..state.log_end_offset).contains(&offset))
+        error.filter(|_| (state.local_start()..state.log_end_offset).contains(&offset))
     }
 
     /// Fails with the error of the oldest damaged range.

@@ -29,17 +29,42 @@ impl Log {
         high_watermark: Offset,
     ) -> Result<(), LogError> {
         let config = self.config();
-        if !config.delete || config.retention_ms < 0 {
+        if !config.delete {
+            return Ok(());
+        }
+        self.confirm_ages(now_ms, config.retention_ms, high_watermark, config.retention_bytes >= 0)
+    }
+
+    /// Makes the times of [`Self::local_segments`] reliable for the segments that start below `until`
+    /// and seem older than `retention_ms`. Each segment is read at most once. Blocks.
+    pub(crate) fn confirm_timestamps(
+        &self,
+        now_ms: i64,
+        retention_ms: i64,
+        until: Offset,
+    ) -> Result<(), LogError> {
+        self.confirm_ages(now_ms, retention_ms, until, true)
+    }
+
+    /// Stops at the first segment that has not expired, unless `checks_all` is set.
+    fn confirm_ages(
+        &self,
+        now_ms: i64,
+        retention_ms: i64,
+        until: Offset,
+        checks_all: bool,
+    ) -> Result<(), LogError> {
+        if retention_ms < 0 {
             return Ok(());
         }
         let inherited: Vec<Arc<Segment>> = {
             let state = self.state.read();
-            let end = self.end_at_open.min(high_watermark);
+            let end = self.end_at_open.min(until);
             state.segments.iter().take_while(|segment| segment.base < end).cloned().collect()
         };
-        let cutoff_ms = now_ms.saturating_sub(config.retention_ms);
+        let cutoff_ms = now_ms.saturating_sub(retention_ms);
         for segment in inherited {
-            let is_expired = || segment.age_ms(now_ms).is_some_and(|ms| ms > config.retention_ms);
+            let is_expired = || segment.age_ms(now_ms).is_some_and(|ms| ms > retention_ms);
             if is_expired() && !segment.is_age_confirmed() {
                 match self.newest_record_ms(&segment, cutoff_ms) {
                     // A timestamp in the future must not keep the segment indefinitely.
@@ -53,7 +78,7 @@ impl Log {
                     Err(error) => return Err(error),
                 }
             }
-            if !is_expired() && config.retention_bytes < 0 {
+            if !is_expired() && !checks_all {
                 break;
             }
         }

@@ -39,17 +39,17 @@ const ALL_EPOCHS: LeaderEpoch = LeaderEpoch(i32::MAX);
 
 /// The contents of `ottla-mirror`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct MirrorEpochs {
+pub(crate) struct MirrorEpochs {
     /// Batches of earlier leader epochs may have the producer IDs of another cluster.
-    pub(super) mirrored_below: LeaderEpoch,
+    pub(crate) mirrored_below: LeaderEpoch,
     /// The epoch of the last [`Truncation`] that was applied. The batches cannot show this, because
     /// retention may delete all of them.
-    pub(super) truncated_in: LeaderEpoch,
+    pub(crate) truncated_in: LeaderEpoch,
 }
 
 impl MirrorEpochs {
     /// Of a log that was never a mirror.
-    pub(super) const NONE: Self =
+    pub(crate) const NONE: Self =
         Self { mirrored_below: LeaderEpoch::NONE, truncated_in: LeaderEpoch::NONE };
 
     fn after(self, mirror: &MirrorPartition) -> Self {
@@ -104,7 +104,16 @@ impl Log {
             return Ok(());
         }
         let is_compacted = self.config().compact && self.clean_to() > offset;
+        let was_evicted =
+            self.evicted_offsets().is_some_and(|it| it.start < offset && offset < it.end);
         self.truncate_to(offset)?;
+        if was_evicted {
+            warn!(
+            log = self.name(), %offset,
+            "truncated a mirror within its tiered records, where the open transactions are not all \
+             known; if the topic has transactions, delete the mirror topic so that it is copied again"
+            );
+        }
         let (log, from) = (self.name(), self.log_end_offset());
         warn!(log, %from, to = %end, "discarded a mirror's records, as an administrator confirmed");
         if is_compacted && self.log_start_offset() < from {

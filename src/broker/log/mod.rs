@@ -30,12 +30,15 @@ mod disk;
 mod durable;
 mod epochs;
 mod error;
+mod eviction;
 mod expiry;
+mod export;
 mod fault;
 mod flush;
 mod fresh;
 mod handles;
 mod header;
+mod history;
 mod incarnations;
 mod index;
 mod inspect;
@@ -105,8 +108,15 @@ pub use directory::{CreateError, LogDirectory, OpenError};
 pub(crate) use disk::DiskId;
 pub use epochs::EpochStart;
 pub use error::{AppendError, Damage, LogError, Operation, StorageError};
+#[doc(hidden)]
+pub use eviction::StoredCopy;
+pub(crate) use eviction::{Evicted, LocalSegment};
+pub(crate) use export::{ExportCursor, ExportRequest, Exported};
+#[doc(hidden)]
+pub use history::History;
 pub(crate) use log_start::checkpoint_log_starts;
 pub(crate) use lookup::ReadLimits;
+pub(crate) use mirror::MirrorEpochs;
 pub use moves::{Copied, CopyError, CopyTurn, SwapError, copy, settle, swap};
 #[doc(hidden)]
 pub use offline::{Inspection, inspect_files};

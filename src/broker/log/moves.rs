@@ -21,6 +21,7 @@ use super::{
     directory::{LogDirectory, read_offsets},
     disk::Disk,
     error::{AppendError, Damage, LogError, Operation},
+    eviction::StoredCopy,
     header,
     journal::ALL_SEGMENTS,
     ownership::future_name,
@@ -344,8 +345,13 @@ pub fn copy(source: &Log, future: &Log, max_bytes: u32, now_ms: i64) -> Result<C
     }
     let generation = source.generation();
     agree(source, future)?;
-    let start = source.log_start_offset();
-    if future.first_base() > start {
+    let (start, is_evicted) = match source.evicted_offsets() {
+        Some(evicted) => (evicted.end, true),
+        None => (source.log_start_offset(), false),
+    };
+    if is_evicted {
+        copy_history(source, future)?;
+    } else if future.first_base() > start {
         // A crash has brought back what had been deleted.
         future.truncate_fully_and_start_at(start)?;
     }
@@ -355,6 +361,7 @@ pub fn copy(source: &Log, future: &Log, max_bytes: u32, now_ms: i64) -> Result<C
         Ok(None) => return Ok(Copied { bytes: 0, left_bytes: 0 }),
         // Records were deleted or cut meanwhile.
         Err(LogError::OffsetOutOfRange { .. }) => return again(source, from),
+        Err(error) if error.evicted().is_some() => return again(source, from),
         Err(error) => return Err(error.into()),
     };
     let mut bytes = vec![0; slice.len_bytes as usize];
@@ -368,7 +375,10 @@ pub fn copy(source: &Log, future: &Log, max_bytes: u32, now_ms: i64) -> Result<C
     let left_bytes = source.bytes_behind(&slice);
     let batches = split(bytes.into())?;
     let first = batches.first().map_or(from, |(base, _)| *base);
-    if future.log_end_offset() < from || future.log_end_offset() == start {
+    if is_evicted && future.log_end_offset() != from {
+        return again(source, from);
+    }
+    if !is_evicted && (future.log_end_offset() < from || future.log_end_offset() == start) {
         future.truncate_fully_and_start_at(first.min(start))?;
     }
     // After the read, so that it covers the leader epochs of these batches.
@@ -382,8 +392,24 @@ pub fn copy(source: &Log, future: &Log, max_bytes: u32, now_ms: i64) -> Result<C
     }
     // The copy has no high watermark of its own, and takes over the source's producers in the end.
     future.state.write().producers.high_watermark_moved(Offset(i64::MAX));
-    follow_start(source, future)?;
+    follow_start(source, future, now_ms)?;
     Ok(Copied { bytes, left_bytes })
+}
+
+/// Starts the copy at the log's local start offset, unless it already continues from there.
+fn copy_history(source: &Log, future: &Log) -> Result<(), LogError> {
+    let local_start = source.local_start_offset();
+    let fits = future.first_base() <= local_start
+        && future.log_start_offset() <= source.log_start_offset();
+    if fits && future.log_end_offset() > local_start {
+        return Ok(());
+    }
+    match source.history()? {
+        Some(history) if future.history()?.as_ref() != Some(&history) => {
+            future.install_history(&history)
+        }
+        _ => Ok(()),
+    }
 }
 
 fn again(source: &Log, from: Offset) -> Result<Copied, CopyError> {
@@ -428,11 +454,21 @@ fn agree(source: &Log, future: &Log) -> Result<(), LogError> {
     }
 }
 
-/// Deletes from the copy what was deleted from the log.
-fn follow_start(source: &Log, future: &Log) -> Result<(), LogError> {
+/// Deletes and evicts from the copy what the log has deleted and evicted.
+fn follow_start(source: &Log, future: &Log, now_ms: i64) -> Result<(), LogError> {
     let start = source.log_start_offset().min(future.log_end_offset());
     if start > future.log_start_offset() {
         future.delete_records(start, start)?;
+    }
+    if let Some(evicted) = source.evicted_offsets()
+        && let Some(last_epoch) = source.epoch_at(evicted.end.plus(-1))
+        && let Some(incarnation) = source.evicted_incarnation()
+    {
+        future.evict(
+            StoredCopy { end: evicted.end, last_epoch, incarnation },
+            evicted.end,
+            now_ms,
+        )?;
     }
     Ok(())
 }

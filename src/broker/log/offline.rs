@@ -24,7 +24,7 @@ use super::{
     error::Damage,
     index::{IndexEntry, OffsetEntry, TimeEntry},
     inspect::inspect_directory,
-    manifest::{self, MANIFEST},
+    manifest::{self, MANIFEST, Stamp},
     mirror::MirrorEpochs,
     ownership::MARKED,
     partition::Log,
@@ -173,6 +173,9 @@ impl Inspector {
         let (bases, snapshots) = (bases_of(".log"), bases_of(".snapshot"));
         let [synced, start] = [&self.recovery_points, &self.log_starts]
             .map(|offsets| offsets.get(&**log).copied().unwrap_or_default());
+        let stamp = entries.iter().filter_map(|entry| Stamp::parse(&entry.name)).max();
+        let start =
+            stamp.and_then(Stamp::evicted).map_or(start, |(evicted, _)| evicted.end.max(start));
         let (is_clean, is_swapping) = (self.is_clean, has(".log.swap"));
         let is_final =
             |end: Option<Offset>| !is_swapping && (is_clean || end.is_some_and(|end| end < synced));

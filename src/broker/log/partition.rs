@@ -82,6 +82,10 @@ pub struct Log {
 pub(super) struct State {
     pub(super) segments: Vec<Arc<Segment>>,
     pub(super) log_start_offset: Offset,
+    /// The offsets from the log start to this one are evicted. See [`State::local_start`].
+    pub(super) evicted_below: Offset,
+    /// The [`super::StoredCopy::incarnation`] that has the evicted records.
+    pub(super) evicted_to: u64,
     pub(super) log_end_offset: Offset,
     /// The size of the active segment at `log_end_offset`.
     pub(super) active_bytes: u32,
@@ -204,7 +208,7 @@ impl Log {
         *self.topic_id.read()
     }
 
-    /// The first offset that may be read.
+    /// The first offset that is not deleted. See also [`Self::local_start_offset`].
     #[must_use]
     pub fn log_start_offset(&self) -> Offset {
         self.state.read().log_start_offset

@@ -367,6 +367,22 @@ impl Producers {
         });
     }
 
+    /// Drops what the batches from `offset` on have added. What they replaced cannot be restored.
+    pub(super) fn forget_from(&mut self, offset: Offset) {
+        self.completed.clear();
+        self.ongoing.retain(|first, _| *first < offset);
+        self.entries.retain(|_, entry| {
+            entry.batches.retain(|batch| batch.last_offset < offset);
+            entry.txn_first_offset.take_if(|first| *first >= offset);
+            entry.txn_first_offset.is_some() || !entry.batches.is_empty()
+        });
+    }
+
+    /// The producers that have an open transaction.
+    pub(super) fn in_transaction(&self) -> impl Iterator<Item = ProducerId> {
+        self.ongoing.values().copied()
+    }
+
     /// Makes staged batches part of the state, now that they are written. What they replace goes to
     /// `replaced`.
     pub(crate) fn commit(&mut self, staged: Staged, mut replaced: impl FnMut(Former)) {

@@ -71,7 +71,8 @@ impl Log {
     ///
     /// # Errors
     /// `OffsetOutOfRange` outside of log start to log end offset, `Corrupt` if the batches are in a
-    /// damaged range, or the failure of the disk.
+    /// damaged range, or the failure of the disk. Below the local start offset, a `Storage` error that
+    /// leaves the directory online.
     pub fn read(
         &self,
         from: Offset,
@@ -215,6 +216,7 @@ impl Log {
     #[must_use]
     pub fn bytes_from(&self, offset: Offset) -> u64 {
         let state = self.state.read();
+        let offset = offset.max(state.evicted_below);
         let first = state.segment_at(offset);
         let ends = state.segments.iter().skip(first + 1).map(|segment| segment.base);
         let end = ends.chain([state.log_end_offset]).next().unwrap_or(offset);
@@ -323,7 +325,7 @@ impl Log {
         Ok(segment.max_timestamp().map(|(max_ms, _)| max_ms))
     }
 
-    /// The last batch that starts below `offset`, unless it ends before the log start offset.
+    /// The last batch that starts below `offset`, unless it ends before the local start offset.
     pub(crate) fn batch_before(&self, offset: Offset) -> Result<Option<FileSlice>, LogError> {
         self.with_retries(
             |view| {
@@ -487,8 +489,12 @@ impl Log {
         }
     }
 
-    /// Fails if the log is closed, or if `from` is out of range.
-    fn check_readable(&self, state: &State, from: Option<Offset>) -> Result<(), LogError> {
+    /// Fails if the log is closed, or if `from` is out of range or evicted.
+    pub(super) fn check_readable(
+        &self,
+        state: &State,
+        from: Option<Offset>,
+    ) -> Result<(), LogError> {
         if state.closed {
             return Err(LogError::Closed(Arc::clone(&self.name)));
         }
@@ -497,6 +503,9 @@ impl Log {
             Some(offset) if !(start..=end).contains(&offset) => {
                 Err(LogError::OffsetOutOfRange { offset, start, end })
             }
+            Some(offset) if offset < state.evicted_below => {
+                Err(self.evicted_error(offset, state.evicted_below))
+            }
             _ => Ok(()),
         }
     }
@@ -504,7 +513,7 @@ impl Log {
     fn view(&self, from: Option<Offset>) -> Result<View, LogError> {
         let state = self.state.read();
         self.check_readable(&state, from)?;
-        let (start, end) = (state.log_start_offset, state.log_end_offset);
+        let (start, end) = (state.local_start(), state.log_end_offset);
         let first = state.segment_at(from.unwrap_or(start));
         let rest = &state.segments[first..];
         // If `from` is in a gap at the end of its segment, the read continues in the next non-empty one.
@@ -526,9 +535,10 @@ pub(super) struct View {
     segments: Vec<Arc<Segment>>,
     /// The base offset of the segment after those.
     next_base: Option<Offset>,
-    start: Offset,
-    end: Offset,
-    generation: u64,
+    /// The local start offset.
+    pub(super) start: Offset,
+    pub(super) end: Offset,
+    pub(super) generation: u64,
     removals: u64,
 }
 
@@ -542,7 +552,7 @@ impl View {
     }
 
     /// The first batch that holds `offset` or a later one, its segment and the next one's base.
-    fn locate(&self, log: &Log, offset: Offset) -> Result<Option<Start<'_>>, LogError> {
+    pub(super) fn locate(&self, log: &Log, offset: Offset) -> Result<Option<Start<'_>>, LogError> {
         let segments = self.segments_from(offset);
         for (at, segment) in segments.iter().enumerate() {
             segment.check_intact()?;

@@ -55,11 +55,12 @@ impl Log {
 }
 
 impl RepairSource<'_> {
-    /// What cannot be read of the segments that overlap `range`.
+    /// The evicted offsets, and what cannot be read of the segments that overlap `range`.
     pub(crate) fn missing(&self, range: &Range<Offset>) -> Result<Vec<Range<Offset>>, LogError> {
         let spans = self.spans(range)?;
         let damaged = spans.iter().filter(|(segment, _)| segment.damage().is_some());
-        let mut missing: Vec<Range<Offset>> = Vec::new();
+        // After the spans, so that an eviction in between leaves no offset unaccounted for.
+let mut missing: Vec<Range<Offset>> = self.log.evicted_offsets().into_iter().collect();
         for (segment, end) in damaged {
             let mut from = segment.base;
             for (offsets, _) in &self.survey(segment, *end)?.parts {

@@ -160,7 +160,7 @@ impl Scrub {
         let state = log.state.read();
         let resumed_at = self.until.is_none().then_some(self.next);
         let until = *self.until.get_or_insert(state.log_end_offset);
-        let from = self.next.max(state.log_start_offset);
+        let from = self.next.max(state.local_start());
         if from >= until.min(state.log_end_offset) || state.closed {
             drop(state);
             self.next_log();

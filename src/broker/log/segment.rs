@@ -668,13 +668,16 @@ impl Segment {
         Ok(())
     }
 
-    /// Removes the files. Who still reads them goes on reading.
-    pub(crate) fn remove(&self, disk: &Disk) -> Result<(), LogError> {
+    /// Removes the files, but not the producer snapshot. Open files stay readable.
+    pub(super) fn remove_files(&self, disk: &Disk) -> Result<(), LogError> {
         self.retire(disk);
-        for kind in Kind::ALL.into_iter().rev() {
-            let path = self.path(kind);
-            disk.run(Operation::Remove, &path, |dir| dir.remove_file(&path))?;
-        }
+        let mut paths = Kind::ALL.into_iter().rev().map(|kind| self.path(kind));
+        paths.try_for_each(|path| disk.run(Operation::Remove, &path, |dir| dir.remove_file(&path)))
+    }
+
+    /// Removes the files and the producer snapshot.
+    pub(crate) fn remove(&self, disk: &Disk) -> Result<(), LogError> {
+        self.remove_files(disk)?;
         let snapshot = path(&self.log, self.base, ".snapshot");
         disk.run(Operation::Remove, &snapshot, |dir| dir.remove_file(&snapshot))
     }

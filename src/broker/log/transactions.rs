@@ -102,7 +102,7 @@ impl Log {
     }
 
     /// Without `has_transactions`, no batch depends on the result, so an unusable index ends the search.
-    fn find_aborted(
+    pub(super) fn find_aborted(
         &self,
         offsets: Range<Offset>,
         has_transactions: bool,

@@ -9,6 +9,7 @@ use super::{
     journal::ALL_SEGMENTS,
     partition::Log,
     segment::{Kind, Segment, path},
+    space::unless_no_space,
     suspect::SuspectFile,
     undo::Undo,
 };
@@ -33,6 +34,11 @@ impl Log {
     fn truncate(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
         let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
         self.check_open()?;
+        self.truncate_locked(offset, keep_files)
+    }
+
+    /// The caller holds `cutting` and `writer`.
+    pub(super) fn truncate_locked(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
         let (segments, start, end) = {
             let state = self.state.read();
             (state.segments.clone(), state.log_start_offset, state.log_end_offset)
@@ -52,6 +58,9 @@ impl Log {
         let _critical = self.disk.critical()?;
         if offset <= start {
             return self.start_over(offset, keep_files);
+        }
+        if self.evicted_offsets().is_some_and(|evicted| offset < evicted.end) {
+            return self.truncate_history(offset, keep_files);
         }
         let (at, synced) = (self.state.read().segment_at(offset), self.recovery_point());
         let (segment, discarded_end) = (&segments[at], keep_files.then_some(end));
@@ -179,7 +188,12 @@ impl Log {
             let (from, to) = (segment.path(Kind::Log), self.discarded_path(segment, end)?);
             self.disk.run_optional(Operation::Rename, &from, |dir| dir.rename(&from, &to))?;
         }
-        segment.remove(&self.disk)?;
+        if self.evicted_offsets().is_some_and(|evicted| evicted.end == segment.base) {
+            // Its snapshot is the only record of the evicted producers.
+            segment.remove_files(&self.disk)?;
+        } else {
+            segment.remove(&self.disk)?;
+        }
         if is_damaged {
             self.disk.report_damage(&self.name);
         }
@@ -216,6 +230,9 @@ impl Log {
     }
 
     fn start_over(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
+        if self.evicted_offsets().is_some() {
+            return self.drop_history(offset, keep_files);
+        }
         if keep_files {
             self.write_buffer()?;
         }
@@ -228,7 +245,7 @@ impl Log {
             let old = std::mem::take(&mut state.segments);
             let segment = Arc::new(Segment::empty(&self.disk, &self.name, offset));
             state.segments.push(segment);
-            state.log_start_offset = offset;
+            (state.log_start_offset, state.evicted_below) = (offset, Offset::ZERO);
             (state.log_end_offset, state.active_bytes) = (offset, 0);
             state.durable.truncate(offset);
             state.recovery_point = offset;
@@ -427,11 +444,16 @@ impl Log {
     /// Removes segments that lie wholly below the log start offset; returns how many. For whoever
     /// holds `cutting`.
     fn remove_below_start(&self) -> Result<usize, LogError> {
+        self.remove_below(Offset::ZERO)
+    }
+
+    /// Like [`Self::remove_below_start`], and also evicts the segments before the one at `evict_below`.
+    pub(super) fn remove_below(&self, evict_below: Offset) -> Result<usize, LogError> {
         // A power cut can undo the removal. If a segment then returned without its end, recovery would
         // truncate the log there, so only synced segments are removed.
         let (kept_from, kept_base, unsynced) = {
             let state = self.state.read();
-            let kept_from = state.segment_at(state.log_start_offset);
+            let kept_from = state.segment_at(state.log_start_offset.max(evict_below));
             let first = state.segment_at(state.recovery_point).min(kept_from);
             (kept_from, state.segments[kept_from].base, state.segments[first..kept_from].to_vec())
         };
@@ -441,20 +463,31 @@ impl Log {
             // It becomes the only record of the earlier producers, and no later flush syncs it.
             self.sync_snapshot(kept_base)?;
         }
-        let removed = {
+        let (removed, is_evicted_range_shorter) = {
             let mut state = self.state.write();
+            state.evicted_below = state.evicted_below.max(evict_below);
             let removed: Vec<_> = state.segments.drain(..kept_from).collect();
             // Readers that meet a removed file start over.
             state.removals += u64::from(!removed.is_empty());
             let start = state.log_start_offset;
-            if state.epochs.truncate_from_start(start) {
+            let has_moved = state.epochs.truncate_from_start(start);
+            if has_moved {
                 // A clean shutdown must leave the same epochs in the manifest and in the checkpoint.
                 state.opened_clean_at = None;
                 self.epochs_dirty.store(true, Ordering::Release);
             }
-            removed
+            (
+                removed,
+                has_moved
+                    && state.segments[0].base == state.evicted_below
+                    && state.evicted_below > Offset::ZERO,
+            )
         };
         if removed.is_empty() {
+            // No missing segment shows this deletion if the checkpoint is lost.
+            if is_evicted_range_shorter {
+                unless_no_space(self.write_manifest())?;
+            }
             return Ok(0);
         }
         self.write_manifest()?;

@@ -133,6 +133,19 @@ impl Log {
         if is_skipped {
             return Ok(verified);
         }
+        self.confirm_sequence(segment, &expected, sequence, scan, bytes).map(|()| verified)
+    }
+
+    /// Confirms the offsets and leader epochs of the batches in `bytes`. `scan` is at their end.
+    pub(super) fn confirm_sequence(
+        &self,
+        segment: &Segment,
+        expected: &Expected,
+        mut sequence: Sequence,
+        mut scan: Scan,
+        bytes: Range<u32>,
+    ) -> Result<(), LogError> {
+        let failed = |failure| segment.scan_failed(&self.disk, failure);
         // Only what follows the last batch can confirm its base offset.
         let followed = match scan.next() {
             Some(next) => next.and_then(|next| sequence.push(&next)),
@@ -149,7 +162,7 @@ impl Log {
         {
             segment.check_digest(&self.disk, bytes)?;
         }
-        Ok(verified)
+        Ok(())
     }
 
     /// A walk over all batches of a segment, for compaction. Also verifies the transaction index.

@@ -1,5 +1,7 @@
 //! The contents of `ottla-manifest`, and the name of its stamp. No I/O.
 
+use std::ops::Range;
+
 use bytes::{Buf, BufMut};
 
 use super::MANIFEST;
@@ -10,6 +12,7 @@ use crate::{
 
 const VERSION: u16 = 0;
 const LOST_TAIL: &str = ".lost-tail";
+const EVICTED: &str = ".evicted-";
 
 /// What a log must hold. It may hold more beyond `end`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +21,10 @@ pub(in crate::log) struct Manifest {
     pub(in crate::log) mirror: MirrorEpochs,
     /// Records below it were deleted deliberately.
     pub(in crate::log) start: Offset,
+    /// The records from `start` to this offset were evicted. Zero if none were.
+    pub(in crate::log) evicted_below: Offset,
+    /// The incarnation of the stored copy that has them.
+    pub(in crate::log) evicted_to: u64,
     /// Records below it are synced in their segments.
     pub(in crate::log) end: Offset,
     pub(in crate::log) lost_tail: Option<LostTail>,
@@ -42,6 +49,8 @@ impl Manifest {
             topic_id,
             mirror,
             start: Offset::ZERO,
+            evicted_below: Offset::ZERO,
+            evicted_to: 0,
             end: Offset::ZERO,
             lost_tail: None,
             epochs: Epochs::default(),
@@ -74,6 +83,10 @@ impl Manifest {
             out.put_u8(listed.is_damaged.into());
             out.put_u8(listed.summary.is_some().into());
             out.extend(listed.summary.iter().flat_map(SegmentSummary::encode));
+        }
+        if self.start < self.evicted_below {
+            out.put_i64(self.evicted_below.0);
+            out.put_u64(self.evicted_to);
         }
         out.put_u32(crc32c::crc32c(&out));
         out
@@ -108,17 +121,27 @@ impl Manifest {
             }
             manifest.segments.push(listed);
         }
+        if rest.has_remaining() {
+            (manifest.evicted_below, manifest.evicted_to) =
+                (offset(rest)?, rest.try_get_u64().ok()?);
+        }
         Some((manifest, generation))
     }
 
     pub(super) fn stamp(&self, generation: u64) -> Stamp {
         let first = self.segments.first().map_or(self.end, |first| first.base);
-        Stamp { generation, first, end: self.end, has_lost_tail: self.lost_tail.is_some() }
+        let evicted = (self.start < self.evicted_below).then_some((
+            self.start,
+            self.evicted_below,
+            self.evicted_to,
+        ));
+        Stamp { generation, first, end: self.end, has_lost_tail: self.lost_tail.is_some(), evicted }
     }
 }
 
 /// The name of an empty file that is renamed after each write of the manifest. It exposes an older
-/// copy of the manifest, and preserves the log's offset range and a lost tail if the manifest is lost.
+/// copy of the manifest, and preserves the log's offset range, its evicted range and a lost tail
+/// if the manifest is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::log) struct Stamp {
     pub(super) generation: u64,
@@ -126,21 +149,38 @@ pub(in crate::log) struct Stamp {
     pub(in crate::log) first: Offset,
     pub(in crate::log) end: Offset,
     pub(in crate::log) has_lost_tail: bool,
+    evicted: Option<(Offset, Offset, u64)>,
 }
 
 impl Stamp {
+    /// The evicted offsets, and the incarnation of the stored copy that has them.
+    pub(in crate::log) fn evicted(self) -> Option<(Range<Offset>, u64)> {
+        self.evicted.map(|(start, end, to)| (start..end, to))
+    }
+
     pub(in crate::log) fn parse(name: &str) -> Option<Self> {
+        let (name, evicted) = match name.split_once(EVICTED) {
+            Some((name, range)) => {
+                let (start, rest) = range.split_once('-')?;
+                let (end, to) = rest.split_once('-')?;
+                let (start, end) = (Offset(start.parse().ok()?), Offset(end.parse().ok()?));
+                (name, Some((start, end, to.parse().ok()?)))
+            }
+            None => (name, None),
+        };
         let (generation, range) =
             name.strip_prefix(MANIFEST)?.strip_prefix('.')?.split_once('.')?;
         let (first, end) = range.split_once('.')?;
         let (has_lost_tail, end) =
             end.strip_suffix(LOST_TAIL).map_or((false, end), |end| (true, end));
         let (first, end) = (Offset(first.parse().ok()?), Offset(end.parse().ok()?));
-        Some(Self { generation: generation.parse().ok()?, first, end, has_lost_tail })
+        Some(Self { generation: generation.parse().ok()?, first, end, has_lost_tail, evicted })
     }
 
     pub(super) fn path(self, log: &str) -> String {
         let suffix = if self.has_lost_tail { LOST_TAIL } else { "" };
-        format!("{log}/{MANIFEST}.{}.{}.{}{suffix}", self.generation, self.first, self.end)
+        let evicted = self.evicted.map(|(start, end, to)| format!("{EVICTED}{start}-{end}-{to}"));
+        let (Self { generation, first, end, .. }, evicted) = (self, evicted.unwrap_or_default());
+        format!("{log}/{MANIFEST}.{generation}.{first}.{end}{suffix}{evicted}")
     }
 }

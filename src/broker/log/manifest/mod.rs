@@ -197,6 +197,8 @@ impl Log {
         epochs.truncate_from_end(end);
         Manifest {
             start: state.log_start_offset,
+            evicted_to: state.evicted_to,
+            evicted_below: state.evicted().map_or(Offset::ZERO, |evicted| evicted.end),
             end,
             epochs,
             segments: segments.collect(),

@@ -15,7 +15,7 @@ use crate::{
         disk::Disk,
         epochs::Epochs,
         error::{LogError, Operation},
-        manifest::{Listed, Loaded, Manifest, ManifestFile},
+        manifest::{Listed, Loaded, Manifest, ManifestFile, Stamp},
         mirror::MirrorEpochs,
         moves::key_of,
         ownership::list_log_files,
@@ -89,6 +89,11 @@ impl Files {
         let lost = loaded.stamp.filter(|stamp| stamp.has_lost_tail);
         files.manifest.lost_tail = lost.map(|stamp| LostTail::new(stamp.end, false));
         files.manifest = Manifest { topic_id, mirror, ..loaded.manifest.unwrap_or(files.manifest) };
+        let evicted = loaded.stamp.and_then(Stamp::evicted);
+        if let Some((evicted, to)) = &evicted {
+            files.manifest.evicted_to = *to;
+            (files.manifest.start, files.manifest.evicted_below) = (evicted.start, evicted.end);
+        }
         (files.manifest_problem, files.restored_end) = (loaded.problem, loaded.restored_end);
         for listed in files.manifest.segments.iter().filter(|listed| listed.is_damaged) {
             files.segments.entry(listed.base).or_default().was_damaged = true;
@@ -105,6 +110,9 @@ impl Files {
             let first = Listed { base: stamp.first, summary: None, is_damaged: false };
             files.segments.entry(stamp.first).or_default().listed.get_or_insert(first);
             files.stamped_end = stamp.end;
+        }
+        if let Some((evicted, _)) = evicted {
+            files.expect_segment(evicted.end);
         }
         // A future's start offset is stored only when it replaces its source.
         if loaded.stamp.is_none() && disk.state().has_all_copies && key_of(name).is_none() {
@@ -235,12 +243,21 @@ impl Files {
             Some(Listed { base, summary: None, is_damaged: false });
     }
 
+    /// Lists a segment at `base` if later ones exist, so that its loss does not pass for an eviction.
+    fn expect_segment(&mut self, base: Offset) {
+        if self.segments.range(base.plus(1)..).any(|(_, slot)| slot.lengths[0].is_some()) {
+            let listed = Listed { base, summary: None, is_damaged: false };
+            self.segments.entry(base).or_default().listed.get_or_insert(listed);
+        }
+    }
+
     /// Removes what an interrupted deletion has left, and quarantines segments that have reappeared.
     fn remove_unlisted(&mut self, disk: &Disk, name: &str) -> Result<(), LogError> {
-        let Manifest { start, end, .. } = self.manifest;
+        let Manifest { start, end, evicted_below, .. } = self.manifest;
+        let start = start.max(evicted_below);
         let mut earlier = self.segments.range(..=start);
         let first = earlier.rfind(|(_, slot)| slot.listed.is_some() || slot.lengths[0].is_some());
-        let first = first.map_or(Offset::ZERO, |(base, _)| *base);
+        let first = first.map_or(Offset::ZERO, |(base, _)| *base).max(evicted_below);
         let unlisted = self.segments.extract_if(.., |base, slot| {
             slot.listed.is_none() && (slot.lengths[0].is_none() || *base < first.max(end))
         });

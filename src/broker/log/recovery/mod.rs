@@ -71,7 +71,7 @@ struct Opening<'a> {
     files: &'a Files,
     checkpointed: Checkpointed,
     now_ms: i64,
-    /// Records below it were deleted deliberately.
+    /// Records below it were deleted or evicted deliberately.
     start: Offset,
     /// Records below it were flushed.
     flushed: Offset,
@@ -322,7 +322,7 @@ impl<'a> Opening<'a> {
             files,
             checkpointed,
             now_ms,
-            start: checkpointed.log_start_offset.max(manifest.start),
+            start: checkpointed.log_start_offset.max(manifest.start).max(manifest.evicted_below),
             flushed: checkpointed.recovery_point.max(manifest.end).max(files.stamped_end),
             segments: Vec::new(),
             validated: Vec::new(),
@@ -342,10 +342,15 @@ impl<'a> Opening<'a> {
         let is_unchanged = self.checkpointed.clean
             && self.validated.is_empty()
             && (!self.files.tolerates_damage || self.files.manifest.end == end);
+        let Manifest { start, evicted_below, evicted_to, .. } = self.files.manifest;
+        let start = start.max(self.checkpointed.log_start_offset);
+        let start = if start < evicted_below { start } else { start.max(segments[0].base) };
         State {
             active_bytes: segments.last().map_or(0, |active| active.size_bytes()),
             durable: Durable::default(),
-            log_start_offset: self.start.max(segments[0].base).min(end),
+            log_start_offset: start.min(end),
+            evicted_below,
+            evicted_to,
             segments,
             log_end_offset: end,
             recovery_point: end,

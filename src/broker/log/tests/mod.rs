@@ -6,6 +6,8 @@ mod crash;
 mod cut;
 mod damage;
 mod descriptors;
+mod eviction;
+mod export;
 mod full;
 mod journal;
 mod kafka_tool;
