@@ -50,6 +50,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("cert", &["base", "config"]),
     ("transport", &["base", "cert", "config"]),
     ("budget", &["base", "protocol", "security", "config"]),
+    ("bucket", &["base", "security", "tls", "config"]),
     ("metadata", &["budget", "base", "protocol", "link", "security", "service", "config"]),
     ("quorum", &["base", "config", "metadata"]),
     ("quota", &["security", "config"]),

@@ -9,7 +9,8 @@ pub mod api;
 mod audit;
 mod auth;
 mod backup;
-mod bucket;
+#[doc(hidden)]
+pub mod bucket;
 mod budget;
 #[cfg(test)]
 mod captured_logs;

@@ -1,0 +1,207 @@
+//! The probe of a store, and `cluster.json`, which names the one cluster that may write to a prefix.
+//!
+//! The cluster ID is not enough for that: nodes with wiped disks bootstrap again under the same one.
+//! A store ID therefore starts with a random token that the controller has committed. The node that
+//! creates the claim appends its URL's fingerprint and a random number, so two prefixes never have
+//! the same ID.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{
+    Bucket, BucketError, Condition, ErrorKind, Version, Written, get_if_exists, put_and_confirm,
+};
+
+pub const CLAIM_KEY: &str = "cluster.json";
+const FORMAT: u32 = 1;
+/// A restore raises the generation to the next multiple of this, and a quorum recovery by one. A
+/// fenced cluster therefore stays fenced if its quorum is recovered.
+const RESTORE_STEP: u64 = 1_000_000;
+
+/// The content of `cluster.json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    pub cluster_id: String,
+    pub store_id: String,
+    pub generation: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    format: u32,
+    #[serde(flatten)]
+    claim: Claim,
+    checksum: String,
+    /// Tells the writes of two concurrent restores apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restore_id: Option<String>,
+}
+
+/// Why a cluster cannot use a store.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClaimError {
+    #[error(transparent)]
+    Store(#[from] BucketError),
+    #[error("the object store {0}; use a store with conditional writes and consistent listings")]
+    Unsuitable(&'static str),
+    #[error(
+        "{CLAIM_KEY} in the object store is damaged, or was not written by this release of Ottla; \
+         restore that object, or correct ottla.remote.url"
+    )]
+    Unreadable,
+    #[error(
+        "the prefix in ottla.remote.url belongs to cluster {found}, but this is cluster {cluster}; \
+         use another prefix, or run `ottla cluster restore` to restore that cluster"
+    )]
+    ForeignCluster { found: String, cluster: String },
+    #[error(
+        "the prefix in ottla.remote.url has this cluster's ID, but the cluster's metadata does not \
+         know it. If the nodes' disks were wiped, run `ottla cluster restore`; otherwise set the \
+         URL that the other nodes have, or use an empty prefix"
+    )]
+    OtherStore,
+    #[error(
+        "the prefix in ottla.remote.url has no {CLAIM_KEY}, so it is not this cluster's store; set \
+         the URL that the cluster has used. If the object was deleted, create it with: {content}"
+    )]
+    Lost { content: String },
+    #[error(
+        "the prefix in ottla.remote.url has no {CLAIM_KEY}, but it has objects such as '{key}'; \
+         use an empty prefix"
+    )]
+    NotEmpty { key: String },
+    #[error("the prefix has no {CLAIM_KEY}, so no cluster has used it; correct ottla.remote.url")]
+    Unclaimed,
+    #[error(
+        "this cluster (generation {generation}) was replaced by a restore or a quorum recovery \
+         (generation {found}), and no longer writes to or deletes from the object store; move its \
+         clients to the new cluster, and stop it"
+    )]
+    Fenced { found: u64, generation: u64 },
+    #[error("another process changed {CLAIM_KEY} at the same time; try again")]
+    Raced,
+}
+
+impl ClaimError {
+    /// Whether the error lasts until an operator acts.
+    #[must_use]
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            Self::Store(error) => error.kind == ErrorKind::Denied,
+            // The damage may have happened in transit.
+            Self::Unreadable | Self::Raced => false,
+            _ => true,
+        }
+    }
+}
+
+impl Claim {
+    /// Reads the claim, and writes nothing.
+    pub async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, ClaimError> {
+        Ok(Self::read_versioned(bucket).await?.map(|(claim, _)| claim))
+    }
+
+    /// Raises the generation for a restore of `cluster_id`, which fences the cluster that has the
+    /// claim. That cluster may write for another [`CLAIM_LEASE`](super::CLAIM_LEASE).
+    pub async fn take_over(
+        bucket: &dyn Bucket,
+        cluster_id: impl ToString,
+    ) -> Result<Self, ClaimError> {
+        let (claim, version) = Self::read_versioned(bucket).await?.ok_or(ClaimError::Unclaimed)?;
+        claim.check_cluster(&cluster_id.to_string())?;
+        let generation = (claim.generation / RESTORE_STEP + 1).saturating_mul(RESTORE_STEP);
+        let claim = Self { generation, ..claim };
+        let body = claim.encode(Some(Uuid::new_v4().simple().to_string()));
+        store(bucket, body, Condition::Matches(version)).await?;
+        Ok(claim)
+    }
+
+    pub(super) async fn read_versioned(
+        bucket: &dyn Bucket,
+    ) -> Result<Option<(Self, Version)>, ClaimError> {
+        let Some(object) = get_if_exists(bucket, CLAIM_KEY).await? else { return Ok(None) };
+        let stored = serde_json::from_slice::<Stored>(&object.bytes).ok();
+        let stored = stored.filter(|it| it.format == FORMAT && it.checksum == it.claim.checksum());
+        Ok(Some((stored.ok_or(ClaimError::Unreadable)?.claim, object.version)))
+    }
+
+    pub(super) async fn write(
+        &self,
+        bucket: &dyn Bucket,
+        when: Condition,
+    ) -> Result<(), ClaimError> {
+        store(bucket, self.encode(None), when).await
+    }
+
+    pub(super) fn check_cluster(&self, cluster: &str) -> Result<(), ClaimError> {
+        if self.cluster_id == cluster {
+            return Ok(());
+        }
+        Err(ClaimError::ForeignCluster {
+            found: self.cluster_id.clone(),
+            cluster: cluster.to_owned(),
+        })
+    }
+
+    pub(super) fn encode(&self, restore_id: Option<String>) -> String {
+        let stored =
+            Stored { format: FORMAT, claim: self.clone(), checksum: self.checksum(), restore_id };
+        serde_json::to_string(&stored).expect("strings and numbers are valid JSON")
+    }
+
+    fn checksum(&self) -> String {
+        let Self { cluster_id, store_id, generation } = self;
+        format!(
+            "{:08x}",
+            crc32c::crc32c(format!("{cluster_id} {store_id} {generation}").as_bytes())
+        )
+    }
+}
+
+async fn store(bucket: &dyn Bucket, body: String, when: Condition) -> Result<(), ClaimError> {
+    match put_and_confirm(bucket, CLAIM_KEY, body.into(), when).await? {
+        Written::Stored(_) => Ok(()),
+        Written::Superseded(_) => Err(ClaimError::Raced),
+    }
+}
+
+/// Checks that the store enforces conditions, serves ranges, lists and deletes. It writes one object
+/// below `probes`, and deletes it. Read the claim first: some servers create a bucket on a write.
+pub async fn probe(bucket: &dyn Bucket) -> Result<(), ClaimError> {
+    probe_as(bucket, Uuid::new_v4().as_u64_pair().1).await
+}
+
+pub(super) async fn probe_as(bucket: &dyn Bucket, random: u64) -> Result<(), ClaimError> {
+    let key = format!("probes/{random:016x}");
+    let result = exercise(bucket, &key).await;
+    let deleted = bucket.delete(&key).await;
+    result.and(deleted.map_err(ClaimError::from))
+}
+
+async fn exercise(bucket: &dyn Bucket, key: &str) -> Result<(), ClaimError> {
+    let put = |body: &'static str, when| bucket.put(key, vec![Bytes::from(body)], when);
+    let require_conflict = |result: Result<Version, BucketError>, fault| match result {
+        Err(error) if error.kind == ErrorKind::Conflict => Ok(()),
+        Err(error) => Err(ClaimError::Store(error)),
+        Ok(_) => Err(ClaimError::Unsuitable(fault)),
+    };
+    let first = put("first", Condition::Absent).await?;
+    let again = put("again", Condition::Absent).await;
+    require_conflict(again, "overwrites an object that a write requires to be absent")?;
+    let read = bucket.get(key, Some(1..3)).await?;
+    if let Err(error) = put("second", Condition::Matches(read.version)).await {
+        return Err(match error.kind {
+            ErrorKind::Conflict => ClaimError::Unsuitable("rejects a write with the right version"),
+            _ => error.into(),
+        });
+    }
+    let stale = put("stale", Condition::Matches(first)).await;
+    require_conflict(stale, "accepts a write with an outdated version")?;
+    let listed = bucket.list("probes", 10_000).await?;
+    if !listed.iter().any(|entry| entry.key == key) {
+        return Err(ClaimError::Unsuitable("does not list an object that it has stored"));
+    }
+    Ok(())
+}

@@ -1,0 +1,348 @@
+//! A node's access to the object store: the handle that its parts share, and the keeper that
+//! verifies the cluster's claim.
+//!
+//! Invariants:
+//! - The handle yields no bucket until the claim matches the store ID in the cluster's metadata.
+//! - A write or a deletion starts only within [`CLAIM_LEASE`] of a read that showed a valid claim.
+//! - The keeper writes nothing to a prefix that belongs to another cluster.
+
+use std::{fmt, ops::Range, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use metrics::{Gauge, describe_gauge, gauge};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use tokio::{sync::watch, time::Instant};
+use tracing::{error, info, warn};
+
+use super::{
+    Bucket, BucketError, Claim, ClaimError, Condition, Entry, ErrorKind, Object, Reply,
+    SharedBucket, Version, claim::probe_as, metered::Metered,
+};
+
+/// How long a node may write after it has read a valid claim.
+pub const CLAIM_LEASE: Duration = Duration::from_secs(30);
+/// The directories that a cluster writes to.
+const DATA: [&str; 2] = ["backups", "topics"];
+const STATE: &str = "ottla_remote_store_state";
+
+/// The result of the last check of the object store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Status {
+    /// No check has finished, or the cluster's metadata does not record the store yet.
+    Starting,
+    Ready,
+    /// The check failed, and may succeed later.
+    Unavailable(ClaimError),
+    /// The credentials, the URL or the store are wrong.
+    Rejected(ClaimError),
+    /// A restore or a recovery has replaced this cluster, which may only read.
+    Fenced(ClaimError),
+}
+
+impl Status {
+    const LABELS: [&str; 5] = ["starting", "ready", "unavailable", "rejected", "fenced"];
+
+    /// The value of the `state` label in metrics.
+    #[must_use]
+    pub fn label(&self) -> &'static str {
+        Self::LABELS[match self {
+            Self::Starting => 0,
+            Self::Ready => 1,
+            Self::Unavailable(_) => 2,
+            Self::Rejected(_) => 3,
+            Self::Fenced(_) => 4,
+        }]
+    }
+
+    fn to_error(&self) -> BucketError {
+        match self {
+            Self::Rejected(_) | Self::Fenced(_) => {
+                BucketError::new(ErrorKind::Denied, self.to_string())
+            }
+            Self::Ready => {
+                BucketError::new(ErrorKind::Unavailable, "the check of the object store is overdue")
+            }
+            _ => BucketError::new(ErrorKind::Unavailable, self.to_string()),
+        }
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Starting => f.write_str("the object store has not been claimed yet"),
+            Self::Ready => f.write_str("the object store is ready"),
+            Self::Unavailable(error) | Self::Rejected(error) | Self::Fenced(error) => error.fmt(f),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct State {
+    status: Status,
+    generation: u64,
+    access: Access,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Access {
+    None,
+    Read,
+    WriteUntil(Instant),
+    Write,
+}
+
+impl State {
+    fn check_writable(&self) -> Result<(), BucketError> {
+        match self.access {
+            Access::Write => Ok(()),
+            Access::WriteUntil(end) if Instant::now() < end => Ok(()),
+            _ => Err(self.status.to_error()),
+        }
+    }
+}
+
+/// The store of a cluster that has the claim.
+#[derive(Debug, Clone)]
+pub struct Claimed {
+    /// Rejects writes and deletions once the claim is lost.
+    pub bucket: SharedBucket,
+    pub generation: u64,
+}
+
+/// A node's handle to the object store. Clones are cheap.
+#[derive(Debug, Clone)]
+pub struct Remote(Arc<Guarded>);
+
+#[derive(Debug)]
+struct Guarded {
+    bucket: SharedBucket,
+    state: watch::Sender<State>,
+}
+
+impl Remote {
+    /// A handle that is always claimed, for a caller that checks the claim itself.
+    #[must_use]
+    pub fn ready(bucket: SharedBucket, generation: u64) -> Self {
+        let state = State { status: Status::Ready, generation, access: Access::Write };
+        Self(Arc::new(Guarded { bucket, state: watch::Sender::new(state) }))
+    }
+
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.0.state.borrow().status.clone()
+    }
+
+    /// The store for writers. Call this for each round of work, because the generation can rise.
+    pub fn claimed(&self) -> Result<Claimed, BucketError> {
+        let state = self.0.state.borrow();
+        state.check_writable()?;
+        Ok(Claimed { bucket: Arc::clone(&self.0) as _, generation: state.generation })
+    }
+
+    /// The store for readers, which a fenced cluster has too.
+    pub fn readable(&self) -> Result<SharedBucket, BucketError> {
+        let state = self.0.state.borrow();
+        if state.access == Access::None {
+            return Err(state.status.to_error());
+        }
+        Ok(Arc::clone(&self.0) as _)
+    }
+
+    /// Waits until [`Self::claimed`] succeeds.
+    pub async fn wait(&self) -> Claimed {
+        let mut changes = self.0.state.subscribe();
+        loop {
+            if let Ok(claimed) = self.claimed() {
+                return claimed;
+            }
+            changes.changed().await.expect("this handle has the sender");
+        }
+    }
+
+    /// Waits until the status is not [`Status::Starting`].
+    pub async fn first_status(&self) -> Status {
+        let mut changes = self.0.state.subscribe();
+        let state = changes.wait_for(|state| state.status != Status::Starting).await;
+        state.expect("this handle has the sender").status.clone()
+    }
+}
+
+impl Bucket for Guarded {
+    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> Reply<'a, Object> {
+        self.bucket.get(key, range)
+    }
+
+    fn put<'a>(&'a self, key: &'a str, body: Vec<Bytes>, when: Condition) -> Reply<'a, Version> {
+        Box::pin(async move {
+            self.state.borrow().check_writable()?;
+            self.bucket.put(key, body, when).await
+        })
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> Reply<'a, ()> {
+        Box::pin(async move {
+            self.state.borrow().check_writable()?;
+            self.bucket.delete(key).await
+        })
+    }
+
+    fn list<'a>(&'a self, directory: &'a str, limit: usize) -> Reply<'a, Vec<Entry>> {
+        self.bucket.list(directory, limit)
+    }
+
+    fn directories<'a>(&'a self, directory: &'a str) -> Reply<'a, Vec<String>> {
+        self.bucket.directories(directory)
+    }
+}
+
+/// What the cluster's metadata records of its store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expected {
+    pub cluster_id: String,
+    /// The start of every store ID of this cluster.
+    pub token: String,
+    /// `None` until the controller has recorded a claim.
+    pub store_id: Option<String>,
+    pub generation: u64,
+    /// The [fingerprint](super::Store::fingerprint) of this node's URL.
+    pub location: String,
+    /// Whether the cluster may leave its store for one with another URL.
+    pub may_move: bool,
+}
+
+/// Verifies the claim, and sets the status of its [`Remote`].
+#[derive(Debug)]
+pub struct Keeper {
+    remote: Remote,
+    rng: SmallRng,
+    is_probed: bool,
+    gauges: [(&'static str, Gauge); 5],
+}
+
+impl Keeper {
+    /// Registers the store's metrics with the current recorder.
+    #[must_use]
+    pub fn new(bucket: SharedBucket, seed: u64) -> Self {
+        describe_gauge!(STATE, "1 for the result of this node's last check of the object store");
+        let state = State { status: Status::Starting, generation: 0, access: Access::None };
+        let guarded =
+            Guarded { bucket: Arc::new(Metered::new(bucket)), state: watch::Sender::new(state) };
+        let keeper = Self {
+            remote: Remote(Arc::new(guarded)),
+            rng: SmallRng::seed_from_u64(seed),
+            is_probed: false,
+            gauges: Status::LABELS.map(|label| (label, gauge!(STATE, "state" => label))),
+        };
+        keeper.show(&Status::Starting);
+        keeper
+    }
+
+    #[must_use]
+    pub fn remote(&self) -> Remote {
+        self.remote.clone()
+    }
+
+    /// Checks the store once. Returns a store ID that the controller must record before the store
+    /// can be used.
+    pub async fn check(&mut self, expected: &Expected) -> Option<String> {
+        let started = Instant::now();
+        let result = self.verify(expected).await;
+        let (before, access) = {
+            let state = self.remote.0.state.borrow();
+            (state.status.clone(), state.access)
+        };
+        let mut unrecorded = None;
+        let (status, access) = match result {
+            Ok(id) if expected.store_id.as_ref() == Some(&id) => {
+                (Status::Ready, Access::WriteUntil(started + CLAIM_LEASE))
+            }
+            Ok(id) => {
+                unrecorded = Some(id);
+                (Status::Starting, Access::None)
+            }
+            Err(error @ ClaimError::Fenced { .. }) => (Status::Fenced(error), Access::Read),
+            Err(error) if error.is_permanent() => (Status::Rejected(error), Access::None),
+            Err(_) if matches!(before, Status::Fenced(_)) => return None,
+            Err(error) => (Status::Unavailable(error), access),
+        };
+        if status.label() != before.label() {
+            self.show(&status);
+            match &status {
+                Status::Starting => {}
+                Status::Ready => info!(generation = expected.generation, "{status}"),
+                Status::Unavailable(_) => warn!("tiered storage is paused: {status}"),
+                Status::Rejected(_) | Status::Fenced(_) => {
+                    error!("tiered storage is off: {status}");
+                }
+            }
+        }
+        self.remote.0.state.send_modify(|state| {
+            if status == Status::Ready {
+                state.generation = expected.generation;
+            }
+            (state.status, state.access) = (status, access);
+        });
+        unrecorded
+    }
+
+    fn show(&self, status: &Status) {
+        for (label, gauge) in &self.gauges {
+            gauge.set(u8::from(*label == status.label()));
+        }
+    }
+
+    /// Returns the ID of the store, once it has a claim of this cluster's generation.
+    async fn verify(&mut self, expected: &Expected) -> Result<String, ClaimError> {
+        let bucket = Arc::clone(&self.remote.0.bucket);
+        let Expected { cluster_id, token, store_id, generation, location, may_move } =
+            expected.clone();
+        // Equal URLs can name different stores, such as a directory that is not shared. Their nodes
+        // must not take the cluster's store from each other.
+        let required = store_id.filter(|id| !may_move || id.split('.').nth(1) == Some(&location));
+        let Some((claim, version)) = Claim::read_versioned(&*bucket).await? else {
+            if let Some(store_id) = required {
+                let content = Claim { cluster_id, store_id, generation }.encode(None);
+                return Err(ClaimError::Lost { content });
+            }
+            for directory in DATA {
+                if let Some(Entry { key, .. }) = bucket.list(directory, 1).await?.pop() {
+                    // Another node may have claimed the prefix since the first read.
+                    let is_claimed = Claim::read(&*bucket).await?.is_some();
+                    return Err(if is_claimed {
+                        ClaimError::Raced
+                    } else {
+                        ClaimError::NotEmpty { key }
+                    });
+                }
+            }
+            self.probe(&*bucket).await?;
+            let store_id = format!("{token}.{location}.{:016x}", self.rng.random::<u64>());
+            let claim = Claim { cluster_id, store_id, generation };
+            claim.write(&*bucket, Condition::Absent).await?;
+            return Ok(claim.store_id);
+        };
+        claim.check_cluster(&cluster_id)?;
+        let has_token = claim.store_id.split('.').next() == Some(&token);
+        if !has_token || required.is_some_and(|required| required != claim.store_id) {
+            return Err(ClaimError::OtherStore);
+        }
+        if claim.generation > generation {
+            return Err(ClaimError::Fenced { found: claim.generation, generation });
+        }
+        self.probe(&*bucket).await?;
+        if claim.generation < generation {
+            let raised = Claim { generation, ..claim.clone() };
+            raised.write(&*bucket, Condition::Matches(version)).await?;
+        }
+        Ok(claim.store_id)
+    }
+
+    async fn probe(&mut self, bucket: &dyn Bucket) -> Result<(), ClaimError> {
+        if !self.is_probed {
+            probe_as(bucket, self.rng.random()).await?;
+            self.is_probed = true;
+        }
+        Ok(())
+    }
+}
