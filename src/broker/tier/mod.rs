@@ -1,1 +1,35 @@
-//! The formats and decisions of tiered storage, without I/O.
+//! The formats and decisions of tiered storage. Only `load` does I/O.
+//!
+//! `docs/internals/tiering.md` describes the design.
+
+mod archiver;
+mod backlog;
+mod bug;
+mod chunk;
+mod codec;
+mod edit;
+#[cfg(test)]
+mod format_tests;
+mod garbage;
+mod keys;
+mod load;
+mod manifest;
+mod page;
+mod policy;
+mod replica;
+mod retention;
+#[cfg(test)]
+mod simulation;
+mod status;
+
+pub(crate) use archiver::{Action, Archiver, Inputs, Outcome, Upload, Wait};
+pub(crate) use chunk::{Block, Chunk, ChunkBuilder, Footer, Sealed, Trailer};
+pub(crate) use codec::FormatError;
+pub(crate) use edit::Shape;
+pub(crate) use keys::{Fence, ObjectId, Place, TOPICS};
+pub(crate) use load::{LoadError, find_chunk, load_blocks, load_footer, load_manifest, load_page};
+pub(crate) use manifest::{Cut, Dropped, Garbage, Manifest, Part, TopicInfo};
+pub(crate) use page::PageRef;
+pub(crate) use policy::{Now, Policy, Retention};
+pub(crate) use replica::{Replica, Span};
+pub(crate) use status::{Problem, Status, Statuses};

@@ -1,0 +1,92 @@
+//! Makes the manifest agree with a new leader's log, and fences earlier leaders.
+
+use std::sync::Arc;
+
+use super::{Action, Archiver, InFlight, Inputs, Step};
+use crate::{
+    base::{LeaderEpoch, Offset},
+    tier::{bug::Bug, manifest::Manifest, replica::Replica, status::Problem},
+};
+
+impl<V: Clone> Archiver<V> {
+    /// Whether everything that earlier leaders committed is below the high watermark again.
+    pub(super) fn has_caught_up(&self, log: &Replica) -> bool {
+        let own_start = log.start_after(LeaderEpoch(self.fence.leader_epoch.0.saturating_sub(1)));
+        log.high_watermark >= own_start.unwrap_or(log.end)
+    }
+
+    fn divergence(&self, log: &Replica) -> Option<Offset> {
+        // The manifest has no epochs below its start, but none of them was above its writer's.
+        let later = log.start_after(self.manifest.writer.leader_epoch);
+        let later = later.filter(|start| *start < self.manifest.decided_offset);
+        let first = self.manifest.diverges_at(&log.epochs, log.end).into_iter().chain(later).min();
+        first.filter(|_| !Bug::SkipReconciliation.is_planted())
+    }
+
+    pub(super) fn reconcile(&mut self, inputs: Inputs<'_>) -> Step<V> {
+        let Inputs { log, policy, now } = inputs;
+        if self.replacement.is_some() {
+            return Ok(None);
+        }
+        let has_evicted = log.local_start > log.start;
+        if self.manifest.revision == 0 {
+            if has_evicted {
+                self.handle_missing(log.start, inputs);
+                return Ok(None);
+            }
+            let empty = Manifest::empty(self.place, self.fence, log.start);
+            self.manifest = Arc::new(Manifest { is_copy: policy.is_copy, ..empty });
+            (self.is_reconciled, self.problem) = (true, None);
+            return Ok(None);
+        }
+        let mut diverges = self.divergence(log);
+        if policy.is_copy || self.manifest.is_copy {
+            // Compaction may have removed a value in favor of one that a truncation would remove.
+            let is_obsolete = diverges.is_some() || policy.is_copy != self.manifest.is_copy;
+            if is_obsolete && !has_evicted {
+                self.replace(diverges.is_some());
+                return Ok(None);
+            }
+            if is_obsolete {
+                diverges = diverges.or(Some(self.manifest.end_offset));
+            }
+        }
+        let waited_ms = now.wall_ms.saturating_sub(self.manifest.recovery_point_ms);
+        self.is_overdue = u64::try_from(waited_ms).is_ok_and(|ms| ms >= policy.upload_interval_ms)
+            && log.end > self.manifest.end_offset;
+
+        let mut next = self.next_revision();
+        next.is_copy = policy.is_copy;
+        match diverges {
+            // The records below the manifest's start were deleted on purpose.
+            Some(at) if at <= next.start_offset => {
+                next.restart_at(next.start_offset.min(log.local_start), true, now.wall_ms);
+            }
+            Some(at) if !next.truncate(at, &self.pages, now.wall_ms)? => {
+                self.retry.fail(&mut self.random, now);
+                return Ok(None);
+            }
+            None if self.manifest.writer == self.fence => {
+                self.is_reconciled = true;
+                return Ok(None);
+            }
+            Some(_) | None => {}
+        }
+        self.begin_commit(next, inputs).map(Some)
+    }
+
+    /// The manifest ends at `from`, below the local log. It is read again until an operator has
+    /// restored it or deleted the records.
+    pub(super) fn handle_missing(&mut self, from: Offset, Inputs { log, now, .. }: Inputs<'_>) {
+        self.problem = Some(Problem::Missing(from..log.local_start));
+        self.needs_load = true;
+        self.retry.fail(&mut self.random, now);
+    }
+
+    /// Looks for the new outcomes of transactions whose markers a truncation has removed.
+    pub(super) fn find_aborts(&mut self, log: &Replica) -> Option<Action<V>> {
+        let (end, stable, decided) = (self.manifest.end_offset, log.stable, log.high_watermark);
+        (stable.min(end) > self.manifest.stable_offset)
+            .then(|| self.start(InFlight::FindAborts { stable, decided }, Action::FindAborts(end)))
+    }
+}

@@ -1,0 +1,65 @@
+//! The names of a partition's objects: `manifest`, `pages/…` and `chunks/…` in
+//! `topics/TOPIC_ID/INCARNATION/PARTITION`.
+
+use std::fmt;
+
+use super::codec::fields;
+use crate::base::{LeaderEpoch, TopicPartition};
+
+/// The directory of all topics.
+pub(crate) const TOPICS: &str = "topics";
+
+/// The directory of a partition's objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Place {
+    pub(crate) id: TopicPartition,
+    /// The topic's remote incarnation, which rises whenever tiering is turned off.
+    pub(crate) incarnation: u64,
+}
+
+impl Place {
+    pub(crate) fn manifest_key(self) -> String {
+        format!("{self}/manifest")
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{TOPICS}/{}/{}/{}", self.id.topic, self.incarnation, self.id.partition)
+    }
+}
+
+/// One leadership of a partition. A writer never replaces the manifest of a higher one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Fence {
+    /// Raised by a restore or a quorum recovery, which can lower leader epochs.
+    pub(crate) generation: u64,
+    pub(crate) leader_epoch: LeaderEpoch,
+}
+
+/// The name of a chunk or a page. No name is used twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ObjectId {
+    pub(crate) writer: Fence,
+    pub(crate) random: u64,
+}
+
+fields!(Place { id, incarnation });
+fields!(Fence { generation, leader_epoch });
+fields!(ObjectId { writer, random });
+
+impl ObjectId {
+    pub(crate) fn chunk_key(self, place: Place) -> String {
+        format!("{place}/chunks/{self}")
+    }
+
+    pub(crate) fn page_key(self, place: Place) -> String {
+        format!("{place}/pages/{self}")
+    }
+}
+
+impl fmt::Display for ObjectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{:016x}", self.writer.generation, self.writer.leader_epoch, self.random)
+    }
+}

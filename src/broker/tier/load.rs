@@ -1,0 +1,98 @@
+//! Reads and verifies a partition's objects. Nothing here retries or caches.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::{
+    chunk::{Block, Chunk, Footer},
+    codec::FormatError,
+    keys::Place,
+    manifest::{Manifest, Part},
+    page::PageRef,
+};
+use crate::{
+    base::Offset,
+    bucket::{self, Bucket, BucketError, Version},
+};
+
+/// Why an object could not be used.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error("cannot use the object {key}: {source}")]
+    Damaged { key: String, source: FormatError },
+}
+
+fn damaged(key: String) -> impl FnOnce(FormatError) -> LoadError {
+    |source| LoadError::Damaged { key, source }
+}
+
+/// `None` if the partition has never committed one.
+pub(crate) async fn load_manifest(
+    bucket: &dyn Bucket,
+    place: Place,
+) -> Result<Option<(Manifest, Version)>, LoadError> {
+    let key = place.manifest_key();
+    let Some(object) = bucket::get_if_exists(bucket, &key).await? else { return Ok(None) };
+    Ok(Some((Manifest::decode(place, &object.bytes).map_err(damaged(key))?, object.version)))
+}
+
+/// The chunks of a page that are not dropped. Cache them by `page.object` and `page.skipped`.
+pub(crate) async fn load_page(
+    bucket: &dyn Bucket,
+    place: Place,
+    page: &PageRef,
+) -> Result<Vec<Chunk>, LoadError> {
+    let key = page.object.page_key(place);
+    let object = bucket.get(&key, None).await?;
+    page.decode(&object.bytes).map_err(damaged(key))
+}
+
+/// The chunk that has `offset`, if the manifest lists one.
+pub(crate) async fn find_chunk(
+    bucket: &dyn Bucket,
+    manifest: &Manifest,
+    offset: Offset,
+) -> Result<Option<Chunk>, LoadError> {
+    Ok(match manifest.find(offset) {
+        None => None,
+        Some(Part::Chunk(chunk)) => Some(*chunk),
+        Some(Part::Page(page)) => {
+            let chunks = load_page(bucket, manifest.place, page).await?;
+            chunks.into_iter().find(|chunk| chunk.offsets().contains(&offset))
+        }
+    })
+}
+
+pub(crate) async fn load_footer(
+    bucket: &dyn Bucket,
+    place: Place,
+    chunk: &Chunk,
+) -> Result<Footer, LoadError> {
+    let key = chunk.object.chunk_key(place);
+    let object = bucket.get(&key, Some(chunk.footer_range())).await?;
+    chunk.decode_footer(&object.bytes).map_err(damaged(key))
+}
+
+/// The batches of consecutive blocks, with one request. They may reach beyond `chunk.end_offset`.
+pub(crate) async fn load_blocks(
+    bucket: &dyn Bucket,
+    place: Place,
+    chunk: &Chunk,
+    blocks: &[Block],
+) -> Result<Bytes, LoadError> {
+    let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
+        return Ok(Bytes::new());
+    };
+    let key = chunk.object.chunk_key(place);
+    let bytes = bucket.get(&key, Some(first.position..last.range().end)).await?.bytes;
+    let verify = |block: &Block| {
+        let Range { start, end } = block.range();
+        let within = (start - first.position) as usize..(end - first.position) as usize;
+        block.verify(bytes.get(within).ok_or(FormatError::Truncated)?)
+    };
+    blocks.iter().try_for_each(verify).map_err(damaged(key))?;
+    Ok(bytes)
+}

@@ -1,0 +1,116 @@
+//! The settings that govern one partition, with Kafka's special values resolved.
+
+use super::manifest::TopicInfo;
+use crate::config::{RemoteConfig, RemoteTopicConfig};
+
+/// Limits by age and by size. `None` is no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Retention {
+    pub(crate) ms: Option<i64>,
+    pub(crate) bytes: Option<u64>,
+}
+
+impl Retention {
+    /// A negative value is no limit.
+    pub(crate) fn new(ms: i64, bytes: i64) -> Self {
+        Self { ms: (ms >= 0).then_some(ms), bytes: u64::try_from(bytes).ok() }
+    }
+
+    /// The first time at which records are too old. A large limit saturates (KAFKA-17995).
+    pub(super) fn expires_ms(self, newest_ms: i64) -> Option<i64> {
+        self.ms.map(|ms| newest_ms.saturating_add(ms).saturating_add(1))
+    }
+
+    /// Whether the oldest records may go, if they leave `remaining_bytes`.
+    pub(super) fn allows(self, newest_ms: i64, remaining_bytes: u64, now: Now) -> bool {
+        let is_old = self.expires_ms(newest_ms).is_some_and(|at_ms| now.has_reached(at_ms));
+        is_old || self.bytes.is_some_and(|limit| remaining_bytes >= limit)
+    }
+}
+
+/// The time of one decision.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Now {
+    pub(crate) monotonic_ms: u64,
+    pub(crate) wall_ms: i64,
+    /// Whether data may expire by `wall_ms`.
+    pub(crate) is_trusted: bool,
+}
+
+impl Now {
+    pub(super) fn has_reached(self, wall_ms: i64) -> bool {
+        self.is_trusted && self.wall_ms >= wall_ms
+    }
+
+    pub(super) fn after(self, ms: u64) -> u64 {
+        self.monotonic_ms.saturating_add(ms)
+    }
+
+    /// When to check again whether the wall clock has reached `wall_ms`. It can jump meanwhile.
+    pub(super) fn deadline_for(self, wall_ms: i64, policy: &Policy) -> u64 {
+        const HOUR_MS: u64 = 3_600_000;
+        let left_ms = u64::try_from(wall_ms.saturating_sub(self.wall_ms)).unwrap_or(0);
+        self.after(left_ms.min(HOUR_MS).max(policy.task_interval_ms))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Policy {
+    /// Whether the log stays local, and the bucket has a copy for a restore.
+    pub(crate) is_copy: bool,
+    pub(crate) uploads: bool,
+    pub(crate) upload_bytes: u64,
+    pub(crate) upload_interval_ms: u64,
+    /// The shortest time between two rounds of retention, and between two early uploads.
+    pub(crate) task_interval_ms: u64,
+    pub(crate) delete_delay_ms: i64,
+    /// `remote.copy.lag.*`: what a segment must exceed before it is uploaded.
+    pub(crate) lag: Option<Retention>,
+    /// Unlimited for a copy and for a read-only mirror, whose log start offset others raise.
+    pub(crate) total: Retention,
+    /// `None` if nothing may be evicted, even from a full disk.
+    pub(crate) local: Option<Retention>,
+    pub(crate) topic: TopicInfo,
+}
+
+impl Policy {
+    /// For a tiered topic with the given `retention.ms` and `retention.bytes`.
+    pub(crate) fn tiered(
+        broker: &RemoteConfig,
+        topic: &RemoteTopicConfig,
+        (total_ms, total_bytes): (i64, i64),
+        task_interval_ms: u64,
+    ) -> Self {
+        let or = |value, special, other| if value == special { other } else { value };
+        let local_ms = or(topic.local_retention_ms, -2, total_ms);
+        let local_bytes = or(topic.local_retention_bytes, -2, total_bytes);
+        let lag_ms = or(topic.copy_lag_ms, -1, local_ms);
+        let lag_bytes = or(topic.copy_lag_bytes, -1, local_bytes);
+        Self {
+            is_copy: false,
+            uploads: !topic.is_copy_disabled,
+            upload_interval_ms: broker.upload_interval_ms.unsigned_abs(),
+            lag: (lag_ms != 0 && lag_bytes != 0).then(|| Retention::new(lag_ms, lag_bytes)),
+            total: Retention::new(total_ms, total_bytes),
+            local: Some(Retention::new(local_ms, local_bytes)),
+            ..Self::copy(broker, task_interval_ms)
+        }
+    }
+
+    /// For a log that stays local.
+    pub(crate) fn copy(broker: &RemoteConfig, task_interval_ms: u64) -> Self {
+        Self {
+            is_copy: true,
+            uploads: true,
+            upload_bytes: broker.upload_bytes.unsigned_abs().into(),
+            // The rest of the interval is for the upload itself.
+            upload_interval_ms: broker.backup_interval_ms.unsigned_abs() / 5 * 4,
+            task_interval_ms,
+            delete_delay_ms: broker.delete_delay_ms,
+            lag: None,
+            total: Retention::default(),
+            local: None,
+            topic: TopicInfo::default(),
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! What a decision knows of the local log, and which of its segments may be evicted.
+
+use super::{
+    keys::Fence,
+    manifest::Manifest,
+    policy::{Now, Policy, Retention},
+};
+use crate::{
+    base::{LeaderEpoch, Offset},
+    log::EpochStart,
+};
+
+/// A local segment that has records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub(crate) start: Offset,
+    pub(crate) end: Offset,
+    pub(crate) bytes: u64,
+    /// The time from which retention counts.
+    pub(crate) newest_ms: i64,
+    pub(crate) is_active: bool,
+}
+
+/// A snapshot of one replica.
+#[derive(Debug, Clone)]
+pub(crate) struct Replica {
+    pub(crate) start: Offset,
+    pub(crate) local_start: Offset,
+    /// The last stable offset.
+    pub(crate) stable: Offset,
+    pub(crate) high_watermark: Offset,
+    pub(crate) end: Offset,
+    pub(crate) epochs: Vec<EpochStart>,
+    pub(crate) segments: Vec<Span>,
+    pub(crate) mirrored_below: LeaderEpoch,
+    pub(crate) truncated_in: LeaderEpoch,
+    /// Whether its directory rejects produce requests, or soon will.
+    pub(crate) lacks_space: bool,
+}
+
+impl Replica {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.bytes).sum()
+    }
+
+    /// About how many bytes are between two offsets, if a segment's records are of one size.
+    pub(super) fn bytes_between(&self, from: Offset, to: Offset) -> u64 {
+        let share = |segment: &Span| {
+            let records = to.min(segment.end).since(from.max(segment.start)).max(0);
+            let all = segment.end.since(segment.start).max(1);
+            (u128::from(segment.bytes) * records as u128).div_ceil(all as u128) as u64
+        };
+        self.segments.iter().map(share).sum()
+    }
+
+    /// The start of the first leader epoch above `epoch`.
+    pub(super) fn start_after(&self, epoch: LeaderEpoch) -> Option<Offset> {
+        self.epochs.iter().find(|entry| entry.epoch > epoch).map(|entry| entry.start_offset)
+    }
+
+    /// The oldest segments, as far as they exceed `limit`.
+    pub(super) fn exceeding(&self, limit: Retention, now: Now) -> &[Span] {
+        let mut remaining = self.bytes();
+        let exceeds = |segment: &&Span| {
+            remaining -= segment.bytes;
+            limit.allows(segment.newest_ms, remaining, now)
+        };
+        &self.segments[..self.segments.iter().take_while(exceeds).count()]
+    }
+
+    /// The end of the segments that should be evicted once they are uploaded, if there are any.
+    pub(crate) fn eviction_due(&self, policy: &Policy, now: Now) -> Option<Offset> {
+        let by_retention = self.exceeding(policy.local?, now).last();
+        // Half at a time, so that the newest records stay local if that suffices.
+        let half = Retention { ms: None, bytes: Some(self.bytes() / 2) };
+        let for_space = self.exceeding(half, now).last().or(self.segments.first());
+        let ends = by_retention.into_iter().chain(for_space.filter(|_| self.lacks_space));
+        ends.map(|segment| segment.end).max()
+    }
+
+    /// The offset below which to evict now, if the bucket has the records below `covered`.
+    pub(crate) fn eviction(&self, covered: Offset, policy: &Policy, now: Now) -> Option<Offset> {
+        let bound = self.eviction_due(policy, now)?.min(covered).min(self.stable);
+        self.segments.iter().map(|segment| segment.end).take_while(|end| *end <= bound).last()
+    }
+
+    /// When the next segment becomes due for eviction by its age.
+    pub(crate) fn eviction_deadline(&self, policy: &Policy, now: Now) -> Option<u64> {
+        let at_ms = policy.local?.expires_ms(self.segments.first()?.newest_ms)?;
+        Some(now.deadline_for(at_ms, policy))
+    }
+
+    /// The offset below which `manifest` has this replica's records. `leader` is the leadership that
+    /// has confirmed this log.
+    pub(crate) fn covered_by(&self, manifest: &Manifest, leader: Fence) -> Offset {
+        // Until the leader has written it, a late write of a deposed leader can still truncate it.
+        if manifest.writer != leader || manifest.is_copy {
+            return Offset::ZERO;
+        }
+        let diverges = manifest.diverges_at(&self.epochs, self.end);
+        diverges.map_or(manifest.stable_offset, |at| at.min(manifest.stable_offset))
+    }
+}
