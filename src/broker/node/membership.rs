@@ -298,7 +298,8 @@ fn connect(
     let address = socket.local_addr().map_err(transport::StartError::from)?;
     let advertised = advertised(config, address.port());
     // A simulated earlier release announces no features, like the real one.
-    let features = if seams.release == Release::THIS { wire::LOG_START_REPORTS } else { 0 };
+    let features =
+        if seams.release == Release::THIS { wire::LOG_START_REPORTS | wire::HISTORIES } else { 0 };
     let transport_config = TransportConfig {
         advertised,
         features,

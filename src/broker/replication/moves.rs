@@ -108,7 +108,7 @@ impl Move {
     #[must_use]
     pub fn left_bytes(&self) -> u64 {
         let log = self.partition.log();
-        log.bytes_from(self.future.log_end_offset().max(log.log_start_offset()))
+        log.bytes_from(self.future.log_end_offset().max(log.local_start_offset()))
     }
 }
 

@@ -41,7 +41,7 @@ pub enum Answer {
         end: Offset,
     },
     /// The leader's log has nothing of what the follower holds: that one starts over here, and
-    /// subscribes anew.
+    /// subscribes anew. If the offset is above the log start, the leader sends a history instead.
     StartAt(Offset),
     /// Not now, or not here.
     Refused(Refusal),
@@ -110,6 +110,11 @@ pub struct Progress {
 pub trait LogView {
     /// The first offset.
     fn log_start_offset(&self) -> Offset;
+    /// The first offset that is not evicted.
+    #[doc(hidden)]
+    fn local_start_offset(&self) -> Offset {
+        self.log_start_offset()
+    }
     /// The offset that the next record gets.
     fn log_end_offset(&self) -> Offset;
     /// The oldest epoch, or `NONE`.
@@ -125,6 +130,10 @@ pub trait LogView {
 impl LogView for Log {
     fn log_start_offset(&self) -> Offset {
         Self::log_start_offset(self)
+    }
+
+    fn local_start_offset(&self) -> Offset {
+        Self::local_start_offset(self)
     }
 
     fn log_end_offset(&self) -> Offset {

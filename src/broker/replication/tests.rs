@@ -64,8 +64,15 @@ fn partition(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> Arc<Parti
 
 /// A replica without a role.
 pub(super) fn replica(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> Arc<Partition> {
+    replica_in(LogDirectory::open(Arc::new(dir.clone())).unwrap(), config, blocking)
+}
+
+pub(super) fn replica_in(
+    directory: LogDirectory,
+    config: TopicConfig,
+    blocking: Blocking,
+) -> Arc<Partition> {
     let topic = TopicId(uuid::Uuid::from_u128(7));
-    let directory = LogDirectory::open(Arc::new(dir.clone())).unwrap();
     let log_config = Arc::new(LogConfig::default());
     let log = directory.create("t", PartitionIndex(0), topic, log_config, NOW_MS).unwrap();
     log.flush().unwrap();

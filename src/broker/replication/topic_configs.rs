@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::throttle::Rates;
 use crate::{
     base::HashMap,
-    config::{BrokerConfig, NodeConfig, TopicConfig, TopicLayers},
+    config::{BrokerConfig, NodeConfig, RemoteTopicConfig, TopicConfig, TopicLayers},
     log::LogConfig,
     metadata::{ConfigResource, MetadataImage},
 };
@@ -81,6 +81,9 @@ fn resolve(
     let broker = node.layers(broker, cluster_default);
     let producer_id_expiration_ms = BrokerConfig::resolve(broker).producer_id_expiration_ms;
     let topic = TopicConfig::resolve(TopicLayers { topic: own, broker });
+    let remote = RemoteTopicConfig::resolve(TopicLayers { topic: own, broker });
+    // The archiver applies retention to the remote and local records together.
+    let is_tiered = remote.is_enabled && !topic.cleanup_policy.compact;
     let bytes = |value: i32| u32::try_from(value).unwrap_or(u32::MAX);
     let log = LogConfig {
         segment_bytes: bytes(topic.segment_bytes),
@@ -90,7 +93,7 @@ fn resolve(
         index_interval_bytes: bytes(topic.index_interval_bytes),
         retention_ms: topic.retention_ms,
         retention_bytes: topic.retention_bytes,
-        delete: topic.cleanup_policy.delete,
+        delete: topic.cleanup_policy.delete && !is_tiered,
         compact: topic.cleanup_policy.compact,
         min_compaction_lag_ms: topic.min_compaction_lag_ms,
         max_compaction_lag_ms: topic.max_compaction_lag_ms,

@@ -19,6 +19,8 @@
 //!                           log start i64, batches up to the end of the frame
 //!           Close       10  session u64, refusal u8
 //!           Ask         11  budget u8
+//!           History     12  session u64, the log's state at its local start up to the end of the
+//!                           frame; only to a follower that announces `HISTORIES`
 //! ```
 //!
 //! Batches are slices: of the buffer that a produce request came in when a frame is sent, of the
@@ -32,7 +34,10 @@ use super::{
     Budget,
     subscription::{Answer, Progress, Refusal, Session, Subscribe},
 };
-use crate::base::{BrokerEpoch, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use crate::{
+    base::{BrokerEpoch, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition},
+    log::History,
+};
 
 /// The version that this release speaks.
 pub const VERSION: u8 = 1;
@@ -43,6 +48,10 @@ pub const PUSH_HEADER_BYTES: usize = 41;
 
 /// The transport feature bit of a node that sends and reads [`LogStarts`].
 pub(crate) const LOG_START_REPORTS: u64 = 1;
+/// The transport feature bit of a node that sends and reads [`HistoryReply`].
+pub(crate) const HISTORIES: u64 = 2;
+/// The largest [`HistoryReply`]. A producer takes up to 230 bytes of it, and a leader epoch 12.
+pub(crate) const HISTORY_MAX_BYTES: usize = 256 << 20;
 
 const OPEN: u8 = 0;
 const SUBSCRIBE: u8 = 1;
@@ -54,6 +63,7 @@ const ANSWER: u8 = 8;
 const PUSH: u8 = 9;
 const CLOSE: u8 = 10;
 const ASK: u8 = 11;
+const HISTORY: u8 = 12;
 
 const ACKNOWLEDGED_BYTES: usize = 16;
 
@@ -126,6 +136,36 @@ impl LogStarts {
             return Ok(None);
         }
         Ok(Some(Self(Frame::new(frame.clone())?.offsets()?)))
+    }
+}
+
+/// The response to a subscription below the leader's local start offset. It ends the subscription.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HistoryReply(pub Session, pub History);
+
+impl HistoryReply {
+    /// The frame.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        [&[HISTORY][..], &self.0.0.to_be_bytes(), &self.1.encode()].concat().into()
+    }
+
+    /// Reads a leader's frame. Returns `None` if it is of another kind, for [`Reply::decode`].
+    ///
+    /// # Errors
+    /// If the frame is too large, incomplete or inconsistent.
+    pub fn decode(frame: &Bytes) -> Result<Option<Self>, WireError> {
+        if frame.first() != Some(&HISTORY) {
+            return Ok(None);
+        }
+        if frame.len() > HISTORY_MAX_BYTES {
+            return Err(WireError::Length(HISTORY));
+        }
+        let mut frame = Frame::new(frame.clone())?;
+        let session = frame.session()?;
+        let history = History::decode(&frame.rest()).or(Err(WireError::Length(HISTORY)))?;
+        Ok(Some(Self(session, history)))
     }
 }
 

@@ -68,6 +68,12 @@ impl Follower {
         }
     }
 
+    /// Ends a probe that has shown no gap.
+    pub(super) fn confirm_conflict(&mut self, now_ms: u64) {
+        self.conflict = self.probe.take().map(|probe| probe.dropped);
+        self.state = State::Idle(now_ms + RETRY_MS);
+    }
+
     /// Handles a push for the probing subscription.
     pub(super) fn handle_probed(&mut self, progress: Progress, records: &[u8], now_ms: u64) {
         // A throttled follower receives the progress before any batch.

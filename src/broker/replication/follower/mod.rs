@@ -22,6 +22,7 @@
 
 mod batches;
 mod conflict;
+mod history;
 mod log_start;
 mod rebuild;
 #[cfg(test)]
@@ -41,6 +42,7 @@ use super::{
 };
 use crate::{
     base::{BrokerEpoch, LeaderEpoch, Offset, Planted},
+    log::History,
     protocol::batch::Header,
 };
 
@@ -158,6 +160,8 @@ pub struct Follower {
     /// Whether it must not subscribe.
     is_paused: bool,
     is_rebuilding: bool,
+    /// What the queued [`Action::StartAt`] installs.
+    history: Option<Box<History>>,
     unclean_epoch: Option<LeaderEpoch>,
     /// While this is set, a subscription only inspects the leader's log.
     probe: Option<Box<Probe>>,
@@ -194,6 +198,7 @@ impl Follower {
             waiting_bytes: 0,
             is_paused: false,
             is_rebuilding: false,
+            history: None,
             unclean_epoch: None,
             probe: None,
             conflict: None,

@@ -419,3 +419,16 @@ fn only_a_gap_in_committed_offsets_starts_a_rebuild() {
         assert_eq!(actions(&mut follower, 2).contains(&Action::StartAt(Offset::ZERO)), rebuilds);
     }
 }
+
+#[test]
+fn a_history_in_response_to_a_probe_is_a_conflict() {
+    let (mut follower, log) = follower(9, 1);
+    follower.protect_commits(Some(LeaderEpoch::NONE));
+    poll(&mut follower, 1);
+    let answer = Answer::Truncate { epoch: LeaderEpoch(0), end: Offset(2) };
+    follower.handle_answer(Session(1), answer, &log, 2);
+    assert!(matches!(poll(&mut follower, 2), Some(Action::Subscribe(_))));
+    let history = History::new(Offset(0), Offset(50), &[], &[], crate::log::MirrorEpochs::NONE);
+    follower.handle_history(Session(2), history.unwrap(), 3);
+    assert_eq!((follower.conflict(), poll(&mut follower, 3)), (Some(Offset(2)..Offset(4)), None));
+}

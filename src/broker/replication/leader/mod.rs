@@ -391,7 +391,7 @@ impl Leader {
         let follower = self.followers.get(&node)?;
         let session = follower.session?;
         let log_start_offset = log.log_start_offset();
-        if follower.next < log_start_offset {
+        if follower.next < log.local_start_offset() {
             return Some(Push::Close { session, refusal: Refusal::OffsetOutOfRange });
         }
         let high_watermark = self.high_watermark;
@@ -435,8 +435,9 @@ impl Leader {
     /// Whether the follower's log is a prefix of this one, and else how to make it one.
     fn compare(&self, subscribe: &Subscribe, log: &dyn LogView) -> Answer {
         let Subscribe { log_end_offset: end, last_epoch, .. } = *subscribe;
-        if end < log.log_start_offset() {
-            return Answer::StartAt(log.log_start_offset());
+        let local_start = log.local_start_offset();
+        if end < local_start {
+            return Answer::StartAt(local_start);
         }
         if self.config.bug.is(Bug::SkipTruncation) {
             return Answer::Agreed;

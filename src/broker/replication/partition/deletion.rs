@@ -41,8 +41,8 @@ struct Queue {
 #[derive(Debug)]
 enum Waiter {
     Follower(LogStartCheckpoint),
-    /// The leader of a mirror, which retries on its own.
-    Mirror(oneshot::Sender<Result<(), LogError>>),
+    /// The leader of a mirror or of a tiered log, which retries on its own.
+    Leader(oneshot::Sender<Result<(), LogError>>),
 }
 
 impl Partition {
@@ -152,11 +152,11 @@ impl Partition {
     }
 
     /// Makes the log start offset durable on this node. The channel closes if the node stops first.
-    pub(super) fn checkpoint_for_mirror(
+    pub(super) fn checkpoint_for_leader(
         self: &Arc<Self>,
     ) -> oneshot::Receiver<Result<(), LogError>> {
         let (reply, stored) = oneshot::channel();
-        self.queue_checkpoint(Waiter::Mirror(reply));
+        self.queue_checkpoint(Waiter::Leader(reply));
         stored
     }
 
@@ -197,7 +197,7 @@ async fn write_checkpoints(io: Arc<DirectoryIo>) {
         let mut failed = Vec::new();
         for ((partition, waiter), result) in waiting.into_iter().zip(results) {
             match (waiter, result) {
-                (Waiter::Mirror(reply), result) => drop(reply.send(result)),
+                (Waiter::Leader(reply), result) => drop(reply.send(result)),
                 (Waiter::Follower(checkpoint), Ok(())) => partition.handle_checkpointed(checkpoint),
                 // The replica is deleted or offline, so its leader stops waiting for it.
                 (_, Err(LogError::Closed(_))) => {}

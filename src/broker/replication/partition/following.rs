@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use tracing::{error, warn};
+use tracing::{error, info, warn};
 
 use super::{Assignment, Inner, Partition, rebuild, role::Role, standing::Conflict};
 use crate::{
     base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, Planted},
-    log::{Append, AppendError, Log, LogError, Origin},
+    log::{Append, AppendError, History, Log, LogError, Origin},
     replication::{
         Bug,
         follower::{self, Action, Follower, FollowerConfig},
@@ -68,6 +68,7 @@ enum Change {
     /// A truncation that keeps the removed records in files.
     Discard(Offset),
     StartAt(Offset),
+    Install(Box<History>),
     Rebuild,
 }
 
@@ -83,6 +84,19 @@ impl Partition {
                 following.redirect(Some(refusal));
             }
             following.core.handle_answer(session, answer, &*self.log(), now_ms);
+        }
+        self.follow_on(inner);
+    }
+
+    /// The leader has responded to a subscription with the state at its local start offset.
+    pub(in crate::replication) fn handle_history(
+        self: &Arc<Self>,
+        session: Session,
+        history: History,
+    ) {
+        let mut inner = self.inner.lock();
+        if let Role::Following(following) = &mut inner.role {
+            following.core.handle_history(session, history, self.shared.now_ms());
         }
         self.follow_on(inner);
     }
@@ -172,7 +186,10 @@ impl Partition {
                 self.schedule_append(inner);
             }
             Some(Change::Truncate(to)) => self.cut(inner, move |log| truncate(log, to, committed)),
-            Some(Change::Discard(from)) => self.cut(inner, move |log| log.discard_from(from)),
+            Some(Change::Discard(from)) => {
+                self.cut(inner, move |log| log.discard_from(before_evicted(log, from)))
+            }
+            Some(Change::Install(history)) => self.cut(inner, move |log| install(log, &history)),
             Some(Change::Rebuild) => {
                 // A sole other copy may turn out to be damaged.
                 let keeps_files = !inner.standing.is_replicated;
@@ -265,7 +282,10 @@ impl Partition {
                 }
                 Action::Truncate(to) => return Some(Change::Truncate(to)),
                 Action::StartAt(_) if core.is_rebuilding() => return Some(Change::Rebuild),
-                Action::StartAt(offset) => return Some(Change::StartAt(offset)),
+                Action::StartAt(offset) => {
+                    let history = core.take_history().map(Box::new);
+                    return Some(history.map_or(Change::StartAt(offset), Change::Install));
+                }
             }
         }
     }
@@ -287,7 +307,7 @@ impl Partition {
             inner.writing = false;
             let (start, end) = {
                 let log = partition.log();
-                (log.log_start_offset(), log.log_end_offset())
+                (log.local_start_offset(), log.log_end_offset())
             };
             inner.high_watermark = inner.high_watermark.min(end).max(start);
             inner.flushed = inner.flushed.min(end);
@@ -396,7 +416,23 @@ fn truncate(log: &Log, to: Offset, committed: Offset) -> Result<(), LogError> {
             "truncating committed records that the leader lacks after an unclean election or compaction"
         );
     }
-    log.truncate_to(to)
+    log.truncate_to(before_evicted(log, to))
+}
+
+/// The producer state at an evicted offset is unknown. A follower that must truncate there drops its
+/// history too, and gets the leader's with its next subscription.
+fn before_evicted(log: &Log, to: Offset) -> Offset {
+    log.evicted_offsets()
+        .filter(|evicted| evicted.contains(&to))
+        .map_or(to, |evicted| evicted.start)
+}
+
+fn install(log: &Log, history: &History) -> Result<(), LogError> {
+    info!(
+    log = log.name(), end = %log.log_end_offset(), local_start = %history.end(),
+    "the leader has evicted the next records to tiered storage; continuing at its local start offset"
+    );
+    log.install_history(history)
 }
 
 /// Empties a follower's log. If that drops committed records that the leader has not deleted, the

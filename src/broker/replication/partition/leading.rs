@@ -306,8 +306,14 @@ impl Partition {
             return stream.answer(session, Answer::Refused(Refusal::NotLeader));
         };
         let answer = leading.core.handle_subscribe(node, subscribe, &*self.log(), now_ms);
-        // Before the first push.
-        stream.answer(session, answer);
+        match answer {
+            // The follower must not take the evicted records for deleted ones.
+            Answer::StartAt(offset) if offset > self.log().log_start_offset() => {
+                self.send_history(stream, subscribe)
+            }
+            // Before the first push.
+            answer => stream.answer(session, answer),
+        }
         if answer == Answer::Agreed {
             let subscriber = Subscriber {
                 session,
@@ -541,8 +547,9 @@ fn priority(core: &Leader, follower: NodeId) -> Priority {
     if core.waits_for(follower) { Priority::InSync } else { Priority::Lagging }
 }
 
-const fn refusal(error: &LogError) -> Refusal {
+fn refusal(error: &LogError) -> Refusal {
     match error {
+        _ if error.evicted().is_some() => Refusal::OffsetOutOfRange,
         LogError::OffsetOutOfRange { .. } => Refusal::OffsetOutOfRange,
         _ => Refusal::Storage,
     }

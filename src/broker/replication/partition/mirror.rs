@@ -97,7 +97,8 @@ impl Partition {
             }
             let (mut inner, log) = (partition.inner.lock(), partition.log());
             inner.writing = false;
-            inner.high_watermark = committed.min(log.log_end_offset()).max(log.log_start_offset());
+            inner.high_watermark =
+                committed.min(log.log_end_offset()).max(log.local_start_offset());
             inner.flushed = log.flushed_offset();
             log.high_watermark_moved(inner.high_watermark);
             if !lacks_space && !matches!(outcome, Ok(Ok(()))) {
@@ -247,7 +248,7 @@ impl MirrorLog for Leadership {
                 return Ok(());
             }
             // An earlier call or leader may have raised the offset without storing it.
-            let stored = self.partition.checkpoint_for_mirror().await;
+            let stored = self.partition.checkpoint_for_leader().await;
             stored.map_err(|_| LocalError::NotLeader)?.map_err(|error| log_error(&error))?;
             while self.phase != Phase::Copying && !self.isr_has_log_start()? {
                 tokio::time::sleep(ISR_POLL).await;

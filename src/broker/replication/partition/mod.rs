@@ -28,8 +28,12 @@ mod role;
 mod standing;
 #[cfg(test)]
 mod tests;
+mod tiering;
+#[cfg(test)]
+mod tiering_tests;
 #[cfg(test)]
 mod transaction_tests;
+
 mod transactions;
 
 use std::{
@@ -161,6 +165,7 @@ struct Inner {
     mirror: Option<Box<MirrorPartition>>,
     standing: Standing,
     is_repairing: bool,
+
     /// A change to the log is queued or in progress.
     writing: bool,
     /// Nobody is to begin to: another log takes its place.
@@ -239,7 +244,7 @@ impl Partition {
         shared: Arc<Shared>,
     ) -> Arc<Self> {
         let flushed = log.flushed_offset();
-        let high_watermark = high_watermark.max(log.log_start_offset()).min(log.log_end_offset());
+        let high_watermark = high_watermark.max(log.local_start_offset()).min(log.log_end_offset());
         // Recovery remembers every transaction that it replayed.
         log.high_watermark_moved(high_watermark);
         let inner = Inner {
@@ -248,6 +253,7 @@ impl Partition {
             mirror: None,
             standing: Standing::default(),
             is_repairing: false,
+
             writing: false,
             held: false,
             early: BTreeMap::new(),
@@ -256,7 +262,7 @@ impl Partition {
             replicated: None,
             backlog: None,
             may_lack_records: false,
-            may_be_restored: log.log_start_offset() < log.log_end_offset(),
+            may_be_restored: log.local_start_offset() < log.log_end_offset(),
             new_leader_until_ms: 0,
             flushing: false,
             flush_timer: false,
@@ -363,7 +369,7 @@ impl Partition {
             (leader.log_end_offset(), leader.followers().collect::<Vec<_>>())
         };
         let lag = |follower: FollowerStatus| {
-            let start = self.log().log_start_offset();
+            let start = self.log().local_start_offset();
             let held = follower.acknowledged.unwrap_or(start).max(start);
             if held >= end {
                 return (follower.node, Lag::default());

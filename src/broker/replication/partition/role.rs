@@ -221,8 +221,8 @@ impl Partition {
                 // the ISR, this replica with its flush included, is known to hold it.
                 let start = leader::Start {
                     log_end_offset: end,
-                    acknowledged: self.log().log_start_offset(),
-                    high_watermark: inner.high_watermark.max(self.log().log_start_offset()),
+                    acknowledged: self.log().local_start_offset(),
+                    high_watermark: inner.high_watermark.max(self.log().local_start_offset()),
                 };
                 let mut config = LeaderConfig::new(self.shared.node);
                 config.bug = Planted::of_process(&Bug::ALL);

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::JoinSet, time::Instant};
 use tracing::debug;
@@ -25,7 +26,7 @@ use crate::{
         Budget, Partition, Partitions,
         subscription::{Answer, Refusal, Session},
         throttle::{Gates, Side, Stopped, Throttles},
-        wire::{LOG_START_REPORTS, LogStarts, Reply, Request},
+        wire::{HISTORIES, LOG_START_REPORTS, LogStarts, Reply, Request},
     },
     transport::{Stream, StreamClass, StreamReceiver},
 };
@@ -47,6 +48,8 @@ pub(in crate::replication) struct Downstream {
     class: StreamClass,
     outbox: Mutex<Outbox>,
     high_watermark_delay: Duration,
+    /// Whether the follower announces [`HISTORIES`].
+    pub(in crate::replication) reads_histories: bool,
     /// How often `Outbox::later` was emptied. Changed under the lock.
     later_round: AtomicU64,
     pub(super) wake: Notify,
@@ -58,6 +61,8 @@ pub(in crate::replication) struct Downstream {
 struct Outbox {
     sessions: HashMap<Session, Arc<Partition>>,
     replies: VecDeque<Reply>,
+    /// Encoded history frames.
+    histories: VecDeque<Bytes>,
     ready: SendQueue,
     later: VecDeque<Session>,
     later_at: Option<Instant>,
@@ -86,6 +91,7 @@ pub(in crate::replication) struct Permit<'a> {
 /// What the writer does next.
 pub(super) enum Next {
     Reply(Reply),
+    History(Bytes),
     Push(Session),
     Wait(Option<Instant>),
 }
@@ -102,6 +108,7 @@ pub(in crate::replication) async fn serve(
     if partitions.config.broker().replica_selector_class.is_some() {
         down.high_watermark_delay = HIGH_WATERMARK_DELAY_WITH_SELECTOR;
     }
+    down.reads_histories = stream.peer.features & HISTORIES != 0;
     let down = Arc::new(down);
     let reports_log_starts = stream.peer.features & LOG_START_REPORTS != 0;
     let Stream { sender, receiver, .. } = stream;
@@ -131,6 +138,7 @@ impl Downstream {
             class,
             outbox: Mutex::default(),
             high_watermark_delay: HIGH_WATERMARK_DELAY,
+            reads_histories: true,
             later_round: AtomicU64::new(0),
             wake: Notify::new(),
             throttles,
@@ -151,6 +159,22 @@ impl Downstream {
     pub(in crate::replication) fn answer(&self, session: Session, answer: Answer) {
         self.outbox.lock().replies.push_back(Reply::Answer(session, answer));
         self.wake.notify_one();
+    }
+
+    /// Responds to a subscription with an encoded history frame.
+    pub(in crate::replication) fn send_history(&self, frame: Bytes) {
+        self.outbox.lock().histories.push_back(frame);
+        self.wake.notify_one();
+    }
+
+    /// The frame of the next response to a subscription.
+    #[cfg(test)]
+    pub(in crate::replication) fn take_response(&self) -> Option<Bytes> {
+        match self.next() {
+            Next::Reply(reply) => Some(reply.encode().concat().into()),
+            Next::History(frame) => Some(frame),
+            Next::Push(_) | Next::Wait(_) => None,
+        }
     }
 
     /// A subscription is served here.
@@ -277,7 +301,8 @@ impl Downstream {
                     self.wake.notify_one();
                 }
             }
-            if self.outbox.lock().replies.len() > REPLIES_MAX {
+            let outbox = self.outbox.lock();
+            if outbox.replies.len() + outbox.histories.len() > REPLIES_MAX {
                 return Err(StreamEnd::Unread);
             }
         }
@@ -292,6 +317,9 @@ impl Downstream {
         let mut outbox = self.outbox.lock();
         if let Some(reply) = outbox.replies.pop_front() {
             return Next::Reply(reply);
+        }
+        if let Some(frame) = outbox.histories.pop_front() {
+            return Next::History(frame);
         }
         // Before what is not throttled, which may never end; the rates see to that this does.
         let parked_until = match self.next_parked(&mut outbox) {

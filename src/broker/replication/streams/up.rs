@@ -25,7 +25,7 @@ use crate::{
         Budget, Partition, Partitions,
         subscription::{Answer, Session, Subscribe},
         throttle::{Side, Throttles, until},
-        wire::{Acknowledged, LOG_START_REPORTS, LogStarts, Reply, Request},
+        wire::{Acknowledged, HistoryReply, LOG_START_REPORTS, LogStarts, Reply, Request},
     },
     transport::{FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender},
 };
@@ -258,6 +258,13 @@ impl Upstream {
 
     async fn read(self: Arc<Self>, mut receiver: StreamReceiver) -> Result<(), StreamEnd> {
         while let Some(frame) = receiver.read_frame(PUSH_MAX_BYTES).await? {
+            if let Some(HistoryReply(session, history)) = HistoryReply::decode(&frame)? {
+                let over = self.state.lock().sessions.remove(&session);
+                if let Some(partition) = over {
+                    partition.handle_history(session, history);
+                }
+                continue;
+            }
             match Reply::decode(frame)? {
                 Reply::Answer(session, answer) => {
                     let partition = match answer {

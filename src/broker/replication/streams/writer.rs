@@ -85,6 +85,7 @@ impl<'a> Writer<'a> {
             let before_bytes = self.batch.len_bytes();
             match self.reads.resume().map_or_else(|| self.stream.next(), Next::Push) {
                 Next::Reply(reply) => self.batch.push(&[], &reply.encode())?,
+                Next::History(frame) => self.batch.push(&[], &[frame])?,
                 Next::Push(session) => {
                     let Some(partition) = self.stream.partition(session) else { continue };
                     let can_read = |io: &_| self.reads.has_capacity(io);

@@ -1,0 +1,140 @@
+//! A replica of a tiered log: exports, eviction and total retention for the archiver, and the history
+//! for a follower that lacks evicted offsets.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tracing::{error, info};
+
+use super::{FetchError, Inner, Partition, role::Role};
+use crate::{
+    base::{LeaderEpoch, Offset},
+    log::{ExportCursor, ExportRequest, Exported, Log, LogError, StoredCopy},
+    replication::{
+        leader::Leader,
+        streams::Downstream,
+        subscription::{Answer, Refusal, Subscribe},
+        wire::{HISTORY_MAX_BYTES, HistoryReply},
+    },
+};
+
+/// How often retention checks whether the ISR has stored the log start offset.
+const ISR_POLL: Duration = Duration::from_millis(20);
+
+impl Inner {
+    fn leader_in(&self, epoch: LeaderEpoch) -> Result<&Leader, FetchError> {
+        self.role.leader().filter(|it| it.leader_epoch() == epoch).ok_or(FetchError::NotLeader)
+    }
+}
+
+impl Partition {
+    /// The last stable offset by this replica's own log, whether it leads or not.
+    pub(crate) fn known_stable_offset(&self) -> Offset {
+        let committed = self.known_high_watermark();
+        self.log().first_unstable_offset(committed).map_or(committed, |at| at.min(committed))
+    }
+
+    /// [`Log::export`] on the leader of `epoch`. `None` also until its high watermark has
+    /// reached the start of that epoch. Blocks.
+    pub(crate) fn export(
+        &self,
+        epoch: LeaderEpoch,
+        request: &ExportRequest,
+        cursor: &ExportCursor,
+    ) -> Result<Option<Exported>, FetchError> {
+        let committed = self.inner.lock().leader_in(epoch)?.settled_high_watermark();
+        let Some(committed) = committed else { return Ok(None) };
+        let exported = self.with_log(|log| log.export(request, cursor, committed));
+        // A follower may have truncated the log meanwhile.
+        self.inner.lock().leader_in(epoch)?;
+        Ok(exported?)
+    }
+
+    /// [`Log::evict`] below this replica's high watermark, in any role. Blocks.
+    pub(crate) fn evict(self: &Arc<Self>, copy: StoredCopy, now_ms: i64) -> Result<u64, LogError> {
+        let committed = self.known_high_watermark();
+        let freed = self.with_log(|log| log.evict(copy, committed, now_ms))?;
+        if freed > 0 {
+            self.lead_on(&mut self.inner.lock());
+        }
+        Ok(freed)
+    }
+
+    /// Raises the log start offset for total retention, at most to the high watermark, as the leader
+    /// of `epoch`. A read-only mirror allows it too. Returns the log start offset once this node and
+    /// the whole ISR have stored it, so the records below it can then leave the bucket.
+    pub(crate) async fn raise_log_start(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        to: Offset,
+    ) -> Result<Offset, FetchError> {
+        let partition = Arc::clone(self);
+        let delete = move || {
+            partition.delete_checked(|inner| {
+                let committed = inner.leader_in(epoch)?.high_watermark();
+                Ok((to.min(committed), committed))
+            })
+        };
+        let start = self.io().background.run(delete).await.or(Err(FetchError::NotLeader))??;
+        self.checkpoint_for_leader().await.or(Err(FetchError::NotLeader))??;
+        while !self.isr_has_log_start(epoch)? {
+            tokio::time::sleep(ISR_POLL).await;
+        }
+        Ok(start)
+    }
+
+    fn isr_has_log_start(&self, epoch: LeaderEpoch) -> Result<bool, FetchError> {
+        self.inner.lock().leader_in(epoch).map(Leader::isr_has_log_start)
+    }
+
+    /// Deletes the evicted offsets if tiering was turned off since they were evicted. Every replica
+    /// does so, because each has evicted other offsets.
+    pub(in crate::replication) fn handle_remote_incarnation(self: &Arc<Self>, incarnation: u64) {
+        let log = self.log();
+        if !log.forget_copies_before(incarnation) {
+            return;
+        }
+        let start = log.log_start_offset();
+        info!(log = log.name(), %start, "tiering was turned off, which deleted the earlier records");
+        self.request_retention(false);
+        let mut inner = self.inner.lock();
+        if let Role::Leading(leading) = &mut inner.role {
+            leading.core.handle_log_start(start);
+        }
+        self.lead_on(&mut inner);
+    }
+
+    /// Responds to a subscription below the local start offset, in the background.
+    pub(super) fn send_history(self: &Arc<Self>, stream: &Arc<Downstream>, subscribe: &Subscribe) {
+        let (partition, stream, subscribe) = (Arc::clone(self), Arc::clone(stream), *subscribe);
+        tokio::spawn(async move {
+            let (reader, follower) = (Arc::clone(&partition), Arc::clone(&stream));
+            let read = move || reader.history_frame(&follower, &subscribe);
+            match partition.io().read.run(read).await.unwrap_or(Err(Refusal::NotLeader)) {
+                Ok(frame) => stream.send_history(frame),
+                Err(refusal) => stream.answer(subscribe.session, Answer::Refused(refusal)),
+            }
+        });
+    }
+
+    /// Blocks.
+    fn history_frame(&self, stream: &Downstream, subscribe: &Subscribe) -> Result<Bytes, Refusal> {
+        let history = self.with_log(Log::history).or(Err(Refusal::Storage))?;
+        self.inner.lock().leader_in(subscribe.leader_epoch).or(Err(Refusal::NotLeader))?;
+        // If the evicted records were deleted meanwhile, the next subscription needs no history.
+        let history = history.ok_or(Refusal::OffsetOutOfRange)?;
+        let frame = HistoryReply(subscribe.session, history).encode();
+        let remedy = if !stream.reads_histories {
+            "upgrade the follower's node"
+        } else if frame.len() > HISTORY_MAX_BYTES {
+            "the producer state exceeds 256 MiB; lower producer.id.expiration.ms"
+        } else {
+            return Ok(frame);
+        };
+        if let Some(more) = self.shared.misfits.permits() {
+            let (log, follower) = (self.log(), stream.node());
+            error!(log = log.name(), %follower, more, remedy, "cannot start a replica of a tiered log");
+        }
+        Err(Refusal::Storage)
+    }
+}
