@@ -19,10 +19,11 @@ use crate::{
     controller::{
         Decision, View,
         draft::{Draft, Refusal, wire},
-        links, share_topic,
+        links,
+        remote::{self, is_followed_config},
+        share_topic,
         tenants::{self, Author},
     },
-    link::is_followed_config,
     metadata::{
         ConfigResource, ConfigResourceType, MetadataImage, Record,
         records::{ConfigRecord, PartitionChangeRecord},
@@ -106,6 +107,7 @@ pub(super) fn of_new_topic(
     for (key, value) in &values {
         tenants::check_config(view, author, topic, key, Some(value))?;
     }
+    remote::check_new_topic(view, &values)?;
     let resource = ConfigResource::topic(topic);
     Ok(values.into_iter().map(|(name, value)| record(&resource, name, Some(value))).collect())
 }
@@ -124,6 +126,7 @@ pub(super) fn of_mirror(
     let changes = view
         .with_broker_layers(|layers| config::replace(Target::Topic, &current, layers, &values))
         .map_err(|error| refuse(&error, Target::Topic))?;
+    remote::check_mirror(view, &resource, &changes)?;
     Ok(changes.into_iter().map(|Change { name, value }| record(&resource, name, value)).collect())
 }
 
@@ -161,6 +164,7 @@ fn alter_one(
                 tenants::check_config(&view, author, name, &change.name, change.value.as_deref())?;
             }
         }
+        remote::check_changes(&view, &resource, target, &changes)?;
         if target == Target::ClientMetrics && current.is_none() && !changes.is_empty() {
             check_subscription_count(view.image)?;
         }

@@ -42,6 +42,7 @@ mod placement;
 mod producer_ids;
 mod quotas;
 mod reassign;
+mod remote;
 mod request;
 mod share_topic;
 mod sizes;
@@ -67,7 +68,7 @@ use crate::{
     base::{ClusterId, NodeId},
     budget::Budgets,
     config::{BrokerConfig, BrokerLayers, TopicLayers, Value},
-    metadata::{Batch, ConfigResource, LogReports, MetadataImage, Release},
+    metadata::{Batch, ConfigResource, LogReports, MetadataImage, Release, RemoteRequest},
     quota::{Buckets, MutationQuota},
 };
 
@@ -215,9 +216,10 @@ impl Controller {
             Request::UnregisterBroker(r) => {
                 self.unregister_broker(image, &r).map(Response::UnregisterBroker)
             }
-            Request::AlterPartition(r) => match LogReports::of(&r) {
-                Some(reports) => self.reports.handle(&view, &r, reports, now_ms),
-                None => isr::alter(&view, &r),
+            Request::AlterPartition(r) => match (LogReports::of(&r), RemoteRequest::of(&r)) {
+                (Some(reports), _) => self.reports.handle(&view, &r, reports, now_ms),
+                (None, Some(request)) => remote::decide(image, request, rng),
+                (None, None) => isr::alter(&view, &r),
             }
             .map(Response::AlterPartition),
             Request::AssignReplicasToDirs(r) => {

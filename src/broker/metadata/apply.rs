@@ -41,6 +41,9 @@ impl MetadataImage {
 
 impl MetadataDelta {
     pub(crate) fn fold(&mut self, record: &Record) {
+        if self.fold_remote(record) {
+            return;
+        }
         if let Some(Claim { resource, owner }) = Claim::from_record(record) {
             return self.set_owner(resource, Some(owner));
         }
@@ -194,6 +197,20 @@ impl MetadataDelta {
             self.forget_previous_replicas(at);
         }
         self.topic(at.topic, &name).partitions.insert(at.partition);
+    }
+
+    /// Raises the leader epoch of every partition by `count`.
+    pub(super) fn skip_leader_epochs(&mut self, count: i32) {
+        for (id, mut topic) in self.after.topics.clone() {
+            for (index, mut shared) in topic.partitions.clone() {
+                let partition = Arc::make_mut(&mut shared);
+                partition.leader_epoch.0 = partition.leader_epoch.0.saturating_add(count);
+                partition.partition_epoch = partition.partition_epoch.next();
+                topic.partitions.insert(index, shared);
+                self.topic(id, &topic.name).partitions.insert(index);
+            }
+            self.after.topics.insert(id, topic);
+        }
     }
 
     fn remove_topic(&mut self, id: TopicId) {

@@ -39,6 +39,7 @@ pub struct MetadataDelta {
     /// The topics and groups whose owner was set or removed.
     pub(super) owners: BTreeSet<ConfigResource>,
     pub(super) links: LinkChanges,
+    pub(super) remote: super::remote::RemoteChanges,
 }
 
 /// What changed of one topic.
@@ -76,6 +77,7 @@ impl MetadataDelta {
             unclean_epochs: BTreeSet::new(),
             owners: BTreeSet::new(),
             links: LinkChanges::default(),
+            remote: BTreeSet::new(),
         }
     }
 
@@ -140,6 +142,7 @@ impl MetadataDelta {
             && self.excluded_voters.is_empty()
             && self.pins.is_empty()
             && self.owners.is_empty()
+            && self.remote.is_empty()
             && !self.has_link_changes()
             && self.before.last_link_id == self.after.last_link_id
             && self.before.next_producer_id == self.after.next_producer_id
@@ -183,6 +186,7 @@ impl MetadataDelta {
         self.pins.extend(later.pins);
         self.owners.extend(later.owners);
         self.unclean_epochs.extend(later.unclean_epochs);
+        self.remote.extend(later.remote);
         self.links.extend(later.links);
         self
     }

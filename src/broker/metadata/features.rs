@@ -49,6 +49,8 @@ pub(crate) const STORAGE_LIMITS: i32 = 4;
 const OWNERS: i32 = 4;
 /// The first level at which [`SHARE_VERSION`] and [`STREAMS_VERSION`] can be raised.
 pub(crate) const SHARE_AND_STREAMS: i32 = 4;
+/// The first level with tiered storage.
+pub(crate) const TIERING: i32 = 4;
 
 /// Kafka's feature for transactions. Level 2 is the protocol of KIP-890.
 // Differs from Kafka: level 0 means no transactions at all.

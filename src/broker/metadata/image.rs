@@ -386,6 +386,7 @@ pub struct MetadataImage {
     /// Derived: the memory of the ACLs, users, quotas, configs and delegation tokens.
     pub(super) usage: crate::budget::Usage,
     pub(super) owners: super::owners::Owners,
+    pub(super) remote: super::remote::RemoteState,
 }
 
 impl MetadataImage {

@@ -45,7 +45,7 @@ impl Partition {
 
 impl MetadataImage {
     /// The entries to append after `last_index`, given the nodes whose logs are `lost`. Every
-    /// release can read them, and every prefix keeps the image's invariants.
+    /// release of the cluster can read them, and every prefix keeps the image's invariants.
     pub(crate) fn recovery_batches(&self, last_index: u64, lost: &BTreeSet<NodeId>) -> Vec<Batch> {
         if self.cluster_id().is_none() {
             return Vec::new();
@@ -65,7 +65,8 @@ impl MetadataImage {
         }
         let next_producer_id = self.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS);
         records.push(ProducerIdsRecord { broker_id: 0, broker_epoch: -1, next_producer_id }.into());
-        records.chunks(RECORDS_PER_BATCH).map(|records| Batch::new(records.to_vec())).collect()
+        let batches = records.chunks(RECORDS_PER_BATCH).map(|records| Batch::new(records.to_vec()));
+        batches.chain(self.next_generation()).collect()
     }
 }
 

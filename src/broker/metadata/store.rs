@@ -64,6 +64,7 @@ pub(super) const LINK_ACL: u8 = 20;
 /// The value is a big-endian leader epoch instead of a record.
 pub(super) const UNCLEAN_EPOCH: u8 = 21;
 pub(super) const OWNER: u8 = 22;
+pub(super) const REMOTE: u8 = 23;
 
 fn feature_key(name: &str) -> Vec<u8> {
     [&[FEATURE], name.as_bytes()].concat()
@@ -193,6 +194,7 @@ impl MetadataImage {
             .chain(self.link_writes())
             .chain(self.unclean_epochs.keys().map(|at| self.write_unclean_epoch(*at)))
             .chain(self.owners.resources().map(|resource| self.write_owner(resource)))
+            .chain(self.remote_writes())
             .filter(|(_, value)| value.is_some())
     }
 
@@ -256,7 +258,7 @@ impl ImageLoader {
         delta.after.check_stored_link(&record)?;
         match (&record, request_number(key)) {
             (Record::Config(config @ ConfigRecord { name, value: Some(value), .. }), _)
-                if key.first() != Some(&OWNER) =>
+                if !matches!(key.first(), Some(&OWNER | &REMOTE)) =>
             {
                 if !self.setting.is_only(name, value) {
                     self.setting = Overrides::one(name.as_str().into(), value.as_str().into());
@@ -331,6 +333,7 @@ impl MetadataDelta {
         writes.extend(self.link_writes());
         writes.extend(self.unclean_epochs.iter().map(|at| after.write_unclean_epoch(*at)));
         writes.extend(self.owners.iter().map(|resource| after.write_owner(resource)));
+        writes.extend(self.remote.iter().map(|key| after.write_remote(*key)));
         writes
     }
 
@@ -350,6 +353,7 @@ impl MetadataDelta {
         self.excluded_voters.clear();
         self.pins.clear();
         self.owners.clear();
+        self.remote.clear();
         self.links = Default::default();
     }
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use ottla_client::{ConfigEntry, ConfigSource};
 use ottla_core::{
-    config::{Scope, Value, audit_setting, definition},
-    link::is_followed_config,
+    config::{RemoteTopicConfig, Scope, Value, audit_setting, definition},
+    link,
 };
 
 use super::problems::printable;
@@ -90,6 +90,13 @@ pub(super) fn translate(entries: &[ConfigEntry], defaults: &Defaults) -> Option<
         if !is_override && data_key.is_none() && key != REMOTE_STORAGE {
             continue;
         }
+        // Reported, because the mirror then needs local disks for the source's whole retention.
+        if key == REMOTE_STORAGE {
+            if canonical(key, text).as_deref() != Some("false") {
+                translation.reject(key, text);
+            }
+            continue;
+        }
         if !is_followed_config(key) {
             translation.not_followed.push(key.to_owned());
             continue;
@@ -130,6 +137,11 @@ impl Translation {
             self.configs.insert(MAX_LAG.to_owned(), FOREVER.to_owned());
         }
     }
+}
+
+/// Each cluster tiers for itself. The controller has the same rule.
+fn is_followed_config(key: &str) -> bool {
+    link::is_followed_config(key) && !RemoteTopicConfig::KEYS.contains(&key)
 }
 
 pub(super) fn followed(mut local: Configs) -> Configs {
@@ -207,7 +219,6 @@ mod tests {
         let unsupported = [
             ("message.format.version", "2.8-IV1"),
             ("confluent.tier.enable", "true"),
-            ("local.retention.ms", "1000"),
             ("segment.bytes", "1024"),
         ];
         let translation = translated(&[("redpanda.remote.read", "false")], &unsupported);
@@ -215,6 +226,15 @@ mod tests {
         assert_eq!(translated(&[], &[(REMOTE_STORAGE, "false")]), Translation::default());
         let tiered = [(REMOTE_STORAGE, "true")];
         assert_eq!(translated(&tiered, &[]).unsupported, map(&tiered));
+    }
+
+    #[test]
+    fn tiering_is_neither_taken_from_the_source_nor_removed_from_the_mirror() {
+        let tiered = [("local.retention.ms", "1000"), (REMOTE_STORAGE, "true")];
+        let translation = translated(&[], &tiered);
+        assert_eq!((&translation.configs, translation.unsupported), (&map(&[]), map(&tiered[1..])));
+        assert_eq!(translation.not_followed, ["local.retention.ms"]);
+        assert!(is_current(&map(&tiered), &translation.configs));
     }
 
     #[test]

@@ -21,14 +21,12 @@ use crate::{
     controller::{
         Refusal, View, configs,
         draft::Draft,
+        remote::is_followed_config,
         tenants::{Author, PartitionUsage},
         topics,
         upkeep::STATE_TOPIC_REPLICAS,
     },
-    link::{
-        Link, MirrorPartition, MirrorState, MirrorTopic, NewMirror, Phase, Truncation,
-        is_followed_config,
-    },
+    link::{Link, MirrorPartition, MirrorState, MirrorTopic, NewMirror, Phase, Truncation},
     metadata::{
         self, MetadataImage, Record, Topic,
         records::{MirrorPartitionsRecord, MirrorTopicRecord},

@@ -24,7 +24,7 @@ use rand::Rng;
 use super::{Decision, Refusal, View, draft::Draft};
 use crate::{
     base::TopicId,
-    link::{Change, Link, LinkId, MirrorState, MirrorTopic, is_followed_config},
+    link::{Change, Link, LinkId, MirrorState, MirrorTopic},
     metadata::{
         MetadataImage, features,
         records::{LastLinkIdRecord, LinkRecord},
@@ -283,7 +283,7 @@ pub(super) fn check_new_partitions(image: &MetadataImage, topic: &str) -> Result
 
 /// Rejects a client's change to a followed config of a topic that is not promoted.
 pub(super) fn check_config(image: &MetadataImage, topic: &str, key: &str) -> Result<(), Refusal> {
-    if is_followed_config(key) { check_promoted(image, topic, key) } else { Ok(()) }
+    if super::remote::is_followed_config(key) { check_promoted(image, topic, key) } else { Ok(()) }
 }
 
 fn check_promoted(image: &MetadataImage, topic: &str, setting: &str) -> Result<(), Refusal> {

@@ -49,6 +49,7 @@ mod pins;
 mod random;
 mod reassign;
 mod recovery;
+mod remote;
 mod shutdown;
 mod tenants;
 mod topics;

@@ -1,0 +1,245 @@
+//! Tiered storage: the rules for topic configs, the cluster's store, and the progress of purges.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::{ResponseError, messages::AlterPartitionResponse};
+use rand::{Rng, RngExt};
+
+use super::{
+    Decision, View,
+    draft::{Draft, Refusal},
+};
+use crate::{
+    config::{
+        BrokerLayers, Change, REMOTE_STORAGE_ENABLE, REMOTE_URL, RemoteTopicConfig, Target,
+        TopicConfig, TopicLayers,
+    },
+    link,
+    metadata::{
+        ConfigResource, Deletion, MetadataImage, RemoteRequest, features,
+        remote::{incarnation_record, store_record},
+    },
+};
+
+const CLEANUP_POLICY: &str = "cleanup.policy";
+const STORE_ID_MAX_BYTES: usize = 128;
+
+type Configs = BTreeMap<String, String>;
+
+pub(super) fn decide(
+    image: &MetadataImage,
+    request: Result<RemoteRequest, prost::DecodeError>,
+    rng: &mut dyn Rng,
+) -> Decision<AlterPartitionResponse> {
+    let reject = |error: ResponseError| {
+        Decision::answer(AlterPartitionResponse::default().with_error_code(error.code()))
+    };
+    let Ok(request) = request else { return reject(ResponseError::InvalidRequest) };
+    if !image.supports_tiering() {
+        return reject(ResponseError::UnsupportedVersion);
+    }
+    let (mut draft, generation) = (Draft::new(image), image.remote_generation());
+    if request.needs_token && image.remote_token().is_none() {
+        draft.add_alone(store_record(Some(&format!("{:016x}", rng.random::<u64>())), generation));
+    }
+    if let Some(id) = request.store_id.as_deref().filter(|id| Some(*id) != image.remote_store_id())
+    {
+        let has_token = id.split_once('.').is_some_and(|it| Some(it.0) == image.remote_token());
+        let previous = image.remote_store_id();
+        let may_replace = previous == request.previous_store_id.as_deref()
+            && (previous.is_none() || image.tiered_topics().next().is_none());
+        if !has_token || !may_replace || id.len() > STORE_ID_MAX_BYTES {
+            return reject(ResponseError::InvalidUpdateVersion);
+        }
+        draft.add_alone(store_record(Some(id), generation));
+    }
+    for purge in request.purges() {
+        let Some(before) = draft.image().remote_deletion(purge).cloned() else { continue };
+        let after = Deletion {
+            since_ms: before.since_ms.or(request.since_ms),
+            is_purging: before.is_purging || request.is_purging,
+            ..before.clone()
+        };
+        if request.is_finished && before.is_purging {
+            let incarnation =
+                purge.incarnation.is_none().then(|| incarnation_record(purge.topic, 0));
+            draft.add_together(incarnation.into_iter().chain([purge.to_record(None)]).collect());
+        } else if after != before {
+            draft.add_alone(purge.to_record(Some(&after)));
+        }
+    }
+    draft.decide(AlterPartitionResponse::default())
+}
+
+/// Whether a mirror topic takes this config from its source. Each cluster tiers for itself.
+pub(super) fn is_followed_config(key: &str) -> bool {
+    link::is_followed_config(key) && !RemoteTopicConfig::KEYS.contains(&key)
+}
+
+/// Checks the configs of a new topic.
+pub(super) fn check_new_topic(view: &View<'_>, configs: &Configs) -> Result<(), Refusal> {
+    check_transition(view, &Configs::new(), configs)?;
+    check_retention(view, configs)
+}
+
+/// Checks a client's changes to the configs of a topic or of brokers.
+pub(super) fn check_changes(
+    view: &View<'_>,
+    resource: &ConfigResource,
+    target: Target,
+    changes: &[Change],
+) -> Result<(), Refusal> {
+    let is_default_policy = changes.iter().any(|change| change.name == "log.cleanup.policy");
+    if target != Target::Topic && !is_default_policy {
+        return Ok(());
+    }
+    let (before, after) = before_and_after(view.image, resource, changes);
+    match target {
+        Target::Topic => {
+            check_transition(view, &before, &after)?;
+            check_retention(view, &after)
+        }
+        Target::Broker | Target::ClusterDefault => {
+            check_default_policy(view, target, &before, &after)
+        }
+        Target::Group | Target::ClientMetrics => Ok(()),
+    }
+}
+
+/// Checks the changes that a mirror topic takes from its source. A total retention below the local
+/// one is accepted, because the source's administrator cannot know the local one.
+pub(super) fn check_mirror(
+    view: &View<'_>,
+    resource: &ConfigResource,
+    changes: &[Change],
+) -> Result<(), Refusal> {
+    let (before, after) = before_and_after(view.image, resource, changes);
+    check_transition(view, &before, &after)
+}
+
+fn before_and_after(
+    image: &MetadataImage,
+    resource: &ConfigResource,
+    changes: &[Change],
+) -> (Configs, Configs) {
+    let before = image.config_map(resource);
+    let mut after = before.clone();
+    for Change { name, value } in changes {
+        match value {
+            Some(value) => after.insert(name.clone(), value.clone()),
+            None => after.remove(name),
+        };
+    }
+    (before, after)
+}
+
+fn invalid(message: String) -> Result<(), Refusal> {
+    Err(Refusal::new(ResponseError::InvalidConfig, message))
+}
+
+fn resolve(view: &View<'_>, topic: &Configs) -> RemoteTopicConfig {
+    view.with_broker_layers(|broker| RemoteTopicConfig::resolve(TopicLayers { topic, broker }))
+}
+
+fn is_compacted(topic: &Configs, broker: BrokerLayers<'_>) -> bool {
+    TopicConfig::resolve(TopicLayers { topic, broker }).cleanup_policy.compact
+}
+
+fn check_transition(view: &View<'_>, before: &Configs, after: &Configs) -> Result<(), Refusal> {
+    if ![before, after].iter().any(|configs| configs.contains_key(REMOTE_STORAGE_ENABLE)) {
+        return Ok(());
+    }
+    let compacts = |topic| view.with_broker_layers(|broker| is_compacted(topic, broker));
+    let config = resolve(view, after);
+    match (resolve(view, before).is_enabled, config.is_enabled) {
+        (false, true) => check_cluster(view.image),
+        (true, false) if !config.deletes_on_disable => invalid(format!(
+            "Turning {REMOTE_STORAGE_ENABLE} off deletes the records in the object store. To \
+             confirm that, set remote.log.delete.on.disable=true. To keep them and only stop \
+             uploads, set remote.log.copy.disable=true instead."
+        )),
+        // Differs from Kafka, which rejects every compacted topic. An evicted value would outlive
+        // its tombstone.
+        (true, true) if compacts(after) && !compacts(before) => invalid(format!(
+            "A tiered topic cannot become compacted, because records in the object store are not \
+             compacted. Turn {REMOTE_STORAGE_ENABLE} off first, which deletes them."
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that every running broker can serve a tiered topic. The others check when they start.
+fn check_cluster(image: &MetadataImage) -> Result<(), Refusal> {
+    if !image.supports_tiering() {
+        let (name, level) = (features::METADATA_VERSION, features::TIERING);
+        return invalid(format!(
+            "Tiered storage needs {name} {level}. Upgrade every node, then run 'ottla feature upgrade'."
+        ));
+    }
+    let mut brokers = image.brokers().filter(|broker| !broker.fenced);
+    let Some(first) = brokers.next() else { return Ok(()) };
+    let Some(other) = brokers.find(|other| other.remote_location() != first.remote_location())
+    else {
+        return Ok(());
+    };
+    invalid(format!(
+        "Nodes {} and {} differ in {REMOTE_URL}. Set the same URL on every node, and restart them.",
+        first.id, other.id
+    ))
+}
+
+fn check_retention(view: &View<'_>, topic: &Configs) -> Result<(), Refusal> {
+    let config = topic.contains_key(REMOTE_STORAGE_ENABLE).then(|| resolve(view, topic));
+    let Some(config) = config.filter(|config| config.is_enabled) else { return Ok(()) };
+    for (unit, local, lag) in [
+        ("bytes", config.local_retention_bytes, config.copy_lag_bytes),
+        ("ms", config.local_retention_ms, config.copy_lag_ms),
+    ] {
+        let key = format!("retention.{unit}");
+        let total =
+            view.with_broker_layers(|broker| TopicLayers { topic, broker }.find(&key).value);
+        let total = total.and_then(|value| value.as_integer()).unwrap_or(-1);
+        let local = if local == -2 { total } else { local };
+        if total >= 0 && !(0..=total).contains(&local) {
+            return invalid(format!(
+                "local.{key} ({local}) must not be unlimited or exceed {key} ({total})."
+            ));
+        }
+        if (0..lag).contains(&local) {
+            return invalid(format!(
+                "remote.copy.lag.{unit} ({lag}) must not exceed the local retention ({local})."
+            ));
+        }
+        if config.is_copy_disabled && local != total {
+            return invalid(format!(
+                "With remote.log.copy.disable=true, new records stay local. Set local.{key} \
+                 ({local}) to -2 or to {key} ({total})."
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a change of the brokers' default that would make a tiered topic compacted.
+fn check_default_policy(
+    view: &View<'_>,
+    target: Target,
+    before: &Configs,
+    after: &Configs,
+) -> Result<(), Refusal> {
+    let (image, file) = (view.image, &view.config.file);
+    let (none, all) = (Configs::new(), image.config_map(&ConfigResource::all_brokers()));
+    let compacts = |own: &Configs| {
+        let (broker, cluster_default) =
+            if target == Target::Broker { (own, &all) } else { (&none, own) };
+        is_compacted(&none, BrokerLayers { broker, cluster_default, file })
+    };
+    let inherits =
+        |topic: &&str| image.config_value(&ConfigResource::topic(topic), CLEANUP_POLICY).is_none();
+    match image.tiered_topics().find(inherits) {
+        Some(topic) if compacts(after) && !compacts(before) => invalid(format!(
+            "The tiered topic {topic} cannot become compacted. Set its {CLEANUP_POLICY} first."
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,389 @@
+//! What the metadata records of tiered storage, from level 4: the cluster's store and generation,
+//! the incarnations of topics, and the objects that are to be deleted.
+//!
+//! A deletion follows from the record that removes a topic or turns its tiering off, so no path
+//! through the controller can forget it. [`Record`] cannot gain a variant, so every other change is a
+//! `ConfigRecord` of a topic whose name is illegal. Such a record never becomes a config.
+//!
+//! Invariants:
+//! - The generation and the incarnation of a topic never fall.
+//! - No deletion covers the current incarnation of a topic that exists.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use imbl::OrdMap;
+use kafka_protocol::{
+    messages::{AlterPartitionRequest, broker_registration_request::Feature},
+    protocol::StrBytes,
+};
+use prost::Message as _;
+
+use super::{
+    Batch, Broker, ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage, Record, Write,
+    features,
+    records::{ConfigRecord, Uuid, encode_record},
+    store::REMOTE,
+};
+use crate::{base::TopicId, config::REMOTE_STORAGE_ENABLE};
+
+const STORE: &str = "#remote.store";
+const INCARNATION: &str = "#remote.incarnation";
+const DELETION: &str = "#remote.deletion";
+/// An event that is never stored.
+const SKIP_EPOCHS: &str = "#remote.skip.epochs";
+/// Skipped in a recovery, so that a new leader epoch is above those in the logs and manifests.
+const SKIPPED_LEADER_EPOCHS: i32 = 10_000;
+/// With the fingerprint of its URL, a feature that a broker with a store registers.
+const FEATURE: &str = "ottla.remote.store.";
+/// Separates the incarnations of generations, because a quorum recovery can forget some.
+const INCARNATIONS_PER_GENERATION: u64 = 1_000_000;
+/// The tagged field of an AlterPartition request that holds a [`RemoteRequest`].
+const TAG: i32 = 10_001;
+
+/// Objects that are to be deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Purge {
+    pub(crate) topic: TopicId,
+    /// `None` for all incarnations of a deleted topic.
+    pub(crate) incarnation: Option<u64>,
+}
+
+/// The progress of a [`Purge`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Deletion {
+    /// The name that the topic had.
+    pub(crate) name: Arc<str>,
+    /// The wall time at which the purger first saw it.
+    pub(crate) since_ms: Option<i64>,
+    /// Whether objects may have been deleted already.
+    pub(crate) is_purging: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct RemoteState {
+    /// The token or the whole store ID, and the generation.
+    store: Option<(Arc<str>, u64)>,
+    incarnations: OrdMap<TopicId, u64>,
+    deletions: OrdMap<Purge, Deletion>,
+}
+
+/// A part of [`RemoteState`] that has its own record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    Store,
+    Incarnation(TopicId),
+    Deletion(Purge),
+}
+
+pub(super) type RemoteChanges = BTreeSet<Key>;
+
+impl Purge {
+    /// The directory of the objects in the bucket.
+    pub(crate) fn directory(self) -> String {
+        let topic = self.topic;
+        self.incarnation
+            .map_or_else(|| format!("topics/{topic}"), |it| format!("topics/{topic}/{it}"))
+    }
+
+    fn parse(directory: &str) -> Option<Self> {
+        let mut names = directory.strip_prefix("topics/")?.split('/');
+        let topic = names.next()?.parse().ok()?;
+        Some(Self { topic, incarnation: names.next().map(str::parse).transpose().ok()? })
+    }
+
+    /// Sets the progress, or removes the entry.
+    pub(crate) fn to_record(self, deletion: Option<&Deletion>) -> Record {
+        let value = deletion.map(|Deletion { name, since_ms, is_purging }| {
+            let since_ms = since_ms.map(|ms| ms.to_string()).unwrap_or_default();
+            format!("{name} {since_ms} {is_purging}")
+        });
+        record(DELETION, self.directory(), value)
+    }
+}
+
+impl Deletion {
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        let (name, since_ms) = (words.next()?.into(), words.next()?.parse().ok());
+        Some(Self { name, since_ms, is_purging: words.next()?.parse().ok()? })
+    }
+}
+
+/// Sets the store ID, or only the token that it will start with, and the generation.
+pub(crate) fn store_record(store_id: Option<&str>, generation: u64) -> Record {
+    record(STORE, "/".to_owned(), store_id.map(|id| format!("{generation} {id}")))
+}
+
+/// Sets the incarnation of a topic. 0 is not stored.
+pub(crate) fn incarnation_record(topic: TopicId, incarnation: u64) -> Record {
+    let directory = Purge { topic, incarnation: None }.directory();
+    record(INCARNATION, directory, (incarnation > 0).then(|| incarnation.to_string()))
+}
+
+fn record(name: &str, resource_name: String, value: Option<String>) -> Record {
+    let resource_type = i32::from(ConfigResourceType::Topic.wire());
+    ConfigRecord { resource_type, resource_name, name: name.to_owned(), value }.into()
+}
+
+/// The feature with which a broker registers the fingerprint of its store's URL.
+pub(crate) fn store_feature(fingerprint: &str) -> Feature {
+    let name = StrBytes::from_string(format!("{FEATURE}{fingerprint}"));
+    Feature::default().with_name(name).with_max_supported_version(1)
+}
+
+fn is_true(value: Option<&str>) -> bool {
+    value.is_some_and(|text| text.trim().eq_ignore_ascii_case("true"))
+}
+
+impl Broker {
+    /// The fingerprint of its store's URL, if it has one.
+    pub(crate) fn remote_location(&self) -> Option<&str> {
+        self.features.iter().find_map(|feature| feature.name.strip_prefix(FEATURE))
+    }
+}
+
+impl MetadataImage {
+    pub(crate) fn supports_tiering(&self) -> bool {
+        self.metadata_version() >= features::TIERING
+    }
+
+    /// Whether the topic has `remote.storage.enable=true`.
+    pub(crate) fn is_tiered(&self, topic: &str) -> bool {
+        is_true(self.config_value(&ConfigResource::topic(topic), REMOTE_STORAGE_ENABLE))
+    }
+
+    /// The names of the tiered topics.
+    pub(crate) fn tiered_topics(&self) -> impl Iterator<Item = &str> {
+        self.topics().map(|topic| &*topic.name).filter(|name| self.is_tiered(name))
+    }
+
+    /// The random start of this cluster's store IDs. It is recorded before any claim is written.
+    pub(crate) fn remote_token(&self) -> Option<&str> {
+        self.remote.store.as_ref().and_then(|(id, _)| id.split('.').next())
+    }
+
+    /// The ID in the claim of the cluster's store.
+    pub(crate) fn remote_store_id(&self) -> Option<&str> {
+        self.remote.store.as_ref().map(|(id, _)| &**id).filter(|id| id.contains('.'))
+    }
+
+    /// Rises with every quorum recovery and restore, which can lower leader epochs.
+    pub(crate) fn remote_generation(&self) -> u64 {
+        self.remote.store.as_ref().map_or(1, |(_, generation)| *generation)
+    }
+
+    /// Rises whenever the topic's tiering is turned off.
+    pub(crate) fn remote_incarnation(&self, topic: TopicId) -> u64 {
+        self.remote.incarnations.get(&topic).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn remote_purges(&self) -> impl Iterator<Item = (Purge, &Deletion)> {
+        self.remote.deletions.iter().map(|(purge, deletion)| (*purge, deletion))
+    }
+
+    pub(crate) fn remote_deletion(&self, purge: Purge) -> Option<&Deletion> {
+        self.remote.deletions.get(&purge)
+    }
+
+    /// The entry of a quorum recovery that raises the generation and all leader epochs, if the
+    /// cluster has a store. Its manifests may have leader epochs that the survivor never saw.
+    pub(super) fn next_generation(&self) -> Option<Batch> {
+        let (id, generation) = self.remote.store.as_ref()?;
+        let skip = record(SKIP_EPOCHS, "/".to_owned(), Some(SKIPPED_LEADER_EPOCHS.to_string()));
+        let records = vec![store_record(Some(id), generation + 1), skip];
+        Some(Batch { metadata_version: features::TIERING, records })
+    }
+
+    pub(super) fn remote_writes(&self) -> impl Iterator<Item = Write> {
+        let incarnations = self.remote.incarnations.keys().copied().map(Key::Incarnation);
+        let deletions = self.remote.deletions.keys().copied().map(Key::Deletion);
+        let keys = [Key::Store].into_iter().chain(incarnations).chain(deletions);
+        keys.map(|key| self.write_remote(key))
+    }
+
+    pub(super) fn write_remote(&self, key: Key) -> Write {
+        let record = match key {
+            Key::Store => {
+                let id = self.remote.store.as_ref().map(|(id, _)| &**id);
+                store_record(id, self.remote_generation())
+            }
+            Key::Incarnation(topic) => incarnation_record(topic, self.remote_incarnation(topic)),
+            Key::Deletion(purge) => purge.to_record(self.remote_deletion(purge)),
+        };
+        let Record::Config(config) = &record else { unreachable!("these are config records") };
+        let key = [&[REMOTE], config.name.as_bytes(), config.resource_name.as_bytes()].concat();
+        (key, config.value.is_some().then(|| encode_record(record)))
+    }
+}
+
+impl MetadataDelta {
+    /// Applies what `record` changes of this state, before the record itself is applied. Returns
+    /// whether that is all.
+    pub(super) fn fold_remote(&mut self, record: &Record) -> bool {
+        match record {
+            Record::Config(record)
+                if record.resource_type == i32::from(ConfigResourceType::Topic.wire()) =>
+            {
+                if record.resource_name.contains('/') {
+                    let folded = self.set_remote(record);
+                    assert!(folded.is_some(), "{record:?} is no record of tiered storage");
+                    return true;
+                }
+                if record.name == REMOTE_STORAGE_ENABLE && !is_true(record.value.as_deref()) {
+                    self.end_incarnation(&record.resource_name);
+                }
+            }
+            Record::Topic(record) => {
+                // A deleted topic is being restored.
+                self.set_deletion(Purge { topic: record.topic_id.into(), incarnation: None }, None);
+            }
+            Record::RemoveTopic(record) => {
+                // Of any topic, because state topics have objects without being tiered.
+                let topic = record.topic_id.into();
+                let name = self.after.topic(topic).map(|topic| Arc::clone(&topic.name));
+                if let Some(name) = name.filter(|_| self.after.remote.store.is_some()) {
+                    self.add_deletion(Purge { topic, incarnation: None }, name);
+                } else {
+                    self.set_incarnation(topic, None);
+                }
+            }
+            _ => {}
+        }
+        false
+    }
+
+    /// `None` if the record is malformed.
+    fn set_remote(&mut self, record: &ConfigRecord) -> Option<()> {
+        let (purge, value) = (Purge::parse(&record.resource_name), record.value.as_deref());
+        match (&*record.name, value) {
+            (STORE, Some(value)) => {
+                let (generation, id) = value.split_once(' ')?;
+                self.after.remote.store = Some((id.into(), generation.parse().ok()?));
+                self.remote.insert(Key::Store);
+            }
+            (SKIP_EPOCHS, Some(count)) => self.skip_leader_epochs(count.parse().ok()?),
+            (INCARNATION, _) => {
+                self.set_incarnation(purge?.topic, value.map(str::parse).transpose().ok()?);
+            }
+            (DELETION, Some(value)) => self.set_deletion(purge?, Some(Deletion::parse(value)?)),
+            (DELETION, None) => self.set_deletion(purge?, None),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn end_incarnation(&mut self, name: &str) {
+        let image = &self.after;
+        let Some(topic) = image.topic_by_name(name).filter(|_| image.is_tiered(name)) else {
+            return;
+        };
+        let (id, ended) = (topic.id, image.remote_incarnation(topic.id));
+        let generations = image.remote_generation().saturating_sub(1);
+        let first = generations.saturating_mul(INCARNATIONS_PER_GENERATION);
+        self.add_deletion(Purge { topic: id, incarnation: Some(ended) }, name.into());
+        self.set_incarnation(id, Some(first.max(ended + 1)));
+    }
+
+    fn set_incarnation(&mut self, topic: TopicId, incarnation: Option<u64>) {
+        let incarnations = &mut self.after.remote.incarnations;
+        let before = match incarnation {
+            Some(incarnation) => incarnations.insert(topic, incarnation),
+            None => incarnations.remove(&topic),
+        };
+        if before != incarnation {
+            self.remote.insert(Key::Incarnation(topic));
+        }
+    }
+
+    fn add_deletion(&mut self, purge: Purge, name: Arc<str>) {
+        self.set_deletion(purge, Some(Deletion { name, since_ms: None, is_purging: false }));
+    }
+
+    fn set_deletion(&mut self, purge: Purge, deletion: Option<Deletion>) {
+        let deletions = &mut self.after.remote.deletions;
+        match deletion {
+            Some(deletion) => deletions.insert(purge, deletion),
+            None if deletions.contains_key(&purge) => deletions.remove(&purge),
+            None => return,
+        };
+        self.remote.insert(Key::Deletion(purge));
+    }
+}
+
+/// A node's request to the controller about tiered storage. It is idempotent, and is sent as a tagged
+/// field of an AlterPartition request without topics.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct RemoteRequest {
+    /// Draw the cluster's token, unless it has one.
+    #[prost(bool, tag = "1")]
+    pub(crate) needs_token: bool,
+    /// Record this store, if the recorded one is still `previous_store_id`.
+    #[prost(string, optional, tag = "2")]
+    pub(crate) store_id: Option<String>,
+    #[prost(string, optional, tag = "3")]
+    pub(crate) previous_store_id: Option<String>,
+    #[prost(message, repeated, tag = "4")]
+    purges: Vec<PurgeMessage>,
+    #[prost(int64, optional, tag = "5")]
+    pub(crate) since_ms: Option<i64>,
+    #[prost(bool, tag = "6")]
+    pub(crate) is_purging: bool,
+    #[prost(bool, tag = "7")]
+    pub(crate) is_finished: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct PurgeMessage {
+    #[prost(message, required, tag = "1")]
+    topic_id: Uuid,
+    #[prost(uint64, optional, tag = "2")]
+    incarnation: Option<u64>,
+}
+
+impl RemoteRequest {
+    pub(crate) fn token() -> Self {
+        Self { needs_token: true, ..Self::default() }
+    }
+
+    pub(crate) fn store(store_id: String, previous_store_id: Option<String>) -> Self {
+        Self { store_id: Some(store_id), previous_store_id, ..Self::default() }
+    }
+
+    /// Sets [`Deletion::since_ms`], unless it is set.
+    pub(crate) fn schedule(purges: &[Purge], now_ms: i64) -> Self {
+        Self { since_ms: Some(now_ms), ..Self::about(purges) }
+    }
+
+    /// Sets [`Deletion::is_purging`]. Delete nothing until the image shows that.
+    pub(crate) fn start(purges: &[Purge]) -> Self {
+        Self { is_purging: true, ..Self::about(purges) }
+    }
+
+    /// Removes the entries that have started.
+    pub(crate) fn finish(purges: &[Purge]) -> Self {
+        Self { is_finished: true, ..Self::about(purges) }
+    }
+
+    fn about(purges: &[Purge]) -> Self {
+        let message = |purge: &Purge| PurgeMessage {
+            topic_id: purge.topic.into(),
+            incarnation: purge.incarnation,
+        };
+        Self { purges: purges.iter().map(message).collect(), ..Self::default() }
+    }
+
+    pub(crate) fn purges(&self) -> impl Iterator<Item = Purge> {
+        self.purges
+            .iter()
+            .map(|it| Purge { topic: it.topic_id.into(), incarnation: it.incarnation })
+    }
+
+    pub(crate) fn into_request(self) -> AlterPartitionRequest {
+        AlterPartitionRequest::default().with_unknown_tagged_field(TAG, self.encode_to_vec().into())
+    }
+
+    /// `None` for any other AlterPartition request.
+    pub(crate) fn of(request: &AlterPartitionRequest) -> Option<Result<Self, prost::DecodeError>> {
+        request.unknown_tagged_fields.get(&TAG).cloned().map(Self::decode)
+    }
+}
