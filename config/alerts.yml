@@ -302,6 +302,22 @@ groups:
         annotations:
           summary: "link {{ $labels.link }} cannot copy some topics, configs, offsets or ACLs"
           action: "Run ottla link describe for the cause and the next step."
+      - alert: OttlaObjectStoreRejected
+        expr: ottla_remote_store_state{state=~"rejected|fenced"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not write to the object store: {{ $labels.state }}"
+          action: "The node's log has the cause and the next step. Until then its disks fill, because it evicts nothing."
+          runbook: docs/tiered-storage.md#the-stores-status
+      - alert: OttlaObjectStoreUnavailable
+        expr: ottla_remote_store_state{state="unavailable"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach the object store"
+          action: "Check the store and the network. Uploads and reads of evicted records resume automatically."
+          runbook: docs/tiered-storage.md#the-stores-status
       - alert: OttlaConnectWorkerDown
         expr: up{job="ottla-connect"} == 0
         for: 1m

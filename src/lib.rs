@@ -5,6 +5,8 @@
 
 pub mod cli;
 
+#[doc(hidden)]
+pub use ottla_broker::bucket;
 pub use ottla_broker::{
     api, cert, cluster, controller, coordinator, group, log, metadata, net, node, observability,
     quorum, replication, transport,

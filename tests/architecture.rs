@@ -197,6 +197,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "tasks",
         &[
+            "bucket",
             "share_channel",
             "budget",
             "txn_channel",
@@ -223,6 +224,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "bucket",
             "share",
             "share_channel",
             "budget",

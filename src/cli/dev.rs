@@ -34,6 +34,9 @@ use super::{
 };
 use crate::{config::is_node_variable, node::DevNode, security::random_bytes};
 
+/// The object store, within the data directory.
+const BUCKET: &str = "bucket";
+
 /// How long the nodes may take to serve.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node may take to end before it is killed.
@@ -83,6 +86,7 @@ pub(super) fn settings(
     registry_port.apply(node.number, &mut settings);
     let key = key_file(&node.directory, "link.key")?;
     settings.insert("ottla.link.secret.key.file".to_owned(), key);
+    settings.extend(tiered_settings(&node.directory)?);
     if let Some(secure) = secure {
         secure.apply(&mut settings);
     }
@@ -90,6 +94,29 @@ pub(super) fn settings(
         settings.extend(worker.node_settings().clone());
     }
     Ok(settings)
+}
+
+/// Creates the directory of the object store, which turns tiered storage on.
+pub(super) fn create_bucket(directory: &Path) -> Result<(), Failure> {
+    let path = directory.join(BUCKET);
+    fs::create_dir_all(&path).map_err(|source| Failure::File { path, source })
+}
+
+/// The settings for the object store in `directory`, if it has one.
+fn tiered_settings(directory: &Path) -> Result<Vec<(String, String)>, Failure> {
+    let path = directory.join(BUCKET).canonicalize().ok();
+    let Some(url) = path.and_then(|path| reqwest::Url::from_file_path(path).ok()) else {
+        return Ok(Vec::new());
+    };
+    let settings = [
+        ("ottla.remote.url", url.to_string()),
+        ("ottla.remote.encryption.key.file", key_file(directory, "remote.key")?),
+        // A developer does not wait ten minutes for the first upload.
+        ("ottla.remote.upload.interval.ms", "10000".to_owned()),
+        ("ottla.remote.backup.interval.ms", "10000".to_owned()),
+        ("remote.log.manager.task.interval.ms", "1000".to_owned()),
+    ];
+    Ok(settings.map(|(name, value)| (name.to_owned(), value)).into())
 }
 
 /// Creates the directory and locks it until the result is dropped. Two commands in one directory

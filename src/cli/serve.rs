@@ -92,6 +92,9 @@ pub(super) struct DevCommand {
     /// Require TLS, SASL and ACLs; creates a CA, a superuser and client settings in the data directory
     #[arg(long)]
     secure: bool,
+    /// Use tiered storage, with the object store in DIR/bucket; later starts in DIR keep it
+    #[arg(long)]
+    tiered: bool,
     #[command(flatten)]
     worker: WorkerArgs,
     #[command(flatten)]
@@ -127,6 +130,9 @@ pub(super) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
         cluster_port: args.cluster_port,
         http_port: args.http_port,
     };
+    if command.tiered {
+        dev::create_bucket(&args.dir)?;
+    }
     let secure = command.secure.then(|| Secure::prepare(&args.dir)).transpose()?;
     let registry_port = RegistryPort(command.registry_port);
     let workers = Worker::prepare(&command.worker, args, registry_port, secure.as_ref())?;

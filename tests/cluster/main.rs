@@ -43,6 +43,7 @@ mod records;
 mod recovery;
 mod recreated_topics;
 mod registry;
+mod remote_store;
 mod repair;
 mod replication;
 mod returning_disk;

@@ -3,14 +3,18 @@
 
 use std::io;
 
-use super::{ProcessError, check_config, credentials, process::in_words};
+use tracing::warn;
+
+use super::{ProcessError, credentials, process::in_words};
 use crate::{
     auth::Authenticator,
     base::{Clock as _, SystemClock},
     cluster::loopback_warnings,
-    config::{HttpListener, Loaded},
+    config::{HttpListener, Loaded, NodeConfig, check_startup},
     http::Tls,
+    metadata::{ConfigResource, MetadataImage},
     observability::logging,
+    tasks::tls::Source,
 };
 
 /// The checks that precede a start. `log_level` overrides `ottla.log.level`.
@@ -51,6 +55,7 @@ pub fn check_settings(loaded: &Loaded) -> Result<Vec<String>, ProcessError> {
     reject(loaded, &problems)?;
     let mut warnings = loopback_warnings(config);
     warnings.extend(super::security_warnings::collect(config));
+    warnings.extend(super::remote::store(config).ok().flatten().and_then(|it| it.warning()));
     // Only a new cluster needs the password.
     warnings.extend(config.bootstrap_superuser().err().map(|it| loaded.locate(&it.to_string())));
     Ok(warnings)
@@ -65,6 +70,39 @@ fn client_problems(loaded: &Loaded) -> Vec<String> {
     let sasl = listeners
         .filter_map(|one| authenticator.listener(&one.name, config.layers(&(), &())).err());
     rules.lines().map(str::to_owned).chain(sasl.map(|error| error.to_string())).collect()
+}
+
+/// The minimum is the cluster's, so that all agree about it: a node's file does no more than propose
+/// one to a new cluster.
+pub(super) fn compare_min_isr(config: &NodeConfig, image: &MetadataImage) {
+    let name = "min.insync.replicas";
+    let cluster_default = image.config_map(&ConfigResource::all_brokers());
+    let (cluster, file) = (cluster_default.get(name), config.settings.get(name));
+    if let (Some(cluster), Some(file)) = (cluster, file)
+        && cluster != file
+    {
+        warn!(
+            cluster,
+            file,
+            "{name} in the config file is overridden by the cluster-wide value: change that with \
+             `ottla config set`"
+        );
+    }
+}
+
+/// Fails if the node must not start with `config`, with one line for each reason. Reads the key
+/// stores of its listeners.
+pub(super) fn check_config(config: &NodeConfig) -> io::Result<()> {
+    let mut reasons: Vec<_> = check_startup(config).iter().map(ToString::to_string).collect();
+    let tls = Source::all(config.layers(&(), &()), &config.listeners);
+    reasons.extend(tls.into_iter().flat_map(Source::problems).map(|error| error.to_string()));
+    let opened =
+        super::remote::store(config).and_then(|store| store.map(|it| it.open()).transpose());
+    reasons.extend(opened.err().map(|error| error.to_string()));
+    if reasons.is_empty() {
+        return Ok(());
+    }
+    Err(io::Error::new(io::ErrorKind::InvalidInput, reasons.join("\n")))
 }
 
 fn log_level_problem(loaded: &Loaded) -> Option<String> {

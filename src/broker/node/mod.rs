@@ -23,13 +23,14 @@ mod parts;
 mod process;
 mod readiness;
 mod recover;
+mod remote;
 mod rollback;
 mod security_warnings;
 mod services;
 mod share_work;
 mod superuser;
 
-use std::{io, mem, sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use rand::{
     Rng, RngExt, SeedableRng,
@@ -43,16 +44,17 @@ use crate::{
     audit::Audit,
     auth::Authenticator,
     base::{Blocking, Clock, DirectoryId, Runtimes, Workload, host_port, random_uuid},
+    bucket::Remote,
     budget::{Budgets, Kind},
     cluster::{
         Cluster,
         clock::NodeClock,
         view::{DynamicConfig, Published, RecentlyFenced},
     },
-    config::{NodeConfig, check_startup},
+    config::NodeConfig,
     controller::{self, driver},
     log::{Dir, LogDirectory, LogError},
-    metadata::{ConfigResource, MetadataImage, Release},
+    metadata::Release,
     net::{Listener, ListenerControl, Server},
     observability::{Readiness, Registry},
     quorum::{FatalHook, Quorum, Store},
@@ -71,13 +73,14 @@ use crate::{
         log_reports::LogReporter,
         metadata_publisher, replicate, sizes,
         space::SpaceMonitor,
-        tls::{Source, TlsListeners},
+        tls::TlsListeners,
         token_expiry, volumes,
         watchdog::Watchdog,
     },
     txn_channel::{Leaders, TxnChannel},
 };
 
+use check::{check_config, compare_min_isr};
 use parts::{activation, groups, open_partitions, spawn_log_tasks};
 use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING, SHUTTING_DOWN};
 
@@ -99,6 +102,8 @@ pub use recover::{
     AffectedPartition, FormerVoter, RecoverError, Recovery, RecoveryError, Survivor, recover,
     recover_cluster,
 };
+#[doc(hidden)]
+pub use remote::ExtraSeams;
 #[doc(hidden)]
 pub use services::{ConsoleParts, Launcher, Launchers, ServiceListener};
 
@@ -160,6 +165,7 @@ pub struct Node {
     /// Locked as long as the node lives.
     _home: Arc<LogDirectory>,
     endpoints: watch::Receiver<Vec<lifecycle::Endpoint>>,
+    remote: Option<Remote>,
     readiness: Readiness,
 }
 
@@ -189,6 +195,20 @@ impl Node {
         listeners: Vec<(String, L)>,
         runtimes: &Runtimes,
     ) -> Result<Self, StartError> {
+        Self::start_with(config, (seams, ExtraSeams::default()), listeners, runtimes).await
+    }
+
+    /// Like [`Node::start_on`], with further seams.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    #[doc(hidden)]
+    pub async fn start_with<L: Listener>(
+        config: Arc<NodeConfig>,
+        seams: (Seams, ExtraSeams),
+        listeners: Vec<(String, L)>,
+        runtimes: &Runtimes,
+    ) -> Result<Self, StartError> {
         let (mut tasks, mut deciding) = (JoinSet::new(), JoinSet::new());
         let started =
             Self::begin(config, seams, listeners, runtimes, &mut tasks, &mut deciding).await;
@@ -203,7 +223,7 @@ impl Node {
     /// Starts a node whose tasks run in `tasks`, and its controller in `deciding`.
     async fn begin<L: Listener>(
         config: Arc<NodeConfig>,
-        mut seams: Seams,
+        (mut seams, extra): (Seams, ExtraSeams),
         listeners: Vec<(String, L)>,
         runtimes: &Runtimes,
         tasks: &mut JoinSet<()>,
@@ -266,6 +286,8 @@ impl Node {
             ClockMonitor::new(config, clock, cluster.clone(), handle.clone(), stored_ms)
         });
         runtimes.spawn(Workload::Control, tasks, clock_monitor.run());
+        let remote =
+            remote::start(&config, (&seams, extra), (&cluster, &handle), &mut rng, tasks).await?;
 
         let image = handle.image();
         let budget_limits = BudgetLimits::new(&config, &budgets, &seams.registry);
@@ -540,6 +562,7 @@ impl Node {
             stopping,
             _home: Arc::clone(&directories.home().log),
             endpoints,
+            remote,
             readiness,
         })
     }
@@ -554,6 +577,13 @@ impl Node {
     #[must_use]
     pub const fn context(&self) -> &Context {
         &self.context
+    }
+
+    /// Its object store, if it has one.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn remote(&self) -> Option<&Remote> {
+        self.remote.as_ref()
     }
 
     /// Returns once the node has no log directory left that works, or the controller cannot be
@@ -613,36 +643,6 @@ fn rng_uuid(rng: &mut impl Rng) -> uuid::Uuid {
     let mut bytes = [0; 16];
     rng.fill_bytes(&mut bytes);
     random_uuid(bytes)
-}
-
-/// The minimum is the cluster's, so that all agree about it: a node's file does no more than propose
-/// one to a new cluster.
-fn compare_min_isr(config: &NodeConfig, image: &MetadataImage) {
-    let name = "min.insync.replicas";
-    let cluster_default = image.config_map(&ConfigResource::all_brokers());
-    let (cluster, file) = (cluster_default.get(name), config.settings.get(name));
-    if let (Some(cluster), Some(file)) = (cluster, file)
-        && cluster != file
-    {
-        warn!(
-            cluster,
-            file,
-            "{name} in the config file is overridden by the cluster-wide value: change that with \
-             `ottla config set`"
-        );
-    }
-}
-
-/// Fails if the node must not start with `config`, with one line for each reason. Reads the key
-/// stores of its listeners.
-fn check_config(config: &NodeConfig) -> io::Result<()> {
-    let mut reasons: Vec<_> = check_startup(config).iter().map(ToString::to_string).collect();
-    let tls = Source::all(config.layers(&(), &()), &config.listeners);
-    reasons.extend(tls.into_iter().flat_map(Source::problems).map(|error| error.to_string()));
-    if reasons.is_empty() {
-        return Ok(());
-    }
-    Err(io::Error::new(io::ErrorKind::InvalidInput, reasons.join("\n")))
 }
 
 /// An id for a directory that was never used.

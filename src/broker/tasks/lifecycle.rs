@@ -269,6 +269,11 @@ impl Lifecycle {
         let cluster_id = image.cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let mut features = registration.release.registered();
         features.extend(crate::metadata::services::service_features(self.config.node()));
+        // The start has rejected invalid settings.
+        let remote = crate::config::RemoteStoreConfig::resolve(self.config.node().layers(&(), &()));
+        if let Ok(Some(store)) = crate::bucket::Store::from_config(&remote) {
+            features.push(crate::metadata::remote::store_feature(&store.fingerprint()));
+        }
         BrokerRegistrationRequest::default()
             .with_broker_id(node.wire().into())
             .with_cluster_id(StrBytes::from_string(cluster_id))
