@@ -61,6 +61,10 @@ impl Client {
         let is_download = request.extensions().get::<Download>().is_some();
         let response = HttpService::call(&self.0, request).await?;
         if is_download && response.status().is_success() {
+            if starts_at_the_end(&response) == Some(true) {
+                let rejection = Rejection { status: 416, code: "InvalidRange".to_owned() };
+                return Err(HttpError::new(HttpErrorKind::Unknown, rejection));
+            }
             return Ok(response);
         }
         let (head, body) = response.into_parts();
@@ -86,6 +90,12 @@ impl Client {
         let code = in_header.or(in_body).filter(is_code).unwrap_or("no error code").to_owned();
         Err(HttpError::new(HttpErrorKind::Unknown, Rejection { status, code }))
     }
+}
+
+/// Azurite responds to a range that starts at the object's end with an empty range instead of 416.
+fn starts_at_the_end(response: &HttpResponse) -> Option<bool> {
+    let range = response.headers().get("content-range")?.to_str().ok()?.strip_prefix("bytes ")?;
+    Some(range.split_once('-')?.0 == range.split_once('/')?.1)
 }
 
 fn root_element(xml: &[u8]) -> Option<&[u8]> {

@@ -1,0 +1,47 @@
+# shellcheck shell=bash
+# Azurite, for the tests of tiered storage. Sourced after lib.sh and secure.sh.
+
+AZURITE_VERSION=3.35.0
+
+# Installs Azurite and sets AZURITE to its blob service.
+need_azurite() {
+  local prefix=$CACHE/azurite-$AZURITE_VERSION
+  AZURITE=$prefix/node_modules/azurite/dist/src/blob/main.js
+  need_node && apt_install curl openssl || return 1
+  # npm writes this file last.
+  [ -f "$prefix/package-lock.json" ] ||
+    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$prefix" "azurite@$AZURITE_VERSION"
+}
+
+# start_azure DIRECTORY: starts Azurite with the account `ottla` and the container `test`. Sets
+# OTTLA_TEST_AZURE (the endpoint) and OTTLA_TEST_AZURE_KEY. The log is DIRECTORY/log.
+start_azure() {
+  local dir=$1 port
+  port=$(free_port 1)
+  OTTLA_TEST_AZURE_KEY=$(head -c 32 /dev/urandom | base64)
+  export OTTLA_TEST_AZURE=http://127.0.0.1:$port/ottla OTTLA_TEST_AZURE_KEY
+  mkdir -p "$dir"
+  # By default, it reports usage to its makers.
+  AZURITE_ACCOUNTS=ottla:$OTTLA_TEST_AZURE_KEY env -C "$dir" node "$AZURITE" --blobHost 127.0.0.1 \
+    --blobPort "$port" --location "$dir" --disableTelemetry --skipApiVersionCheck >"$dir/log" 2>&1 &
+  AZURE_PID=$!
+  await_server "$AZURE_PID" "$dir/log" azure_create_container test
+}
+
+stop_azure() {
+  if [ -z "${AZURE_PID:-}" ]; then return 0; fi
+  kill -KILL "$AZURE_PID" 2>/dev/null || true
+  wait "$AZURE_PID" 2>/dev/null || true
+  AZURE_PID=''
+}
+
+# azure_create_container NAME: sends a request with a Shared Key signature.
+azure_create_container() {
+  local date version=2023-11-03 key signature
+  date=$(LC_ALL=C date -u '+%a, %d %b %Y %T GMT')
+  key=$(base64 -d <<<"$OTTLA_TEST_AZURE_KEY" | od -An -v -tx1 | tr -d ' \n')
+  signature=$(printf 'PUT\n\n\n\n\n\n\n\n\n\n\n\nx-ms-date:%s\nx-ms-version:%s\n/ottla/ottla/%s\nrestype:container' \
+    "$date" "$version" "$1" | openssl dgst -sha256 -mac HMAC -macopt "hexkey:$key" -binary | base64)
+  curl -fsS --noproxy '*' --max-time 20 -X PUT -H "x-ms-date: $date" -H "x-ms-version: $version" \
+    -H 'Content-Length: 0' -H "Authorization: SharedKey ottla:$signature" "$OTTLA_TEST_AZURE/$1?restype=container"
+}
