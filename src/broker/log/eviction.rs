@@ -91,14 +91,16 @@ impl Log {
     pub(crate) fn forget_copies_before(&self, incarnation: u64) -> bool {
         let is_deleted =
             |state: &State| state.evicted().is_some() && state.evicted_to < incarnation;
-        if !is_deleted(&self.state.read()) {
+        let is_news = |state: &State| is_deleted(state) || state.newest_copy < incarnation;
+        if !is_news(&self.state.read()) {
             return false;
         }
         let mut state = self.state.write();
-        if is_deleted(&state) {
-            state.log_start_offset = state.evicted_below;
-        }
-        true
+        state.newest_copy = state.newest_copy.max(incarnation);
+        let is_raised = is_deleted(&state);
+        state.log_start_offset =
+            if is_raised { state.evicted_below } else { state.log_start_offset };
+        is_raised
     }
 
     /// The segments, oldest first. Does no I/O; see [`Self::confirm_timestamps`].
@@ -151,6 +153,7 @@ impl Log {
         self.check_can_evict()?;
         if self.epoch_at(copy.end.plus(-1)) != Some(copy.last_epoch)
             || self.evicted_incarnation() > Some(copy.incarnation)
+            || self.state.read().newest_copy > copy.incarnation
             || self.config().compact
         {
             return Ok(0);
@@ -183,6 +186,9 @@ impl Log {
         self.ensure_snapshot(base)?;
         self.state.write().evicted_to = copy.incarnation;
         self.remove_below(base)?;
+        // Tiering may have been turned off meanwhile.
+        let newest_copy = self.state.read().newest_copy;
+        self.forget_copies_before(newest_copy);
         Ok(bytes)
     }
 

@@ -86,6 +86,8 @@ pub(super) struct State {
     pub(super) evicted_below: Offset,
     /// The [`super::StoredCopy::incarnation`] that has the evicted records.
     pub(super) evicted_to: u64,
+    /// The highest incarnation that this process has seen. The copies of earlier ones are deleted.
+    pub(super) newest_copy: u64,
     pub(super) log_end_offset: Offset,
     /// The size of the active segment at `log_end_offset`.
     pub(super) active_bytes: u32,

@@ -60,7 +60,7 @@ impl RepairSource<'_> {
         let spans = self.spans(range)?;
         let damaged = spans.iter().filter(|(segment, _)| segment.damage().is_some());
         // After the spans, so that an eviction in between leaves no offset unaccounted for.
-let mut missing: Vec<Range<Offset>> = self.log.evicted_offsets().into_iter().collect();
+        let mut missing: Vec<Range<Offset>> = self.log.evicted_offsets().into_iter().collect();
         for (segment, end) in damaged {
             let mut from = segment.base;
             for (offsets, _) in &self.survey(segment, *end)?.parts {

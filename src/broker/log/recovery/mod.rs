@@ -351,6 +351,7 @@ impl<'a> Opening<'a> {
             log_start_offset: start.min(end),
             evicted_below,
             evicted_to,
+            newest_copy: 0,
             segments,
             log_end_offset: end,
             recovery_point: end,

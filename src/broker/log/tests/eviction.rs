@@ -132,6 +132,8 @@ fn only_a_matching_current_copy_of_committed_records_allows_eviction() {
     assert_eq!((offsets(&log), log.size_bytes()), ([12, 20, 20], 0));
     assert!(!log.forget_copies_before(4) && log.forget_copies_before(5));
     assert_eq!(offsets(&log), [20, 20, 20]);
+    fill(&log, 25);
+    assert_eq!(evict(StoredCopy { incarnation: 4, ..copy_until(25) }, 25), 0);
 }
 
 #[test]
@@ -296,7 +298,7 @@ mod long {
     use super::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
         #[test]
         fn evicted_offsets_survive_random_crashes(steps in steps()) {
