@@ -86,9 +86,9 @@ fn crash_within(
             drop((directory, log));
             dir.clear_faults();
             if attempt % 3 == 2 {
-                dir.kill()
+                dir.kill();
             } else {
-                dir.crash(attempt.into())
+                dir.crash(attempt.into());
             }
             let (directory, log) = reopen(&dir);
             assert_eq!((log.damaged_ranges(), log.lost_tail()), (Vec::new(), None));
@@ -267,9 +267,9 @@ fn run(steps: &[(u8, i64)]) {
                 }
                 drop((directory, log));
                 if n == 2 {
-                    dir.kill()
+                    dir.kill();
                 } else {
-                    dir.crash((end + n) as u64)
+                    dir.crash((end + n) as u64);
                 }
                 (directory, log) = reopen(&dir);
                 assert_undamaged(&directory);

@@ -187,7 +187,7 @@ impl Partition {
             }
             Some(Change::Truncate(to)) => self.cut(inner, move |log| truncate(log, to, committed)),
             Some(Change::Discard(from)) => {
-                self.cut(inner, move |log| log.discard_from(before_evicted(log, from)))
+                self.cut(inner, move |log| log.discard_from(before_evicted(log, from)));
             }
             Some(Change::Install(history)) => self.cut(inner, move |log| install(log, &history)),
             Some(Change::Rebuild) => {

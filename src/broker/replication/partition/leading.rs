@@ -309,7 +309,7 @@ impl Partition {
         match answer {
             // The follower must not take the evicted records for deleted ones.
             Answer::StartAt(offset) if offset > self.log().log_start_offset() => {
-                self.send_history(stream, subscribe)
+                self.send_history(stream, subscribe);
             }
             // Before the first push.
             answer => stream.answer(session, answer),
