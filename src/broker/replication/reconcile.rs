@@ -328,6 +328,7 @@ impl Partitions {
         } else {
             self.compacted.lock().remove(&id);
         }
+        partition.handle_remote_incarnation(image.remote_incarnation(id.topic));
         let retains_less = log_config.retains_less_than(&partition.log().config());
         partition.log().set_config(log_config);
         if retains_less {
