@@ -57,7 +57,11 @@ impl Client {
             .map_err(|error| SetupError::url(format!("cannot create a client: {error}")))
     }
 
-    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        // `object_store` adds this to an unsigned upload to GCS.
+        if request.headers().get("authorization").is_some_and(|value| value == "Bearer ") {
+            request.headers_mut().remove("authorization");
+        }
         let is_download = request.extensions().get::<Download>().is_some();
         let response = HttpService::call(&self.0, request).await?;
         if is_download && response.status().is_success() {
