@@ -4,13 +4,13 @@ use futures::future::join_all;
 
 use super::*;
 
-/// `connect` returns a new client of one empty store.
-pub(super) async fn check(connect: impl Fn() -> SharedBucket) {
+/// `connect` returns a new client of one empty store. `writers` of them race each other.
+pub(super) async fn check(writers: usize, connect: impl Fn() -> SharedBucket) {
     let bucket = connect();
     reads(&*bucket).await;
     conditions(&*bucket).await;
     listings(&*bucket).await;
-    races(Vec::from_iter((0..6).map(|_| connect()))).await;
+    races(Vec::from_iter((0..writers).map(|_| connect()))).await;
     probe(&*bucket).await.unwrap();
     for Entry { key, .. } in bucket.list("", 1_000).await.unwrap() {
         assert!(!key.starts_with("probes"), "{key}");
@@ -96,7 +96,7 @@ async fn listings(bucket: &dyn Bucket) {
 
 async fn races(clients: Vec<SharedBucket>) {
     let mut when = Condition::Absent;
-    for round in 0..5 {
+    for round in 1..clients.len() {
         let text = |number| format!("{round} {number}");
         let writes = clients.iter().enumerate();
         let writes = writes.map(|(number, it)| it.put("race", body(&text(number)), when.clone()));
@@ -115,14 +115,14 @@ async fn races(clients: Vec<SharedBucket>) {
 async fn the_simulated_store_conforms() {
     let bucket = SimulatedBucket::new(1);
     bucket.set_faults(Faults { latency: Duration::from_millis(50), ..Faults::default() });
-    check(|| Arc::new(bucket.clone())).await;
+    check(6, || Arc::new(bucket.clone())).await;
 }
 
 #[tokio::test]
 async fn the_directory_store_conforms_and_leaves_nothing_behind() {
     let root = tempfile::tempdir().unwrap();
     // Clients share nothing but the directory, as processes do.
-    check(|| open(&format!("file://{}", root.path().display()), &[])).await;
+    check(6, || open(&format!("file://{}", root.path().display()), &[])).await;
     let names =
         |path| Vec::from_iter(std::fs::read_dir(path).unwrap().map(|it| it.unwrap().file_name()));
     let mut left = names(root.path().to_owned());

@@ -13,7 +13,8 @@ async fn check(url: impl Fn(&str, &str) -> String, keys: &[(&str, &str)]) {
     let prefix = format!("{}/a=b", unique());
     let neighbour = open(&url("test", &format!("{prefix}2")), keys);
     neighbour.put("kept", body("x"), Condition::Absent).await.unwrap();
-    conformance::check(|| open(&url("test", &prefix), keys)).await;
+    // Few writers, because SeaweedFS makes a loser wait two seconds for its lock.
+    conformance::check(3, || open(&url("test", &prefix), keys)).await;
     assert_eq!(neighbour.get("kept", None).await.unwrap().bytes, "x");
 
     let mut wrong = keys.to_vec();
