@@ -48,6 +48,20 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} replicas with damaged records that no reachable replica has"
           action: "Run ottla topic damage, and start every node that has a replica. Leave the files in place."
           runbook: docs/disaster-recovery.md#no-intact-copy
+      - alert: OttlaRemoteRecordsUnreadable
+        expr: sum by (instance) (rate(ottla_remote_read_failures_total{reason=~"damaged|missing|gap"}[3m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "consumers of {{ $labels.instance }} are stuck at records that are damaged or missing in the object store"
+          action: "The node's log gives the partition and the object. Restore the object from a version or a backup, or give its records up with DeleteRecords."
+      - alert: OttlaRemoteReadsFail
+        expr: sum by (instance) (rate(ottla_remote_read_failures_total{reason=~"unavailable|diverged"}[3m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read evicted records from the object store"
+          action: "The node's log gives the cause. Check the store, the credentials, and the uploads of the partition's leader."
       - alert: OttlaReplicaConflict
         expr: ottla_conflicting_replicas > 0
         for: 1m

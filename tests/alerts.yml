@@ -20,6 +20,18 @@ tests:
         eval_time: 80m
         exp_samples:
           - {labels: '{alertname="OttlaDamageFound",instance="c"}', value: 1}
+  - name: remote reads alert only if they keep failing
+    interval: 1m
+    input_series:
+      - {series: 'ottla_remote_read_failures_total{instance="once",reason="damaged"}', values: 0+0x15 1+0x5}
+      - {series: 'ottla_remote_read_failures_total{instance="stuck",reason="missing"}', values: 0+100x20}
+      - {series: 'ottla_remote_read_failures_total{instance="outage",reason="unavailable"}', values: 0+100x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="OttlaRemoteRecordsUnreadable",instance="stuck"}', value: 1}
+          - {labels: '{alertname="OttlaRemoteReadsFail",instance="outage"}', value: 1}
   - name: only damage that lasts needs an operator
     interval: 1m
     input_series:

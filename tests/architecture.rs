@@ -80,6 +80,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("transaction", &["security", "budget", "metadata", "base", "protocol", "coordinator"]),
+    ("tier_reader", &["base", "protocol", "config", "bucket", "log", "tier"]),
     (
         "replication",
         &[
@@ -92,6 +93,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "metadata",
             "log",
             "coordinator",
+            "tier",
+            "tier_reader",
         ],
     ),
     (
@@ -183,6 +186,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "net",
             "audit",
             "auth",
+            "tier_reader",
         ],
     ),
     ("client", &["base", "protocol", "security", "tls", "kerberos", "service", "link"]),
@@ -252,6 +256,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "cert",
             "transport",
             "cluster",
+            "tier",
+            "tier_reader",
         ],
     ),
     (

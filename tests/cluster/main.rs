@@ -56,6 +56,7 @@ mod stalls;
 mod storage;
 mod suspicion;
 mod throttle;
+mod tiered;
 mod topics;
 mod transaction_coordinator;
 mod transactional_offsets;

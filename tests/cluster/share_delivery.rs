@@ -27,14 +27,15 @@ use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, reco
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
-const REJECT: i8 = 3;
-const SMALL_STATE_TOPIC: (&str, &str) = ("share.coordinator.state.topic.num.partitions", "1");
+pub(crate) const REJECT: i8 = 3;
+pub(crate) const SMALL_STATE_TOPIC: (&str, &str) =
+    ("share.coordinator.state.topic.num.partitions", "1");
 
 /// Acquired ranges: a first offset, a last offset and a delivery count.
 type Got = Vec<(i64, i64, i16)>;
 
 /// A member of group `g` that consumes partition 0 of topic `t`.
-struct Member {
+pub(crate) struct Member {
     stream: TcpStream,
     id: &'static str,
     topic: Uuid,
@@ -44,7 +45,7 @@ struct Member {
 }
 
 impl Member {
-    async fn new(node: &TestNode, id: &'static str) -> Self {
+    pub(crate) async fn new(node: &TestNode, id: &'static str) -> Self {
         let topic = node.node.context().image().topic_by_name("t").unwrap().id.0;
         Self { stream: node.connect().await, id, topic, epoch: 0, throttle_time_ms: 0 }
     }
@@ -96,11 +97,11 @@ impl Member {
         self.epoch += 1;
     }
 
-    async fn fetch(&mut self, records: i32) -> Got {
+    pub(crate) async fn fetch(&mut self, records: i32) -> Got {
         self.send(records, &[]).await.unwrap()
     }
 
-    async fn acknowledge(&mut self, acks: &[(i64, i64, i8)]) -> Option<ResponseError> {
+    pub(crate) async fn acknowledge(&mut self, acks: &[(i64, i64, i8)]) -> Option<ResponseError> {
         self.send(0, acks).await.err()
     }
 }

@@ -36,7 +36,7 @@ fn id() -> TransactionalId {
     TransactionalId("id".into())
 }
 
-async fn retry<T>(condition: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn retry<T>(condition: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
     for _ in 0..3_000 {
         if let Some(result) = attempt().await {
             return result;
@@ -46,7 +46,7 @@ async fn retry<T>(condition: &str, mut attempt: impl AsyncFnMut() -> Option<T>) 
     panic!("gave up waiting until {condition}");
 }
 
-async fn init(nodes: &[TestNode]) -> Ids {
+pub(crate) async fn init(nodes: &[TestNode]) -> Ids {
     let find = FindCoordinatorRequest::default().with_key_type(1).with_key(id().0);
     let request = InitProducerIdRequest::default()
         .with_transactional_id(Some(id()))
@@ -65,7 +65,7 @@ async fn init(nodes: &[TestNode]) -> Ids {
 }
 
 /// Ends a version 2 transaction, and returns the ids for the next one.
-async fn end(nodes: &[TestNode], (producer, epoch): Ids, committed: bool) -> Ids {
+pub(crate) async fn end(nodes: &[TestNode], (producer, epoch): Ids, committed: bool) -> Ids {
     let request = EndTxnRequest::default()
         .with_transactional_id(id())
         .with_producer_id(producer.into())
@@ -84,7 +84,7 @@ async fn end(nodes: &[TestNode], (producer, epoch): Ids, committed: bool) -> Ids
 }
 
 /// Sends one record whose timestamp is 1000 plus its sequence, until the result is not retriable.
-async fn produce(
+pub(crate) async fn produce(
     node: &TestNode,
     (producer, epoch): Ids,
     base_sequence: i32,
@@ -116,7 +116,7 @@ async fn produce(
 }
 
 /// Waits for this last stable offset, and returns the first offsets of the aborted transactions.
-async fn aborted_before(node: &TestNode, from: i64, stable: i64) -> Vec<i64> {
+pub(crate) async fn aborted_before(node: &TestNode, from: i64, stable: i64) -> Vec<i64> {
     let partition =
         FetchPartition::default().with_fetch_offset(from).with_partition_max_bytes(1 << 20);
     let data = FetchTopic::default().with_topic(topic()).with_partitions(vec![partition]);

@@ -29,6 +29,7 @@ mod security_warnings;
 mod services;
 mod share_work;
 mod superuser;
+mod tiered_reads;
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -332,6 +333,13 @@ impl Node {
 
         let dynamic = DynamicConfig::new(Arc::clone(&config), &image);
         let published = Published::new(image);
+        let statuses = Arc::default();
+        if let Some(remote) = remote.clone() {
+            let (node, published) = (Arc::clone(&config), published.clone());
+            let parts = tiered_reads::Parts { node, published, remote, statuses };
+            let reader = metrics::with_local_recorder(&seams.registry, || parts.into_reader());
+            partitions.set_tier_reader(reader);
+        }
         let recently_fenced = RecentlyFenced::default();
         let routes = share_channel::Routes {
             node: Arc::clone(&config),

@@ -33,6 +33,7 @@ use crate::{
     },
     config::{BrokerConfig, NodeConfig},
     log::LogDirectory,
+    tier_reader::TierReader,
     transport::{Stream, StreamClass},
 };
 
@@ -113,6 +114,8 @@ impl Partitions {
             rejections: Default::default(),
             misfits: LogLimit::default(),
             full_disks: LogLimit::default(),
+            tier_reader: Default::default(),
+            missing_store: LogLimit::default(),
             questions: IsrQuestions::default(),
             upstreams: Upstreams::new(Arc::clone(&config.opener), Arc::clone(&throttles)),
             throttles,
@@ -139,6 +142,11 @@ impl Partitions {
             reports: Pending::default(),
             tenant_usage: RwLock::default(),
         }
+    }
+
+    /// Lets the replicas read their evicted records. Only the first call has an effect.
+    pub(crate) fn set_tier_reader(&self, reader: TierReader) {
+        drop(self.shared.tier_reader.set(reader));
     }
 
     /// The log directories.

@@ -95,6 +95,8 @@ pub(super) fn replica_in(
         upstreams: Upstreams::new(nowhere(), Throttles::new(&Metrics::new())),
         throttles: Throttles::new(&Metrics::new()),
         out_of_touch: false.into(),
+        tier_reader: Default::default(),
+        missing_store: LogLimit::default(),
     });
     Partition::new(id, "t".into(), log, Offset::ZERO, config, shared)
 }

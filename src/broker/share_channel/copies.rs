@@ -1,5 +1,7 @@
 //! Reads the keys and values that dead letters carry.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use metrics::{Counter, counter, describe_counter};
 use tracing::warn;
@@ -11,7 +13,7 @@ use crate::{
         ResponseError,
         batch::{Batch, Batches, RecordLimits},
     },
-    replication::{Isolation, Partition, Source},
+    replication::{FetchError, Isolation, Partition, PartitionRead, ReadRequest, Source},
     share::{ShareKey, StateError},
 };
 
@@ -96,24 +98,41 @@ impl Omissions {
     }
 }
 
+const fn request(from: Offset) -> ReadRequest {
+    let (isolation, source) = (Isolation::ReadUncommitted, Source::Leader);
+    ReadRequest { from, max_bytes: STEP_BYTES, at_least_one: true, isolation, source }
+}
+
+/// The batches for [`read`] if the first letter's record is evicted.
+pub(super) async fn download(
+    partition: &Arc<Partition>,
+    first: &Letter,
+) -> Option<Result<PartitionRead, FetchError>> {
+    let from = Some(Offset(first.offset)).filter(|from| partition.is_evicted(*from))?;
+    Some(Arc::clone(partition).fetch_remote(request(from), true).await)
+}
+
 /// Sets the content of some of the first `letters`, which have rising offsets. Returns their number,
 /// which is at least 1. Blocks.
-pub(super) fn read(partition: &Partition, letters: &mut [Letter]) -> Result<usize, StateError> {
+pub(super) fn read(
+    partition: &Partition,
+    downloaded: Option<Result<PartitionRead, FetchError>>,
+    letters: &mut [Letter],
+) -> Result<usize, StateError> {
     let (from, start) = (Offset(letters[0].offset), partition.log().log_start_offset());
     if from < start {
         return Ok(omit_before(letters, start.0, Omission::Removed));
     }
-    let fetched =
-        partition.fetch(from, STEP_BYTES, true, Isolation::ReadUncommitted, Source::Leader);
+    let fetched = downloaded.unwrap_or_else(|| partition.fetch_blocking(request(from)));
     let fetched = fetched.map_err(|error| read_error(&error))?;
     let Some(slice) = fetched.records else {
-        if from >= fetched.high_watermark {
+        if from >= fetched.offsets.high_watermark {
             return Err(ResponseError::OffsetNotAvailable.into());
         }
         return Ok(omit_before(letters, from.0 + 1, Omission::Removed));
     };
     let storage = |cause: String| StateError::new(ResponseError::KafkaStorageError, cause);
-    let mut bytes = vec![0; slice.len_bytes as usize];
+    let mut bytes = vec![0; slice.len_bytes() as usize];
     slice.read_at(0, &mut bytes).map_err(|error| storage(error.to_string()))?;
     let batches =
         Batches::parse_stored(bytes.into()).map_err(|error| storage(error.to_string()))?;

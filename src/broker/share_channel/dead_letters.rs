@@ -105,8 +105,10 @@ impl ShareChannel {
             let mut count = letters.len();
             if copies {
                 let source = Arc::clone(partition);
-                let read =
-                    move || copies::read(&source, &mut letters).map(|count| (count, letters));
+                let downloaded = copies::download(partition, &letters[0]).await;
+                let read = move || {
+                    copies::read(&source, downloaded, &mut letters).map(|count| (count, letters))
+                };
                 let read = partition.io().read.run(read).await;
                 let read = read.unwrap_or_else(|_| Err(ResponseError::NotLeaderOrFollower.into()));
                 (count, letters) = read.map_err(|error| {

@@ -16,6 +16,7 @@ use super::{
     run::{LIFETIME_MS, READ_MAX_BYTES, READ_MIN_BYTES, Run, read_error},
 };
 use crate::{
+    base::Offset,
     budget::{Account, Owner},
     protocol::ResponseError,
     replication::{FetchError, Isolation},
@@ -203,6 +204,7 @@ impl Driver {
                 }
             }
             Done::Read(isolation, outcome) => {
+                inner.is_downloading = false;
                 self.reads.finish(matches!(outcome, Ok(Some(_))), now_ms, 500);
                 match outcome {
                     Ok(Some(mut run)) if isolation == inner.config.isolation => {
@@ -325,11 +327,15 @@ impl Driver {
         });
     }
 
-    fn start_read(&mut self, inner: &Inner, now_ms: u64) {
+    fn start_read(&mut self, inner: &mut Inner, now_ms: u64) {
         let Some(from) = inner.wanted.filter(|_| self.reads.may_start(now_ms)) else { return };
         let is_sequential = inner.runs[1].as_ref().is_some_and(|run| run.end() == from);
         let bytes = if is_sequential { self.read_bytes } else { READ_MIN_BYTES };
         let (replica, isolation) = (Arc::clone(&self.queue.replica), inner.config.isolation);
+        inner.is_downloading = replica.is_evicted(Offset(from));
+        if inner.is_downloading {
+            inner.wake_all(|wait| wait == Wait::Read);
+        }
         let read = Run::read(replica, from, bytes, isolation);
         self.reads.is_running = true;
         self.running.push(read.map(move |outcome| Done::Read(isolation, outcome)).boxed());

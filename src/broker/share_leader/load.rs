@@ -101,6 +101,5 @@ async fn reset_offset(shared: &Shared, queue: &Queue) -> Result<i64, StateError>
     let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
     let (since_ms, find) =
         (parts.clock.wall_ms().saturating_sub(age_ms).max(0), parts.find_timestamp);
-    let found = queue.replica.io().read.run(move || find(&replica, since_ms, end)).await;
-    Ok(found.map_err(|_| ResponseError::NotLeaderOrFollower)??.unwrap_or(end).0)
+    Ok(find(replica, since_ms, end).await?.unwrap_or(end).0)
 }

@@ -27,6 +27,7 @@ use std::{
     },
 };
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, task::JoinSet, time::Instant};
 
@@ -55,9 +56,9 @@ use crate::{
     share_channel::ShareChannel,
 };
 
-/// Finds the first record with at least a timestamp, below an offset. It blocks.
+/// Finds the first record with at least a timestamp, below an offset.
 pub(crate) type FindTimestamp =
-    fn(&Partition, i64, Offset) -> Result<Option<Offset>, ResponseError>;
+    fn(Arc<Partition>, i64, Offset) -> BoxFuture<'static, Result<Option<Offset>, ResponseError>>;
 
 /// The parts of the node that delivery uses.
 #[derive(Debug)]

@@ -123,6 +123,8 @@ pub(super) struct Inner {
     pub(super) wanted: Option<i64>,
     /// The error that fetches receive instead of a run, until the next attempt.
     pub(super) read_error: Option<ResponseError>,
+    /// Whether the read in flight is of evicted records. It must not delay a fetch's other partitions.
+    pub(super) is_downloading: bool,
     /// The acknowledgements that wait for the next write.
     pub(super) replies: Vec<Reply>,
     /// How many reads of the state have started. A failed one is repeated under its number.
@@ -187,6 +189,7 @@ impl Queue {
             runs: Default::default(),
             wanted: None,
             read_error: None,
+            is_downloading: false,
             replies: Vec::new(),
             reads_started: 0,
             reads_wanted: 1,
@@ -282,7 +285,7 @@ impl Queue {
                 if let Some(error) = inner.read_error {
                     return Err(error.into());
                 }
-                break Some(Wait::Read);
+                break Some(if inner.is_downloading { Wait::Records } else { Wait::Read });
             };
             let (first, batches) = run.batches_from(from);
             request.has_records = !delivery.ranges.is_empty();

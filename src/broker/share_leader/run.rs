@@ -58,6 +58,10 @@ impl Run {
         let request =
             ReadRequest { from: Offset(from), max_bytes, at_least_one: true, isolation, source };
         let cached = replica.fetch_cached(request, None)?;
+        let mut remote = None;
+        if cached.is_remote {
+            remote = Some(Arc::clone(&replica).fetch_remote(request, true).await?);
+        }
         if let Some(run) = Self::index(cached, from, Records::read_cached_at) {
             return Ok(Some(run));
         }
@@ -66,7 +70,7 @@ impl Run {
             let fill = |records: &Records, at, buffer: &mut [u8]| {
                 records.read_cached_at(at, buffer) || records.read_at(at, buffer).is_ok()
             };
-            Ok(Self::index(replica.fetch_blocking(request)?, from, fill))
+            Ok(Self::index(remote.map_or_else(|| replica.fetch_blocking(request), Ok)?, from, fill))
         });
         read.await.map_err(|_| FetchError::NotLeader)?
     }

@@ -46,7 +46,7 @@ fields!(PageRef {
 
 impl PageRef {
     /// Encodes a page. `chunks` must not be empty.
-    pub(super) fn encode(object: ObjectId, chunks: &[Chunk]) -> (Self, Bytes) {
+    pub(crate) fn encode(object: ObjectId, chunks: &[Chunk]) -> (Self, Bytes) {
         let bytes = codec::seal(MAGIC, |out| chunks.to_vec().put(out));
         (Self::summarize(object, codec::stored_checksum(&bytes), 0, chunks), bytes)
     }

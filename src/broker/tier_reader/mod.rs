@@ -1,1 +1,218 @@
-//! Reads records from the bucket.
+//! Reads the records that a replica has evicted from the object store, by offset and by time.
+//!
+//! State: one cache for all partitions, the downloads in flight, and the positions of sequential
+//! readers. A download is a task of its own, so it fills the cache even if its reader has given up.
+//!
+//! Invariants:
+//! - Nothing is cached or returned before its checksum is verified.
+//! - A batch is returned only if the replica's own leader epochs confirm it.
+//! - A read passes over an offset only if a listed chunk proves that it has no record.
+//!
+//! Must not: write to the store, block, or decompress records.
+//!
+//! References: docs/internals/tiered-reads.md; KIP-405, KIP-956.
+
+mod by_offset;
+mod by_time;
+mod cache;
+mod download;
+mod error;
+mod limits;
+mod metrics;
+mod read_ahead;
+mod reading;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::{fmt::Debug, ops::Range, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{sync::Semaphore, task::JoinSet};
+
+pub(crate) use self::{
+    by_offset::{RemoteBatches, RemoteRead},
+    error::ReadError,
+};
+use self::{
+    cache::Cache,
+    limits::{DownloadSlots, RateLimiter},
+    metrics::Metrics,
+    read_ahead::Streams,
+    reading::{Mode, Reading},
+};
+use crate::{
+    base::{LeaderEpoch, Offset},
+    bucket::{BucketError, SharedBucket},
+    config::RemoteConfig,
+    log::EpochStart,
+    protocol::batch::Batch,
+    tier::{Manifest, Place},
+};
+
+/// The most that one request downloads, unless a single block is larger.
+const DOWNLOAD_MAX_BYTES: u64 = 4 << 20;
+/// What a read downloads at least, unless its chunk is smaller: one block.
+const DOWNLOAD_MIN_BYTES: u64 = 256 << 10;
+
+/// What the reader needs of its node. No method may block.
+pub(crate) trait Environment: Debug + Send + Sync + 'static {
+    fn bucket(&self) -> Result<SharedBucket, BucketError>;
+
+    /// The settings that are in force.
+    fn config(&self) -> RemoteConfig;
+
+    /// The newest manifest of a partition that this node archives.
+    fn manifest(&self, place: Place) -> Option<Arc<Manifest>>;
+}
+
+/// What a replica's log knows about the records that it has evicted.
+#[derive(Debug, Clone)]
+pub(crate) struct Replica {
+    pub(crate) place: Place,
+    pub(crate) topic: Arc<str>,
+    /// From the log start offset to the local start offset.
+    pub(crate) evicted: Range<Offset>,
+    pub(crate) log_end_offset: Offset,
+    pub(crate) epochs: Vec<EpochStart>,
+}
+
+impl Replica {
+    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let after = self.epochs.partition_point(|entry| entry.start_offset <= offset);
+        after.checked_sub(1).map(|at| self.epochs[at].epoch)
+    }
+}
+
+/// See the module. Dropping it cancels its downloads.
+#[derive(Debug)]
+pub(crate) struct TierReader {
+    shared: Arc<Shared>,
+    /// A read takes a permit when it misses the cache, and shares it with its downloads.
+    permits: Arc<Semaphore>,
+    max_pending_reads: usize,
+    streams: Mutex<Streams>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+/// What the downloads use.
+#[derive(Debug)]
+struct Shared {
+    environment: Box<dyn Environment>,
+    cache: Cache,
+    slots: DownloadSlots,
+    rate_limiter: RateLimiter,
+    metrics: Metrics,
+}
+
+impl TierReader {
+    /// Registers the metrics, and starts no task.
+    pub(crate) fn new(
+        environment: impl Environment,
+        cache_bytes: u64,
+        max_pending_reads: usize,
+    ) -> Self {
+        let metrics = Metrics::new();
+        let shared = Shared {
+            environment: Box::new(environment),
+            cache: Cache::new(cache_bytes, metrics.cache_bytes.clone()),
+            slots: DownloadSlots::new(),
+            rate_limiter: RateLimiter::default(),
+            metrics,
+        };
+        let max_pending_reads = max_pending_reads.clamp(1, Semaphore::MAX_PERMITS);
+        Self {
+            shared: Arc::new(shared),
+            permits: Arc::new(Semaphore::new(max_pending_reads)),
+            max_pending_reads,
+            streams: Mutex::default(),
+            tasks: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn config(&self) -> RemoteConfig {
+        self.shared.environment.config()
+    }
+
+    /// How long a fetch waits for the store.
+    pub(crate) fn fetch_wait(&self) -> Duration {
+        Duration::from_millis(self.config().fetch_wait_max_ms.unsigned_abs().into())
+    }
+
+    /// The most that one response may take from the cache, and have downloaded for it. A response
+    /// keeps its blocks in the cache until its client has received them.
+    pub(crate) fn response_max_bytes(&self) -> u64 {
+        self.shared.cache.block_capacity() / 8
+    }
+
+    /// About how much a read of up to `max_bytes` downloads if it misses the cache.
+    pub(crate) fn download_bytes(&self, max_bytes: u64) -> u64 {
+        let largest = DOWNLOAD_MAX_BYTES.min(self.shared.cache.block_capacity() / 16);
+        max_bytes.min(largest).max(DOWNLOAD_MIN_BYTES)
+    }
+
+    /// Whole batches of one chunk, from the first that has records and ends after `read.from`.
+    ///
+    /// Completes without waiting if the first batch is cached, and returns only those that are.
+    pub(crate) async fn read(
+        &self,
+        replica: &Replica,
+        read: RemoteRead,
+    ) -> Result<RemoteBatches, ReadError> {
+        let mode = if read.may_download { Mode::Fetch } else { Mode::CacheOnly };
+        let mut reading = Reading::new(self, replica, mode);
+        loop {
+            let outcome = reading.batches(read).await;
+            if let Some(outcome) = reading.conclude(outcome).await {
+                return outcome;
+            }
+        }
+    }
+
+    /// The first evicted batch in `offsets` whose header has a timestamp of at least `timestamp_ms`.
+    pub(crate) async fn batch_for_timestamp(
+        &self,
+        replica: &Replica,
+        timestamp_ms: i64,
+        offsets: Range<Offset>,
+    ) -> Result<Option<Batch>, ReadError> {
+        let mut reading = Reading::new(self, replica, Mode::Lookup);
+        loop {
+            let outcome = reading.batch_for_timestamp(timestamp_ms, offsets.clone()).await;
+            if let Some(outcome) = reading.conclude(outcome).await {
+                return outcome;
+            }
+        }
+    }
+
+    /// The evicted batches below `end` that may hold the first record with the largest timestamp,
+    /// in order, unless that is below `at_least_ms`. These are the first batch with that timestamp,
+    /// and the one that the log start offset splits, whose header also covers deleted records.
+    pub(crate) async fn newest_batches(
+        &self,
+        replica: &Replica,
+        at_least_ms: i64,
+        end: Offset,
+    ) -> Result<Vec<Batch>, ReadError> {
+        let mut reading = Reading::new(self, replica, Mode::Lookup);
+        loop {
+            let outcome = reading.newest_batches(at_least_ms, end).await;
+            if let Some(outcome) = reading.conclude(outcome).await {
+                return outcome;
+            }
+        }
+    }
+
+    /// The offset after the replica's last uploaded record. `None` if the store has none.
+    pub(crate) async fn uploaded_end(
+        &self,
+        replica: &Replica,
+    ) -> Result<Option<Offset>, ReadError> {
+        let mut reading = Reading::new(self, replica, Mode::Lookup);
+        loop {
+            let outcome = reading.uploaded_end().await;
+            if let Some(outcome) = reading.conclude(outcome).await {
+                return outcome;
+            }
+        }
+    }
+}

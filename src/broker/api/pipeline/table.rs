@@ -192,7 +192,7 @@ api_table! {
     }
     Produce: records, InHandler, ProduceBytes, produce::start;
     Fetch: records, InHandler, FetchBytes, fetch::start;
-    ListOffsets: in_order, Each(Describe), RequestTime, offsets::list_offsets;
+    ListOffsets: staged, Each(Describe), RequestTime, offsets::list_offsets;
     Metadata: deferred, InHandler, RequestTime, discovery::metadata;
     OffsetCommit: in_order, (Group(Read), Each(Read)), RequestTime, group_handlers::offset_commit;
     OffsetFetch: in_order, InHandler, RequestTime, group_handlers::offset_fetch;

@@ -3,14 +3,17 @@
 //!
 //! A read uses cached positions on the calling task. Only reads that miss run on the `read` threads
 //! of their log directories, in one job per directory. A wake-up reads only the partitions that
-//! changed.
+//! changed. Reads of evicted records are in `fetch_remote`.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use tokio::time;
 
-use super::fetch_table::{Entry, Served, Slot, Table};
+use super::{
+    fetch_remote::RemoteReads,
+    fetch_table::{Entry, Served, Slot, Table},
+};
 use crate::{
     api::pipeline::{error::WireError, meter::Meter},
     base::{HashMap, LeaderEpoch, NodeId, Offset},
@@ -134,7 +137,8 @@ pub(in crate::api) struct Poll<'a> {
     is_urgent: bool,
     /// The directories that did not respond in time. The fetch does not wait for them again.
     stalled: Vec<Arc<DirectoryIo>>,
-    /// How long the fetch has waited for new records.
+    remote: RemoteReads,
+    /// How long the fetch has waited for new or remote records.
     pub(in crate::api) waited: Duration,
     /// Counts reads of partitions.
     #[cfg(test)]
@@ -150,6 +154,7 @@ impl<'a> Poll<'a> {
             bytes: 0,
             is_urgent: false,
             stalled: Vec::new(),
+            remote: RemoteReads::default(),
             waited: Duration::ZERO,
             #[cfg(test)]
             reads: 0,
@@ -179,10 +184,20 @@ impl<'a> Poll<'a> {
     }
 
     /// Reads the checked partitions. If that is not enough, waits for more until `timeout` completes.
+    /// While it has no records, it also waits for the object store, up to that one's own limit.
     pub(in crate::api) async fn run(&mut self, timeout: Option<impl Future<Output = ()>>) {
         self.read((0..self.visits.len()).collect()).await;
-        let Some(timeout) = timeout.filter(|_| !self.is_done()) else { return };
-        let mut timeout = pin!(timeout);
+        if !self.is_done() && (timeout.is_some() || self.remote.is_waiting()) {
+            self.wait(OptionFuture::from(timeout)).await;
+        }
+        for at in self.remote.failed() {
+            let visit = &mut self.visits[at];
+            (visit.target, visit.read) = (Err(ResponseError::KafkaStorageError), None);
+        }
+    }
+
+    async fn wait(&mut self, timeout: impl Future) {
+        let (mut timeout, mut is_expired) = (pin!(timeout), false);
         let wait = Arc::clone(self.table.wait());
         let mut by_slot: HashMap<Slot, usize> =
             self.visits.iter().map(|visit| visit.slot).zip(0..).collect();
@@ -193,22 +208,29 @@ impl<'a> Poll<'a> {
             let is_over = tokio::select! {
                 biased;
                 () = wait.ready() => wait.take_interrupt(),
-                () = &mut timeout => true,
+                _ = &mut timeout, if !is_expired => {
+                    is_expired = true;
+                    false
+                }
+                is_late = self.remote.progress() => is_late,
             };
             self.waited += since.elapsed();
-            wait.reset(as_i64(self.plan.min_bytes));
+            wait.reset(if is_expired { 1 } else { as_i64(self.plan.min_bytes.max(1)) });
             let had_records = self.bytes > 0;
             let changed = self.table.take_changed().into_iter();
             let changed =
                 changed.map(|slot| *by_slot.entry(slot).or_insert_with(|| self.visit_idle(slot)));
-            let changed = changed.collect();
+            let mut changed: Vec<_> = changed.collect();
+            changed.extend(self.remote.due());
             self.read(changed).await;
-            if is_over || self.is_done() {
+            if is_over || self.is_done() || is_expired && !self.awaits_store() {
                 if had_records {
                     // Compaction may have replaced the slices of earlier wake-ups, and they may have
                     // taken space from partitions that come first.
                     let reread = |visit: &Visit| {
-                        visit.read.as_ref().is_some_and(|read| !read.is_at_end && !read.needs_disk)
+                        visit.read.as_ref().is_some_and(|read| {
+                            !(read.is_at_end || read.needs_disk || read.is_remote)
+                        })
                     };
                     let visits = self.visits.iter().enumerate();
                     let again = visits.filter(|(_, visit)| reread(visit)).map(|(at, _)| at);
@@ -248,7 +270,12 @@ impl<'a> Poll<'a> {
     }
 
     fn is_done(&self) -> bool {
-        self.is_urgent || self.bytes >= self.plan.min_bytes || self.table.len() == 0
+        let has_enough = self.bytes >= self.plan.min_bytes && !self.awaits_store();
+        self.is_urgent || has_enough || self.table.len() == 0
+    }
+
+    fn awaits_store(&self) -> bool {
+        self.bytes == 0 && self.remote.is_waiting()
     }
 
     /// Adds a partition that was idle, and so had passed its checks, when the request started.
@@ -266,6 +293,7 @@ impl<'a> Poll<'a> {
             return;
         }
         chosen.sort_unstable_by_key(|at| self.table.entry(self.visits[*at].slot).rank);
+        chosen.dedup();
         self.bytes -= chosen.iter().map(|at| self.visits[*at].len_bytes()).sum::<usize>();
         // A quota shrinks the response instead of discarding it, so the session stays consistent.
         let allowance = self.plan.meter.as_deref().map_or(usize::MAX, Meter::fetch_allowance);
@@ -314,7 +342,15 @@ impl<'a> Poll<'a> {
                 self.reads += 1;
             }
             let watch = self.table.watch(visit.slot, &target.replica);
-            let read = target.replica.fetch_cached(space.limit(request), watch);
+            let read = match target.replica.fetch_cached(space.limit(request), watch) {
+                Ok(read) if read.is_remote && wants_records => {
+                    self.remote.read(at, &target.replica, space.limit(request), read)
+                }
+                read => {
+                    self.remote.remove(at);
+                    read
+                }
+            };
             if read.as_ref().is_ok_and(|read| read.needs_disk) {
                 let io = target.replica.io();
                 let read =
@@ -339,9 +375,12 @@ impl<'a> Poll<'a> {
                 let read = |ColdRead { visit, replica, request, space }| {
                     let read = replica.fetch_blocking(space.after(bytes).limit(request));
                     bytes += read.as_ref().map_or(0, PartitionRead::len_bytes);
-                    (visit, read)
+                    // The segment was evicted since the cached read. The next fetch reads the store.
+                    let is_evicted =
+                        matches!(&read, Err(FetchError::Log(error)) if error.evicted().is_some());
+                    (!is_evicted).then_some((visit, read))
                 };
-                reads.into_iter().map(read).collect::<Vec<_>>()
+                reads.into_iter().filter_map(read).collect::<Vec<_>>()
             });
             let reads = time::timeout(DISK_WAIT_MAX, job).await.ok().and_then(Result::ok);
             (io, reads)

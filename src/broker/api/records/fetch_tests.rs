@@ -52,30 +52,30 @@ pub(in crate::api) fn request(
         .with_topics(vec![topic.with_partitions(offsets.into_iter().map(partition).collect())])
 }
 
-fn long_poll(request: FetchRequest, min_bytes: usize) -> FetchRequest {
+pub(super) fn long_poll(request: FetchRequest, min_bytes: usize) -> FetchRequest {
     request.with_max_wait_ms(30_000).with_min_bytes(min_bytes as i32)
 }
 
-fn batch() -> Bytes {
+pub(super) fn batch() -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.push(&NewRecord { timestamp_ms: 1, value: Some(&[7; 100]), ..NewRecord::default() });
     builder.build().unwrap().bytes().clone()
 }
 
-struct Broker {
+pub(super) struct Broker {
     dirs: [SimDir; 2],
-    partitions: Partitions,
+    pub(super) partitions: Partitions,
     sessions: FetchSessions,
     connection: ConnectionFetches,
 }
 
-struct Response {
-    body: FetchResponse<Records>,
+pub(super) struct Response {
+    pub(super) body: FetchResponse<Records>,
     partition_reads: usize,
 }
 
 impl Broker {
-    async fn with_partitions(count: i32) -> Self {
+    pub(super) async fn with_partitions(count: i32) -> Self {
         let dirs = [SimDir::named("-a"), SimDir::named("-b")];
         let partitions = opened(&dirs, &image(TOPIC, count)).await;
         let limits =
@@ -84,12 +84,12 @@ impl Broker {
         Self { dirs, partitions, sessions, connection: ConnectionFetches::default() }
     }
 
-    fn partition(&self, index: i32) -> Arc<Partition> {
+    pub(super) fn partition(&self, index: i32) -> Arc<Partition> {
         let id = TopicPartition { topic: TOPIC, partition: PartitionIndex(index) };
         self.partitions.lookup(id).unwrap()
     }
 
-    async fn append(&self, indexes: impl IntoIterator<Item = i32>) {
+    pub(super) async fn append(&self, indexes: impl IntoIterator<Item = i32>) {
         for index in indexes {
             let (partition, carrier) = (self.partition(index), Carrier::default());
             let appended = partition.append(vec![batch()], carrier, Acks::All, Origin::Client);
@@ -102,7 +102,7 @@ impl Broker {
         self.fetch(request(0, 0, (0..count).map(|index| (index, 0)))).await.body.session_id
     }
 
-    async fn fetch(&self, request: FetchRequest) -> Response {
+    pub(super) async fn fetch(&self, request: FetchRequest) -> Response {
         let mut lease = self.sessions.begin(&request, 12, &self.connection, 0).await.unwrap();
         let plan = Plan {
             min_bytes: request.min_bytes as usize,
@@ -154,12 +154,12 @@ impl Broker {
 }
 
 impl Response {
-    fn partitions(&self) -> impl Iterator<Item = &fetch_response::Partition<Records>> {
+    pub(super) fn partitions(&self) -> impl Iterator<Item = &fetch_response::Partition<Records>> {
         self.body.topics.iter().flat_map(|topic| &topic.partitions)
     }
 
     /// Each partition in the response, with the offsets of its batches.
-    fn batches(&self) -> Vec<(i32, Vec<i64>)> {
+    pub(super) fn batches(&self) -> Vec<(i32, Vec<i64>)> {
         let offsets = |records: &Records| {
             let mut bytes = vec![0; records.len_bytes() as usize];
             let mut stored = bytes.clone();

@@ -3,6 +3,9 @@
 pub(super) mod delete_records;
 pub(super) mod fetch;
 pub(super) mod fetch_poll;
+mod fetch_remote;
+#[cfg(test)]
+mod fetch_remote_tests;
 pub(super) mod fetch_session;
 pub(super) mod fetch_table;
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! ListOffsets and OffsetForLeaderEpoch.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use kafka_protocol::messages::{
     ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
@@ -9,6 +10,7 @@ use kafka_protocol::messages::{
     list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse},
     offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult},
 };
+use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::{timestamps, topics::TopicRef};
@@ -43,12 +45,24 @@ struct Found {
 
 const NOTHING: Found = Found { offset: -1, timestamp_ms: -1, leader_epoch: LeaderEpoch::NONE };
 
-/// ListOffsets 1–11.
+/// How many remote lookups of one request run concurrently.
+const REMOTE_LOOKUPS_MAX: usize = 32;
+
+enum Lookup {
+    Done(Found),
+    /// It may need the object store, and has this default timeout.
+    Remote(BoxFuture<'static, Result<Found, WireError>>, Duration),
+}
+
+/// ListOffsets 1–11. Local lookups happen in the order of the connection. The returned future does
+/// the remote ones, so later requests do not wait for them.
 pub(in crate::api) async fn list_offsets(
     context: &RequestContext,
     request: ListOffsetsRequest,
-) -> ListOffsetsResponse {
-    let version = context.version;
+) -> impl Future<Output = ListOffsetsResponse> + Send + use<> {
+    let (version, started) = (context.version, Instant::now());
+    let own_timeout = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
+    let mut remote = Vec::new();
     let early = request.topics.iter().flat_map(|topic| {
         let id = context.topic_ref(false, Uuid::nil(), &topic.name).id;
         context.followed(id, topic.partitions.iter().map(|asked| asked.partition_index))
@@ -69,13 +83,22 @@ pub(in crate::api) async fn list_offsets(
             *times.entry(asked.partition_index).or_default() += 1;
         }
         for asked in &topic.partitions {
-            let found = if times[&asked.partition_index] > 1 {
+            let lookup = if times[&asked.partition_index] > 1 {
                 Err(WireError::from(ResponseError::InvalidRequest))
             } else if asked.timestamp == special::EARLIEST_PENDING_UPLOAD && version < 11 {
                 Err(ResponseError::UnsupportedVersion.into())
             } else {
                 list_offset(context, &reference, asked, isolation).await
             };
+            let found = lookup.map(|lookup| match lookup {
+                Lookup::Done(found) => found,
+                Lookup::Remote(lookup, timeout) => {
+                    let deadline = started + own_timeout.map_or(timeout, Duration::from_millis);
+                    let at = (topics.len(), partitions.len());
+                    remote.push(async move { (at, timeout_at(deadline, lookup).await) }.boxed());
+                    NOTHING
+                }
+            });
             partitions.push(list_offsets_answer(asked.partition_index, found, version));
         }
         topics.push(
@@ -84,7 +107,16 @@ pub(in crate::api) async fn list_offsets(
                 .with_partitions(partitions),
         );
     }
-    ListOffsetsResponse::default().with_topics(topics)
+    let mut response = ListOffsetsResponse::default().with_topics(topics);
+    let mut remote = stream::iter(remote).buffer_unordered(REMOTE_LOOKUPS_MAX).boxed();
+    async move {
+        while let Some(((topic, partition), found)) = remote.next().await {
+            let found = found.unwrap_or_else(|_| Err(ResponseError::RequestTimedOut.into()));
+            let answer = &mut response.topics[topic].partitions[partition];
+            *answer = list_offsets_answer(answer.partition_index, found, version);
+        }
+        response
+    }
 }
 
 fn list_offsets_answer(
@@ -116,49 +148,81 @@ async fn list_offset(
     topic: &TopicRef,
     asked: &ListOffsetsPartition,
     isolation: Isolation,
-) -> Result<Found, WireError> {
+) -> Result<Lookup, WireError> {
     let partition = context.leader_partition(topic, PartitionIndex(asked.partition_index))?;
     let believed = LeaderEpoch(asked.current_leader_epoch);
     let epoch = partition.check_leader_epoch(believed, Source::Leader);
     let epoch = epoch.map_err(|error| WireError::from(&error))?;
     let end = || partition.visible_end(isolation).map_err(|error| WireError::from(&error));
     let log = partition.log();
-    let at = |offset: Offset| Found { offset: offset.0, timestamp_ms: -1, leader_epoch: epoch };
-    Ok(match asked.timestamp {
-        special::LATEST => at(end()?),
-        special::EARLIEST | special::EARLIEST_LOCAL => {
-            let start = log.log_start_offset();
-            Found { leader_epoch: epoch_at(&partition, start), ..at(start) }
+    let (timestamp_ms, searched) = (asked.timestamp, Arc::clone(&partition));
+    let (lookup, is_remote) = match timestamp_ms {
+        special::LATEST => {
+            let found = Found { offset: end()?.0, timestamp_ms: -1, leader_epoch: epoch };
+            return Ok(Lookup::Done(found));
         }
-        special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => NOTHING,
-        special::MAX_TIMESTAMP => {
-            let end = end()?;
-            search(&partition, move |partition| timestamps::newest(partition, end)).await?
+        special::EARLIEST => return Ok(Lookup::Done(at(&partition, log.log_start_offset()))),
+        special::EARLIEST_LOCAL => {
+            return Ok(Lookup::Done(at(&partition, log.local_start_offset())));
         }
-        timestamp_ms if timestamp_ms >= 0 => {
-            let end = end()?;
-            let first = move |it: &Partition| timestamps::first_at_or_after(it, timestamp_ms, end);
-            search(&partition, first).await?
+        special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => {
+            let image = context.image();
+            if !image.is_tiered(partition.topic()) {
+                return Ok(Lookup::Done(NOTHING));
+            }
+            (
+                upload_position(searched, image.remote_incarnation(topic.id), timestamp_ms).boxed(),
+                true,
+            )
+        }
+        special::MAX_TIMESTAMP | 0.. => {
+            (search(searched, timestamp_ms, end()?).boxed(), log.evicted_offsets().is_some())
         }
         _ => return Err(ResponseError::UnsupportedVersion.into()),
+    };
+    Ok(match partition.tier_reader().filter(|_| is_remote) {
+        Some(reader) => {
+            let timeout_ms = reader.config().list_offsets_timeout_ms.min(i32::MAX.into());
+            Lookup::Remote(lookup, Duration::from_millis(timeout_ms.unsigned_abs()))
+        }
+        None => Lookup::Done(lookup.await?),
     })
 }
 
-/// The epoch in which the record at `offset` was written.
-fn epoch_at(partition: &Partition, offset: Offset) -> LeaderEpoch {
+/// An offset with the epoch in which its record was written.
+fn at(partition: &Partition, offset: Offset) -> Found {
     let epochs = partition.log().leader_epochs();
     let last = epochs.iter().rfind(|start| start.start_offset <= offset);
-    last.map_or(LeaderEpoch::NONE, |start| start.epoch)
+    let leader_epoch = last.map_or(LeaderEpoch::NONE, |start| start.epoch);
+    Found { offset: offset.0, timestamp_ms: -1, leader_epoch }
 }
 
-/// Runs a timestamp lookup on the read threads of the partition's directory.
-async fn search(
-    partition: &Arc<Partition>,
-    lookup: impl FnOnce(&Partition) -> Result<Option<TimestampOffset>, WireError> + Send + 'static,
+/// The last uploaded offset of a tiered partition, or the first one that is pending.
+async fn upload_position(
+    partition: Arc<Partition>,
+    incarnation: u64,
+    timestamp_ms: i64,
 ) -> Result<Found, WireError> {
-    let searched = Arc::clone(partition);
-    let found = partition.io().read.run(move || lookup(&searched)).await;
-    let found = found.map_err(|_| WireError::from(ResponseError::NotLeaderOrFollower))??;
+    let end = partition.uploaded_end(incarnation).await.map_err(|error| WireError::from(&error))?;
+    let log = partition.log();
+    let offset = match end {
+        _ if timestamp_ms == special::LATEST_TIERED => end.map(|end| end.plus(-1)),
+        Some(end) => Some(end.max(log.log_start_offset())),
+        None => log.evicted_offsets().is_none().then(|| log.log_start_offset()),
+    };
+    Ok(offset.map_or(NOTHING, |offset| at(&partition, offset)))
+}
+
+/// Looks a record before `end` up by its timestamp, or the one with the largest.
+async fn search(
+    partition: Arc<Partition>,
+    timestamp_ms: i64,
+    end: Offset,
+) -> Result<Found, WireError> {
+    let found = match timestamp_ms {
+        special::MAX_TIMESTAMP => timestamps::newest(&partition, end).await?,
+        _ => timestamps::first_at_or_after(&partition, timestamp_ms, end).await?,
+    };
     Ok(found.map_or(NOTHING, |TimestampOffset { timestamp_ms, offset, leader_epoch }| Found {
         offset: offset.0,
         timestamp_ms,

@@ -97,8 +97,10 @@ impl Context {
             channel,
             budget: Arc::clone(budgets.of(Kind::Share)),
             find_timestamp: |partition, timestamp_ms, end| {
-                let found = timestamps::first_at_or_after(partition, timestamp_ms, end);
-                found.map(|found| found.map(|it| it.offset)).map_err(|error| error.code)
+                Box::pin(async move {
+                    let found = timestamps::first_at_or_after(&partition, timestamp_ms, end).await;
+                    found.map(|found| found.map(|it| it.offset)).map_err(|error| error.code)
+                })
             },
         });
         self.share_leader.get_or_init(|| leader).register(to);

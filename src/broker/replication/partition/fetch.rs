@@ -12,6 +12,7 @@ use crate::{
         tail_cache::CachedBatches,
         waiting::{FetchState, FetchWait, Watch},
     },
+    tier_reader::RemoteBatches,
 };
 
 /// Which records a consumer may see.
@@ -92,7 +93,7 @@ pub(crate) struct Offsets {
 }
 
 impl Offsets {
-    const fn visible_end(&self, isolation: Isolation) -> Offset {
+    pub(super) const fn visible_end(&self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::ReadUncommitted => self.high_watermark,
             Isolation::ReadCommitted => self.last_stable_offset,
@@ -112,14 +113,24 @@ pub(crate) struct PartitionRead {
     pub(crate) is_at_end: bool,
     /// Whether records may exist that only [`Partition::fetch_blocking`] can locate or verify.
     pub(crate) needs_disk: bool,
+    /// Whether the offset is evicted, so that only [`Partition::fetch_remote`] can read it.
+    pub(crate) is_remote: bool,
 }
 
 impl PartitionRead {
-    fn without_records(offsets: Offsets, request: ReadRequest) -> Self {
+    pub(super) fn without_records(offsets: Offsets, request: ReadRequest) -> Self {
         let is_at_end = request.from >= offsets.visible_end(request.isolation);
         // Without `at_least_one`, a batch may have been too large.
         let is_cut = !is_at_end && !request.at_least_one;
-        Self { offsets, records: None, aborted: Vec::new(), is_cut, is_at_end, needs_disk: false }
+        Self {
+            offsets,
+            records: None,
+            aborted: Vec::new(),
+            is_cut,
+            is_at_end,
+            needs_disk: false,
+            is_remote: false,
+        }
     }
 
     pub(crate) fn len_bytes(&self) -> usize {
@@ -136,38 +147,68 @@ impl PartitionRead {
 /// The record batches of one partition in a response.
 #[derive(Debug)]
 pub(crate) struct Records {
-    slice: ResponseSlice,
-    /// The same bytes in memory, until they are evicted.
-    copy: Option<CachedBatches>,
-    /// Whether the batches in the file are verified or fresh.
-    trusts_page_cache: bool,
+    batches: Batches,
     io: Arc<DirectoryIo>,
 }
 
+#[derive(Debug)]
+enum Batches {
+    Local {
+        slice: ResponseSlice,
+        /// The same bytes in memory, until they are evicted.
+        copy: Option<CachedBatches>,
+        /// Whether the batches in the file are verified or fresh.
+        trusts_page_cache: bool,
+    },
+    Remote(RemoteBatches),
+}
+
 impl Records {
+    pub(super) const fn remote(batches: RemoteBatches, io: Arc<DirectoryIo>) -> Self {
+        Self { batches: Batches::Remote(batches), io }
+    }
+
     pub(crate) const fn len_bytes(&self) -> u32 {
-        self.slice.len_bytes()
+        match &self.batches {
+            Batches::Local { slice, .. } => slice.len_bytes(),
+            Batches::Remote(batches) => batches.len_bytes(),
+        }
     }
 
     /// Fills `buffer` from `position` on. Blocks, so it belongs on [`Self::read_threads`].
     pub(crate) fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.slice.read_at(position, buffer)
+        match &self.batches {
+            Batches::Local { slice, .. } => slice.read_at(position, buffer),
+            Batches::Remote(batches) if batches.read_at(position, buffer) => Ok(()),
+            Batches::Remote(_) => Err(io::ErrorKind::UnexpectedEof.into()),
+        }
     }
 
-    /// Fills `buffer` from the tail cache or the page cache. Returns `false` if it is in neither.
+    /// Fills `buffer` from a cache. Returns `false` if it is in none.
     pub(crate) fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
-        self.copy.as_ref().is_some_and(|copy| copy.read_at(position, buffer))
-            || self.trusts_page_cache && self.slice.read_cached_at(position, buffer)
+        match &self.batches {
+            Batches::Local { slice, copy, trusts_page_cache } => {
+                copy.as_ref().is_some_and(|copy| copy.read_at(position, buffer))
+                    || *trusts_page_cache && slice.read_cached_at(position, buffer)
+            }
+            Batches::Remote(batches) => batches.read_at(position, buffer),
+        }
     }
 
-    /// Whether these bytes are probably in the page cache.
+    /// Whether these bytes are probably in memory.
     pub(crate) fn is_cached(&self, position: u64, length: usize) -> bool {
-        self.slice.is_cached(position, length)
+        match &self.batches {
+            Batches::Local { slice, .. } => slice.is_cached(position, length),
+            Batches::Remote(_) => true,
+        }
     }
 
-    /// The file and the position in it, for `sendfile`. `None` for records in the tail cache.
+    /// The file and the position in it, for `sendfile`. `None` for records that are only in memory.
     pub(crate) fn descriptor(&self) -> Option<(BorrowedFd<'_>, u64)> {
-        self.slice.descriptor()
+        match &self.batches {
+            Batches::Local { slice, .. } => slice.descriptor(),
+            Batches::Remote(_) => None,
+        }
     }
 
     pub(crate) fn read_threads(&self) -> &Blocking {
@@ -301,7 +342,7 @@ impl Partition {
         })
     }
 
-    /// [`Self::fetch`] for a response. Blocks.
+    /// [`Self::fetch`] for a response. Blocks. Like that, it fails for an evicted offset.
     pub(crate) fn fetch_blocking(&self, request: ReadRequest) -> Result<PartitionRead, FetchError> {
         let ReadRequest { from, max_bytes, at_least_one, isolation, source } = request;
         let Fetched {
@@ -313,7 +354,7 @@ impl Partition {
             is_cut,
         } = self.fetch(from, max_bytes, at_least_one, isolation, source)?;
         let offsets = Offsets { high_watermark, last_stable_offset, log_start_offset };
-        let records = records.map(|slice| self.records(slice.into(), None));
+        let records = records.map(|slice| self.records(slice.into(), None, true));
         let read = PartitionRead::without_records(offsets, request);
         Ok(PartitionRead { records, aborted, is_cut, ..read })
     }
@@ -346,7 +387,12 @@ impl Partition {
         let limits =
             ReadLimits { upper_bound: offsets.visible_end(isolation), max_bytes, at_least_one };
         let needs_aborted = isolation == Isolation::ReadCommitted;
-        let found = self.with_log(|log| log.read_cached(from, limits, needs_aborted))?;
+        let found = match self.with_log(|log| log.read_cached(from, limits, needs_aborted)) {
+            Err(error) if error.evicted().is_some() => {
+                return Ok(PartitionRead { is_remote: !read.is_at_end, ..read });
+            }
+            found => found?,
+        };
         let cache = match &mut inner.role {
             Role::Leading(leading) => Some(&mut leading.tail.cache),
             Role::Idle | Role::Following(_) => None,
@@ -369,18 +415,35 @@ impl Partition {
                     None if is_fresh => slice.pin_if_open(),
                     None => None,
                 };
-                read.records = slice.map(|slice| Records {
-                    trusts_page_cache: is_fresh,
-                    ..self.records(slice, copy)
-                });
+                read.records = slice.map(|slice| self.records(slice, copy, is_fresh));
                 (read.is_cut, read.needs_disk) = (is_cut, read.records.is_none());
             }
         }
         Ok(read)
     }
 
-    fn records(&self, slice: ResponseSlice, copy: Option<CachedBatches>) -> Records {
-        Records { slice, copy, trusts_page_cache: true, io: Arc::clone(self.io()) }
+    fn records(
+        &self,
+        slice: ResponseSlice,
+        copy: Option<CachedBatches>,
+        trusts_page_cache: bool,
+    ) -> Records {
+        Records {
+            batches: Batches::Local { slice, copy, trusts_page_cache },
+            io: Arc::clone(self.io()),
+        }
+    }
+
+    /// The leader epoch in which this replica serves consumers, and its offsets.
+    pub(super) fn readable_offsets(
+        &self,
+        source: Source,
+    ) -> Result<(LeaderEpoch, Offsets), FetchError> {
+        let inner = self.inner.lock();
+        let (epoch, high_watermark) = inner.readable(source)?;
+        let last_stable_offset = self.last_stable_offset(&inner, high_watermark);
+        let log_start_offset = self.log.load().log_start_offset();
+        Ok((epoch, Offsets { high_watermark, last_stable_offset, log_start_offset }))
     }
 
     /// Ends a watch that [`Self::fetch_cached`] registered, if it has not ended yet.

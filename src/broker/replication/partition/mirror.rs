@@ -166,6 +166,15 @@ impl Leadership {
         self.position()?;
         outcome.unwrap_or(Err(LocalError::NotLeader))
     }
+
+    async fn read_evicted(&self, from: Offset, max_bytes: u32) -> Result<Bytes, LocalError> {
+        let outcome = self.partition.read_evicted(from, max_bytes).await;
+        self.position()?;
+        outcome.map(Bytes::from).map_err(|error| match error {
+            FetchError::Log(error) => log_error(&error),
+            _ => LocalError::NotLeader,
+        })
+    }
 }
 
 impl MirrorLog for Leadership {
@@ -210,11 +219,25 @@ impl MirrorLog for Leadership {
     fn read(&self, from: Offset, max_bytes: usize) -> BoxFuture<'_, Result<Bytes, LocalError>> {
         let max_bytes = u32::try_from(max_bytes).unwrap_or(u32::MAX);
         let find = move |log: &Log| log.read(from, log.log_end_offset(), max_bytes, true);
-        Box::pin(async move { Ok(self.read_slice(find).await?.unwrap_or_default()) })
+        Box::pin(async move {
+            if self.partition.is_evicted(from) {
+                return self.read_evicted(from, max_bytes).await;
+            }
+            Ok(self.read_slice(find).await?.unwrap_or_default())
+        })
     }
 
     fn batch_before(&self, offset: Offset) -> BoxFuture<'_, Result<Option<Bytes>, LocalError>> {
-        Box::pin(self.read_slice(move |log| log.batch_before(offset)))
+        Box::pin(async move {
+            let local = self.read_slice(move |log| log.batch_before(offset)).await?;
+            let evicted = self.partition.log().evicted_offsets();
+            let Some(evicted) = evicted.filter(|it| local.is_none() && it.start < offset) else {
+                return Ok(local);
+            };
+            // If compaction had removed that offset, the read returns a later batch.
+            let batch = self.read_evicted(offset.min(evicted.end).plus(-1), 0).await?;
+            Ok(Header::parse(&batch).is_ok_and(|it| it.base_offset < offset).then_some(batch))
+        })
     }
 
     fn append(

@@ -24,6 +24,7 @@ mod mirror;
 #[cfg(test)]
 mod mirror_tests;
 mod rebuild;
+mod remote;
 mod role;
 mod standing;
 #[cfg(test)]
@@ -39,7 +40,7 @@ mod transactions;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -82,6 +83,7 @@ use crate::{
     config::TopicConfig,
     link::MirrorPartition,
     log::{self, Log},
+    tier_reader::TierReader,
 };
 
 /// When a producer hears of its write.
@@ -222,6 +224,10 @@ pub(super) struct Shared {
     pub(super) throttles: Arc<Throttles>,
     /// The controller has not answered this node for a while.
     pub(super) out_of_touch: AtomicBool,
+    /// Unset on a node without an object store.
+    pub(super) tier_reader: OnceLock<TierReader>,
+    /// Reads of evicted records on such a node.
+    pub(super) missing_store: LogLimit,
 }
 
 impl Shared {

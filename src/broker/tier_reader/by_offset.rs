@@ -1,0 +1,187 @@
+//! Reads the batches from an offset on, for a fetch.
+
+use std::{ops::Range, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{
+    ReadError,
+    cache::{Item, Value},
+    reading::{Reading, Stop},
+};
+use crate::{
+    base::Offset,
+    log::{AbortedTxn, ReadLimits},
+    tier::{Block, Chunk, Footer, Manifest},
+};
+
+/// A read of evicted records.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RemoteRead {
+    pub(crate) from: Offset,
+    pub(crate) limits: ReadLimits,
+    /// Set for `read_committed`.
+    pub(crate) needs_aborted: bool,
+    /// If not, a read that misses the cache fails with [`ReadError::NotCached`].
+    pub(crate) may_download: bool,
+}
+
+/// Consecutive whole batches. Their blocks stay in the cache until this is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct RemoteBatches {
+    parts: Vec<Bytes>,
+    len_bytes: u32,
+    /// Where the next read starts. Without batches, no record exists between the read's offset and
+    /// this one.
+    pub(crate) end_offset: Offset,
+    pub(crate) aborted: Vec<AbortedTxn>,
+}
+
+impl RemoteBatches {
+    pub(crate) const fn len_bytes(&self) -> u32 {
+        self.len_bytes
+    }
+
+    /// Fills `buffer` from `position` on. Returns `false` if the batches end before it is full.
+    pub(crate) fn read_at(&self, position: u64, mut buffer: &mut [u8]) -> bool {
+        let mut skip = usize::try_from(position).unwrap_or(usize::MAX);
+        for part in &self.parts {
+            let rest = part.get(skip..).unwrap_or_default();
+            skip = skip.saturating_sub(part.len());
+            let (filled, unfilled) = buffer.split_at_mut(rest.len().min(buffer.len()));
+            filled.copy_from_slice(&rest[..filled.len()]);
+            buffer = unfilled;
+        }
+        buffer.is_empty()
+    }
+}
+
+/// What may be served of one chunk.
+struct Source<'a> {
+    manifest: &'a Manifest,
+    chunk: Chunk,
+    footer: Arc<Footer>,
+    /// Batches that end after this offset are not part of the replica's log, or not decided.
+    valid_end: Offset,
+}
+
+impl Reading<'_> {
+    pub(super) async fn batches(&mut self, read: RemoteRead) -> Result<RemoteBatches, Stop> {
+        let manifest = self.manifest(read.from).await?;
+        let valid_end = match (self.divergence(&manifest), read.needs_aborted) {
+            // The marker that a transaction's outcome comes from may be gone.
+            (Some(offset), true) => return Err(ReadError::Diverged(offset).into()),
+            (Some(offset), false) => offset,
+            (None, true) => manifest.stable_offset,
+            (None, false) => manifest.end_offset,
+        };
+        let end = read.limits.upper_bound.min(self.replica.evicted.end);
+        let mut found = RemoteBatches { end_offset: read.from, ..RemoteBatches::default() };
+        while found.end_offset < end {
+            let chunk = self.chunk_at(&manifest, found.end_offset).await?;
+            if found.end_offset >= valid_end {
+                return Err(ReadError::Diverged(valid_end).into());
+            }
+            let (footer, valid_end) = (self.footer(&chunk).await?, valid_end.min(chunk.end_offset));
+            let source = Source { manifest: &manifest, chunk, footer, valid_end };
+            let is_exhausted = self.take_chunk(&source, read, &mut found).await?;
+            if found.len_bytes > 0 {
+                let offsets = read.from..found.end_offset;
+                if read.needs_aborted {
+                    found.aborted = manifest.aborted(&chunk, &source.footer, offsets.clone());
+                }
+                self.reader.streams.lock().advance(self.replica.place, offsets, found.len_bytes);
+                self.reader.shared.metrics.read_bytes.increment(found.len_bytes.into());
+                break;
+            }
+            if !is_exhausted {
+                break;
+            }
+            // Compaction had removed the rest of the chunk's records before the topic was tiered.
+            found.end_offset = valid_end.min(end);
+        }
+        Ok(found)
+    }
+
+    /// Adds the chunk's batches to `found`. Returns whether none is left for a later read.
+    async fn take_chunk(
+        &mut self,
+        source: &Source<'_>,
+        read: RemoteRead,
+        found: &mut RemoteBatches,
+    ) -> Result<bool, Stop> {
+        let Source { manifest, chunk, footer, valid_end } = source;
+        let (cache, place) = (&self.reader.shared.cache, self.replica.place);
+        let end = read.limits.upper_bound.min(self.replica.evicted.end).min(*valid_end);
+        let last = footer.blocks.partition_point(|block| block.start_offset < end);
+        for index in footer.block_at(found.end_offset)..last {
+            let key = (place, Item::Block(chunk.object, index));
+            let block = if found.len_bytes == 0 {
+                let bytes = self.reader.download_bytes(read.limits.max_bytes.into());
+                let wanted = covering(&footer.blocks, index..last, bytes);
+                let requested = self.blocks(chunk, footer, wanted)?;
+                self.read_ahead(manifest, read.from);
+                requested.block().await?
+            } else if let Some(Ok(Value::Block(block))) = cache.get(key) {
+                block
+            } else {
+                return Ok(false);
+            };
+            if let Some(is_exhausted) = self.take_block(source, &block, read.limits, found)? {
+                return Ok(is_exhausted);
+            }
+            cache.release(key);
+        }
+        Ok(true)
+    }
+
+    /// Like [`Self::take_chunk`] for one block. Returns `None` if the read continues with the next.
+    fn take_block(
+        &self,
+        source: &Source<'_>,
+        block: &Bytes,
+        limits: ReadLimits,
+        found: &mut RemoteBatches,
+    ) -> Result<Option<bool>, ReadError> {
+        let end = limits.upper_bound.min(self.replica.evicted.end).min(source.valid_end);
+        let (mut taken, mut stop) = (None::<Range<usize>>, None);
+        for batch in self.headers(&source.chunk, block) {
+            let (header, position) = batch?;
+            let (next, is_first) = (header.next_offset(), found.len_bytes == 0);
+            if next <= found.end_offset {
+                continue;
+            }
+            if header.base_offset >= end {
+                stop = Some(true);
+                break;
+            }
+            let confirmed = if next > source.valid_end {
+                Err(ReadError::Diverged(source.valid_end))
+            } else {
+                self.confirm(&header)
+            };
+            let len_bytes = found.len_bytes.saturating_add(position.len() as u32);
+            let fits = len_bytes <= limits.max_bytes || is_first && limits.at_least_one;
+            if next > limits.upper_bound || !fits || confirmed.is_err() && !is_first {
+                stop = Some(false);
+                break;
+            }
+            confirmed?;
+            found.end_offset = next;
+            // A client that receives only empty batches may stand still.
+            if header.count > 0 || !is_first {
+                found.len_bytes = len_bytes;
+                taken = Some(taken.map_or(position.start, |taken| taken.start)..position.end);
+            }
+        }
+        found.parts.extend(taken.map(|taken| block.slice(taken)));
+        Ok(stop)
+    }
+}
+
+/// The first of `indexes`, and as many more as it takes to reach `bytes`.
+pub(super) fn covering(blocks: &[Block], indexes: Range<usize>, bytes: u64) -> Range<usize> {
+    let end = blocks[indexes.start].position + bytes.max(1);
+    let count = blocks[indexes.clone()].partition_point(|block| block.position < end);
+    indexes.start..indexes.start + count
+}

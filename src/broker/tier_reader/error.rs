@@ -1,0 +1,61 @@
+//! Why evicted records cannot be read. No error means that they were deleted.
+
+use crate::{
+    base::Offset,
+    bucket::{BucketError, ErrorKind},
+    tier::LoadError,
+};
+
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    #[error("the partition's manifest in the object store does not list offset {0}")]
+    Gap(Offset),
+    #[error(
+        "the object store and this replica disagree about the log from offset {0} on; the leader \
+         reconciles them after a truncation"
+    )]
+    Diverged(Offset),
+    #[error("the records are not cached, and the read may not download them")]
+    NotCached,
+    #[error("the node is stopping")]
+    Stopped,
+}
+
+impl From<BucketError> for ReadError {
+    fn from(error: BucketError) -> Self {
+        Self::Load(error.into())
+    }
+}
+
+/// The `reason` label of a failed read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reason {
+    Unavailable,
+    Missing,
+    Damaged,
+    Gap,
+    Diverged,
+}
+
+impl Reason {
+    pub(super) const LABELS: [&str; 5] = ["unavailable", "missing", "damaged", "gap", "diverged"];
+}
+
+impl ReadError {
+    /// `None` if nothing is wrong with the store.
+    pub(super) fn reason(&self) -> Option<Reason> {
+        Some(match self {
+            Self::Load(LoadError::Bucket(error)) => match error.kind {
+                ErrorKind::Missing => Reason::Missing,
+                ErrorKind::WrongSize => Reason::Damaged,
+                _ => Reason::Unavailable,
+            },
+            Self::Load(LoadError::Damaged { .. }) => Reason::Damaged,
+            Self::Gap(_) => Reason::Gap,
+            Self::Diverged(_) => Reason::Diverged,
+            Self::NotCached | Self::Stopped => return None,
+        })
+    }
+}

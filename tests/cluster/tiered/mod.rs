@@ -1,0 +1,3 @@
+//! Tiered storage with the directory store.
+
+mod reads;
