@@ -332,6 +332,30 @@ groups:
           summary: "{{ $labels.instance }} cannot reach the object store"
           action: "Check the store and the network. Uploads and reads of evicted records resume automatically."
           runbook: docs/tiered-storage.md#the-stores-status
+      - alert: OttlaMetadataBackupIsLate
+        expr: ottla_remote_backup_lag_seconds > 600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the object store has lacked a metadata change for {{ $value | humanizeDuration }}, so a restore would undo it"
+          action: "The log of {{ $labels.instance }} has the cause. Raise this threshold if ottla.remote.backup.interval.ms exceeds it."
+          runbook: docs/restore.md#monitor
+      - alert: OttlaBackupLacksSecrets
+        expr: ottla_remote_backup_omits_secrets > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "the metadata backup lacks users, tokens or passwords, so a restore cannot bring them back"
+          action: "Set ottla.remote.encryption.key on {{ $labels.instance }} and on every other node."
+          runbook: docs/restore.md#secrets
+      - alert: OttlaRestoreFails
+        expr: increase(ottla_restore_failures_total[5m]) > 0 and ottla_restore_pending_partitions > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot restore partitions from the object store"
+          action: "The node's log has the object and the next step."
+          runbook: docs/restore.md#a-partition-is-not-restored
       - alert: OttlaConnectWorkerDown
         expr: up{job="ottla-connect"} == 0
         for: 1m

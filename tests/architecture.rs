@@ -158,8 +158,26 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &["security", "budget", "base", "protocol", "config", "metadata", "observability"],
     ),
     (
+        "backup",
+        &[
+            "base",
+            "protocol",
+            "link",
+            "config",
+            "bucket",
+            "metadata",
+            "log",
+            "tier",
+            "coordinator",
+            "share",
+            "group",
+        ],
+    ),
+    (
         "api",
         &[
+            "backup",
+            "bucket",
             "share",
             "share_channel",
             "budget",
@@ -228,6 +246,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "backup",
             "bucket",
             "share",
             "share_channel",

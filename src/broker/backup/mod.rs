@@ -1,1 +1,109 @@
-//! Backups of the cluster's metadata in the bucket.
+//! Backs up the cluster's metadata to the object store, and restores a cluster or a topic from there.
+//!
+//! | Step | Runs on | Parts |
+//! |---|---|---|
+//! | Back up | The active controller | `uploader`, `content`, `format`, `catalog` |
+//! | Read and fence the bucket | The command, or a broker for one topic | `survey` |
+//! | Decide the new metadata, without I/O | The command | `plan` |
+//! | Install a partition's history | One of its replicas | `install`, `corrections` |
+//!
+//! `docs/internals/restore.md` describes the design.
+
+mod catalog;
+mod content;
+mod corrections;
+mod format;
+mod install;
+mod plan;
+pub mod report;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod uploader;
+
+pub(crate) use catalog::load_backup;
+pub(crate) use format::Keys;
+pub(crate) use install::{Installation, Replica};
+pub(crate) use plan::{Plan, Target};
+pub(crate) use survey::{StoredTopic, Survey};
+pub(crate) use uploader::{Leadership, Uploader};
+
+use crate::{
+    bucket::{BucketError, ErrorKind},
+    log::AppendError,
+    tier::{FormatError, LoadError},
+};
+
+/// Why a step of a backup or a restore failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Bucket(BucketError),
+    /// An object is missing or fails its checks.
+    #[error("{0}")]
+    Damaged(String),
+    #[error("the object '{0}' was written by a newer release; restore with that release")]
+    Newer(String),
+    #[error(
+        "the backup '{0}' is encrypted with a key that ottla.remote.encryption.key does not list; \
+         set that to the former cluster's key"
+    )]
+    WrongKey(String),
+    #[error("each key in ottla.remote.encryption.key must have at least 32 characters")]
+    ShortKey,
+    #[error("the bucket has no backup named '{0}'; a dry run lists the backups")]
+    UnknownBackup(String),
+    #[error("the metadata has {0} bytes, which is more than a backup can hold")]
+    TooLarge(usize),
+    #[error("a later restore has fenced '{0}'; use the cluster of that restore")]
+    Fenced(String),
+    #[error("the manifest '{0}' keeps changing; stop the former cluster and try again")]
+    Contended(String),
+    #[error("the restored metadata is inconsistent ({0}); choose another backup with --backup")]
+    Inconsistent(String),
+    #[error(transparent)]
+    Log(#[from] AppendError),
+    /// The partition's restore has ended, its log is in use, or the node is stopping.
+    #[error("the operation was interrupted")]
+    Interrupted,
+}
+
+impl From<BucketError> for Error {
+    fn from(error: BucketError) -> Self {
+        match error.kind {
+            ErrorKind::Missing | ErrorKind::WrongSize => Self::Damaged(error.message),
+            _ => Self::Bucket(error),
+        }
+    }
+}
+
+impl From<LoadError> for Error {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Bucket(error) => error.into(),
+            LoadError::Damaged { key, source: FormatError::Version(_) } => Self::Newer(key),
+            error => Self::Damaged(error.to_string()),
+        }
+    }
+}
+
+/// Runs `request` up to four times while it fails in a way that may be temporary. That includes
+/// damage, which can happen in transit.
+async fn retry<T, E: Into<Error>, F: Future<Output = Result<T, E>>>(
+    request: impl Fn() -> F,
+) -> Result<T, Error> {
+    let mut pauses_ms = [50, 250, 1_000].into_iter();
+    loop {
+        let error = match request().await {
+            Ok(value) => return Ok(value),
+            Err(error) => error.into(),
+        };
+        let may_pass = match &error {
+            Error::Bucket(error) => error.kind != ErrorKind::Denied,
+            Error::Damaged(_) | Error::Contended(_) => true,
+            _ => false,
+        };
+        let pause_ms = pauses_ms.next().filter(|_| may_pass).ok_or(error)?;
+        tokio::time::sleep(std::time::Duration::from_millis(pause_ms)).await;
+    }
+}

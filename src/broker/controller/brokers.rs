@@ -239,6 +239,8 @@ impl Controller {
                     handle_replaced_disks(&mut draft, at, broker);
                 }
             }
+        } else {
+            self.upkeep.handle_join(now_ms);
         }
         let epoch = BrokerEpoch(image.last_broker_epoch().0 + 1);
         draft.add_alone(registration(id, epoch, request));

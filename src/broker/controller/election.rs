@@ -198,6 +198,10 @@ impl<'a> Change<'a> {
 
     /// The leader, and whether its election is unclean.
     fn elect(&self, target: &Assignment, isr: &[NodeId], elr: &[NodeId]) -> (Option<NodeId>, bool) {
+        // Its logs are incomplete, and a leader would remove the rest from the object store.
+        if self.image.is_restoring(self.at) {
+            return (None, false);
+        }
         let acceptable = |node: &NodeId| {
             self.barred != Some(*node) && may_lead(self.image, self.partition, *node)
         };
@@ -390,6 +394,10 @@ impl Election<'_> {
         };
         if needless {
             return Err(ResponseError::ElectionNotNeeded.into());
+        }
+        if image.is_restoring(at) {
+            let message = "The partition is being restored from the object store.";
+            return Err(Refusal::new(unavailable, message));
         }
         let mut rules = self.rules.of(self.view, at.topic);
         rules.unclean |= self.wanted == Wanted::Unclean;

@@ -44,6 +44,7 @@ mod quotas;
 mod reassign;
 mod remote;
 mod request;
+mod restore;
 mod share_topic;
 mod sizes;
 mod tenants;
@@ -68,7 +69,10 @@ use crate::{
     base::{ClusterId, NodeId},
     budget::Budgets,
     config::{BrokerConfig, BrokerLayers, TopicLayers, Value},
-    metadata::{Batch, ConfigResource, LogReports, MetadataImage, Release, RemoteRequest},
+    metadata::{
+        Batch, ConfigResource, LogReports, MetadataImage, Release, RemoteRequest,
+        restore::RestoreRequest,
+    },
     quota::{Buckets, MutationQuota},
 };
 
@@ -219,7 +223,10 @@ impl Controller {
             Request::AlterPartition(r) => match (LogReports::of(&r), RemoteRequest::of(&r)) {
                 (Some(reports), _) => self.reports.handle(&view, &r, reports, now_ms),
                 (None, Some(request)) => remote::decide(image, request, rng),
-                (None, None) => isr::alter(&view, &r),
+                (None, None) => match RestoreRequest::of(&r) {
+                    Some(request) => restore::decide(&view, &r, request, rng),
+                    None => isr::alter(&view, &r),
+                },
             }
             .map(Response::AlterPartition),
             Request::AssignReplicasToDirs(r) => {

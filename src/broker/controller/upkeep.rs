@@ -5,7 +5,8 @@
 use crate::{
     base::{NodeId, TopicPartition},
     controller::{
-        Config, View, balancer::Balancer, brokers::may_lead, draft::Draft, election, sizes::Sizes,
+        Config, View, balancer::Balancer, brokers::may_lead, draft::Draft, election,
+        restore::Substitutes, sizes::Sizes,
     },
     metadata::{Batch, ConfigResource, MetadataImage, Partition},
 };
@@ -24,6 +25,7 @@ pub(super) struct Upkeep {
     leaderless_ms: u64,
     leaders_ms: u64,
     balancer: Balancer,
+    substitutes: Substitutes,
 }
 
 impl Upkeep {
@@ -33,17 +35,26 @@ impl Upkeep {
             leaderless_ms: now_ms,
             leaders_ms: now_ms.saturating_add(leaders_interval_ms(view)),
             balancer: Balancer::new(view, now_ms),
+            substitutes: Substitutes::new(view.image, now_ms),
         }
     }
 
     /// When the next of it is due.
     pub(super) fn due_ms(&self) -> u64 {
-        self.leaderless_ms.min(self.leaders_ms).min(self.balancer.due_ms())
+        self.leaderless_ms
+            .min(self.leaders_ms)
+            .min(self.balancer.due_ms())
+            .min(self.substitutes.due_ms())
     }
 
     /// A broker was unfenced.
     pub(super) fn handle_return(&mut self, node: NodeId) {
         self.balancer.handle_return(node);
+    }
+
+    /// A broker that was not registered has registered.
+    pub(super) fn handle_join(&mut self, now_ms: u64) {
+        self.substitutes.handle_join(now_ms);
     }
 
     /// The controller has decided a request, with these entries.
@@ -74,6 +85,7 @@ impl Upkeep {
             let pause_ms = if more { ELECT_MORE_MS } else { leaders_interval_ms(&view) };
             self.leaders_ms = now_ms.saturating_add(pause_ms);
         }
+        self.substitutes.tick(draft, now_ms);
         self.balancer.tick(config, sizes, draft, now_ms);
     }
 }

@@ -36,6 +36,7 @@ mod mirrors;
 mod offsets;
 mod pending;
 mod records;
+mod restore;
 mod shard;
 mod share;
 mod size;
@@ -71,6 +72,7 @@ pub use handle::Groups;
 #[doc(hidden)]
 pub use inspect::{InspectError, inspect_key, inspect_value};
 pub(crate) use mirrors::set_from_link;
+pub(crate) use restore::clamp_offset;
 pub use shard::GroupShard;
 pub(crate) use share::{
     Call as ShareCall, Heartbeat as ShareHeartbeat, StartOffset, StateAction, StateFailure,

@@ -170,6 +170,7 @@ impl MetadataDelta {
         let was = topic.partitions.insert(at.partition, Arc::new(partition));
         assert!(was.is_none(), "partition {} of topic {name} exists", at.partition);
         self.after.partition_count += 1;
+        self.note_restore(at, record.leader_recovery_state);
         self.after.charge_new_partition(&name, record);
         self.topic(at.topic, &name).partitions.insert(at.partition);
     }
@@ -193,6 +194,7 @@ impl MetadataDelta {
             self.after.charge_reassignment(&name, &before.replicas, &replicas);
         }
         self.note_unclean_election(record);
+        self.note_restore_change(record);
         if reassignment_ended {
             self.forget_previous_replicas(at);
         }
@@ -222,6 +224,7 @@ impl MetadataDelta {
             let at = TopicPartition { topic: id, partition: *index };
             self.index_replicas(at, &partition.replicas, &[]);
             self.remove_unclean_epoch(at);
+            self.after.restores.remove(&at);
         }
         self.after.partition_count -= topic.partitions.len();
         self.remove_pins_of(id);
@@ -313,7 +316,7 @@ impl Partition {
             self.directories = list.directories.iter().map(|d| (*d).into()).collect();
         }
         if let Some(state) = record.leader_recovery_state {
-            self.recovering = state != 0;
+            self.recovering = state == 1;
         }
         if let Some(change) = record.leader {
             self.leader = change.leader.map(NodeId);

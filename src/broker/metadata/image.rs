@@ -227,7 +227,7 @@ impl Partition {
             leader: record.leader.map(NodeId),
             leader_epoch: LeaderEpoch(record.leader_epoch),
             partition_epoch: PartitionEpoch(record.partition_epoch),
-            recovering: record.leader_recovery_state != 0,
+            recovering: record.leader_recovery_state == 1,
         }
     }
 }
@@ -381,6 +381,7 @@ pub struct MetadataImage {
     pub(super) excluded_voters: OrdSet<NodeId>,
     pub(super) pins: OrdMap<TopicPartition, Pin>,
     pub(super) unclean_epochs: OrdMap<TopicPartition, LeaderEpoch>,
+    pub(super) restores: OrdMap<TopicPartition, super::restore::OnDamage>,
     pub(super) links: crate::link::Links,
     pub(super) last_link_id: u64,
     /// Derived: the memory of the ACLs, users, quotas, configs and delegation tokens.

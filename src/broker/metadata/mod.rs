@@ -38,6 +38,7 @@ pub mod records;
 mod recovery;
 pub(crate) mod remote;
 mod requests;
+pub(crate) mod restore;
 pub(crate) mod services;
 mod store;
 mod superusers;

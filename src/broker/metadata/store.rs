@@ -40,7 +40,7 @@ pub enum LoadError {
 }
 
 /// The applied index and the last broker epoch, which no record holds.
-const HEADER: u8 = 0;
+pub(super) const HEADER: u8 = 0;
 const CLUSTER: u8 = 1;
 const FEATURE: u8 = 2;
 const PRODUCER_IDS: u8 = 3;
@@ -133,7 +133,7 @@ impl MetadataImage {
     }
 
     fn write_partition(&self, at: TopicPartition) -> Write {
-        let value = self.partition(at).map(|p| encode_record(p.to_record(at).into()));
+        let value = self.partition_record(at).map(|record| encode_record(record.into()));
         (partition_key(at), value)
     }
 

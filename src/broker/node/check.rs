@@ -99,6 +99,7 @@ pub(super) fn check_config(config: &NodeConfig) -> io::Result<()> {
     let opened =
         super::remote::store(config).and_then(|store| store.map(|it| it.open()).transpose());
     reasons.extend(opened.err().map(|error| error.to_string()));
+    reasons.extend(super::restorer::keys(config).err().map(|error| error.to_string()));
     if reasons.is_empty() {
         return Ok(());
     }

@@ -24,6 +24,8 @@ mod process;
 mod readiness;
 mod recover;
 mod remote;
+mod restore;
+mod restorer;
 mod rollback;
 mod security_warnings;
 mod services;
@@ -105,6 +107,8 @@ pub use recover::{
 };
 #[doc(hidden)]
 pub use remote::ExtraSeams;
+#[doc(hidden)]
+pub use restore::{RestoreError, restore_cluster, restore_report};
 #[doc(hidden)]
 pub use services::{ConsoleParts, Launcher, Launchers, ServiceListener};
 
@@ -521,6 +525,7 @@ impl Node {
         context.share_channel.get_or_init(|| shares);
         let host = Host::new(seams.registry.clone(), &seams.directories, seams.metadata.clone());
         context.host.get_or_init(|| host);
+        restorer::spawn(&context, remote.as_ref(), &seams, tasks);
         context.telemetry.register(&seams.registry);
         context.error_counts.register(&seams.registry);
         if let Some(log_level) = &seams.operator.log_level {

@@ -271,7 +271,7 @@ fn survey(store: &RocksStore, node: NodeId) -> Result<quorum::Survey, RecoverErr
 }
 
 /// The quorum as described by a leader that the seeds know, and the seeds that are members.
-async fn query_seeds(
+pub(super) async fn query_seeds(
     config: &NodeConfig,
     credentials: &Credentials,
     member: Member,

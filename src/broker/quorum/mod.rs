@@ -44,7 +44,11 @@ mod machine;
 mod recovery;
 pub mod store;
 
-pub(crate) use self::{core::History, recovery::last_image, store::ReplaceableStore};
+pub(crate) use self::{
+    core::History,
+    recovery::{last_image, restore},
+    store::ReplaceableStore,
+};
 pub use self::{
     core::{CAUGHT_UP_MAX_ENTRIES, Change, ChangeError, Core, CoreConfig, CoreError, Effects},
     driver::{

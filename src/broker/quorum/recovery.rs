@@ -14,10 +14,10 @@ use super::{
     StartError,
     driver::load_image,
     identity::{Configuration, Identity, Member, next_life},
-    store::{Loaded, Point, Recovered, Store, StoreError},
+    store::{Applied, Loaded, Point, Recovered, Store, StoreError},
 };
 use crate::{
-    base::NodeId,
+    base::{ClusterId, NodeId},
     metadata::{Batch, MetadataImage},
 };
 
@@ -167,6 +167,27 @@ fn recover_and_append(
     Ok(identity)
 }
 
+/// Makes an unused store that of the only voter of a cluster that is restored with `image`, whose
+/// applied index must exceed 1. `term` and `last_peer_id` are the latest known of the former quorum.
+pub(crate) fn restore(
+    store: &dyn Store,
+    cluster_id: ClusterId,
+    member: Member,
+    image: &MetadataImage,
+    term: u64,
+    last_peer_id: u64,
+) -> Result<(), StoreError> {
+    let identity = Identity { cluster_id, member, peer_id: next_life(last_peer_id) };
+    let configuration = Configuration::of_voters(BTreeMap::from([(identity.peer_id, member)]));
+    store.initialize(identity, Some(configuration.clone()))?;
+    let (index, term) = (image.applied_index(), term + TERMS_APART);
+    let point = Point { index, term, configuration };
+    let writes = image.writes().map(|(key, value)| (key.into(), value.map(Into::into))).collect();
+    store.apply(&Applied { point: point.clone(), writes })?;
+    let hard_state = HardState { term, commit: index, ..HardState::default() };
+    store.recover(&Recovered { identity, hard_state, point, tail: Vec::new() })
+}
+
 /// The metadata after the survivor's last entry, whether or not that is committed.
 pub(crate) fn last_image(store: &dyn Store) -> Result<MetadataImage, RecoverError> {
     let mut image: MetadataImage = load_image(store).map_err(|error| match error {
@@ -196,10 +217,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        base::{ClusterId, DirectoryId},
+        base::DirectoryId,
         quorum::{
             Core, CoreConfig, life_of,
-            store::{Applied, MemStore, RocksStore, Write},
+            store::{MemStore, RocksStore, Write},
         },
     };
 

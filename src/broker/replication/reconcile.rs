@@ -356,12 +356,15 @@ impl Partitions {
             });
         let is_registered = self.is_registered();
         let is_in_sync = is_registered && registered.isr.contains(&node);
-        let is_leaderless = is_registered && registered.leader.is_none() && image.compares_logs();
+        let is_restoring = image.is_restoring(id);
+        let is_leaderless =
+            is_registered && registered.leader.is_none() && image.compares_logs() && !is_restoring;
         partition.set_standing(Standing {
             is_in_sync,
             is_replicated: registered.isr.len() > 1,
             leaderless_in: is_leaderless.then_some(registered.leader_epoch),
             unclean_epoch: image.unclean_epoch(id),
+            is_restoring,
         });
         if is_in_sync {
             partition.forget_lost_tail();

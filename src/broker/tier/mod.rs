@@ -18,6 +18,7 @@ mod page;
 mod policy;
 mod replica;
 mod retention;
+mod secrets;
 #[cfg(test)]
 mod simulation;
 mod status;
@@ -32,4 +33,5 @@ pub(crate) use manifest::{Cut, Dropped, Garbage, Manifest, Part, TopicInfo};
 pub(crate) use page::PageRef;
 pub(crate) use policy::{Now, Policy, Retention};
 pub(crate) use replica::{Replica, Span};
+pub(crate) use secrets::has_clear_secret;
 pub(crate) use status::{Problem, Status, Statuses};

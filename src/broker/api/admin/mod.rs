@@ -20,6 +20,7 @@ pub(super) mod operator;
 pub(super) mod probes;
 pub(super) mod quorum;
 pub(super) mod quotas;
+pub(super) mod restore;
 pub(super) mod telemetry;
 
 use kafka_protocol::messages::{

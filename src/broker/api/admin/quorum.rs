@@ -25,6 +25,7 @@ use crate::{
         Context,
         pipeline::{error::WireError, reject::Reject, request::RequestContext},
     },
+    backup,
     base::{DirectoryId, NodeId},
     cluster::{self, Description, LeaderError, Replica, VotersChange, VotersError},
     link,
@@ -72,6 +73,9 @@ async fn quorum_response(
 ) -> DescribeQuorumResponse {
     if let Some(field) = request.unknown_tagged_fields.get(&cluster::damage::TAG) {
         return tagged_response(cluster::damage::TAG, damage::execute(context, field).await);
+    }
+    if let Some(field) = request.unknown_tagged_fields.get(&backup::report::TAG) {
+        return tagged_response(backup::report::TAG, super::restore::execute(context, field).await);
     }
     if let Some(field) = request.unknown_tagged_fields.get(&cluster::can_stop::TAG) {
         return tagged_response(cluster::can_stop::TAG, can_stop::check(context, field).await);

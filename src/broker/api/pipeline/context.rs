@@ -89,6 +89,8 @@ pub struct Shared {
     pub(in crate::api) share_leader: OnceLock<Arc<ShareLeader>>,
     /// Unset if the context does not belong to a `Node`.
     pub(crate) host: OnceLock<Host>,
+    /// Unset if the node has no object store.
+    pub(crate) remote: OnceLock<crate::bucket::Remote>,
     /// Unset if the application that embeds the node owns the log.
     pub(crate) log_level: OnceLock<LogLevel>,
     /// Set once the Schema Registry runs on this node.
@@ -186,6 +188,7 @@ impl Context {
             share_channel: OnceLock::new(),
             share_leader: OnceLock::new(),
             host: OnceLock::new(),
+            remote: OnceLock::new(),
             fetch_sessions,
             producer_ids,
             recently_fenced,

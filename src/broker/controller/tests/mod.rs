@@ -50,6 +50,7 @@ mod random;
 mod reassign;
 mod recovery;
 mod remote;
+mod restore;
 mod shutdown;
 mod tenants;
 mod topics;

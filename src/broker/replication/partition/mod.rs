@@ -25,6 +25,7 @@ mod mirror;
 mod mirror_tests;
 mod rebuild;
 mod remote;
+mod restore;
 mod role;
 mod standing;
 #[cfg(test)]

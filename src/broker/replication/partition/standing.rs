@@ -22,6 +22,8 @@ pub(in crate::replication) struct Standing {
     pub(in crate::replication) leaderless_in: Option<LeaderEpoch>,
     /// See [`MetadataImage::unclean_epoch`](crate::metadata::MetadataImage::unclean_epoch).
     pub(in crate::replication) unclean_epoch: Option<LeaderEpoch>,
+    /// Whether the partition waits for its history from the object store.
+    pub(in crate::replication) is_restoring: bool,
 }
 
 /// How far a follower's conflict has been handled.

@@ -16,6 +16,7 @@ mod contents;
 mod entry;
 mod merge;
 mod records;
+mod restore;
 mod shard;
 #[cfg(test)]
 mod tests;
@@ -27,7 +28,7 @@ use std::{
 
 use metrics::{Counter, counter, describe_counter};
 
-pub(crate) use self::{contents::Contents, shard::ShareShard};
+pub(crate) use self::{contents::Contents, restore::RestoredShares, shard::ShareShard};
 use super::{ShareKey, StateOperation};
 use crate::{
     base::{LeaderEpoch, Offset, PartitionIndex, TopicId},

@@ -1,0 +1,181 @@
+//! Authorizes, audits and serves `ottla topic restore`, as [`crate::backup::report`] describes it.
+//!
+//! A dry run needs Describe on the cluster, and shows only topics that the caller may describe. A
+//! restore needs Alter on the cluster, because the ACLs of a deleted topic may be gone.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::quorum::unanswered;
+use crate::{
+    api::pipeline::{audit::PendingEntry, error::WireError, request::RequestContext},
+    audit::{Entry, Kind, Outcome, resource_name},
+    backup::{
+        StoredTopic, Survey,
+        report::{Records, TopicReport, TopicRequest},
+    },
+    base::TopicId,
+    controller::{Request, Response},
+    metadata::restore::{RestoreRequest, RestoredTopic},
+    protocol::ResponseError as E,
+    security::{Operation, Resource},
+};
+
+const REQUEST_MAX_BYTES: usize = 4 << 10;
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Serves the tagged field of a DescribeQuorum request, and returns the result as JSON.
+pub(in crate::api) async fn execute(
+    context: &RequestContext,
+    field: &[u8],
+) -> Result<Vec<u8>, WireError> {
+    context.authorize(Operation::Describe, Resource::CLUSTER)?;
+    let request = (field.len() <= REQUEST_MAX_BYTES).then(|| serde_json::from_slice(field).ok());
+    let request: TopicRequest = request.flatten().ok_or_else(|| {
+        invalid("the request is malformed or too large; use the cluster's release")
+    })?;
+    let reports = match &request.topic {
+        None if request.dry_run => list(context).await?,
+        None => return Err(invalid("name the topic to restore")),
+        Some(topic) if request.dry_run => vec![run(context, topic, &request).await?],
+        Some(topic) => vec![run_audited(context, topic, &request).await?],
+    };
+    serde_json::to_vec(&reports).map_err(|it| WireError::new(E::UnknownServerError, it.to_string()))
+}
+
+fn invalid(message: impl Into<String>) -> WireError {
+    WireError::new(E::InvalidRequest, message.into())
+}
+
+/// The topics that the bucket has and the cluster does not.
+async fn survey(context: &RequestContext) -> Result<Survey, WireError> {
+    let remote = context.remote.get();
+    let remote = remote.ok_or_else(|| invalid("this broker has no ottla.remote.url"))?;
+    let failed = |error: String| WireError::new(E::KafkaStorageError, error);
+    let claimed = remote.claimed().map_err(|error| failed(error.to_string()))?;
+    let image = context.image();
+    let survey = Survey::take(&*claimed.bucket, |id| image.topic(id).is_none(), None).await;
+    survey.map_err(|error| failed(error.to_string()))
+}
+
+async fn list(context: &RequestContext) -> Result<Vec<TopicReport>, WireError> {
+    let (survey, image) = (survey(context).await?, context.image());
+    let report = |(id, stored): (TopicId, &StoredTopic)| {
+        let mut report = stored.report(id);
+        if image.is_beyond_restore(id, stored.incarnation) {
+            report.records = Records::Skipped;
+            report.notes.push("its objects are being purged".to_owned());
+        }
+        report
+    };
+    let mut reports: Vec<_> = survey.topics(&image).into_iter().map(report).collect();
+    reports.retain(|it| context.may(Operation::Describe, Resource::topic(&it.topic)));
+    reports.sort_by(|a, b| a.topic.cmp(&b.topic));
+    Ok(reports)
+}
+
+async fn run_audited(
+    context: &RequestContext,
+    topic: &str,
+    request: &TopicRequest,
+) -> Result<TopicReport, WireError> {
+    let entry = |kind, outcome, detail| Entry {
+        resource: resource_name("topic", topic),
+        detail,
+        ..Entry::new(kind, outcome, "RestoreTopic")
+    };
+    let TopicRequest { id, new_name, accept_loss, .. } = request;
+    let detail = format!("id={id:?}, new_name={new_name:?}, accept_loss={accept_loss}");
+    if !context.may(Operation::Alter, Resource::CLUSTER) {
+        let detail = format!("operation={}, {detail}", Operation::Alter);
+        context.record(entry(Kind::Denial, Outcome::Failure, detail));
+        return Err(E::ClusterAuthorizationFailed.into());
+    }
+    let mut audit = PendingEntry::start(context, entry(Kind::Change, Outcome::Unknown, detail));
+    let result = run(context, topic, request).await;
+    let code = result.as_ref().err().map(|error| error.code);
+    let outcome = match code {
+        None => Outcome::Success,
+        Some(E::RequestTimedOut) => Outcome::Unknown,
+        Some(_) => Outcome::Failure,
+    };
+    audit.set(outcome, code);
+    result
+}
+
+async fn run(
+    context: &RequestContext,
+    topic: &str,
+    request: &TopicRequest,
+) -> Result<TopicReport, WireError> {
+    context.authorize(Operation::Describe, Resource::topic(topic))?;
+    let validate_only = request.dry_run;
+    if request.accept_loss {
+        let image = context.image();
+        let id = image.topic_by_name(topic).ok_or(E::UnknownTopicOrPartition)?.id;
+        let count = image.restores().filter(|at| at.topic == id).count() as i32;
+        if count == 0 {
+            return Err(invalid(format!("no partition of topic '{topic}' is being restored")));
+        }
+        let accept_loss = Some(id.into());
+        send(context, RestoreRequest { accept_loss, validate_only, ..Default::default() }).await?;
+        let (topic, id) = (topic.to_owned(), id.to_string());
+        return Ok(TopicReport { topic, id, partition_count: count, ..Default::default() });
+    }
+    let name = request.new_name.as_deref().unwrap_or(topic);
+    if !validate_only && !context.may(Operation::Create, Resource::CLUSTER) {
+        context.authorize(Operation::Create, Resource::topic(name))?;
+    }
+    let survey = survey(context).await?;
+    let (id, stored) = find(survey.topics(&context.image()), topic, request.id.as_deref())?;
+    let mut report = TopicReport { topic: name.to_owned(), ..stored.report(id) };
+    report.replication_factor = request.replication_factor.unwrap_or(report.replication_factor);
+    let create = Some(RestoredTopic {
+        name: name.to_owned(),
+        id: id.into(),
+        incarnation: stored.incarnation,
+        partitions: report.partition_count,
+        replication_factor: i32::try_from(report.replication_factor).unwrap_or(i32::MAX),
+        configs: stored.configs(),
+        leader_epoch: stored.leader_epoch,
+    });
+    send(context, RestoreRequest { create, validate_only, ..Default::default() }).await?;
+    Ok(report)
+}
+
+fn find<'a>(
+    topics: Vec<(TopicId, &'a StoredTopic)>,
+    name: &str,
+    id: Option<&str>,
+) -> Result<(TopicId, &'a StoredTopic), WireError> {
+    let matches = topics.into_iter().filter(|(found, stored)| {
+        stored.info.as_ref().is_some_and(|info| info.name == name)
+            && id.is_none_or(|id| found.to_string() == id)
+    });
+    match matches.collect::<Vec<_>>()[..] {
+        [(id, stored)] => Ok((id, stored)),
+        [] => Err(invalid(format!(
+            "the object store has no such topic '{name}' that the cluster lacks; \
+             `ottla topic restore --dry-run` lists those that it has"
+        ))),
+        ref several => Err(invalid(format!(
+            "the object store has several topics named '{name}'; choose one with --id: {}",
+            Vec::from_iter(several.iter().map(|(id, _)| id.to_string())).join(", ")
+        ))),
+    }
+}
+
+async fn send(context: &RequestContext, request: RestoreRequest) -> Result<(), WireError> {
+    let (controllers, deadline) = (&context.controllers, Instant::now() + CONTROLLER_TIMEOUT);
+    let request = Request::AlterPartition(request.to_request());
+    let decided = controllers.request(request, Some(controllers.new_id()), deadline).await;
+    let (Response::AlterPartition(response), index) = decided.map_err(|it| unanswered(&it))? else {
+        return Err(E::UnknownServerError.into());
+    };
+    if let Some(code) = E::try_from_code(response.error_code) {
+        return Err(WireError::new(code, RestoreRequest::reason(&response)));
+    }
+    context.published.catch_up(&context.quorum, index).await;
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! The objects under `backups/` and `restores/`.
+//!
+//! A backup is named by its generation and metadata index, and the highest name is the newest. A
+//! fenced cluster's late backup therefore neither replaces nor outranks one of its successor.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Error,
+    format::{Backup, Header, Keys, frame, unframe},
+    retry,
+};
+use crate::{
+    base::{Offset, TopicId, TopicPartition},
+    bucket::{Bucket, BucketError, Condition},
+    metadata::records::Uuid,
+};
+
+const BACKUPS: &str = "backups";
+const RESTORES: &str = "restores";
+pub(super) const KEPT_BACKUPS: usize = 5;
+const LISTED_MAX: usize = 100_000;
+const ENDS_MAGIC: [u8; 4] = *b"OTRE";
+
+pub(super) fn backup_key(header: &Header) -> String {
+    format!("{BACKUPS}/{}-{}", header.generation, header.index)
+}
+
+/// The names in `directory` that are `N` numbers joined by dashes, highest first.
+async fn list<const N: usize>(
+    bucket: &dyn Bucket,
+    directory: &str,
+) -> Result<Vec<([u64; N], String)>, BucketError> {
+    let parse = |key: &str| {
+        let name = key.strip_prefix(directory)?.strip_prefix('/')?;
+        let numbers: Option<Vec<u64>> = name.split('-').map(|it| it.parse().ok()).collect();
+        Some((numbers?.try_into().ok()?, name.to_owned()))
+    };
+    let entries = bucket.list(directory, LISTED_MAX).await?;
+    let mut names: Vec<([u64; N], _)> = entries.iter().filter_map(|it| parse(&it.key)).collect();
+    names.sort_unstable_by(|a, b| b.cmp(a));
+    Ok(names)
+}
+
+/// Deletes the oldest backups up to the one with `header`.
+pub(super) async fn prune(bucket: &dyn Bucket, header: &Header) -> Result<(), BucketError> {
+    let mut names = list(bucket, BACKUPS).await?;
+    names.retain(|(numbers, _)| *numbers <= [header.generation, header.index]);
+    for (_, name) in names.iter().skip(KEPT_BACKUPS) {
+        bucket.delete(&format!("{BACKUPS}/{name}")).await?;
+    }
+    Ok(())
+}
+
+/// The backup that a restore uses.
+#[derive(Debug, Default)]
+pub(crate) struct Chosen {
+    /// With its name. `None` if the bucket has no backup.
+    pub(crate) backup: Option<(String, Backup)>,
+    /// The names of all backups, newest first.
+    pub(crate) available: Vec<String>,
+    /// Why newer backups were passed over.
+    pub(crate) damage: Vec<String>,
+}
+
+/// Reads the backup named `wanted`, or else the newest intact one. A wrong key is no reason to fall
+/// back to an older one.
+pub(crate) async fn load_backup(
+    bucket: &dyn Bucket,
+    keys: &Keys,
+    wanted: Option<&str>,
+) -> Result<Chosen, Error> {
+    let names = retry(|| list::<2>(bucket, BACKUPS)).await?;
+    let available: Vec<_> = names.into_iter().map(|(_, name)| name).collect();
+    let mut damage = Vec::new();
+    for name in available.iter().filter(|name| wanted.is_none_or(|wanted| wanted == *name)) {
+        let key = format!("{BACKUPS}/{name}");
+        let read = || async { keys.open(&key, &bucket.get(&key, None).await?.bytes) };
+        match retry(read).await {
+            Ok(backup) => {
+                let backup = Some((name.clone(), backup));
+                return Ok(Chosen { backup, available, damage });
+            }
+            Err(Error::Damaged(reason)) => damage.push(reason),
+            Err(error) => return Err(error),
+        }
+    }
+    match wanted {
+        _ if !damage.is_empty() => Err(Error::Damaged(format!(
+            "no usable metadata backup: {}. To restore only the topics that have manifests, move \
+             the objects in '{BACKUPS}/' away",
+            damage.join("; ")
+        ))),
+        Some(name) => Err(Error::UnknownBackup(name.to_owned())),
+        None => Ok(Chosen::default()),
+    }
+}
+
+/// Where each partition's log ended when the cluster was restored. The manifests cannot tell that
+/// later, because the partitions continue while the group offsets are still being restored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Ends(pub(super) BTreeMap<TopicId, Vec<i64>>);
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct EndsMessage {
+    #[prost(message, repeated, tag = "1")]
+    topics: Vec<TopicEnds>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct TopicEnds {
+    #[prost(message, required, tag = "1")]
+    id: Uuid,
+    #[prost(int64, repeated, tag = "2")]
+    ends: Vec<i64>,
+}
+
+impl Ends {
+    /// `None` for a partition that was not restored.
+    pub(super) fn of(&self, at: TopicPartition) -> Option<Offset> {
+        self.0.get(&at.topic)?.get(usize::try_from(at.partition.0).ok()?).copied().map(Offset)
+    }
+
+    pub(crate) async fn store(&self, bucket: &dyn Bucket, generation: u64) -> Result<(), Error> {
+        let topics =
+            self.0.iter().map(|(id, ends)| TopicEnds { id: (*id).into(), ends: ends.clone() });
+        let bytes = frame(ENDS_MAGIC, &EndsMessage { topics: topics.collect() });
+        let key = format!("{RESTORES}/{generation}");
+        retry(|| bucket.put(&key, vec![bytes.clone()], Condition::Always)).await.map(drop)
+    }
+
+    /// Those of the restore that led to `generation`.
+    pub(super) async fn load(bucket: &dyn Bucket, generation: u64) -> Result<Self, Error> {
+        let names = list::<1>(bucket, RESTORES).await?;
+        let name = names.into_iter().find(|(numbers, _)| *numbers <= [generation]);
+        let missing =
+            || Error::Damaged(format!("the restore's object in '{RESTORES}/' is missing"));
+        let key = format!("{RESTORES}/{}", name.ok_or_else(missing)?.1);
+        let message: EndsMessage = unframe(ENDS_MAGIC, &key, &bucket.get(&key, None).await?.bytes)?;
+        Ok(Self(message.topics.into_iter().map(|topic| (topic.id.into(), topic.ends)).collect()))
+    }
+}

@@ -1,0 +1,334 @@
+//! Installs a partition's history from the bucket into the log of one replica.
+//!
+//! The log starts after the latest chunk that has the producer state at its end, and the later chunks
+//! are downloaded. That is normally none for a tiered partition, and all for a copy. Markers for the
+//! open transactions and any [`Corrections`] follow.
+//!
+//! Invariants:
+//! - An attempt starts by emptying the log, so it can be interrupted anywhere and repeated.
+//! - The log reaches the manifest's end, so no offset that the manifest lists is assigned again.
+//! - The appended batches depend only on the bucket and the leader epoch. Two replicas that install
+//!   the same partition therefore have the same log.
+
+use std::{ops::Range, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{Error, catalog::Ends, corrections::Corrections, retry, survey::fence};
+use crate::{
+    base::{LeaderEpoch, Offset, TopicPartition},
+    bucket::Bucket,
+    coordinator::Record,
+    link::Phase,
+    log::{
+        AbortedTxn, Append, AppendError, History, Log, LogError, MirrorEpochs, Origin, Writer,
+        checkpoint_log_starts,
+    },
+    metadata::{MetadataImage, restore::OnDamage},
+    protocol::batch::{Batch, BatchBuilder, BatchOptions, Batches, Marker, NewRecord},
+    tier::{self, Chunk, Footer, Manifest, Part, Place},
+};
+
+/// About the most that one request downloads.
+const DOWNLOAD_BYTES: u64 = 4 << 20;
+/// A batch of corrections ends with the record that reaches this size.
+const BATCH_BYTES: usize = 64 << 10;
+
+/// The replica whose log is written.
+pub(crate) trait Replica: Sync {
+    /// Runs `job` as the log's only writer. Returns `None` if the log may not be changed.
+    fn change<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Arc<Log>) -> T + Send + 'static,
+    ) -> impl Future<Output = Option<T>> + Send;
+}
+
+/// One attempt to install a partition.
+pub(crate) struct Installation<'a, R> {
+    pub(crate) bucket: &'a dyn Bucket,
+    pub(crate) replica: &'a R,
+    pub(crate) image: &'a MetadataImage,
+    pub(crate) at: TopicPartition,
+    pub(crate) now_ms: i64,
+    /// The offsets that were skipped because of damage, each with the reason.
+    pub(crate) lost: Vec<(Range<Offset>, String)>,
+}
+
+/// What follows the downloaded batches.
+struct Closing {
+    start: Offset,
+    end: Offset,
+    /// The leader epoch of the record before `end`.
+    last_epoch: LeaderEpoch,
+    /// `None` to abort every open transaction. Otherwise those that are not listed are committed.
+    aborted: Option<Vec<AbortedTxn>>,
+    /// False for a mirror, whose source will supply the markers.
+    ends_transactions: bool,
+    corrections: Vec<Record>,
+    timestamp_ms: i64,
+}
+
+impl<R: Replica> Installation<'_, R> {
+    /// Returns once the log is complete and durable.
+    pub(crate) async fn run(&mut self) -> Result<(), Error> {
+        let (image, at) = (self.image, self.at);
+        let (topic, partition) =
+            image.topic(at.topic).zip(image.partition(at)).ok_or(Error::Interrupted)?;
+        let (generation, leader_epoch) = (image.remote_generation(), partition.leader_epoch);
+        let place = Place { id: at, incarnation: image.remote_incarnation(at.topic) };
+        let how = Append {
+            origin: Origin::Replication,
+            leader_epoch,
+            log_append_time_ms: None,
+            now_ms: self.now_ms,
+        };
+        let fenced = fence(self.bucket, place, generation, Some(leader_epoch)).await;
+        let Some(manifest) = self.tolerate(Offset::ZERO..Offset(i64::MAX), fenced)?.flatten()
+        else {
+            return self.change(|log| empty(log).map_err(Into::into)).await;
+        };
+
+        let (history, chunks) = self.find_start(&manifest, leader_epoch).await?;
+        self.change(move |log| log.install_history(&history).map_err(Into::into)).await?;
+        let mut corrections = Corrections::for_topic(&topic.name);
+        for chunk in &chunks {
+            self.download(&manifest, chunk, how, &mut corrections).await?;
+        }
+
+        let timestamp_ms = manifest.written_ms;
+        let mut records = Vec::new();
+        if let Some(corrections) = corrections {
+            let (bucket, end) = (self.bucket, manifest.end_offset);
+            let ends = retry(|| Ends::load(bucket, generation)).await;
+            if let Some(ends) = self.tolerate(end..end, ends)? {
+                records = corrections.finish(image, &ends, timestamp_ms);
+            }
+        }
+        let mirror = image.links().mirrors.get(&at.topic);
+        let mirror = mirror.and_then(|mirror| mirror.partitions.get(at.partition.0 as usize));
+        let closing = Closing {
+            start: manifest.start_offset,
+            end: manifest.end_offset,
+            last_epoch: manifest.epochs.last().map_or(LeaderEpoch(0), |last| last.epoch),
+            aborted: self.outcomes(&manifest).await?,
+            ends_transactions: mirror.is_none_or(|mirror| mirror.phase != Phase::Copying),
+            corrections: records,
+            timestamp_ms,
+        };
+        self.change(move |log| closing.apply(log, how)).await
+    }
+
+    async fn change(
+        &self,
+        job: impl FnOnce(&Arc<Log>) -> Result<(), AppendError> + Send + 'static,
+    ) -> Result<(), Error> {
+        Ok(self.replica.change(job).await.ok_or(Error::Interrupted)??)
+    }
+
+    /// Returns `None` for damage whose loss an operator has accepted.
+    fn tolerate<T>(
+        &mut self,
+        offsets: Range<Offset>,
+        result: Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        match result {
+            Err(Error::Damaged(reason))
+                if self.image.on_damage(self.at) == Some(OnDamage::Skip) =>
+            {
+                let loss = (offsets, reason);
+                if !self.lost.contains(&loss) {
+                    self.lost.push(loss);
+                }
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    async fn chunks(&mut self, manifest: &Manifest, part: Part<'_>) -> Result<Vec<Chunk>, Error> {
+        let page = match part {
+            Part::Chunk(chunk) => return Ok(vec![*chunk]),
+            Part::Page(page) => page,
+        };
+        let bucket = self.bucket;
+        let chunks = retry(|| tier::load_page(bucket, manifest.place, page)).await;
+        let mut chunks = self.tolerate(page.offsets(), chunks)?.unwrap_or_default();
+        chunks.retain(|chunk| chunk.end_offset > manifest.start_offset);
+        Ok(chunks)
+    }
+
+    async fn footer(
+        &mut self,
+        manifest: &Manifest,
+        chunk: &Chunk,
+    ) -> Result<Option<Footer>, Error> {
+        let bucket = self.bucket;
+        let footer = retry(|| tier::load_footer(bucket, manifest.place, chunk)).await;
+        self.tolerate(chunk.offsets(), footer)
+    }
+
+    /// The history to install, and the chunks to download after it.
+    async fn find_start(
+        &mut self,
+        manifest: &Manifest,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<(History, Vec<Chunk>), Error> {
+        let start = manifest.start_offset;
+        let (mut end, mut producers, mut later) = (start, Bytes::new(), Vec::new());
+        let parts: Vec<_> = manifest.parts_from(start).rev().collect();
+        'search: for part in parts {
+            for chunk in self.chunks(manifest, part).await?.into_iter().rev() {
+                // The state in a truncated chunk is that of a later offset.
+                if !manifest.is_copy
+                    && let Some(footer) = self.footer(manifest, &chunk).await?
+                    && footer.end_offset == chunk.end_offset
+                {
+                    (end, producers) = (chunk.end_offset, footer.producers);
+                    break 'search;
+                }
+                later.push(chunk);
+            }
+        }
+        later.reverse();
+        // Unless the metadata says otherwise, the topic is no mirror from now on.
+        let mirrored_below = manifest.mirrored_below.min(leader_epoch);
+        let mirror = MirrorEpochs { mirrored_below, truncated_in: manifest.truncated_in };
+        let history = History::new(start, end, &manifest.epochs, &producers, mirror);
+        let history = history.map_err(|damage| {
+            Error::Damaged(format!("the producer state at offset {end} is invalid: {damage}"))
+        })?;
+        Ok((history.with_incarnation(manifest.place.incarnation), later))
+    }
+
+    async fn download(
+        &mut self,
+        manifest: &Manifest,
+        chunk: &Chunk,
+        how: Append,
+        corrections: &mut Option<Corrections>,
+    ) -> Result<(), Error> {
+        let Some(footer) = self.footer(manifest, chunk).await? else { return Ok(()) };
+        let wanted = chunk.start_offset.max(manifest.start_offset)..chunk.end_offset;
+        let blocks = &footer.blocks[footer.block_at(wanted.start)..];
+        let mut blocks = &blocks[..blocks.partition_point(|block| block.start_offset < wanted.end)];
+        // An accepted loss is limited to the damaged blocks.
+        let skips = self.image.on_damage(self.at) == Some(OnDamage::Skip);
+        let limit = if skips { 1 } else { DOWNLOAD_BYTES };
+        while let Some(first) = blocks.first() {
+            let count = blocks.partition_point(|block| block.position < first.position + limit);
+            let (run, bucket) = (&blocks[..count], self.bucket);
+            blocks = &blocks[count..];
+            let bytes = retry(|| tier::load_blocks(bucket, manifest.place, chunk, run)).await;
+            let offsets = first.start_offset..run[count - 1].end_offset;
+            let Some(bytes) = self.tolerate(offsets, bytes)? else { continue };
+            let (wanted, mut moved) = (wanted.clone(), corrections.take());
+            let job =
+                move |log: &Arc<Log>| append(log, bytes, &wanted, how, &mut moved).map(|()| moved);
+            *corrections = self.replica.change(job).await.ok_or(Error::Interrupted)??;
+        }
+        Ok(())
+    }
+
+    /// See [`Closing::aborted`]. A tiered partition uploads only decided transactions, although the
+    /// markers may come later. A copy can also have undecided ones.
+    async fn outcomes(&mut self, manifest: &Manifest) -> Result<Option<Vec<AbortedTxn>>, Error> {
+        let is_decided = !manifest.is_copy && manifest.stable_offset == manifest.end_offset;
+        let Some(part) = manifest.parts().next_back().filter(|_| is_decided) else {
+            return Ok(None);
+        };
+        let Some(chunk) = self.chunks(manifest, part).await?.pop() else { return Ok(None) };
+        let footer = self.footer(manifest, &chunk).await?;
+        Ok(footer.map(|footer| manifest.aborted(&chunk, &footer, chunk.offsets())))
+    }
+}
+
+/// Drops the records of a replica from before the restore.
+fn empty(log: &Log) -> Result<(), LogError> {
+    if log.log_end_offset() > Offset::ZERO {
+        log.truncate_fully_and_start_at(Offset::ZERO)?;
+        log.flush()?;
+    }
+    Ok(())
+}
+
+/// Appends those of the batches that overlap `wanted`. Blocks.
+fn append(
+    log: &Log,
+    bytes: Bytes,
+    wanted: &Range<Offset>,
+    how: Append,
+    corrections: &mut Option<Corrections>,
+) -> Result<(), Error> {
+    log.admit(Writer::Replica, bytes.len()).map_err(AppendError::from)?;
+    let mut batches = Batches::parse_stored(bytes).map_err(|error| {
+        Error::Damaged(format!("a batch after offset {} is invalid: {error}", wanted.start))
+    })?;
+    let end = log.log_end_offset();
+    batches.retain(|it| it.last_offset() >= wanted.start.max(end) && it.base_offset() < wanted.end);
+    let Some(first) = batches.first() else { return Ok(()) };
+    // DeleteRecords can leave the log start offset inside the first batch.
+    if first.base_offset() < end && log.log_start_offset() == end {
+        log.truncate_fully_and_start_at(first.base_offset()).map_err(AppendError::from)?;
+    }
+    if let Some(corrections) = corrections {
+        batches.iter().try_for_each(|batch| corrections.replay(batch))?;
+    }
+    let batches: Vec<_> = batches.iter().map(Batch::bytes).cloned().collect();
+    log.append(&batches, how)?;
+    Ok(())
+}
+
+impl Closing {
+    /// Blocks.
+    fn apply(self, log: &Arc<Log>, how: Append) -> Result<(), AppendError> {
+        let append = |batch: &[u8], base: Offset, epoch: LeaderEpoch| {
+            // A batch's CRC does not cover these two fields.
+            let mut batch = batch.to_vec();
+            batch[..8].copy_from_slice(&base.0.to_be_bytes());
+            batch[12..16].copy_from_slice(&epoch.0.to_be_bytes());
+            log.append(&[batch.into()], how).map(drop)
+        };
+        let build = |batch: BatchBuilder| batch.build().expect("only compression can fail");
+        if log.log_end_offset() < self.end {
+            // Compaction or an accepted loss has removed the last records.
+            let epoch = self.last_epoch.max(log.latest_epoch().unwrap_or(LeaderEpoch::NONE));
+            let empty = build(BatchBuilder::new(BatchOptions::default()));
+            append(empty.bytes(), self.end.plus(-1), epoch)?;
+        }
+        let producers = if self.ends_transactions { log.active_producers() } else { Vec::new() };
+        for producer in producers {
+            let Some(first_offset) = producer.txn_first_offset else { continue };
+            let is_this = |txn: &AbortedTxn| {
+                txn.producer_id == producer.producer_id && txn.last_offset >= first_offset
+            };
+            let marker = Marker {
+                producer_id: producer.producer_id,
+                producer_epoch: producer.epoch,
+                committed: self.aborted.as_ref().is_some_and(|all| !all.iter().any(is_this)),
+                coordinator_epoch: producer.coordinator_epoch.max(0),
+                transaction_version: 0,
+            };
+            append(&marker.batch(self.timestamp_ms), log.log_end_offset(), how.leader_epoch)?;
+        }
+        let mut records = self.corrections.iter().peekable();
+        while records.peek().is_some() {
+            let mut batch = BatchBuilder::new(BatchOptions::default());
+            while let Some(record) = records.next_if(|_| batch.size_bytes() < BATCH_BYTES) {
+                let (key, value) = (Some(&record.key[..]), record.value.as_deref());
+                batch.push(&NewRecord {
+                    timestamp_ms: self.timestamp_ms,
+                    key,
+                    value,
+                    headers: &[],
+                });
+            }
+            append(build(batch).bytes(), log.log_end_offset(), how.leader_epoch)?;
+        }
+        log.flush()?;
+        if log.log_start_offset() < self.start {
+            log.raise_start(self.start);
+            checkpoint_log_starts(std::slice::from_ref(log)).into_iter().try_for_each(|it| it)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,211 @@
+//! Finds the manifests in the bucket, and fences them.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::{Error, report::PartitionReport, retry};
+use crate::{
+    base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition},
+    bucket::{Bucket, Condition, Written, put_and_confirm},
+    config::REMOTE_STORAGE_ENABLE,
+    metadata::MetadataImage,
+    tier::{self, Manifest, Place, TOPICS, TopicInfo},
+};
+
+const CONCURRENT_TOPICS: usize = 8;
+const CONCURRENT_PARTITIONS: usize = 8;
+/// More than a topic can have. It bounds what a wrong name in the bucket makes a restore create.
+const PARTITIONS_MAX: i32 = 1_000_000;
+
+/// What the manifests of one incarnation of a topic hold.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct StoredTopic {
+    pub(crate) incarnation: u64,
+    /// From the manifest that was written last. `None` if all are damaged.
+    pub(crate) info: Option<TopicInfo>,
+    pub(crate) written_ms: i64,
+    /// The highest of any manifest.
+    pub(crate) leader_epoch: i32,
+    /// Whether a manifest lists records that a restored log leaves in the bucket.
+    pub(crate) has_tiered_records: bool,
+    /// Whether a manifest is of a log that stays local.
+    pub(crate) is_copy: bool,
+    pub(crate) partitions: BTreeMap<i32, PartitionReport>,
+}
+
+impl StoredTopic {
+    pub(super) fn add(&mut self, manifest: Manifest) {
+        let partition = manifest.place.id.partition.0;
+        let report = PartitionReport {
+            partition,
+            start_offset: manifest.start_offset.0,
+            end_offset: manifest.end_offset.0,
+            bytes: manifest.bytes(),
+            recovery_point_ms: Some(manifest.recovery_point_ms).filter(|ms| *ms >= 0),
+            error: None,
+        };
+        self.partitions.insert(partition, report);
+        self.leader_epoch = self.leader_epoch.max(manifest.writer.leader_epoch.0);
+        self.has_tiered_records |= !manifest.is_copy && !manifest.is_empty();
+        self.is_copy |= manifest.is_copy;
+        let count =
+            self.partition_count().max(manifest.topic.partitions.min(PARTITIONS_MAX as u32) as i32);
+        if self.info.is_none() || manifest.written_ms > self.written_ms {
+            (self.info, self.written_ms) = (Some(manifest.topic), manifest.written_ms);
+        }
+        if let Some(info) = &mut self.info {
+            info.partitions = count as u32;
+        }
+    }
+
+    pub(crate) fn partition_count(&self) -> i32 {
+        let listed = self.partitions.last_key_value().map_or(0, |(last, _)| last + 1);
+        listed.max(self.info.as_ref().map_or(0, |info| info.partitions as i32))
+    }
+
+    /// The configs of the manifests, with which the topic serves the records that they list.
+    pub(crate) fn configs(&self) -> BTreeMap<String, String> {
+        self.serving(self.info.iter().flat_map(|info| info.configs.iter().cloned()).collect())
+    }
+
+    pub(super) fn serving(
+        &self,
+        mut configs: BTreeMap<String, String>,
+    ) -> BTreeMap<String, String> {
+        let is_on = |value: &String| value.trim().eq_ignore_ascii_case("true");
+        if self.has_tiered_records && !configs.get(REMOTE_STORAGE_ENABLE).is_some_and(is_on) {
+            configs.insert(REMOTE_STORAGE_ENABLE.to_owned(), "true".to_owned());
+        }
+        configs
+    }
+}
+
+/// The topics that have a manifest.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Survey {
+    /// The incarnations of each; at least one.
+    topics: BTreeMap<TopicId, Vec<StoredTopic>>,
+}
+
+impl Survey {
+    /// Each topic with its incarnation that was written last, preferring those that `image` has not
+    /// ended. That need not be the highest, because a quorum recovery can forget one.
+    pub(crate) fn topics(&self, image: &MetadataImage) -> Vec<(TopicId, &StoredTopic)> {
+        let topics = self.topics.iter().filter_map(|(id, incarnations)| {
+            let current = image.remote_incarnation(*id);
+            let rank =
+                |it: &&StoredTopic| (it.incarnation >= current, it.written_ms, it.incarnation);
+            Some((*id, incarnations.iter().max_by_key(rank)?))
+        });
+        topics.collect()
+    }
+
+    /// The topic's incarnations other than `chosen` that no recorded deletion covers.
+    pub(super) fn others(&self, image: &MetadataImage, topic: TopicId, chosen: u64) -> Vec<u64> {
+        let all = self.topics.get(&topic).into_iter().flatten().map(|it| it.incarnation);
+        all.filter(|it| *it != chosen && !image.is_beyond_restore(topic, *it)).collect()
+    }
+
+    /// Reads the manifests of the topics that are `wanted`. With a `generation`, also fences the
+    /// writers of earlier ones, so that the result is final.
+    pub(crate) async fn take(
+        bucket: &dyn Bucket,
+        wanted: impl Fn(TopicId) -> bool,
+        generation: Option<u64>,
+    ) -> Result<Self, Error> {
+        let mut ids: Vec<TopicId> = children(bucket, TOPICS).await?;
+        ids.retain(|id| wanted(*id));
+        let reads: Vec<_> = ids.into_iter().map(|id| read_topic(bucket, id, generation)).collect();
+        let reads = stream::iter(reads).buffer_unordered(CONCURRENT_TOPICS);
+        let topics: Vec<_> = reads.try_collect().await?;
+        Ok(Self { topics: topics.into_iter().filter(|(_, it)| !it.is_empty()).collect() })
+    }
+}
+
+/// The directories in `directory` whose names are a `T`, in order.
+async fn children<T: std::str::FromStr + Ord>(
+    bucket: &dyn Bucket,
+    directory: &str,
+) -> Result<Vec<T>, Error> {
+    let names = retry(|| bucket.directories(directory)).await?;
+    let mut children: Vec<T> = names.iter().filter_map(|name| name.parse().ok()).collect();
+    children.sort_unstable();
+    Ok(children)
+}
+
+async fn read_topic(
+    bucket: &dyn Bucket,
+    topic: TopicId,
+    generation: Option<u64>,
+) -> Result<(TopicId, Vec<StoredTopic>), Error> {
+    let incarnations: Vec<u64> = children(bucket, &format!("{TOPICS}/{topic}")).await?;
+    let mut found = Vec::new();
+    for incarnation in incarnations {
+        let mut indexes: Vec<i32> =
+            children(bucket, &format!("{TOPICS}/{topic}/{incarnation}")).await?;
+        indexes.retain(|index| (0..PARTITIONS_MAX).contains(index));
+        let read = |index| async move {
+            let id = TopicPartition { topic, partition: PartitionIndex(index) };
+            let place = Place { id, incarnation };
+            let manifest = match generation {
+                Some(generation) => fence(bucket, place, generation, None).await,
+                None => retry(|| tier::load_manifest(bucket, place)).await.map(|it| Some(it?.0)),
+            };
+            (index, manifest)
+        };
+        let reads: Vec<_> = indexes.into_iter().map(read).collect();
+        let mut reads = stream::iter(reads).buffered(CONCURRENT_PARTITIONS);
+        let mut stored = StoredTopic { incarnation, ..StoredTopic::default() };
+        while let Some((partition, manifest)) = reads.next().await {
+            match manifest {
+                Ok(Some(manifest)) => stored.add(manifest),
+                Ok(None) => {}
+                Err(Error::Damaged(error)) => {
+                    let report =
+                        PartitionReport { partition, error: Some(error), ..Default::default() };
+                    stored.partitions.insert(partition, report);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if !stored.partitions.is_empty() {
+            found.push(stored);
+        }
+    }
+    Ok((topic, found))
+}
+
+/// Makes the manifest at `place` final for a log that will end where it ends, and returns it. No
+/// write that is in flight can succeed afterwards.
+///
+/// Fails with [`Error::Interrupted`] if this generation has written it in `restoring` or a later
+/// epoch, because the partition then has a leader already.
+pub(super) async fn fence(
+    bucket: &dyn Bucket,
+    place: Place,
+    generation: u64,
+    restoring: Option<LeaderEpoch>,
+) -> Result<Option<Manifest>, Error> {
+    let key = place.manifest_key();
+    retry(|| async {
+        let Some((manifest, version)) = tier::load_manifest(bucket, place).await? else {
+            return Ok(None);
+        };
+        let writer = manifest.writer;
+        if writer.generation > generation {
+            return Err(Error::Fenced(key.clone()));
+        }
+        if writer.generation == generation && restoring.is_some_and(|it| writer.leader_epoch >= it)
+        {
+            return Err(Error::Interrupted);
+        }
+        // Two restores that draw the same number also write the same manifest.
+        let fenced = manifest.restored(generation, generation ^ manifest.revision.rotate_left(32));
+        match put_and_confirm(bucket, &key, fenced.encode(), Condition::Matches(version)).await? {
+            Written::Stored(_) => Ok(Some(fenced)),
+            Written::Superseded(_) => Err(Error::Contended(key.clone())),
+        }
+    })
+    .await
+}

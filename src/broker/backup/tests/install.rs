@@ -1,0 +1,335 @@
+//! From a source log through the bucket into a restored log.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use bytes::{BufMut as _, Bytes};
+
+use super::*;
+use crate::{
+    backup::{Installation, Replica},
+    base::{ProducerEpoch, ProducerId},
+    bucket::Faults,
+    log::{Append, ExportCursor, ExportRequest, Log, LogDirectory, Origin, SimDir},
+    metadata::{OFFSETS_TOPIC, records::PartitionChangeRecord, restore::OnDamage},
+    protocol::batch::{
+        self, Attributes, BatchBuilder, BatchOptions, Batches, Marker, NewRecord, Producer,
+        RecordLimits,
+    },
+    tier::{ChunkBuilder, ObjectId, Trailer},
+};
+
+/// A log on a simulated disk.
+struct Disk {
+    files: SimDir,
+    _directory: LogDirectory,
+    log: Arc<Log>,
+    /// How many more changes succeed.
+    changes: AtomicU32,
+}
+
+impl Disk {
+    fn new(topic: u128) -> Self {
+        Self::open(SimDir::new(), topic)
+    }
+
+    fn open(files: SimDir, topic: u128) -> Self {
+        let directory = LogDirectory::open(Arc::new(files.clone())).unwrap();
+        directory.enable_repair();
+        for name in directory.found() {
+            directory.load(&name, Arc::default(), 0).unwrap();
+        }
+        let log = directory.create("t", PartitionIndex(0), id(topic), Arc::default(), 0).unwrap();
+        Self { files, _directory: directory, log, changes: AtomicU32::new(u32::MAX) }
+    }
+
+    fn after_power_cut(self, topic: u128, seed: u64) -> Self {
+        let files = self.files.clone();
+        files.crash(seed);
+        drop(self);
+        Self::open(files, topic)
+    }
+
+    fn append(&self, batch: Bytes) {
+        let (origin, leader_epoch) = (Origin::Coordinator, LeaderEpoch(7));
+        let how = Append { origin, leader_epoch, log_append_time_ms: None, now_ms: 0 };
+        self.log.append(&[batch], how).unwrap();
+        self.log.high_watermark_moved(self.log.log_end_offset());
+    }
+
+    /// Appends one batch, in the transaction of `producer` if there is one.
+    fn write(&self, producer: Option<i64>, records: &[(&[u8], &[u8])]) {
+        let attributes = Attributes::default().with_transactional(producer.is_some());
+        let producer = producer.map_or_else(Producer::default, |id| Producer {
+            id: ProducerId(id),
+            epoch: ProducerEpoch(0),
+            base_sequence: -1,
+        });
+        let mut batch =
+            BatchBuilder::new(BatchOptions { producer, attributes, ..Default::default() });
+        for (key, value) in records {
+            batch.push(&NewRecord {
+                timestamp_ms: 1,
+                key: Some(key),
+                value: Some(value),
+                headers: &[],
+            });
+        }
+        self.append(batch.build().unwrap().bytes().clone());
+    }
+
+    fn end(&self, producer: i64, committed: bool) {
+        let (producer_id, producer_epoch) = (ProducerId(producer), ProducerEpoch(0));
+        let marker = Marker {
+            producer_id,
+            producer_epoch,
+            committed,
+            coordinator_epoch: 0,
+            transaction_version: 0,
+        };
+        self.append(marker.batch(1));
+    }
+
+    /// Uploads a chunk up to each of `ends`.
+    async fn upload(&self, bucket: &SimulatedBucket, manifest: &mut Manifest, ends: &[i64]) {
+        for end in ends.iter().copied().map(Offset) {
+            let (place, start, is_copy) = (manifest.place, manifest.end_offset, manifest.is_copy);
+            let request =
+                ExportRequest { offsets: start..end, max_bytes: 1 << 20, is_copy, now_ms: 0 };
+            let exported =
+                self.log.export(&request, &ExportCursor::default(), self.log.log_end_offset());
+            let exported = exported.unwrap().unwrap();
+            assert_eq!(exported.offsets.end, end);
+            let mut builder = ChunkBuilder::new(place.id, start);
+            builder.push(exported.batches).unwrap();
+            let object = ObjectId { writer: manifest.writer, random: end.0 as u64 };
+            let trailer = Trailer {
+                end_offset: end,
+                aborted: exported.aborted,
+                producers: exported.producers,
+            };
+            let sealed = builder.finish(object, trailer, 0).unwrap();
+            put(bucket, &object.chunk_key(place), sealed.body.concat().into()).await;
+            manifest.chunks.push(sealed.chunk);
+            (manifest.end_offset, manifest.stable_offset, manifest.decided_offset) =
+                (end, end, end);
+        }
+        manifest.epochs = self.log.leader_epochs();
+        store(bucket, manifest).await;
+    }
+
+    async fn install(
+        &self,
+        bucket: &SimulatedBucket,
+        image: &MetadataImage,
+        at: TopicPartition,
+    ) -> Result<Vec<std::ops::Range<Offset>>, Error> {
+        let mut installation =
+            Installation { bucket, replica: self, image, at, now_ms: 5, lost: Vec::new() };
+        installation.run().await?;
+        Ok(installation.lost.into_iter().map(|(offsets, _)| offsets).collect())
+    }
+
+    /// The local batches from the one with `from` on.
+    fn batches(&self, mut from: Offset) -> Vec<batch::Batch> {
+        let (mut batches, end) = (Vec::new(), self.log.log_end_offset());
+        while let Some(slice) = self.log.read(from, end, 1 << 20, true).unwrap() {
+            let mut bytes = vec![0; slice.len_bytes as usize];
+            slice.read_at(0, &mut bytes).unwrap();
+            batches.extend(Batches::parse_stored(bytes.into()).unwrap());
+            from = batches.last().unwrap().last_offset().plus(1);
+        }
+        batches
+    }
+
+    fn records(&self, from: i64) -> Vec<batch::Record> {
+        let records = |batch: &batch::Batch| batch.records(RecordLimits::default()).unwrap();
+        self.batches(Offset(from)).iter().flat_map(records).map(Result::unwrap).collect()
+    }
+
+    /// The producer and outcome of each marker from `from` on.
+    fn markers(&self, from: i64) -> Vec<(i64, bool)> {
+        let outcome = |batch: &batch::Batch| {
+            let record = batch.records(RecordLimits::default()).unwrap().next().unwrap().unwrap();
+            (batch.producer_id().0, record.key.unwrap()[3] == 1)
+        };
+        self.batches(Offset(from)).iter().filter(|batch| batch.is_control()).map(outcome).collect()
+    }
+}
+
+impl Replica for Disk {
+    async fn change<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Arc<Log>) -> T + Send + 'static,
+    ) -> Option<T> {
+        let left = self.changes.load(Ordering::Relaxed).checked_sub(1)?;
+        self.changes.store(left, Ordering::Relaxed);
+        let outcome = job(&self.log);
+        self.log.high_watermark_moved(self.log.log_end_offset());
+        Some(outcome)
+    }
+}
+
+/// Two records, one each of producers 1 and 2, and another at offset 4. Producer 1 then commits, and
+/// producer 2 aborts.
+fn source() -> Disk {
+    let source = Disk::new(1);
+    source.write(None, &[(b"a", b"0"), (b"b", b"1")]);
+    source.write(Some(1), &[(b"c", b"2")]);
+    source.write(Some(2), &[(b"d", b"3")]);
+    source.write(None, &[(b"e", b"4")]);
+    source.end(1, true);
+    source.end(2, false);
+    source
+}
+
+async fn restored(bucket: &SimulatedBucket) -> MetadataImage {
+    restore(bucket, &keys("")).await.unwrap().image
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tiered_partition_downloads_nothing_and_its_transactions_keep_their_outcomes() {
+    let bucket = SimulatedBucket::new(1);
+    let mut manifest = manifest("t", at(1, 0), 0);
+    manifest.place.incarnation = 2;
+    source().upload(&bucket, &mut manifest, &[2, 5]).await;
+    let image = restored(&bucket).await;
+    assert_eq!(
+        image.config_value(&ConfigResource::topic("t"), "remote.storage.enable"),
+        Some("true")
+    );
+    bucket.remove(&manifest.chunks[0].object.chunk_key(manifest.place));
+
+    // The replica has a log from before the restore.
+    let disk = source();
+    assert_eq!(disk.install(&bucket, &image, at(1, 0)).await.unwrap(), []);
+    let disk = disk.after_power_cut(1, 1);
+    let log = &disk.log;
+    let offsets = [log.log_start_offset(), log.local_start_offset(), log.log_end_offset()];
+    assert_eq!(offsets, [0, 5, 7].map(Offset));
+    assert_eq!(log.evicted_incarnation(), Some(2));
+    assert_eq!(disk.markers(5), [(1, true), (2, false)]);
+    assert_eq!(log.first_unstable_offset(Offset(7)), None);
+    let epochs = log.leader_epochs().into_iter().map(|it| (it.epoch.0, it.start_offset.0));
+    assert_eq!(Vec::from_iter(epochs), [(7, 0), (1_007, 5)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_truncated_last_chunk_is_replayed() {
+    let bucket = SimulatedBucket::new(1);
+    let mut manifest = manifest("t", at(1, 0), 0);
+    source().upload(&bucket, &mut manifest, &[2, 7]).await;
+    manifest.chunks[1].end_offset = Offset(3);
+    (manifest.stable_offset, manifest.end_offset) = (Offset(2), Offset(3));
+    store(&bucket, &manifest).await;
+    let disk = Disk::new(1);
+    disk.install(&bucket, &restored(&bucket).await, at(1, 0)).await.unwrap();
+    assert_eq!((disk.log.local_start_offset(), disk.log.log_end_offset()), (Offset(2), Offset(4)));
+    assert_eq!(disk.markers(2), [(1, false)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_is_the_same_after_any_interruptions_and_faults() {
+    let source = source();
+    for seed in 0..20 {
+        let bucket = SimulatedBucket::new(seed);
+        // The log start offset is inside the first batch.
+        let mut manifest = Manifest { is_copy: true, ..manifest("t", at(1, 0), 1) };
+        source.upload(&bucket, &mut manifest, &[3, 4, 6]).await;
+        let image = restored(&bucket).await;
+        let faults =
+            Faults { failures: 0.2, lost_responses: 0.2, damaged_reads: 0.2, ..Faults::default() };
+        bucket.set_faults(faults);
+        let mut disk = Disk::new(1);
+        disk.changes.store(seed as u32 % 5, Ordering::Relaxed);
+        while disk.install(&bucket, &image, at(1, 0)).await.is_err() {
+            disk = disk.after_power_cut(1, seed);
+        }
+        let disk = disk.after_power_cut(1, seed);
+        assert_eq!(
+            (disk.log.log_start_offset(), disk.log.log_end_offset()),
+            (Offset(1), Offset(7))
+        );
+        let bytes = |disk: &Disk| {
+            Vec::from_iter(disk.batches(Offset(1)).iter().map(|it| it.bytes().clone()))
+        };
+        assert_eq!(bytes(&disk)[..5], bytes(&source)[..5], "seed {seed}");
+        assert_eq!(disk.markers(1), [(1, true), (2, false)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_blocks_a_restore_until_its_loss_is_accepted() {
+    let bucket = SimulatedBucket::new(1);
+    let mut manifest = Manifest { is_copy: true, ..manifest("t", at(1, 0), 0) };
+    source().upload(&bucket, &mut manifest, &[2, 5]).await;
+    bucket.remove(&manifest.chunks[1].object.chunk_key(manifest.place));
+    let (disk, image) = (Disk::new(1), restored(&bucket).await);
+    assert!(matches!(disk.install(&bucket, &image, at(1, 0)).await, Err(Error::Damaged(_))));
+
+    let mut accepted = PartitionChangeRecord::new(at(1, 0));
+    accepted.leader_recovery_state = Some(OnDamage::Skip as i32);
+    let lost = disk.install(&bucket, &with(&image, vec![accepted.into()]), at(1, 0)).await.unwrap();
+    assert_eq!(lost, std::slice::from_ref(&(Offset(2)..Offset(5))));
+    let disk = disk.after_power_cut(1, 1);
+    assert_eq!((disk.records(0).len(), disk.log.log_end_offset()), (2, Offset(5)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_installer_leaves_the_manifest_of_a_leader_alone() {
+    let bucket = SimulatedBucket::new(1);
+    let mut manifest = manifest("t", at(1, 0), 0);
+    source().upload(&bucket, &mut manifest, &[5]).await;
+    let image = restored(&bucket).await;
+    manifest.writer = Fence { generation: RESTORED, leader_epoch: LeaderEpoch(1_008) };
+    store(&bucket, &manifest).await;
+    assert!(matches!(
+        Disk::new(1).install(&bucket, &image, at(1, 0)).await,
+        Err(Error::Interrupted)
+    ));
+    assert_eq!(bucket.peek(&manifest.place.manifest_key()), Some(manifest.encode()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_offsets_beyond_the_restored_ends_are_clamped() {
+    let key = |group: u8, topic: u8| vec![0, 1, 0, 1, group, 0, 1, topic, 0, 0, 0, 0];
+    let value = |offset: i64, leader_epoch: i32| {
+        let mut value = vec![0, 3];
+        value.put_i64(offset);
+        value.put_i32(leader_epoch);
+        value.put_i16(0);
+        value.put_i64(1);
+        value
+    };
+    let source = Disk::new(2);
+    let commit = |producer, group, topic, offset| {
+        source.write(producer, &[(&key(group, topic), &value(offset, 7))]);
+    };
+    commit(None, b'a', b't', 10);
+    commit(None, b'b', b't', 11);
+    // Neither an aborted nor an open transaction counts, nor one that a later commit has overtaken.
+    commit(Some(1), b'a', b't', 50);
+    source.end(1, false);
+    commit(Some(2), b'c', b't', 50);
+    commit(Some(2), b'd', b't', 50);
+    commit(None, b'd', b't', 3);
+    source.end(2, true);
+    commit(None, b'e', b'x', 1);
+    commit(Some(3), b'a', b't', 60);
+
+    let bucket = SimulatedBucket::new(1);
+    store(&bucket, &manifest("t", at(1, 0), 10)).await;
+    let mut offsets = Manifest { is_copy: true, ..manifest(OFFSETS_TOPIC, at(2, 0), 0) };
+    source.upload(&bucket, &mut offsets, &[5, 10]).await;
+    let (disk, image) = (Disk::new(2), restored(&bucket).await);
+    // The data partition continues before the offsets are installed.
+    store(&bucket, &manifest("t", at(1, 0), 99)).await;
+    disk.install(&bucket, &image, at(2, 0)).await.unwrap();
+
+    assert_eq!(disk.markers(10), [(3, false)]);
+    let appended =
+        disk.records(11).into_iter().map(|it| (it.key.unwrap().to_vec(), it.value.map(Vec::from)));
+    let clamped = Some(value(10, -1));
+    let expected =
+        [(key(b'b', b't'), clamped.clone()), (key(b'c', b't'), clamped), (key(b'e', b'x'), None)];
+    assert_eq!(Vec::from_iter(appended), expected);
+}

@@ -1,0 +1,130 @@
+//! The metadata of a restored cluster.
+
+use super::*;
+use crate::{
+    backup::report::Records,
+    metadata::records::{PartitionChangeRecord, RemoveTopicRecord},
+    tier,
+};
+
+#[tokio::test(start_paused = true)]
+async fn partitions_wait_in_higher_epochs_and_the_former_cluster_is_fenced() {
+    let bucket = SimulatedBucket::new(1);
+    let node = ConfigResource::broker(NodeId(1));
+    let mut moving = PartitionChangeRecord::new(at(1, 1));
+    moving.removing_replicas = Some([NodeId(2)].into_iter().collect());
+    let former = cluster([
+        topic("a", 1, 2),
+        topic("local", 2, 1),
+        vec![moving.into()],
+        config(&node, "advertised.listeners", "PLAINTEXT://former:1"),
+        config(&node, "log.retention.ms", "5"),
+    ]);
+    back_up(&bucket, &former, &keys(KEY)).await;
+    let stored = manifest("a", at(1, 0), 40);
+    store(&bucket, &stored).await;
+
+    let plan = restore(&bucket, &keys(KEY)).await.unwrap();
+    let image = &plan.image;
+    assert_eq!(Vec::from_iter(image.restores()), [at(1, 0), at(1, 1), at(2, 0)]);
+    let epoch = |at| image.partition(at).unwrap().leader_epoch.0;
+    assert_eq!((epoch(at(1, 0)), epoch(at(2, 0))), (1_007, 1_003));
+    assert_eq!(*image.partition(at(1, 1)).unwrap().replicas, [NodeId(1)]);
+    assert_eq!((image.remote_generation(), image.next_producer_id().0), (RESTORED, 1 << 32));
+    assert_eq!(Vec::from_iter(image.config_map(&node).into_keys()), ["log.retention.ms"]);
+    let target = image.config_value(&ConfigResource::all_brokers(), "ottla.quorum.voters.target");
+    assert_eq!((target, plan.report.warnings.len()), (Some("3"), 2));
+    assert_eq!(reported(&plan, 2).records, Records::Empty);
+    let ends = [at(1, 0), at(1, 1), at(1, 2)].map(|at| plan.ends.of(at).map(|end| end.0));
+    assert_eq!(ends, [Some(40), Some(0), None]);
+    let fenced = tier::load_manifest(&bucket, stored.place).await.unwrap().unwrap().0;
+    assert_eq!(fenced.writer.generation, RESTORED);
+
+    // A repetition gives the same result, and an earlier restore cannot undo the fence.
+    assert_eq!(restore(&bucket, &keys(KEY)).await.unwrap().image, plan.image);
+    assert!(matches!(Survey::take(&bucket, |_| true, Some(2)).await, Err(Error::Fenced(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_newer_than_the_backup_comes_from_the_manifests() {
+    let bucket = SimulatedBucket::new(1);
+    let retention = |topic, value| config(&ConfigResource::topic(topic), "retention.ms", value);
+    let former = cluster([
+        topic("grown", 1, 1),
+        retention("grown", "5"),
+        topic("recreated", 2, 1),
+        retention("recreated", "6"),
+        topic("kept", 3, 1),
+        retention("kept", "7"),
+    ]);
+    back_up(&bucket, &former, &keys(KEY)).await;
+    for (name, id, partitions, written_ms) in [
+        ("grown", at(1, 1), 3, TAKEN_MS + 1),
+        ("recreated", at(2, 0), 1, TAKEN_MS - 1),
+        ("recreated", at(4, 0), 1, TAKEN_MS + 1),
+        ("kept", at(3, 0), 1, TAKEN_MS - 1),
+        ("kept", at(5, 0), 1, TAKEN_MS - 2),
+        ("new", at(6, 2), 4, TAKEN_MS + 1),
+    ] {
+        let mut manifest = Manifest { written_ms, ..manifest(name, id, 10) };
+        manifest.topic.partitions = partitions;
+        manifest.topic.replication_factor = 3;
+        manifest.topic.configs = vec![("retention.ms".to_owned(), "-1".to_owned())];
+        manifest.place.incarnation = u64::from(name == "new");
+        store(&bucket, &manifest).await;
+    }
+
+    let plan = restore(&bucket, &keys(KEY)).await.unwrap();
+    let describe = |topic| {
+        let topic = plan.image.topic(id(topic)).unwrap();
+        let retention =
+            plan.image.config_value(&ConfigResource::topic(&topic.name), "retention.ms");
+        let replicas = topic.partitions.values().next_back().unwrap().replicas.len();
+        (topic.name.to_string(), topic.partitions.len(), replicas, retention.unwrap())
+    };
+    let expected = [
+        ("grown".to_owned(), 3, 2, "-1"),
+        (format!("recreated-restored-{}", id(2)), 1, 2, "6"),
+        ("kept".to_owned(), 1, 2, "7"),
+        ("recreated".to_owned(), 1, 3, "-1"),
+        (format!("kept-restored-{}", id(5)), 1, 3, "-1"),
+        ("new".to_owned(), 4, 3, "-1"),
+    ];
+    assert_eq!([1, 2, 3, 4, 5, 6].map(describe), expected);
+    assert_eq!(
+        [1, 2, 3, 4, 5, 6].map(|topic| reported(&plan, topic).notes.len()),
+        [2, 1, 0, 1, 2, 1]
+    );
+    assert_eq!((plan.image.remote_incarnation(id(6)), plan.report.nodes_needed), (1, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_topics_and_damaged_manifests_are_reported() {
+    let bucket = SimulatedBucket::new(1);
+    let former = cluster([topic("deleted", 1, 1), topic("damaged", 2, 1)]);
+    let former = with(&former, vec![RemoveTopicRecord { topic_id: id(1).into() }.into()]);
+    back_up(&bucket, &former, &keys(KEY)).await;
+    for (name, topic) in [("deleted", 1), ("damaged", 2), ("unknown", 3)] {
+        let manifest = manifest(name, at(topic, 0), 10);
+        store(&bucket, &manifest).await;
+        if topic > 1 {
+            bucket.damage(&manifest.place.manifest_key());
+        }
+    }
+    let plan = restore(&bucket, &keys(KEY)).await.unwrap();
+    assert_eq!(Vec::from_iter(plan.image.topics().map(|topic| topic.id)), [id(2)]);
+    assert!(plan.image.topic_deletion(id(1)).is_some());
+    for (topic, note) in [(1, "ottla topic restore"), (2, "stays offline"), (3, "are damaged")] {
+        assert!(reported(&plan, topic).notes[0].contains(note), "{:?}", plan.report);
+    }
+    assert_eq!(plan.ends.of(at(2, 0)), Some(Offset(i64::MAX)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn manifests_without_a_backup_still_give_a_cluster() {
+    let bucket = SimulatedBucket::new(1);
+    store(&bucket, &manifest("a", at(1, 0), 10)).await;
+    let plan = restore(&bucket, &keys("")).await.unwrap();
+    assert_eq!(*plan.image.partition(at(1, 0)).unwrap().replicas, [NodeId(1), NodeId(7)]);
+    assert!(plan.image.supports_repair() && plan.report.warnings[0].contains("no metadata backup"));
+}

@@ -1,0 +1,189 @@
+//! Uploads the metadata while this node is the active controller.
+//!
+//! A change after a quiet period is uploaded at the next poll, and further ones after half of
+//! `ottla.remote.backup.interval.ms`. A new controller always uploads, so that its key applies.
+
+use std::{sync::Arc, time::Duration};
+
+use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use ring::digest::{SHA256, digest};
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use super::{
+    Error, catalog, content,
+    format::{Header, Keys},
+};
+use crate::{
+    base::{Blocking, Clock},
+    bucket::{Claimed, Condition, MAX_WHOLE_OBJECT_BYTES, Remote},
+    metadata::MetadataImage,
+};
+
+const POLL_MAX: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
+
+const LAG: &str = "ottla_remote_backup_lag_seconds";
+const OMITTED: &str = "ottla_remote_backup_omits_secrets";
+const BACKUPS: &str = "ottla_remote_backups_total";
+
+/// The state of the quorum on its leader.
+#[derive(Debug, Clone)]
+pub(crate) struct Leadership {
+    pub(crate) image: Arc<MetadataImage>,
+    pub(crate) term: u64,
+    pub(crate) last_peer_id: u64,
+    pub(crate) voters: u32,
+    pub(crate) interval: Duration,
+}
+
+/// The backup that this controller has stored last.
+struct Stored {
+    header: Header,
+    /// Of everything that a restore uses.
+    digest: Vec<u8>,
+}
+
+/// See the module.
+pub(crate) struct Uploader {
+    remote: Remote,
+    keys: Arc<Keys>,
+    clock: Arc<dyn Clock>,
+    blocking: Blocking,
+    /// Its index also advances with entries that change nothing in a backup.
+    stored: Option<Stored>,
+    /// When this controller first saw a change that the bucket may lack.
+    pending_since: Option<Instant>,
+    next_attempt: Instant,
+    warned_at: Option<Instant>,
+    lag: Gauge,
+    omitted: Gauge,
+    backups: Counter,
+}
+
+impl Uploader {
+    /// Registers its metrics with the current recorder.
+    pub(crate) fn new(
+        remote: Remote,
+        keys: Keys,
+        clock: Arc<dyn Clock>,
+        blocking: Blocking,
+    ) -> Self {
+        describe_gauge!(
+            LAG,
+            "Age of the oldest metadata change that the object store lacks; 0 except on the active \
+             controller"
+        );
+        describe_gauge!(
+            OMITTED,
+            "1 if this controller's last metadata backup lacks secrets, because \
+             ottla.remote.encryption.key is not set"
+        );
+        describe_counter!(BACKUPS, "Metadata backups that this node has uploaded");
+        Self {
+            remote,
+            keys: Arc::new(keys),
+            clock,
+            blocking,
+            stored: None,
+            pending_since: None,
+            next_attempt: Instant::now(),
+            warned_at: None,
+            lag: gauge!(LAG),
+            omitted: gauge!(OMITTED),
+            backups: counter!(BACKUPS),
+        }
+    }
+
+    /// Runs until it is dropped. `leadership` returns `None` unless this node leads the quorum.
+    pub(crate) async fn run(mut self, leadership: impl Fn() -> Option<Leadership>) {
+        loop {
+            let mut pause = POLL_MAX;
+            if let Some(leadership) = leadership() {
+                pause = pause.min(leadership.interval / 4);
+                self.poll(leadership).await;
+            } else {
+                (self.stored, self.pending_since) = (None, None);
+                self.omitted.set(0);
+            }
+            self.lag.set(self.pending_since.map_or(0.0, |since| since.elapsed().as_secs_f64()));
+            sleep(pause).await;
+        }
+    }
+
+    async fn poll(&mut self, leadership: Leadership) {
+        self.stored.take_if(|stored| stored.header.term != leadership.term);
+        let (image, interval, now) = (&leadership.image, leadership.interval, Instant::now());
+        let is_current = self.stored.as_ref().is_some_and(|Stored { header, .. }| {
+            header.index == image.applied_index() && header.voters == leadership.voters
+        });
+        // Below level 4 the cluster does not use the store.
+        if is_current || !image.supports_tiering() {
+            return;
+        }
+        self.pending_since.get_or_insert(now);
+        // The interval may have been lowered.
+        self.next_attempt = self.next_attempt.min(now + interval / 2);
+        if now < self.next_attempt {
+            return;
+        }
+        // The node reports why it has no claim.
+        let Ok(claimed) = self.remote.claimed() else { return };
+        if claimed.generation != image.remote_generation() {
+            return;
+        }
+        match self.upload(&claimed, leadership).await {
+            Ok(()) => (self.pending_since, self.next_attempt) = (None, now + interval / 2),
+            Err(error) => {
+                self.next_attempt = now + RETRY_MAX.min(interval / 2);
+                if self.warned_at.is_none_or(|at| now - at >= WARN_INTERVAL) {
+                    self.warned_at = Some(now);
+                    warn!(%error, "cannot back up the metadata to the object store; will retry");
+                }
+            }
+        }
+    }
+
+    async fn upload(&mut self, claimed: &Claimed, leadership: Leadership) -> Result<(), Error> {
+        let Leadership { image, term, last_peer_id, voters, .. } = leadership;
+        let (generation, index) = (claimed.generation, image.applied_index());
+        let taken_ms = self.clock.wall_ms();
+        let keys = Arc::clone(&self.keys);
+        let former = self.stored.as_ref().map(|stored| stored.digest.clone());
+        let encode = move || {
+            let (batch, omitted) = content::select(&image, !keys.is_empty());
+            let header =
+                Header { generation, index, term, last_peer_id, voters, taken_ms, omitted };
+            let body = batch.encode();
+            let mut digest = digest(&SHA256, &body).as_ref().to_vec();
+            digest.extend(format!("{generation} {voters} {:?}", header.omitted).bytes());
+            let object = (former.as_ref() != Some(&digest)).then(|| keys.seal(&header, body));
+            (Stored { header, digest }, object)
+        };
+        let (stored, object) = self.blocking.run(encode).await.or(Err(Error::Interrupted))?;
+        if let Some(object) = object {
+            if object.len() as u64 > MAX_WHOLE_OBJECT_BYTES {
+                return Err(Error::TooLarge(object.len()));
+            }
+            // After an error the object may exist, and outrank the one that was stored before.
+            let former = self.stored.take();
+            let (bucket, header) = (&*claimed.bucket, &stored.header);
+            bucket.put(&catalog::backup_key(header), vec![object], Condition::Always).await?;
+            self.backups.increment(1);
+            self.omitted.set(u8::from(!header.omitted.is_empty()));
+            if !header.omitted.is_empty() && former.is_none_or(|it| it.header.omitted.is_empty()) {
+                warn!(
+                    omitted = header.omitted.join(", "),
+                    "the metadata backup lacks secrets, so a restore cannot bring them back: set \
+                     ottla.remote.encryption.key on every node"
+                );
+            }
+            if let Err(error) = catalog::prune(bucket, header).await {
+                warn!(%error, "cannot delete old metadata backups; the next backup retries");
+            }
+        }
+        self.stored = Some(stored);
+        Ok(())
+    }
+}

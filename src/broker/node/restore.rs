@@ -1,0 +1,233 @@
+//! `ottla cluster restore`: writes an empty node's metadata store from the object store.
+//!
+//! Everything is read and checked before the first write. The store is built under another name and
+//! renamed last, so an interrupted restore leaves the node empty and can be repeated. The partitions'
+//! histories are installed later, by the running nodes (`restorer`).
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use rand::{
+    SeedableRng as _,
+    rngs::{StdRng, SysRng},
+};
+
+use super::{
+    ProcessError, credentials,
+    process::{QUORUM_DIRECTORY, in_words},
+    recover::query_seeds,
+};
+use crate::{
+    backup::{Keys, Plan, Survey, Target, load_backup, report::ClusterReport},
+    base::{Clock as _, ClusterId, NodeId, SystemClock},
+    bucket::{Bucket, Claim, Store, probe},
+    config::{NodeConfig, RemoteStoreConfig, Sources},
+    log::{LogDirectory, MetaProperties, StdDir, is_log_name},
+    quorum::{self, Member, RocksStore, Store as _},
+};
+
+pub use crate::backup::report as restore_report;
+
+/// The metadata store while it is being written.
+const STAGING_DIRECTORY: &str = "quorum.restoring";
+
+/// Why a cluster was not restored.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// The configuration is not usable, or a directory cannot be written.
+    #[error(transparent)]
+    Process(#[from] ProcessError),
+    /// The config file names no object store.
+    #[error("ottla.remote.url is not set: set it to the former cluster's object store")]
+    NoUrl,
+    /// No cluster has claimed the bucket.
+    #[error("no cluster has used this object store: check ottla.remote.url, including its prefix")]
+    Unclaimed,
+    /// The node's certificate is of another cluster.
+    #[error(
+        "the object store belongs to cluster {stored}, but this node's cluster secret or \
+         certificate is of cluster {certified}. Use the former secret or CA, or create a secret \
+         with `ottla cert secret --cluster={stored}`"
+    )]
+    OtherCluster { stored: ClusterId, certified: ClusterId },
+    /// The node has data.
+    #[error(
+        "{} is not empty: it has {found}. A restore needs a node without data. If a restore has \
+         completed here, start the node",
+        directory.display()
+    )]
+    NotEmpty { directory: PathBuf, found: String },
+    /// The seeds know a quorum leader.
+    #[error(
+        "the cluster is running, with node {0} as its quorum leader. Start this node to join it, or \
+         stop the cluster and wipe its nodes before you restore it"
+    )]
+    Running(u32),
+    /// The object store cannot be used.
+    #[error("{0}; nothing was changed")]
+    Bucket(String),
+    /// A step after the fence failed.
+    #[error("{0}. The former cluster may be fenced already; run the command again")]
+    Unfinished(String),
+}
+
+fn unusable(error: impl std::error::Error) -> RestoreError {
+    RestoreError::Bucket(error.to_string())
+}
+
+fn unfinished(error: impl std::error::Error) -> RestoreError {
+    RestoreError::Unfinished(error.to_string())
+}
+
+/// Restores the metadata of the cluster in the object store that the file `config` names, and fences
+/// that cluster. `backup` names a metadata backup other than the newest. A dry run only reads the
+/// object store, and also works on a node that has data or is running.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub async fn restore_cluster(
+    config: &Path,
+    backup: Option<&str>,
+    dry_run: bool,
+) -> Result<ClusterReport, RestoreError> {
+    let config = Sources::of_process(Some(config)).load().map_err(ProcessError::from)?.config;
+    let settings = RemoteStoreConfig::resolve(config.layers(&(), &()));
+    let store = Store::from_config(&settings).map_err(unusable)?.ok_or(RestoreError::NoUrl)?;
+    let keys = Keys::of(settings.encryption_key.as_ref()).map_err(unusable)?;
+    if !dry_run {
+        super::foreign::check(&config)?;
+        check_empty(&config)?;
+    }
+    let bucket = &*store.open().map_err(unusable)?;
+    let claim = Claim::read(bucket).await.map_err(unusable)?.ok_or(RestoreError::Unclaimed)?;
+    let cluster_id: ClusterId = claim.cluster_id.parse().map_err(unusable)?;
+    let credentials =
+        credentials::load(&config, SystemClock.wall_ms()).map_err(ProcessError::from)?;
+    if let Some(certified) = credentials.as_ref().map(|it| it.cluster_id())
+        && certified != cluster_id
+    {
+        return Err(RestoreError::OtherCluster { stored: cluster_id, certified });
+    }
+    let target = |claim: &Claim| Target {
+        cluster_id,
+        store_id: claim.store_id.clone(),
+        generation: claim.generation,
+        node: config.node_id,
+        has_voters_target: config.voters_target > 0,
+    };
+    let trial = plan(bucket, &keys, backup, &target(&claim), false).await.map_err(unusable)?;
+    if dry_run {
+        return Ok(ClusterReport { dry_run, ..trial.report });
+    }
+    drop(trial);
+
+    let (_lock, member) = claim_home(&config)?;
+    if let Some(credentials) = credentials.filter(|_| !config.seeds.is_empty())
+        && let (Some(quorum), _) = query_seeds(&config, &credentials, member).await?
+    {
+        return Err(RestoreError::Running(quorum.leader));
+    }
+    probe(bucket).await.map_err(unusable)?;
+    let claim = Claim::take_over(bucket, &claim.cluster_id).await.map_err(unfinished)?;
+    // The former cluster may have written more until now.
+    let plan = plan(bucket, &keys, backup, &target(&claim), true).await.map_err(unfinished)?;
+    plan.ends.store(bucket, claim.generation).await.map_err(unfinished)?;
+    let written = write_store(config.metadata_home(), cluster_id, member, &plan);
+    written.map_err(|error| RestoreError::Unfinished(in_words(&error)))?;
+    Ok(plan.report)
+}
+
+async fn plan(
+    bucket: &dyn Bucket,
+    keys: &Keys,
+    backup: Option<&str>,
+    target: &Target,
+    fences: bool,
+) -> Result<Plan, crate::backup::Error> {
+    let chosen = load_backup(bucket, keys, backup).await?;
+    let survey = Survey::take(bucket, |_| true, fences.then_some(target.generation)).await?;
+    Plan::new(target, chosen, &survey)
+}
+
+/// Accepts what a node leaves behind that has never joined a cluster. Changes no used directory.
+fn check_empty(config: &NodeConfig) -> Result<(), RestoreError> {
+    for directory in config.metadata_dir.iter().chain(&config.data_dirs) {
+        let failed = |source| ProcessError::Directory { path: directory.clone(), source };
+        let not_empty = |found| Err(RestoreError::NotEmpty { directory: directory.clone(), found });
+        let entries = match fs::read_dir(directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            entries => entries.map_err(failed)?,
+        };
+        for entry in entries {
+            let entry = entry.map_err(failed)?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if is_log_name(&name) && entry.path().is_dir() {
+                return not_empty(format!("the log {name}"));
+            }
+            if name == "meta.properties"
+                && String::from_utf8_lossy(&fs::read(entry.path()).map_err(failed)?)
+                    .contains("cluster.id")
+            {
+                return not_empty("the meta.properties of a cluster".to_owned());
+            }
+        }
+        let path = directory.join(QUORUM_DIRECTORY);
+        if path.join("CURRENT").exists() {
+            let loaded = RocksStore::open(&path).and_then(|store| store.load());
+            if loaded.map_err(|source| ProcessError::Store { path, source })?.identity.is_some() {
+                return not_empty("the metadata store of a cluster".to_owned());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Locks the metadata directory, and gives it an ID unless it has one.
+fn claim_home(config: &NodeConfig) -> Result<(LogDirectory, Member), RestoreError> {
+    let (home, node_id) = (config.metadata_home(), config.node_id);
+    let failed = |source| ProcessError::Directory { path: home.to_owned(), source };
+    let dir = StdDir::create(home).map_err(failed)?;
+    let directory = LogDirectory::open(Arc::new(dir)).map_err(|it| failed(io::Error::other(it)))?;
+    let directory_id = match directory.meta() {
+        Some(meta) if meta.node_id == node_id => meta.directory_id,
+        Some(MetaProperties { node_id: NodeId(other), .. }) => {
+            let found = format!("the meta.properties of node {other}");
+            return Err(RestoreError::NotEmpty { directory: home.to_owned(), found });
+        }
+        None => {
+            let rng = StdRng::try_from_rng(&mut SysRng).map_err(|it| failed(io::Error::other(it)));
+            let directory_id = super::new_directory_id(&mut rng?);
+            // The node adds the cluster ID when it starts with the store.
+            let meta = MetaProperties { cluster_id: None, node_id, directory_id };
+            directory.set_meta(meta).map_err(|it| failed(io::Error::other(it)))?;
+            directory_id
+        }
+    };
+    // Another restore may have completed before this one had the lock.
+    check_empty(config)?;
+    Ok((directory, Member { node_id, directory_id }))
+}
+
+fn write_store(
+    home: &Path,
+    cluster_id: ClusterId,
+    member: Member,
+    plan: &Plan,
+) -> Result<(), ProcessError> {
+    let failed = |source| ProcessError::Directory { path: home.to_owned(), source };
+    let (staging, path) = (home.join(STAGING_DIRECTORY), home.join(QUORUM_DIRECTORY));
+    // The store that may be there was never used.
+    for unused in [&staging, &path].into_iter().filter(|it| it.exists()) {
+        fs::remove_dir_all(unused).map_err(failed)?;
+    }
+    let (term, last_peer_id) = (plan.header.term, plan.header.last_peer_id);
+    let written = RocksStore::open(&staging).and_then(|store| {
+        quorum::restore(&store, cluster_id, member, &plan.image, term, last_peer_id)
+    });
+    written.map_err(|source| ProcessError::Store { path: staging.clone(), source })?;
+    fs::rename(&staging, &path).and_then(|()| fs::File::open(home)?.sync_all()).map_err(failed)
+}

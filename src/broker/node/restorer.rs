@@ -1,0 +1,255 @@
+//! A running node's part in backups and restores: it uploads the metadata while it is the active
+//! controller, and installs the history of the partitions that the controller assigns to it.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use kafka_protocol::messages::BrokerId;
+use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, MissedTickBehavior, interval},
+};
+use tracing::{debug, error, warn};
+
+use super::Seams;
+use crate::{
+    api::Context,
+    backup::{Error, Installation, Keys, Leadership, Replica, Uploader},
+    base::{Clock, LogLimit, NodeId, TopicPartition},
+    bucket::Remote,
+    cluster::{Controllers, view::Published},
+    config::{NodeConfig, RemoteConfig, RemoteStoreConfig},
+    controller::Request,
+    log::Log,
+    metadata::{ConfigResource, MetadataImage, restore::RestoreRequest},
+    quorum::Handle,
+    replication::{Partition, Partitions},
+};
+
+const CONCURRENT_INSTALLS: usize = 16;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const REPORTED_MAX: usize = 5_000;
+
+/// Fails if `ottla.remote.encryption.key` is unusable.
+pub(super) fn keys(config: &NodeConfig) -> Result<Keys, Error> {
+    Keys::of(RemoteStoreConfig::resolve(config.layers(&(), &())).encryption_key.as_ref())
+}
+
+/// Starts both tasks, if the node has an object store.
+pub(super) fn spawn(
+    context: &Context,
+    remote: Option<&Remote>,
+    seams: &Seams,
+    tasks: &mut JoinSet<()>,
+) {
+    let Some(remote) = remote else { return };
+    context.remote.get_or_init(|| remote.clone());
+    let keys = keys(&context.node).expect("the node has checked its config");
+    let (clock, blocking) = (Arc::clone(&seams.clock), seams.log_io.clone());
+    let (uploader, restorer) = metrics::with_local_recorder(&seams.registry, || {
+        (
+            Uploader::new(remote.clone(), keys, clock, blocking),
+            Restorer::new(context, remote.clone()),
+        )
+    });
+    let (config, quorum) = (Arc::clone(&context.node), context.quorum.clone());
+    tasks.spawn(uploader.run(move || leadership(&config, &quorum)));
+    tasks.spawn(restorer.run());
+}
+
+fn leadership(config: &NodeConfig, quorum: &Handle) -> Option<Leadership> {
+    let status = Some(quorum.status()).filter(|status| status.is_leader())?;
+    let image = quorum.image();
+    let own = image.config(&ConfigResource::broker(config.node_id));
+    let all = image.config(&ConfigResource::all_brokers());
+    let interval_ms = RemoteConfig::resolve(config.layers(&own, &all)).backup_interval_ms;
+    Some(Leadership {
+        image: Arc::clone(&image),
+        term: status.raft.term,
+        last_peer_id: status.configuration.last_peer_id,
+        voters: status.configuration.conf_state.voters.len() as u32,
+        interval: Duration::from_millis(interval_ms.unsigned_abs()),
+    })
+}
+
+impl Replica for Arc<Partition> {
+    fn change<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Arc<Log>) -> T + Send + 'static,
+    ) -> impl Future<Output = Option<T>> + Send {
+        self.change_restored_log(job)
+    }
+}
+
+/// How far this node has come with a partition.
+enum Progress {
+    /// Queued or running.
+    Started,
+    /// To be tried again at this time.
+    Failed(Instant),
+    /// This log is complete, and the controller has not elected it yet.
+    Installed(Arc<Log>),
+}
+
+struct Restorer {
+    node: NodeId,
+    remote: Remote,
+    clock: Arc<dyn Clock>,
+    published: Published,
+    partitions: Arc<Partitions>,
+    controllers: Controllers,
+    progress: BTreeMap<TopicPartition, Progress>,
+    queue: VecDeque<TopicPartition>,
+    running: JoinSet<(TopicPartition, Result<Arc<Log>, Error>)>,
+    errors: LogLimit,
+    pending: Gauge,
+    failures: Counter,
+}
+
+impl Restorer {
+    fn new(context: &Context, remote: Remote) -> Self {
+        const PENDING: &str = "ottla_restore_pending_partitions";
+        const FAILURES: &str = "ottla_restore_failures_total";
+        describe_gauge!(
+            PENDING,
+            "Partitions that this node has yet to restore from the object store"
+        );
+        describe_counter!(FAILURES, "Failed attempts to restore a partition from the object store");
+        Self {
+            node: context.node.node_id,
+            remote,
+            clock: Arc::clone(&context.clock),
+            published: context.published.clone(),
+            partitions: Arc::clone(&context.partitions),
+            controllers: context.controllers.clone(),
+            progress: BTreeMap::new(),
+            queue: VecDeque::new(),
+            running: JoinSet::new(),
+            errors: LogLimit::default(),
+            pending: gauge!(PENDING),
+            failures: counter!(FAILURES),
+        }
+    }
+
+    async fn run(mut self) {
+        let mut poll = interval(POLL_INTERVAL);
+        poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            if self.progress.is_empty() {
+                self.published.wait_until(MetadataImage::has_restores).await;
+            }
+            tokio::select! {
+                _ = poll.tick() => {
+                    self.scan(&self.published.image());
+                    self.report().await;
+                }
+                Some(Ok((at, outcome))) = self.running.join_next() => self.finish(at, outcome),
+            }
+            self.start();
+        }
+    }
+
+    /// Queues the partitions that this node is to install, and forgets those that have a leader.
+    fn scan(&mut self, image: &MetadataImage) {
+        let now = Instant::now();
+        self.progress.retain(|at, progress| match progress {
+            Progress::Started => true,
+            Progress::Failed(until) => now < *until,
+            // A log directory may have failed, or the topic been deleted and restored again.
+            Progress::Installed(log) => {
+                let is_same = |it: Arc<Partition>| Arc::ptr_eq(&it.log(), log) && !it.is_offline();
+                image.is_restoring(*at) && self.partitions.lookup(*at).is_some_and(is_same)
+            }
+        });
+        for at in image.restores() {
+            if self.progress.contains_key(&at) || image.installer(at) != Some(self.node) {
+                continue;
+            }
+            self.progress.insert(at, Progress::Started);
+            // Groups and services wait for these.
+            if image.topic(at.topic).is_some_and(|topic| topic.name.starts_with('_')) {
+                self.queue.push_front(at);
+            } else {
+                self.queue.push_back(at);
+            }
+        }
+        self.pending.set(self.progress.len() as f64);
+    }
+
+    fn start(&mut self) {
+        while self.running.len() < CONCURRENT_INSTALLS
+            && let Some(at) = self.queue.pop_front()
+        {
+            let (image, remote) = (self.published.image(), self.remote.clone());
+            let (replica, now_ms) = (self.partitions.lookup(at), self.clock.wall_ms());
+            let replica = replica.filter(|_| image.installer(at) == Some(self.node));
+            self.running.spawn(async move { (at, install(remote, replica, image, now_ms).await) });
+        }
+    }
+
+    fn finish(&mut self, at: TopicPartition, outcome: Result<Arc<Log>, Error>) {
+        let progress = match outcome {
+            Ok(log) => Progress::Installed(log),
+            Err(Error::Interrupted) => Progress::Failed(Instant::now() + POLL_INTERVAL),
+            Err(error) => {
+                self.failures.increment(1);
+                if let Some(topic) = self.published.image().topic(at.topic)
+                    && let Some(more) = self.errors.permits()
+                {
+                    let (topic, partition) = (&topic.name, at.partition);
+                    let remedy = matches!(error, Error::Damaged(_)).then(|| {
+                        format!("put the object back, or run `ottla topic restore {topic} --accept-loss`")
+                    });
+                    error!(%topic, %partition, %error, more, remedy, "cannot restore a partition; will retry");
+                }
+                Progress::Failed(Instant::now() + RETRY_PAUSE)
+            }
+        };
+        self.progress.insert(at, progress);
+    }
+
+    /// Requests the election of the installed replicas. The next poll repeats what had no effect.
+    async fn report(&self) {
+        let installed = self.progress.iter().filter(|(_, it)| matches!(it, Progress::Installed(_)));
+        let installed: Vec<_> = installed.map(|(at, _)| (*at).into()).take(REPORTED_MAX).collect();
+        let Some(epoch) = self.partitions.broker_epoch().filter(|_| !installed.is_empty()) else {
+            return;
+        };
+        let request = RestoreRequest { installed, ..RestoreRequest::default() }.to_request();
+        let request = request.with_broker_id(BrokerId(self.node.wire())).with_broker_epoch(epoch.0);
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        if let Err(error) =
+            self.controllers.request(Request::AlterPartition(request), None, deadline).await
+        {
+            debug!(%error, "cannot report restored partitions to the controller");
+        }
+    }
+}
+
+async fn install(
+    remote: Remote,
+    replica: Option<Arc<Partition>>,
+    image: Arc<MetadataImage>,
+    now_ms: i64,
+) -> Result<Arc<Log>, Error> {
+    let replica = replica.ok_or(Error::Interrupted)?;
+    // The node reports why it has no claim.
+    let claimed = remote.claimed().or(Err(Error::Interrupted))?;
+    let (bucket, at, log) = (&*claimed.bucket, replica.id(), replica.log());
+    let mut installation =
+        Installation { bucket, replica: &replica, image: &image, at, now_ms, lost: Vec::new() };
+    installation.run().await?;
+    for (offsets, reason) in installation.lost {
+        warn!(
+            log = log.name(), from = %offsets.start, to = %offsets.end, reason,
+            "skipped damaged records in a restore, as an administrator accepted"
+        );
+    }
+    Ok(log)
+}
