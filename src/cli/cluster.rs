@@ -12,6 +12,7 @@ use super::{
     operator::{Endpoint, OperatorArgs, OperatorError},
     output::{EVERY, Out, label, progress, tell},
     recover::{self, RecoverArgs},
+    restore::{self, RestoreCluster},
 };
 use crate::{
     cluster::{
@@ -39,6 +40,8 @@ pub(super) enum Cluster {
         #[command(flatten)]
         operator: OperatorArgs,
     },
+    /// Rebuild a cluster that lost every disk from its object store; run on one empty, stopped node
+    Restore(RestoreCluster),
 }
 
 #[derive(Debug, Subcommand)]
@@ -77,6 +80,7 @@ pub(super) async fn run(command: Cluster, shared: &Shared, out: &mut Out) -> Res
         Cluster::Status { operator } => {
             status(&Control::connect(&operator, shared).await?, shared.timeout, out).await
         }
+        Cluster::Restore(args) => restore::cluster(&args, out).await,
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
         http::TokenEndpointUnavailable,
     },
     log::{LogError, OpenError},
-    node::{ProcessError, RecoverError, RecoveryError, StartError},
+    node::{ProcessError, RecoverError, RecoveryError, RestoreError, StartError},
 };
 
 /// A failed command.
@@ -183,6 +183,9 @@ pub(super) enum Failure {
     /// A recovery was rejected as unsafe.
     #[error(transparent)]
     Recovery(RecoveryError),
+    /// No cluster was restored.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
     /// Certificates cannot be made or read.
     #[error(transparent)]
     Cert(#[from] CertError),
@@ -235,6 +238,7 @@ impl Failure {
             | Self::Admin(AdminError::File { .. })
             | Self::Client(ClientError::Address(_))
             | Self::Node(ProcessError::Config(_))
+            | Self::Restore(RestoreError::NoUrl | RestoreError::Process(ProcessError::Config(_)))
             | Self::Recover(RecoverError::Process(ProcessError::Config(_))) => 2,
             // The configuration is well-formed, but the node must not start with it.
             Self::Node(ProcessError::System { source, .. })

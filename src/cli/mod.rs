@@ -59,6 +59,7 @@ mod recover;
 #[cfg(test)]
 mod reference;
 mod replicas;
+mod restore;
 mod schema;
 mod serve;
 mod service_url;

@@ -13,6 +13,7 @@ use super::{
     output::{Out, label, warn},
     pins,
     reassign::{self, Reassign},
+    restore::{self, RestoreTopic},
     units,
 };
 use crate::{
@@ -52,6 +53,8 @@ pub(super) enum Topic {
     AcceptLoss(AcceptLoss),
     /// Delete the oldest records of partitions; a dry run without --execute
     DeleteRecords(DeleteRecords),
+    /// Bring back a deleted or unknown topic from the object store
+    Restore(RestoreTopic),
     /// Delete topics and all their records
     Delete {
         /// Topics to delete
@@ -122,6 +125,7 @@ pub(super) async fn run(command: Topic, client: &Client, out: &mut Out) -> Resul
         Topic::Damage(args) => damage::run(&args, client, out).await,
         Topic::AcceptLoss(args) => damage::accept::run(&args, client, out).await,
         Topic::DeleteRecords(args) => delete_records::run(&args, client, out).await,
+        Topic::Restore(args) => restore::topic(args, client, out).await,
         Topic::Delete { topics, if_exists } => {
             let absent = |error: &ClientError| {
                 if_exists && error.wire() == Some(WireError::UnknownTopicOrPartition)

@@ -1,3 +1,4 @@
 //! Tiered storage with the directory store.
 
 mod reads;
+mod restore;

@@ -1,0 +1,272 @@
+//! `ottla cluster restore` and `ottla topic restore`, with real processes and a directory store.
+
+use std::{collections::BTreeMap, fs, path::Path, process::Stdio, time::Duration};
+
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::{
+    io::AsyncWriteExt as _,
+    process::{Child, Command},
+    time::{sleep, timeout},
+};
+
+use crate::common::{LONG, eventually};
+
+const KEY: &str = "the key of this test, which has enough characters";
+
+/// A directory with the bucket, and with the config file, log and data of each node.
+struct Site {
+    directory: TempDir,
+    /// The client address of the node that was started last.
+    bootstrap: String,
+}
+
+impl Site {
+    async fn new() -> Self {
+        let site = Self { directory: TempDir::new().unwrap(), bootstrap: "127.0.0.1:0".to_owned() };
+        fs::create_dir(site.path().join("bucket")).unwrap();
+        site.ok("cert secret --file secret").await;
+        site
+    }
+
+    fn path(&self) -> &Path {
+        self.directory.path()
+    }
+
+    fn configure(&self, id: u32, more: &str) {
+        let bucket = self.path().join("bucket");
+        let config = format!(
+            "node.id={id}\nlog.dirs=data-{id}\nlisteners=PLAINTEXT://127.0.0.1:0\n\
+             ottla.cluster.listener=127.0.0.1:0\nottla.http.listener=\nottla.log.format=json\n\
+             ottla.cluster.secret.file=secret\nottla.remote.url=file://{}\n\
+             ottla.remote.backup.interval.ms=100\nottla.remote.upload.interval.ms=100\n\
+             remote.log.manager.task.interval.ms=100\noffsets.topic.num.partitions=2\n\
+             transaction.state.log.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\n\
+             ottla.balancer.check.interval.seconds=1\nottla.cluster.failure.detector.timeout.ms=0\n\
+             {more}\n",
+            bucket.display()
+        );
+        fs::write(self.path().join(format!("{id}.properties")), config).unwrap();
+    }
+
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
+        command.args(arguments.split(' ')).current_dir(self.path()).kill_on_drop(true);
+        command.env("OTTLA_PROFILE", "").env_remove("OTTLA_LOG");
+        command
+    }
+
+    /// Starts a node, and returns it with its cluster address once it is ready.
+    async fn start(&mut self, id: u32) -> (Child, String) {
+        let log = fs::File::create(self.path().join(format!("{id}.log"))).unwrap();
+        let mut command = self.command(&format!("server {id}.properties"));
+        let node = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
+        let field = |line: Value, name: &str| line[name].as_str().unwrap().to_owned();
+        self.bootstrap = field(self.logged(id, r#""message":"ready""#).await, "servers");
+        (node, field(self.logged(id, "listening for other nodes").await, "address"))
+    }
+
+    async fn logged(&self, id: u32, part: &str) -> Value {
+        let line: Value = eventually(part, || {
+            let log = fs::read_to_string(self.path().join(format!("{id}.log"))).unwrap();
+            assert!(log.lines().all(|line| !line.starts_with("error")), "{log}");
+            serde_json::from_str(log.lines().find(|line| line.contains(part))?).ok()
+        })
+        .await;
+        line.get("fields").unwrap_or(&line).clone()
+    }
+
+    /// Standard output, or standard error if the command fails.
+    async fn run(&self, arguments: &str, input: &str) -> Result<String, String> {
+        let mut command = self.command(arguments);
+        command.env("OTTLA_BOOTSTRAP", &self.bootstrap);
+        let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = pipes.spawn().unwrap();
+        child.stdin.as_mut().unwrap().write_all(input.as_bytes()).await.unwrap();
+        let output = timeout(LONG, child.wait_with_output()).await.expect(arguments).unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
+    async fn ok(&self, arguments: &str) -> String {
+        self.run(arguments, "").await.expect(arguments)
+    }
+
+    async fn fails(&self, arguments: &str, message: &str) {
+        let error = self.run(arguments, "").await.expect_err(arguments);
+        assert!(error.contains(message), "{error}");
+    }
+
+    /// Repeats a command with JSON output until that meets a condition.
+    async fn until(&self, arguments: &str, holds: impl Fn(&Value) -> bool) -> Value {
+        let mut last = Err(String::new());
+        let polled = timeout(LONG, async {
+            loop {
+                last = self.run(&format!("{arguments} -o json"), "").await;
+                let json = last.as_ref().ok().map(|json| serde_json::from_str(json).unwrap());
+                if let Some(json) = json.filter(&holds) {
+                    return json;
+                }
+                sleep(Duration::from_millis(100)).await;
+            }
+        });
+        let polled = polled.await;
+        polled.unwrap_or_else(|_| panic!("{arguments}: {last:?}"))
+    }
+
+    async fn produce(&self, arguments: &str, numbers: impl Iterator<Item = u32>) {
+        let lines: Vec<_> = numbers.map(|number| format!("k{number}:{number}\n")).collect();
+        self.run(&format!("produce {arguments} -k :"), &lines.concat()).await.unwrap();
+    }
+
+    /// Each committed record with its partition and offset.
+    async fn read(&self, topic: &str) -> Vec<String> {
+        let options = "--from-beginning --until-end --isolation-level read-committed";
+        let printed = self.ok(&format!("consume {topic} {options} -f %p/%o/%k/%v\\n")).await;
+        let mut lines: Vec<_> = printed.lines().map(str::to_owned).collect();
+        lines.sort();
+        lines
+    }
+
+    /// Waits until the bucket has all of `ends`, which are sums over partitions. Returns the topics.
+    async fn uploaded(&self, id: u32, ends: &[(&str, i64)]) -> BTreeMap<String, Value> {
+        let by_name = |report: &Value| {
+            let topics = report["topics"].as_array().unwrap().iter();
+            BTreeMap::from_iter(
+                topics.map(|it| (it["topic"].as_str().unwrap().to_owned(), it.clone())),
+            )
+        };
+        let has = |topic: &Value, end: i64| {
+            let partitions = topic["partitions"].as_array().unwrap().iter();
+            partitions.map(|it| it["end_offset"].as_i64().unwrap()).sum::<i64>() >= end
+        };
+        let dry_run = format!("cluster restore -c {id}.properties --dry-run");
+        let report = self.until(&dry_run, |report| {
+            let topics = by_name(report);
+            ends.iter().all(|(name, end)| topics.get(*name).is_some_and(|it| has(it, *end)))
+        });
+        by_name(&report.await)
+    }
+}
+
+#[tokio::test]
+async fn a_restore_needs_an_empty_node_and_a_used_bucket() {
+    let site = Site::new().await;
+    site.configure(1, "");
+    site.fails("cluster restore -c 1.properties", "no cluster has used this object store").await;
+    assert!(!site.path().join("data-1").exists());
+    assert_eq!(fs::read_dir(site.path().join("bucket")).unwrap().count(), 0);
+    fs::create_dir_all(site.path().join("data-1/orders-0")).unwrap();
+    site.fails("cluster restore -c 1.properties", "is not empty: it has the log orders-0").await;
+    site.configure(1, "ottla.remote.encryption.key=short");
+    site.fails("cluster restore -c 1.properties --dry-run", "at least 32 characters").await;
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn nodes_with_other_ids_restore_a_cluster_and_fence_the_former_one() {
+        let mut site = Site::new().await;
+        let key = format!("ottla.remote.encryption.key={KEY}");
+        site.configure(1, &format!("{key}\nottla.bootstrap.voters=1"));
+        let (_former, seed) = site.start(1).await;
+        site.configure(2, &format!("{key}\nottla.seeds={seed}"));
+        let (mut second, _) = site.start(2).await;
+        site.run("user create alice", "a long password\n").await.unwrap();
+        site.ok("quota set --user alice --producer-byte-rate 10MiB").await;
+        site.ok("topic create orders -p 2 -r 2 -c remote.storage.enable=true -c retention.ms=-1")
+            .await;
+        site.ok("topic create table -p 1 -r 2 -c cleanup.policy=compact").await;
+        site.ok("topic create local -p 1 -r 2").await;
+        site.produce("orders", 0..100).await;
+        site.produce("orders --transactional-id t", 100..200).await;
+        site.produce("table", 0..20).await;
+        site.produce("local", 0..20).await;
+        let first = site.ok("consume orders -g app --from-beginning -n 60").await;
+        site.ok("consume local -g other --from-beginning -n 20").await;
+        // This commit is the last record of its partition, so the earlier ones are uploaded with it.
+        let offsets =
+            site.ok("consume __consumer_offsets --from-beginning --until-end -f %o\\n").await;
+        let ends = [
+            ("orders", 202),
+            ("table", 20),
+            ("local", 0),
+            ("__consumer_offsets", offsets.lines().count() as i64),
+        ];
+        let topics = site.uploaded(1, &ends).await;
+        let records = ["orders", "table", "local"].map(|name| topics[name]["records"].clone());
+        assert_eq!(records, ["tiered", "downloaded", "empty"]);
+        let (orders, table) = (site.read("orders").await, site.read("table").await);
+        assert_eq!((orders.len(), table.len()), (200, 20));
+
+        // Neither a wrong key nor a running quorum among the seeds changes the bucket.
+        let claim = || fs::read(site.path().join("bucket/cluster.json")).unwrap();
+        let before = claim();
+        site.configure(7, "ottla.remote.encryption.key=another key, which has enough characters");
+        site.fails("cluster restore -c 7.properties", "encrypted with a key").await;
+        site.configure(7, &format!("{key}\nottla.seeds={seed}"));
+        site.fails("cluster restore -c 7.properties", "the cluster is running").await;
+        assert_eq!(claim(), before);
+
+        second.kill().await.unwrap();
+        site.configure(7, &key);
+        // A restore that is repeated from scratch, as after an interruption, gives the same cluster.
+        site.ok("cluster restore -c 7.properties").await;
+        site.fails("cluster restore -c 7.properties", "is not empty").await;
+        fs::rename(site.path().join("data-7/quorum"), site.path().join("data-7/quorum.restoring"))
+            .unwrap();
+        assert!(site.ok("cluster restore -c 7.properties").await.contains("come back empty"));
+        let (_seventh, seed) = site.start(7).await;
+        site.configure(8, &format!("{key}\nottla.seeds={seed}"));
+        let _eighth = site.start(8).await;
+
+        assert_eq!(site.read("orders").await, orders);
+        assert_eq!(site.read("table").await, table);
+        assert_eq!(site.read("local").await, [""; 0]);
+        assert!(site.ok("user list").await.contains("alice"));
+        assert!(site.ok("quota list").await.contains("alice"));
+        site.until("cluster status", |status| {
+            status["data"]["under_replicated"] == 0 && status["data"]["leaderless"] == 0
+        })
+        .await;
+
+        // One group continues, and the other reads the new records of the topic that lost its own.
+        let rest = site.ok("consume orders -g app --from-beginning -n 140").await;
+        let mut numbers: Vec<u32> =
+            first.lines().chain(rest.lines()).map(|it| it.parse().unwrap()).collect();
+        numbers.sort_unstable();
+        assert_eq!(numbers, Vec::from_iter(0..200));
+        site.produce("local", 500..530).await;
+        assert_eq!(site.ok("consume local -g other -n 1").await, "500\n");
+
+        site.produce("orders --transactional-id t", 200..210).await;
+        site.uploaded(7, &[("orders", 213)]).await;
+        assert_eq!(site.read("orders").await.len(), 210);
+        site.logged(1, "was replaced by a restore").await;
+    }
+
+    #[tokio::test]
+    async fn a_deleted_topic_is_restored_beside_its_successor() {
+        let mut site = Site::new().await;
+        site.configure(1, "ottla.bootstrap.voters=1");
+        let _node = site.start(1).await;
+        site.ok("topic create orders -p 2 -c remote.storage.enable=true").await;
+        site.produce("orders", 0..50).await;
+        site.uploaded(1, &[("orders", 50)]).await;
+        let orders = site.read("orders").await;
+        site.fails("topic restore orders", "no such topic 'orders' that the cluster lacks").await;
+        site.ok("topic delete orders").await;
+        site.ok("topic create orders").await;
+
+        site.until("topic restore --dry-run", |topics| topics[0]["topic"] == "orders").await;
+        site.fails("topic restore orders", "already exists").await;
+        site.ok("topic restore orders --as former --dry-run").await;
+        assert!(!site.ok("topic list").await.contains("former"));
+        site.ok("topic restore orders --as former").await;
+        assert_eq!(site.read("former").await, orders);
+        site.produce("former", 50..60).await;
+        site.uploaded(1, &[("former", 60)]).await;
+        site.fails("topic restore former --accept-loss", "is being restored").await;
+    }
+}
