@@ -19,6 +19,7 @@ pub(crate) struct Span {
     /// The time from which retention counts.
     pub(crate) newest_ms: i64,
     pub(crate) is_active: bool,
+    pub(crate) is_damaged: bool,
 }
 
 /// A snapshot of one replica.
@@ -75,12 +76,20 @@ impl Replica {
         let half = Retention { ms: None, bytes: Some(self.bytes() / 2) };
         let for_space = self.exceeding(half, now).last().or(self.segments.first());
         let ends = by_retention.into_iter().chain(for_space.filter(|_| self.lacks_space));
-        ends.map(|segment| segment.end).max()
+        ends.map(|segment| segment.end).chain(self.damaged_end()).max()
+    }
+
+    /// The bucket's copy replaces a damaged segment, which peers that evicted it cannot repair.
+    fn damaged_end(&self) -> Option<Offset> {
+        self.segments.iter().rfind(|segment| segment.is_damaged).map(|segment| segment.end)
     }
 
     /// The offset below which to evict now, if the bucket has the records below `covered`.
     pub(crate) fn eviction(&self, covered: Offset, policy: &Policy, now: Now) -> Option<Offset> {
-        let bound = self.eviction_due(policy, now)?.min(covered).min(self.stable);
+        // Damage can hide a marker, and so hold back the last stable offset.
+        let decided =
+            self.stable.max(self.damaged_end().unwrap_or_default()).min(self.high_watermark);
+        let bound = self.eviction_due(policy, now)?.min(covered).min(decided);
         self.segments.iter().map(|segment| segment.end).take_while(|end| *end <= bound).last()
     }
 

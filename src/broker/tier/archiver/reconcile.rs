@@ -58,9 +58,10 @@ impl<V: Clone> Archiver<V> {
         let mut next = self.next_revision();
         next.is_copy = policy.is_copy;
         match diverges {
-            // The records below the manifest's start were deleted on purpose.
-            Some(at) if at <= next.start_offset => {
-                next.restart_at(next.start_offset.min(log.local_start), true, now.wall_ms);
+            // The records below either start were deleted on purpose.
+            Some(at) if at <= next.start_offset.max(log.start) => {
+                let start = next.start_offset.min(log.local_start).max(log.start);
+                next.restart_at(start, true, now.wall_ms);
             }
             Some(at) if !next.truncate(at, &self.pages, now.wall_ms)? => {
                 self.retry.fail(&mut self.random, now);
@@ -69,6 +70,10 @@ impl<V: Clone> Archiver<V> {
             None if self.manifest.writer == self.fence => {
                 self.is_reconciled = true;
                 return Ok(None);
+            }
+            // The log has no epochs left to compare, and has deleted all of those offsets.
+            None if !next.is_copy && log.start >= next.decided_offset => {
+                next.restart_at(log.start, false, now.wall_ms);
             }
             Some(_) | None => {}
         }

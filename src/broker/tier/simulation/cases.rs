@@ -260,6 +260,19 @@ fn a_copy_lag_delays_uploads_unless_the_disk_is_full() {
 }
 
 #[test]
+fn a_damaged_segment_is_evicted_once_it_is_covered() {
+    let mut world = World::new(0, retaining(-1, -1));
+    for _ in 0..3 {
+        world.produce(4, ALL);
+        world.roll(0);
+    }
+    let mut log = world.snapshot(0);
+    log.segments[1].is_damaged = true;
+    assert_eq!(log.eviction(Offset(12), &world.policy, world.now), Some(Offset(8)));
+    assert_eq!(log.eviction(Offset(3), &world.policy, world.now), None);
+}
+
+#[test]
 fn retention_continues_while_copying_is_disabled() {
     let mut world = World::new(0, retaining(10_000, -1));
     world.produce(4, ALL);

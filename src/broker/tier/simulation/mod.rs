@@ -175,6 +175,12 @@ fn planted_bugs_are_found() {
     }
 }
 
+/// An unclean leader had deleted the offsets at which its log differed from the manifest.
+#[test]
+fn a_divergence_below_the_log_start_leaves_no_wrong_record() {
+    simulate(461);
+}
+
 mod long {
     #[test]
     fn a_thousand_seeds_keep_the_invariants() {

@@ -178,6 +178,7 @@ impl ModelLog {
                 bytes: self.present(base..end).count() as u64 * RECORD_BYTES,
                 newest_ms: self.present(base..end).map(|it| it.1.timestamp_ms).max().unwrap_or(0),
                 is_active: index + 1 == bases.len(),
+                is_damaged: false,
             })
         };
         Replica {
