@@ -33,6 +33,35 @@ groups:
         annotations:
           summary: "{{ $value }} partitions are below min.insync.replicas and reject acks=all writes"
           action: "Run ottla topic describe --under-min-isr-partitions, then restore the nodes with out-of-sync replicas."
+      - alert: OttlaUploadLag
+        expr: ottla_remote_upload_lag_seconds{kind="tiered"} > 1800 or ottla_remote_upload_lag_seconds{kind="copy"} > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has records that have waited {{ $value | humanizeDuration }} for their upload"
+          action: "They cannot be evicted or restored. Check the node's log, the object store and remote.log.manager.copy.max.bytes.per.second. Raise these thresholds if you raise the upload intervals."
+      - alert: OttlaRecoveryPointOld
+        expr: time() - ottla_remote_recovery_point_timestamp_seconds > 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "a restore would lose the last {{ $value | humanizeDuration }} of a partition that {{ $labels.instance }} leads"
+          action: "Check the upload lag, and the topics that set remote.copy.lag.ms, remote.copy.lag.bytes or remote.log.copy.disable."
+      - alert: OttlaArchiveProblem
+        expr: ottla_remote_problem_partitions > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions on {{ $labels.instance }} have a problem in the object store: {{ $labels.problem }}"
+          action: "The node's log names each partition and the next step."
+          runbook: docs/internals/tiering.md#problems
+      - alert: OttlaArchiveErrors
+        expr: sum by (instance, operation) (increase(ottla_remote_archive_errors_total[5m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps failing to {{ $labels.operation }} in tiered storage"
+          action: "The node's log has the cause. Check the object store and the permissions of its credentials."
       - alert: OttlaOfflineReplicas
         expr: ottla_offline_replicas > 0
         for: 1m

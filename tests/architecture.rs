@@ -63,6 +63,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("cluster", &["base", "config", "metadata", "quorum", "controller", "transport"]),
     ("log", &["security", "budget", "base", "protocol", "link", "config"]),
+    ("tier", &["base", "protocol", "config", "bucket", "log"]),
     ("coordinator", &["security", "base", "protocol", "metadata"]),
     ("share", &["base", "protocol", "metadata", "coordinator", "budget"]),
     (
@@ -244,9 +245,29 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "tier_writer",
+        &[
+            "base",
+            "service",
+            "config",
+            "budget",
+            "bucket",
+            "metadata",
+            "quorum",
+            "controller",
+            "cluster",
+            "log",
+            "replication",
+            "observability",
+            "tasks",
+            "tier",
+        ],
+    ),
+    (
         "node",
         &[
             "backup",
+            "tier_writer",
             "bucket",
             "share",
             "share_channel",

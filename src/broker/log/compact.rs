@@ -62,6 +62,16 @@ impl Dirtiness {
     }
 }
 
+/// Keeps a log from being compacted until it is dropped.
+#[derive(Debug)]
+pub(crate) struct CompactionPause(Turn);
+
+impl CompactionPause {
+    pub(crate) fn holds(&self, log: &Arc<Log>) -> bool {
+        Arc::ptr_eq(&self.0.0, log)
+    }
+}
+
 /// What one run may touch.
 pub(super) struct Plan {
     /// The cleanable segments with the offsets at which the next ones begin.
@@ -105,6 +115,11 @@ impl Log {
     #[must_use]
     pub fn begin_compaction(self: &Arc<Self>, how: Compact) -> Option<Compaction> {
         Some(Compaction::new(self.take_turn()?, how))
+    }
+
+    /// `None` while a compaction runs.
+    pub(crate) fn pause_compaction(self: &Arc<Self>) -> Option<CompactionPause> {
+        self.take_turn().map(CompactionPause)
     }
 
     /// The right to compact the log; none while another has it.

@@ -74,6 +74,12 @@ impl Log {
         self.state.read().local_start()
     }
 
+    /// The log start offset and the local start offset at one moment.
+    pub(crate) fn start_offsets(&self) -> (Offset, Offset) {
+        let state = self.state.read();
+        (state.log_start_offset, state.local_start())
+    }
+
     /// The offsets from the log start to the local start, if there are any.
     pub(crate) fn evicted_offsets(&self) -> Option<Range<Offset>> {
         self.state.read().evicted()

@@ -126,7 +126,7 @@ impl Log {
         Ok(())
     }
 
-    pub(super) fn mirror_epochs(&self) -> MirrorEpochs {
+    pub(crate) fn mirror_epochs(&self) -> MirrorEpochs {
         self.state.read().mirror
     }
 

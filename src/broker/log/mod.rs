@@ -94,6 +94,7 @@ mod verify;
 mod write_buffer;
 
 pub use checkpoint::MetaProperties;
+pub(crate) use compact::CompactionPause;
 pub use compact::{Compact, Dirtiness};
 pub use compaction::{CompactError, Compacted, Compaction, Step};
 pub use config::LogConfig;

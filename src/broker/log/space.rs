@@ -301,6 +301,12 @@ impl LogDirectory {
         self.disk.volume.reserve.lock().shortage()
     }
 
+    /// Whether it rejects produce requests, or is close to that. Does no I/O.
+    pub(crate) fn lacks_space(&self) -> bool {
+        let reserve = self.disk.volume.reserve.lock();
+        reserve.shortage().is_some() || reserve.is_nearly_full()
+    }
+
     /// Like [`Log::admit`].
     pub(crate) fn admit(&self, writer: Writer, bytes: u64) -> Result<(), LogError> {
         self.disk.admit(writer, bytes)

@@ -80,6 +80,8 @@ use crate::{
         token_expiry, volumes,
         watchdog::Watchdog,
     },
+    tier::Statuses,
+    tier_writer::TierWriter,
     txn_channel::{Leaders, TxnChannel},
 };
 
@@ -337,10 +339,11 @@ impl Node {
 
         let dynamic = DynamicConfig::new(Arc::clone(&config), &image);
         let published = Published::new(image);
-        let statuses = Arc::default();
+        let statuses = Arc::<Statuses>::default();
         if let Some(remote) = remote.clone() {
             let (node, published) = (Arc::clone(&config), published.clone());
-            let parts = tiered_reads::Parts { node, published, remote, statuses };
+            let parts =
+                tiered_reads::Parts { node, published, remote, statuses: Arc::clone(&statuses) };
             let reader = metrics::with_local_recorder(&seams.registry, || parts.into_reader());
             partitions.set_tier_reader(reader);
         }
@@ -383,6 +386,21 @@ impl Node {
         let led_shards = publisher.start(&mut follow).await?;
         tasks.spawn(publisher.run(follow, led_shards));
         spawn_log_tasks(&partitions, &cluster, &dynamic, &published, &seams, &stop, tasks);
+        if let Some(remote) = remote.clone() {
+            let writer = TierWriter {
+                node: Arc::clone(&config),
+                remote,
+                partitions: Arc::clone(&partitions),
+                published: published.clone(),
+                quorum: handle.clone(),
+                controllers: cluster.controllers(),
+                clock: Arc::clone(&seams.clock),
+                statuses,
+                registry: seams.registry.clone(),
+                seed: rng.random(),
+            };
+            tasks.spawn(writer.run(stop.clone()));
+        }
         for directories::Directory { log, .. } in directories.all() {
             let has_logs = partitions.directories().iter().any(|one| Arc::ptr_eq(one, log));
             let monitor = || SpaceMonitor::new(log, has_logs, &seams.log_io, &dynamic, &published);

@@ -22,7 +22,7 @@ pub(crate) mod log_reports;
 pub(crate) mod maintenance;
 pub(crate) mod metadata_publisher;
 pub(crate) mod moves;
-mod pace;
+pub(crate) mod pace;
 pub(crate) mod repair;
 pub(crate) mod replacement;
 pub(crate) mod replicate;

@@ -19,6 +19,11 @@ impl Pace {
         self.debt_bytes += bytes as f64;
     }
 
+    /// Takes back bytes that were spent in advance.
+    pub(crate) fn refund(&mut self, bytes: u64) {
+        self.debt_bytes = (self.debt_bytes - bytes as f64).max(0.0);
+    }
+
     /// How long to wait at `rate` bytes a second before anything more is read.
     pub(crate) fn wait(&mut self, rate: f64) -> Option<Duration> {
         let now = Instant::now();

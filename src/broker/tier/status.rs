@@ -24,6 +24,19 @@ pub(crate) enum Problem {
     Fenced(Fence),
 }
 
+impl Problem {
+    pub(crate) const LABELS: [&str; 3] = ["missing", "damaged", "fenced"];
+
+    /// The value of the `problem` label in metrics.
+    pub(crate) fn label(&self) -> &'static str {
+        Self::LABELS[match self {
+            Self::Missing(_) => 0,
+            Self::DamagedPage => 1,
+            Self::Fenced(_) => 2,
+        }]
+    }
+}
+
 /// The state of a partition that this node leads.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Status {
@@ -41,22 +54,26 @@ pub(crate) struct Status {
 
 /// The statuses of a node's partitions. Reading one costs no request.
 #[derive(Debug, Default)]
-pub(crate) struct Statuses(RwLock<BTreeMap<TopicPartition, Status>>);
+pub(crate) struct Statuses(RwLock<BTreeMap<TopicPartition, (Fence, Status)>>);
 
 impl Statuses {
     pub(crate) fn get(&self, id: TopicPartition) -> Option<Status> {
-        self.0.read().get(&id).cloned()
+        self.0.read().get(&id).map(|(_, status)| status.clone())
     }
 
     pub(crate) fn all(&self) -> Vec<(TopicPartition, Status)> {
-        self.0.read().iter().map(|(id, status)| (*id, status.clone())).collect()
+        self.0.read().iter().map(|(id, (_, status))| (*id, status.clone())).collect()
     }
 
-    pub(crate) fn set(&self, id: TopicPartition, status: Option<Status>) {
+    pub(crate) fn set(&self, id: TopicPartition, leader: Fence, status: Status) {
+        self.0.write().insert(id, (leader, status));
+    }
+
+    /// Removes the status of a leadership that has ended, but not that of its successor.
+    pub(crate) fn remove(&self, id: TopicPartition, leader: Fence) {
         let mut all = self.0.write();
-        match status {
-            Some(status) => all.insert(id, status),
-            None => all.remove(&id),
-        };
+        if all.get(&id).is_some_and(|(owner, _)| *owner == leader) {
+            all.remove(&id);
+        }
     }
 }

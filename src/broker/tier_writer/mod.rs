@@ -1,1 +1,192 @@
-//! Uploads records to the bucket, and evicts their local copies.
+//! Uploads records to the bucket, evicts their local copies, and purges deleted topics.
+//!
+//! One task follows the metadata, and starts a task for each replica that has work: every replica of a
+//! tiered topic, and the leader of a copied one. Those sleep until their partition changes or a
+//! deadline passes. Nothing else on the node waits for them. `tier` makes their decisions.
+
+mod follower;
+mod leader;
+mod limits;
+mod local;
+mod metrics;
+mod purge;
+mod requests;
+mod settings;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use rand::{SeedableRng, rngs::StdRng};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{self, Instant},
+};
+
+use self::{
+    limits::Limits,
+    local::Local,
+    metrics::Metrics,
+    settings::{NodeSettings, Resolver, TopicSettings},
+};
+use crate::{
+    base::{Clock, LogLimit, TopicPartition},
+    bucket::Remote,
+    cluster::{Controllers, view::Published},
+    config::NodeConfig,
+    metadata::MetadataImage,
+    observability::Registry,
+    quorum::Handle,
+    replication::{Partition, Partitions},
+    tier::{Now, Statuses},
+};
+
+/// Images that arrive within this time are applied together.
+const APPLY_PAUSE: Duration = Duration::from_millis(100);
+/// How often the directories' free space is checked, which is how often it is measured.
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The handles that the writer uses.
+pub(crate) struct TierWriter {
+    pub(crate) node: Arc<NodeConfig>,
+    pub(crate) remote: Remote,
+    pub(crate) partitions: Arc<Partitions>,
+    pub(crate) published: Published,
+    pub(crate) quorum: Handle,
+    pub(crate) controllers: Controllers,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) statuses: Arc<Statuses>,
+    pub(crate) registry: Registry,
+    pub(crate) seed: u64,
+}
+
+/// What the writer's tasks share.
+struct Shared {
+    remote: Remote,
+    clock: Arc<dyn Clock>,
+    origin: Instant,
+    statuses: Arc<Statuses>,
+    settings: ArcSwap<NodeSettings>,
+    limits: Limits,
+    metrics: Metrics,
+    /// Notified of new damage, and once a second while a directory lacks space.
+    pressure: watch::Sender<()>,
+    random: Mutex<StdRng>,
+    warnings: LogLimit,
+}
+
+impl Shared {
+    fn now(&self) -> Now {
+        let (wall_ms, is_trusted) = self.clock.now_with_trust();
+        Now { monotonic_ms: self.origin.elapsed().as_millis() as u64, wall_ms, is_trusted }
+    }
+}
+
+/// The task of one replica. It ends when `settings` is dropped.
+struct Running {
+    partition: Arc<Partition>,
+    settings: watch::Sender<Arc<TopicSettings>>,
+}
+
+impl TierWriter {
+    /// Runs until the node stops. An interrupted upload is repeated by the next leader.
+    pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
+        let mut resolver = Resolver::new(Arc::clone(&self.node), &self.published.image());
+        let shared = Arc::new(Shared {
+            remote: self.remote.clone(),
+            clock: Arc::clone(&self.clock),
+            origin: Instant::now(),
+            statuses: Arc::clone(&self.statuses),
+            settings: ArcSwap::new(resolver.node()),
+            limits: Limits::new(),
+            metrics: Metrics::register(&self.registry, &self.statuses, &self.clock),
+            pressure: watch::Sender::new(()),
+            random: Mutex::new(StdRng::seed_from_u64(self.seed ^ self.clock.wall_ms() as u64)),
+            warnings: LogLimit::default(),
+        });
+        for directory in self.partitions.directories() {
+            let pressure = shared.pressure.clone();
+            directory.on_damage(move |_| pressure.send_replace(()));
+        }
+        let mut tasks = JoinSet::new();
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => {}
+            () = self.supervise(&shared, &mut resolver, &mut tasks) => {}
+            () = self.watch_space(&shared) => {}
+            () = purge::run(&self, &shared) => {}
+        }
+        tasks.shutdown().await;
+    }
+
+    async fn supervise(
+        &self,
+        shared: &Arc<Shared>,
+        resolver: &mut Resolver,
+        tasks: &mut JoinSet<()>,
+    ) {
+        let mut running = BTreeMap::new();
+        loop {
+            // A replica that lacked the space for its log is created later, without a new image.
+            let (image, has_postponed) = (self.published.image(), self.partitions.has_postponed());
+            resolver.update(&image);
+            shared.settings.store(resolver.node());
+            running = self.apply(&image, running, shared, resolver, tasks);
+            while tasks.try_join_next().is_some() {}
+            time::sleep(APPLY_PAUSE).await;
+            tokio::select! {
+                () = self.published.wait_until(|newest| !std::ptr::eq(newest, &*image)) => {}
+                () = time::sleep(SPACE_INTERVAL), if has_postponed => {}
+            }
+        }
+    }
+
+    /// Starts and updates the tasks that `image` calls for, and ends the others.
+    fn apply(
+        &self,
+        image: &MetadataImage,
+        mut former: BTreeMap<TopicPartition, Running>,
+        shared: &Arc<Shared>,
+        resolver: &mut Resolver,
+        tasks: &mut JoinSet<()>,
+    ) -> BTreeMap<TopicPartition, Running> {
+        let mut running = BTreeMap::new();
+        for partition in self.partitions.all() {
+            let id = partition.id();
+            let Some(settings) = resolver.topic(image, id.topic) else { continue };
+            let leads = image.partition(id).is_some_and(|it| it.leader == Some(self.node.node_id));
+            if settings.policy.is_copy && !leads {
+                continue;
+            }
+            let task = match former.remove(&id).filter(|it| Arc::ptr_eq(&it.partition, &partition))
+            {
+                Some(task) => {
+                    if **task.settings.borrow() != *settings {
+                        task.settings.send_replace(settings);
+                    }
+                    task
+                }
+                None => {
+                    let (settings, updates) = watch::channel(settings);
+                    tasks.spawn(
+                        Local::new(Arc::clone(shared), Arc::clone(&partition), updates).run(),
+                    );
+                    Running { partition, settings }
+                }
+            };
+            running.insert(id, task);
+        }
+        running
+    }
+
+    async fn watch_space(&self, shared: &Shared) {
+        loop {
+            time::sleep(SPACE_INTERVAL).await;
+            let mut online =
+                self.partitions.directories().iter().filter(|it| it.failure().is_none());
+            if online.any(|directory| directory.lacks_space()) {
+                shared.pressure.send_replace(());
+            }
+        }
+    }
+}

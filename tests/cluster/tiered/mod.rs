@@ -2,3 +2,66 @@
 
 mod reads;
 mod restore;
+
+use std::{ops::Range, path::Path, sync::Arc};
+
+use ottla::{
+    base::{Offset, PartitionIndex, TopicPartition},
+    log::Log,
+};
+
+use crate::common::{Machine, TestCluster, TestNode, eventually, record};
+
+fn log(node: &TestNode) -> Arc<Log> {
+    let context = node.node.context();
+    let topic = context.image().topic_by_name("t").unwrap().id;
+    context.partitions.lookup(TopicPartition { topic, partition: PartitionIndex(0) }).unwrap().log()
+}
+
+/// Produces one record for each offset, and waits until they are evicted.
+async fn produce_and_evict(node: &TestNode, offsets: Range<u8>) {
+    let end = Offset(offsets.end.into());
+    let records = offsets.map(|offset| record("k", Some(vec![offset; 500]), 1_000));
+    assert!(node.produce("t", records).await.iter().all(Result::is_ok));
+    eventually("the records are evicted", || (log(node).local_start_offset() == end).then_some(()))
+        .await;
+}
+
+fn count_files(directory: &Path) -> usize {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| if entry.path().is_dir() { count_files(&entry.path()) } else { 1 }).sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn evicted_records_survive_a_restart_and_are_purged_with_their_topic() {
+    let (machine, bucket) = (Machine::default(), tempfile::tempdir().unwrap());
+    let url = format!("file://{}", bucket.path().display());
+    let settings = [
+        ("ottla.remote.url", url.as_str()),
+        ("ottla.remote.encryption.key", "a key that protects nothing outside this test"),
+        ("ottla.remote.upload.bytes", "1024"),
+        ("ottla.remote.upload.interval.ms", "100"),
+        ("ottla.remote.delete.delay.ms", "0"),
+        ("remote.log.manager.task.interval.ms", "100"),
+    ];
+    let node = TestCluster::standalone(&machine, &settings).await;
+    let configs =
+        [("remote.storage.enable", "true"), ("retention.ms", "-1"), ("local.retention.ms", "1")];
+    node.create_topic_with("t", &configs).await;
+    produce_and_evict(&node, 0..10).await;
+    node.stop().await;
+
+    let node = TestCluster::standalone(&machine, &settings).await;
+    let starts = (log(&node).log_start_offset(), log(&node).local_start_offset());
+    assert_eq!(starts, (Offset(0), Offset(10)));
+    produce_and_evict(&node, 10..20).await;
+    let values: Vec<_> =
+        node.consume("t").await.iter().map(|it| it.value.as_ref().unwrap()[0]).collect();
+    assert_eq!(values, (0..20).collect::<Vec<u8>>());
+
+    let directory = bucket.path().join(format!("topics/{}", log(&node).topic_id()));
+    assert!(count_files(&directory) >= 3, "a manifest, and a chunk of each leader");
+    node.client().delete_topics(&["t".to_owned()]).await.unwrap();
+    eventually("the topic is purged", || (count_files(&directory) == 0).then_some(())).await;
+    node.stop().await;
+}

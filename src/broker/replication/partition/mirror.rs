@@ -47,6 +47,11 @@ impl Inner {
 }
 
 impl Partition {
+    /// Whether only a cluster link may write to it or delete its records.
+    pub(crate) fn is_read_only_mirror(&self) -> bool {
+        self.inner.lock().read_only_phase().is_some()
+    }
+
     /// This node's leadership of a read-only mirror in `leader_epoch`. Waits for a pending role
     /// change and its truncation. `None` if the node then does not lead in that epoch, if the
     /// partition is writable, or if its log is offline.

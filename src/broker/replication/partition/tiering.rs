@@ -28,12 +28,6 @@ impl Inner {
 }
 
 impl Partition {
-    /// The last stable offset by this replica's own log, whether it leads or not.
-    pub(crate) fn known_stable_offset(&self) -> Offset {
-        let committed = self.known_high_watermark();
-        self.log().first_unstable_offset(committed).map_or(committed, |at| at.min(committed))
-    }
-
     /// [`Log::export`] on the leader of `epoch`. `None` also until its high watermark has
     /// reached the start of that epoch. Blocks.
     pub(crate) fn export(

@@ -206,7 +206,7 @@ async fn only_the_current_leader_exports_and_applies_retention() {
     let request =
         ExportRequest { offsets: offsets_wanted, max_bytes: 999, is_copy: false, now_ms: NOW_MS };
     let export = |epoch| leader.export(LeaderEpoch(epoch), &request, &ExportCursor::default());
-    assert_eq!(export(0).unwrap().unwrap().offsets.end, leader.known_stable_offset());
+    assert_eq!(export(0).unwrap().unwrap().offsets.end, leader.stable_end());
     assert!(matches!(export(1), Err(FetchError::NotLeader)));
     assert!(leader.raise_log_start(LeaderEpoch(1), Offset(3)).await.is_err());
     assert_eq!(leader.raise_log_start(LeaderEpoch(0), Offset(3)).await.unwrap(), Offset(3));

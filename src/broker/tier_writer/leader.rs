@@ -1,0 +1,134 @@
+//! Drives the archiver of one leadership.
+
+use std::{borrow::Cow, pin::pin, time::Duration};
+
+use rand::RngExt;
+use tokio::time;
+use tracing::{error, info, warn};
+
+use super::{local::Local, requests::Requests, settings::TopicSettings};
+use crate::{
+    base::LeaderEpoch,
+    bucket::Version,
+    tier::{Action, Archiver, Fence, Inputs, Policy, Problem, Replica, Retention, Shape},
+};
+
+/// How often eviction and the status proceed while an action is slow.
+const SLOW_ACTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the leadership, the generation or the topic's incarnation ends.
+pub(super) async fn lead(local: &mut Local, generation: u64, leader_epoch: LeaderEpoch) {
+    let (place, fence) = (local.place(&local.settings()), Fence { generation, leader_epoch });
+    let seed = local.shared.random.lock().random();
+    let mut archiver = Archiver::new(place, fence, Shape::default(), seed);
+    let mut requests = Requests::new(place, fence);
+    let mut reported = Reported { fence, problem: None, revision: None };
+    loop {
+        let (settings, now) = (local.settings(), local.shared.now());
+        let log = local.snapshot(now);
+        // After the snapshot, which is of this leadership only if that has not ended.
+        let is_current = local.is_wanted()
+            && local.partition.leader_epoch() == Some(leader_epoch)
+            && local.place(&settings) == place
+            && local.shared.remote.claimed().ok().is_none_or(|it| it.generation == generation);
+        if !is_current {
+            break;
+        }
+        let policy = effective_policy(local, &settings, &log);
+        let inputs = Inputs { log: &log, policy: &policy, now };
+        let action = archiver.next(inputs);
+        reported.publish(local, &archiver, inputs);
+        if !archiver.is_replacing() {
+            requests.resume_compaction();
+        }
+        if let Action::Wait(mut wait) = action {
+            if !local.evict(&log, archiver.covered(), &settings).await {
+                // A segment that is due but not uploaded is evicted after the upload.
+                let first = log.segments.first();
+                let is_covered = first.is_some_and(|it| it.end <= archiver.covered());
+                let is_awaited = is_covered || policy.uploads && policy.lag.is_none();
+                let eviction = log.eviction_deadline(&policy, now).filter(|_| is_awaited);
+                wait.until_ms = wait.until_ms.into_iter().chain(eviction).min();
+                local.sleep(wait, &log).await;
+            }
+            continue;
+        }
+        // A partition with a backlog never waits.
+        if matches!(action, Action::Upload(_)) {
+            local.evict(&log, archiver.covered(), &settings).await;
+        }
+        let mut outcome = pin!(requests.perform(local, action, &settings));
+        let meanwhile = async {
+            loop {
+                time::sleep(SLOW_ACTION_INTERVAL).await;
+                let now = local.shared.now();
+                let log = local.snapshot(now);
+                if local.partition.leader_epoch() == Some(leader_epoch) {
+                    reported.publish(local, &archiver, Inputs { log: &log, policy: &policy, now });
+                    local.evict(&log, archiver.covered(), &settings).await;
+                } else {
+                    local.shared.statuses.remove(place.id, fence);
+                }
+            }
+        };
+        let outcome = tokio::select! {
+            outcome = &mut outcome => outcome,
+            never = meanwhile => never,
+        };
+        archiver.handle(outcome, local.shared.now());
+    }
+    local.shared.statuses.remove(place.id, fence);
+    requests.resume_compaction();
+    requests.discard(local, archiver.resign()).await;
+}
+
+/// The topic's policy, adapted to this partition.
+fn effective_policy<'a>(
+    local: &Local,
+    settings: &'a TopicSettings,
+    log: &Replica,
+) -> Cow<'a, Policy> {
+    let mut policy = Cow::Borrowed(&settings.policy);
+    if policy.is_copy && log.local_start > log.start {
+        // A node's file made a tiered topic compacted. A copy would replace the evicted records.
+        policy.to_mut().is_copy = false;
+    } else if !policy.is_copy && local.partition.is_read_only_mirror() {
+        // A mirror keeps every record that its source has, so only the link deletes any.
+        policy.to_mut().total = Retention::default();
+    }
+    policy
+}
+
+/// What has been logged, so that each change is logged once.
+struct Reported {
+    fence: Fence,
+    problem: Option<Problem>,
+    revision: Option<u64>,
+}
+
+impl Reported {
+    fn publish(&mut self, local: &Local, archiver: &Archiver<Version>, inputs: Inputs<'_>) {
+        let (status, log) = (archiver.status(inputs), local.partition.log());
+        let log = log.name();
+        if status.problem != self.problem {
+            match &status.problem {
+                // Usual during a failover.
+                Some(problem @ Problem::Fenced(_)) => info!(log, %problem, "stopped uploading"),
+                Some(problem) => error!(log, %problem, "tiered storage needs an operator"),
+                None => info!(log, "the problem with tiered storage is resolved"),
+            }
+            self.problem.clone_from(&status.problem);
+        }
+        if let Some(manifest) = &status.manifest
+            && self.revision.replace(manifest.revision) != Some(manifest.revision)
+            && let Some(cut) = manifest.cuts.last().filter(|cut| cut.revision == manifest.revision)
+        {
+            warn!(
+                log, offset = %cut.offset, directory = %manifest.place,
+                "the bucket had records that this leader lacks; their objects stay there until an \
+                 operator deletes them"
+            );
+        }
+        local.shared.statuses.set(local.partition.id(), self.fence, status);
+    }
+}

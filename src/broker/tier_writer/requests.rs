@@ -1,0 +1,307 @@
+//! Performs the archiver's actions on the bucket and on the log.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time;
+use tracing::debug;
+
+use super::{local::Local, settings::TopicSettings};
+use crate::{
+    base::{BlockingStopped, LeaderEpoch, Offset},
+    bucket::{BucketError, Condition, ErrorKind, SharedBucket, Version},
+    log::{CompactionPause, ExportCursor, ExportRequest, LogError, MirrorEpochs},
+    replication::{FetchError, Partition},
+    tier::{
+        self, Action, ChunkBuilder, Fence, FormatError, LoadError, Outcome, Place, Sealed, Trailer,
+        Upload,
+    },
+};
+
+/// How many deletions of one partition are in flight.
+pub(super) const CONCURRENT_DELETIONS: usize = 8;
+/// How long retention waits for the ISR. The log start offset stays raised afterwards.
+const RAISE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a replacement checks whether a compaction has ended.
+const PAUSE_POLL: Duration = Duration::from_millis(100);
+/// Added to an estimate of the remaining bytes, because records differ in size.
+const ESTIMATE_MARGIN_BYTES: u64 = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    #[error(transparent)]
+    Partition(#[from] FetchError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error("cannot build a chunk: {0}")]
+    Format(#[from] FormatError),
+    /// The next decision sees the change.
+    #[error("the partition has changed meanwhile")]
+    Outdated,
+}
+
+impl From<BlockingStopped> for Failure {
+    fn from(_: BlockingStopped) -> Self {
+        Self::Outdated
+    }
+}
+
+/// The state that one leadership keeps between actions.
+pub(super) struct Requests {
+    place: Place,
+    fence: Fence,
+    /// The producer state at the end of the last upload.
+    cursor: Option<ExportCursor>,
+    pause: Option<CompactionPause>,
+}
+
+impl Requests {
+    pub(super) fn new(place: Place, fence: Fence) -> Self {
+        Self { place, fence, cursor: None, pause: None }
+    }
+
+    pub(super) fn resume_compaction(&mut self) {
+        self.pause = None;
+    }
+
+    fn bucket(&self, local: &Local) -> Result<SharedBucket, Failure> {
+        let claimed = local.shared.remote.claimed()?;
+        let is_current = claimed.generation == self.fence.generation;
+        is_current.then_some(claimed.bucket).ok_or(Failure::Outdated)
+    }
+
+    fn check_leading(&self, local: &Local) -> Result<(), Failure> {
+        let leads = local.partition.leader_epoch() == Some(self.fence.leader_epoch);
+        (leads && local.is_wanted()).then_some(()).ok_or(Failure::Outdated)
+    }
+
+    pub(super) async fn perform(
+        &mut self,
+        local: &Local,
+        action: Action<Version>,
+        settings: &TopicSettings,
+    ) -> Outcome<Version> {
+        let operation = match action {
+            Action::LoadManifest | Action::LoadPage(_) => "load",
+            Action::Upload(_) | Action::PauseCompaction | Action::Wait(_) => "upload",
+            Action::PutPage { .. } | Action::Commit { .. } | Action::FindAborts(_) => "commit",
+            Action::RaiseStart(_) | Action::Delete(_) => "delete",
+        };
+        match self.try_perform(local, action, settings).await {
+            Ok(outcome) => outcome,
+            Err(Failure::Bucket(error)) if error.kind == ErrorKind::Conflict => Outcome::Unknown,
+            Err(
+                error @ (Failure::Outdated
+                | Failure::Partition(
+                    FetchError::NotLeader
+                    | FetchError::Log(LogError::Closed(_) | LogError::OffsetOutOfRange { .. }),
+                )),
+            ) => {
+                debug!(place = %self.place, operation, %error, "an action is outdated");
+                Outcome::Failed
+            }
+            Err(error) => {
+                local.report(operation, &error);
+                match error {
+                    Failure::Bucket(error) if error.kind == ErrorKind::Unknown => Outcome::Unknown,
+                    Failure::Load(LoadError::Damaged { .. }) => Outcome::Damaged,
+                    _ => Outcome::Failed,
+                }
+            }
+        }
+    }
+
+    async fn try_perform(
+        &mut self,
+        local: &Local,
+        action: Action<Version>,
+        settings: &TopicSettings,
+    ) -> Result<Outcome<Version>, Failure> {
+        let (place, limits) = (self.place, &local.shared.limits);
+        Ok(match action {
+            Action::LoadManifest => {
+                let _permit = limits.request().await;
+                let found = tier::load_manifest(&*self.bucket(local)?, place).await?;
+                Outcome::Manifest(found.map(|(manifest, version)| (Box::new(manifest), version)))
+            }
+            Action::LoadPage(page) => {
+                let _permit = limits.request().await;
+                match tier::load_page(&*self.bucket(local)?, place, &page).await {
+                    Err(LoadError::Bucket(error)) if error.kind == ErrorKind::Missing => {
+                        Outcome::Absent
+                    }
+                    chunks => Outcome::Page(chunks?),
+                }
+            }
+            Action::Upload(upload) => Box::pin(self.upload(local, upload, settings)).await?,
+            Action::PutPage { key, bytes } => {
+                self.put(local, &key, bytes, Condition::Always).await?;
+                Outcome::Done
+            }
+            Action::Commit { bytes, expected } => {
+                let when = expected.map_or(Condition::Absent, Condition::Matches);
+                Outcome::Committed(self.put(local, &place.manifest_key(), bytes, when).await?)
+            }
+            Action::FindAborts(at) => {
+                let log = local.partition.log();
+                let find = move || log.aborted_transactions(at.max(log.local_start_offset()), at);
+                let aborted = local.partition.io().background.run(find).await??;
+                self.check_leading(local)?;
+                Outcome::Aborts(aborted)
+            }
+            Action::RaiseStart(to) => self.raise_start(local, to, settings).await?,
+            Action::PauseCompaction => loop {
+                self.pause = local.partition.log().pause_compaction();
+                if self.pause.is_some() {
+                    break Outcome::Done;
+                }
+                self.check_leading(local)?;
+                time::sleep(PAUSE_POLL).await;
+            },
+            Action::Delete(keys) => {
+                self.delete(local, keys).await?;
+                Outcome::Done
+            }
+            Action::Wait(_) => Outcome::Done,
+        })
+    }
+
+    async fn put(
+        &self,
+        local: &Local,
+        key: &str,
+        bytes: Bytes,
+        when: Condition,
+    ) -> Result<Version, Failure> {
+        let _permit = local.shared.limits.request().await;
+        Ok(self.bucket(local)?.put(key, vec![bytes], when).await?)
+    }
+
+    async fn delete(&self, local: &Local, keys: Vec<String>) -> Result<(), Failure> {
+        let delete = |key: String| async move {
+            let _permit = local.shared.limits.request().await;
+            self.bucket(local)?.delete(&key).await?;
+            local.shared.metrics.deleted_objects.increment(1);
+            Ok::<_, Failure>(())
+        };
+        stream::iter(keys).map(delete).buffer_unordered(CONCURRENT_DELETIONS).try_collect().await
+    }
+
+    /// Tries once to delete the objects that an ended leadership never committed.
+    pub(super) async fn discard(&self, local: &Local, keys: Vec<String>) {
+        if let Err(error) = self.delete(local, keys).await {
+            debug!(place = %self.place, %error, "cannot delete uncommitted objects");
+        }
+    }
+
+    async fn raise_start(
+        &self,
+        local: &Local,
+        to: Offset,
+        settings: &TopicSettings,
+    ) -> Result<Outcome<Version>, Failure> {
+        let (log, now_ms) = (local.partition.log(), local.shared.now().wall_ms);
+        if let Some(retention_ms) = settings.policy.total.ms {
+            // A segment of an earlier release may be newer than its headers claim.
+            let is_unchanged = move || {
+                let ages =
+                    || log.local_segments(now_ms).into_iter().filter(|it| it.offsets.end <= to);
+                let before: Vec<_> = ages().collect();
+                log.confirm_timestamps(now_ms, retention_ms, to).map(|()| ages().eq(before))
+            };
+            if !local.partition.io().background.run(is_unchanged).await?? {
+                return Err(Failure::Outdated);
+            }
+        }
+        let raise = local.partition.raise_log_start(self.fence.leader_epoch, to);
+        time::timeout(RAISE_TIMEOUT, raise).await.or(Err(Failure::Outdated))??;
+        Ok(Outcome::Done)
+    }
+
+    async fn upload(
+        &mut self,
+        local: &Local,
+        mut upload: Upload,
+        settings: &TopicSettings,
+    ) -> Result<Outcome<Version>, Failure> {
+        let shared = &local.shared;
+        let remaining = local.partition.log().bytes_from(upload.offsets.start);
+        upload.max_bytes = upload.max_bytes.min(remaining + remaining / 4 + ESTIMATE_MARGIN_BYTES);
+        let mut slot =
+            shared.limits.upload(upload.max_bytes, settings.is_urgent, &shared.settings).await;
+        self.check_leading(local)?;
+        let bucket = self.bucket(local)?;
+        // A log that has moved to another directory is not the one whose compaction is paused.
+        if self.pause.as_ref().is_some_and(|pause| !pause.holds(&local.partition.log())) {
+            return Err(Failure::Outdated);
+        }
+        if self.cursor.is_none() && !upload.is_copy {
+            self.cursor = self.stored_cursor(local, &bucket, upload.offsets.start).await;
+        }
+        let (key, must_be_dense) = (upload.object.chunk_key(self.place), upload.must_be_dense);
+        let (partition, cursor) =
+            (Arc::clone(&local.partition), self.cursor.clone().unwrap_or_default());
+        let (epoch, now_ms) = (self.fence.leader_epoch, shared.now().wall_ms);
+        let read = move || read_chunk(&partition, epoch, &upload, &cursor, now_ms);
+        let (sealed, cursor) = local.partition.io().background.run(read).await??;
+        if must_be_dense && !sealed.is_dense {
+            return Ok(Outcome::Sparse);
+        }
+        slot.charge(sealed.chunk.bytes);
+        bucket.put(&key, sealed.body, Condition::Always).await?;
+        shared.metrics.uploaded_bytes.increment(sealed.chunk.bytes);
+        shared.metrics.uploaded_chunks.increment(1);
+        self.cursor = Some(cursor);
+        Ok(Outcome::Uploaded(sealed.chunk))
+    }
+
+    /// The producer state in the footer of the chunk that ends at `at`. Without it, the log replays
+    /// up to a whole segment.
+    async fn stored_cursor(
+        &self,
+        local: &Local,
+        bucket: &SharedBucket,
+        at: Offset,
+    ) -> Option<ExportCursor> {
+        let manifest =
+            local.shared.statuses.get(self.place.id)?.manifest.filter(|it| !it.is_copy)?;
+        let chunk = tier::find_chunk(&**bucket, &manifest, at.plus(-1)).await.ok()??;
+        let footer = tier::load_footer(&**bucket, self.place, &chunk).await.ok()?;
+        let (mirrored_below, truncated_in) = (manifest.mirrored_below, manifest.truncated_in);
+        let mirror = MirrorEpochs { mirrored_below, truncated_in };
+        // The manifest may have recorded a mirror's promotion after that chunk.
+        let is_usable = footer.end_offset == at && mirrored_below == LeaderEpoch::NONE;
+        let last_epoch = footer.epochs.last().filter(|_| is_usable)?.epoch;
+        ExportCursor::resume(at, last_epoch, &footer.producers, mirror).ok()
+    }
+}
+
+/// Reads, verifies and indexes the batches of an upload. Blocks.
+fn read_chunk(
+    partition: &Partition,
+    epoch: LeaderEpoch,
+    upload: &Upload,
+    cursor: &ExportCursor,
+    now_ms: i64,
+) -> Result<(Sealed, ExportCursor), Failure> {
+    let request = ExportRequest {
+        offsets: upload.offsets.clone(),
+        max_bytes: u32::try_from(upload.max_bytes).unwrap_or(u32::MAX),
+        is_copy: upload.is_copy,
+        now_ms,
+    };
+    let exported = partition.export(epoch, &request, cursor)?.ok_or(Failure::Outdated)?;
+    let mut builder = ChunkBuilder::new(partition.id(), exported.offsets.start);
+    builder.push(exported.batches)?;
+    let producers = if upload.is_copy { Bytes::new() } else { exported.producers };
+    let trailer =
+        Trailer { end_offset: exported.offsets.end, aborted: exported.aborted, producers };
+    let mut sealed = builder.finish(upload.object, trailer, now_ms)?;
+    sealed.chunk.newest_ms = sealed.chunk.newest_ms.max(exported.newest_ms);
+    Ok((sealed, exported.cursor))
+}

@@ -1,0 +1,147 @@
+//! Decides from the metadata which topics are tiered or copied, and with which policy.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{
+    base::TopicId,
+    budget::memory_limit,
+    config::{
+        BudgetConfig, NodeConfig, RemoteConfig, RemoteStoreConfig, RemoteTopicConfig, TopicConfig,
+        TopicLayers,
+    },
+    metadata::{ConfigResource, MetadataImage, Overrides, TRANSACTION_TOPIC, Topic},
+    service::ServiceName,
+    tier::{Policy, TopicInfo},
+};
+
+/// Uploads may use this part of `ottla.memory.limit.bytes`.
+const MEMORY_DIVISOR: u64 = 8;
+
+#[derive(Debug)]
+pub(super) struct NodeSettings {
+    pub(super) remote: RemoteConfig,
+    pub(super) upload_memory_bytes: u64,
+    pub(super) task_interval_ms: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct TopicSettings {
+    pub(super) incarnation: u64,
+    pub(super) policy: Policy,
+    /// Whether it holds the cluster's own state, whose uploads do not queue behind others.
+    pub(super) is_urgent: bool,
+}
+
+/// The parts of an image that a topic's settings depend on.
+#[derive(Debug, PartialEq, Eq)]
+struct Source {
+    overrides: Option<Overrides>,
+    incarnation: u64,
+    partitions: usize,
+    replication_factor: usize,
+}
+
+/// Resolves a topic's settings again only if its source has changed.
+pub(super) struct Resolver {
+    config: Arc<NodeConfig>,
+    /// This broker's dynamic overrides, and the cluster's defaults.
+    layers: [BTreeMap<String, String>; 2],
+    node: Arc<NodeSettings>,
+    topics: BTreeMap<TopicId, (Source, Option<Arc<TopicSettings>>)>,
+}
+
+fn layers(config: &NodeConfig, image: &MetadataImage) -> [BTreeMap<String, String>; 2] {
+    [ConfigResource::broker(config.node_id), ConfigResource::all_brokers()]
+        .map(|resource| image.config_map(&resource))
+}
+
+impl Resolver {
+    pub(super) fn new(config: Arc<NodeConfig>, image: &MetadataImage) -> Self {
+        let layers = layers(&config, image);
+        let broker = config.layers(&layers[0], &layers[1]);
+        let node = Arc::new(NodeSettings {
+            remote: RemoteConfig::resolve(broker),
+            upload_memory_bytes: memory_limit(&BudgetConfig::resolve(broker)) / MEMORY_DIVISOR,
+            task_interval_ms: RemoteStoreConfig::resolve(broker)
+                .task_interval_ms
+                .unsigned_abs()
+                .max(1),
+        });
+        Self { config, layers, node, topics: BTreeMap::new() }
+    }
+
+    pub(super) fn update(&mut self, image: &MetadataImage) {
+        if layers(&self.config, image) != self.layers {
+            *self = Self::new(Arc::clone(&self.config), image);
+        }
+        self.topics.retain(|id, _| image.topic(*id).is_some());
+    }
+
+    pub(super) fn node(&self) -> Arc<NodeSettings> {
+        Arc::clone(&self.node)
+    }
+
+    /// `None` if the bucket gets nothing of the topic.
+    pub(super) fn topic(
+        &mut self,
+        image: &MetadataImage,
+        id: TopicId,
+    ) -> Option<Arc<TopicSettings>> {
+        let topic = image.topic(id)?;
+        let first = topic.partitions.values().next();
+        let source = Source {
+            overrides: image.config(&ConfigResource::topic(&topic.name)).cloned(),
+            incarnation: image.remote_incarnation(id),
+            partitions: topic.partitions.len(),
+            replication_factor: first.map_or(1, |first| first.target_replicas().count()),
+        };
+        if let Some((_, settings)) = self.topics.get(&id).filter(|(known, _)| *known == source) {
+            return settings.clone();
+        }
+        let settings = self.resolve(image, topic, &source).map(Arc::new);
+        self.topics.insert(id, (source, settings.clone()));
+        settings
+    }
+
+    fn resolve(
+        &self,
+        image: &MetadataImage,
+        topic: &Topic,
+        source: &Source,
+    ) -> Option<TopicSettings> {
+        let own = image.config_map(&ConfigResource::topic(&topic.name));
+        let broker = self.config.layers(&self.layers[0], &self.layers[1]);
+        let config = TopicConfig::resolve(TopicLayers { topic: &own, broker });
+        let remote = RemoteTopicConfig::resolve(TopicLayers { topic: &own, broker });
+        let NodeSettings { remote: node, task_interval_ms, .. } = &*self.node;
+        let is_registry = *topic.name == *ServiceName::Registry.state_topic();
+        let is_urgent = image.is_reserved(&topic.name) || is_registry;
+        let is_turned_off = !remote.is_enabled && remote.deletes_on_disable;
+
+        let mut policy = if remote.is_enabled && !config.cleanup_policy.compact {
+            let total = (config.retention_ms, config.retention_bytes);
+            let total = if config.cleanup_policy.delete { total } else { (-1, -1) };
+            Policy::tiered(node, &remote, total, *task_interval_ms)
+        } else if &*topic.name == TRANSACTION_TOPIC {
+            // A restore aborts all transactions, and discards their state.
+            return None;
+        } else if (is_urgent || config.cleanup_policy.compact) && !is_turned_off {
+            // The state topics of Connect and SQL can have any name, so all compacted ones count.
+            Policy::copy(node, *task_interval_ms)
+        } else {
+            return None;
+        };
+        policy.uploads = !remote.is_copy_disabled;
+        if is_registry {
+            // A restored record must not name a schema that the bucket lacks.
+            policy.upload_interval_ms = 0;
+        }
+        policy.topic = TopicInfo {
+            name: topic.name.to_string(),
+            partitions: source.partitions as u32,
+            replication_factor: source.replication_factor as u32,
+            configs: own.into_iter().collect(),
+        };
+        Some(TopicSettings { incarnation: source.incarnation, policy, is_urgent })
+    }
+}
