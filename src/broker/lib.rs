@@ -3,8 +3,6 @@
 //! `ARCHITECTURE.md` has the module map, and `tests/architecture.rs` checks its import rules. Items
 //! marked `#[doc(hidden)]` are public only for the `ottla` command line and may change.
 
-#![allow(dead_code, unused_imports)]
-
 pub mod api;
 mod audit;
 mod auth;
