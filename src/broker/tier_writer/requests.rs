@@ -40,6 +40,11 @@ enum Failure {
     Log(#[from] LogError),
     #[error("cannot build a chunk: {0}")]
     Format(#[from] FormatError),
+    #[error(
+        "the topic has a connector's unencrypted secret, so it is not uploaded; set \
+         ottla.connect.secret.key and submit the config again, and uploads resume after compaction"
+    )]
+    ClearSecret,
     /// The next decision sees the change.
     #[error("the partition has changed meanwhile")]
     Outdated,
@@ -296,6 +301,11 @@ fn read_chunk(
         now_ms,
     };
     let exported = partition.export(epoch, &request, cursor)?.ok_or(Failure::Outdated)?;
+    // Connect's config topic has one partition.
+    let may_be_configs = upload.is_copy && partition.id().partition.0 == 0;
+    if may_be_configs && tier::has_clear_secret(exported.batches.clone()) {
+        return Err(Failure::ClearSecret);
+    }
     let mut builder = ChunkBuilder::new(partition.id(), exported.offsets.start);
     builder.push(exported.batches)?;
     let producers = if upload.is_copy { Bytes::new() } else { exported.producers };
