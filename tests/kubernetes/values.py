@@ -13,6 +13,9 @@ TLS = {"enabled": True, "existingSecret": "tls"}
 MONITOR = {"enabled": True, "labels": {"release": "prometheus"}, "basicAuthSecret": "prometheus"}
 EXTERNAL = {"enabled": True, "allowUnauthenticated": True}
 BALANCERS = {"host": "kafka-{id}.example.test", "annotations": {"id": "{id}"}, "loadBalancerSourceRanges": ["10.0.0.0/8"]}
+BUCKET = {"url": "s3://kafka/events?region=eu-west-1&checksum=sha256"}
+ACCESS_KEY = {"accessKey": {"existingSecret": "s3"}}
+STORE = BUCKET | ACCESS_KEY | {"encryptionKey": {"existingSecret": "backup"}}
 
 # Each feature's alternatives. Every combination is rendered.
 FEATURES = {
@@ -27,6 +30,10 @@ FEATURES = {
 
 # The values that do not interact with those features.
 OTHERS = [
+    {"objectStore": STORE | {"awaitRestore": True}},
+    {"objectStore": STORE | {"awaitRestore": True}, "rack": {"enabled": True, "lookupImage": "kubectl"}, "tls": TLS},
+    {"objectStore": ACCESS_KEY | {"url": "az://account/kafka"}},
+    {"objectStore": BUCKET | {"credentials": "environment"}, "serviceAccount": {"annotations": {"example.test/role": "kafka"}}},
     {"sql": {"enabled": True}},
     {
         "sql": {"enabled": True}, "registry": {"enabled": True}, "sasl": {"enabled": True},
@@ -80,6 +87,14 @@ INVALID = [
     ({"sql": {"enabled": True}, "tls": TLS | {"clientAuth": "required"}}, "need SCRAM"),
     ({"sql": {"enabled": True}, "registry": {"enabled": True}, "tls": TLS}, "without TLS"),
     ({"extraConfig": {"log": {"retention.ms": 1}}}, "extraConfig"),
+    ({"objectStore": BUCKET}, "needs objectStore.accessKey.existingSecret"),
+    ({"objectStore": STORE | {"credentials": "none"}}, "is unused"),
+    ({"objectStore": {"awaitRestore": True}}, "need objectStore.url"),
+    ({"objectStore": STORE | {"url": "s3://id:secret@kafka"}}, "url"),
+    ({"objectStore": STORE | {"url": "az://account/kafka?sig=secret"}}, "url"),
+    ({"objectStore": STORE, "extraConfig": {"ottla.remote.url": "gs://other"}}, "cannot set ottla.remote.url"),
+    ({"extraConfig": {"ottla.remote.access.key": "secret"}}, "into a ConfigMap"),
+    ({"extraConfig": {"ottla.remote.encryption.key": "secret"}}, "into a ConfigMap"),
 ]
 
 # The Prometheus Operator's own definition is not installed, so the fields of a ServiceMonitor are not checked.
@@ -127,6 +142,19 @@ def suite(kubelet):
     lines = {line.strip() for line in output_of(render({"extraConfig": config})).splitlines()}
     wanted = {r"a=x\\y\nnode.id=7", "b=1,two", "c=1000000000000", "min.insync.replicas=1", "d=false"}
     expect(wanted - lines, set(), "missing properties")
+
+    yield "the object store's keys come from Secrets"
+    lines = {line.strip() for line in output_of(render({"objectStore": STORE})).splitlines()}
+    expect({line for line in lines if line.startswith("ottla.remote.")}, {
+        f"ottla.remote.url={STORE['url']}",
+        "ottla.remote.credentials=config",
+        "ottla.remote.access.key.file=/etc/ottla/store-access/access.key",
+        "ottla.remote.encryption.key.file=/etc/ottla/store-encryption/encryption.key",
+    }, "the store's properties")
+    expect_true('valueFrom: {secretKeyRef: {name: "s3", key: access.key.id}}' in lines, "the key's ID is missing")
+
+    yield "the values of a chart without an object store can be reused"
+    expect_true("ottla.remote." not in output_of(render({"objectStore": None, "serviceAccount": None})), "a store is set")
 
     combinations = [dict(zip(FEATURES, choice, strict=True)) for choice in itertools.product(*FEATURES.values())] + OTHERS
     yield f"the API server accepts {len(combinations)} combinations of values, as restricted pods"

@@ -30,6 +30,26 @@ storage:
   # Empty selects the cluster's default class.
   storageClassName: ""
 
+# The object store of tiered storage and restores.
+objectStore:
+  # ottla.remote.url, such as s3://BUCKET/PREFIX?region=REGION. Empty means no store.
+  url: ""
+  # ottla.remote.credentials: config (the Secret below), environment, instance or none.
+  credentials: config
+  accessKey:
+    # With `config`: a Secret with the key `access.key`, and for S3 also `access.key.id`.
+    existingSecret: ""
+  encryptionKey:
+    # A Secret with the key `encryption.key`. If empty, metadata backups lack users and passwords. The
+    # chart generates none, because a restore needs a copy from outside Kubernetes.
+    existingSecret: ""
+  # Keeps pod 0 from bootstrapping on an empty volume, until you have restored the cluster in it.
+  awaitRestore: false
+
+serviceAccount:
+  # Of the brokers' account, such as those of a cloud's workload identity.
+  annotations: {}
+
 # The node derives its memory bounds from the memory limit, which also covers the page cache.
 resources:
   requests:

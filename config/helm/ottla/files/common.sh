@@ -24,6 +24,28 @@ create_profile() {
   ottla profile create cluster --force --use "$@" >/dev/null
 }
 
+# export_node_settings ID: exports the settings that differ between pods.
+export_node_settings() {
+  if [ -n "${RACK_LABEL:-}" ]; then
+    OTTLA_BROKER_RACK=$(cat /etc/ottla/rack/zone)
+    [ -n "$OTTLA_BROKER_RACK" ] || die "cannot set broker.rack: the label $RACK_LABEL is missing;" \
+      "label the Kubernetes node, and set rack.lookupImage unless Kubernetes copies the label to pods"
+    export OTTLA_BROKER_RACK
+  fi
+
+  OTTLA_ADVERTISED_LISTENERS=INTERNAL://$POD_NAME.$POD_DOMAIN:9092
+  if [ -n "${EXTERNAL_PORT:-}" ]; then
+    host=${EXTERNAL_HOST:?}
+    case $host in
+      *'{id}'*) host=${host%%'{id}'*}$1${host#*'{id}'} ;;
+      *:*) host=[$host] ;;
+    esac
+    OTTLA_ADVERTISED_LISTENERS=$OTTLA_ADVERTISED_LISTENERS,EXTERNAL://$host:$((EXTERNAL_PORT + $1 * EXTERNAL_PORT_STEP))
+  fi
+
+  export OTTLA_NODE_ID="$1" OTTLA_CLUSTER_ADVERTISED_LISTENER="$POD_NAME.$POD_DOMAIN:9192" OTTLA_ADVERTISED_LISTENERS
+}
+
 # Reads `ottla node list` and prints "ID STATE REPLICAS" for each of this release's brokers.
 own_brokers() {
   while read -r id address rest; do

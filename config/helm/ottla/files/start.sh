@@ -22,22 +22,5 @@ if [ "$node" -ge "$BOOTSTRAP_VOTERS" ] && [ -d "$volume/data/quorum" ] && was_re
   mv "$volume/data/quorum" "$aside"
 fi
 
-if [ -n "${RACK_LABEL:-}" ]; then
-  OTTLA_BROKER_RACK=$(cat /etc/ottla/rack/zone)
-  [ -n "$OTTLA_BROKER_RACK" ] || die "cannot set broker.rack: the label $RACK_LABEL is missing;" \
-    "label the Kubernetes node, and set rack.lookupImage unless Kubernetes copies the label to pods"
-  export OTTLA_BROKER_RACK
-fi
-
-OTTLA_ADVERTISED_LISTENERS=INTERNAL://$POD_NAME.$POD_DOMAIN:9092
-if [ -n "${EXTERNAL_PORT:-}" ]; then
-  host=${EXTERNAL_HOST:?}
-  case $host in
-    *'{id}'*) host=${host%%'{id}'*}$node${host#*'{id}'} ;;
-    *:*) host=[$host] ;;
-  esac
-  OTTLA_ADVERTISED_LISTENERS=$OTTLA_ADVERTISED_LISTENERS,EXTERNAL://$host:$((EXTERNAL_PORT + node * EXTERNAL_PORT_STEP))
-fi
-
-export OTTLA_NODE_ID="$node" OTTLA_CLUSTER_ADVERTISED_LISTENER="$POD_NAME.$POD_DOMAIN:9192" OTTLA_ADVERTISED_LISTENERS
+export_node_settings "$node"
 exec ottla server /etc/ottla/config/server.properties

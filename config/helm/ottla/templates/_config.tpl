@@ -1,4 +1,4 @@
-{{/* server.properties. files/start.sh adds the settings that differ between pods. */}}
+{{/* server.properties. files/common.sh adds the settings that differ between pods. */}}
 {{- define "ottla.properties" -}}
 {{- $protocol := include "ottla.protocol" . -}}
 {{- $replicated := ge (int .Values.quorum.bootstrapVoters) 3 -}}
@@ -57,6 +57,18 @@
 {{- if include "ottla.tokenSecretName" . -}}
   {{- $_ := set $config "delegation.token.secret.key.file" "/etc/ottla/token/token.key" -}}
 {{- end -}}
+{{- with .Values.objectStore -}}
+  {{- if .url -}}
+    {{- $_ := set $config "ottla.remote.url" .url -}}
+    {{- $_ = set $config "ottla.remote.credentials" (.credentials | default "config") -}}
+  {{- end -}}
+  {{- if (.accessKey).existingSecret -}}
+    {{- $_ := set $config "ottla.remote.access.key.file" "/etc/ottla/store-access/access.key" -}}
+  {{- end -}}
+  {{- if (.encryptionKey).existingSecret -}}
+    {{- $_ := set $config "ottla.remote.encryption.key.file" "/etc/ottla/store-encryption/encryption.key" -}}
+  {{- end -}}
+{{- end -}}
 {{- range $key, $value := .Values.extraConfig -}}
   {{- $_ := set $config $key $value -}}
 {{- end -}}
@@ -80,7 +92,7 @@
 {{- define "ottla.files" -}}
 server.properties: |
   {{- include "ottla.properties" . | trim | nindent 2 }}
-{{- range $name := list "start.sh" "caught-up.sh" }}
+{{- range $name := list "start.sh" "caught-up.sh" "restore.sh" }}
 {{ $name }}: |
   {{- include "ottla.script" (list $ $name) | trim | nindent 2 }}
 {{- end }}

@@ -6,6 +6,9 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels:
     {{- include "ottla.labels" . | nindent 4 }}
+  {{- with (.Values.serviceAccount).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 automountServiceAccountToken: false
 {{- if and .Values.rack.enabled .Values.rack.lookupImage }}
 {{- $role := printf "%s:%s:rack" .Release.Namespace $name }}

@@ -1,6 +1,7 @@
 {{- $name := include "ottla.fullname" . -}}
 {{- $scheme := .Values.tls.enabled | ternary "HTTPS" "HTTP" -}}
 {{- $rackLookup := and .Values.rack.enabled .Values.rack.lookupImage -}}
+{{- $awaitRestore := (.Values.objectStore).awaitRestore -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -52,8 +53,10 @@ spec:
             matchLabels:
               {{- include "ottla.brokerLabels" . | nindent 14 }}
       {{- end }}
-      {{- if $rackLookup }}
+      {{- if or $rackLookup $awaitRestore }}
       initContainers:
+      {{- end }}
+      {{- if $rackLookup }}
         - name: rack
           image: {{ quote .Values.rack.lookupImage }}
           securityContext: {{ toJson .Values.securityContext }}
@@ -71,43 +74,24 @@ spec:
             - {name: rack, mountPath: /etc/ottla/rack}
             - {name: api-access, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       {{- end }}
+      {{- if $awaitRestore }}
+        # An init container has no probes, so it can wait for as long as the restore takes.
+        - name: restore
+          {{- include "ottla.containerSettings" . | nindent 10 }}
+          command: [/bin/sh, /etc/ottla/config/restore.sh, await]
+          resources: {{ toJson .Values.resources }}
+          env:
+            {{- include "ottla.brokerEnv" . | nindent 12 }}
+          volumeMounts:
+            {{- include "ottla.brokerMounts" . | nindent 12 }}
+      {{- end }}
       containers:
         - name: ottla
           {{- include "ottla.containerSettings" . | nindent 10 }}
           command: [/bin/sh, /etc/ottla/config/start.sh]
           resources: {{ toJson .Values.resources }}
           env:
-            - name: POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {name: POD_DOMAIN, value: {{ include "ottla.podDomain" . | quote }}}
-            - {name: BOOTSTRAP_VOTERS, value: {{ int .Values.quorum.bootstrapVoters | quote }}}
-            - {name: CATCH_UP_SECONDS, value: {{ int .Values.startup.catchUpSeconds | quote }}}
-            {{- include "ottla.clientEnv" . | nindent 12 }}
-            {{- if .Values.connect.enabled }}
-            - {name: CONNECT_URL, value: {{ include "ottla.workerUrl" (list . "connect") | quote }}}
-            {{- end }}
-            {{- if .Values.sql.enabled }}
-            - {name: SQL_URL, value: {{ include "ottla.workerUrl" (list . "sql") | quote }}}
-            {{- end }}
-            {{- if .Values.rack.enabled }}
-            - {name: RACK_LABEL, value: {{ quote .Values.rack.label }}}
-            {{- end }}
-            {{- with .Values.external }}
-            {{- if .enabled }}
-            {{- $nodePort := eq .type "NodePort" }}
-            - {name: EXTERNAL_PORT, value: {{ $nodePort | ternary .firstNodePort .port | int | quote }}}
-            - {name: EXTERNAL_PORT_STEP, value: {{ $nodePort | ternary 1 0 | quote }}}
-            - name: EXTERNAL_HOST
-              {{- if .host }}
-              value: {{ quote .host }}
-              {{- else }}
-              valueFrom: {fieldRef: {fieldPath: status.hostIP}}
-              {{- end }}
-            {{- end }}
-            {{- end }}
-            {{- range .Values.extraEnv }}
-            - {{ toJson . }}
-            {{- end }}
+            {{- include "ottla.brokerEnv" . | nindent 12 }}
           ports:
             - {name: kafka, containerPort: 9092}
             - {name: cluster, containerPort: 9192, protocol: UDP}
@@ -135,19 +119,7 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 6
           volumeMounts:
-            - {name: data, mountPath: /var/lib/ottla}
-            - {name: config, mountPath: /etc/ottla/config, readOnly: true}
-            - {name: cluster-secret, mountPath: /etc/ottla/cluster, readOnly: true}
-            {{- include "ottla.clientMounts" . | nindent 12 }}
-            {{- if .Values.rack.enabled }}
-            - {name: rack, mountPath: /etc/ottla/rack, readOnly: true}
-            {{- end }}
-            {{- if include "ottla.tokenSecretName" . }}
-            - {name: token-key, mountPath: /etc/ottla/token, readOnly: true}
-            {{- end }}
-            {{- range .Values.extraVolumeMounts }}
-            - {{ toJson . }}
-            {{- end }}
+            {{- include "ottla.brokerMounts" . | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ $name }}}
@@ -156,6 +128,14 @@ spec:
         {{- include "ottla.clientVolumes" (list . false) | nindent 8 }}
         {{- with include "ottla.tokenSecretName" . }}
         - name: token-key
+          secret: {secretName: {{ quote . }}}
+        {{- end }}
+        {{- with ((.Values.objectStore).accessKey).existingSecret }}
+        - name: store-access
+          secret: {secretName: {{ quote . }}}
+        {{- end }}
+        {{- with ((.Values.objectStore).encryptionKey).existingSecret }}
+        - name: store-encryption
           secret: {secretName: {{ quote . }}}
         {{- end }}
         {{- if $rackLookup }}

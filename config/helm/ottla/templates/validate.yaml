@@ -45,6 +45,30 @@
   {{- end -}}
 {{- end -}}
 
+{{- range $key, $value := dict "ottla.remote.access.key" "accessKey" "ottla.remote.encryption.key" "encryptionKey" -}}
+  {{- if and (hasKey $values.extraConfig $key) (not (regexMatch "^[$][{][^}]+[}]$" (get $values.extraConfig $key | toString))) -}}
+    {{- fail (printf "extraConfig would put %s into a ConfigMap; use objectStore.%s.existingSecret" $key $value) -}}
+  {{- end -}}
+{{- end -}}
+{{- with $values.objectStore -}}
+  {{- if .url -}}
+    {{- $usesKey := and (eq (.credentials | default "config") "config") (not (hasPrefix "file:" .url)) -}}
+    {{- if and $usesKey (not (.accessKey).existingSecret) -}}
+      {{- fail "objectStore.url needs objectStore.accessKey.existingSecret, or another source in objectStore.credentials" -}}
+    {{- end -}}
+    {{- if and (not $usesKey) (.accessKey).existingSecret -}}
+      {{- fail "objectStore.accessKey.existingSecret is unused with this objectStore.url and objectStore.credentials; remove it" -}}
+    {{- end -}}
+    {{- range $key := list "ottla.remote.url" "ottla.remote.credentials" "ottla.remote.access.key.id" -}}
+      {{- if hasKey $values.extraConfig $key -}}
+        {{- fail (printf "extraConfig cannot set %s together with objectStore.url; use the objectStore values" $key) -}}
+      {{- end -}}
+    {{- end -}}
+  {{- else if or (.accessKey).existingSecret (.encryptionKey).existingSecret .awaitRestore (ne (.credentials | default "config") "config") -}}
+    {{- fail "the other objectStore values need objectStore.url; set it, or remove them" -}}
+  {{- end -}}
+{{- end -}}
+
 {{- with $values.connect -}}
   {{- range $key := list "listeners" "rest.advertised.host.name" "rest.advertised.port" -}}
     {{- if hasKey $values.connect.extraConfig $key -}}

@@ -1,0 +1,62 @@
+{{/* The variables and mounts of the broker's container, and of the init container that restores. */}}
+{{- define "ottla.brokerEnv" -}}
+- name: POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- {name: POD_DOMAIN, value: {{ include "ottla.podDomain" . | quote }}}
+- {name: BOOTSTRAP_VOTERS, value: {{ int .Values.quorum.bootstrapVoters | quote }}}
+- {name: CATCH_UP_SECONDS, value: {{ int .Values.startup.catchUpSeconds | quote }}}
+{{- include "ottla.clientEnv" . | nindent 0 }}
+{{- if .Values.connect.enabled }}
+- {name: CONNECT_URL, value: {{ include "ottla.workerUrl" (list . "connect") | quote }}}
+{{- end }}
+{{- if .Values.sql.enabled }}
+- {name: SQL_URL, value: {{ include "ottla.workerUrl" (list . "sql") | quote }}}
+{{- end }}
+{{- if .Values.rack.enabled }}
+- {name: RACK_LABEL, value: {{ quote .Values.rack.label }}}
+{{- end }}
+{{- with .Values.external }}
+{{- if .enabled }}
+{{- $nodePort := eq .type "NodePort" }}
+- {name: EXTERNAL_PORT, value: {{ $nodePort | ternary .firstNodePort .port | int | quote }}}
+- {name: EXTERNAL_PORT_STEP, value: {{ $nodePort | ternary 1 0 | quote }}}
+- name: EXTERNAL_HOST
+  {{- if .host }}
+  value: {{ quote .host }}
+  {{- else }}
+  valueFrom: {fieldRef: {fieldPath: status.hostIP}}
+  {{- end }}
+{{- end }}
+{{- end }}
+{{- with .Values.objectStore }}
+{{- if and (.accessKey).existingSecret (hasPrefix "s3:" (.url | default "")) }}
+- name: OTTLA_REMOTE_ACCESS_KEY_ID
+  valueFrom: {secretKeyRef: {name: {{ quote .accessKey.existingSecret }}, key: access.key.id}}
+{{- end }}
+{{- end }}
+{{- range .Values.extraEnv }}
+- {{ toJson . }}
+{{- end }}
+{{- end -}}
+
+{{- define "ottla.brokerMounts" -}}
+- {name: data, mountPath: /var/lib/ottla}
+- {name: config, mountPath: /etc/ottla/config, readOnly: true}
+- {name: cluster-secret, mountPath: /etc/ottla/cluster, readOnly: true}
+{{- include "ottla.clientMounts" . | nindent 0 }}
+{{- if .Values.rack.enabled }}
+- {name: rack, mountPath: /etc/ottla/rack, readOnly: true}
+{{- end }}
+{{- if include "ottla.tokenSecretName" . }}
+- {name: token-key, mountPath: /etc/ottla/token, readOnly: true}
+{{- end }}
+{{- if ((.Values.objectStore).accessKey).existingSecret }}
+- {name: store-access, mountPath: /etc/ottla/store-access, readOnly: true}
+{{- end }}
+{{- if ((.Values.objectStore).encryptionKey).existingSecret }}
+- {name: store-encryption, mountPath: /etc/ottla/store-encryption, readOnly: true}
+{{- end }}
+{{- range .Values.extraVolumeMounts }}
+- {{ toJson . }}
+{{- end }}
+{{- end -}}
