@@ -20,6 +20,52 @@ tests:
         eval_time: 80m
         exp_samples:
           - {labels: '{alertname="OttlaDamageFound",instance="c"}', value: 1}
+  - name: uploads alert only beyond the normal wait of their kind
+    interval: 1m
+    input_series:
+      - {series: 'ottla_remote_upload_lag_seconds{instance="quiet",kind="tiered"}', values: 600+0x40}
+      - {series: 'ottla_remote_upload_lag_seconds{instance="quiet",kind="copy"}', values: 48+0x40}
+      - {series: 'ottla_remote_upload_lag_seconds{instance="records",kind="tiered"}', values: 0+60x40}
+      - {series: 'ottla_remote_upload_lag_seconds{instance="offsets",kind="copy"}', values: 600+0x40}
+      # The clock starts at 0, so -86400 is a day before the test.
+      - {series: 'ottla_remote_recovery_point_timestamp_seconds{instance="quiet",kind="tiered"}', values: 0+0x40}
+      - {series: 'ottla_remote_recovery_point_timestamp_seconds{instance="held",kind="tiered"}', values: -86400+0x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="OttlaUploadLag",instance="records"}', value: 1}
+          - {labels: '{alertname="OttlaUploadLag",instance="offsets"}', value: 1}
+          - {labels: '{alertname="OttlaRecoveryPointOld",instance="held"}', value: 1}
+  - name: the archiver alerts only if its problems or errors last
+    interval: 1m
+    input_series:
+      - {series: 'ottla_remote_problem_partitions{instance="failover",problem="fenced"}', values: 0+0x17 1+0x2}
+      - {series: 'ottla_remote_problem_partitions{instance="lost",problem="missing"}', values: 1+0x20}
+      - {series: 'ottla_remote_archive_errors_total{instance="once",operation="upload"}', values: 0+0x17 3+0x2}
+      - {series: 'ottla_remote_archive_errors_total{instance="denied",operation="delete"}', values: 0+2x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="OttlaArchiveProblem",instance="lost"}', value: 1}
+          - {labels: '{alertname="OttlaArchiveErrors",instance="denied"}', value: 1}
+  - name: a rejected or fenced store alerts sooner than an outage
+    interval: 1m
+    input_series:
+      - {series: 'ottla_remote_store_state{instance="healthy",state="ready"}', values: 1+0x10}
+      - {series: 'ottla_remote_store_state{instance="healthy",state="rejected"}', values: 0+0x10}
+      - {series: 'ottla_remote_store_state{instance="denied",state="rejected"}', values: 0+0x7 1+0x2}
+      - {series: 'ottla_remote_store_state{instance="replaced",state="fenced"}', values: 0+0x7 1+0x2}
+      - {series: 'ottla_remote_store_state{instance="brief",state="unavailable"}', values: 0+0x7 1+0x2}
+      - {series: 'ottla_remote_store_state{instance="outage",state="unavailable"}', values: 1+0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="OttlaObjectStoreRejected",instance="denied"}', value: 1}
+          - {labels: '{alertname="OttlaObjectStoreRejected",instance="replaced"}', value: 1}
+          - {labels: '{alertname="OttlaObjectStoreUnavailable",instance="outage"}', value: 1}
   - name: remote reads alert only if they keep failing
     interval: 1m
     input_series:
