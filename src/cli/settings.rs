@@ -125,7 +125,8 @@ pub(super) fn command_path(matches: &ArgMatches) -> (Vec<&str>, &ArgMatches) {
 
 /// Whether the command at `path` has the option `--http` and sends its requests there.
 pub(super) fn uses_http(path: &[&str]) -> bool {
-    matches!(path, ["cluster" | "quorum", ..]) && path != ["quorum", "recover"]
+    let is_offline = matches!(path, ["quorum", "recover"] | ["cluster", "restore"]);
+    matches!(path, ["cluster" | "quorum", ..]) && !is_offline
 }
 
 /// The outcome of flags, variables and the properties file.
