@@ -113,7 +113,7 @@ async fn produce(node: &TestNode, batches: usize) {
     }
 }
 
-async fn reset(node: &TestNode, offset: i64) {
+pub(crate) async fn reset(node: &TestNode, offset: i64) {
     let offsets = [(Partition::new("t", 0), offset)].into();
     share_groups::alter_offsets(&node.client(), "g", &offsets).await.unwrap();
 }

@@ -25,7 +25,7 @@ use tempfile::TempDir;
 use crate::{
     common::{TestNode, call, record, serve_with},
     delete_records::delete_before,
-    share_delivery::{Member, REJECT, SMALL_STATE_TOPIC},
+    share_delivery::{Member, REJECT, SMALL_STATE_TOPIC, reset},
     transactional_records::{self as transactions, aborted_before, retry},
 };
 
@@ -170,6 +170,7 @@ async fn a_share_group_finds_receives_and_copies_evicted_records() {
     }
     let yesterday_ms = node.node.context().clock.wall_ms() - 86_400_000;
     produce(&node, &[1, yesterday_ms, yesterday_ms]).await;
+    reset(&node, -1).await;
     let mut member = Member::new(&node, "a").await;
     assert_eq!(member.fetch(1).await, [(1, 1, 1)]);
     assert_eq!(member.fetch(1).await, [(2, 2, 1)]);

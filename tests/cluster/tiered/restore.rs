@@ -12,7 +12,7 @@ use tokio::{
 
 use crate::common::{LONG, eventually};
 
-const KEY: &str = "the key of this test, which has enough characters";
+const KEY: &str = "the key of this test has enough characters";
 
 /// A directory with the bucket, and with the config file, log and data of each node.
 struct Site {
@@ -203,7 +203,10 @@ mod long {
         // Neither a wrong key nor a running quorum among the seeds changes the bucket.
         let claim = || fs::read(site.path().join("bucket/cluster.json")).unwrap();
         let before = claim();
-        site.configure(7, "ottla.remote.encryption.key=another key, which has enough characters");
+        site.configure(
+            7,
+            "ottla.remote.encryption.key=another key that also has enough characters",
+        );
         site.fails("cluster restore -c 7.properties", "encrypted with a key").await;
         site.configure(7, &format!("{key}\nottla.seeds={seed}"));
         site.fails("cluster restore -c 7.properties", "the cluster is running").await;
