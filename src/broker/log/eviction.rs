@@ -9,7 +9,6 @@
 use std::{io, ops::Range, sync::Arc};
 
 use super::{
-    damage::unless_corrupt,
     error::{LogError, Operation, StorageError},
     partition::{Log, State},
     segment::path,
@@ -119,26 +118,6 @@ impl Log {
             is_damaged: segment.damage().is_some(),
         });
         segments.collect()
-    }
-
-    /// The size of the local batches from the one that holds `offset` on. It is exact unless that
-    /// one's segment is damaged, and then leaves that segment out. Blocks.
-    pub(crate) fn exact_bytes_from(&self, offset: Offset) -> Result<u64, LogError> {
-        self.with_retries(
-            |view| {
-                let from = offset.max(view.start);
-                let segments = view.segments_from(from);
-                let (first, mut skipped) = (&segments[0], 0);
-                if from > first.base {
-                    let found = first.check_intact().and_then(|()| first.locate(&self.disk, from));
-                    let found = unless_corrupt(&self.disk, found)?.flatten();
-                    skipped = found.map_or_else(|| first.size_bytes().into(), |it| it.position);
-                }
-                let sizes = segments.iter().map(|segment| u64::from(segment.size_bytes()));
-                Ok(sizes.sum::<u64>().saturating_sub(skipped))
-            },
-            None,
-        )
     }
 
     /// Evicts the whole segments below `high_watermark` that `copy` covers, damaged ones included, and

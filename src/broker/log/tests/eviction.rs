@@ -109,8 +109,7 @@ fn evicted_offsets_are_neither_deleted_nor_readable() {
     let deleted = log.read(Offset(1), Offset(20), 1, true).unwrap_err();
     assert!(matches!(deleted, LogError::OffsetOutOfRange { .. }) && !log.is_offline());
     let size = batch_at(0).len() as u64;
-    let bytes = [0, 13, 20].map(|from| log.exact_bytes_from(Offset(from)).unwrap());
-    assert_eq!((bytes, log.bytes_from(Offset(2))), ([8 * size, 7 * size, 0], 8 * size));
+    assert_eq!(log.bytes_from(Offset(2)), 8 * size);
     let first = LocalSegment {
         offsets: Offset(12)..Offset(16),
         size_bytes: 4 * size,
