@@ -9,7 +9,9 @@ use crate::{
         BudgetConfig, NodeConfig, RemoteConfig, RemoteStoreConfig, RemoteTopicConfig, TopicConfig,
         TopicLayers,
     },
-    metadata::{ConfigResource, MetadataImage, Overrides, TRANSACTION_TOPIC, Topic},
+    metadata::{
+        ConfigResource, MetadataImage, Overrides, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, Topic,
+    },
     service::ServiceName,
     tier::{Policy, TopicInfo},
 };
@@ -116,16 +118,17 @@ impl Resolver {
         let NodeSettings { remote: node, task_interval_ms, .. } = &*self.node;
         let is_registry = *topic.name == *ServiceName::Registry.state_topic();
         let is_urgent = image.is_reserved(&topic.name) || is_registry;
-        let is_turned_off = !remote.is_enabled && remote.deletes_on_disable;
+        // The share coordinator reads only the local log.
+        let stays_local = config.cleanup_policy.compact || &*topic.name == SHARE_STATE_TOPIC;
 
-        let mut policy = if remote.is_enabled && !config.cleanup_policy.compact {
+        let mut policy = if remote.is_enabled && !stays_local {
             let total = (config.retention_ms, config.retention_bytes);
             let total = if config.cleanup_policy.delete { total } else { (-1, -1) };
             Policy::tiered(node, &remote, total, *task_interval_ms)
         } else if &*topic.name == TRANSACTION_TOPIC {
             // A restore aborts all transactions, and discards their state.
             return None;
-        } else if (is_urgent || config.cleanup_policy.compact) && !is_turned_off {
+        } else if is_urgent || stays_local {
             // The state topics of Connect and SQL can have any name, so all compacted ones count.
             Policy::copy(node, *task_interval_ms)
         } else {

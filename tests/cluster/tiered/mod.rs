@@ -65,3 +65,21 @@ async fn evicted_records_survive_a_restart_and_are_purged_with_their_topic() {
     eventually("the topic is purged", || (count_files(&directory) == 0).then_some(())).await;
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compacted_topic_is_copied_although_its_tiering_was_turned_off() {
+    let (machine, bucket) = (Machine::default(), tempfile::tempdir().unwrap());
+    let url = format!("file://{}", bucket.path().display());
+    let settings = [
+        ("ottla.remote.url", url.as_str()),
+        ("ottla.remote.encryption.key", "a key that protects nothing outside this test"),
+        ("ottla.remote.backup.interval.ms", "100"),
+    ];
+    let node = TestCluster::standalone(&machine, &settings).await;
+    let configs = [("cleanup.policy", "compact"), ("remote.log.delete.on.disable", "true")];
+    node.create_topic_with("t", &configs).await;
+    node.produce("t", [record("k", Some(vec![1]), 1_000)]).await.remove(0).unwrap();
+    let chunks = bucket.path().join(format!("topics/{}/0/0/chunks", log(&node).topic_id()));
+    eventually("the record is uploaded", || (count_files(&chunks) > 0).then_some(())).await;
+    node.stop().await;
+}
