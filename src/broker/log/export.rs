@@ -3,12 +3,11 @@
 //! An export takes no lock that an append needs. It reads and checksums each batch once, and a cursor
 //! carries the producer state from one range to the next.
 
-use std::{collections::BTreeSet, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{
-    epochs::EpochStart,
     error::{Damage, LogError},
     header,
     lookup::{Extent, ReadLimits},
@@ -27,8 +26,6 @@ use crate::{
 
 /// The size of each read while producer state is replayed up to the start of a range.
 const REPLAY_BYTES: u32 = 1 << 20;
-/// The most batch headers that are searched for the markers of a range's open transactions.
-const MARKER_SEARCH_MAX: usize = 4096;
 
 /// The producer state at the end of an exported range. An export that starts elsewhere, or in another
 /// history, ignores it and replays from the nearest snapshot, which may read a whole segment.
@@ -77,23 +74,13 @@ pub(crate) struct Exported {
     /// Whole, verified batches as the log has them. The first may start below `offsets`. There are
     /// none if the whole range is a gap.
     pub(crate) batches: Bytes,
-    /// The header of each batch.
-    pub(crate) headers: Vec<Header>,
     /// The largest timestamp for retention, or -1. It exceeds those in the headers if an earlier
     /// release stored a header that understates its records.
     pub(crate) newest_ms: i64,
-    /// The leader epochs of the range. The first starts at the range's start, unless it is unknown.
-    pub(crate) epochs: Vec<EpochStart>,
     /// The aborted transactions that overlap the range, including those with later markers.
     pub(crate) aborted: Vec<AbortedTxn>,
-    /// `aborted` is right for every log that shares the offsets below this one. It is the range's end
-    /// unless a transaction is open there, and at most the high watermark.
-    pub(crate) depends_on: Offset,
-    /// The leader epoch of offset `depends_on - 1`.
-    pub(crate) depends_on_epoch: LeaderEpoch,
     /// The producer state at the range's end, in the format of a snapshot file.
     pub(crate) producers: Bytes,
-    pub(crate) mirror: MirrorEpochs,
     /// For the export that starts at the range's end.
     pub(crate) cursor: ExportCursor,
 }
@@ -135,7 +122,7 @@ impl Log {
             if run.end <= from {
                 return Ok(None);
             }
-            let exported = self.describe_run(view, request, run, cursor, high_watermark)?;
+            let exported = self.describe_run(view, request, run, cursor)?;
             // The transaction indexes and the epochs must be those of the batches.
             let state = self.state.read();
             self.check_readable(&state, Some(from))?;
@@ -150,7 +137,6 @@ impl Log {
         request: &ExportRequest,
         run: Run,
         cursor: &ExportCursor,
-        high_watermark: Offset,
     ) -> Result<Exported, LogError> {
         let (offsets, now_ms) = (request.offsets.start..run.end, request.now_ms);
         let mirror = self.mirror_epochs();
@@ -165,23 +151,12 @@ impl Log {
         producers.expire(now_ms, self.config().producer_id_expiration_ms);
         let has_transactions = run.headers.iter().any(Header::is_transactional);
         let aborted = self.find_aborted(offsets.clone(), has_transactions)?;
-        let decided = self.decided_at(view, run.end, &producers, &aborted);
-        let depends_on = decided.map_or(high_watermark, |at| at.min(high_watermark));
-        let mut epochs = self.state.read().epochs.clone();
-        let before = |offset: Offset| epochs.of(offset.plus(-1)).unwrap_or(LeaderEpoch::NONE);
-        let (last_epoch, depends_on_epoch) = (before(run.end), before(depends_on));
-        epochs.truncate_from_start(offsets.start);
-        epochs.truncate_from_end(offsets.end);
+        let last_epoch = self.state.read().epochs.of(run.end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
         Ok(Exported {
             newest_ms: self.newest_ms(&run, now_ms),
             batches: run.batches,
-            headers: run.headers,
-            epochs: epochs.all().to_vec(),
             aborted,
-            depends_on,
-            depends_on_epoch,
             producers: producers.encode().into(),
-            mirror,
             cursor: ExportCursor((!request.is_copy).then_some(Position {
                 offset: run.end,
                 last_epoch,
@@ -256,40 +231,6 @@ impl Log {
             }
         }
         newest_ms
-    }
-
-    /// The offset after the last marker of the transactions that are open at `end`. Commit markers are
-    /// in no index, so this returns `None` if one is not found nearby.
-    fn decided_at(
-        &self,
-        view: &View,
-        end: Offset,
-        producers: &Producers,
-        aborted: &[AbortedTxn],
-    ) -> Option<Offset> {
-        let (mut open, mut decided): (BTreeSet<_>, _) = (producers.in_transaction().collect(), end);
-        for txn in aborted.iter().filter(|txn| txn.last_offset >= end) {
-            open.remove(&txn.producer_id);
-            decided = decided.max(txn.last_offset.plus(1));
-        }
-        let (mut segments, mut budget) = (view.segments_from(end).iter(), MARKER_SEARCH_MAX);
-        while !open.is_empty() {
-            let segment = segments.next().filter(|segment| segment.damage().is_none())?;
-            for found in segment.seek_offset(&self.disk, end).ok()? {
-                let header = found.ok()?.header;
-                budget = budget.checked_sub(1)?;
-                if header.base_offset >= end
-                    && header.is_control()
-                    && open.remove(&header.producer_id)
-                {
-                    decided = decided.max(header.next_offset());
-                }
-                if open.is_empty() {
-                    break;
-                }
-            }
-        }
-        Some(decided)
     }
 
     /// Reads the whole batches that end within `offsets`, up to `max_bytes` or a damaged segment.

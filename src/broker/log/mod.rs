@@ -111,7 +111,7 @@ pub use epochs::EpochStart;
 pub use error::{AppendError, Damage, LogError, Operation, StorageError};
 #[doc(hidden)]
 pub use eviction::StoredCopy;
-pub(crate) use eviction::{Evicted, LocalSegment};
+pub(crate) use eviction::LocalSegment;
 pub(crate) use export::{ExportCursor, ExportRequest, Exported};
 #[doc(hidden)]
 pub use history::History;

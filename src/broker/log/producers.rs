@@ -378,11 +378,6 @@ impl Producers {
         });
     }
 
-    /// The producers that have an open transaction.
-    pub(super) fn in_transaction(&self) -> impl Iterator<Item = ProducerId> {
-        self.ongoing.values().copied()
-    }
-
     /// Makes staged batches part of the state, now that they are written. What they replace goes to
     /// `replaced`.
     pub(crate) fn commit(&mut self, staged: Staged, mut replaced: impl FnMut(Former)) {

@@ -174,6 +174,7 @@ impl ChunkBuilder {
     }
 
     /// The offset after the last batch.
+    #[cfg(test)]
     pub(crate) fn end_offset(&self) -> Offset {
         self.end_offset
     }

@@ -4,7 +4,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use uuid::Uuid;
 
-use super::{codec, *};
+use super::{
+    codec,
+    manifest::{Cut, Dropped, Garbage},
+    *,
+};
 use crate::{
     base::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition},
     log::{AbortedTxn, EpochStart},

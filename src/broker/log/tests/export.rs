@@ -11,6 +11,11 @@ fn transactional(id: i64, base_sequence: i32) -> Bytes {
     build(options, &[vec![1; 900]], NOW_MS)
 }
 
+fn count(batches: &Bytes) -> usize {
+    let mut rest = batches.clone();
+    std::iter::from_fn(|| crate::protocol::batch::Batch::split_from(&mut rest).ok()).count()
+}
+
 /// Producer 1 aborts at offset 6, producer 2 commits at 8, and producer 3 is open from 10 on. Returns
 /// the producer state after each offset.
 fn fill(log: &Log) -> Vec<Vec<u8>> {
@@ -61,22 +66,13 @@ fn ranges_of_any_size_add_up_to_the_stable_log() {
         while let Some(range) = log.export(&request(from, max_bytes), &cursor, Offset(11)).unwrap()
         {
             let end = range.offsets.end.0;
-            assert!(range.headers.len() == 1 || range.batches.len() <= max_bytes as usize);
+            assert!(count(&range.batches) == 1 || range.batches.len() <= max_bytes as usize);
             assert_eq!(range.producers, states[end as usize - 1]);
             let replayed = export(&log, &request(from, max_bytes)).unwrap().unwrap();
             assert_eq!(replayed.producers, range.producers);
-            let first =
-                EpochStart { epoch: LeaderEpoch(from as i32 / 4), start_offset: Offset(from) };
-            assert_eq!((range.offsets.start.0, range.epochs[0]), (from, first));
+            assert_eq!(range.offsets.start.0, from);
             let aborted: Vec<_> = range.aborted.iter().map(|txn| txn.last_offset.0).collect();
             assert_eq!(aborted, if from <= 6 && end > 1 { vec![6] } else { vec![] });
-            let depends_on = match end {
-                2 => 7,
-                3..=8 => 9,
-                _ => end,
-            };
-            assert_eq!(range.depends_on.0, depends_on, "{from}..{end}");
-            assert_eq!(range.depends_on_epoch, LeaderEpoch((depends_on as i32 - 1) / 4));
             bytes.extend_from_slice(&range.batches);
             (from, cursor) = (end, range.cursor);
         }
@@ -113,7 +109,7 @@ fn gaps_belong_to_a_range_and_a_split_batch_is_exported_whole() {
     }
     let range = |from, until| {
         let request = ExportRequest { offsets: Offset(from)..Offset(until), ..request(0, 1 << 20) };
-        export(&log, &request).unwrap().map(|it| (it.offsets.end.0, it.headers.len()))
+        export(&log, &request).unwrap().map(|it| (it.offsets.end.0, count(&it.batches)))
     };
     let ranges = [range(0, 10), range(8, 15), range(6, 21), range(20, 21), range(6, 99)];
     assert_eq!(ranges, [Some((10, 1)), Some((15, 0)), Some((7, 1)), None, Some((22, 2))]);
