@@ -109,9 +109,9 @@ pub use directory::{CreateError, LogDirectory, OpenError};
 pub(crate) use disk::DiskId;
 pub use epochs::EpochStart;
 pub use error::{AppendError, Damage, LogError, Operation, StorageError};
+pub(crate) use eviction::LocalSegment;
 #[doc(hidden)]
 pub use eviction::StoredCopy;
-pub(crate) use eviction::LocalSegment;
 pub(crate) use export::{ExportCursor, ExportRequest, Exported};
 #[doc(hidden)]
 pub use history::History;
