@@ -40,6 +40,8 @@ const EXAMPLES: &[&str] = &[
     "ottla cluster status --bootstrap-server node1:9092",
     "ottla cluster status --http node1:9644",
     "ottla cluster status --http https://node1:9644 --command-config client.properties",
+    "ottla cluster restore --config /etc/ottla/ottla.toml --dry-run",
+    "ottla cluster restore --config /etc/ottla/ottla.toml",
     "ottla doctor --bootstrap-server node1:9092",
     "ottla doctor --only quorum,partitions --output json",
     "ottla doctor --ignore listener-unencrypted,access-unrestricted",
@@ -90,6 +92,8 @@ const EXAMPLES: &[&str] = &[
     "ottla topic delete-records orders:0 --before-offset 4200 --execute",
     "ottla topic delete-records --file offsets.json --execute",
     "ottla topic delete orders --if-exists",
+    "ottla topic restore --dry-run",
+    "ottla topic restore orders --as orders-before",
     "ottla config get --topic orders",
     "ottla config get --broker 1 --all",
     "ottla config set --topic orders retention.ms=7d segment.bytes=1GiB",
@@ -286,7 +290,7 @@ fn uses(path: &str, id: &str) -> bool {
         ["completions" | "man"] => false,
         ["profile", "create"] => matches!(id, "bootstrap_server" | "command_config" | "output"),
         ["log" | "cert" | "profile", ..] | ["config", "check"] => id == "output",
-        ["quorum", "recover"] => matches!(id, "output" | "log_level"),
+        ["quorum", "recover"] | ["cluster", "restore"] => matches!(id, "output" | "log_level"),
         ["cluster", "bootstrap"] => {
             matches!(id, "command_config" | "profile" | "output" | "timeout")
         }

@@ -36,11 +36,13 @@ pub(super) fn plan(matches: &ArgMatches, shared: &Shared) -> Result<Option<Targe
     let (path, leaf) = command_path(matches);
     let has_flag = shared.origins.bootstrap == Origin::Flag;
     match path[..] {
-        ["quorum", "recover"] if has_flag => Err(Failure::usage(
-            "'quorum recover' does not accept --bootstrap-server: it changes the stopped node on \
-             this machine that --config names",
-        )),
+        ["quorum", "recover"] | ["cluster", "restore"] if has_flag => Err(Failure::usage(format!(
+            "'{}' does not accept --bootstrap-server: it changes the stopped node on this machine \
+             that --config names",
+            path.join(" ")
+        ))),
         ["quorum", "recover"]
+        | ["cluster", "restore"]
         | ["config", "explain" | "check"]
         | ["server" | "dev" | "log" | "cert" | "completions" | "man", ..] => {
             if has_flag {
@@ -180,8 +182,10 @@ mod tests {
     }
 
     #[test]
-    fn recovery_rejects_a_bootstrap_flag() {
-        assert_eq!(planned("ottla -b a:1 quorum recover -c f").unwrap_err().exit_code(), 2);
-        assert_eq!(planned("ottla quorum recover -c f").unwrap(), None);
+    fn offline_commands_reject_a_bootstrap_flag() {
+        for command in ["quorum recover -c f", "cluster restore -c f"] {
+            assert_eq!(planned(&format!("ottla -b a:1 {command}")).unwrap_err().exit_code(), 2);
+            assert_eq!(planned(&format!("ottla {command}")).unwrap(), None);
+        }
     }
 }
