@@ -6,6 +6,11 @@ use crate::{
     history::{Op, TransactionOutcome, queue::Action},
 };
 
+/// A run with fewer accepts may lack the rarer events by chance, if faults fill most of it.
+const ACCEPTS_FOR_ALL_EVENTS: usize = 2_000;
+/// How many of the first [`counts`] every run has.
+const CERTAIN_EVENTS: usize = 4;
+
 /// The counts of a history of the queue workload, in one line. `None` for another workload.
 #[doc(hidden)]
 #[must_use]
@@ -16,7 +21,9 @@ pub fn queue_summary(ops: &[Op]) -> Option<String> {
 /// Reports a run that did too little for its checks to mean anything.
 pub(super) fn idle(index: &Index<'_>) -> Option<Anomaly> {
     let counts = counts(index);
-    counts.iter().any(|(count, _)| *count == 0).then(|| {
+    let is_long = counts[0].0 >= ACCEPTS_FOR_ALL_EVENTS;
+    let required = if is_long { &counts[..] } else { &counts[..CERTAIN_EVENTS] };
+    required.iter().any(|(count, _)| *count == 0).then(|| {
         let says = format!("the run did too little work to check: {}", line(&counts));
         Anomaly::of_cluster(Kind::NoWork, says)
     })
@@ -42,12 +49,12 @@ fn counts(index: &Index<'_>) -> [(usize, &'static str); 9] {
     }
     [
         (confirmed(Action::Accept), "accepted"),
-        (confirmed(Action::Release), "released"),
-        (confirmed(Action::Reject), "rejected"),
         (confirmed(Action::Renew), "renewed"),
         (locks::pairs(index).len(), "pairs of deliveries under one leader"),
-        (dead_letters, "dead letters"),
         (aborted, "aborted"),
+        (confirmed(Action::Release), "released"),
+        (confirmed(Action::Reject), "rejected"),
+        (dead_letters, "dead letters"),
         (compacted, "compacted"),
         (expired, "expired"),
     ]
