@@ -25,6 +25,7 @@ use uuid::Uuid;
 
 use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, record, serve_with};
 
+const LEASE: Duration = Duration::from_millis(500);
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 pub(crate) const REJECT: i8 = 3;
@@ -295,6 +296,28 @@ async fn a_fetch_beyond_the_consumer_quota_acquires_one_batch_and_is_throttled()
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_a_successor_has_fenced_delivers_nothing_after_its_lease() {
+    use read_share_group_state_request::{PartitionData, ReadStateData};
+    let node = serve_with(&[SMALL_STATE_TOPIC]).await;
+    node.create_topic("t").await;
+    produce(&node, 3).await;
+    reset(&node, 0).await;
+    let mut member = Member::new(&node, "a").await;
+    assert_eq!(member.fetch(1).await, [(0, 0, 1)]);
+    sleep(LEASE).await;
+    assert_eq!(member.fetch(1).await, [(1, 1, 1)], "the lease is renewed");
+
+    let successor = vec![PartitionData::default().with_leader_epoch(1)];
+    let topic = ReadStateData::default().with_topic_id(member.topic).with_partitions(successor);
+    let read = ReadShareGroupStateRequest::default().with_group_id("g".into());
+    let response = call(&mut node.connect().await, &read.with_topics(vec![topic]), 0).await;
+    assert_eq!(response.results[0].partitions[0].error_code, 0);
+    sleep(LEASE).await;
+    assert_eq!(member.send(1, &[]).await, Err(NotLeaderOrFollower));
+    node.stop().await;
+}
+
 mod long {
     use super::*;
 
@@ -359,7 +382,11 @@ mod long {
         let second = start(2).serves().await;
         wait_for(&second, |it| it.leader == Some(NodeId(2))).await;
         produce(&second, 3).await;
-        assert_eq!(Member::new(&second, "a").await.fetch(9).await, [(2, 4, 1)]);
+        let (mut member, started) = (Member::new(&second, "a").await, tokio::time::Instant::now());
+        assert_eq!(member.fetch(9).await, [(2, 4, 1)]);
+        assert_eq!(member.acknowledge(&[(2, 2, ACCEPT)]).await, None);
+        assert!(started.elapsed() >= LEASE, "a confirmation waits for the former leader's lease");
+        drop(member);
 
         second.stop().await;
         let second = start(2).serves().await;

@@ -6,13 +6,13 @@
 use std::{mem::take, pin::pin, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 use super::{
     Shared,
     load::{Loaded, load},
-    queue::{FIXED_BYTES, Inner, Queue, Reply, Wait},
+    queue::{FIXED_BYTES, Inner, LEASE_MS, LEASE_WAIT, Queue, Reply, Wait},
     run::{LIFETIME_MS, READ_MAX_BYTES, READ_MIN_BYTES, Run, read_error},
 };
 use crate::{
@@ -71,6 +71,8 @@ struct Driver {
     dead_letters: Attempts,
     /// Whether the last call to the share coordinator was a write.
     has_written: bool,
+    /// When the last write was sent.
+    written_ms: u64,
     /// Set if the dead letters in flight belong to a state that was replaced.
     has_stale_letters: bool,
     /// The acknowledgements in the write in flight.
@@ -97,6 +99,7 @@ pub(super) fn start(
         reads: Attempts::default(),
         dead_letters: Attempts::default(),
         has_written: false,
+        written_ms: 0,
         has_stale_letters: false,
         replies: Vec::new(),
         read_bytes: READ_MIN_BYTES,
@@ -199,7 +202,10 @@ impl Driver {
             Done::Write(outcome) => {
                 inner.core.iter_mut().for_each(|core| core.handle_write(outcome.is_ok()));
                 match outcome {
-                    Ok(()) => self.state.finish(true, now_ms, 0),
+                    Ok(()) => {
+                        self.state.finish(true, now_ms, 0);
+                        inner.lease_end_ms = self.written_ms + LEASE_MS;
+                    }
                     Err(error) => return self.handle_state_error(error, false, now_ms),
                 }
             }
@@ -241,6 +247,9 @@ impl Driver {
     }
 
     fn handle_loaded(&mut self, inner: &mut Inner, Loaded { state, reset_offset }: &Loaded) {
+        if inner.core.is_none() && self.queue.leader_epoch.0 > 0 {
+            inner.confirms_from = Some(Instant::now() + LEASE_WAIT);
+        }
         if !inner.core.as_ref().is_some_and(|core| core.continues(state)) {
             let (epoch, settings) = (self.queue.leader_epoch.0, inner.config.settings);
             inner.core = Some(SharePartition::new(state, epoch, *reset_offset, settings));
@@ -304,6 +313,9 @@ impl Driver {
             return;
         }
         let (shared, queue, owner) = (&self.shared, &self.queue, self.owner);
+        if let Some(core) = inner.core.as_mut().filter(|_| inner.wants_lease) {
+            core.request_write();
+        }
         // Reads and writes alternate while both are due, so that neither starves the other.
         let wants_read = inner.reads_wanted > inner.reads_started;
         let may_write = !(wants_read && self.has_written);
@@ -314,6 +326,7 @@ impl Driver {
         let (shared, queue) = (Arc::clone(shared), Arc::clone(queue));
         (self.state.is_running, self.has_written) = (true, write.is_some());
         self.running.push(if let Some(write) = write {
+            self.written_ms = now_ms;
             self.replies.append(&mut inner.replies);
             async move {
                 let written = shared.parts.channel.call(&queue.key, StateOperation::Write(write));

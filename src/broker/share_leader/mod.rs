@@ -6,6 +6,7 @@
 //!
 //! Invariants:
 //! - An acknowledgement is confirmed only after a write that includes it has committed.
+//! - A fetch that arrives after a confirmation never acquires its records, even at a former leader.
 //! - Locks are taken in this order: sessions, the table of queues, a queue, the replica. No request
 //!   runs under any of them.
 //! - A session's records are released before its member can open another session.
@@ -284,7 +285,7 @@ impl ShareLeader {
         let (image, state) = (self.shared.parts.published.image(), &mut session.state);
         state.config.take_if(|config| config.applied_index != image.applied_index());
         let config = *state.config.get_or_insert_with(|| self.shared.config(&image, &key.group));
-        let waiter = Arc::default();
+        let waiter = Arc::new(Waiter::new(self.shared.now_ms()));
         state.end_fetch();
         state.fetch = Arc::downgrade(&waiter);
         let partitions = session.partitions.iter().map(|(id, it)| (*id, it.clone())).collect();

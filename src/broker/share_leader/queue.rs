@@ -2,6 +2,9 @@
 //!
 //! Fetches wait in line. Each change wakes only the first one that it can serve, and that fetch wakes
 //! the next if records remain.
+//!
+//! A committed write shows that no successor had fenced this leader when it was sent. That is a lease
+//! for the fetches that arrive up to [`LEASE_MS`] later; the others wait for another write.
 
 use std::{
     collections::VecDeque,
@@ -9,10 +12,14 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::{Instant, sleep_until},
+};
 
 use super::{Config, Delivery, Turn, run::Run};
 use crate::{
@@ -27,6 +34,10 @@ use crate::{
 
 /// The memory of a queue and its task, without its ranges and runs.
 pub(super) const FIXED_BYTES: u64 = 4 << 10;
+/// How long after a committed write was sent a fetch may arrive and acquire.
+pub(super) const LEASE_MS: u64 = 500;
+/// How long a new leader waits for its predecessor's lease, whose clock may be slower.
+pub(super) const LEASE_WAIT: Duration = Duration::from_millis(LEASE_MS + LEASE_MS / 10);
 
 pub(super) type Reply = oneshot::Sender<Result<(), StateError>>;
 
@@ -46,7 +57,8 @@ pub(super) fn nothing_delivered() -> StateError {
 #[derive(Debug)]
 pub(crate) enum Confirmation {
     Now(Result<(), StateError>),
-    AfterWrite(oneshot::Receiver<Result<(), StateError>>),
+    /// Known once the acknowledgements are stored, and not confirmed before the instant.
+    Later(oneshot::Receiver<Result<(), StateError>>, Option<Instant>),
 }
 
 impl Confirmation {
@@ -57,8 +69,12 @@ impl Confirmation {
     pub(crate) async fn wait(self) -> Result<(), StateError> {
         match self {
             Self::Now(outcome) => outcome,
-            Self::AfterWrite(reply) => {
-                reply.await.unwrap_or_else(|_| Err(ResponseError::NotLeaderOrFollower.into()))
+            Self::Later(reply, not_before) => {
+                reply.await.unwrap_or_else(|_| Err(ResponseError::NotLeaderOrFollower.into()))?;
+                if let Some(instant) = not_before {
+                    sleep_until(instant).await;
+                }
+                Ok(())
             }
         }
     }
@@ -71,9 +87,14 @@ pub(super) struct Waiter {
     /// The slots of the partitions to visit again.
     pub(super) woken: Mutex<Vec<usize>>,
     is_ended: AtomicBool,
+    arrived_ms: u64,
 }
 
 impl Waiter {
+    pub(super) fn new(arrived_ms: u64) -> Self {
+        Self { arrived_ms, ..Self::default() }
+    }
+
     /// Stops the fetch from acquiring, because its session is closed or has a newer request.
     pub(super) fn end(&self) {
         self.is_ended.store(true, Relaxed);
@@ -90,7 +111,7 @@ impl Waiter {
 pub(super) enum Wait {
     /// The stored state.
     State,
-    /// A read of records that exist.
+    /// A read of records that exist, or the lease to deliver them.
     Read,
     /// New or released records, or the lock window.
     Records,
@@ -125,6 +146,12 @@ pub(super) struct Inner {
     pub(super) read_error: Option<ResponseError>,
     /// Whether the read in flight is of evicted records. It must not delay a fetch's other partitions.
     pub(super) is_downloading: bool,
+    /// Only a fetch that arrived before this time may acquire.
+    pub(super) lease_end_ms: u64,
+    /// Whether a fetch has records to acquire, but no lease.
+    pub(super) wants_lease: bool,
+    /// When the lease of a former leader has ended.
+    pub(super) confirms_from: Option<Instant>,
     /// The acknowledgements that wait for the next write.
     pub(super) replies: Vec<Reply>,
     /// How many reads of the state have started. A failed one is repeated under its number.
@@ -190,6 +217,9 @@ impl Queue {
             wanted: None,
             read_error: None,
             is_downloading: false,
+            lease_end_ms: 0,
+            wants_lease: false,
+            confirms_from: None,
             replies: Vec::new(),
             reads_started: 0,
             reads_wanted: 1,
@@ -235,12 +265,19 @@ impl Queue {
         let Some(core) = &mut inner.core else { return Confirmation::failed(AckError::NotHeld) };
         let outcome = core.acknowledge(&turn.key.member, acknowledgements, now_ms);
         self.signal.interrupt();
-        if outcome != Ok(true) || Bug::ConfirmBeforeCommit.is_planted() {
-            return Confirmation::Now(outcome.map(drop).map_err(Into::into));
-        }
+        let needs_write = match outcome {
+            Ok(_) if Bug::ConfirmBeforeCommit.is_planted() => return Confirmation::Now(Ok(())),
+            Ok(needs_write) => needs_write,
+            Err(error) => return Confirmation::failed(error),
+        };
         let (reply, confirmation) = oneshot::channel();
-        inner.replies.push(reply);
-        Confirmation::AfterWrite(confirmation)
+        if needs_write {
+            inner.replies.push(reply);
+        } else {
+            reply.send(Ok(())).expect("the receiver is here");
+        }
+        inner.confirms_from.take_if(|instant| *instant <= Instant::now());
+        Confirmation::Later(confirmation, inner.confirms_from)
     }
 
     pub(super) fn release(&self, member: &str) {
@@ -287,6 +324,9 @@ impl Queue {
                 }
                 break Some(if inner.is_downloading { Wait::Records } else { Wait::Read });
             };
+            if turn.waiter.arrived_ms >= inner.lease_end_ms {
+                break Some(Wait::Read);
+            }
             let (first, batches) = run.batches_from(from);
             request.has_records = !delivery.ranges.is_empty();
             let acquired = core.acquire(&request, from, batches, now_ms);
@@ -323,15 +363,15 @@ impl Queue {
         }
     }
 
-    /// Wakes the first fetch for which there are records, or has them read.
+    /// Wakes the first fetch for which there are records, or has them read and the lease renewed.
     pub(super) fn dispatch(&self, inner: &mut Inner, now_ms: u64) {
         if inner.waiting.is_empty() {
-            inner.wanted = None;
+            (inner.wanted, inner.wants_lease) = (None, false);
             return self.signal.reset(i64::MAX);
         }
         let (Some(end), Some(core)) = (self.watch_end(inner), &inner.core) else { return };
         let first = core.next_offset(0).filter(|first| *first < end);
-        let (mut wanted, mut place) = (None, 0);
+        let (mut wanted, mut wants_lease, mut place) = (None, false, 0);
         while let Some(waiting) = inner.waiting.get(place) {
             let from = match first {
                 Some(first) if first < waiting.floor => core.next_offset(waiting.floor),
@@ -339,7 +379,9 @@ impl Queue {
             };
             let from = from.filter(|from| *from < end && waiting.wait != Wait::State);
             let is_read = |from| inner.runs.iter().flatten().any(|run| run.covers(from, now_ms));
-            let is_served = from.is_some_and(is_read);
+            let unread = from.filter(|from| !is_read(*from));
+            let has_lease = waiting.waiter.arrived_ms < inner.lease_end_ms;
+            let is_served = from.is_some() && unread.is_none() && has_lease;
             // The records that it waits for have gone to another fetch.
             if is_served || from.is_none() && waiting.wait == Wait::Read {
                 waiting.wake();
@@ -348,12 +390,14 @@ impl Queue {
                     break;
                 }
             } else {
-                (wanted, place) = (wanted.or(from), place + 1);
+                (wanted, place) = (wanted.or(unread), place + 1);
+                wants_lease |= from.is_some() && !has_lease;
             }
         }
-        if std::mem::replace(&mut inner.wanted, wanted).is_none() && wanted.is_some() {
+        if inner.wanted.is_none() && wanted.is_some() || !inner.wants_lease && wants_lease {
             self.signal.interrupt();
         }
+        (inner.wanted, inner.wants_lease) = (wanted, wants_lease);
     }
 
     /// The end of what the group may see, or `None` if this node no longer leads. The queue's task is

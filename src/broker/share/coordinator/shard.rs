@@ -137,7 +137,7 @@ impl ShareShard {
                 let entry = self.entry_for_leader(key, leader_epoch)?;
                 self.check_exists(key)?;
                 let update = StoredState { leader_epoch, ..entry.summary() };
-                self.update(key, &entry, &update, now, out)?;
+                self.update(key, &entry, &update, false, now, out)?;
                 Ok(StoredState { leader_epoch, ..entry.state.clone() })
             }
             StateOperation::Write(update) => self.write(key, &update, caller, now, out),
@@ -236,7 +236,8 @@ impl ShareShard {
                 batch.first_offset, batch.last_offset, batch.delivery_count
             )));
         }
-        self.update(key, &entry, update, now, out)
+        // The response renews a leader's lease, and a deposed coordinator cannot commit a record.
+        self.update(key, &entry, update, caller == Caller::Node, now, out)
     }
 
     fn entry_for_leader(&self, key: &ShareKey, epoch: i32) -> Result<Arc<Entry>, StateError> {
@@ -286,12 +287,13 @@ impl ShareShard {
         })
     }
 
-    /// Merges `update` into `entry`, and writes a record unless that changes nothing.
+    /// Merges `update` into `entry`, and writes a record if that changes it or `must_commit` is set.
     fn update(
         &mut self,
         key: &ShareKey,
         entry: &Entry,
         update: &StoredState,
+        must_commit: bool,
         now: Now,
         out: &mut Effects<Self>,
     ) -> Outcome {
@@ -309,7 +311,7 @@ impl ShareShard {
             return Err(too_many());
         }
         let summary = updated.summary();
-        if updated.state == entry.state {
+        if updated.state == entry.state && !must_commit {
             return Ok(summary);
         }
         if entry.updates >= self.config.updates_per_snapshot {

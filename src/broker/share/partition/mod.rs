@@ -265,6 +265,11 @@ impl SharePartition {
         self.take_back(|holder, _| holder == member) > 0
     }
 
+    /// Makes [`Self::poll_write`] return a write even if nothing has changed.
+    pub(crate) const fn request_write(&mut self) {
+        self.is_dirty = true;
+    }
+
     /// The changes to store, unless there are none or a write is in flight.
     pub(crate) fn poll_write(&mut self) -> Option<StoredState> {
         if !self.has_changes() {

@@ -121,6 +121,16 @@ fn late_writes_and_a_repeated_initialization_undo_nothing() {
 }
 
 #[test]
+fn a_leaders_write_succeeds_only_with_a_commit_even_if_it_changes_nothing() {
+    let (mut shard, key) = started();
+    shard.call(&key, write((1, 2), 0, &[])).unwrap();
+    let token = shard.send(&key, write((1, 2), 0, &[]));
+    assert_eq!(shard.outcome(token), None);
+    shard.reject();
+    assert!(shard.outcome(token).unwrap().is_err());
+}
+
+#[test]
 fn the_log_has_kafkas_records_with_a_snapshot_after_some_updates() {
     let (mut shard, key) = started();
     for offset in 1..=4 {
