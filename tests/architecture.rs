@@ -205,6 +205,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "net",
             "audit",
             "auth",
+            "tier",
             "tier_reader",
         ],
     ),

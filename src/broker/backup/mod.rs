@@ -26,7 +26,7 @@ pub(crate) use format::Keys;
 pub(crate) use install::{Installation, Replica};
 pub(crate) use plan::{Plan, Target};
 pub(crate) use survey::{StoredTopic, Survey};
-pub(crate) use uploader::{Leadership, Uploader};
+pub(crate) use uploader::{Leadership, Progress, Uploader};
 
 use crate::{
     bucket::{BucketError, ErrorKind},

@@ -7,7 +7,10 @@ use std::{sync::Arc, time::Duration};
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use ring::digest::{SHA256, digest};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tracing::warn;
 
 use super::{
@@ -38,6 +41,16 @@ pub(crate) struct Leadership {
     pub(crate) interval: Duration,
 }
 
+/// The state of the backups, for operators. It is empty except on the active controller.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Progress {
+    /// When this controller first saw a change that the bucket may lack.
+    pub(crate) pending_since: Option<Instant>,
+    pub(crate) omits_secrets: bool,
+    /// Of the last attempt.
+    pub(crate) error: Option<String>,
+}
+
 /// The backup that this controller has stored last.
 struct Stored {
     header: Header,
@@ -57,6 +70,8 @@ pub(crate) struct Uploader {
     pending_since: Option<Instant>,
     next_attempt: Instant,
     warned_at: Option<Instant>,
+    error: Option<String>,
+    progress: watch::Sender<Progress>,
     lag: Gauge,
     omitted: Gauge,
     backups: Counter,
@@ -90,10 +105,16 @@ impl Uploader {
             pending_since: None,
             next_attempt: Instant::now(),
             warned_at: None,
+            error: None,
+            progress: watch::Sender::default(),
             lag: gauge!(LAG),
             omitted: gauge!(OMITTED),
             backups: counter!(BACKUPS),
         }
+    }
+
+    pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
     }
 
     /// Runs until it is dropped. `leadership` returns `None` unless this node leads the quorum.
@@ -108,6 +129,12 @@ impl Uploader {
                 self.omitted.set(0);
             }
             self.lag.set(self.pending_since.map_or(0.0, |since| since.elapsed().as_secs_f64()));
+            self.error.take_if(|_| self.pending_since.is_none());
+            self.progress.send_replace(Progress {
+                pending_since: self.pending_since,
+                omits_secrets: self.stored.as_ref().is_some_and(|it| !it.header.omitted.is_empty()),
+                error: self.error.clone(),
+            });
             sleep(pause).await;
         }
     }
@@ -136,6 +163,7 @@ impl Uploader {
         match self.upload(&claimed, leadership).await {
             Ok(()) => (self.pending_since, self.next_attempt) = (None, now + interval / 2),
             Err(error) => {
+                self.error = Some(error.to_string());
                 self.next_attempt = now + RETRY_MAX.min(interval / 2);
                 if self.warned_at.is_none_or(|at| now - at >= WARN_INTERVAL) {
                     self.warned_at = Some(now);

@@ -64,6 +64,8 @@ pub(crate) mod storage_usage;
 mod successors;
 mod summary;
 mod suspicion;
+#[doc(hidden)]
+pub mod tiering;
 mod transactions;
 pub(crate) mod view;
 mod voters;

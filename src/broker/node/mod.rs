@@ -395,7 +395,7 @@ impl Node {
                 quorum: handle.clone(),
                 controllers: cluster.controllers(),
                 clock: Arc::clone(&seams.clock),
-                statuses,
+                statuses: Arc::clone(&statuses),
                 registry: seams.registry.clone(),
                 seed: rng.random(),
             };
@@ -543,7 +543,7 @@ impl Node {
         context.share_channel.get_or_init(|| shares);
         let host = Host::new(seams.registry.clone(), &seams.directories, seams.metadata.clone());
         context.host.get_or_init(|| host);
-        restorer::spawn(&context, remote.as_ref(), &seams, tasks);
+        restorer::spawn(&context, remote.as_ref(), statuses, &seams, tasks);
         context.telemetry.register(&seams.registry);
         context.error_counts.register(&seams.registry);
         if let Some(log_level) = &seams.operator.log_level {

@@ -17,7 +17,7 @@ use tracing::{debug, error, warn};
 
 use super::Seams;
 use crate::{
-    api::Context,
+    api::{Context, Tiering},
     backup::{Error, Installation, Keys, Leadership, Replica, Uploader},
     base::{Clock, LogLimit, NodeId, TopicPartition},
     bucket::Remote,
@@ -28,6 +28,7 @@ use crate::{
     metadata::{ConfigResource, MetadataImage, restore::RestoreRequest},
     quorum::Handle,
     replication::{Partition, Partitions},
+    tier::Statuses,
 };
 
 const CONCURRENT_INSTALLS: usize = 16;
@@ -45,11 +46,11 @@ pub(super) fn keys(config: &NodeConfig) -> Result<Keys, Error> {
 pub(super) fn spawn(
     context: &Context,
     remote: Option<&Remote>,
+    statuses: Arc<Statuses>,
     seams: &Seams,
     tasks: &mut JoinSet<()>,
 ) {
     let Some(remote) = remote else { return };
-    context.remote.get_or_init(|| remote.clone());
     let keys = keys(&context.node).expect("the node has checked its config");
     let (clock, blocking) = (Arc::clone(&seams.clock), seams.log_io.clone());
     let (uploader, restorer) = metrics::with_local_recorder(&seams.registry, || {
@@ -58,6 +59,8 @@ pub(super) fn spawn(
             Restorer::new(context, remote.clone()),
         )
     });
+    let backups = uploader.progress();
+    context.tiering.get_or_init(|| Tiering { remote: remote.clone(), statuses, backups });
     let (config, quorum) = (Arc::clone(&context.node), context.quorum.clone());
     tasks.spawn(uploader.run(move || leadership(&config, &quorum)));
     tasks.spawn(restorer.run());

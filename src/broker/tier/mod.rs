@@ -34,4 +34,4 @@ pub(crate) use page::PageRef;
 pub(crate) use policy::{Now, Policy, Retention};
 pub(crate) use replica::{Replica, Span};
 pub(crate) use secrets::has_clear_secret;
-pub(crate) use status::{Problem, Status, Statuses};
+pub(crate) use status::{Archived, Failing, Problem, Status, Statuses};

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use parking_lot::RwLock;
 
 use super::{keys::Fence, manifest::Manifest};
-use crate::base::{Offset, TopicPartition};
+use crate::base::{Offset, TopicId, TopicPartition};
 
 /// A condition that retries do not resolve.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,28 +50,58 @@ pub(crate) struct Status {
     pub(crate) is_copy: bool,
     pub(crate) local_bytes: u64,
     pub(crate) problem: Option<Problem>,
+    /// Whether the leader knows what the bucket has. Without a `manifest`, it then has nothing.
+    pub(crate) is_reconciled: bool,
+    /// At most one for each operation.
+    pub(crate) failures: Vec<Failing>,
+}
+
+/// An operation whose latest attempts have failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Failing {
+    /// The value of the `operation` label in metrics.
+    pub(crate) operation: &'static str,
+    pub(crate) attempts: u32,
+    /// The last error.
+    pub(crate) error: String,
+    /// Whether the node itself holds the records back, because they have a secret.
+    pub(crate) is_withheld: bool,
+}
+
+/// How the bucket gets a topic's records. It is known before the store responds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Archived {
+    pub(crate) is_copy: bool,
+    pub(crate) uploads: bool,
+    pub(crate) upload_interval_ms: u64,
 }
 
 /// The statuses of a node's partitions. Reading one costs no request.
 #[derive(Debug, Default)]
-pub(crate) struct Statuses(RwLock<BTreeMap<TopicPartition, (Fence, Status)>>);
+pub(crate) struct Statuses {
+    partitions: RwLock<BTreeMap<TopicPartition, (Fence, Status)>>,
+    /// The archived topics that have a replica on this node.
+    pub(crate) topics: RwLock<BTreeMap<TopicId, Archived>>,
+    /// The error of the last round of purges, on the active controller.
+    pub(crate) purge_error: RwLock<Option<String>>,
+}
 
 impl Statuses {
     pub(crate) fn get(&self, id: TopicPartition) -> Option<Status> {
-        self.0.read().get(&id).map(|(_, status)| status.clone())
+        self.partitions.read().get(&id).map(|(_, status)| status.clone())
     }
 
     pub(crate) fn all(&self) -> Vec<(TopicPartition, Status)> {
-        self.0.read().iter().map(|(id, (_, status))| (*id, status.clone())).collect()
+        self.partitions.read().iter().map(|(id, (_, status))| (*id, status.clone())).collect()
     }
 
     pub(crate) fn set(&self, id: TopicPartition, leader: Fence, status: Status) {
-        self.0.write().insert(id, (leader, status));
+        self.partitions.write().insert(id, (leader, status));
     }
 
     /// Removes the status of a leadership that has ended, but not that of its successor.
     pub(crate) fn remove(&self, id: TopicPartition, leader: Fence) {
-        let mut all = self.0.write();
+        let mut all = self.partitions.write();
         if all.get(&id).is_some_and(|(owner, _)| *owner == leader) {
             all.remove(&id);
         }

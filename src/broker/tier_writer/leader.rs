@@ -10,7 +10,7 @@ use super::{local::Local, requests::Requests, settings::TopicSettings};
 use crate::{
     base::LeaderEpoch,
     bucket::Version,
-    tier::{Action, Archiver, Fence, Inputs, Policy, Problem, Replica, Retention, Shape},
+    tier::{Action, Archiver, Failing, Fence, Inputs, Policy, Problem, Replica, Retention, Shape},
 };
 
 /// How often eviction and the status proceed while an action is slow.
@@ -22,7 +22,7 @@ pub(super) async fn lead(local: &mut Local, generation: u64, leader_epoch: Leade
     let seed = local.shared.random.lock().random();
     let mut archiver = Archiver::new(place, fence, Shape::default(), seed);
     let mut requests = Requests::new(place, fence);
-    let mut reported = Reported { fence, problem: None, revision: None };
+    let mut reported = Reported { fence, problem: None, revision: None, failures: Vec::new() };
     loop {
         let (settings, now) = (local.settings(), local.shared.now());
         let log = local.snapshot(now);
@@ -37,6 +37,7 @@ pub(super) async fn lead(local: &mut Local, generation: u64, leader_epoch: Leade
         let policy = effective_policy(local, &settings, &log);
         let inputs = Inputs { log: &log, policy: &policy, now };
         let action = archiver.next(inputs);
+        reported.failures.clone_from(&requests.failures);
         reported.publish(local, &archiver, inputs);
         if !archiver.is_replacing() {
             requests.resume_compaction();
@@ -104,11 +105,13 @@ struct Reported {
     fence: Fence,
     problem: Option<Problem>,
     revision: Option<u64>,
+    failures: Vec<Failing>,
 }
 
 impl Reported {
     fn publish(&mut self, local: &Local, archiver: &Archiver<Version>, inputs: Inputs<'_>) {
-        let (status, log) = (archiver.status(inputs), local.partition.log());
+        let (mut status, log) = (archiver.status(inputs), local.partition.log());
+        status.failures.clone_from(&self.failures);
         let log = log.name();
         if status.problem != self.problem {
             match &status.problem {

@@ -39,7 +39,7 @@ use crate::{
     observability::Registry,
     quorum::Handle,
     replication::{Partition, Partitions},
-    tier::{Now, Statuses},
+    tier::{Archived, Now, Policy, Statuses},
 };
 
 /// Images that arrive within this time are applied together.
@@ -150,10 +150,12 @@ impl TierWriter {
         resolver: &mut Resolver,
         tasks: &mut JoinSet<()>,
     ) -> BTreeMap<TopicPartition, Running> {
-        let mut running = BTreeMap::new();
+        let (mut running, mut topics) = (BTreeMap::new(), BTreeMap::new());
         for partition in self.partitions.all() {
             let id = partition.id();
             let Some(settings) = resolver.topic(image, id.topic) else { continue };
+            let Policy { is_copy, uploads, upload_interval_ms, .. } = settings.policy;
+            topics.insert(id.topic, Archived { is_copy, uploads, upload_interval_ms });
             let leads = image.partition(id).is_some_and(|it| it.leader == Some(self.node.node_id));
             if settings.policy.is_copy && !leads {
                 continue;
@@ -176,6 +178,7 @@ impl TierWriter {
             };
             running.insert(id, task);
         }
+        *self.statuses.topics.write() = topics;
         running
     }
 

@@ -30,9 +30,10 @@ pub(super) async fn run(writer: &TierWriter, shared: &Shared) {
     loop {
         writer.published.wait_until(|image| image.remote_purges().next().is_some()).await;
         let mut pause = INTERVAL;
-        if writer.quorum.status().is_leader()
-            && let Err(error) = round(writer, shared).await
-        {
+        let is_controller = writer.quorum.status().is_leader();
+        let error = if is_controller { round(writer, shared).await.err() } else { None };
+        *shared.statuses.purge_error.write() = error.as_ref().map(ToString::to_string);
+        if let Some(error) = error {
             shared.metrics.count_error("purge");
             warn!(%error, "cannot purge a deleted topic from the object store, and will retry");
             pause = RETRY;

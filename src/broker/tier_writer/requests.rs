@@ -14,8 +14,8 @@ use crate::{
     log::{CompactionPause, ExportCursor, ExportRequest, LogError, MirrorEpochs},
     replication::{FetchError, Partition},
     tier::{
-        self, Action, ChunkBuilder, Fence, FormatError, LoadError, Outcome, Place, Sealed, Trailer,
-        Upload,
+        self, Action, ChunkBuilder, Failing, Fence, FormatError, LoadError, Outcome, Place, Sealed,
+        Trailer, Upload,
     },
 };
 
@@ -63,11 +63,12 @@ pub(super) struct Requests {
     /// The producer state at the end of the last upload.
     cursor: Option<ExportCursor>,
     pause: Option<CompactionPause>,
+    pub(super) failures: Vec<Failing>,
 }
 
 impl Requests {
     pub(super) fn new(place: Place, fence: Fence) -> Self {
-        Self { place, fence, cursor: None, pause: None }
+        Self { place, fence, cursor: None, pause: None, failures: Vec::new() }
     }
 
     pub(super) fn resume_compaction(&mut self) {
@@ -97,8 +98,19 @@ impl Requests {
             Action::PutPage { .. } | Action::Commit { .. } | Action::FindAborts(_) => "commit",
             Action::RaiseStart(_) | Action::Delete(_) => "delete",
         };
+        // Its success does not show that the rest of the operation works.
+        let is_preparation = matches!(
+            action,
+            Action::PauseCompaction
+                | Action::PutPage { .. }
+                | Action::FindAborts(_)
+                | Action::RaiseStart(_)
+        );
         match self.try_perform(local, action, settings).await {
-            Ok(outcome) => outcome,
+            Ok(outcome) => {
+                self.failures.retain(|it| is_preparation || it.operation != operation);
+                outcome
+            }
             Err(Failure::Bucket(error)) if error.kind == ErrorKind::Conflict => Outcome::Unknown,
             Err(
                 error @ (Failure::Outdated
@@ -112,6 +124,7 @@ impl Requests {
             }
             Err(error) => {
                 local.report(operation, &error);
+                self.record(operation, &error);
                 match error {
                     Failure::Bucket(error) if error.kind == ErrorKind::Unknown => Outcome::Unknown,
                     Failure::Load(LoadError::Damaged { .. }) => Outcome::Damaged,
@@ -119,6 +132,16 @@ impl Requests {
                 }
             }
         }
+    }
+
+    fn record(&mut self, operation: &'static str, error: &Failure) {
+        let former = self.failures.extract_if(.., |it| it.operation == operation).next();
+        self.failures.push(Failing {
+            operation,
+            attempts: former.map_or(1, |it| it.attempts.saturating_add(1)),
+            error: error.to_string(),
+            is_withheld: matches!(error, Failure::ClearSecret),
+        });
     }
 
     async fn try_perform(

@@ -19,6 +19,7 @@ use kafka_protocol::messages::{
 use crate::{
     api::{Context, pipeline::request::RequestContext},
     base::{NodeId, PartitionIndex, TopicPartition},
+    cluster::tiering,
     log::{Log, LogDirectory, Space},
     protocol::{
         ResponseError, StrBytes,
@@ -83,7 +84,8 @@ async fn alter_one(
 }
 
 /// DescribeLogDirs 1–5. With the tag of [`lags`], leaders report the lag of their followers. With
-/// the tag of [`node_report`], the node adds facts about its host.
+/// the tag of [`node_report`], the node adds facts about its host. With that of
+/// [`tiering`], it adds what the object store has.
 // Differs from Kafka: no directory is cordoned, because `cordoned.log.dirs` has no effect.
 pub(in crate::api) async fn describe_log_dirs(
     context: &RequestContext,
@@ -96,6 +98,8 @@ pub(in crate::api) async fn describe_log_dirs(
         });
         pairs.collect()
     });
+    let scope = request.unknown_tagged_fields.get(&tiering::TAG);
+    let tiering = scope.and_then(|scope| super::tiering::encoded(context, scope, asked.as_ref()));
     let partitions = Arc::clone(&context.partitions);
     let with_lags = request.unknown_tagged_fields.contains_key(&lags::TAG);
     let spaces = partitions.spaces().await;
@@ -114,6 +118,8 @@ pub(in crate::api) async fn describe_log_dirs(
                 let report = super::node_report::encoded(context).await;
                 response.unknown_tagged_fields.insert(node_report::TAG, report);
             }
+            // Differs from Kafka: a private tagged field for tiered storage.
+            response.unknown_tagged_fields.extend(tiering.map(|it| (tiering::TAG, it)));
             response
         }
         Err(_) => {

@@ -22,6 +22,7 @@ pub(super) mod quorum;
 pub(super) mod quotas;
 pub(super) mod restore;
 pub(super) mod telemetry;
+pub(super) mod tiering;
 
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,

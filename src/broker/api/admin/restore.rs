@@ -50,7 +50,7 @@ fn invalid(message: impl Into<String>) -> WireError {
 
 /// The topics that the bucket has and the cluster does not.
 async fn survey(context: &RequestContext) -> Result<Survey, WireError> {
-    let remote = context.remote.get();
+    let remote = context.tiering.get().map(|it| &it.remote);
     let remote = remote.ok_or_else(|| invalid("this broker has no ottla.remote.url"))?;
     let failed = |error: String| WireError::new(E::KafkaStorageError, error);
     let claimed = remote.claimed().map_err(|error| failed(error.to_string()))?;

@@ -90,7 +90,7 @@ pub struct Shared {
     /// Unset if the context does not belong to a `Node`.
     pub(crate) host: OnceLock<Host>,
     /// Unset if the node has no object store.
-    pub(crate) remote: OnceLock<crate::bucket::Remote>,
+    pub(crate) tiering: OnceLock<crate::api::Tiering>,
     /// Unset if the application that embeds the node owns the log.
     pub(crate) log_level: OnceLock<LogLevel>,
     /// Set once the Schema Registry runs on this node.
@@ -188,7 +188,7 @@ impl Context {
             share_channel: OnceLock::new(),
             share_leader: OnceLock::new(),
             host: OnceLock::new(),
-            remote: OnceLock::new(),
+            tiering: OnceLock::new(),
             fetch_sessions,
             producer_ids,
             recently_fenced,

@@ -233,6 +233,8 @@ impl<V: Clone> Archiver<V> {
             is_copy: inputs.policy.is_copy,
             local_bytes: log.bytes(),
             problem: self.problem.clone(),
+            is_reconciled: self.is_reconciled,
+            failures: Vec::new(),
         }
     }
 

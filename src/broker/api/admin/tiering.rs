@@ -1,0 +1,214 @@
+//! Creates the report of [`crate::cluster::tiering`] from memory, so it never waits for the store.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use kafka_protocol::messages::TopicName;
+use tokio::sync::watch;
+
+use crate::{
+    api::pipeline::request::RequestContext,
+    backup::Progress,
+    base::{PartitionIndex, TopicPartition},
+    bucket,
+    cluster::tiering::{
+        ControllerState, DuePurge, Failure, HEALTH, NodeState, PartitionReport, Problem, Remote,
+        Report, Uploads,
+    },
+    config::RemoteConfig,
+    metadata::{ConfigResource, MetadataImage},
+    replication::Partition,
+    security::{Operation, Resource},
+    tier::{Archived, Failing, Status, Statuses},
+};
+
+/// The handles of a node that has an object store.
+#[derive(Debug)]
+pub(crate) struct Tiering {
+    pub(crate) remote: bucket::Remote,
+    pub(crate) statuses: Arc<Statuses>,
+    pub(crate) backups: watch::Receiver<Progress>,
+}
+
+/// The response's field for the request's field `scope`. `asked` is `None` for all partitions.
+pub(super) fn encoded(
+    context: &RequestContext,
+    scope: &[u8],
+    asked: Option<&BTreeSet<(TopicName, i32)>>,
+) -> Option<Bytes> {
+    let (image, tiering) = (context.image(), context.tiering.get());
+    if tiering.is_none() && image.brokers().all(|it| it.fenced || it.remote_location().is_none()) {
+        return None;
+    }
+    let is_health = scope == HEALTH;
+    let mut reporter = Reporter {
+        context,
+        image: &image,
+        now_ms: context.clock.wall_ms(),
+        is_health,
+        // An error can name the store's endpoint, its directory or its claim.
+        shows_errors: is_health && context.may(Operation::DescribeConfigs, Resource::CLUSTER),
+        hidden: 0,
+    };
+    let mut report = Report::default();
+    if let Some(tiering) = tiering {
+        let replicas = reporter.replicas(asked.filter(|_| !is_health));
+        report.partitions.extend(replicas.iter().filter_map(|it| reporter.partition(tiering, it)));
+    }
+    report.node = is_health.then(|| reporter.node(tiering));
+    serde_json::to_vec(&report).ok().map(Bytes::from)
+}
+
+struct Reporter<'a> {
+    context: &'a RequestContext,
+    image: &'a MetadataImage,
+    now_ms: i64,
+    is_health: bool,
+    shows_errors: bool,
+    hidden: u64,
+}
+
+impl Reporter<'_> {
+    fn replicas(&self, asked: Option<&BTreeSet<(TopicName, i32)>>) -> Vec<Arc<Partition>> {
+        let partitions = &self.context.partitions;
+        let Some(asked) = asked else { return partitions.all() };
+        let find = |(name, index): &(TopicName, i32)| {
+            let topic = self.image.topic_by_name(name)?.id;
+            partitions.lookup(TopicPartition { topic, partition: PartitionIndex(*index) })
+        };
+        asked.iter().filter_map(find).collect()
+    }
+
+    /// Sizes need no right on the topic, as in the rest of the response. The doctor's facts do.
+    fn shows(&mut self, topic: &str) -> bool {
+        let shows =
+            !self.is_health || self.context.may(Operation::Describe, Resource::topic(topic));
+        self.hidden += u64::from(!shows);
+        shows
+    }
+
+    fn error(&self, text: Option<String>) -> Option<String> {
+        text.filter(|_| self.shows_errors)
+    }
+
+    fn partition(&mut self, tiering: &Tiering, replica: &Partition) -> Option<PartitionReport> {
+        let leads = replica.leader_epoch().is_some();
+        if self.is_health && !leads {
+            return None;
+        }
+        let (id, image) = (replica.id(), self.image);
+        let name = &image.topic(id.topic)?.name;
+        let archived = tiering.statuses.topics.read().get(&id.topic).copied();
+        // The writer learns of a new topic a moment after the clients.
+        if (archived.is_none() && !image.is_tiered(name)) || !self.shows(name) {
+            return None;
+        }
+        let (log, status) =
+            (replica.log(), archived.filter(|_| leads).and_then(|_| tiering.statuses.get(id)));
+        let local_start = log.local_start_offset();
+        let mut remote = Remote {
+            is_copy: archived.is_some_and(|it| it.is_copy),
+            local_start_offset: leads.then_some(local_start.0),
+            ..Remote::default()
+        };
+        if let Some(status) = status.as_ref().filter(|it| it.is_reconciled) {
+            let manifest = status.manifest.as_deref();
+            remote.size_bytes = Some(manifest.map_or(0, |it| it.bytes()));
+            // The status has the lag only as of the archiver's last decision.
+            let from = manifest.map_or(local_start, |it| it.end_offset.max(local_start));
+            let has_more = from < log.log_end_offset();
+            remote.upload_lag_bytes = Some(if has_more { log.bytes_from(from).max(1) } else { 0 });
+            remote.recovery_point_ms = Some(self.recovery_point_ms(status));
+        }
+        let uploads = archived.zip(status).filter(|_| self.is_health);
+        let uploads = uploads.map(|(archived, status)| self.uploads(archived, status));
+        Some(PartitionReport {
+            topic: name.to_string(),
+            partition: id.partition.0,
+            remote,
+            uploads,
+        })
+    }
+
+    fn recovery_point_ms(&self, status: &Status) -> i64 {
+        status.unsaved_since_ms.map_or(self.now_ms, |it| it.min(self.now_ms))
+    }
+
+    fn uploads(&self, archived: Archived, status: Status) -> Uploads {
+        let failure = |Failing { operation, attempts, error, is_withheld }| Failure {
+            operation: operation.to_owned(),
+            attempts,
+            error: self.error(Some(error)),
+            is_withheld,
+        };
+        Uploads {
+            is_disabled: !archived.uploads,
+            interval_ms: archived.upload_interval_ms,
+            has_backlog: status.lag_bytes > 0,
+            unsaved_ms: self.now_ms.abs_diff(self.recovery_point_ms(&status)),
+            problem: status
+                .problem
+                .map(|it| Problem { kind: it.label().to_owned(), message: it.to_string() }),
+            failures: status.failures.into_iter().map(failure).collect(),
+        }
+    }
+
+    fn node(&mut self, tiering: Option<&Tiering>) -> NodeState {
+        let mut stores = BTreeMap::<Option<&str>, Vec<i32>>::new();
+        let image = self.image;
+        for broker in image.brokers().filter(|it| !it.fenced) {
+            stores.entry(broker.remote_location()).or_default().push(broker.id.wire());
+        }
+        let status = tiering.map(|it| it.remote.status());
+        let failed = status
+            .as_ref()
+            .filter(|it| !matches!(it, bucket::Status::Ready | bucket::Status::Starting));
+        let controller = self.context.quorum.status().is_leader().then(|| {
+            // Without a store, it neither backs up nor purges. The doctor reports that as a mismatch.
+            tiering.map(|it| self.controller(it)).unwrap_or_default()
+        });
+        NodeState {
+            state: status.as_ref().map(|it| it.label().to_owned()),
+            error: self.error(failed.map(ToString::to_string)),
+            is_supported: image.supports_tiering(),
+            nodes_without_store: stores.remove(&None).unwrap_or_default(),
+            stores: stores.into_values().collect(),
+            hidden: self.hidden,
+            controller,
+        }
+    }
+
+    fn controller(&mut self, tiering: &Tiering) -> ControllerState {
+        let (context, image) = (self.context, self.image);
+        let own = image.config(&ConfigResource::broker(context.node_id()));
+        let cluster_default = image.config(&ConfigResource::all_brokers());
+        let config = RemoteConfig::resolve(context.node.layers(&own, &cluster_default));
+        let mut purges = Vec::new();
+        for (purge, deletion) in image.remote_purges() {
+            let due_ms = deletion.since_ms.map(|it| it.saturating_add(config.delete_delay_ms));
+            if let Some(due_ms) = due_ms.filter(|it| *it <= self.now_ms || deletion.is_purging)
+                && self.shows(&deletion.name)
+            {
+                purges.push(DuePurge {
+                    topic: deletion.name.to_string(),
+                    directory: purge.directory(),
+                    overdue_ms: self.now_ms.saturating_sub(due_ms).max(0).unsigned_abs(),
+                });
+            }
+        }
+        let Progress { pending_since, omits_secrets, error } = tiering.backups.borrow().clone();
+        let purge_error = tiering.statuses.purge_error.read().clone();
+        ControllerState {
+            backup_lag_ms: pending_since.map_or(0, |it| it.elapsed().as_millis() as u64),
+            backup_interval_ms: config.backup_interval_ms.unsigned_abs(),
+            backup_error: self.error(error),
+            backup_omits_secrets: omits_secrets,
+            purges,
+            is_purge_failing: purge_error.is_some(),
+            purge_error: self.error(purge_error),
+        }
+    }
+}
