@@ -7,12 +7,12 @@ use std::{ops::Range, time::Duration};
 
 use tokio::time::Instant;
 
+use super::command::{self, Change};
 use crate::{
     api::{
         each_once,
-        pipeline::{audit::PendingEntry, error::WireError, request::RequestContext},
+        pipeline::{error::WireError, request::RequestContext},
     },
-    audit::{Entry, Kind, Outcome, resource_name},
     base::{NodeId, Offset, PartitionIndex, TopicPartition},
     cluster::{
         DamageSurvey, ReplicaCallError,
@@ -31,28 +31,21 @@ pub(in crate::api) async fn execute(
     context: &RequestContext,
     field: &[u8],
 ) -> Result<Vec<u8>, WireError> {
-    context.authorize(Operation::Describe, Resource::CLUSTER)?;
-    let request = (field.len() <= REQUEST_MAX_BYTES).then(|| serde_json::from_slice(field).ok());
-    let json = match request.flatten() {
-        Some(Request::Problems { topic, timeout_ms }) => {
-            serde_json::to_vec(&problems(context, topic.as_deref(), deadline(timeout_ms)).await?)
+    match command::decode(context, field, REQUEST_MAX_BYTES)? {
+        Request::Problems { topic, timeout_ms } => {
+            command::encode(&problems(context, topic.as_deref(), deadline(timeout_ms)).await?)
         }
-        Some(Request::Describe { partitions, timeout_ms })
-            if partitions.len() <= PARTITIONS_MAX =>
-        {
-            serde_json::to_vec(&describe(context, partitions, deadline(timeout_ms)).await?)
+        Request::Describe { partitions, timeout_ms } if partitions.len() <= PARTITIONS_MAX => {
+            command::encode(&describe(context, partitions, deadline(timeout_ms)).await?)
         }
-        Some(Request::AcceptLoss { topic, partition, node, ranges, timeout_ms }) => {
+        Request::Describe { .. } => Err(command::malformed()),
+        Request::AcceptLoss { topic, partition, node, ranges, timeout_ms } => {
             let (node, deadline) = (NodeId(node), deadline(timeout_ms));
-            let lost = accept_loss(context, &topic, partition, node, &ranges, deadline).await?;
-            serde_json::to_vec(&lost)
+            command::encode(
+                &accept_loss(context, &topic, partition, node, &ranges, deadline).await?,
+            )
         }
-        _ => {
-            let message = "the request is malformed or too large; use the cluster's release";
-            return Err(WireError::new(ResponseError::InvalidRequest, message));
-        }
-    };
-    json.map_err(|error| WireError::new(ResponseError::UnknownServerError, error.to_string()))
+    }
 }
 
 fn deadline(timeout_ms: u32) -> Instant {
@@ -103,20 +96,8 @@ async fn accept_loss(
     deadline: Instant,
 ) -> Result<Vec<Range<i64>>, WireError> {
     use ResponseError as E;
-    let entry = |kind, outcome, detail| Entry {
-        resource: resource_name("topic", topic),
-        detail,
-        ..Entry::new(kind, outcome, "AcceptLoss")
-    };
     let detail = format!("partition={partition}, node={node}, offsets={ranges:?}");
-    if !context.may(Operation::Alter, Resource::CLUSTER) {
-        let detail = format!("operation={}, {detail}", Operation::Alter);
-        context.record(entry(Kind::Denial, Outcome::Failure, detail));
-        return Err(E::ClusterAuthorizationFailed.into());
-    }
-    context.authorize(Operation::Describe, Resource::topic(topic))?;
-    let mut audit = PendingEntry::start(context, entry(Kind::Change, Outcome::Unknown, detail));
-    let result = async {
+    let work = async {
         let id = find(&context.image(), topic, partition).ok_or(E::UnknownTopicOrPartition)?;
         let ranges = ranges.iter().map(|range| Offset(range.start)..Offset(range.end)).collect();
         match context.cluster.accept_loss(node, id, ranges, deadline).await {
@@ -127,14 +108,6 @@ async fn accept_loss(
             }
             Err(error) => Err(WireError::new(E::InvalidRequest, error.to_string())),
         }
-    }
-    .await;
-    let code = result.as_ref().err().map(|error| error.code);
-    let outcome = match code {
-        None => Outcome::Success,
-        Some(E::RequestTimedOut) => Outcome::Unknown,
-        Some(_) => Outcome::Failure,
     };
-    audit.set(outcome, code);
-    result
+    Change { action: "AcceptLoss", topic, detail }.run(context, work).await
 }

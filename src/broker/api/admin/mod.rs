@@ -6,6 +6,7 @@ pub(super) mod alter_configs;
 pub(super) mod auto_create;
 pub(super) mod can_stop;
 pub(super) mod cluster;
+mod command;
 pub(super) mod configs;
 pub(super) mod damage;
 pub(super) mod describe;

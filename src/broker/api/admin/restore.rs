@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::quorum::unanswered;
+use super::{
+    command::{self, Change},
+    quorum::unanswered,
+};
 use crate::{
-    api::pipeline::{audit::PendingEntry, error::WireError, request::RequestContext},
-    audit::{Entry, Kind, Outcome, resource_name},
+    api::pipeline::{error::WireError, request::RequestContext},
     backup::{
         StoredTopic, Survey,
         report::{Records, TopicReport, TopicRequest},
@@ -30,18 +32,14 @@ pub(in crate::api) async fn execute(
     context: &RequestContext,
     field: &[u8],
 ) -> Result<Vec<u8>, WireError> {
-    context.authorize(Operation::Describe, Resource::CLUSTER)?;
-    let request = (field.len() <= REQUEST_MAX_BYTES).then(|| serde_json::from_slice(field).ok());
-    let request: TopicRequest = request.flatten().ok_or_else(|| {
-        invalid("the request is malformed or too large; use the cluster's release")
-    })?;
+    let request: TopicRequest = command::decode(context, field, REQUEST_MAX_BYTES)?;
     let reports = match &request.topic {
         None if request.dry_run => list(context).await?,
         None => return Err(invalid("name the topic to restore")),
         Some(topic) if request.dry_run => vec![run(context, topic, &request).await?],
         Some(topic) => vec![run_audited(context, topic, &request).await?],
     };
-    serde_json::to_vec(&reports).map_err(|it| WireError::new(E::UnknownServerError, it.to_string()))
+    command::encode(&reports)
 }
 
 fn invalid(message: impl Into<String>) -> WireError {
@@ -80,28 +78,11 @@ async fn run_audited(
     topic: &str,
     request: &TopicRequest,
 ) -> Result<TopicReport, WireError> {
-    let entry = |kind, outcome, detail| Entry {
-        resource: resource_name("topic", topic),
-        detail,
-        ..Entry::new(kind, outcome, "RestoreTopic")
-    };
     let TopicRequest { id, new_name, accept_loss, .. } = request;
     let detail = format!("id={id:?}, new_name={new_name:?}, accept_loss={accept_loss}");
-    if !context.may(Operation::Alter, Resource::CLUSTER) {
-        let detail = format!("operation={}, {detail}", Operation::Alter);
-        context.record(entry(Kind::Denial, Outcome::Failure, detail));
-        return Err(E::ClusterAuthorizationFailed.into());
-    }
-    let mut audit = PendingEntry::start(context, entry(Kind::Change, Outcome::Unknown, detail));
-    let result = run(context, topic, request).await;
-    let code = result.as_ref().err().map(|error| error.code);
-    let outcome = match code {
-        None => Outcome::Success,
-        Some(E::RequestTimedOut) => Outcome::Unknown,
-        Some(_) => Outcome::Failure,
-    };
-    audit.set(outcome, code);
-    result
+    Change { action: "RestoreTopic", topic, detail }
+        .run(context, run(context, topic, request))
+        .await
 }
 
 async fn run(
