@@ -170,10 +170,8 @@ async fn list_offset(
             if !image.is_tiered(partition.topic()) {
                 return Ok(Lookup::Done(NOTHING));
             }
-            (
-                upload_position(searched, image.remote_incarnation(topic.id), timestamp_ms).boxed(),
-                true,
-            )
+            let incarnation = image.remote_incarnation(topic.id);
+            (upload_position(searched, incarnation, timestamp_ms, isolation).boxed(), true)
         }
         special::MAX_TIMESTAMP | 0.. => {
             (search(searched, timestamp_ms, end()?).boxed(), log.evicted_offsets().is_some())
@@ -202,15 +200,20 @@ async fn upload_position(
     partition: Arc<Partition>,
     incarnation: u64,
     timestamp_ms: i64,
+    isolation: Isolation,
 ) -> Result<Found, WireError> {
     let end = partition.uploaded_end(incarnation).await.map_err(|error| WireError::from(&error))?;
+    if timestamp_ms == special::LATEST_TIERED {
+        return Ok(end.map_or(NOTHING, |end| at(&partition, end.plus(-1))));
+    }
     let log = partition.log();
-    let offset = match end {
-        _ if timestamp_ms == special::LATEST_TIERED => end.map(|end| end.plus(-1)),
+    let pending = match end {
         Some(end) => Some(end.max(log.log_start_offset())),
         None => log.evicted_offsets().is_none().then(|| log.log_start_offset()),
     };
-    Ok(offset.map_or(NOTHING, |offset| at(&partition, offset)))
+    // As in Kafka, the result is a record that the client can read, and never the log's end.
+    let visible = partition.visible_end(isolation).map_err(|error| WireError::from(&error))?;
+    Ok(pending.filter(|offset| *offset < visible).map_or(NOTHING, |offset| at(&partition, offset)))
 }
 
 /// Looks a record before `end` up by its timestamp, or the one with the largest.
