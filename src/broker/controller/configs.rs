@@ -107,7 +107,7 @@ pub(super) fn of_new_topic(
     for (key, value) in &values {
         tenants::check_config(view, author, topic, key, Some(value))?;
     }
-    remote::check_new_topic(view, &values)?;
+    remote::check_new_topic(view, topic, &values)?;
     let resource = ConfigResource::topic(topic);
     Ok(values.into_iter().map(|(name, value)| record(&resource, name, Some(value))).collect())
 }

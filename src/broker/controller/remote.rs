@@ -16,7 +16,8 @@ use crate::{
     },
     link,
     metadata::{
-        ConfigResource, Deletion, MetadataImage, RemoteRequest, features,
+        ConfigResource, Deletion, MetadataImage, OFFSETS_TOPIC, RemoteRequest, TRANSACTION_TOPIC,
+        features,
         remote::{incarnation_record, store_record},
     },
 };
@@ -77,8 +78,12 @@ pub(super) fn is_followed_config(key: &str) -> bool {
 }
 
 /// Checks the configs of a new topic.
-pub(super) fn check_new_topic(view: &View<'_>, configs: &Configs) -> Result<(), Refusal> {
-    check_transition(view, &Configs::new(), configs)?;
+pub(super) fn check_new_topic(
+    view: &View<'_>,
+    name: &str,
+    configs: &Configs,
+) -> Result<(), Refusal> {
+    check_transition(view, name, &Configs::new(), configs)?;
     check_retention(view, configs)
 }
 
@@ -96,7 +101,7 @@ pub(super) fn check_changes(
     let (before, after) = before_and_after(view.image, resource, changes);
     match target {
         Target::Topic => {
-            check_transition(view, &before, &after)?;
+            check_transition(view, &resource.name, &before, &after)?;
             check_retention(view, &after)
         }
         Target::Broker | Target::ClusterDefault => {
@@ -114,7 +119,7 @@ pub(super) fn check_mirror(
     changes: &[Change],
 ) -> Result<(), Refusal> {
     let (before, after) = before_and_after(view.image, resource, changes);
-    check_transition(view, &before, &after)
+    check_transition(view, &resource.name, &before, &after)
 }
 
 fn before_and_after(
@@ -145,13 +150,22 @@ fn is_compacted(topic: &Configs, broker: BrokerLayers<'_>) -> bool {
     TopicConfig::resolve(TopicLayers { topic, broker }).cleanup_policy.compact
 }
 
-fn check_transition(view: &View<'_>, before: &Configs, after: &Configs) -> Result<(), Refusal> {
+fn check_transition(
+    view: &View<'_>,
+    name: &str,
+    before: &Configs,
+    after: &Configs,
+) -> Result<(), Refusal> {
     if ![before, after].iter().any(|configs| configs.contains_key(REMOTE_STORAGE_ENABLE)) {
         return Ok(());
     }
     let compacts = |topic| view.with_broker_layers(|broker| is_compacted(topic, broker));
     let config = resolve(view, after);
     match (resolve(view, before).is_enabled, config.is_enabled) {
+        (false, true) if matches!(name, OFFSETS_TOPIC | TRANSACTION_TOPIC) => invalid(format!(
+            "{name} cannot be tiered, because its coordinator reads only the local log. A restore \
+             does not need {REMOTE_STORAGE_ENABLE} on it."
+        )),
         (false, true) => check_cluster(view.image),
         (true, false) if !config.deletes_on_disable => invalid(format!(
             "Turning {REMOTE_STORAGE_ENABLE} off deletes the records in the object store. To \
