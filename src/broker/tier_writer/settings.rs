@@ -123,8 +123,12 @@ impl Resolver {
 
         let mut policy = if remote.is_enabled && !stays_local {
             let total = (config.retention_ms, config.retention_bytes);
-            let total = if config.cleanup_policy.delete { total } else { (-1, -1) };
-            Policy::tiered(node, &remote, total, *task_interval_ms)
+            let mut policy = Policy::tiered(node, &remote, total, *task_interval_ms);
+            if !config.cleanup_policy.delete {
+                // Differs from Kafka, which expires the remote records. The local retention applies.
+                policy.total = Default::default();
+            }
+            policy
         } else if &*topic.name == TRANSACTION_TOPIC {
             // A restore aborts all transactions, and discards their state.
             return None;
