@@ -78,8 +78,13 @@ async fn run_audited(
     topic: &str,
     request: &TopicRequest,
 ) -> Result<TopicReport, WireError> {
-    let TopicRequest { id, new_name, accept_loss, .. } = request;
-    let detail = format!("id={id:?}, new_name={new_name:?}, accept_loss={accept_loss}");
+    let options = [
+        request.id.as_ref().map(|id| format!("id={id:?}")),
+        request.new_name.as_ref().map(|name| format!("new_name={name:?}")),
+        request.replication_factor.map(|factor| format!("replication_factor={factor}")),
+        Some(format!("accept_loss={}", request.accept_loss)),
+    ];
+    let detail = Vec::from_iter(options.into_iter().flatten()).join(", ");
     Change { action: "RestoreTopic", topic, detail }
         .run(context, run(context, topic, request))
         .await
