@@ -137,6 +137,23 @@ fn kafka_16890_a_new_leader_finds_the_log_start_that_retention_left() {
 }
 
 #[test]
+fn kafka_16890_retention_starts_the_log_at_a_chunk_although_leaders_roll_at_other_offsets() {
+    let mut world = World::new(0, retaining(-1, 7));
+    for round in 0..9 {
+        world.produce(3, ALL);
+        world.roll((round + 1) % 3);
+        world.produce(2, ALL);
+        world.run(4_000);
+        let (ranges, end) = (world.ranges(), 5 * (round as i64 + 1));
+        let (start, second) = ranges[0];
+        assert!(ranges.is_sorted_by(|a, b| a.1 == b.0), "{ranges:?}");
+        assert_eq!((world.log().start, ranges[ranges.len() - 1].1), (start, end));
+        assert!(end - start >= end.min(7) && end - second < 7, "{ranges:?}");
+        world.elect((round + 1) % 3);
+    }
+}
+
+#[test]
 fn kafka_17995_a_large_retention_time_does_not_break_cleanup() {
     let mut world = World::new(0, retaining(i64::MAX, 4));
     world.produce(8, ALL);

@@ -68,13 +68,16 @@ async fn a_read_starts_with_the_batch_that_has_its_offset_and_passes_compacted_g
 
 #[tokio::test(start_paused = true)]
 async fn kafka_16780_read_committed_needs_no_more_requests_than_read_uncommitted() {
-    let store = Store::new(1);
-    let (mut tiered, spanning) = (Tiered::new(&store, 0), aborted(1, 2, 99));
-    for _ in 0..20 {
-        tiered.append(5, 10, &[spanning]).await;
+    // Without an aborted transaction, Kafka searched the index of every later segment.
+    for all in [vec![], vec![aborted(1, 2, 99)]] {
+        let store = Store::new(1);
+        let mut tiered = Tiered::new(&store, 0);
+        for _ in 0..20 {
+            tiered.append(5, 10, &all).await;
+        }
+        let found = reader(&store).read(&tiered.replica, committed(0)).await.unwrap();
+        assert_eq!((&found.aborted[..], store.reads()), (&all[..], 3));
     }
-    let found = reader(&store).read(&tiered.replica, committed(0)).await.unwrap();
-    assert_eq!((&found.aborted[..], store.reads()), (&[spanning][..], 3));
 }
 
 #[tokio::test(start_paused = true)]
