@@ -58,7 +58,7 @@ pub(crate) async fn two_sites(settings: &[(&str, &str)]) -> (Site, Site) {
 }
 
 impl Site {
-    async fn start(machine: &Machine, settings: &[(&str, &str)]) -> Self {
+    pub(crate) async fn start(machine: &Machine, settings: &[(&str, &str)]) -> Self {
         Self::new(TestCluster::standalone(machine, &[SETTINGS, settings].concat()).await)
     }
 

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::{requests::*, sasl::serve_sasl};
 use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, secure::plain_login};
 
-const TO_TOPIC: (&str, &str) = ("ottla.audit.destination", "topic");
+pub(crate) const TO_TOPIC: (&str, &str) = ("ottla.audit.destination", "topic");
 
 async fn start(settings: &[(&str, &str)]) -> TestNode {
     TestCluster::standalone(&Machine::default(), &[&[TO_TOPIC], settings].concat()).await
@@ -53,7 +53,7 @@ async fn events_until(node: &TestNode, last: &[&str]) -> Vec<Value> {
 }
 
 /// All events that the node has recorded so far.
-async fn events(node: &TestNode) -> Vec<Value> {
+pub(crate) async fn events(node: &TestNode) -> Vec<Value> {
     node.create_topic("marker").await;
     let mut events = events_until(node, &["marker"]).await;
     events.retain(|event| event["resource"] != "topic:marker");
@@ -65,7 +65,7 @@ fn about<'a>(events: &'a [Value], resource: &str) -> Vec<&'a Value> {
 }
 
 /// The named fields of an event, separated by bars.
-fn fields(event: &Value, names: &[&str]) -> String {
+pub(crate) fn fields(event: &Value, names: &[&str]) -> String {
     let texts: Vec<_> = names.iter().map(|name| event[name].as_str().unwrap_or("-")).collect();
     texts.join("|")
 }

@@ -1,14 +1,14 @@
 //! Authentication, authorization and quotas, against whole nodes.
 
 mod acls;
-mod audit;
+pub(crate) mod audit;
 mod client;
 mod every_api;
 mod http;
 mod newest_versions;
 mod oauth;
 pub(crate) mod quotas;
-mod requests;
+pub(crate) mod requests;
 mod sasl;
 mod streams_groups;
 mod tenants;

@@ -19,29 +19,29 @@ use uuid::Uuid;
 use crate::common::{TestNode, call, receive};
 
 /// Enables the authorizer. Every client may do everything until the first ACLs exist.
-pub(super) const AUTHORIZER: &[(&str, &str)] = &[
+pub(crate) const AUTHORIZER: &[(&str, &str)] = &[
     ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
     ("allow.everyone.if.no.acl.found", "true"),
 ];
 
 /// The address of a client without rights. The harness's clients connect from 127.0.0.1.
-pub(super) const GUEST: &str = "127.0.0.2";
+pub(crate) const GUEST: &str = "127.0.0.2";
 
-pub(super) const TOPIC: i8 = 2;
+pub(crate) const TOPIC: i8 = 2;
 pub(super) const GROUP: i8 = 3;
-pub(super) const CLUSTER: i8 = 4;
+pub(crate) const CLUSTER: i8 = 4;
 pub(super) const ALL: i8 = 2;
 pub(super) const READ: i8 = 3;
 pub(super) const WRITE: i8 = 4;
-pub(super) const CREATE: i8 = 5;
-pub(super) const DESCRIBE: i8 = 8;
+pub(crate) const CREATE: i8 = 5;
+pub(crate) const DESCRIBE: i8 = 8;
 
 pub(super) fn text(text: &str) -> StrBytes {
     text.to_owned().into()
 }
 
 /// A literal ALLOW for every principal at `host`.
-pub(super) fn allow(host: &str, operation: i8, kind: i8, name: &str) -> AclCreation {
+pub(crate) fn allow(host: &str, operation: i8, kind: i8, name: &str) -> AclCreation {
     AclCreation::default()
         .with_resource_type(kind)
         .with_resource_name(text(name))
@@ -52,20 +52,20 @@ pub(super) fn allow(host: &str, operation: i8, kind: i8, name: &str) -> AclCreat
         .with_permission_type(3)
 }
 
-pub(super) async fn create_acls(node: &TestNode, acls: Vec<AclCreation>) {
+pub(crate) async fn create_acls(node: &TestNode, acls: Vec<AclCreation>) {
     let request = CreateAclsRequest::default().with_creations(acls);
     let response = call(&mut node.connect().await, &request, 3).await;
     assert!(response.results.iter().all(|result| result.error_code == 0), "{response:?}");
 }
 
 /// Gives 127.0.0.1 every right, which takes all rights from everyone else.
-pub(super) async fn lock_down(node: &TestNode) {
+pub(crate) async fn lock_down(node: &TestNode) {
     let resources = [(TOPIC, "*"), (GROUP, "*"), (CLUSTER, "kafka-cluster"), (5, "*")];
     create_acls(node, resources.map(|(kind, name)| allow("127.0.0.1", ALL, kind, name)).into())
         .await;
 }
 
-pub(super) async fn connect_as_guest(address: SocketAddr) -> TcpStream {
+pub(crate) async fn connect_as_guest(address: SocketAddr) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(format!("{GUEST}:0").parse().unwrap()).unwrap();
     socket.connect(address).await.unwrap()

@@ -1,7 +1,11 @@
 //! Tiered storage with the directory store.
 
+mod limits;
+mod other_readers;
 mod reads;
 mod restore;
+mod rights;
+mod unused;
 
 use std::{ops::Range, path::Path, sync::Arc};
 
@@ -63,6 +67,16 @@ async fn evicted_records_survive_a_restart_and_are_purged_with_their_topic() {
     assert!(count_files(&directory) >= 3, "a manifest, and a chunk of each leader");
     node.client().delete_topics(&["t".to_owned()]).await.unwrap();
     eventually("the topic is purged", || (count_files(&directory) == 0).then_some(())).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_offsets_topic_cannot_be_tiered() {
+    let (node, _store) = reads::tiered().await;
+    node.shared_client.committed("group", None).await.unwrap();
+    let set =
+        node.command("config set --topic __consumer_offsets remote.storage.enable=true").await;
+    set.assert(1, "its coordinator reads only the local log");
     node.stop().await;
 }
 

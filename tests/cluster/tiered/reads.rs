@@ -35,27 +35,40 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING: i64 = -6;
 
-/// A node whose topic `t` evicts every record as soon as it is uploaded.
-async fn tiered() -> (TestNode, TempDir) {
+/// The configs of a topic that evicts every record as soon as it is uploaded.
+pub(super) const EVICTING: [(&str, &str); 3] =
+    [("remote.storage.enable", "true"), ("retention.ms", "-1"), ("local.retention.ms", "1")];
+
+/// An empty store, and its URL.
+pub(super) fn new_store() -> (TempDir, String) {
     let store = tempfile::tempdir().unwrap();
     let url = format!("file://{}", store.path().display());
+    (store, url)
+}
+
+/// The settings of a node that uploads without delay, followed by `more`.
+pub(super) fn eager<'a>(url: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     let settings = [
-        ("ottla.remote.url", &*url),
+        ("ottla.remote.url", url),
         ("ottla.remote.encryption.key", "b1946ac92492d2347c6235b4d2611184"),
         ("ottla.remote.upload.bytes", "1024"),
         ("ottla.remote.upload.interval.ms", "100"),
         ("remote.log.manager.task.interval.ms", "50"),
         SMALL_STATE_TOPIC,
     ];
-    let node = serve_with(&settings).await;
-    let configs =
-        [("remote.storage.enable", "true"), ("retention.ms", "-1"), ("local.retention.ms", "1")];
-    node.create_topic_with("t", &configs).await;
+    [&settings[..], more].concat()
+}
+
+/// A node whose topic `t` is [`EVICTING`].
+pub(super) async fn tiered() -> (TestNode, TempDir) {
+    let (store, url) = new_store();
+    let node = serve_with(&eager(&url, &[])).await;
+    node.create_topic_with("t", &EVICTING).await;
     (node, store)
 }
 
 /// Produces a batch for each timestamp. Each is too large to share a chunk.
-async fn produce(node: &TestNode, timestamps: &[i64]) {
+pub(super) async fn produce(node: &TestNode, timestamps: &[i64]) {
     let mut end = 0;
     for &timestamp_ms in timestamps {
         let value = (0..2_000_u64).map(|at| (at.wrapping_mul(at * 2_654_435_761) >> 24) as u8);
@@ -68,12 +81,12 @@ async fn produce(node: &TestNode, timestamps: &[i64]) {
     wait_for_eviction(node, end).await;
 }
 
-async fn wait_for_eviction(node: &TestNode, end: i64) {
+pub(super) async fn wait_for_eviction(node: &TestNode, end: i64) {
     let is_evicted = async || (list_offset(node, EARLIEST_LOCAL).await == Ok(end)).then_some(());
     retry("the records are evicted", is_evicted).await;
 }
 
-async fn list_offset(node: &TestNode, timestamp: i64) -> Result<i64, ResponseError> {
+pub(super) async fn list_offset(node: &TestNode, timestamp: i64) -> Result<i64, ResponseError> {
     let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
     let topic = ListOffsetsTopic::default().with_name(TopicName("t".into()));
     let request = ListOffsetsRequest::default()
@@ -85,7 +98,7 @@ async fn list_offset(node: &TestNode, timestamp: i64) -> Result<i64, ResponseErr
 }
 
 /// The base offset of the first batch that a fetch returns.
-async fn fetch(node: &TestNode, from: i64) -> Result<i64, ResponseError> {
+pub(super) async fn fetch(node: &TestNode, from: i64) -> Result<i64, ResponseError> {
     let partition = FetchPartition::default().with_fetch_offset(from).with_partition_max_bytes(1);
     let topic = FetchTopic::default().with_topic(TopicName("t".into()));
     let request = FetchRequest::default().with_topics(vec![topic.with_partitions(vec![partition])]);
@@ -100,7 +113,7 @@ async fn fetch(node: &TestNode, from: i64) -> Result<i64, ResponseError> {
 }
 
 /// The chunk of `t` that starts at `offset`.
-fn chunk(node: &TestNode, store: &Path, offset: i64) -> PathBuf {
+pub(super) fn chunk(node: &TestNode, store: &Path, offset: i64) -> PathBuf {
     let topic = node.node.context().image().topic_by_name("t").unwrap().id;
     let chunks = fs::read_dir(store.join(format!("topics/{topic}/0/0/chunks"))).unwrap();
     let mut paths = chunks.map(|entry| entry.unwrap().path());
@@ -111,13 +124,14 @@ fn chunk(node: &TestNode, store: &Path, offset: i64) -> PathBuf {
 async fn a_consumer_and_list_offsets_see_evicted_records() {
     let (node, _store) = tiered().await;
     assert_eq!(list_offset(&node, LATEST_TIERED).await, Ok(-1));
-    assert_eq!(list_offset(&node, EARLIEST_PENDING).await, Ok(0));
+    assert_eq!(list_offset(&node, EARLIEST_PENDING).await, Ok(-1));
     produce(&node, &[100, 200, 900, 300]).await;
     node.set(Resource::Topic("t".into()), "local.retention.ms", "-2").await;
     node.set(Resource::Topic("t".into()), "remote.log.copy.disable", "true").await;
     assert_eq!(list_offset(&node, LATEST_TIERED).await, Ok(3));
-    assert_eq!(list_offset(&node, EARLIEST_PENDING).await, Ok(4));
+    assert_eq!(list_offset(&node, EARLIEST_PENDING).await, Ok(-1));
     node.produce("t", [record("k", None, 500)]).await.remove(0).unwrap();
+    assert_eq!(list_offset(&node, EARLIEST_PENDING).await, Ok(4));
 
     assert_eq!(node.consume("t").await.len(), 5);
     assert!(node.metric("ottla_remote_read_bytes_total").unwrap() > 0.0);
@@ -131,6 +145,19 @@ async fn a_consumer_and_list_offsets_see_evicted_records() {
     for (timestamp, offset) in [(EARLIEST, 3), (MAX_TIMESTAMP, 4), (0, 3), (400, 4)] {
         assert_eq!(list_offset(&node, timestamp).await, Ok(offset), "{timestamp}");
     }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_without_a_cleanup_policy_is_evicted_but_never_expires() {
+    let (node, _store) = tiered().await;
+    for (name, value) in
+        [("cleanup.policy", ""), ("local.retention.ms", "-2"), ("retention.ms", "1")]
+    {
+        node.set(Resource::Topic("t".into()), name, value).await;
+    }
+    produce(&node, &[100, 200]).await;
+    assert_eq!((list_offset(&node, EARLIEST).await, fetch(&node, 0).await), (Ok(0), Ok(0)));
     node.stop().await;
 }
 
