@@ -295,6 +295,18 @@ need_kafka_jars() {
     org.apache.kafka:{kafka-clients,kafka_2.13,kafka-tools}:"$KAFKA_VERSION" org.slf4j:slf4j-nop:1.7.36
 }
 
+# Fetches the jar with Kafka's LocalTieredStorage, and sets KAFKA_TIERED_JAR.
+need_kafka_tiered_jar() {
+  local dir=$CACHE/kafka-tiered-$KAFKA_VERSION part
+  export KAFKA_TIERED_JAR=$dir/kafka-storage-$KAFKA_VERSION-test-fixtures.jar
+  if [ -f "$KAFKA_TIERED_JAR" ]; then return; fi
+  have mvn || apt_install maven || return 1
+  part=$(mktemp -d "$dir.XXXXXX")
+  mvn -q dependency:copy -Dartifact="org.apache.kafka:kafka-storage:$KAFKA_VERSION:jar:test-fixtures" \
+    -DoutputDirectory="$part" || { rm -rf "$part"; return 1; }
+  mv -T "$part" "$dir" || rm -rf "$part"
+}
+
 # Fetches Java Avro into AVRO_LIB.
 need_avro_jars() {
   export AVRO_LIB=$CACHE/avro-$AVRO_VERSION

@@ -289,6 +289,7 @@ def lock_expiry(s: Session) -> None:
     request = offsets_of(a.group, a.topic, (1,))
     s.until(DESCRIBE_OFFSETS, lambda response: response["groups"][0]["topics"][0]["partitions"][0]["lag"] == 0, **request)
     a.fetch("archived", **BRIEFLY)
+    a.acknowledge("below the start offset", (0, 1, ACCEPT))
 
 
 @case(FETCH, profile=QUEUES, once=True)
