@@ -12,10 +12,14 @@ use serde::Serialize;
 use super::{
     failure::Failure,
     output::{Out, join, or_dash, warn},
+    remote, times,
 };
-use crate::client::{
-    Client, ConfigEntry, FollowerLag, LeaderWord, Partition, PartitionDescription, Reassignment,
-    Resource, TopicDescription, retrying,
+use crate::{
+    client::{
+        Client, ConfigEntry, FollowerLag, LeaderWord, Partition, PartitionDescription,
+        Reassignment, Resource, TopicDescription, retrying,
+    },
+    cluster::tiering::Remote,
 };
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -65,7 +69,11 @@ struct PartitionRow {
     removing: Vec<i32>,
     log_start_offset: Option<i64>,
     end_offset: Option<i64>,
+    /// On the leader's disk.
     bytes: Option<u64>,
+    /// Absent if the topic is not in the object store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remote: Option<Remote>,
     /// How far the followers are; none where the leader does not say.
     followers: Option<Vec<FollowerRow>>,
     #[serde(flatten)]
@@ -150,6 +158,7 @@ pub(super) async fn run(args: &Describe, client: &Client, out: &mut Out) -> Resu
             continue;
         }
         let silent = ask_leaders(&topic, &mut rows, client).await;
+        add_remotes(&topic, &configs, &mut rows, client).await;
         let set = configs.into_iter().filter(|entry| entry.source.is_set());
         described.push(Described {
             topic: topic.name.to_string(),
@@ -229,6 +238,39 @@ async fn ask_leaders(
     silent
 }
 
+/// Adds what the object store has, if the topic is tiered or has a copy there.
+async fn add_remotes(
+    topic: &TopicDescription,
+    configs: &[ConfigEntry],
+    rows: &mut [PartitionRow],
+    client: &Client,
+) {
+    let has = |key: &str, word: &str| {
+        let value = configs.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref());
+        value.is_some_and(|value| value.to_ascii_lowercase().contains(word))
+    };
+    let (is_enabled, is_compacted) =
+        (has("remote.storage.enable", "true"), has("cleanup.policy", "compact"));
+    // The names of the services' own topics start with an underscore.
+    if !(is_enabled || is_compacted || topic.internal || topic.name.starts_with('_')) {
+        return;
+    }
+    let at = |row: &PartitionRow| Partition::new(topic.name.clone(), row.partition);
+    let mut led = BTreeMap::<i32, Vec<Partition>>::new();
+    // The other leaders did not respond, or denied the same request.
+    for row in rows.iter().filter(|row| row.bytes.is_some()) {
+        led.entry(row.leader).or_default().push(at(row));
+    }
+    let within = WITHIN.min(client.config().operation_timeout);
+    let remotes = remote::of_leaders(client, &led, within).await;
+    let is_copy = remotes.values().flatten().next().map(|it| it.is_copy);
+    let is_copy = is_copy.or(is_enabled.then_some(is_compacted));
+    let unknown = is_copy.map(|is_copy| Remote { is_copy, ..Remote::default() });
+    for row in rows {
+        row.remote = remotes.get(&at(row)).copied().flatten().or(unknown);
+    }
+}
+
 fn follower_row(lag: FollowerLag) -> FollowerRow {
     let FollowerLag { node, records, bytes, time_ms } = lag;
     FollowerRow { node, lag_records: records, lag_bytes: bytes, lag_ms: time_ms }
@@ -273,7 +315,26 @@ fn print(topic: &Described, out: &mut Out) -> Result<(), Failure> {
             state(row),
         ]
     })?;
+    print_remotes(topic, out)?;
     remarks(topic).iter().try_for_each(|line| out.note(line))
+}
+
+fn print_remotes(topic: &Described, out: &mut Out) -> Result<(), Failure> {
+    let Some(first) = topic.partitions.iter().find_map(|row| row.remote) else { return Ok(()) };
+    out.note(if first.is_copy { "Copy in the object store:" } else { "Tiered storage:" })?;
+    let columns =
+        ["partition", "local start", "local bytes", "remote bytes", "upload lag", "recovery point"];
+    out.rows(&topic.partitions, &columns, |row| {
+        let remote = row.remote.unwrap_or_default();
+        vec![
+            row.partition.to_string(),
+            or_dash(remote.local_start_offset),
+            or_dash(row.bytes),
+            or_dash(remote.size_bytes),
+            or_dash(remote.upload_lag_bytes),
+            or_dash(remote.recovery_point_ms.map(times::utc)),
+        ]
+    })
 }
 
 /// Each follower that is behind, with records, bytes and seconds.

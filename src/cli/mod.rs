@@ -58,6 +58,7 @@ mod record_format;
 mod recover;
 #[cfg(test)]
 mod reference;
+mod remote;
 mod replicas;
 mod restore;
 mod schema;

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures::TryFutureExt as _;
 use indicatif::HumanBytes;
 use ottla_console::tools::{
     TenantDescription, TenantGroup, TenantLimits, TenantReport, TenantSummary, TenantTopic,
@@ -15,13 +16,21 @@ use super::{
     printable, require_tenant,
 };
 use crate::{
-    cli::{acl::cells, failure::Failure, output::Out, quota},
-    client::{Client, Partition},
+    cli::{
+        acl::cells,
+        failure::Failure,
+        output::{Out, or_dash},
+        quota, remote,
+    },
+    client::{Client, Partition, TopicDescription},
     security::{quota::QuotaKind, tenant},
 };
 
 /// How long the console waits for each of the configs, sizes and groups of the nodes.
 const STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// How long the leaders may take to report the sizes in the object store.
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The quotas in the order of their columns.
 const RATES: [QuotaKind; 4] = [
@@ -39,6 +48,10 @@ struct TopicRow {
     bytes: u64,
     /// The size of all replicas on online nodes.
     disk_bytes: u64,
+    /// The size in the object store, or `None` if that of a partition is unknown.
+    remote_bytes: Option<u64>,
+    #[serde(skip)]
+    is_in_store: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -71,15 +84,21 @@ impl<'a> Usage<'a> {
     async fn read(client: &Client, names: Vec<&'a str>) -> Result<Self, Failure> {
         let mut usage = Self::new(names);
         if !usage.tenants.is_empty() {
-            usage.read_topics(client, &[]).await?;
+            let topics = usage.read_topics(client, &[]).await?;
+            usage.read_remote_sizes(client, &topics).await;
             usage.read_groups(client).await?;
         }
         Ok(usage)
     }
 
-    /// Requests no sizes from the nodes in `skipped`.
-    async fn read_topics(&mut self, client: &Client, skipped: &[i32]) -> Result<(), Failure> {
-        let topics = client.describe_topics(&[]).await?;
+    /// Requests no sizes from the nodes in `skipped`. Returns the tenants' topics.
+    async fn read_topics(
+        &mut self,
+        client: &Client,
+        skipped: &[i32],
+    ) -> Result<Vec<TopicDescription>, Failure> {
+        let mut topics = client.describe_topics(&[]).await?;
+        topics.retain(|it| tenant::owner(&it.name).is_some_and(|it| self.tenants.contains_key(it)));
         let brokers = client.describe_brokers().await?;
         let online: Vec<_> = brokers.iter().filter(|one| !one.fenced).map(|one| one.node).collect();
         let queried: Vec<_> = online.iter().copied().filter(|one| !skipped.contains(one)).collect();
@@ -88,7 +107,7 @@ impl<'a> Usage<'a> {
         if let Some(node) = online.iter().find(|node| disk(node).is_none()) {
             self.gap = Some(format!("node {node} did not report the sizes of its replicas"));
         }
-        for topic in topics {
+        for topic in &topics {
             let owner = tenant::owner(&topic.name).and_then(|name| self.tenants.get_mut(name));
             let Some(resources) = owner else { continue };
             let (mut bytes, mut disk_bytes) = (0, 0);
@@ -104,9 +123,39 @@ impl<'a> Usage<'a> {
                 disk_bytes += sizes.iter().sum::<u64>();
             }
             let (topic, partitions) = (topic.name.to_string(), topic.partitions.len());
-            resources.topics.push(TopicRow { topic, partitions, bytes, disk_bytes });
+            resources.topics.push(TopicRow {
+                topic,
+                partitions,
+                bytes,
+                disk_bytes,
+                remote_bytes: None,
+                is_in_store: false,
+            });
         }
-        Ok(())
+        Ok(topics)
+    }
+
+    async fn read_remote_sizes(&mut self, client: &Client, topics: &[TopicDescription]) {
+        let mut led = BTreeMap::<i32, Vec<Partition>>::new();
+        for topic in topics {
+            for one in topic.partitions.iter().filter(|one| one.leader >= 0) {
+                let at = Partition::new(topic.name.clone(), one.partition);
+                led.entry(one.leader).or_default().push(at);
+            }
+        }
+        let remotes = remote::of_leaders(client, &led, REMOTE_TIMEOUT).await;
+        for row in self.tenants.values_mut().flat_map(|it| &mut it.topics) {
+            let all = (0..).take(row.partitions);
+            let all: Vec<_> =
+                all.map(|index| remotes.get(&Partition::new(row.topic.as_str(), index))).collect();
+            row.is_in_store = all.iter().flatten().any(|it| it.is_some());
+            // One leader suffices to show that the topic is not in the store.
+            row.remote_bytes = if row.is_in_store {
+                all.into_iter().map(|it| it?.as_ref()?.size_bytes).sum()
+            } else {
+                all.iter().any(Option::is_some).then_some(0)
+            };
+        }
     }
 
     async fn read_groups(&mut self, client: &Client) -> Result<(), Failure> {
@@ -138,6 +187,9 @@ struct Row<'a> {
     partition_limit: usize,
     bytes: u64,
     disk_bytes: u64,
+    remote_bytes: Option<u64>,
+    #[serde(skip)]
+    is_in_store: bool,
     /// The limit on `disk_bytes`.
     storage_limit: Option<u64>,
     groups: usize,
@@ -169,6 +221,8 @@ impl<'a> Row<'a> {
             partition_limit: policies.quotas.partition_limit(name).unwrap_or(0),
             bytes: topics.iter().map(|topic| topic.bytes).sum(),
             disk_bytes: topics.iter().map(|topic| topic.disk_bytes).sum(),
+            remote_bytes: topics.iter().map(|topic| topic.remote_bytes).sum(),
+            is_in_store: topics.iter().any(|topic| topic.is_in_store),
             storage_limit: policies.quotas.storage_limit(name),
             groups: resources.groups.len(),
             quotas: RATES.map(rate).into(),
@@ -194,6 +248,10 @@ fn size_cell(bytes: u64) -> String {
     HumanBytes(bytes).to_string()
 }
 
+fn remote_cell(bytes: Option<u64>) -> String {
+    or_dash(bytes.map(HumanBytes))
+}
+
 pub(super) fn limit_cell(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "unlimited".to_owned(), size_cell)
 }
@@ -206,7 +264,8 @@ pub(super) async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> 
         .iter()
         .map(|(name, resources)| Row::new(name, resources, &policies))
         .collect();
-    let columns = [
+    let has_remote = rows.iter().any(|row| row.is_in_store);
+    let mut columns = vec![
         "tenant",
         "status",
         "topics",
@@ -219,6 +278,7 @@ pub(super) async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> 
         "mutations",
         "storage",
     ];
+    columns.extend(has_remote.then_some("remote"));
     out.rows(&rows, &columns, |row| {
         let mut cells = vec![
             row.tenant.to_owned(),
@@ -230,6 +290,7 @@ pub(super) async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> 
         ];
         cells.extend(RATES.map(|kind| row.quota_cell(kind)));
         cells.push(row.storage_cell());
+        cells.extend(has_remote.then(|| remote_cell(row.remote_bytes)));
         cells
     })?;
     usage.check_complete()
@@ -242,7 +303,7 @@ pub(super) async fn available(client: &Client, names: &[String]) -> Result<Tenan
     names.retain(|name| policies.quotas.partition_limit(name).is_some());
     let (mut topics, mut groups) = (Usage::new(names.clone()), Usage::new(names));
     let (topics_read, groups_read) = tokio::join!(
-        timeout(STEP_TIMEOUT, topics.read_topics(client, &policies.unresponsive)),
+        timeout(STEP_TIMEOUT, topics.read_topics(client, &policies.unresponsive).map_ok(drop)),
         timeout(STEP_TIMEOUT, groups.read_groups(client)),
     );
 
@@ -348,13 +409,19 @@ impl Description<'_> {
             ("storage", row.storage_cell()),
         ];
         let quotas = RATES.map(|kind| (kind.key(), row.quota_cell(kind)));
-        for (label, value) in fields.into_iter().chain(quotas) {
+        let remote = row.is_in_store.then(|| ("remote size", remote_cell(row.remote_bytes)));
+        for (label, value) in fields.into_iter().chain(remote).chain(quotas) {
             out.note(&format!("{label:<26}{value}"))?;
         }
         if !self.topic_details.is_empty() {
             out.note("")?;
-            out.rows(self.topic_details, &["topic", "partitions", "size"], |one| {
-                cells([&one.topic, &one.partitions.to_string(), &size_cell(one.bytes)])
+            let mut columns = vec!["topic", "partitions", "size"];
+            columns.extend(row.is_in_store.then_some("remote"));
+            out.rows(self.topic_details, &columns, |one| {
+                let mut cells =
+                    cells([&one.topic, &one.partitions.to_string(), &size_cell(one.bytes)]);
+                cells.extend(row.is_in_store.then(|| remote_cell(one.remote_bytes)));
+                cells
             })?;
         }
         if !self.group_details.is_empty() {

@@ -23,14 +23,18 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        let node = serve_sasl(&[
+        Self::start_with(&[]).await
+    }
+
+    async fn start_with(settings: &[(&str, &str)]) -> Self {
+        let common = [
             AUTHORIZER[0],
             ADMIN,
             ("group.initial.rebalance.delay.ms", "0"),
             ("offsets.topic.num.partitions", "1"),
             ("transaction.state.log.num.partitions", "1"),
-        ])
-        .await;
+        ];
+        let node = serve_sasl(&[&common[..], settings].concat()).await;
         let directory = TempDir::new().unwrap();
         fs::write(directory.path().join("input"), "one\n").unwrap();
         Self { node, directory }
@@ -306,6 +310,29 @@ async fn a_creation_that_fails_halfway_grants_nothing_and_can_be_repeated() {
     fixture.tenant("alice", create, 0, "Created tenant shop").await;
     create_topic(&fixture.client("shop"), "shop.t", 7).await.unwrap();
     fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenants_size_in_the_object_store_is_shown() {
+    let bucket = TempDir::new().unwrap();
+    let url = format!("file://{}", bucket.path().display());
+    let settings = [("ottla.remote.url", &*url), ("ottla.remote.upload.interval.ms", "100")];
+    let fixture = Fixture::start_with(&settings).await;
+    let node = &fixture.node;
+    fixture.provision("create shop", 0, "").await;
+    node.create_topic("shop.a").await;
+    assert!(!node.command("tenant list").await.text.contains("REMOTE"));
+    node.create_topic_with("shop.b", &[("remote.storage.enable", "true"), ("retention.ms", "-1")])
+        .await;
+    node.produce("shop.b", [record("k", Some(vec![1]), 1_000)]).await.remove(0).unwrap();
+    let stored =
+        || node.metric("ottla_remote_stored_bytes{kind=\"tiered\"}").filter(|it| *it > 0.0);
+    let stored = eventually("the record is uploaded", stored).await as u64;
+    let tenant = fixture.json("tenant describe shop").await;
+    let sizes = [&tenant, &tenant["topic_details"][0], &tenant["topic_details"][1]];
+    assert_eq!(sizes.map(|it| it["remote_bytes"].as_u64()), [stored, 0, stored].map(Some));
+    fixture.admin("tenant list", 0, "REMOTE").await;
+    fixture.admin("tenant describe shop", 0, "remote size").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
