@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::{
     metadata, page,
     partitions::Health,
+    remote::{self, Remote},
     usage::{TIMEOUT, Usages},
 };
 use crate::{
@@ -45,6 +46,7 @@ enum Column {
     ReplicationFactor,
     Health,
     Size,
+    RemoteSize,
     Records,
 }
 
@@ -62,11 +64,12 @@ impl Order {
             "replication_factor" => Column::ReplicationFactor,
             "health" => Column::Health,
             "size_bytes" => Column::Size,
+            "remote_bytes" => Column::RemoteSize,
             "records" => Column::Records,
             _ => {
                 return Err(ApiError::bad_request(
-                    "invalid `sort`: use name, partitions, replication_factor, health, size_bytes \
-                     or records, with a leading '-' for descending order",
+                    "invalid `sort`: use name, partitions, replication_factor, health, size_bytes, \
+                     remote_bytes or records, with a leading '-' for descending order",
                 ));
             }
         };
@@ -82,6 +85,7 @@ impl Order {
                 Column::ReplicationFactor => a.replication_factor.cmp(&b.replication_factor),
                 Column::Health => a.health.cmp(&b.health),
                 Column::Size => a.size_bytes.cmp(&b.size_bytes),
+                Column::RemoteSize => a.remote_bytes().cmp(&b.remote_bytes()),
                 Column::Records => a.records.cmp(&b.records),
             };
             if self.is_descending { ascending.reverse() } else { ascending }
@@ -102,6 +106,7 @@ struct Summary {
     offline_partitions: usize,
     under_replicated_partitions: usize,
     size_bytes: Option<u64>,
+    remote: Option<Remote>,
     records: Option<u64>,
     cleanup_policy: Option<String>,
 }
@@ -128,9 +133,14 @@ impl Summary {
                 .filter(|it| *it == Health::UnderReplicated)
                 .count(),
             size_bytes: None,
+            remote: None,
             records: None,
             cleanup_policy: None,
         }
+    }
+
+    fn remote_bytes(&self) -> Option<u64> {
+        self.remote?.size_bytes
     }
 }
 
@@ -144,6 +154,8 @@ async fn add_usage(call: &Call, client: &Client, rows: &mut [Summary]) -> Vec<St
     for row in rows {
         let all = || row.view.partitions.iter().map(|it| usages.of(&row.view.name, it));
         row.size_bytes = all().try_fold(0_u64, |sum, it| sum.checked_add(it.size_bytes?));
+        let remotes: Vec<_> = all().map(|it| Some(it.remote?.totals)).collect();
+        row.remote = remote::total(&remotes);
         row.records = all().try_fold(0_u64, |sum, it| sum.checked_add(it.records()?));
     }
     warnings
@@ -200,7 +212,8 @@ pub(super) async fn topics(
     });
     let mut rows: Vec<_> = matching.map(Summary::new).collect();
     let total = rows.len();
-    let sorts_by_usage = matches!(order.column, Column::Size | Column::Records);
+    let sorts_by_usage =
+        matches!(order.column, Column::Size | Column::RemoteSize | Column::Records);
     if sorts_by_usage {
         warnings.extend(add_usage(&call, &client, &mut rows).await);
     }

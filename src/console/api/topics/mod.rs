@@ -7,6 +7,7 @@ mod deletion;
 mod list;
 mod metadata;
 mod partitions;
+mod remote;
 mod usage;
 
 pub(super) use self::metadata::{check_name, one as describe_topic};

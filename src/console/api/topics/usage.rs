@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures::future::join_all;
 use kafka_protocol::messages::{
     BrokerId, DescribeLogDirsRequest, ListOffsetsRequest,
@@ -15,7 +16,10 @@ use ottla_core::security::{Operation, Resource};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::metadata::wire_name;
+use super::{
+    metadata::wire_name,
+    remote::{self, PartitionRemote},
+};
 use crate::call::Call;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,6 +33,8 @@ pub(super) struct Usage {
     start_offset: Option<i64>,
     end_offset: Option<i64>,
     pub(super) size_bytes: Option<u64>,
+    /// `None` if the topic is not in the object store, or if `size_bytes` is unknown too.
+    pub(super) remote: Option<PartitionRemote>,
 }
 
 impl Usage {
@@ -124,8 +130,15 @@ async fn read_sizes(client: &Client, node: i32, led: &mut Led) -> Result<(), Cli
             .with_topic(wire_name(topic))
             .with_partitions(partitions.keys().copied().collect())
     });
-    let request = DescribeLogDirsRequest::default().with_topics(Some(topics.collect()));
+    let request = DescribeLogDirsRequest::default()
+        .with_topics(Some(topics.collect()))
+        .with_unknown_tagged_field(remote::TAG, Bytes::new());
     let response = client.call(Target::Node(node), Lane::GENERAL, &request).await?;
+    for found in remote::decode(&response)? {
+        if let Some(usage) = slot(led, &found.topic, found.partition) {
+            usage.remote = Some(found.remote);
+        }
+    }
     for topic in response.results.iter().flat_map(|directory| &directory.topics) {
         for found in topic.partitions.iter().filter(|found| !found.is_future_key) {
             if let Some(usage) = slot(led, &topic.name, found.partition_index) {

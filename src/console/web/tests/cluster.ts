@@ -15,6 +15,8 @@ export interface ClusterOptions {
   nodes?: number;
   /** TLS, SASL and ACLs, with the superuser `admin`. */
   secure?: boolean;
+  /** A directory as the object store. */
+  tiered?: boolean;
   /** Node configs. */
   overrides?: Record<string, string>;
 }
@@ -46,13 +48,19 @@ export class Cluster {
   password = "";
   private processes: ChildProcess[] = [];
 
-  async start({ nodes = 3, secure = false, overrides = {} }: ClusterOptions = {}): Promise<this> {
+  async start({
+    nodes = 3,
+    secure = false,
+    tiered = false,
+    overrides = {},
+  }: ClusterOptions = {}): Promise<this> {
     const port = await freePorts(4 * nodes);
     const args = ["dev", "--nodes", `${nodes}`, "--dir", this.directory];
     for (const [index, name] of ["kafka", "cluster", "http", "registry"].entries()) {
       args.push(`--${name}-port`, `${port + index * nodes}`);
     }
     if (secure) args.push("--secure");
+    if (tiered) args.push("--tiered");
     for (const [key, value] of Object.entries(overrides))
       args.push("--override", `${key}=${value}`);
     const dev = spawn(BINARY, args, { env: ENVIRONMENT });

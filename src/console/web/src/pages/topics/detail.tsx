@@ -18,7 +18,7 @@ import {
   toast,
 } from "../../kit";
 import { request, useApi } from "../../lib/api";
-import { bytes, count, plural, UNKNOWN } from "../../lib/format";
+import { bytes, count, plural, time, UNKNOWN } from "../../lib/format";
 import { href, navigate } from "../../lib/router";
 import { Configs } from "../configs";
 import { Messages } from "../messages";
@@ -93,6 +93,23 @@ function DeleteDialog({ topic: { name, internal, partitions }, onClose }: Dialog
   );
 }
 
+function sizes({ size_bytes, remote }: Topic): Stat[] {
+  if (!remote) return [{ label: "Size per replica", value: bytes(size_bytes) }];
+  return [
+    { label: "Local size", value: bytes(size_bytes), detail: "per replica" },
+    {
+      label: "Remote size",
+      value: bytes(remote.size_bytes),
+      detail: remote.is_copy ? "a copy for restores" : "",
+    },
+    {
+      label: "Upload lag",
+      value: bytes(remote.upload_lag_bytes),
+      detail: `Recovery point ${time(remote.recovery_point_ms)}`,
+    },
+  ];
+}
+
 function stats(topic: Topic): Stat[] {
   const problems = [
     topic.offline_partitions > 0 && `${count(topic.offline_partitions)} offline`,
@@ -107,7 +124,7 @@ function stats(topic: Topic): Stat[] {
     },
     { label: "Replication factor", value: topic.replication_factor },
     { label: "Records", value: count(topic.records) },
-    { label: "Size per replica", value: bytes(topic.size_bytes) },
+    ...sizes(topic),
     { label: "Cleanup policy", value: topic.cleanup_policy ?? UNKNOWN },
   ];
 }
@@ -125,7 +142,9 @@ function TabContent({
     case "messages":
       return <Messages topic={topic.name} partitions={topic.partitions} />;
     case "partitions":
-      return <Partitions key={topic.partitions} topic={topic.name} />;
+      return (
+        <Partitions key={topic.partitions} topic={topic.name} isInStore={topic.remote != null} />
+      );
     case "throughput":
       return <Throughput topic={topic.name} />;
     case "configuration": {
@@ -158,6 +177,7 @@ export function TopicPage({ name, tab = "messages" }: { name: string; tab?: stri
     <>
       <HealthBadge health={topic.health} />
       {topic.internal && <Badge>Internal</Badge>}
+      {topic.remote && !topic.remote.is_copy && <Badge>Tiered</Badge>}
     </>
   );
   const actions = topic && (

@@ -26,7 +26,7 @@ import { HealthBadge, POLL_MS, type Topic, topicPath } from "./model";
 /** Sorting by size or records reads every partition's offsets and size. */
 const FULL_SCAN_POLL_MS = 30_000;
 
-const COLUMNS: Column<Topic>[] = [
+const LEADING: Column<Topic>[] = [
   {
     header: "Topic",
     sortKey: "name",
@@ -34,7 +34,8 @@ const COLUMNS: Column<Topic>[] = [
     cell: (topic) => (
       <>
         <a href={href(topicPath(topic.name))}>{topic.name}</a>{" "}
-        {topic.internal && <Badge>Internal</Badge>}
+        {topic.internal && <Badge>Internal</Badge>}{" "}
+        {topic.remote && !topic.remote.is_copy && <Badge>Tiered</Badge>}
       </>
     ),
   },
@@ -60,14 +61,29 @@ const COLUMNS: Column<Topic>[] = [
     secondary: true,
     cell: (topic) => count(topic.records),
   },
-  {
-    header: "Size",
-    sortKey: "size_bytes",
-    numeric: true,
-    cell: (topic) => bytes(topic.size_bytes),
-  },
-  { header: "Cleanup", secondary: true, cell: (topic) => topic.cleanup_policy ?? UNKNOWN },
 ];
+
+const REMOTE: Column<Topic> = {
+  header: "Remote size",
+  sortKey: "remote_bytes",
+  numeric: true,
+  cell: ({ remote, size_bytes }) =>
+    remote || size_bytes == null ? bytes(remote?.size_bytes) : "None",
+};
+
+function columns(hasRemote: boolean): Column<Topic>[] {
+  return [
+    ...LEADING,
+    {
+      header: hasRemote ? "Local size" : "Size",
+      sortKey: "size_bytes",
+      numeric: true,
+      cell: (topic) => bytes(topic.size_bytes),
+    },
+    ...(hasRemote ? [REMOTE] : []),
+    { header: "Cleanup", secondary: true, cell: (topic) => topic.cleanup_policy ?? UNKNOWN },
+  ];
+}
 
 export function TopicsPage(): VNode {
   const [search, setSearch] = useParam("search");
@@ -77,7 +93,7 @@ export function TopicsPage(): VNode {
   const [creating, setCreating] = useState(false);
   const list = useApi<{ topics: Topic[]; total: number }>("/topics", {
     query: { search, internal: internal === "true", sort, offset, limit: PAGE_SIZE },
-    pollMs: /size_bytes|records/.test(sort) ? FULL_SCAN_POLL_MS : POLL_MS,
+    pollMs: /_bytes|records/.test(sort) ? FULL_SCAN_POLL_MS : POLL_MS,
   });
   const empty =
     search || offset ? (
@@ -109,7 +125,7 @@ export function TopicsPage(): VNode {
           <Card flush>
             <Table
               label="Topics"
-              columns={COLUMNS}
+              columns={columns(sort.endsWith("remote_bytes") || topics.some((it) => it.remote))}
               rows={topics}
               rowKey={(topic) => topic.name}
               empty={empty}

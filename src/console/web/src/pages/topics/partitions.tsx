@@ -15,7 +15,7 @@ import {
 } from "../../kit";
 import { useApi } from "../../lib/api";
 import type * as Api from "../../lib/api-types";
-import { bytes, count } from "../../lib/format";
+import { bytes, count, time } from "../../lib/format";
 import { href, useParam } from "../../lib/router";
 import { Damage } from "./damage";
 import { HealthBadge, POLL_MS, topicPath } from "./model";
@@ -51,10 +51,34 @@ const COLUMNS: Column<Partition>[] = [
   },
   { header: "End offset", numeric: true, secondary: true, cell: (row) => count(row.end_offset) },
   { header: "Records", numeric: true, secondary: true, cell: (row) => count(row.records) },
-  { header: "Size", numeric: true, cell: (row) => bytes(row.size_bytes) },
 ];
 
-export function Partitions({ topic }: { topic: string }): VNode {
+const SIZE: Column<Partition> = {
+  header: "Size",
+  numeric: true,
+  cell: (row) => bytes(row.size_bytes),
+};
+
+const REMOTE_COLUMNS: Column<Partition>[] = [
+  { header: "Partition", cell: (row) => row.partition },
+  {
+    header: "Local start offset",
+    numeric: true,
+    secondary: true,
+    cell: (row) => count(row.remote?.local_start_offset),
+  },
+  { ...SIZE, header: "Local size" },
+  { header: "Remote size", numeric: true, cell: (row) => bytes(row.remote?.size_bytes) },
+  { header: "Upload lag", numeric: true, cell: (row) => bytes(row.remote?.upload_lag_bytes) },
+  {
+    header: "Recovery point",
+    numeric: true,
+    secondary: true,
+    cell: (row) => time(row.remote?.recovery_point_ms),
+  },
+];
+
+export function Partitions({ topic, isInStore }: { topic: string; isInStore: boolean }): VNode {
   const [unhealthy, setUnhealthy] = useParam("unhealthy", "false");
   const [offset, setOffset] = useOffset();
   const list = useApi<{ partitions: Partition[]; total: number }>(topicPath(topic, "/partitions"), {
@@ -80,16 +104,29 @@ export function Partitions({ topic }: { topic: string }): VNode {
       </div>
       <Loaded resource={list}>
         {({ partitions, total }) => (
-          <Card flush>
-            <Table
-              label="Partitions"
-              columns={COLUMNS}
-              rows={partitions}
-              rowKey={(row) => row.partition}
-              empty={empty}
-            />
-            <Pager total={total} offset={offset} onChange={setOffset} />
-          </Card>
+          <>
+            <Card flush>
+              <Table
+                label="Partitions"
+                columns={isInStore ? COLUMNS : [...COLUMNS, SIZE]}
+                rows={partitions}
+                rowKey={(row) => row.partition}
+                empty={empty}
+              />
+              <Pager total={total} offset={offset} onChange={setOffset} />
+            </Card>
+            {isInStore && partitions.length > 0 && (
+              <Card flush title="Object store">
+                <Table
+                  label="Object store"
+                  columns={REMOTE_COLUMNS}
+                  rows={partitions}
+                  rowKey={(row) => row.partition}
+                  empty={empty}
+                />
+              </Card>
+            )}
+          </>
         )}
       </Loaded>
     </>
