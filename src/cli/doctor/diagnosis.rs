@@ -24,6 +24,7 @@ pub(super) enum Check {
     Links,
     Damage,
     Limits,
+    Tiering,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -67,6 +68,21 @@ faults! {
     AddressUnreachable: Addresses, Error;
     AddressMisdirected: Addresses, Error;
     ListenerNotAdvertised: Addresses, Error;
+    StoreMismatch: Tiering, Error;
+    StoreRejected: Tiering, Error;
+    StoreFenced: Tiering, Error;
+    StoreUnavailable: Tiering, Error;
+    StoreUnused: Tiering, Warning;
+    RemoteRecordsMissing: Tiering, Error;
+    RemoteObjectDamaged: Tiering, Error;
+    UploadsFenced: Tiering, Warning;
+    CopyWithheld: Tiering, Warning;
+    UploadsFailing: Tiering, Warning;
+    UploadLag: Tiering, Warning;
+    RecoveryPointOld: Tiering, Warning;
+    MetadataBackupLate: Tiering, Warning;
+    BackupLacksSecrets: Tiering, Warning;
+    PurgeStuck: Tiering, Warning;
     DiskOffline: Disks, Error;
     DiskHung: Disks, Error;
     DiskFull: Disks, Error;

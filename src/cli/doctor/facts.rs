@@ -10,7 +10,7 @@ use crate::{
         ClientError, Directory, Feature, Partition, TopicDescription, WireError,
         inspect::{Settings, Voter},
     },
-    cluster::damage::Report,
+    cluster::{damage::Report, tiering},
     protocol::node_report::{Health, NodeReport},
 };
 
@@ -97,6 +97,8 @@ pub(super) struct Node {
     pub(super) clock: Fact<ClockSample>,
     /// Empty without a report.
     pub(super) health: Health,
+    /// `None` if the node knows of no object store.
+    pub(super) tiering: Fact<Option<tiering::Report>>,
     pub(super) settings: Fact<Settings>,
     pub(super) features: Fact<Vec<Feature>>,
     /// The cause and the next step, if the node knows no quorum leader.
@@ -119,6 +121,7 @@ impl Node {
             report: Err(gap.clone()),
             clock: Err(gap.clone()),
             health: Health::default(),
+            tiering: Err(gap.clone()),
             settings: Err(gap.clone()),
             features: Err(gap),
             quorum_problem: None,

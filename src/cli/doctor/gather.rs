@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use ottla_core::link::admin::{Command, ErrorKind, LinkStatus, Reply};
 use tokio::time::{Instant, timeout};
@@ -15,14 +16,18 @@ use super::{
 };
 use crate::{
     base::{Clock as _, SystemClock},
-    cli::damage::request,
+    cli::{damage::request, remote},
     client::{
-        BrokerDescription, Client, ClientConfig, ClientError, ClientSecurity, Connect, Resource,
-        WireError,
+        BrokerDescription, Client, ClientConfig, ClientError, ClientSecurity, Connect, Directory,
+        Lane, Resource, Target, WireError,
         inspect::{self, Inspection, Settings},
     },
-    cluster::{ClusterStatus, damage::Report},
-    protocol::{node_report::Health, operator},
+    cluster::{ClusterStatus, damage::Report, tiering},
+    protocol::{
+        messages::{ApiKey, DescribeLogDirsRequest},
+        node_report::{self, Health, NodeReport},
+        operator,
+    },
 };
 
 /// The number of nodes that are inspected concurrently.
@@ -142,6 +147,7 @@ impl Inspector<'_> {
         );
         let sample = self.inspection(&client).await;
         let health = sample.as_ref().map(|sample| sample.health.clone()).unwrap_or_default();
+        let tiering = sample.as_ref().map_err(Gap::clone).and_then(|it| it.tiering.clone());
         let (directories, report, clock) = match sample {
             Ok(Sample {
                 inspection: Inspection { directories, report },
@@ -183,6 +189,7 @@ impl Inspector<'_> {
             report,
             clock,
             health,
+            tiering,
             settings,
             features,
             quorum_problem,
@@ -238,15 +245,49 @@ async fn node_settings(client: &Client, node: i32) -> Result<Settings, ClientErr
 struct Sample {
     inspection: Inspection,
     health: Health,
+    tiering: Fact<Option<tiering::Report>>,
     sent_ms: i64,
     received_ms: i64,
 }
 
 impl Sample {
+    /// One request gets both reports, so a cluster without an object store needs no other.
     async fn take(client: &Client) -> Result<Self, ClientError> {
+        let api = ApiKey::DescribeLogDirs;
+        let request = DescribeLogDirsRequest::default()
+            .with_topics(Some(Vec::new()))
+            .with_unknown_tagged_field(node_report::TAG, Bytes::new())
+            .with_unknown_tagged_field(tiering::TAG, Bytes::from_static(tiering::HEALTH));
         let sent_ms = SystemClock.wall_ms();
-        let (inspection, health) = inspect::node_with_health(client).await?;
-        Ok(Self { inspection, health, sent_ms, received_ms: SystemClock.wall_ms() })
+        let response = client.call(Target::Any, Lane::GENERAL, &request).await?;
+        let received_ms = SystemClock.wall_ms();
+        if let Some(error) = WireError::try_from_code(response.error_code) {
+            return Err(ClientError::Refused {
+                api,
+                subject: "the cluster".into(),
+                error,
+                message: None,
+            });
+        }
+        let directories = response.results.iter().map(|result| Directory {
+            path: result.log_dir.to_string(),
+            is_offline: result.error_code != 0,
+            usable_bytes: result.usable_bytes,
+            total_bytes: result.total_bytes,
+            replicas: Vec::new(),
+        });
+        let value = response.unknown_tagged_fields.get(&node_report::TAG);
+        let report = value.map(|value| {
+            NodeReport::decode(value)
+                .ok_or_else(|| ClientError::Missing { api, subject: "the node's report".into() })
+        });
+        Ok(Self {
+            inspection: Inspection { directories: directories.collect(), report },
+            health: value.map(|value| Health::decode(value)).unwrap_or_default(),
+            tiering: remote::decode(&response).map_err(Gap::from),
+            sent_ms,
+            received_ms,
+        })
     }
 
     const fn round_trip_ms(&self) -> u64 {

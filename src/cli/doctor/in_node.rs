@@ -62,6 +62,7 @@ fn explain_missing_contact(node: &mut Node) {
     node.directories = Err(gap.clone());
     node.report = Err(gap.clone());
     node.clock = Err(gap.clone());
+    node.tiering = Err(gap.clone());
     node.settings = Err(gap.clone());
     node.features = Err(gap);
 }

@@ -1,7 +1,7 @@
 //! `doctor`: checks a running cluster and the hosts of its nodes.
 //!
 //! `gather` does all I/O and returns `Facts`. The checks in `cluster`, `damage`, `hosts`,
-//! `limits`, `links` and `settings` are pure functions of those facts.
+//! `limits`, `links`, `settings` and `tiering` are pure functions of those facts.
 //!
 //! Invariant: a check that lacks a fact records a skip, so it never passes by omission.
 
@@ -19,6 +19,7 @@ mod settings;
 mod state_topics;
 #[cfg(test)]
 mod tests;
+mod tiering;
 
 use std::sync::Arc;
 
@@ -93,6 +94,7 @@ fn diagnose(facts: &Facts, checks: &[Check]) -> Diagnosis {
             Check::Links => links::check,
             Check::Damage => damage::check,
             Check::Limits => limits::check,
+            Check::Tiering => tiering::check,
         };
         run(facts, &mut diagnosis);
     }

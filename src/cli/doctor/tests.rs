@@ -1,5 +1,7 @@
 //! Each check against facts with one planted fault.
 
+mod tiering;
+
 use std::collections::BTreeMap;
 
 use clap::ValueEnum as _;
@@ -69,6 +71,7 @@ fn node(id: i32) -> Node {
         report: Ok(report),
         clock: Ok(ClockSample { offset_ms: 0, error_ms: 5 }),
         health: Default::default(),
+        tiering: Ok(None),
         settings: Ok(settings(&[
             ("listeners", "SASL_SSL://:9092,PLAINTEXT://localhost:9093,CONTROLLER://:9094"),
             ("authorizer.class.name", STANDARD_AUTHORIZER),
@@ -342,7 +345,7 @@ const CASES: &[Case] = &[
 #[test]
 fn each_planted_fault_causes_exactly_its_finding() {
     assert_healthy(&after(|_| {}));
-    for (id, object, part, plant) in CASES {
+    for (id, object, part, plant) in CASES.iter().chain(tiering::CASES) {
         let Diagnosis { findings, .. } = after(*plant);
         let [finding] = &findings[..] else { panic!("{id:?} {part}: {findings:#?}") };
         assert_eq!((finding.id, finding.object.as_str()), (*id, *object));
@@ -354,7 +357,10 @@ fn each_planted_fault_causes_exactly_its_finding() {
 fn every_fault_is_tested_and_documented() {
     let page = include_str!("../../../docs/doctor.md");
     for fault in Fault::value_variants() {
-        assert!(CASES.iter().any(|case| case.0 == *fault), "{fault:?} has no case");
+        assert!(
+            CASES.iter().chain(tiering::CASES).any(|case| case.0 == *fault),
+            "{fault:?} has no case"
+        );
         assert_eq!(json!(fault), name(fault));
         let (check, severity) = fault.check_and_severity();
         let severity = json!(severity);

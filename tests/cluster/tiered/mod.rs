@@ -1,6 +1,7 @@
 //! Tiered storage with the directory store.
 
 mod limits;
+mod operations;
 mod other_readers;
 mod reads;
 mod restore;
