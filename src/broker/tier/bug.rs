@@ -13,6 +13,8 @@ pub(super) enum Bug {
     UnknownIsFailed,
     /// Size retention counts the records that are both local and remote twice (KAFKA-20732).
     CountTwice,
+    /// A leader evicts records without reading their chunks back.
+    EvictUnverified,
 }
 
 #[cfg(test)]
@@ -33,6 +35,7 @@ impl Bug {
             (Self::SkipReconciliation, "tier-skip-reconciliation"),
             (Self::UnknownIsFailed, "tier-unknown-is-failed"),
             (Self::CountTwice, "tier-count-twice"),
+            (Self::EvictUnverified, "tier-evict-unverified"),
         ];
         Planted::of_process(&names).is(self)
     }

@@ -134,6 +134,14 @@ impl Footer {
     pub(crate) fn block_at(&self, offset: Offset) -> usize {
         self.blocks.partition_point(|block| block.end_offset <= offset)
     }
+
+    /// How many blocks from the one at `index` on start below the offset `end`, and within `max_bytes`.
+    pub(crate) fn blocks_within(&self, index: usize, end: Offset, max_bytes: u64) -> usize {
+        let blocks = &self.blocks[index..];
+        blocks.partition_point(|it| {
+            it.start_offset < end && it.position - blocks[0].position < max_bytes
+        })
+    }
 }
 
 /// Indexes batches as they are read from the log, without copying them.

@@ -108,6 +108,7 @@ impl Manifest {
     /// Appends a chunk whose transactions are decided below the log's offset `decided`.
     pub(super) fn append(&mut self, chunk: Chunk, decided: Offset) {
         self.chunks.push(Chunk { revision: self.revision, ..chunk });
+        self.verified_offset = self.verified_offset.min(chunk.start_offset);
         (self.end_offset, self.stable_offset) = (chunk.end_offset, chunk.end_offset);
         self.decided_offset = self.decided_offset.max(decided).max(chunk.end_offset);
     }

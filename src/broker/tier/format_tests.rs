@@ -89,6 +89,7 @@ fn sample() -> (Manifest, Bytes) {
         late_aborts: vec![abort(4, 12)],
         dropped: vec![dropped(Garbage::Chunk(object(50))), dropped(Garbage::Page(object(51)))],
         superseded: vec![dropped(Garbage::PageAndChunks(page))],
+        verified_offset: Offset(3),
         ..Manifest::empty(PLACE, WRITER, Offset(1)).successor(WRITER, 77)
     };
     (manifest, bytes)

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     base::Offset,
-    bucket::{self, Bucket, BucketError, Version},
+    bucket::{self, Bucket, BucketError, ErrorKind, Version},
 };
 
 /// Why an object could not be used.
@@ -23,6 +23,16 @@ pub(crate) enum LoadError {
     Bucket(#[from] BucketError),
     #[error("cannot use the object {key}: {source}")]
     Damaged { key: String, source: FormatError },
+}
+
+impl LoadError {
+    /// Whether the object is damaged, too short or missing, so that a retry is unlikely to help.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Bucket(error) => matches!(error.kind, ErrorKind::Missing | ErrorKind::WrongSize),
+            Self::Damaged { .. } => true,
+        }
+    }
 }
 
 fn damaged(key: String) -> impl FnOnce(FormatError) -> LoadError {

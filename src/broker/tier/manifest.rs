@@ -68,6 +68,8 @@ pub(crate) struct Manifest {
     pub(crate) dropped: Vec<Dropped>,
     /// The latest objects that a truncation removed. Only an operator deletes them.
     pub(crate) superseded: Vec<Dropped>,
+    /// A replica has read the records below this offset back, before it evicted them.
+    pub(crate) verified_offset: Offset,
 }
 
 fields!(Manifest {
@@ -92,6 +94,7 @@ fields!(Manifest {
     late_aborts,
     dropped,
     superseded,
+    verified_offset,
 });
 
 /// The topic as of the last write, from which a restore creates one that no backup has yet.
@@ -107,6 +110,7 @@ pub(crate) struct TopicInfo {
 fields!(TopicInfo { name, partitions, replication_factor, configs });
 
 /// A truncation of the log. Chunks of earlier revisions are wrong about markers from `offset` on.
+/// One of revision 0 affects no markers: a replacement has shortened a damaged chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cut {
     pub(crate) revision: u64,
@@ -212,6 +216,7 @@ impl Manifest {
             late_aborts: Vec::new(),
             dropped: Vec::new(),
             superseded: Vec::new(),
+            verified_offset: start_offset,
         }
     }
 
@@ -302,6 +307,12 @@ impl Manifest {
         let overlaps =
             |txn: &&AbortedTxn| txn.first_offset < offsets.end && txn.last_offset >= offsets.start;
         own.chain(late).filter(overlaps).copied().collect()
+    }
+
+    /// Each leader epoch with the offset at which it ends.
+    pub(crate) fn history(&self) -> Vec<(LeaderEpoch, Offset)> {
+        let ends = self.epochs.iter().skip(1).map(|next| next.start_offset);
+        self.epochs.iter().map(|entry| entry.epoch).zip(ends.chain([self.decided_offset])).collect()
     }
 
     /// The first offset below `decided_offset` at which a log with these epochs and this end has

@@ -21,7 +21,9 @@ mod retention;
 mod secrets;
 #[cfg(test)]
 mod simulation;
+mod splice;
 mod status;
+mod verified;
 
 pub(crate) use archiver::{Action, Archiver, Inputs, Outcome, Upload, Wait};
 pub(crate) use chunk::{Block, Chunk, ChunkBuilder, Footer, Sealed, Trailer};
@@ -35,3 +37,4 @@ pub(crate) use policy::{Now, Policy, Retention};
 pub(crate) use replica::{Replica, Span};
 pub(crate) use secrets::has_clear_secret;
 pub(crate) use status::{Archived, Failing, Problem, Status, Statuses};
+pub(crate) use verified::Verified;

@@ -76,10 +76,9 @@ impl Replica {
         let half = Retention { ms: None, bytes: Some(self.bytes() / 2) };
         let for_space = self.exceeding(half, now).last().or(self.segments.first());
         let ends = by_retention.into_iter().chain(for_space.filter(|_| self.lacks_space));
-        ends.map(|segment| segment.end).chain(self.damaged_end()).max()
+        ends.map(|segment| segment.end).max()
     }
 
-    /// The bucket's copy replaces a damaged segment, which peers that evicted it cannot repair.
     fn damaged_end(&self) -> Option<Offset> {
         self.segments.iter().rfind(|segment| segment.is_damaged).map(|segment| segment.end)
     }

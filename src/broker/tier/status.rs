@@ -18,6 +18,11 @@ pub(crate) enum Problem {
     #[error("a page of the manifest is damaged or missing; restore it from a version or a backup")]
     DamagedPage,
     #[error(
+        "the bucket has no intact copy of offsets {0:?}, and uploading them again has not helped, \
+         so they are not evicted; check the log for the cause, and remote.log.copy.disable"
+    )]
+    DamagedChunk(Range<Offset>),
+    #[error(
         "leader epoch {} of generation {} has written the manifest, so this leader no longer uploads",
         .0.leader_epoch, .0.generation
     )]
@@ -31,7 +36,7 @@ impl Problem {
     pub(crate) fn label(&self) -> &'static str {
         Self::LABELS[match self {
             Self::Missing(_) => 0,
-            Self::DamagedPage => 1,
+            Self::DamagedPage | Self::DamagedChunk(_) => 1,
             Self::Fenced(_) => 2,
         }]
     }

@@ -1,13 +1,22 @@
-//! A follower evicts what the leader has uploaded. It reads the manifest only when a segment is due.
+//! A follower evicts what the leader has uploaded. It reads the manifest only when a segment is due,
+//! and reads records back only if the leader has not just done so.
 
-use super::{local::Local, settings::TopicSettings};
+use std::ops::Range;
+
+use tracing::error;
+
+use super::{local::Local, settings::TopicSettings, verify::verify_chunk};
 use crate::{
     base::Offset,
-    tier::{self, Fence, Wait},
+    tier::{self, Fence, LoadError, Manifest, Replica, Verified, Wait},
 };
 
 /// How soon a follower whose disk is full reads the manifest again.
 const PRESSURE_INTERVAL_MS: u64 = 1_000;
+/// For how many reads of the manifest a follower leaves the verification to its leader, whose
+/// segments may be due later.
+const WAITS_MAX: u32 = 8;
+const WAITS_MAX_UNDER_PRESSURE: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Follower {
@@ -17,6 +26,9 @@ pub(super) struct Follower {
     fruitless: u32,
     /// The high watermark in the last round.
     committed: Offset,
+    verified: Verified,
+    /// The offsets that failed the last verification.
+    suspect: Option<Range<Offset>>,
 }
 
 impl Follower {
@@ -37,11 +49,11 @@ impl Follower {
             };
             until_ms = self.loaded_ms.map(|at_ms| at_ms.saturating_add(pause_ms));
             if until_ms.is_none_or(|at_ms| at_ms <= now.monotonic_ms) {
-                let covered = match load(local, &settings).await {
-                    Some(manifest) => log.covered_by(&manifest, Fence { generation, leader_epoch }),
-                    None => Offset::ZERO,
+                let leader = Fence { generation, leader_epoch };
+                let has_evicted = match load(local, &settings).await {
+                    Some(manifest) => self.evict(local, &log, &manifest, leader, &settings).await,
+                    None => false,
                 };
-                let has_evicted = local.evict(&log, covered, &settings).await;
                 self.fruitless = if has_evicted { 0 } else { self.fruitless.saturating_add(1) };
                 self.loaded_ms = Some(local.shared.now().monotonic_ms);
                 return;
@@ -52,9 +64,96 @@ impl Follower {
         let until_ms = until_ms.into_iter().chain(soon).min();
         local.sleep(Wait { until_ms, bytes: if is_active { u64::MAX } else { 1 } }, &log).await;
     }
+
+    /// Verifies and evicts the segments that are due. Returns whether that freed any.
+    async fn evict(
+        &mut self,
+        local: &Local,
+        log: &Replica,
+        manifest: &Manifest,
+        leader: Fence,
+        settings: &TopicSettings,
+    ) -> bool {
+        let (now, covered) = (local.shared.now(), log.covered_by(manifest, leader));
+        let waits_max = if log.lacks_space { WAITS_MAX_UNDER_PRESSURE } else { WAITS_MAX };
+        let clearance =
+            self.verified.clear(manifest, log, covered, self.fruitless < waits_max, now);
+        let Some(end) = log.eviction(clearance.end, &settings.policy, now) else { return false };
+        let start = log.local_start.max(manifest.start_offset);
+        // Known damage goes first, so that a retry downloads little and relies on no leader.
+        if let Some(suspect) = self.suspect.take()
+            && !self
+                .verify(local, manifest, suspect.start.max(start)..suspect.end.min(covered))
+                .await
+        {
+            return false;
+        }
+        let (mut verified, mut has_evicted) = (Offset::ZERO, false);
+        for segment in log.segments.iter().take_while(|segment| segment.end <= end) {
+            for part in clearance.unverified(segment.start.max(start)..segment.end) {
+                has_evicted |= local.evict(log, verified, settings).await;
+                if !self.verify(local, manifest, part).await {
+                    return has_evicted;
+                }
+            }
+            verified = segment.end;
+        }
+        local.evict(log, verified, settings).await || has_evicted
+    }
+
+    /// Returns whether the bucket has `offsets` intact. Gives up if the replica's role changes.
+    async fn verify(&mut self, local: &Local, manifest: &Manifest, offsets: Range<Offset>) -> bool {
+        let mut left = offsets;
+        while !left.is_empty() {
+            self.suspect = Some(left.clone());
+            let is_following =
+                local.partition.confirmed_epoch() == Some(manifest.writer.leader_epoch);
+            if !is_following || !local.is_wanted() {
+                return false;
+            }
+            let cause = match verify_next(local, manifest, left.clone()).await {
+                Ok(Some(end)) => {
+                    left.start = end;
+                    continue;
+                }
+                Ok(None) => "the manifest has a gap".to_owned(),
+                Err(error) if error.is_damage() => error.to_string(),
+                Err(error) => {
+                    local.report("verify", &error);
+                    return false;
+                }
+            };
+            local.shared.metrics.count_error("verify");
+            if let Some(more) = local.shared.warnings.permits() {
+                error!(
+                    log = local.partition.log().name(), offset = %left.start, cause, more,
+                    "the bucket has no intact copy of records that this follower has, so it keeps \
+                     them; if this repeats, make this replica the leader, which uploads them again"
+                );
+            }
+            return false;
+        }
+        self.suspect = None;
+        true
+    }
 }
 
-async fn load(local: &Local, settings: &TopicSettings) -> Option<tier::Manifest> {
+/// Verifies the part of `offsets` that is in the first chunk, and returns its end. `None` in a gap.
+async fn verify_next(
+    local: &Local,
+    manifest: &Manifest,
+    offsets: Range<Offset>,
+) -> Result<Option<Offset>, LoadError> {
+    let (bucket, permit) = (local.shared.remote.readable()?, local.shared.limits.request().await);
+    let found = tier::find_chunk(&*bucket, manifest, offsets.start).await?;
+    drop(permit);
+    let Some(chunk) = found else { return Ok(None) };
+    let end = offsets.end.min(chunk.end_offset);
+    verify_chunk(&local.shared, manifest.place, &chunk, offsets.start..end).await?;
+    Ok(Some(end))
+}
+
+async fn load(local: &Local, settings: &TopicSettings) -> Option<Manifest> {
     let _permit = local.shared.limits.request().await;
     let loaded = match local.shared.remote.readable() {
         Ok(bucket) => tier::load_manifest(&*bucket, local.place(settings)).await,

@@ -46,7 +46,7 @@ pub(super) async fn lead(local: &mut Local, generation: u64, leader_epoch: Leade
             if !local.evict(&log, archiver.covered(), &settings).await {
                 // A segment that is due but not uploaded is evicted after the upload.
                 let first = log.segments.first();
-                let is_covered = first.is_some_and(|it| it.end <= archiver.covered());
+                let is_covered = first.is_some_and(|it| it.end <= archiver.uploaded());
                 let is_awaited = is_covered || policy.uploads && policy.lag.is_none();
                 let eviction = log.eviction_deadline(&policy, now).filter(|_| is_awaited);
                 wait.until_ms = wait.until_ms.into_iter().chain(eviction).min();
@@ -55,7 +55,7 @@ pub(super) async fn lead(local: &mut Local, generation: u64, leader_epoch: Leade
             continue;
         }
         // A partition with a backlog never waits.
-        if matches!(action, Action::Upload(_)) {
+        if matches!(action, Action::Upload(_) | Action::Verify { .. }) {
             local.evict(&log, archiver.covered(), &settings).await;
         }
         let mut outcome = pin!(requests.perform(local, action, &settings));

@@ -14,6 +14,8 @@ use crate::tasks::pace::Pace;
 
 /// Reads and writes of manifests and pages, and deletions.
 const REQUESTS_MAX: usize = 32;
+/// Downloads that verify uploaded records. Each has about 4 MiB.
+const READ_BACKS_MAX: usize = 16;
 /// Uploads of the cluster's own state, in addition to the others.
 const URGENT_MAX: usize = 4;
 /// How soon a waiting upload notices a change of the limits.
@@ -21,6 +23,7 @@ const RECHECK: Duration = Duration::from_secs(1);
 
 pub(super) struct Limits {
     requests: Semaphore,
+    read_backs: Semaphore,
     /// For ordinary uploads, and for urgent ones.
     lanes: [Lane; 2],
     pace: Mutex<Pace>,
@@ -48,11 +51,20 @@ pub(super) struct Slot<'a> {
 impl Limits {
     pub(super) fn new() -> Self {
         let (requests, pace) = (Semaphore::new(REQUESTS_MAX), Mutex::new(Pace::new()));
-        Self { requests, lanes: Default::default(), pace }
+        Self {
+            requests,
+            read_backs: Semaphore::new(READ_BACKS_MAX),
+            lanes: Default::default(),
+            pace,
+        }
     }
 
     pub(super) async fn request(&self) -> SemaphorePermit<'_> {
         self.requests.acquire().await.expect("the semaphore is never closed")
+    }
+
+    pub(super) async fn read_back(&self) -> SemaphorePermit<'_> {
+        self.read_backs.acquire().await.expect("the semaphore is never closed")
     }
 
     /// Waits until an upload of at most `bytes` may start. One that exceeds the memory limit runs

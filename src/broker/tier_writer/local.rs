@@ -138,7 +138,7 @@ impl Local {
     }
 
     /// Performs a wait that was decided on `log`. It also ends with a change of the role or of the
-    /// settings, with new damage, and each second while a directory lacks space.
+    /// settings, and each second while a directory lacks space.
     pub(super) async fn sleep(&mut self, wait: Wait, log: &Replica) {
         self.changes.reset(i64::try_from(wait.bytes).unwrap_or(i64::MAX));
         // Commits since the snapshot were not counted.

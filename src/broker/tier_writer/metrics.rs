@@ -11,11 +11,12 @@ use crate::{
 };
 
 const ERRORS: &str = "ottla_remote_archive_errors_total";
-const OPERATIONS: [&str; 6] = ["load", "upload", "commit", "delete", "evict", "purge"];
+const OPERATIONS: [&str; 7] = ["load", "upload", "commit", "delete", "verify", "evict", "purge"];
 
 pub(super) struct Metrics {
     pub(super) uploaded_bytes: Counter,
     pub(super) uploaded_chunks: Counter,
+    pub(super) verified_bytes: Counter,
     pub(super) evicted_bytes: Counter,
     pub(super) deleted_objects: Counter,
     errors: [Counter; OPERATIONS.len()],
@@ -43,6 +44,10 @@ impl Metrics {
                 uploaded_chunks: described(
                     "ottla_remote_uploaded_chunks_total",
                     "Uploaded chunks.",
+                ),
+                verified_bytes: described(
+                    "ottla_remote_verified_bytes_total",
+                    "Bytes of uploaded batches that were read back before their eviction.",
                 ),
                 evicted_bytes: described(
                     "ottla_remote_evicted_bytes_total",

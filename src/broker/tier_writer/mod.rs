@@ -12,6 +12,7 @@ mod metrics;
 mod purge;
 mod requests;
 mod settings;
+mod verify;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -70,7 +71,7 @@ struct Shared {
     settings: ArcSwap<NodeSettings>,
     limits: Limits,
     metrics: Metrics,
-    /// Notified of new damage, and once a second while a directory lacks space.
+    /// Notified once a second while a directory lacks space.
     pressure: watch::Sender<()>,
     random: Mutex<StdRng>,
     warnings: LogLimit,
@@ -105,10 +106,6 @@ impl TierWriter {
             random: Mutex::new(StdRng::seed_from_u64(self.seed ^ self.clock.wall_ms() as u64)),
             warnings: LogLimit::default(),
         });
-        for directory in self.partitions.directories() {
-            let pressure = shared.pressure.clone();
-            directory.on_damage(move |_| pressure.send_replace(()));
-        }
         let mut tasks = JoinSet::new();
         tokio::select! {
             _ = stop.wait_for(|stop| *stop) => {}

@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time;
 use tracing::debug;
 
-use super::{local::Local, settings::TopicSettings};
+use super::{local::Local, settings::TopicSettings, verify::verify_chunk};
 use crate::{
     base::{BlockingStopped, LeaderEpoch, Offset},
     bucket::{BucketError, Condition, ErrorKind, SharedBucket, Version},
@@ -97,6 +97,7 @@ impl Requests {
             Action::Upload(_) | Action::PauseCompaction | Action::Wait(_) => "upload",
             Action::PutPage { .. } | Action::Commit { .. } | Action::FindAborts(_) => "commit",
             Action::RaiseStart(_) | Action::Delete(_) => "delete",
+            Action::Verify { .. } => "verify",
         };
         // Its success does not show that the rest of the operation works.
         let is_preparation = matches!(
@@ -127,7 +128,7 @@ impl Requests {
                 self.record(operation, &error);
                 match error {
                     Failure::Bucket(error) if error.kind == ErrorKind::Unknown => Outcome::Unknown,
-                    Failure::Load(LoadError::Damaged { .. }) => Outcome::Damaged,
+                    Failure::Load(error) if error.is_damage() => Outcome::Damaged,
                     _ => Outcome::Failed,
                 }
             }
@@ -167,6 +168,10 @@ impl Requests {
                 }
             }
             Action::Upload(upload) => Box::pin(self.upload(local, upload, settings)).await?,
+            Action::Verify { chunk, offsets } => {
+                Box::pin(verify_chunk(&local.shared, place, &chunk, offsets)).await?;
+                Outcome::Done
+            }
             Action::PutPage { key, bytes } => {
                 self.put(local, &key, bytes, Condition::Always).await?;
                 Outcome::Done

@@ -7,7 +7,8 @@ use rand::RngExt;
 
 use super::{Action, Archiver, Backoff, InFlight, Inputs, Outcome};
 use crate::tier::{
-    bug::Bug, edit::NeedsPage, keys::ObjectId, manifest::Manifest, policy::Now, status::Problem,
+    bug::Bug, edit::NeedsPage, keys::ObjectId, manifest::Manifest, policy::Now, splice::NewPages,
+    status::Problem,
 };
 
 /// A revision that is being written.
@@ -44,23 +45,36 @@ impl<V: Clone> Archiver<V> {
     /// Completes `next`, which lists the staged chunks, and starts to write it.
     pub(super) fn begin_commit(
         &mut self,
+        next: Manifest,
+        inputs: Inputs<'_>,
+    ) -> Result<Action<V>, NeedsPage> {
+        self.begin_commit_with(next, Vec::new(), Vec::new(), inputs)
+    }
+
+    /// [`Self::begin_commit`] for a revision that also lists these new pages and chunks.
+    pub(super) fn begin_commit_with(
+        &mut self,
         mut next: Manifest,
+        mut pages: NewPages,
+        other_chunks: Vec<String>,
         Inputs { log, policy, now }: Inputs<'_>,
     ) -> Result<Action<V>, NeedsPage> {
         let (place, writer, random) = (self.place, self.fence, &mut self.random);
         let new_name = || ObjectId { writer, random: random.random() };
-        let pages = next.fill_pages(self.shape, &self.pages, new_name, now.wall_ms)?;
+        pages.extend(next.fill_pages(self.shape, &self.pages, new_name, now.wall_ms)?);
         let pages: Vec<_> =
             pages.into_iter().map(|(it, bytes)| (it.page_key(place), bytes)).collect();
         self.collector.forget_in(&mut next);
         next.describe(log);
         next.topic.clone_from(&policy.topic);
         next.written_ms = now.wall_ms;
+        next.verified_offset = next.verified_offset.max(self.verification.end);
         let covered = self.backlog.covered(next.end_offset);
         next.recovery_point_ms = covered.map_or(next.recovery_point_ms, |sample| sample.wall_ms);
         assert_eq!(next.check(), Ok(()), "a manifest that cannot be read again: {next:?}");
 
         let chunks = self.staged.drain(..).map(|chunk| chunk.object.chunk_key(place));
+        let chunks = chunks.chain(other_chunks);
         let created = chunks.chain(pages.iter().map(|(key, _)| key.clone())).collect();
         (self.settlement, self.replacement) = (None, None);
         self.commit = Some(Commit { next, pages, created, is_sent: false });
@@ -145,6 +159,7 @@ impl<V: Clone> Archiver<V> {
     /// Starts again from a manifest that another writer has left.
     fn adopt(&mut self, manifest: Manifest, version: Option<V>) {
         self.abandon_staged();
+        self.restart_verification();
         self.collector.handle_manifest(&manifest);
         (self.settlement, self.replacement, self.is_reconciled) = (None, None, false);
         self.problem = (manifest.writer > self.fence).then_some(Problem::Fenced(manifest.writer));

@@ -12,13 +12,14 @@
 mod commit;
 mod reconcile;
 mod upload;
+mod verify;
 
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-use self::{commit::Commit, upload::Replacement};
+use self::{commit::Commit, upload::Replacement, verify::Verification};
 use super::{
     backlog::Backlog,
     bug::Bug,
@@ -47,6 +48,11 @@ pub(crate) enum Action<V> {
     LoadPage(Box<PageRef>),
     /// Gives [`Outcome::Uploaded`] or `Sparse`.
     Upload(Upload),
+    /// Reads these offsets of a chunk back. Gives [`Outcome::Done`] or `Damaged`.
+    Verify {
+        chunk: Box<Chunk>,
+        offsets: Range<Offset>,
+    },
     PutPage {
         key: String,
         bytes: Bytes,
@@ -108,6 +114,7 @@ enum InFlight {
     LoadManifest,
     LoadPage(Box<PageRef>),
     Upload { object: ObjectId, decided: Offset },
+    Verify(verify::Pending),
     PutPage,
     Commit,
     FindAborts { stable: Offset, decided: Offset },
@@ -166,6 +173,7 @@ pub(crate) struct Archiver<V> {
     settlement: Option<(Vec<AbortedTxn>, Offset, Offset)>,
     replacement: Option<Replacement>,
     commit: Option<Commit>,
+    verification: Verification,
     backlog: Backlog,
     /// Whether an earlier leader left records that have waited for a whole interval.
     is_overdue: bool,
@@ -200,6 +208,7 @@ impl<V: Clone> Archiver<V> {
             settlement: None,
             replacement: None,
             commit: None,
+            verification: Verification::default(),
             backlog: Backlog::default(),
             is_overdue: false,
             collector: Collector::default(),
@@ -212,7 +221,7 @@ impl<V: Clone> Archiver<V> {
     }
 
     /// The offset below which the bucket has this log's records.
-    pub(crate) fn covered(&self) -> Offset {
+    pub(crate) fn uploaded(&self) -> Offset {
         match self.staged.last() {
             Some(staged) if Bug::EvictBeforeCommit.is_planted() => staged.end_offset,
             _ if self.is_reconciled && !self.manifest.is_copy => self.manifest.stable_offset,
@@ -232,7 +241,7 @@ impl<V: Clone> Archiver<V> {
             unsaved_since_ms: self.backlog.waiting_since_ms(from).map(to_wall),
             is_copy: inputs.policy.is_copy,
             local_bytes: log.bytes(),
-            problem: self.problem.clone(),
+            problem: self.problem.clone().or_else(|| self.verification.problem()),
             is_reconciled: self.is_reconciled,
             failures: Vec::new(),
         }
@@ -257,6 +266,7 @@ impl<V: Clone> Archiver<V> {
     /// Ends the leadership. Returns the keys of its objects that no manifest lists or ever will.
     pub(crate) fn resign(mut self) -> Vec<String> {
         self.abandon_staged();
+        self.restart_verification();
         self.abandon_unsent_commit();
         self.collector.into_orphans()
     }
@@ -317,7 +327,7 @@ impl<V: Clone> Archiver<V> {
         if let Some(action) = self.find_aborts(log) {
             return Ok(Some(action));
         }
-        Ok(self.upload(inputs))
+        self.verify_or_upload(inputs)
     }
 
     fn may_clean(&self, now: Now) -> bool {
@@ -399,6 +409,7 @@ impl<V: Clone> Archiver<V> {
         let mut deadlines = vec![
             self.retry.deadline(now),
             self.delete_retry.deadline(now),
+            self.verification.retry.deadline(now),
             (self.cleanup_at_ms > now.monotonic_ms).then_some(self.cleanup_at_ms),
         ];
         if matches!(self.problem, Some(Problem::Fenced(_))) {
@@ -460,6 +471,7 @@ impl<V: Clone> Archiver<V> {
                 self.needs_load = true;
                 self.retry.fail(&mut self.random, now);
             }
+            (InFlight::Verify(pending), outcome) => self.handle_verification(pending, outcome, now),
             (InFlight::PutPage, Outcome::Done) => self.handle_page_written(),
             (InFlight::Commit, outcome) => self.handle_commit_outcome(outcome, now),
             (InFlight::FindAborts { stable, decided }, Outcome::Aborts(aborted)) => {

@@ -148,6 +148,7 @@ impl<V: Clone> Archiver<V> {
     }
 
     pub(super) fn replace(&mut self, has_diverged: bool) {
+        self.restart_verification();
         self.replacement = Some(Replacement { has_diverged, is_paused: false, target: None });
     }
 

@@ -76,7 +76,7 @@ fn an_idle_partition_has_no_timer_and_makes_no_request() {
     world.produce(4, ALL);
     world.run(5_000);
     assert!(world.is_idle());
-    assert_eq!(world.requests, 3, "a read of the manifest, the chunk and the commit");
+    assert_eq!(world.requests, 5, "a load, the upload and the read-back, and their commits");
 }
 
 #[test]
@@ -274,19 +274,6 @@ fn a_copy_lag_delays_uploads_unless_the_disk_is_full() {
     world.wake();
     world.run(2_000);
     assert_eq!((world.log().start, world.log().local_start()), (0, 12));
-}
-
-#[test]
-fn a_damaged_segment_is_evicted_once_it_is_covered() {
-    let mut world = World::new(0, retaining(-1, -1));
-    for _ in 0..3 {
-        world.produce(4, ALL);
-        world.roll(0);
-    }
-    let mut log = world.snapshot(0);
-    log.segments[1].is_damaged = true;
-    assert_eq!(log.eviction(Offset(12), &world.policy, world.now), Some(Offset(8)));
-    assert_eq!(log.eviction(Offset(3), &world.policy, world.now), None);
 }
 
 #[test]

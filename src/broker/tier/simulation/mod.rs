@@ -4,6 +4,7 @@
 //! leaders and unclean elections. It then ends the faults, and checks that the archiver catches up.
 
 mod cases;
+mod damage;
 mod invariants;
 mod model;
 mod world;

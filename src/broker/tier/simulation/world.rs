@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::{
+    damage::Damage,
     invariants::Checker,
     model::{Kind, ModelLog, RECORD_BYTES, Record, overlapping, transactions},
 };
@@ -50,7 +51,8 @@ pub(super) struct Node {
     pub(super) log: ModelLog,
     /// A deposed leader keeps this until it follows.
     pub(super) leads: Option<Leadership>,
-    follows: Option<Fence>,
+    pub(super) follows: Option<Fence>,
+    pub(super) verified: Verified,
     pub(super) is_in_sync: bool,
     pub(super) lacks_space: bool,
 }
@@ -67,6 +69,7 @@ pub(super) struct World {
     pub(super) late: Vec<Write>,
     pub(super) requests: u64,
     pub(super) checker: Checker,
+    pub(super) damage: Damage,
     serial: u64,
 }
 
@@ -102,6 +105,7 @@ impl World {
             late: Vec::new(),
             requests: 0,
             checker: Checker::default(),
+            damage: Damage::default(),
             serial: 0,
         };
         world.nodes.iter_mut().for_each(|node| node.is_in_sync = true);
@@ -215,14 +219,18 @@ impl World {
 
     pub(super) fn evict(&mut self, node: usize) {
         let log = self.snapshot(node);
-        let covered = match (&self.nodes[node], self.manifest()) {
-            (Node { leads: Some(leads), .. }, _) => leads.archiver.covered(),
-            (Node { follows: Some(leader), .. }, Some(manifest)) => {
-                log.covered_by(&manifest, *leader)
+        let covered = match &mut self.nodes[node].leads {
+            Some(leads) => {
+                // The driver wakes the archiver when a segment is due.
+                if log.eviction(leads.archiver.uploaded(), &self.policy, self.now).is_some() {
+                    leads.wait = None;
+                }
+                leads.archiver.covered()
             }
-            _ => return,
+            None => self.verify_as_follower(node, &log),
         };
         if let Some(below) = log.eviction(covered, &self.policy, self.now) {
+            self.check_eviction(node, below);
             self.nodes[node].log.evict(below);
         }
     }
@@ -310,6 +318,13 @@ impl World {
             Action::LoadManifest => {
                 let version = self.objects.get(&PLACE.manifest_key()).map(|it| it.1);
                 Outcome::Manifest(self.manifest().map(Box::new).zip(version))
+            }
+            Action::Verify { chunk, offsets } => match self.read_back(node, &chunk, offsets) {
+                true => Outcome::Done,
+                false => Outcome::Damaged,
+            },
+            Action::LoadPage(page) if self.damage.affects(&page.object.page_key(PLACE)) => {
+                Outcome::Damaged
             }
             Action::LoadPage(page) => match self.objects.get(&page.object.page_key(PLACE)) {
                 Some((bytes, _)) => page.decode(bytes).map_or(Outcome::Damaged, Outcome::Page),

@@ -1,0 +1,254 @@
+//! Damaged objects: no record is evicted for one, and the leader uploads its records again.
+//!
+//! A damaged object keeps its bytes, so that the other invariants still check what it should contain.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    panic,
+};
+
+use rand::{RngExt, seq::IteratorRandom};
+
+use super::{
+    EVENTS,
+    model::{Kind, transactions},
+    random_event, random_world,
+    world::{World, tiered},
+};
+use crate::{
+    base::Offset,
+    tier::{
+        bug::{Bug, IN_THIS_TEST},
+        format_tests::PLACE,
+        *,
+    },
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Damage {
+    keys: BTreeSet<String>,
+    /// The serial number of each record that was read back intact, with the nodes that read it.
+    readers: BTreeMap<u64, BTreeSet<usize>>,
+}
+
+impl Damage {
+    pub(super) fn affects(&self, key: &str) -> bool {
+        self.keys.contains(key)
+    }
+}
+
+impl World {
+    /// Returns whether the chunk is intact.
+    pub(super) fn read_back(&mut self, node: usize, chunk: &Chunk, offsets: Range<Offset>) -> bool {
+        let key = chunk.object.chunk_key(PLACE);
+        let is_intact = self.objects.contains_key(&key) && !self.damage.affects(&key);
+        let history = &self.checker.histories[&chunk.object.writer];
+        for at in (offsets.start.0..offsets.end.0).filter(|_| is_intact) {
+            assert!(
+                chunk.offsets().contains(&Offset(at)),
+                "a chunk lacks the verified offset {at}"
+            );
+            self.damage.readers.entry(history[at as usize].serial).or_default().insert(node);
+        }
+        is_intact
+    }
+
+    /// The offset below which a follower may evict.
+    pub(super) fn verify_as_follower(&mut self, node: usize, log: &Replica) -> Offset {
+        let (Some(leader), Some(manifest)) = (self.nodes[node].follows, self.manifest()) else {
+            return Offset::ZERO;
+        };
+        let (covered, waits) = (log.covered_by(&manifest, leader), self.now.monotonic_ms % 2 == 1);
+        let clearance = self.nodes[node].verified.clear(&manifest, log, covered, waits, self.now);
+        let Some(end) = log.eviction(clearance.end, &self.policy, self.now) else {
+            return Offset::ZERO;
+        };
+        let chunks = self.chunks_of(&manifest);
+        let parts = clearance.unverified(log.local_start.max(manifest.start_offset)..end);
+        for at in parts.into_iter().flat_map(|part| part.start.0..part.end.0).map(Offset) {
+            let is_listed = match manifest.find(at) {
+                Some(Part::Page(page)) => !self.damage.affects(&page.object.page_key(PLACE)),
+                _ => true,
+            };
+            let chunk = chunks.iter().find(|chunk| is_listed && chunk.offsets().contains(&at));
+            if !chunk.is_some_and(|chunk| self.read_back(node, chunk, at..at.plus(1))) {
+                return at;
+            }
+        }
+        end
+    }
+
+    pub(super) fn check_eviction(&self, node: usize, below: Offset) {
+        let (log, leads) = (&self.nodes[node].log, self.nodes[node].leads.is_some());
+        let is_other_bug = IN_THIS_TEST.get().is_some_and(|bug| bug != Bug::EvictUnverified);
+        let from = log.local_start().max(self.checker.deleted_below);
+        for at in (from..below.0).filter(|_| !is_other_bug) {
+            let readers = self.damage.readers.get(&log.records[at as usize].serial);
+            let is_verified = readers.is_some_and(|it| !leads || it.contains(&node));
+            // A leader counts what it has evicted as verified, also a gap of unclean elections.
+            let may_have_gaps = !leads && self.checker.unclean_elections > 1;
+            assert!(is_verified || may_have_gaps, "only verified records are evicted: {at}");
+        }
+    }
+
+    fn damage_chunk(&mut self, offset: i64) {
+        let chunks = self.chunks_of(&self.manifest().unwrap());
+        let chunk = chunks.iter().find(|chunk| chunk.offsets().contains(&Offset(offset)));
+        self.damage.keys.insert(chunk.unwrap().object.chunk_key(PLACE));
+    }
+
+    /// The offsets of the listed chunks that are damaged.
+    fn damaged_ranges(&self) -> Vec<(i64, i64)> {
+        let chunks = self.manifest().map(|it| self.chunks_of(&it)).unwrap_or_default();
+        let damaged = chunks.iter().filter(|it| self.damage.affects(&it.object.chunk_key(PLACE)));
+        damaged.map(|chunk| (chunk.start_offset.0, chunk.end_offset.0)).collect()
+    }
+
+    fn set_local_retention(&mut self, bytes: i64) {
+        self.policy.local = Some(Retention::new(-1, bytes));
+        self.wake();
+    }
+}
+
+fn simulate(seed: u64) {
+    let (mut world, mut is_down) = (random_world(seed), false);
+    let damages_pages = seed.is_multiple_of(5);
+    for _ in 0..EVENTS {
+        random_event(&mut world, [0, 1, u32::MAX][(seed % 3) as usize], &mut is_down);
+        if world.random.random_ratio(1, 40) {
+            let keys = world.checker.listed.iter();
+            let keys = keys.filter(|key| damages_pages || key.contains("/chunks/"));
+            world.damage.keys.extend(keys.choose(&mut world.random).cloned());
+        }
+        world.check_no_loss();
+    }
+
+    (world.now.is_trusted, world.policy.uploads, world.policy.lag) = (true, true, None);
+    for producer in transactions(&world.log().records).1.into_keys() {
+        world.append(Kind::Marker { producer, is_abort: producer == 0 });
+    }
+    world.append(Kind::Value { key: 0 });
+    world.commit(&[0, 1, 2]);
+    for write in std::mem::take(&mut world.late) {
+        world.apply(write);
+    }
+    world.set_local_retention(0);
+    for _ in 0..60 {
+        if world.log().local_start() == world.log().end() {
+            return;
+        }
+        world.run(10_000);
+    }
+    let is_stuck = damages_pages || world.checker.unclean_elections > 1;
+    assert!(is_stuck, "eviction catches up: {:?}", world.status().problem);
+}
+
+fn first_violation(seeds: Range<u64>) -> Option<(u64, String)> {
+    // The other seeds have a copy, which evicts nothing.
+    seeds.into_iter().filter(|seed| seed % 4 != 3).find_map(|seed| {
+        let panic = panic::catch_unwind(|| simulate(seed)).err()?;
+        Some((seed, panic.downcast_ref().cloned().unwrap_or_default()))
+    })
+}
+
+/// Three replicas with 20 records in segments of 2. A page has the first chunks, of 4 records each.
+fn uploaded() -> World {
+    let mut world = World::new(0, Policy { local: Some(Retention::default()), ..tiered() });
+    for _ in 0..10 {
+        (0..2).for_each(|key| world.append(Kind::Value { key }));
+        world.commit(&[0, 1, 2]);
+        (0..3).for_each(|node| world.roll(node));
+    }
+    world.commit(&[0, 1, 2]);
+    world.run(3_000);
+    assert_eq!(world.manifest().map(|it| (it.end_offset.0, it.pages.len())), Some((20, 1)));
+    world
+}
+
+#[test]
+fn a_few_seeds_with_damaged_objects_keep_the_invariants() {
+    assert_eq!(first_violation(1..7), None);
+}
+
+#[test]
+fn eviction_without_verification_is_found() {
+    IN_THIS_TEST.set(Some(Bug::EvictUnverified));
+    let found = first_violation(0..20);
+    IN_THIS_TEST.set(None);
+    assert!(found.as_ref().is_some_and(|(_, text)| text.contains("only verified")), "{found:?}");
+}
+
+#[test]
+fn damaged_chunks_in_a_page_and_in_the_head_are_replaced_before_their_eviction() {
+    let mut world = uploaded();
+    [5, 17].into_iter().for_each(|offset| world.damage_chunk(offset));
+    world.set_local_retention(0);
+    world.run(10_000);
+    assert_eq!((world.log().local_start(), world.damaged_ranges()), (20, vec![]));
+    assert_eq!(world.objects.len(), 1 + world.checker.listed.len(), "the damaged ones are deleted");
+}
+
+#[test]
+fn a_damaged_page_is_replaced_with_its_chunks() {
+    let mut world = uploaded();
+    let key = world.manifest().unwrap().pages[0].object.page_key(PLACE);
+    world.damage.keys.insert(key.clone());
+    world.set_local_retention(0);
+    world.run(10_000);
+    assert_eq!((world.log().local_start(), world.checker.listed.contains(&key)), (20, false));
+}
+
+#[test]
+fn a_partly_evicted_chunk_keeps_only_its_evicted_offsets() {
+    let mut world = uploaded();
+    world.set_local_retention(14 * super::RECORD_BYTES as i64);
+    world.run(1_000);
+    assert_eq!(world.log().local_start(), 6);
+    world.damage_chunk(6);
+    world.set_local_retention(0);
+    world.run(3_000);
+    assert_eq!((world.log().local_start(), world.damaged_ranges()), (20, vec![(4, 6)]));
+}
+
+#[test]
+fn damage_that_cannot_be_replaced_stops_the_eviction_and_is_reported() {
+    let mut world = uploaded();
+    world.damage_chunk(9);
+    world.policy.uploads = false;
+    world.set_local_retention(0);
+    world.run(3_000);
+    world.evict(1);
+    assert_eq!([0, 1].map(|node| world.nodes[node].log.local_start()), [8, 8]);
+    assert_eq!(world.status().problem, Some(Problem::DamagedChunk(Offset(8)..Offset(12))));
+    world.policy.uploads = true;
+    world.run(40_000);
+    assert_eq!((world.log().local_start(), world.status().problem), (20, None));
+}
+
+#[test]
+fn a_follower_relies_only_on_a_recent_verification_and_replaces_damage_as_the_leader() {
+    let mut world = uploaded();
+    [1, 2].into_iter().for_each(|node| world.evict(node));
+    world.set_local_retention(0);
+    world.run(1_000);
+    world.evict(1);
+    assert_eq!(world.nodes[1].log.local_start(), 20);
+    assert!(world.damage.readers.values().all(|nodes| nodes.iter().eq(&[0])), "one read suffices");
+
+    world.pass(2 * 3_600_000);
+    world.damage_chunk(9);
+    world.evict(2);
+    assert_eq!(world.nodes[2].log.local_start(), 8);
+    world.elect(2);
+    world.commit(&[0, 1, 2]);
+    world.run(3_000);
+    assert_eq!((world.log().local_start(), world.damaged_ranges()), (20, vec![]));
+}
+
+mod long {
+    #[test]
+    fn a_thousand_seeds_with_damaged_objects_keep_the_invariants() {
+        assert_eq!(super::first_violation(0..1_334), None);
+    }
+}

@@ -1,0 +1,59 @@
+//! Which records a follower may evict without reading them back, because its leader just has.
+
+use std::{collections::VecDeque, ops::Range};
+
+use super::{manifest::Manifest, policy::Now, replica::Replica};
+use crate::base::Offset;
+
+/// How long a follower relies on the leader's verification.
+const TRUST_MS: u64 = 3_600_000;
+const SAMPLES_MAX: usize = 32;
+
+/// The values of [`Manifest::verified_offset`] that a follower has seen, each with the last time at
+/// which it saw that one. The offsets from a value on were verified after that time.
+#[derive(Debug, Default)]
+pub(crate) struct Verified(VecDeque<(Offset, u64)>);
+
+/// What a follower does with one manifest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Clearance {
+    /// It evicts at most the records below this offset.
+    pub(crate) end: Offset,
+    trusted: Range<Offset>,
+}
+
+impl Verified {
+    /// `covered` is the offset below which `manifest` has the records of `log`. A follower that
+    /// `waits` leaves the records to the leader that it has not verified yet.
+    pub(crate) fn clear(
+        &mut self,
+        manifest: &Manifest,
+        log: &Replica,
+        covered: Offset,
+        waits: bool,
+        now: Now,
+    ) -> Clearance {
+        let (samples, verified) = (&mut self.0, manifest.verified_offset);
+        samples.retain(|(offset, at_ms)| {
+            *offset < verified && now.monotonic_ms.saturating_sub(*at_ms) <= TRUST_MS
+        });
+        samples.push_back((verified, now.monotonic_ms));
+        samples.drain(..samples.len().saturating_sub(SAMPLES_MAX));
+        // The rest of a damaged segment may be what another replica needs for its repair.
+        let has_damage = log.segments.iter().any(|segment| segment.is_damaged);
+        let from = if has_damage { verified } else { samples[0].0 };
+        Clearance {
+            end: if waits { covered.min(verified) } else { covered },
+            trusted: from..verified,
+        }
+    }
+}
+
+impl Clearance {
+    /// The parts of `offsets` that the follower must read back itself.
+    pub(crate) fn unverified(&self, offsets: Range<Offset>) -> Vec<Range<Offset>> {
+        let before = offsets.start..offsets.end.min(self.trusted.start);
+        let after = offsets.start.max(self.trusted.end)..offsets.end;
+        [before, after].into_iter().filter(|part| !part.is_empty()).collect()
+    }
+}
