@@ -221,6 +221,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "tasks",
         &[
+            "tier",
             "bucket",
             "share_channel",
             "budget",

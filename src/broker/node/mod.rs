@@ -385,7 +385,8 @@ impl Node {
         };
         let led_shards = publisher.start(&mut follow).await?;
         tasks.spawn(publisher.run(follow, led_shards));
-        spawn_log_tasks(&partitions, &cluster, &dynamic, &published, &seams, &stop, tasks);
+        let copies = (&cluster, remote.as_ref());
+        spawn_log_tasks(&partitions, copies, &dynamic, &published, &seams, &stop, tasks);
         if let Some(remote) = remote.clone() {
             let writer = TierWriter {
                 node: Arc::clone(&config),

@@ -15,6 +15,7 @@ use tracing::info;
 use super::{Seams, readiness::RECOVERY, share_work};
 use crate::{
     base::Clock,
+    bucket::Remote,
     budget::Budgets,
     cluster::{
         Cluster,
@@ -38,7 +39,7 @@ use crate::{
 /// moves between log directories, and the replacement of replicas from a failed one.
 pub(super) fn spawn_log_tasks(
     partitions: &Arc<Partitions>,
-    cluster: &Cluster,
+    (cluster, remote): (&Cluster, Option<&Remote>),
     config: &DynamicConfig,
     published: &Published,
     seams: &Seams,
@@ -58,6 +59,7 @@ pub(super) fn spawn_log_tasks(
         partitions: partitions(),
         published: published.clone(),
         cluster: cluster.clone(),
+        remote: remote.cloned(),
         tombstones: Arc::clone(&tombstones),
         clock: clock(),
         metrics: metrics::with_local_recorder(&seams.registry, repair::Metrics::new),

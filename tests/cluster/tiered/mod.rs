@@ -4,6 +4,7 @@ mod limits;
 mod operations;
 mod other_readers;
 mod reads;
+mod repair;
 mod restore;
 mod rights;
 mod unused;

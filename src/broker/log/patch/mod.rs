@@ -6,6 +6,7 @@
 //! Invariants: it covers the same offsets in the same leader epochs. A crash leaves either the damaged
 //! segment or the whole new one.
 
+mod copy;
 mod salvage;
 mod survey;
 
@@ -16,7 +17,10 @@ use std::{
 
 use bytes::Bytes;
 
-use self::survey::{Run, Survey};
+use self::{
+    copy::Original,
+    survey::{Run, Survey},
+};
 use super::{
     clean::Outcome,
     dir::Dir,
@@ -27,6 +31,7 @@ use super::{
     partition::Log,
     producers::{ActiveProducer, Producers},
     segment::{AbortedTxn, Kind, Segment},
+    summary::{Digest, batch_hash},
     suspect::SuspectFile,
     swap::PATCH,
 };
@@ -56,6 +61,8 @@ pub(crate) enum PatchError {
     TooLarge,
     #[error("the transactions in the range depend on an earlier damaged range; resolve that first")]
     EarlierDamage,
+    #[error("the copy in the object store is compacted differently")]
+    Differs,
 }
 
 /// A replacement for one damaged segment. All calls block. Dropping it abandons the replacement.
@@ -82,6 +89,10 @@ pub(crate) struct Patch {
     producers: Producers,
     starts_in_transaction: bool,
     aborted: Vec<AbortedTxn>,
+    /// The digest of the written batches.
+    digest: Digest,
+    /// Set if the new segment must equal the old one.
+    original: Option<Original>,
 }
 
 impl Log {
@@ -123,6 +134,8 @@ impl Log {
             starts_in_transaction: producers.first_unstable_offset(end).is_some(),
             producers,
             aborted: Vec::new(),
+            digest: Digest::default(),
+            original: None,
         })
     }
 
@@ -209,6 +222,9 @@ impl Patch {
         self.close_deleted(self.missing.end)?;
         self.copy_own(self.missing.end..self.end)?;
         self.pad_to(self.end)?;
+        if self.original.as_ref().is_some_and(|original| original.digest != self.digest) {
+            return Err(PatchError::Differs);
+        }
         let output = self.output.take().expect("a damaged range is not empty");
         let (fresh, files) = output.finish(&self.aborted)?;
         if !self.producers.is_known() {
@@ -308,6 +324,7 @@ impl Patch {
     }
 
     fn write(&mut self, mut bytes: Bytes) -> Result<(), PatchError> {
+        let position = self.written_bytes;
         self.reserve(bytes.len() as u64)?;
         let (log, batch) = (&self.log, Batch::split_from(&mut bytes).map_err(Damage::from)?);
         if self.output.is_none() {
@@ -317,6 +334,7 @@ impl Patch {
         let (header, mirror) = (batch.header(), log.mirror_epochs());
         self.aborted.extend(self.producers.apply(header, batch.bytes(), mirror, None, self.now_ms));
         self.written_end = header.next_offset();
+        self.digest += batch_hash(position, header);
         self.producers.high_watermark_moved(self.written_end);
         self.missing.start = self.written_end.clamp(self.missing.start, self.missing.end);
         Ok(())

@@ -27,7 +27,7 @@ const MARKS: u64 = 4096;
 pub(super) struct Run {
     pub(super) bytes: Range<u64>,
     pub(super) offsets: Range<Offset>,
-    has_gaps: bool,
+    pub(super) has_gaps: bool,
     digest: Digest,
     /// From its start to its end. Empty while the run grows.
     marks: Vec<Mark>,

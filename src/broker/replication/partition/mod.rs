@@ -20,6 +20,7 @@ mod flush;
 mod following;
 mod history;
 mod leading;
+mod lost_tail;
 mod mirror;
 #[cfg(test)]
 mod mirror_tests;

@@ -1,10 +1,12 @@
-//! Repairs this node's damaged replicas from their peers, and serves the peers' calls.
+//! Repairs this node's damaged replicas from their peers or the bucket, and serves the peers' calls.
 //!
 //! This task drives `replication::repair::Schedule`. A round (`round`) tries each damaged range of one
 //! replica once. Accepting a loss is a round that may skip the offsets that no replica has.
 
 mod round;
 mod serve;
+mod stored;
+mod tails;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,6 +28,7 @@ use self::round::{RepairError, Round};
 use super::tombstones::Tombstones;
 use crate::{
     base::{BrokerEpoch, Clock, NodeId, Offset, TopicPartition},
+    bucket::Remote,
     cluster::{Cluster, view::Published},
     log::Surveys,
     replication::{
@@ -70,7 +73,7 @@ impl Metrics {
             repairs: count("ottla_log_repairs_total", "Damaged ranges repaired without loss."),
             copied_bytes: count(
                 "ottla_log_repair_bytes_total",
-                "Bytes copied from other replicas to repair logs.",
+                "Bytes copied from other replicas or the object store to repair logs.",
             ),
             lost_offsets: count(
                 "ottla_log_lost_offsets_total",
@@ -87,6 +90,7 @@ pub(crate) struct Repair {
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) published: Published,
     pub(crate) cluster: Cluster,
+    pub(crate) remote: Option<Remote>,
     pub(crate) tombstones: Arc<Tombstones>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
@@ -169,6 +173,10 @@ impl Repair {
 
 impl Task {
     async fn run(mut self, mut requests: mpsc::Receiver<Accept>, mut stop: watch::Receiver<bool>) {
+        let mut tails = JoinSet::new();
+        if self.shared.repair.remote.is_some() {
+            tails.spawn(tails::run(Arc::clone(&self.shared)));
+        }
         let mut ticks = time::interval(TICK);
         ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
         loop {
@@ -193,6 +201,7 @@ impl Task {
             self.apply_effects();
         }
         self.rounds.shutdown().await;
+        tails.shutdown().await;
     }
 
     fn now_ms(&self) -> u64 {

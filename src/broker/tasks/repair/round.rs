@@ -1,7 +1,7 @@
 //! One attempt to repair every damaged range of a replica.
 //!
-//! Invariant: offsets are given up only if an operator confirmed them and every assigned replica has
-//! reported that it lacks them. The others then copy the result, so the replicas end up identical.
+//! Invariant: offsets are given up only if an operator confirmed them and every assigned replica and
+//! the bucket lack them. The others then copy the result, so the replicas end up identical.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
@@ -10,9 +10,13 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::{Outcome, Repair, Shared};
+use super::{
+    Outcome, Repair, Shared,
+    stored::{Found, Stored},
+};
 use crate::{
     base::{BlockingStopped, DamageBug, NodeId, Offset, TopicPartition},
+    bucket::BucketError,
     cluster::{ReplicaCallError, ReplicaRequest, ReplicaResponse, WantedRange},
     log::{Damage, Patch, PatchError},
     protocol::batch::Batch,
@@ -37,6 +41,11 @@ pub(super) enum RepairError {
          ({cause}); bring it back, or reassign the partition without it if it is permanently lost"
     )]
     PeerUnavailable { first: Offset, last: Offset, peer: NodeId, cause: Box<PeerFailure> },
+    #[error(
+        "no replica has offsets {first} to {last}, but the object store may have them ({cause}); \
+         restore this node's access to it"
+    )]
+    StoreUnavailable { first: Offset, last: Offset, cause: BucketError },
     #[error("the affected offsets have changed; run the command again to review them")]
     Unconfirmed,
     #[error("it has no online replica of the partition")]
@@ -72,6 +81,13 @@ struct Survey {
     failures: BTreeMap<NodeId, PeerFailure>,
 }
 
+/// What the bucket has supplied of the first offsets of a range, up to `end`.
+enum Download {
+    Copied { end: Offset },
+    Missing { end: Offset },
+    Failed(BucketError),
+}
+
 impl Round<'_> {
     /// Runs a round, which may give up offsets within `confirmed`.
     pub(super) async fn run(
@@ -102,7 +118,13 @@ impl Round<'_> {
         for range in damaged {
             // A deletion may have shortened or removed the range.
             while let Some(left) = round.damage_within(&range.offsets) {
-                match round.repair_range(left).await {
+                let stored = Stored::of(repair, &round.partition);
+                let mut result = round.repair_range(left.clone(), stored).await;
+                if let Err(RepairError::Patch(error @ PatchError::Differs)) = &result {
+                    info!(log = round.partition.log().name(), %error, "a repair ignores the bucket");
+                    result = round.repair_range(left, None).await;
+                }
+                match result {
                     Ok(None) => continue,
                     Ok(Some(more)) => lost.extend(more),
                     Err(error) => failure = failure.or(Some(error)),
@@ -122,12 +144,13 @@ impl Round<'_> {
     async fn repair_range(
         &self,
         range: Range<Offset>,
+        stored: Option<Stored<'_>>,
     ) -> Result<Option<Vec<Range<Offset>>>, RepairError> {
         let (log, now_ms) = (self.partition.log(), self.repair.clock.wall_ms());
         let (first, last) = (range.start, range.end.plus(-1));
         let pool = &self.partition.io().background;
         let mut patch = Some(pool.run(move || log.begin_patch(range, now_ms)).await??);
-        let filled = self.fill(&mut patch).await;
+        let filled = self.fill(&mut patch, stored).await;
         // Dropping a patch removes its files, so that blocks too.
         let is_complete = matches!(filled, Ok(Some(_)));
         pool.run(move || patch.filter(|_| is_complete).map(Patch::commit).transpose()).await??;
@@ -144,6 +167,7 @@ impl Round<'_> {
     async fn fill(
         &self,
         patch: &mut Option<Patch>,
+        mut stored: Option<Stored<'_>>,
     ) -> Result<Option<Vec<Range<Offset>>>, RepairError> {
         let mut left = self.with_patch(patch, |patch| Ok(patch.missing())).await?;
         if DamageBug::RepairStopsEarly.is_planted() {
@@ -171,15 +195,28 @@ impl Round<'_> {
                     info!(log = log.name(), start = %end, "a peer has deleted the damaged records");
                     return Ok(None);
                 }
-                Step::Missing { .. } if Instant::now() < self.grace_end => {
-                    sleep(PAUSE).await;
-                    survey = self.survey(&left).await?;
-                }
                 Step::Missing { end } => {
+                    let (end, outage) =
+                        match self.download(patch, &mut stored, left.start..end).await? {
+                            Download::Copied { end } => {
+                                left.start = end;
+                                continue;
+                            }
+                            Download::Missing { end } => (end, None),
+                            Download::Failed(cause) => (end, Some(cause)),
+                        };
+                    if Instant::now() < self.grace_end {
+                        sleep(PAUSE).await;
+                        survey = self.survey(&left).await?;
+                        continue;
+                    }
                     let (first, last) = (left.start, end.plus(-1));
                     if let Some((peer, cause)) = survey.failures.pop_first() {
                         let cause = Box::new(cause);
                         return Err(RepairError::PeerUnavailable { first, last, peer, cause });
+                    }
+                    if let Some(cause) = outage {
+                        return Err(RepairError::StoreUnavailable { first, last, cause });
                     }
                     if !self.accepts_loss {
                         return Err(RepairError::NoCopy { first, last });
@@ -207,6 +244,35 @@ impl Round<'_> {
         match self.with_patch(patch, move |patch| patch.append(&batches)).await {
             Err(RepairError::Patch(PatchError::Invalid(damage))) => Ok(Err(damage.into())),
             appended => appended.map(|()| Ok(next)),
+        }
+    }
+
+    /// Copies the first offsets of `range` from the bucket. Empties `stored` if its batches do not fit.
+    async fn download(
+        &self,
+        patch: &mut Option<Patch>,
+        stored: &mut Option<Stored<'_>>,
+        range: Range<Offset>,
+    ) -> Result<Download, RepairError> {
+        let missing = Download::Missing { end: range.end };
+        let Some(source) = stored else { return Ok(missing) };
+        // A slow store must not keep the replica out of service for longer than a slow peer does.
+        let is_paused = self.repair.partitions.is_repairing(self.partition.id());
+        let timeout = if is_paused { OFFER_TIMEOUT } else { READ_TIMEOUT };
+        let (batches, end, is_copy) = match source.read(range, timeout).await {
+            Ok(Found::Batches { batches, end, is_copy }) => (batches, end, is_copy),
+            Ok(Found::Nothing { end }) => return Ok(Download::Missing { end }),
+            Err(cause) => return Ok(Download::Failed(cause)),
+        };
+        self.repair.metrics.copied_bytes.increment(batches.iter().map(|it| it.len() as u64).sum());
+        let append = if is_copy { Patch::append_copy } else { Patch::append };
+        match self.with_patch(patch, move |patch| append(patch, &batches)).await {
+            Err(RepairError::Patch(error @ PatchError::Invalid(_))) => {
+                warn!(log = self.partition.log().name(), %error, "a repair ignores the bucket");
+                *stored = None;
+                Ok(missing)
+            }
+            appended => appended.map(|()| Download::Copied { end }),
         }
     }
 

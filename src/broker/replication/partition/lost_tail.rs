@@ -1,0 +1,58 @@
+//! Extends a log that has lost its tail, while its partition is leaderless.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Partition, role::Role};
+use crate::{
+    base::LeaderEpoch,
+    log::{Append, AppendError, Origin, Writer},
+};
+
+impl Partition {
+    /// Appends and flushes committed batches that continue the log, as the leader of `written_in`
+    /// had them. It completes even if the caller is cancelled.
+    ///
+    /// Returns `None` without a change if the partition has a leader, or if an unclean election or a
+    /// mirror's failback may have dropped those batches.
+    pub(crate) async fn extend_lost_tail(
+        self: &Arc<Self>,
+        batches: Vec<Bytes>,
+        written_in: LeaderEpoch,
+        now_ms: i64,
+    ) -> Option<Result<(), AppendError>> {
+        let leader_epoch = {
+            let mut inner = self.inner.lock();
+            let is_idle = matches!(inner.role, Role::Idle) && !inner.writing && !inner.held;
+            let is_current = inner.standing.unclean_epoch.is_none_or(|epoch| epoch <= written_in)
+                && !inner.standing.is_restoring
+                && inner.mirror.is_none();
+            let leader_epoch = inner.standing.leaderless_in.filter(|_| is_idle && is_current)?;
+            inner.writing = true;
+            leader_epoch
+        };
+        let how =
+            Append { origin: Origin::Replication, leader_epoch, log_append_time_ms: None, now_ms };
+        let partition = Arc::clone(self);
+        let change = tokio::spawn(async move {
+            let log = partition.log();
+            let append = move || {
+                log.admit(Writer::Replica, batches.iter().map(Bytes::len).sum())?;
+                log.append(&batches, how)?;
+                log.flush()?;
+                Ok::<_, AppendError>(())
+            };
+            let outcome = partition.io().background.run(append).await.ok();
+            let (mut inner, log) = (partition.inner.lock(), partition.log());
+            (inner.writing, inner.flushed) = (false, log.flushed_offset());
+            if matches!(outcome, Some(Ok(()))) {
+                inner.high_watermark = log.log_end_offset();
+                log.high_watermark_moved(inner.high_watermark);
+            }
+            partition.change_role(inner);
+            outcome
+        });
+        change.await.ok().flatten()
+    }
+}

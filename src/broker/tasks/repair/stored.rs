@@ -1,0 +1,218 @@
+//! The bucket as one more copy for a repair.
+//!
+//! Invariant: it supplies only verified batches, and only below the offset up to which its leader
+//! epochs are those of the replica.
+
+use std::{ops::Range, time::Duration};
+
+use bytes::Bytes;
+use tokio::time;
+use tracing::warn;
+
+use super::Repair;
+use crate::{
+    base::{LeaderEpoch, Offset},
+    bucket::{Bucket, BucketError, ErrorKind, Remote},
+    metadata::TRANSACTION_TOPIC,
+    protocol::batch::{Batch, Header},
+    replication::{Partition, repair::shared_end},
+    tier::{self, Chunk, Footer, LoadError, Manifest, Part, Place},
+};
+
+/// The size of one download, rounded up to whole blocks.
+const RANGE_BYTES: u64 = 4 << 20;
+
+/// What the bucket has of the first offsets of a range, up to `end`.
+pub(super) enum Found {
+    Batches { batches: Vec<Bytes>, end: Offset, is_copy: bool },
+    Nothing { end: Offset },
+}
+
+/// Reads one partition's objects, and keeps the indexes that it used last.
+pub(super) struct Stored<'a> {
+    remote: &'a Remote,
+    partition: &'a Partition,
+    place: Place,
+    manifest: Option<Manifest>,
+    /// Without a footer if that is damaged.
+    chunk: Option<(Chunk, Option<Footer>)>,
+}
+
+impl<'a> Stored<'a> {
+    /// `None` if the node has no store, or the topic is not uploaded.
+    pub(super) fn of(repair: &'a Repair, partition: &'a Partition) -> Option<Self> {
+        let (remote, image) = (repair.remote.as_ref()?, repair.published.image());
+        let (id, topic) = (partition.id(), &**partition.topic());
+        let is_uploaded =
+            image.is_tiered(topic) || image.is_reserved(topic) || partition.log().config().compact;
+        let place = Place { id, incarnation: image.remote_incarnation(id.topic) };
+        let stored = Self { remote, partition, place, manifest: None, chunk: None };
+        (is_uploaded && topic != TRANSACTION_TOPIC).then_some(stored)
+    }
+
+    /// Reads from the start of `wanted`, which is not empty. An error means that the bucket may have
+    /// the records.
+    pub(super) async fn read(
+        &mut self,
+        wanted: Range<Offset>,
+        timeout: Duration,
+    ) -> Result<Found, BucketError> {
+        let bucket = self.remote.readable()?;
+        let read = async {
+            let shared = self.shared_end(&*bucket, wanted.start).await?;
+            self.read_below(&*bucket, wanted, shared).await
+        };
+        within(timeout, read).await
+    }
+
+    /// Reads on from the log's end, if the bucket continues its history. Also returns the epoch of the
+    /// leader that wrote the manifest.
+    pub(super) async fn read_after(
+        &mut self,
+        log_end: Offset,
+        timeout: Duration,
+    ) -> Result<Option<(Found, LeaderEpoch)>, BucketError> {
+        let bucket = self.remote.readable()?;
+        let read = async {
+            let shared = self.shared_end(&*bucket, log_end.plus(-1)).await?;
+            let is_prefix = shared >= log_end || self.partition.log().log_start_offset() == log_end;
+            let manifest = self.manifest.as_ref().filter(|it| is_prefix && it.end_offset > log_end);
+            let Some((end, writer)) = manifest.map(|it| (it.end_offset, it.writer)) else {
+                return Ok(None);
+            };
+            Ok(Some((self.read_below(&*bucket, log_end..end, end).await?, writer.leader_epoch)))
+        };
+        within(timeout, read).await
+    }
+
+    /// Loads the manifest, and compares the leader epochs that end after `from`.
+    async fn shared_end(
+        &mut self,
+        bucket: &dyn Bucket,
+        from: Offset,
+    ) -> Result<Offset, BucketError> {
+        if self.manifest.is_none() {
+            let loaded = intact(tier::load_manifest(bucket, self.place).await)?;
+            self.manifest = loaded.flatten().map(|(manifest, _)| manifest);
+        }
+        let stored = self.manifest.as_ref().map(Manifest::history).unwrap_or_default();
+        Ok(shared_end(&self.partition.history(from), &stored))
+    }
+
+    async fn read_below(
+        &mut self,
+        bucket: &dyn Bucket,
+        wanted: Range<Offset>,
+        shared: Offset,
+    ) -> Result<Found, BucketError> {
+        let (from, place) = (wanted.start, self.place);
+        let nothing = |end: Offset| Ok(Found::Nothing { end: end.min(wanted.end) });
+        let Some(manifest) = &self.manifest else { return nothing(wanted.end) };
+        let Some(part) = manifest.parts_from(from).next().filter(|_| from < shared) else {
+            return nothing(wanted.end);
+        };
+        if !self.chunk.as_ref().is_some_and(|(chunk, _)| chunk.offsets().contains(&from)) {
+            let chunk = match part {
+                Part::Chunk(chunk) => *chunk,
+                Part::Page(page) => match intact(tier::load_page(bucket, place, page).await)? {
+                    Some(chunks) => chunks[chunks.partition_point(|it| it.end_offset <= from)],
+                    None => return nothing(page.end_offset),
+                },
+            };
+            let start = chunk.start_offset.max(manifest.start_offset);
+            if from < start {
+                return nothing(start);
+            }
+            self.chunk = Some((chunk, intact(tier::load_footer(bucket, place, &chunk).await)?));
+        }
+        let Some((chunk, footer)) = &self.chunk else { return nothing(wanted.end) };
+        let offsets = from..wanted.end.min(shared).min(chunk.end_offset);
+        let (batches, end) = read_chunk(bucket, place, chunk, footer.as_ref(), offsets).await?;
+        let is_copy = manifest.is_copy;
+        Ok(batches.map_or(Found::Nothing { end }, |batches| Found::Batches {
+            batches,
+            end,
+            is_copy,
+        }))
+    }
+}
+
+/// The batches from the start of `offsets` up to the returned offset, or `None` if they are damaged.
+async fn read_chunk(
+    bucket: &dyn Bucket,
+    place: Place,
+    chunk: &Chunk,
+    footer: Option<&Footer>,
+    offsets: Range<Offset>,
+) -> Result<(Option<Vec<Bytes>>, Offset), BucketError> {
+    let (mut bytes, mut first, mut end) = (0..chunk.bytes, chunk.start_offset, offsets.end);
+    if let Some(footer) = footer {
+        let at = footer.block_at(offsets.start);
+        // After a failure, the first block alone shows whether the damage is in it.
+        for max_bytes in [RANGE_BYTES, 1] {
+            let after = at + footer.blocks_within(at, offsets.end, max_bytes);
+            end = footer.blocks.get(after).map_or(end, |next| next.start_offset.min(end));
+            let loaded = tier::load_blocks(bucket, place, chunk, &footer.blocks[at..after]).await;
+            if let Some(mut loaded) = intact(loaded)? {
+                let batches = std::iter::from_fn(|| Batch::split_from(&mut loaded).ok());
+                let wanted = batches.filter(|batch| offsets.contains(&batch.last_offset()));
+                let wanted = wanted.map(|batch| batch.bytes().clone()).collect();
+                return Ok((loaded.is_empty().then_some(wanted), end));
+            }
+        }
+        (bytes, first) = (footer.blocks[at].range(), footer.blocks[at].start_offset);
+    }
+    let key = chunk.object.chunk_key(place);
+    let object = intact(bucket.get(&key, Some(bytes)).await.map_err(LoadError::from))?;
+    Ok(salvage(object.map(|it| it.bytes).unwrap_or_default(), first, offsets.start..end))
+}
+
+/// [`read_chunk`] for bytes that have no valid checksum as a whole. A batch's own CRC omits its
+/// offset, so a batch counts only if all offsets from `first` to it are consecutive.
+fn salvage(
+    mut bytes: Bytes,
+    first: Offset,
+    offsets: Range<Offset>,
+) -> (Option<Vec<Bytes>>, Offset) {
+    let (mut batches, mut expected, mut end) = (Vec::new(), first, offsets.start);
+    while expected < offsets.end
+        && let Ok(header) = Header::parse(&bytes)
+        && header.base_offset == expected
+        && header.size_bytes() <= bytes.len()
+    {
+        let (batch, base) = (bytes.split_to(header.size_bytes()), expected);
+        expected = header.next_offset();
+        if expected <= offsets.start || header.check_crc(&batch).is_err() {
+            continue;
+        }
+        if base > end {
+            return if batches.is_empty() { (None, base) } else { (Some(batches), end) };
+        }
+        batches.push(batch);
+        end = expected.min(offsets.end);
+    }
+    if batches.is_empty() { (None, offsets.end) } else { (Some(batches), end) }
+}
+
+async fn within<T>(
+    timeout: Duration,
+    read: impl Future<Output = Result<T, BucketError>>,
+) -> Result<T, BucketError> {
+    let late = || format!("the object store did not respond within {timeout:?}");
+    let read = time::timeout(timeout, read).await;
+    read.map_err(|_| BucketError::new(ErrorKind::Unavailable, late()))?
+}
+
+/// `None` if the object is damaged or missing.
+fn intact<T>(loaded: Result<T, LoadError>) -> Result<Option<T>, BucketError> {
+    match loaded {
+        Ok(value) => Ok(Some(value)),
+        Err(error) => match (error.is_damage(), error) {
+            (false, LoadError::Bucket(error)) => Err(error),
+            (_, error) => {
+                warn!(%error, "a repair found a damaged or missing object");
+                Ok(None)
+            }
+        },
+    }
+}
