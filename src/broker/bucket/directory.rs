@@ -2,7 +2,7 @@
 //!
 //! A write fills and syncs a file in `.uploads`. Under the lock on `.lock`, it checks its condition
 //! and renames the file. A version is the file's inode and its modification time, which every write
-//! raises. A read of a whole object syncs its directories too, so that nobody acts on a manifest
+//! raises. A read of a whole object syncs its directories too, so that no reader acts on a manifest
 //! that a power cut could take back.
 //!
 //! The root directory stands for the bucket: it is never created.

@@ -182,7 +182,7 @@ fn absent(image: &MetadataImage, at: TopicPartition) -> Option<NodeId> {
 }
 
 /// Gives `newcomer` the replicas of one absent broker, preferably one without which a partition has
-/// nobody to install it.
+/// no replica to install it.
 fn take_place(draft: &mut Draft, newcomer: NodeId) {
     let image = draft.image().clone();
     let ranked = |at| Some((image.installer(at).is_some(), absent(&image, at)?));
@@ -193,7 +193,7 @@ fn take_place(draft: &mut Draft, newcomer: NodeId) {
     }
 }
 
-/// Spreads the partitions that nobody can install over the `active` brokers.
+/// Spreads the partitions that no live replica can install over the `active` brokers.
 fn distribute(draft: &mut Draft, active: &[NodeId]) {
     let image = draft.image().clone();
     let mut load: BTreeMap<_, _> =

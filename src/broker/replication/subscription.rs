@@ -32,8 +32,8 @@ pub enum Answer {
     /// The follower's log is a prefix of the leader's: batches follow from its end on.
     Agreed,
     /// The logs differ. `epoch` is the leader's newest that is not above the follower's last one,
-    /// and `end` is where it ends there (KIP-279): the follower cuts its log by both and subscribes
-    /// anew.
+    /// and `end` is where it ends there (KIP-279): the follower truncates its log by both and
+    /// subscribes again.
     Truncate {
         /// The leader's epoch.
         epoch: LeaderEpoch,
@@ -41,7 +41,7 @@ pub enum Answer {
         end: Offset,
     },
     /// The leader's log has nothing of what the follower holds: that one starts over here, and
-    /// subscribes anew. If the offset is above the log start, the leader sends a history instead.
+    /// subscribes again. If the offset is above the log start, the leader sends a history instead.
     StartAt(Offset),
     /// Not now, or not here.
     Refused(Refusal),
@@ -62,7 +62,7 @@ pub enum Refusal {
     /// The follower is no replica as far as the leader knows.
     #[error("the follower is not among the replicas")]
     NotReplica,
-    /// The follower has subscribed anew since.
+    /// The follower has subscribed again since.
     #[error("the follower has a newer subscription")]
     Superseded,
     /// The follower's log knows a later epoch than the leader's: one of them is not what it was.

@@ -86,7 +86,7 @@ fn new_brokers_take_the_places_of_absent_ones() {
     world.wait(1_000);
     assert_eq!(replicas(&world), [nodes(&[7, 2]), nodes(&[2, 7]), nodes(&[3, 4])]);
 
-    // Nobody else joins, so the first broker also installs the last partition.
+    // No other broker joins, so the first broker also installs the last partition.
     for _ in 0..JOIN_GRACE_MS / 1_000 {
         world.heartbeat(7, false);
         world.wait(1_000);
