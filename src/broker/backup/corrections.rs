@@ -8,7 +8,7 @@ use super::{Error, catalog::Ends};
 use crate::{
     base::{Offset, PartitionIndex, ProducerId, TopicPartition},
     coordinator::Record,
-    group::clamp_offset,
+    group::{clamp_offset, recheck_share_state},
     metadata::{MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC},
     protocol::batch::{Batch, RecordLimits},
     share::coordinator::RestoredShares,
@@ -99,7 +99,8 @@ impl Corrections {
                 };
                 let records = values.committed.into_iter();
                 let records = records.map(|(key, (_, value))| Record { key, value: Some(value) });
-                records.filter_map(|record| clamp_offset(&record, end)).collect()
+                let correct = |it| clamp_offset(&it, end).or_else(|| recheck_share_state(&it));
+                records.filter_map(correct).collect()
             }
             Self::Shares(shares) => shares.clamp(|at| ends.of(at), now_ms),
         }

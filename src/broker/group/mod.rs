@@ -78,6 +78,7 @@ pub(crate) use share::{
     Call as ShareCall, Heartbeat as ShareHeartbeat, StartOffset, StateAction, StateFailure,
     StateWork, Unfinished,
 };
+pub(crate) use share::{KEPT_OFFSET, recheck_share_state};
 #[doc(hidden)]
 pub use transactions::{Ticket, TransactionalCommit};
 

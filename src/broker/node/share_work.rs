@@ -6,7 +6,7 @@ use futures::{StreamExt as _, stream};
 
 use crate::{
     base::{PartitionIndex, TopicId},
-    group::{Request, StateAction, StateFailure, StateWork},
+    group::{KEPT_OFFSET, Request, StateAction, StateFailure, StateWork},
     protocol::ResponseError,
     share::{ShareKey, StateOperation},
     share_channel::ShareChannel,
@@ -33,6 +33,14 @@ async fn perform(
     let key = ShareKey { group: Arc::clone(&work.group), topic, partition: PartitionIndex(index) };
     let (state_epoch, owner) = (work.state_epoch, work.owner);
     let operation = match action {
+        StateAction::Initialize { start_offset: KEPT_OFFSET } => {
+            match channel.call(&key, StateOperation::Summarize).await {
+                // A group's state epochs are positive.
+                Ok(stored) if stored.state_epoch > 0 => return None,
+                Ok(_) => StateOperation::Initialize { state_epoch, start_offset: -1, owner },
+                Err(error) => return Some(((topic, index), StateFailure::Error(error.code))),
+            }
+        }
         StateAction::Initialize { start_offset } => {
             StateOperation::Initialize { state_epoch, start_offset, owner }
         }

@@ -25,7 +25,8 @@ mod state;
 mod update;
 mod work;
 
-pub(crate) use partitions::Unfinished;
+pub(crate) use partitions::{KEPT_OFFSET, Unfinished};
+pub(crate) use records::recheck_share_state;
 pub(crate) use request::{Call, Heartbeat, StartOffset};
 pub(super) use state::ShareGroups;
 pub(super) use work::Jobs;

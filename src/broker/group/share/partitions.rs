@@ -12,6 +12,9 @@ use crate::{
 /// The start offset that leaves the choice to `share.auto.offset.reset`.
 pub(super) const UNSET_OFFSET: i64 = -1;
 
+/// The start offset that keeps the state if it exists, and is otherwise [`UNSET_OFFSET`].
+pub(crate) const KEPT_OFFSET: i64 = -2;
+
 const TOPIC_BYTES: usize = 384;
 const PARTITION_BYTES: usize = 48;
 

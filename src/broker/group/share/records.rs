@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    partitions::{Deleting, Partitions, Topic, UNSET_OFFSET},
+    partitions::{Deleting, KEPT_OFFSET, Partitions, Topic, UNSET_OFFSET},
     state::{Change, Current, Member, ShareGroups},
 };
 use crate::{
@@ -127,6 +127,18 @@ impl ShareGroups {
         }
         Ok(())
     }
+}
+
+/// The record to append after `record`, the latest of its key, in a restored cluster. The copy of
+/// `__share_group_state` may be older, so the group has to create the state that is missing.
+pub(crate) fn recheck_share_state(record: &Record) -> Option<Record> {
+    let Ok(Some((group, Change::Partitions(Some(mut partitions))))) = Change::decode(record) else {
+        return None;
+    };
+    for Topic { initializing, initialized, .. } in partitions.topics.values_mut() {
+        initializing.extend(std::mem::take(initialized).into_iter().map(|it| (it, KEPT_OFFSET)));
+    }
+    partitions.has_work().then(|| Change::Partitions(Some(partitions)).encode(&group))
 }
 
 fn tag(tag: i32, bytes: &[u8]) -> Tags {
