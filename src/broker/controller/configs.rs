@@ -127,7 +127,9 @@ pub(super) fn of_mirror(
         .with_broker_layers(|layers| config::replace(Target::Topic, &current, layers, &values))
         .map_err(|error| refuse(&error, Target::Topic))?;
     remote::check_mirror(view, &resource, &changes)?;
-    Ok(changes.into_iter().map(|Change { name, value }| record(&resource, name, value)).collect())
+    let ended = remote::end_copies(view, &resource, Target::Topic, &changes);
+    let records = changes.into_iter().map(|Change { name, value }| record(&resource, name, value));
+    Ok(records.chain(ended).collect())
 }
 
 pub(super) const MIN_ISR: &str = "min.insync.replicas";
@@ -171,9 +173,10 @@ fn alter_one(
         if let Some(change) = changes.iter().find(|change| change.name == MIN_ISR) {
             check_one_min_isr(&view, target, change)?;
         }
+        let ended = remote::end_copies(&view, &resource, target, &changes);
         let changes = changes.into_iter();
         let records = changes.map(|Change { name, value }| record(&resource, name, value));
-        (target, records.collect::<Vec<_>>())
+        (target, records.chain(ended).collect::<Vec<_>>())
     };
     let is_min_isr = |record: &Record| matches!(record, Record::Config(c) if c.name == MIN_ISR);
     if records.iter().any(is_min_isr) {

@@ -1,6 +1,6 @@
 //! Tiered storage: the rules for topic configs, the cluster's store, and the progress of purges.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::{ResponseError, messages::AlterPartitionResponse};
 use rand::{Rng, RngExt};
@@ -16,8 +16,8 @@ use crate::{
     },
     link,
     metadata::{
-        ConfigResource, Deletion, MetadataImage, OFFSETS_TOPIC, RemoteRequest, TRANSACTION_TOPIC,
-        features,
+        ConfigResource, Deletion, MetadataImage, OFFSETS_TOPIC, Purge, Record, RemoteRequest,
+        TRANSACTION_TOPIC, Topic, features,
         remote::{incarnation_record, store_record},
     },
 };
@@ -120,6 +120,49 @@ pub(super) fn check_mirror(
 ) -> Result<(), Refusal> {
     let (before, after) = before_and_after(view.image, resource, changes);
     check_transition(view, &resource.name, &before, &after)
+}
+
+/// The records that purge the copies of the topics that `changes` stop compacting. No leader would
+/// update such a copy, so a restore would bring back records that are deleted later.
+pub(super) fn end_copies(
+    view: &View<'_>,
+    resource: &ConfigResource,
+    target: Target,
+    changes: &[Change],
+) -> Vec<Record> {
+    let (image, file) = (view.image, &view.config.file);
+    let is_policy = |change: &Change| change.name.ends_with(CLEANUP_POLICY);
+    if image.remote_store_id().is_none() || !changes.iter().any(is_policy) {
+        return Vec::new();
+    }
+    let (before, after) = before_and_after(image, resource, changes);
+    let (none, all) = (Configs::new(), image.config_map(&ConfigResource::all_brokers()));
+    let ends = |topic: &&Topic| {
+        let own = image.config_map(&ConfigResource::topic(&topic.name));
+        let compacts = |changed: &Configs| {
+            let (topic, cluster_default) =
+                if target == Target::Topic { (changed, &all) } else { (&own, changed) };
+            is_compacted(topic, BrokerLayers { broker: &none, cluster_default, file })
+        };
+        // A tiered topic's leaders replace its copy, and turning tiering off purges it.
+        let is_tiered = image.is_tiered(&topic.name)
+            || target == Target::Topic && resolve(view, &after).is_enabled;
+        compacts(&before) && !compacts(&after) && !is_tiered && !image.is_always_copied(&topic.name)
+    };
+    let topics: Vec<_> = match target {
+        Target::Topic => image.topic_by_name(&resource.name).into_iter().collect(),
+        Target::ClusterDefault => image.topics().collect(),
+        Target::Broker | Target::Group | Target::ClientMetrics => Vec::new(),
+    };
+    let records = topics.into_iter().filter(ends).flat_map(|topic| {
+        let purge =
+            Purge { topic: topic.id, incarnation: Some(image.remote_incarnation(topic.id)) };
+        let deletion =
+            Deletion { name: Arc::clone(&topic.name), since_ms: None, is_purging: false };
+        let next = incarnation_record(topic.id, image.next_incarnation(topic.id));
+        [next, purge.to_record(Some(&deletion))]
+    });
+    records.collect()
 }
 
 fn before_and_after(

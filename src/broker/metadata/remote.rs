@@ -24,7 +24,7 @@ use super::{
     records::{ConfigRecord, Uuid, encode_record},
     store::REMOTE,
 };
-use crate::{base::TopicId, config::REMOTE_STORAGE_ENABLE};
+use crate::{base::TopicId, config::REMOTE_STORAGE_ENABLE, service::ServiceName};
 
 const STORE: &str = "#remote.store";
 const INCARNATION: &str = "#remote.incarnation";
@@ -152,6 +152,18 @@ impl MetadataImage {
         is_true(self.config_value(&ConfigResource::topic(topic), REMOTE_STORAGE_ENABLE))
     }
 
+    /// Whether the topic holds the cluster's own state, which is copied whatever its cleanup policy.
+    pub(crate) fn is_always_copied(&self, topic: &str) -> bool {
+        self.is_reserved(topic) || topic == ServiceName::Registry.state_topic()
+    }
+
+    /// The incarnation that follows the topic's current one.
+    pub(crate) fn next_incarnation(&self, topic: TopicId) -> u64 {
+        let generations = self.remote_generation().saturating_sub(1);
+        let first = generations.saturating_mul(INCARNATIONS_PER_GENERATION);
+        first.max(self.remote_incarnation(topic) + 1)
+    }
+
     /// The names of the tiered topics.
     pub(crate) fn tiered_topics(&self) -> impl Iterator<Item = &str> {
         self.topics().map(|topic| &*topic.name).filter(|name| self.is_tiered(name))
@@ -172,7 +184,7 @@ impl MetadataImage {
         self.remote.store.as_ref().map_or(1, |(_, generation)| *generation)
     }
 
-    /// Rises whenever the topic's tiering is turned off.
+    /// Rises whenever the topic's tiering is turned off, or its copy ends.
     pub(crate) fn remote_incarnation(&self, topic: TopicId) -> u64 {
         self.remote.incarnations.get(&topic).copied().unwrap_or(0)
     }
@@ -278,10 +290,9 @@ impl MetadataDelta {
             return;
         };
         let (id, ended) = (topic.id, image.remote_incarnation(topic.id));
-        let generations = image.remote_generation().saturating_sub(1);
-        let first = generations.saturating_mul(INCARNATIONS_PER_GENERATION);
+        let next = image.next_incarnation(id);
         self.add_deletion(Purge { topic: id, incarnation: Some(ended) }, name.into());
-        self.set_incarnation(id, Some(first.max(ended + 1)));
+        self.set_incarnation(id, Some(next));
     }
 
     fn set_incarnation(&mut self, topic: TopicId, incarnation: Option<u64>) {

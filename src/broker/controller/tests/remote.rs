@@ -150,6 +150,30 @@ fn turning_tiering_off_needs_consent_and_starts_a_new_incarnation() {
 }
 
 #[test]
+fn the_copy_of_a_topic_that_is_no_longer_compacted_is_purged() {
+    let mut world = World::with_store(Release::THIS);
+    world.remote(RemoteRequest::token());
+    let store = format!("{}.1", world.image.remote_token().unwrap());
+    assert_eq!(world.remote(RemoteRequest::store(store, None)), 0);
+    let (topic, delete) = (world.at("t", 0).topic, (COMPACT.0, "delete"));
+    let ended = |count| Vec::from_iter((0..count).map(|it| Purge { topic, incarnation: Some(it) }));
+    for (policy, purges) in [(COMPACT, 0), ((COMPACT.0, "compact"), 0), (delete, 1)] {
+        assert_eq!((world.set_configs("t", &[policy]), world.purges()), (0, ended(purges)));
+    }
+    for (inherits, purges) in [(false, 1), (true, 2)] {
+        assert_eq!(world.alter_config(4, "", &[("log.cleanup.policy", 0, Some("compact"))]), 0);
+        if inherits {
+            assert_eq!(world.alter_config(2, "t", &[(COMPACT.0, 1, None)]), 0);
+        }
+        assert_eq!(world.alter_config(4, "", &[("log.cleanup.policy", 1, None)]), 0);
+        assert_eq!(world.purges(), ended(purges));
+    }
+    assert_eq!([&[COMPACT][..], &[ON, delete]].map(|it| world.set_configs("t", it)), [0, 0]);
+    assert_eq!((world.image.remote_incarnation(topic), world.purges()), (2, ended(2)));
+    world.check_store();
+}
+
+#[test]
 fn a_deleted_topic_is_recorded_until_its_purge_has_finished() {
     let mut world = World::with_store(Release::THIS);
     world.create_one(topic("early", 1, 1));
