@@ -209,6 +209,28 @@ async fn a_share_group_finds_receives_and_copies_evicted_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_share_state_stays_local_although_it_is_tiered() {
+    const STATE: &str = "__share_group_state";
+    let (node, _store) = tiered().await;
+    reset(&node, 0).await;
+    for (name, value) in [("remote.storage.enable", "true"), ("local.retention.ms", "1")] {
+        node.set(Resource::Topic(STATE.into()), name, value).await;
+    }
+    reset(&node, 1).await;
+    // These take several rounds of eviction, which would also cover the state.
+    for end in 1..=3 {
+        produce(&node, &[1]).await;
+        wait_for_eviction(&node, end).await;
+    }
+    let context = node.node.context();
+    let topic = context.image().topic_by_name(STATE).unwrap().id;
+    let id = ottla::base::TopicPartition { topic, partition: ottla::base::PartitionIndex(0) };
+    let log = context.partitions.lookup(id).unwrap().log();
+    assert!(log.log_end_offset().0 >= 2 && log.local_start_offset() == log.log_start_offset());
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_or_missing_object_is_a_retriable_error_until_it_is_restored() {
     let (node, store) = tiered().await;
     for timestamp_ms in [100, 200, 300] {
