@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{
     ReadError,
     cache::{Item, Value},
+    leases::Lease,
     reading::{Reading, Stop},
 };
 use crate::{
@@ -26,10 +27,12 @@ pub(crate) struct RemoteRead {
     pub(crate) may_download: bool,
 }
 
-/// Consecutive whole batches. Their blocks stay in the cache until this is dropped.
+/// Consecutive whole batches. Their blocks stay in the cache until this is dropped or revoked.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteBatches {
+    /// Only while the read is in progress.
     parts: Vec<Bytes>,
+    lease: Option<Lease>,
     len_bytes: u32,
     /// Where the next read starts. Without batches, no record exists between the read's offset and
     /// this one.
@@ -42,17 +45,10 @@ impl RemoteBatches {
         self.len_bytes
     }
 
-    /// Fills `buffer` from `position` on. Returns `false` if the batches end before it is full.
-    pub(crate) fn read_at(&self, position: u64, mut buffer: &mut [u8]) -> bool {
-        let mut skip = usize::try_from(position).unwrap_or(usize::MAX);
-        for part in &self.parts {
-            let rest = part.get(skip..).unwrap_or_default();
-            skip = skip.saturating_sub(part.len());
-            let (filled, unfilled) = buffer.split_at_mut(rest.len().min(buffer.len()));
-            filled.copy_from_slice(&rest[..filled.len()]);
-            buffer = unfilled;
-        }
-        buffer.is_empty()
+    /// Fills `buffer` from `position` on. Returns `false` if the batches end before it is full, or if
+    /// they were revoked because their client had stalled.
+    pub(crate) fn read_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+        self.lease.as_ref().map_or(buffer.is_empty(), |lease| lease.read_at(position, buffer))
     }
 }
 
@@ -95,6 +91,8 @@ impl Reading<'_> {
                 break;
             }
             if !is_exhausted {
+                found.lease =
+                    Some(self.reader.shared.cache.leases.add(std::mem::take(&mut found.parts)));
                 break;
             }
             // Compaction had removed the rest of the chunk's records before the topic was tiered.

@@ -15,9 +15,9 @@ use metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::ReadError;
+use super::{ReadError, leases::Leases};
 use crate::{
-    base::{LeaderEpoch, Offset},
+    base::{LeaderEpoch, LogLimit, Offset},
     tier::{Chunk, Footer, Manifest, ObjectId, Place},
 };
 
@@ -168,11 +168,14 @@ pub(super) struct Cache {
     /// Downloads queue here for capacity.
     queue: tokio::sync::Mutex<()>,
     gauge: Gauge,
+    pub(super) leases: Leases,
+    revocations: LogLimit,
 }
 
 impl Cache {
     pub(super) fn new(capacity: u64, gauge: Gauge) -> Self {
-        Self { state: Mutex::default(), capacity, queue: tokio::sync::Mutex::new(()), gauge }
+        let (state, queue, leases, revocations) = Default::default();
+        Self { state, capacity, queue, gauge, leases, revocations }
     }
 
     pub(super) const fn block_capacity(&self) -> u64 {
@@ -235,7 +238,15 @@ impl Cache {
     pub(super) async fn reserve(&self, bytes: u64) {
         let _turn = self.queue.lock().await;
         while !self.try_reserve(bytes) {
-            sleep(CAPACITY_POLL).await;
+            if !self.leases.revoke_one() {
+                sleep(CAPACITY_POLL).await;
+            } else if let Some(suppressed) = self.revocations.permits() {
+                tracing::warn!(
+                    suppressed,
+                    "failed a fetch response whose client had stalled, because other reads need \
+                     the cache; if clients are only slow, raise ottla.remote.cache.bytes"
+                );
+            }
         }
     }
 

@@ -17,6 +17,7 @@ mod by_time;
 mod cache;
 mod download;
 mod error;
+mod leases;
 mod limits;
 mod metrics;
 mod read_ahead;
@@ -139,9 +140,11 @@ impl TierReader {
     }
 
     /// The most that one response may take from the cache, and have downloaded for it. A response
-    /// keeps its blocks in the cache until its client has received them.
+    /// keeps its blocks in the cache until its client has received them, so this falls while others
+    /// are unsent.
     pub(crate) fn response_max_bytes(&self) -> u64 {
-        self.shared.cache.block_capacity() / 8
+        let (all, leased) = (self.shared.cache.block_capacity(), self.shared.cache.leases.bytes());
+        (all.saturating_sub(leased) / 8).max(DOWNLOAD_MIN_BYTES).min(all / 8)
     }
 
     /// About how much a read of up to `max_bytes` downloads if it misses the cache.

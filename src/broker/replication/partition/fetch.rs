@@ -180,7 +180,7 @@ impl Records {
         match &self.batches {
             Batches::Local { slice, .. } => slice.read_at(position, buffer),
             Batches::Remote(batches) if batches.read_at(position, buffer) => Ok(()),
-            Batches::Remote(_) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Batches::Remote(_) => Err(io::Error::other("the remote records have left the cache")),
         }
     }
 

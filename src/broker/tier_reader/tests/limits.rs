@@ -2,6 +2,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::*;
+use crate::tier_reader::leases::{AGE_MAX, IDLE_MAX};
 
 async fn partitions(store: &Store, count: i32, batches: i64) -> Vec<Tiered> {
     join_all((0..count).map(|index| Tiered::filled(store, index, 1, batches, LARGE))).await
@@ -76,12 +77,44 @@ async fn kafka_19763_abandoned_reads_and_slow_clients_cannot_exceed_the_cache() 
     let mut responses = Vec::new();
     for tiered in &all {
         let read = reader.read(&tiered.replica, request(0, 1));
-        responses.extend(timeout(Duration::from_secs(1), read).await.into_iter().flatten());
+        responses.extend(timeout(Duration::from_millis(100), read).await.into_iter().flatten());
     }
     assert!((5..=6).contains(&responses.len()), "{}", responses.len());
     assert!(reader.shared.cache.bytes() <= capacity);
     drop(responses);
     assert_eq!(all[23].read(&reader, 3).await.unwrap(), [3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_and_trickling_clients_cannot_starve_other_reads() {
+    for (trickles, limit) in [(false, IDLE_MAX), (true, AGE_MAX)] {
+        let store = Store::new(1);
+        let (all, reader) =
+            (partitions(&store, 7, 4).await, TierReader::new(store.clone(), 2 * MIB, 8));
+        let mut unsent = Vec::new();
+        for tiered in &all[..6] {
+            unsent.push(reader.read(&tiered.replica, request(0, 1)).await.unwrap());
+        }
+        let intact = || unsent.iter().filter(|it| it.read_at(0, &mut [0])).count();
+        let (started, mut read) = (Instant::now(), Box::pin(all[6].read(&reader, 3)));
+        while timeout(Duration::from_secs(1), &mut read).await.is_err() {
+            assert!(started.elapsed() <= limit, "the read starves");
+            assert!(!trickles || intact() > 0);
+        }
+        assert!(started.elapsed() > limit - Duration::from_secs(1));
+        assert!((1..6).contains(&intact()), "only as many fail as the download needs");
+        drop(unsent);
+        assert_eq!(reader.shared.cache.leases.bytes(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn responses_shrink_while_others_are_unsent() {
+    let store = Store::new(1);
+    let (tiered, reader) = (Tiered::filled(&store, 0, 1, 4, LARGE).await, reader(&store));
+    let whole = reader.response_max_bytes();
+    let unsent = reader.read(&tiered.replica, request(0, MIB as u32)).await.unwrap();
+    assert_eq!(reader.response_max_bytes(), (8 * whole - u64::from(unsent.len_bytes())) / 8);
 }
 
 #[tokio::test(start_paused = true)]
