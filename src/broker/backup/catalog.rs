@@ -14,6 +14,7 @@ use crate::{
     base::{Offset, TopicId, TopicPartition},
     bucket::{Bucket, BucketError, Condition},
     metadata::records::Uuid,
+    tier::Key,
 };
 
 const BACKUPS: &str = "backups";
@@ -61,6 +62,8 @@ pub(crate) struct Chosen {
     pub(crate) available: Vec<String>,
     /// Why newer backups were passed over.
     pub(crate) damage: Vec<String>,
+    /// The IDs of the keys that can decrypt a copy, in the order of the setting.
+    pub(crate) key_ids: Vec<u64>,
 }
 
 /// Reads the backup named `wanted`, or else the newest intact one. A wrong key is no reason to fall
@@ -73,13 +76,14 @@ pub(crate) async fn load_backup(
     let names = retry(|| list::<2>(bucket, BACKUPS)).await?;
     let available: Vec<_> = names.into_iter().map(|(_, name)| name).collect();
     let mut damage = Vec::new();
+    let key_ids = keys.for_copies().iter().map(Key::id).collect();
     for name in available.iter().filter(|name| wanted.is_none_or(|wanted| wanted == *name)) {
         let key = format!("{BACKUPS}/{name}");
         let read = || async { keys.open(&key, &bucket.get(&key, None).await?.bytes) };
         match retry(read).await {
             Ok(backup) => {
                 let backup = Some((name.clone(), backup));
-                return Ok(Chosen { backup, available, damage });
+                return Ok(Chosen { backup, available, damage, key_ids });
             }
             Err(Error::Damaged(reason)) => damage.push(reason),
             Err(error) => return Err(error),
@@ -92,7 +96,7 @@ pub(crate) async fn load_backup(
             damage.join("; ")
         ))),
         Some(name) => Err(Error::UnknownBackup(name.to_owned())),
-        None => Ok(Chosen::default()),
+        None => Ok(Chosen { key_ids, ..Chosen::default() }),
     }
 }
 

@@ -3,21 +3,15 @@
 //! An object is `OTBK`, a protobuf message and the CRC-32C of both. The message has a [`Header`] and
 //! a batch of metadata records. With a key, the batch is encrypted with AES-256-GCM, and the header is
 //! its associated data. The checksum tells a damaged object from a wrong key.
-//!
-//! The nonce is an HMAC of the header and the batch under a separate key, so it repeats only for the
-//! same object.
 
 use bytes::Bytes;
 use prost::Message;
-use ring::{
-    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
-    hkdf, hmac,
-};
 
 use super::Error;
 use crate::{
     config::RemoteSecret,
     metadata::{Batch, DecodeError},
+    tier::Key,
 };
 
 const MAGIC: [u8; 4] = *b"OTBK";
@@ -67,47 +61,12 @@ pub(crate) struct Backup {
     pub(crate) batch: Batch,
 }
 
-struct Key {
-    cipher: LessSafeKey,
-    nonces: hmac::Key,
-}
-
-impl Key {
-    fn derive(text: &str) -> Result<Self, Error> {
-        const FITS: &str = "HKDF yields 32 bytes";
-        if text.len() < KEY_MIN_BYTES {
-            return Err(Error::ShortKey);
-        }
-        let root = hkdf::Salt::new(hkdf::HKDF_SHA256, b"metadata backup").extract(text.as_bytes());
-        let cipher = UnboundKey::from(root.expand(&[b"cipher"], &AES_256_GCM).expect(FITS));
-        let nonces = root.expand(&[b"nonce"], hmac::HMAC_SHA256).expect(FITS).into();
-        Ok(Self { cipher: LessSafeKey::new(cipher), nonces })
-    }
-
-    fn encrypt(&self, envelope: &mut Envelope) {
-        let mut digest = hmac::Context::with_key(&self.nonces);
-        digest.update(&(envelope.header.len() as u64).to_be_bytes());
-        digest.update(&envelope.header);
-        digest.update(&envelope.body);
-        envelope.nonce = digest.sign().as_ref()[..NONCE_LEN].to_vec();
-        let nonce = Nonce::try_assume_unique_for_key(&envelope.nonce).expect("it has that length");
-        let header = Aad::from(&envelope.header);
-        let sealed = self.cipher.seal_in_place_append_tag(nonce, header, &mut envelope.body);
-        sealed.expect("the metadata is far below the 64 GiB limit of AES-GCM");
-    }
-
-    fn decrypt(&self, envelope: &Envelope) -> Option<Vec<u8>> {
-        let nonce = Nonce::try_assume_unique_for_key(&envelope.nonce).ok()?;
-        let mut body = envelope.body.clone();
-        let len =
-            self.cipher.open_in_place(nonce, Aad::from(&envelope.header), &mut body).ok()?.len();
-        body.truncate(len);
-        Some(body)
-    }
-}
-
 /// The keys of `ottla.remote.encryption.key`. The first encrypts, and each decrypts.
-pub(crate) struct Keys(Vec<Key>);
+#[derive(Clone)]
+pub(crate) struct Keys {
+    backups: Vec<Key>,
+    copies: Vec<Key>,
+}
 
 impl Keys {
     pub(crate) fn of(setting: Option<&RemoteSecret>) -> Result<Self, Error> {
@@ -116,19 +75,30 @@ impl Keys {
 
     pub(super) fn parse(list: &str) -> Result<Self, Error> {
         let keys = list.split(',').map(str::trim).filter(|key| !key.is_empty());
-        keys.map(Key::derive).collect::<Result<_, _>>().map(Self)
+        if keys.clone().any(|key| key.len() < KEY_MIN_BYTES) {
+            return Err(Error::ShortKey);
+        }
+        let derive = |purpose| keys.clone().map(|key| Key::derive(purpose, key)).collect();
+        Ok(Self { backups: derive("metadata backup"), copies: derive("copy") })
     }
 
     pub(super) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.backups.is_empty()
+    }
+
+    /// The keys for the copies of logs that stay local.
+    pub(crate) fn for_copies(&self) -> &[Key] {
+        &self.copies
     }
 
     /// The object for an encoded batch.
     pub(super) fn seal(&self, header: &Header, body: Vec<u8>) -> Bytes {
         let header = header.encode_to_vec();
         let mut envelope = Envelope { version: VERSION, header, nonce: Vec::new(), body };
-        if let Some(key) = self.0.first() {
-            key.encrypt(&mut envelope);
+        if let Some(key) = self.backups.first() {
+            let (nonce, tag) = key.encrypt(&envelope.header, &mut envelope.body);
+            envelope.nonce = nonce;
+            envelope.body.extend(tag);
         }
         frame(MAGIC, &envelope)
     }
@@ -142,7 +112,9 @@ impl Keys {
         let header = Header::decode(&envelope.header[..]).map_err(|_| damaged(key))?;
         let is_encrypted = !envelope.nonce.is_empty();
         let body = if is_encrypted {
-            let body = self.0.iter().find_map(|key| key.decrypt(&envelope));
+            let decrypt =
+                |key: &Key| key.decrypt(&envelope.header, &envelope.nonce, envelope.body.clone());
+            let body = self.backups.iter().find_map(decrypt);
             body.ok_or_else(|| Error::WrongKey(key.to_owned()))?
         } else {
             envelope.body

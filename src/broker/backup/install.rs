@@ -14,7 +14,7 @@ use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Error, catalog::Ends, corrections::Corrections, retry, survey::fence};
+use super::{Error, Keys, catalog::Ends, corrections::Corrections, retry, survey::fence};
 use crate::{
     base::{LeaderEpoch, Offset, TopicPartition},
     bucket::Bucket,
@@ -26,7 +26,7 @@ use crate::{
     },
     metadata::{MetadataImage, restore::OnDamage},
     protocol::batch::{Batch, BatchBuilder, BatchOptions, Batches, Marker, NewRecord},
-    tier::{self, Chunk, Footer, Manifest, Part, Place},
+    tier::{self, Chunk, Footer, LoadError, Manifest, Part, Place},
 };
 
 /// About the most that one request downloads.
@@ -46,6 +46,7 @@ pub(crate) trait Replica: Sync {
 /// One attempt to install a partition.
 pub(crate) struct Installation<'a, R> {
     pub(crate) bucket: &'a dyn Bucket,
+    pub(crate) keys: &'a Keys,
     pub(crate) replica: &'a R,
     pub(crate) image: &'a MetadataImage,
     pub(crate) at: TopicPartition,
@@ -207,6 +208,10 @@ impl<R: Replica> Installation<'_, R> {
         how: Append,
         corrections: &mut Option<Corrections>,
     ) -> Result<(), Error> {
+        let key = self.keys.for_copies().iter().find(|key| key.id() == manifest.key_id);
+        if key.is_none() && manifest.key_id != 0 {
+            return Err(Error::WrongKey(manifest.place.to_string()));
+        }
         let Some(footer) = self.footer(manifest, chunk).await? else { return Ok(()) };
         let wanted = chunk.start_offset.max(manifest.start_offset)..chunk.end_offset;
         let blocks = &footer.blocks[footer.block_at(wanted.start)..];
@@ -219,6 +224,13 @@ impl<R: Replica> Installation<'_, R> {
             let (run, bucket) = (&blocks[..count], self.bucket);
             blocks = &blocks[count..];
             let bytes = retry(|| tier::load_blocks(bucket, manifest.place, chunk, run)).await;
+            let bytes = bytes.and_then(|bytes| {
+                let Some(key) = key else { return Ok(bytes) };
+                footer.decrypt(key, run, bytes).map_err(|source| {
+                    LoadError::Damaged { key: chunk.object.chunk_key(manifest.place), source }
+                        .into()
+                })
+            });
             let offsets = first.start_offset..run[count - 1].end_offset;
             let Some(bytes) = self.tolerate(offsets, bytes)? else { continue };
             let (wanted, mut moved) = (wanted.clone(), corrections.take());

@@ -45,7 +45,7 @@ pub(crate) enum Error {
     #[error("the object '{0}' was written by a newer release; restore with that release")]
     Newer(String),
     #[error(
-        "the backup '{0}' is encrypted with a key that ottla.remote.encryption.key does not list; \
+        "'{0}' is encrypted with a key that ottla.remote.encryption.key does not list; \
          set that to the former cluster's key"
     )]
     WrongKey(String),

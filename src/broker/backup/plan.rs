@@ -47,6 +47,8 @@ pub(crate) struct Target {
     pub(crate) node: NodeId,
     /// Whether the node's config file sets `ottla.quorum.voters.target`.
     pub(crate) has_voters_target: bool,
+    /// Whether its `log.cleanup.policy` includes `compact`.
+    pub(crate) compacts_by_default: bool,
 }
 
 /// The result of a restore.
@@ -60,12 +62,15 @@ pub(crate) struct Plan {
 }
 
 /// A topic to restore.
+#[derive(Default)]
 struct Topic<'a> {
     name: String,
     stored: Option<&'a StoredTopic>,
     /// The last time at which it is known to have had its name.
     seen_ms: i64,
     notes: Vec<String>,
+    /// The incarnation of a stale copy, which no partition may install.
+    skipped_incarnation: Option<u64>,
 }
 
 struct Planner<'a> {
@@ -79,7 +84,7 @@ struct Planner<'a> {
 
 impl Plan {
     pub(crate) fn new(target: &Target, chosen: Chosen, survey: &Survey) -> Result<Self, Error> {
-        let Chosen { backup, available: backups, damage } = chosen;
+        let Chosen { backup, available: backups, damage, key_ids } = chosen;
         let warnings = damage.into_iter().map(|it| format!("{it}, so an older backup is used"));
         let mut report = ClusterReport {
             cluster_id: target.cluster_id.to_string(),
@@ -112,7 +117,8 @@ impl Plan {
         }
         let (topics, records) = Default::default();
         let mut planner = Planner { former, taken_ms: header.taken_ms, topics, records, report };
-        planner.choose_topics(survey);
+        planner.choose_topics(survey, target);
+        planner.check_keys(&key_ids)?;
         planner.resolve_names();
         planner.copy(batch.records);
         planner.add_from_manifests(target.node);
@@ -127,10 +133,10 @@ impl Plan {
 }
 
 impl<'a> Planner<'a> {
-    fn choose_topics(&mut self, survey: &'a Survey) {
+    fn choose_topics(&mut self, survey: &'a Survey, target: &Target) {
         for topic in self.former.topics() {
             let (name, seen_ms) = (topic.name.to_string(), self.taken_ms);
-            self.topics.insert(topic.id, Topic { name, stored: None, seen_ms, notes: Vec::new() });
+            self.topics.insert(topic.id, Topic { name, seen_ms, ..Topic::default() });
         }
         for (ref id, stored) in survey.topics(&self.former) {
             for other in survey.others(&self.former, *id, stored.incarnation) {
@@ -140,10 +146,18 @@ impl<'a> Planner<'a> {
                 ));
             }
             let is_discarded = self.former.is_beyond_restore(*id, stored.incarnation);
+            let is_stale = self.is_stale_copy(*id, stored, target);
             let reason = match (self.topics.get_mut(id), &stored.info) {
                 (Some(topic), _) if is_discarded => {
-                    let note = "its objects were deleted when tiering was turned off";
+                    let note = "its objects were deleted when tiering or compaction was turned off";
                     topic.notes.push(note.to_owned());
+                    continue;
+                }
+                (Some(topic), _) if is_stale => {
+                    let note = "its copy is not restored, because it is no longer compacted; if it \
+                                still is, set log.cleanup.policy=compact in this node's file";
+                    topic.notes.push(note.to_owned());
+                    topic.skipped_incarnation = Some(stored.incarnation);
                     continue;
                 }
                 (Some(topic), _) => {
@@ -160,13 +174,64 @@ impl<'a> Planner<'a> {
                     let (name, seen_ms) = (info.name.clone(), stored.written_ms);
                     let notes =
                         vec!["it is not in the backup; its manifests describe it".to_owned()];
-                    self.topics.insert(*id, Topic { name, stored: Some(stored), seen_ms, notes });
+                    self.topics.insert(
+                        *id,
+                        Topic { name, stored: Some(stored), seen_ms, notes, ..Topic::default() },
+                    );
                     continue;
                 }
             };
             let (records, notes) = (Records::Skipped, vec![reason.to_owned()]);
             self.report.topics.push(TopicReport { records, notes, ..stored.report(*id) });
         }
+    }
+
+    /// Whether the topic has a copy that its leaders had stopped updating. The controller purges such
+    /// a copy, but it does not see a change of one node's `log.cleanup.policy`.
+    fn is_stale_copy(&self, id: TopicId, stored: &StoredTopic, target: &Target) -> bool {
+        let former = &self.former;
+        let Some(name) = former.topic(id).map(|topic| &*topic.name) else { return false };
+        let configs = match stored.written_ms > self.taken_ms {
+            true => stored.configs(),
+            false => former.config_map(&ConfigResource::topic(name)),
+        };
+        let compacts = |policy: &str| policy.contains("compact");
+        let default = |resource: &ConfigResource| {
+            former.config_value(resource, "log.cleanup.policy").map(compacts)
+        };
+        let mut replicas = former
+            .topic(id)
+            .into_iter()
+            .flat_map(|it| it.partitions.values())
+            .flat_map(|it| &it.replicas);
+        let inherited = default(&ConfigResource::all_brokers())
+            .unwrap_or(target.compacts_by_default)
+            || replicas.any(|node| default(&ConfigResource::broker(*node)) == Some(true));
+        let is_compacted = configs.get("cleanup.policy").map_or(inherited, |it| compacts(it));
+        let is_tiered = former.is_tiered(name)
+            || configs
+                .get(REMOTE_STORAGE_ENABLE)
+                .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+        stored.is_copy
+            && !stored.has_tiered_records
+            && !is_compacted
+            && !is_tiered
+            && !former.is_always_copied(name)
+    }
+
+    /// Fails if a copy needs a key that is not `listed`, and notes those that lack the first one.
+    fn check_keys(&mut self, listed: &[u64]) -> Result<(), Error> {
+        for (id, topic) in &mut self.topics {
+            let mut used = topic.stored.into_iter().flat_map(|stored| &stored.key_ids);
+            if used.clone().any(|key| *key != 0 && !listed.contains(key)) {
+                return Err(Error::WrongKey(format!("topics/{id}")));
+            }
+            if listed.first().is_some_and(|first| used.any(|key| key != first)) {
+                let note = "its copy is not encrypted with the first key yet";
+                topic.notes.push(note.to_owned());
+            }
+        }
+        Ok(())
     }
 
     /// Of several topics with one name, the latest keeps it.
@@ -230,6 +295,8 @@ impl<'a> Planner<'a> {
             partitions.flat_map(|it| &it.replicas).map(|it| it.0).collect();
         let mut placed = 0;
         for (id, topic) in &mut self.topics {
+            let next = topic.skipped_incarnation.map(|skipped| skipped.saturating_add(1));
+            self.records.extend(next.map(|next| remote::incarnation_record(*id, next)));
             let Some(stored) = topic.stored else { continue };
             let known = former.topic(*id);
             if known.is_none() {

@@ -1,6 +1,6 @@
 //! Finds the manifests in the bucket, and fences them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
@@ -31,6 +31,8 @@ pub(crate) struct StoredTopic {
     pub(crate) has_tiered_records: bool,
     /// Whether a manifest is of a log that stays local.
     pub(crate) is_copy: bool,
+    /// The [`Manifest::key_id`] of each copy that has records.
+    pub(crate) key_ids: BTreeSet<u64>,
     pub(crate) partitions: BTreeMap<i32, PartitionReport>,
 }
 
@@ -49,6 +51,7 @@ impl StoredTopic {
         self.leader_epoch = self.leader_epoch.max(manifest.writer.leader_epoch.0);
         self.has_tiered_records |= !manifest.is_copy && !manifest.is_empty();
         self.is_copy |= manifest.is_copy;
+        self.key_ids.extend((manifest.is_copy && !manifest.is_empty()).then_some(manifest.key_id));
         let count =
             self.partition_count().max(manifest.topic.partitions.min(PARTITIONS_MAX as u32) as i32);
         if self.info.is_none() || manifest.written_ms > self.written_ms {

@@ -84,6 +84,12 @@ impl Log {
         self.state.read().evicted()
     }
 
+    /// Where to truncate instead of `to`. The log does not know the producer state at an evicted
+    /// offset, so it drops its whole history, and gets it again from the log that it copies.
+    pub(crate) fn before_evicted(&self, to: Offset) -> Offset {
+        self.evicted_offsets().filter(|evicted| evicted.contains(&to)).map_or(to, |it| it.start)
+    }
+
     /// The [`StoredCopy::incarnation`] that has the evicted offsets, if there are any.
     pub(crate) fn evicted_incarnation(&self) -> Option<u64> {
         let state = self.state.read();

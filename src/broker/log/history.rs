@@ -12,13 +12,16 @@ use super::{
     error::{Damage, LogError, Operation},
     journal::ALL_SEGMENTS,
     manifest::Manifest,
-    mirror::MirrorEpochs,
+    mirror::{ALL_EPOCHS, MirrorEpochs},
     partition::Log,
     producers::Producers,
     segment::{Kind, Segment, path},
     undo::Undo,
 };
-use crate::base::{LeaderEpoch, Offset};
+use crate::{
+    base::{LeaderEpoch, Offset},
+    protocol::batch::Batch,
+};
 
 /// The state of a log at its local start offset.
 #[doc(hidden)]
@@ -131,6 +134,38 @@ impl History {
     }
 }
 
+/// The transactions that are open at an evicted offset, rebuilt from the stored records.
+#[derive(Debug)]
+pub(crate) struct OpenTransactions {
+    pub(super) offset: Offset,
+    pub(super) producers: Producers,
+}
+
+impl OpenTransactions {
+    /// `producers` is the state at `offset`, as in [`super::Exported`], or empty.
+    pub(crate) fn new(offset: Offset, producers: &[u8]) -> Result<Self, Damage> {
+        let mut producers =
+            if producers.is_empty() { Producers::default() } else { Producers::decode(producers)? };
+        producers.keep_open_transactions();
+        Ok(Self { offset, producers })
+    }
+
+    pub(crate) const fn offset(&self) -> Offset {
+        self.offset
+    }
+
+    /// Moves on to `end`, past all batches before it.
+    pub(crate) fn advance(&mut self, batches: &[Batch], end: Offset, now_ms: i64) {
+        // A mirrored batch changes nothing but its transaction.
+        let mirror = MirrorEpochs { mirrored_below: ALL_EPOCHS, ..MirrorEpochs::NONE };
+        for batch in batches {
+            self.producers.apply(batch.header(), batch.bytes(), mirror, None, now_ms);
+        }
+        self.producers.high_watermark_moved(end);
+        self.offset = end;
+    }
+}
+
 impl Log {
     /// The state at the local start offset. `None` if no records are evicted. Blocks, but waits
     /// for no writer.
@@ -200,17 +235,20 @@ impl Log {
         self.restart_with(History::none(offset))
     }
 
-    /// Truncates the log to `offset`, which is evicted. Of the producers, only the transactions that
-    /// were open both there and at the local start are known. The caller holds `cutting` and `writer`.
+    /// Truncates the log to `offset`, which is evicted. Without the `producers` at that offset, only
+    /// the transactions that are still open at the local start are known. The caller holds `cutting`
+    /// and `writer`.
     pub(super) fn truncate_history(
         &self,
         offset: Offset,
+        producers: Option<Producers>,
         keep_files: bool,
     ) -> Result<(), LogError> {
         self.truncate_locked(self.local_start_offset(), keep_files)?;
         let mut history = {
             let state = self.state.read();
-            let (epochs, producers) = (state.epochs.clone(), state.producers.clone());
+            let epochs = state.epochs.clone();
+            let producers = producers.unwrap_or_else(|| state.producers.clone());
             History { start: state.log_start_offset, epochs, producers, ..History::none(offset) }
                 .with_incarnation(state.evicted_to)
         };

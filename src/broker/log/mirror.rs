@@ -16,6 +16,7 @@ use super::{
     checkpoint::{MIRROR, parse_lines},
     error::{AppendError, Damage, LogError, Operation},
     header::EndMarker,
+    history::OpenTransactions,
     manifest::Manifest,
     partition::{Append, Appended, Log, StampedHeader},
     producers::Producers,
@@ -35,7 +36,7 @@ use crate::{
 /// The highest log end offset that a source can cause. Local writes cannot overflow from there.
 const END_MAX: Offset = Offset(1 << 62);
 /// [`MirrorEpochs::mirrored_below`] while the partition is read-only.
-const ALL_EPOCHS: LeaderEpoch = LeaderEpoch(i32::MAX);
+pub(super) const ALL_EPOCHS: LeaderEpoch = LeaderEpoch(i32::MAX);
 
 /// The contents of `ottla-mirror`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,12 +85,29 @@ impl Log {
         stored == stored.after(mirror)
     }
 
-    /// Applies a mirror's truncation and phase, durably. The replica must call this before it leads
-    /// or follows in an epoch with that state, and must not append meanwhile. Blocks.
+    /// The offset of the mirror's due truncation, if that keeps some evicted records but not all.
+    pub(crate) fn evicted_truncation(&self, mirror: &MirrorPartition) -> Option<Offset> {
+        let Truncation { offset, epoch } = self.mirror_epochs().due(mirror)?;
+        (self.before_evicted(offset) < offset && !self.has_batches_since(epoch)).then_some(offset)
+    }
+
+    #[cfg(test)]
     pub(crate) fn prepare_mirror(&self, mirror: &MirrorPartition) -> Result<(), LogError> {
+        self.prepare_mirror_with(mirror, None)
+    }
+
+    /// Applies a mirror's truncation and phase, durably. The replica must call this before it leads
+    /// or follows in an epoch with that state, and must not append meanwhile. An
+    /// [`Self::evicted_truncation`] empties the log unless it gets the transactions that are `open`
+    /// there. Blocks.
+    pub(crate) fn prepare_mirror_with(
+        &self,
+        mirror: &MirrorPartition,
+        open: Option<OpenTransactions>,
+    ) -> Result<(), LogError> {
         let stored = self.mirror_epochs();
         let _critical = self.disk.critical()?;
-        let truncated = stored.due(mirror).map_or(Ok(()), |due| self.discard_tail(due));
+        let truncated = stored.due(mirror).map_or(Ok(()), |due| self.discard_tail(due, open));
         let prepared = truncated.and_then(|()| self.set_mirror_epochs(stored.after(mirror)));
         // An offline directory makes the controller elect another leader.
         prepared.map_err(|error| match error {
@@ -98,21 +116,24 @@ impl Log {
         })
     }
 
-    fn discard_tail(&self, Truncation { offset, epoch }: Truncation) -> Result<(), LogError> {
+    fn discard_tail(
+        &self,
+        Truncation { offset, epoch }: Truncation,
+        open: Option<OpenTransactions>,
+    ) -> Result<(), LogError> {
         let (offset, end) = (offset.max(Offset::ZERO), self.log_end_offset());
         if offset >= end || self.has_batches_since(epoch) {
             return Ok(());
         }
         let is_compacted = self.config().compact && self.clean_to() > offset;
-        let was_evicted =
-            self.evicted_offsets().is_some_and(|it| it.start < offset && offset < it.end);
-        self.truncate_to(offset)?;
-        if was_evicted {
-            warn!(
-            log = self.name(), %offset,
-            "truncated a mirror within its tiered records, where the open transactions are not all \
-             known; if the topic has transactions, delete the mirror topic so that it is copied again"
-            );
+        let is_evicted = |offset| self.before_evicted(offset) < offset;
+        match open.filter(|open| open.offset <= offset && is_evicted(open.offset)) {
+            Some(open) => {
+                let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+                self.check_open()?;
+                self.truncate_history(open.offset, Some(open.producers), false)?;
+            }
+            None => self.truncate_to(self.before_evicted(offset))?,
         }
         let (log, from) = (self.name(), self.log_end_offset());
         warn!(log, %from, to = %end, "discarded a mirror's records, as an administrator confirmed");

@@ -115,6 +115,7 @@ pub use eviction::StoredCopy;
 pub(crate) use export::{ExportCursor, ExportRequest, Exported};
 #[doc(hidden)]
 pub use history::History;
+pub(crate) use history::OpenTransactions;
 pub(crate) use log_start::checkpoint_log_starts;
 pub(crate) use lookup::ReadLimits;
 pub(crate) use mirror::MirrorEpochs;

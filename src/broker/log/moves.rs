@@ -450,7 +450,7 @@ fn agree(source: &Log, future: &Log) -> Result<(), LogError> {
             Some((_, end)) => end.min(latest.start_offset),
             None => latest.start_offset,
         };
-        future.truncate_to(to)?;
+        future.truncate_to(future.before_evicted(to))?;
     }
 }
 

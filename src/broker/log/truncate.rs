@@ -60,7 +60,7 @@ impl Log {
             return self.start_over(offset, keep_files);
         }
         if self.evicted_offsets().is_some_and(|evicted| offset < evicted.end) {
-            return self.truncate_history(offset, keep_files);
+            return self.truncate_history(offset, None, keep_files);
         }
         let (at, synced) = (self.state.read().segment_at(offset), self.recovery_point());
         let (segment, discarded_end) = (&segments[at], keep_files.then_some(end));

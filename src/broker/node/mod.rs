@@ -388,6 +388,7 @@ impl Node {
         let copies = (&cluster, remote.as_ref());
         spawn_log_tasks(&partitions, copies, &dynamic, &published, &seams, &stop, tasks);
         if let Some(remote) = remote.clone() {
+            let keys = restorer::keys(&config).expect("the node has checked its config");
             let writer = TierWriter {
                 node: Arc::clone(&config),
                 remote,
@@ -399,6 +400,7 @@ impl Node {
                 statuses: Arc::clone(&statuses),
                 registry: seams.registry.clone(),
                 seed: rng.random(),
+                key: keys.for_copies().first().cloned(),
             };
             tasks.spawn(writer.run(stop.clone()));
         }

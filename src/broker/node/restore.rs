@@ -24,7 +24,7 @@ use crate::{
     backup::{Keys, Plan, Survey, Target, load_backup, report::ClusterReport},
     base::{Clock as _, ClusterId, NodeId, SystemClock},
     bucket::{Bucket, Claim, Store, probe},
-    config::{NodeConfig, RemoteStoreConfig, Sources},
+    config::{NodeConfig, RemoteStoreConfig, Sources, TopicConfig, TopicLayers},
     log::{LogDirectory, MetaProperties, StdDir, is_log_name},
     quorum::{self, Member, RocksStore, Store as _},
 };
@@ -118,6 +118,12 @@ pub async fn restore_cluster(
         generation: claim.generation,
         node: config.node_id,
         has_voters_target: config.voters_target > 0,
+        compacts_by_default: TopicConfig::resolve(TopicLayers {
+            topic: &(),
+            broker: config.layers(&(), &()),
+        })
+        .cleanup_policy
+        .compact,
     };
     let trial = plan(bucket, &keys, backup, &target(&claim), false).await.map_err(unusable)?;
     if dry_run {

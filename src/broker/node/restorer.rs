@@ -55,8 +55,8 @@ pub(super) fn spawn(
     let (clock, blocking) = (Arc::clone(&seams.clock), seams.log_io.clone());
     let (uploader, restorer) = metrics::with_local_recorder(&seams.registry, || {
         (
-            Uploader::new(remote.clone(), keys, clock, blocking),
-            Restorer::new(context, remote.clone()),
+            Uploader::new(remote.clone(), keys.clone(), clock, blocking),
+            Restorer::new(context, remote.clone(), keys),
         )
     });
     let backups = uploader.progress();
@@ -103,6 +103,7 @@ enum Progress {
 struct Restorer {
     node: NodeId,
     remote: Remote,
+    keys: Arc<Keys>,
     clock: Arc<dyn Clock>,
     published: Published,
     partitions: Arc<Partitions>,
@@ -116,7 +117,7 @@ struct Restorer {
 }
 
 impl Restorer {
-    fn new(context: &Context, remote: Remote) -> Self {
+    fn new(context: &Context, remote: Remote, keys: Keys) -> Self {
         const PENDING: &str = "ottla_restore_pending_partitions";
         const FAILURES: &str = "ottla_restore_failures_total";
         describe_gauge!(
@@ -127,6 +128,7 @@ impl Restorer {
         Self {
             node: context.node.node_id,
             remote,
+            keys: Arc::new(keys),
             clock: Arc::clone(&context.clock),
             published: context.published.clone(),
             partitions: Arc::clone(&context.partitions),
@@ -192,7 +194,9 @@ impl Restorer {
             let (image, remote) = (self.published.image(), self.remote.clone());
             let (replica, now_ms) = (self.partitions.lookup(at), self.clock.wall_ms());
             let replica = replica.filter(|_| image.installer(at) == Some(self.node));
-            self.running.spawn(async move { (at, install(remote, replica, image, now_ms).await) });
+            let keys = Arc::clone(&self.keys);
+            self.running
+                .spawn(async move { (at, install(remote, &keys, replica, image, now_ms).await) });
         }
     }
 
@@ -237,6 +241,7 @@ impl Restorer {
 
 async fn install(
     remote: Remote,
+    keys: &Keys,
     replica: Option<Arc<Partition>>,
     image: Arc<MetadataImage>,
     now_ms: i64,
@@ -245,8 +250,15 @@ async fn install(
     // The node reports why it has no claim.
     let claimed = remote.claimed().or(Err(Error::Interrupted))?;
     let (bucket, at, log) = (&*claimed.bucket, replica.id(), replica.log());
-    let mut installation =
-        Installation { bucket, replica: &replica, image: &image, at, now_ms, lost: Vec::new() };
+    let mut installation = Installation {
+        bucket,
+        keys,
+        replica: &replica,
+        image: &image,
+        at,
+        now_ms,
+        lost: Vec::new(),
+    };
     installation.run().await?;
     for (offsets, reason) in installation.lost {
         warn!(

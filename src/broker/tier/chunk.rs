@@ -9,6 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::{
+    cipher::{Key, NONCE_BYTES},
     codec::{self, Field, FormatError, fields, require},
     keys::ObjectId,
 };
@@ -42,6 +43,8 @@ pub(crate) struct Chunk {
     /// The time from which `retention.ms` counts.
     pub(crate) newest_ms: i64,
     pub(crate) uploaded_ms: i64,
+    /// Whether `end_offset` was lowered, and a branch may need the rest. It is then never deleted.
+    pub(crate) is_shortened: bool,
 }
 
 fields!(Chunk {
@@ -55,6 +58,7 @@ fields!(Chunk {
     max_timestamp_ms,
     newest_ms,
     uploaded_ms,
+    is_shortened,
 });
 
 impl Chunk {
@@ -81,6 +85,7 @@ impl Chunk {
             (block.position == end && block.bytes > 0).then(|| end + u64::from(block.bytes))
         };
         require(footer.blocks.iter().try_fold(0, follow) == Some(self.bytes), "index")?;
+        require([0, footer.blocks.len()].contains(&footer.seals.len()), "number of seals")?;
         Ok(footer)
     }
 }
@@ -105,6 +110,13 @@ impl Block {
         self.position..self.position + u64::from(self.bytes)
     }
 
+    /// The associated data of its encryption, so that it cannot be moved.
+    fn identity(&self, id: TopicPartition) -> Vec<u8> {
+        let mut out = Vec::new();
+        (id, (self.start_offset, self.end_offset)).put(&mut out);
+        out
+    }
+
     pub(crate) fn verify(&self, bytes: &[u8]) -> Result<(), FormatError> {
         let is_intact = bytes.len() == self.bytes as usize && codec::checksum(bytes) == self.crc;
         if is_intact { Ok(()) } else { Err(FormatError::Checksum) }
@@ -125,9 +137,11 @@ pub(crate) struct Footer {
     pub(crate) aborted: Vec<AbortedTxn>,
     /// The producer state at `end_offset`, in the log's format. Empty in a copy.
     pub(crate) producers: Bytes,
+    /// The nonce and the tag of each block of an encrypted copy. Empty in any other chunk.
+    pub(crate) seals: Vec<Bytes>,
 }
 
-fields!(Footer { id, start_offset, end_offset, blocks, epochs, aborted, producers });
+fields!(Footer { id, start_offset, end_offset, blocks, epochs, aborted, producers, seals });
 
 impl Footer {
     /// The index of the first block with a batch that ends after `offset`, or the number of blocks.
@@ -142,6 +156,26 @@ impl Footer {
             it.start_offset < end && it.position - blocks[0].position < max_bytes
         })
     }
+
+    /// Decrypts the verified bytes of consecutive blocks.
+    pub(crate) fn decrypt(
+        &self,
+        key: &Key,
+        blocks: &[Block],
+        bytes: Bytes,
+    ) -> Result<Bytes, FormatError> {
+        let mut batches = Vec::with_capacity(bytes.len());
+        for block in blocks {
+            let body = bytes.get(batches.len()..batches.len() + block.bytes as usize);
+            let opened = self.seals.get(self.block_at(block.start_offset)).zip(body);
+            let opened = opened.and_then(|(seal, body)| {
+                let (nonce, tag) = seal.split_at_checked(NONCE_BYTES)?;
+                key.decrypt(&block.identity(self.id), nonce, [body, tag].concat())
+            });
+            batches.extend(opened.ok_or(FormatError::Invalid("authentication tag"))?);
+        }
+        Ok(batches.into())
+    }
 }
 
 /// Indexes batches as they are read from the log, without copying them.
@@ -153,6 +187,7 @@ pub(crate) struct ChunkBuilder {
     parts: Vec<Bytes>,
     blocks: Vec<Block>,
     epochs: Vec<EpochStart>,
+    seals: Vec<Bytes>,
     is_dense: bool,
 }
 
@@ -177,8 +212,17 @@ pub(crate) struct Sealed {
 
 impl ChunkBuilder {
     pub(crate) fn new(id: TopicPartition, start_offset: Offset) -> Self {
-        let (parts, blocks, epochs) = Default::default();
-        Self { id, start_offset, end_offset: start_offset, parts, blocks, epochs, is_dense: true }
+        let (parts, blocks, epochs, seals) = Default::default();
+        Self {
+            id,
+            start_offset,
+            end_offset: start_offset,
+            parts,
+            blocks,
+            epochs,
+            seals,
+            is_dense: true,
+        }
     }
 
     /// The offset after the last batch.
@@ -250,6 +294,23 @@ impl ChunkBuilder {
         Ok(())
     }
 
+    /// Encrypts each block, after the last batch. The checksums then cover the ciphertext, so that an
+    /// object can be verified without the key.
+    pub(crate) fn encrypt(&mut self, key: &Key) {
+        let mut body = match <[Bytes; 1]>::try_from(std::mem::take(&mut self.parts)) {
+            // Without a copy, if the buffer is not shared.
+            Ok([only]) => Vec::from(only),
+            Err(parts) => parts.concat(),
+        };
+        for block in &mut self.blocks {
+            let bytes = &mut body[block.position as usize..][..block.bytes as usize];
+            let (nonce, tag) = key.encrypt(&block.identity(self.id), bytes);
+            block.crc = codec::checksum(bytes);
+            self.seals.push([nonce, tag].concat().into());
+        }
+        self.parts.push(body.into());
+    }
+
     /// Adds the footer. A chunk has no batches if compaction has emptied its range.
     pub(crate) fn finish(
         self,
@@ -260,9 +321,10 @@ impl ChunkBuilder {
         let Trailer { end_offset, aborted, producers } = trailer;
         require(end_offset >= self.end_offset && end_offset > self.start_offset, "offset range")?;
         let (bytes, is_dense) = (self.bytes(), self.is_dense && end_offset == self.end_offset);
-        let Self { id, start_offset, parts: mut body, blocks, epochs, .. } = self;
+        let Self { id, start_offset, parts: mut body, blocks, epochs, seals, .. } = self;
         let max_timestamp_ms = blocks.iter().map(|it| it.max_timestamp_ms).max().unwrap_or(-1);
-        let footer = Footer { id, start_offset, end_offset, blocks, epochs, aborted, producers };
+        let footer =
+            Footer { id, start_offset, end_offset, blocks, epochs, aborted, producers, seals };
         let footer = codec::seal(MAGIC, |out| footer.put(out));
         require(footer.len() <= FOOTER_BYTES_MAX as usize, "footer size")?;
         let chunk = Chunk {
@@ -276,6 +338,7 @@ impl ChunkBuilder {
             max_timestamp_ms,
             newest_ms: if max_timestamp_ms < 0 { now_ms } else { max_timestamp_ms },
             uploaded_ms: now_ms,
+            is_shortened: false,
         };
         body.extend([footer, Bytes::copy_from_slice(&chunk.footer_bytes.to_be_bytes())]);
         Ok(Sealed { chunk, body, is_dense })

@@ -73,6 +73,12 @@ impl Pages {
     }
 }
 
+impl Garbage {
+    fn of(chunk: Chunk) -> Option<Self> {
+        (!chunk.is_shortened).then_some(Self::Chunk(chunk.object))
+    }
+}
+
 impl Manifest {
     fn drop_all(&mut self, garbage: impl IntoIterator<Item = Garbage>, at_ms: i64) {
         self.dropped.extend(garbage.into_iter().map(|garbage| Dropped { at_ms, garbage }));
@@ -83,10 +89,17 @@ impl Manifest {
         self.superseded.drain(..self.superseded.len().saturating_sub(SUPERSEDED_MAX));
     }
 
+    /// Drops a page whose chunks are listed elsewhere now.
+    fn drop_page(&mut self, page: &PageRef, at_ms: i64) {
+        if !self.is_in_branch(page) {
+            self.drop_all([Garbage::Page(page.object)], at_ms);
+        }
+    }
+
     /// Removes the pages and the chunks from these indexes on.
     fn split_off(&mut self, page: usize, chunk: usize) -> Vec<Garbage> {
         let pages = self.pages.drain(page..).map(Garbage::PageAndChunks);
-        pages.chain(self.chunks.drain(chunk..).map(|it| Garbage::Chunk(it.object))).collect()
+        pages.chain(self.chunks.drain(chunk..).filter_map(Garbage::of)).collect()
     }
 
     /// Removes all records. If `has_diverged`, their objects are kept for an operator.
@@ -103,10 +116,14 @@ impl Manifest {
         (self.stable_offset, self.decided_offset) = (start, start);
         self.epochs.clear();
         self.late_aborts.clear();
+        self.gaps.clear();
     }
 
     /// Appends a chunk whose transactions are decided below the log's offset `decided`.
     pub(super) fn append(&mut self, chunk: Chunk, decided: Offset) {
+        if chunk.start_offset > self.end_offset {
+            self.gaps.push((self.end_offset, chunk.start_offset));
+        }
         self.chunks.push(Chunk { revision: self.revision, ..chunk });
         self.verified_offset = self.verified_offset.min(chunk.start_offset);
         (self.end_offset, self.stable_offset) = (chunk.end_offset, chunk.end_offset);
@@ -160,17 +177,18 @@ impl Manifest {
             && let Some(chunks) = pages.chunks(page)?
         {
             let (gone, kept) = chunks.split_at(chunks.partition_point(|it| it.end_offset <= start));
-            garbage.extend(gone.iter().map(|chunk| Garbage::Chunk(chunk.object)));
+            garbage.extend(gone.iter().copied().filter_map(Garbage::of));
             let skipped = page.skipped + gone.len() as u32;
             *page = PageRef::summarize(page.object, page.crc, skipped, kept);
         }
         let count = self.chunks.partition_point(|chunk| chunk.end_offset <= start);
-        garbage.extend(self.chunks.drain(..count).map(|chunk| Garbage::Chunk(chunk.object)));
+        garbage.extend(self.chunks.drain(..count).filter_map(Garbage::of));
         self.drop_all(garbage, now_ms);
         self.start_offset = start;
         self.stable_offset = self.stable_offset.max(start);
         self.cuts.retain(|cut| cut.offset >= start);
         self.late_aborts.retain(|txn| txn.last_offset >= start);
+        self.gaps.retain(|(_, end)| *end > start);
         Ok(())
     }
 
@@ -191,7 +209,7 @@ impl Manifest {
                 let Some(chunks) = pages.chunks(&page)? else { return Ok(false) };
                 self.chunks = chunks.to_vec();
                 self.pages.pop();
-                self.drop_all([Garbage::Page(page.object)], now_ms);
+                self.drop_page(&page, now_ms);
             }
         }
         let kept = self.chunks.partition_point(|chunk| chunk.start_offset < at);
@@ -199,7 +217,7 @@ impl Manifest {
         self.supersede(garbage, now_ms);
         let shortened = self.chunks.last_mut().filter(|last| last.end_offset > at);
         let bytes = shortened.map_or(0, |last| {
-            last.end_offset = at;
+            (last.end_offset, last.is_shortened) = (at, true);
             last.bytes
         });
         self.cuts.push(Cut { revision: self.revision, offset: at, bytes });
@@ -211,6 +229,8 @@ impl Manifest {
         (self.end_offset, self.decided_offset) = (end, at);
         self.stable_offset = self.start_offset;
         self.late_aborts.retain(|txn| txn.last_offset < at);
+        self.gaps.retain(|(start, _)| *start < end);
+        self.gaps.iter_mut().for_each(|gap| gap.1 = gap.1.min(end));
         self.epochs.retain(|entry| entry.start_offset < at);
         Ok(true)
     }
@@ -232,7 +252,7 @@ impl Manifest {
         {
             self.chunks.splice(..0, chunks.iter().copied());
             self.pages.pop();
-            self.drop_all([Garbage::Page(last.object)], now_ms);
+            self.drop_page(&last, now_ms);
         }
         let chunks = std::mem::take(&mut self.chunks);
         let write = |chunks: &[Chunk]| {

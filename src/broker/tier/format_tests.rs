@@ -68,12 +68,36 @@ fn sealed(start: i64) -> Sealed {
     builder.finish(object(start as u64), trailer, 5_000).unwrap()
 }
 
+/// A chunk of a copy, from offset 6 on.
+fn encrypted(bodies: &[&[u8]]) -> Sealed {
+    let mut builder = ChunkBuilder::new(PLACE.id, Offset(6));
+    (6..).zip(bodies).for_each(|(at, body)| builder.push(batch(at, 5, 900, body)).unwrap());
+    builder.encrypt(&Key::derive("copy", "key"));
+    let trailer = Trailer { end_offset: builder.end_offset(), ..Trailer::default() };
+    builder.finish(object(6), trailer, 5_000).unwrap()
+}
+
+#[test]
+fn an_encrypted_block_is_verified_without_its_key_and_opens_only_in_its_place() {
+    let Sealed { chunk, body, .. } = encrypted(&[&[7; 256 << 10], b"hunter2"]);
+    assert!(!body.concat().windows(7).any(|bytes| bytes == b"hunter2"));
+    let (footer, key) = (chunk.decode_footer(&body[1]).unwrap(), Key::derive("copy", "key"));
+    let (last, bytes) = (&footer.blocks[1..], body[0].slice(footer.blocks[1].position as usize..));
+    assert_eq!(last[0].verify(&bytes), Ok(()));
+    let expected = batch(7, 5, 900, b"hunter2");
+    assert!(footer.decrypt(&key, &footer.blocks, body[0].clone()).unwrap().ends_with(&expected));
+    assert_eq!(footer.decrypt(&key, last, bytes.clone()), Ok(expected));
+    assert!(footer.decrypt(&Key::derive("copy", "other"), last, bytes.clone()).is_err());
+    let id = TopicPartition { partition: PartitionIndex(4), ..footer.id };
+    assert!(Footer { id, ..footer.clone() }.decrypt(&key, last, bytes).is_err());
+}
+
 /// A manifest with every field set, and its page.
 fn sample() -> (Manifest, Bytes) {
     let (page, bytes) = PageRef::encode(object(99), &[sealed(0).chunk, sealed(2).chunk]);
     let dropped = |garbage| Dropped { at_ms: 6_000, garbage };
     let configs = vec![("retention.ms".into(), "-1".into())];
-    let manifest = Manifest {
+    let mut manifest = Manifest {
         topic: TopicInfo { name: "orders".into(), partitions: 4, replication_factor: 3, configs },
         end_offset: Offset(6),
         stable_offset: Offset(5),
@@ -90,8 +114,11 @@ fn sample() -> (Manifest, Bytes) {
         dropped: vec![dropped(Garbage::Chunk(object(50))), dropped(Garbage::Page(object(51)))],
         superseded: vec![dropped(Garbage::PageAndChunks(page))],
         verified_offset: Offset(3),
+        gaps: vec![(Offset(1), Offset(2))],
+        key_id: 88,
         ..Manifest::empty(PLACE, WRITER, Offset(1)).successor(WRITER, 77)
     };
+    manifest.add_branch(WRITER);
     (manifest, bytes)
 }
 
@@ -102,6 +129,7 @@ fn objects_have_the_names_and_bytes_of_the_fixture() {
         (PLACE.manifest_key(), manifest.encode()),
         (manifest.pages[0].object.page_key(PLACE), page.clone()),
         (chunk.chunk.object.chunk_key(PLACE), chunk.body.concat().into()),
+        (object(6).chunk_key(PLACE), encrypted(&[b"one"]).body.concat().into()),
     ];
     let hex = |bytes: &Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let text: String =

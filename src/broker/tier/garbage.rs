@@ -83,7 +83,8 @@ impl Collector {
                 Garbage::PageAndChunks(_) if !keys.is_empty() => break,
                 Garbage::PageAndChunks(page) => {
                     let Some(chunks) = pages.chunks(page)? else { continue };
-                    let keys = chunks.iter().map(|chunk| chunk.object.chunk_key(place)).collect();
+                    let whole = chunks.iter().filter(|chunk| !chunk.is_shortened);
+                    let keys = whole.map(|chunk| chunk.object.chunk_key(place)).collect();
                     return Ok(Some((keys, Sweep::ChunksOf(page.object))));
                 }
             });

@@ -11,6 +11,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::{
+    branch::Branch,
     chunk::{self, Chunk, Footer},
     codec::{self, Field, FormatError, fields, require},
     keys::{Fence, ObjectId, Place},
@@ -70,6 +71,13 @@ pub(crate) struct Manifest {
     pub(crate) superseded: Vec<Dropped>,
     /// A replica has read the records below this offset back, before it evicted them.
     pub(crate) verified_offset: Offset,
+    /// The latest histories that a truncation ended, oldest first.
+    pub(crate) branches: Vec<Branch>,
+    /// The start and the end of each range that unclean elections have lost, in order. A marker may
+    /// be lost too, so the outcomes of earlier transactions are unknown, even if a leader fills the gap.
+    pub(crate) gaps: Vec<(Offset, Offset)>,
+    /// The [`super::Key::id`] with which a copy's blocks are encrypted, or 0.
+    pub(crate) key_id: u64,
 }
 
 fields!(Manifest {
@@ -95,6 +103,9 @@ fields!(Manifest {
     dropped,
     superseded,
     verified_offset,
+    branches,
+    gaps,
+    key_id,
 });
 
 /// The topic as of the last write, from which a restore creates one that no backup has yet.
@@ -217,6 +228,9 @@ impl Manifest {
             dropped: Vec::new(),
             superseded: Vec::new(),
             verified_offset: start_offset,
+            branches: Vec::new(),
+            gaps: Vec::new(),
+            key_id: 0,
         }
     }
 
@@ -249,6 +263,8 @@ impl Manifest {
     }
 
     pub(super) fn check(&self) -> Result<(), FormatError> {
+        self.branches.iter().try_for_each(|branch| branch.manifest(self).check())?;
+        codec::check_ranges(self.gaps.iter().map(|(start, end)| *start..*end))?;
         let offsets = [self.start_offset, self.stable_offset, self.end_offset, self.decided_offset];
         require(offsets.is_sorted(), "order of offsets")?;
         require(self.revision < u64::MAX && self.lineage.len() <= LINEAGE_MAX, "revision")?;
@@ -263,6 +279,11 @@ impl Manifest {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.pages.is_empty() && self.chunks.is_empty()
+    }
+
+    /// The offset below which the outcomes of transactions are unknown.
+    pub(crate) fn gap_end(&self) -> Offset {
+        self.gaps.last().map_or(Offset::ZERO, |(_, end)| *end)
     }
 
     /// The size of all listed batches.
@@ -292,8 +313,8 @@ impl Manifest {
         (offset >= self.start_offset && part.offsets().start <= offset).then_some(part)
     }
 
-    /// The aborted transactions of a chunk that overlap `offsets`. The list is complete only below
-    /// `stable_offset`.
+    /// The aborted transactions of a chunk that overlap `offsets`. The list is complete only from
+    /// [`Self::gap_end`] to `stable_offset`.
     pub(crate) fn aborted(
         &self,
         chunk: &Chunk,

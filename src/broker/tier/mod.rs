@@ -4,8 +4,10 @@
 
 mod archiver;
 mod backlog;
+mod branch;
 mod bug;
 mod chunk;
+mod cipher;
 mod codec;
 mod edit;
 #[cfg(test)]
@@ -27,6 +29,7 @@ mod verified;
 
 pub(crate) use archiver::{Action, Archiver, Inputs, Outcome, Upload, Wait};
 pub(crate) use chunk::{Block, Chunk, ChunkBuilder, Footer, Sealed, Trailer};
+pub(crate) use cipher::Key;
 pub(crate) use codec::FormatError;
 pub(crate) use edit::Shape;
 pub(crate) use keys::{Fence, ObjectId, Place, TOPICS};

@@ -71,6 +71,8 @@ pub(crate) struct Policy {
     /// `None` if nothing may be evicted, even from a full disk.
     pub(crate) local: Option<Retention>,
     pub(crate) topic: TopicInfo,
+    /// The ID of the key with which this node encrypts copies, or 0.
+    pub(crate) key_id: u64,
 }
 
 impl Policy {
@@ -111,6 +113,7 @@ impl Policy {
             total: Retention::default(),
             local: None,
             topic: TopicInfo::default(),
+            key_id: 0,
         }
     }
 }

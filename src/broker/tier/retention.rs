@@ -75,6 +75,14 @@ pub(super) fn expired_below(
     Ok(start)
 }
 
+/// Like [`expired_below`] without a manifest. Evicted records only add to the size, but their age is
+/// unknown.
+pub(super) fn locally_expired_below(log: &Replica, limit: Retention, now: Now) -> Offset {
+    let limit = Retention { ms: limit.ms.filter(|_| log.local_start <= log.start), ..limit };
+    let ends = log.exceeding(limit, now).iter().map(|segment| segment.end);
+    ends.take_while(|end| *end <= log.high_watermark).last().unwrap_or(log.start)
+}
+
 /// The wall time at which the oldest records expire.
 pub(super) fn next_expiry_ms(manifest: &Manifest, log: &Replica, limit: Retention) -> Option<i64> {
     let newest_ms = match manifest.parts_from(log.start).next() {

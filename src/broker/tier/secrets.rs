@@ -1,4 +1,5 @@
-//! Recognizes the secrets that `ottla-connect` stores unencrypted if it has no key.
+//! Recognizes the secrets that `ottla-connect` stores unencrypted if it has no key. Only a node
+//! without `ottla.remote.encryption.key` needs this, because the others encrypt every copy.
 //!
 //! Its config topic can have any name, and is uploaded like every compacted topic. A connector's record
 //! there has the key `ottla:{"connector":…}`, and its secrets are `"sealed":{"KEY":"plain:BASE64"}`.

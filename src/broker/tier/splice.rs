@@ -56,9 +56,11 @@ impl Manifest {
                 entries.push(*chunk);
             } else if chunk.start_offset.max(self.start_offset) < start {
                 // Its first records are evicted, and it may still serve them.
-                entries.push(Chunk { end_offset: start, ..*chunk });
+                let is_shortened = chunk.is_shortened || !self.branches.is_empty();
+                entries.push(Chunk { end_offset: start, is_shortened, ..*chunk });
                 self.cuts.insert(0, Cut { revision: 0, offset: start, bytes: chunk.bytes });
-            } else {
+            } else if self.branches.is_empty() {
+                // Otherwise a branch may list it, and it stays until the topic is purged.
                 garbage.push(Garbage::Chunk(chunk.object));
             }
         }
@@ -69,7 +71,7 @@ impl Manifest {
         if let Some(page) = page {
             let (summary, bytes) = PageRef::encode(new_page, &entries);
             self.pages[at] = summary;
-            garbage.push(Garbage::Page(page.object));
+            garbage.extend((!self.is_in_branch(&page)).then_some(Garbage::Page(page.object)));
             written.push((new_page, bytes));
         } else {
             self.chunks = entries;

@@ -12,7 +12,7 @@ use crate::base::{Offset, TopicId, TopicPartition};
 pub(crate) enum Problem {
     #[error(
         "the bucket lacks the evicted offsets {0:?}; restore the partition's objects, or give the \
-         records up with DeleteRecords"
+         records below their end up with DeleteRecords"
     )]
     Missing(Range<Offset>),
     #[error("a page of the manifest is damaged or missing; restore it from a version or a backup")]
@@ -22,6 +22,11 @@ pub(crate) enum Problem {
          so they are not evicted; check the log for the cause, and remote.log.copy.disable"
     )]
     DamagedChunk(Range<Offset>),
+    #[error(
+        "the manifest is damaged, so nothing is uploaded or evicted, and evicted records do not \
+         expire by age; restore it from a version or a backup"
+    )]
+    DamagedManifest,
     #[error(
         "leader epoch {} of generation {} has written the manifest, so this leader no longer uploads",
         .0.leader_epoch, .0.generation
@@ -36,7 +41,7 @@ impl Problem {
     pub(crate) fn label(&self) -> &'static str {
         Self::LABELS[match self {
             Self::Missing(_) => 0,
-            Self::DamagedPage | Self::DamagedChunk(_) => 1,
+            Self::DamagedPage | Self::DamagedChunk(_) | Self::DamagedManifest => 1,
             Self::Fenced(_) => 2,
         }]
     }

@@ -59,6 +59,8 @@ struct Source<'a> {
     footer: Arc<Footer>,
     /// Batches that end after this offset are not part of the replica's log, or not decided.
     valid_end: Offset,
+    /// Transactional batches below this offset have an unknown outcome, which the read needs.
+    unknown_below: Offset,
 }
 
 impl Reading<'_> {
@@ -79,7 +81,8 @@ impl Reading<'_> {
                 return Err(ReadError::Diverged(valid_end).into());
             }
             let (footer, valid_end) = (self.footer(&chunk).await?, valid_end.min(chunk.end_offset));
-            let source = Source { manifest: &manifest, chunk, footer, valid_end };
+            let unknown_below = if read.needs_aborted { manifest.gap_end() } else { Offset::ZERO };
+            let source = Source { manifest: &manifest, chunk, footer, valid_end, unknown_below };
             let is_exhausted = self.take_chunk(&source, read, &mut found).await?;
             if found.len_bytes > 0 {
                 let offsets = read.from..found.end_offset;
@@ -88,11 +91,11 @@ impl Reading<'_> {
                 }
                 self.reader.streams.lock().advance(self.replica.place, offsets, found.len_bytes);
                 self.reader.shared.metrics.read_bytes.increment(found.len_bytes.into());
+                found.lease =
+                    Some(self.reader.shared.cache.leases.add(std::mem::take(&mut found.parts)));
                 break;
             }
             if !is_exhausted {
-                found.lease =
-                    Some(self.reader.shared.cache.leases.add(std::mem::take(&mut found.parts)));
                 break;
             }
             // Compaction had removed the rest of the chunk's records before the topic was tiered.
@@ -108,7 +111,7 @@ impl Reading<'_> {
         read: RemoteRead,
         found: &mut RemoteBatches,
     ) -> Result<bool, Stop> {
-        let Source { manifest, chunk, footer, valid_end } = source;
+        let Source { manifest, chunk, footer, valid_end, .. } = source;
         let (cache, place) = (&self.reader.shared.cache, self.replica.place);
         let end = read.limits.upper_bound.min(self.replica.evicted.end).min(*valid_end);
         let last = footer.blocks.partition_point(|block| block.start_offset < end);
@@ -155,6 +158,8 @@ impl Reading<'_> {
             }
             let confirmed = if next > source.valid_end {
                 Err(ReadError::Diverged(source.valid_end))
+            } else if header.is_transactional() && header.base_offset < source.unknown_below {
+                Err(ReadError::UnknownOutcome(source.unknown_below))
             } else {
                 self.confirm(&header)
             };

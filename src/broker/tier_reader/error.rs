@@ -10,8 +10,16 @@ use crate::{
 pub(crate) enum ReadError {
     #[error(transparent)]
     Load(#[from] LoadError),
-    #[error("the partition's manifest in the object store does not list offset {0}")]
+    #[error(
+        "the partition's manifest in the object store does not list offset {0}; the leader's log \
+         names the missing offsets and the remedy"
+    )]
     Gap(Offset),
+    #[error(
+        "the outcomes of the transactions below offset {0} are unknown, because unclean elections \
+         have lost records there; read them with read_uncommitted, or delete them with DeleteRecords"
+    )]
+    UnknownOutcome(Offset),
     #[error(
         "the object store and this replica disagree about the log from offset {0} on; the leader \
          reconciles them after a truncation"
@@ -44,6 +52,11 @@ impl Reason {
 }
 
 impl ReadError {
+    /// Whether a retry fails too, unless an operator acts.
+    pub(crate) fn is_permanent(&self) -> bool {
+        self.reason().is_some_and(|reason| reason != Reason::Unavailable)
+    }
+
     /// `None` if nothing is wrong with the store.
     pub(super) fn reason(&self) -> Option<Reason> {
         Some(match self {
@@ -53,7 +66,7 @@ impl ReadError {
                 _ => Reason::Unavailable,
             },
             Self::Load(LoadError::Damaged { .. }) => Reason::Damaged,
-            Self::Gap(_) => Reason::Gap,
+            Self::Gap(_) | Self::UnknownOutcome(_) => Reason::Gap,
             Self::Diverged(_) => Reason::Diverged,
             Self::NotCached | Self::Stopped => return None,
         })

@@ -24,6 +24,7 @@ mod read_ahead;
 mod reading;
 #[cfg(test)]
 pub(crate) mod tests;
+mod transactions;
 
 use std::{fmt::Debug, ops::Range, sync::Arc, time::Duration};
 

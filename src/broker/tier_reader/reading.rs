@@ -12,7 +12,6 @@ use super::{
     ReadError, Replica, TierReader,
     cache::{BACKOFF, Head, InFlight, LogState, Value},
     download::{Job, Purpose},
-    error::Reason,
 };
 use crate::{
     base::Offset,
@@ -93,7 +92,7 @@ impl<'a> Reading<'a> {
                 return None;
             }
         };
-        let may_be_stale = error.reason().is_some_and(|reason| reason != Reason::Unavailable);
+        let may_be_stale = error.is_permanent();
         if may_be_stale && !std::mem::replace(&mut self.needs_current_manifest, true) {
             return None;
         }

@@ -124,10 +124,12 @@ impl Reported {
         }
         if let Some(manifest) = &status.manifest
             && self.revision.replace(manifest.revision) != Some(manifest.revision)
-            && let Some(cut) = manifest.cuts.last().filter(|cut| cut.revision == manifest.revision)
+            && let cut = manifest.cuts.last().filter(|cut| cut.revision == manifest.revision)
+            && (cut.is_some()
+                || manifest.branches.iter().any(|it| it.ended_in == manifest.revision))
         {
             warn!(
-                log, offset = %cut.offset, directory = %manifest.place,
+                log, offset = cut.map(|cut| cut.offset.0), directory = %manifest.place,
                 "the bucket had records that this leader lacks; their objects stay there until an \
                  operator deletes them"
             );

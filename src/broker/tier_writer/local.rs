@@ -18,6 +18,10 @@ use crate::{
 
 /// The shortest time between two wake-ups by the partition. Every transaction marker causes one.
 const WAKE_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a leader waits for the node's claim on the store before it starts without one.
+const CLAIM_WAIT: Duration = Duration::from_secs(10);
+/// No claim has it, so an archiver of this generation sends no request, and ends with the claim.
+const NO_GENERATION: u64 = 0;
 
 pub(super) struct Local {
     pub(super) shared: Arc<Shared>,
@@ -43,10 +47,16 @@ impl Local {
         let _registered = self.partition.wait(Arc::clone(&self.changes));
         let mut follower = follower::Follower::default();
         while self.is_wanted() {
+            let is_tiered = !self.settings().policy.is_copy;
             // Until the store is claimed, the generation is unknown.
             let generation = tokio::select! {
                 claimed = self.shared.remote.wait() => claimed.generation,
                 _ = self.settings.changed() => continue,
+                // An archiver without the store still reports its lag, and applies retention.
+                () = time::sleep(CLAIM_WAIT), if is_tiered => match self.partition.leader_epoch() {
+                    Some(_) => NO_GENERATION,
+                    None => continue,
+                },
             };
             // Boxed, so that an idle follower's task stays small.
             match self.partition.leader_epoch() {

@@ -40,7 +40,7 @@ use crate::{
     observability::Registry,
     quorum::Handle,
     replication::{Partition, Partitions},
-    tier::{Archived, Now, Policy, Statuses},
+    tier::{Archived, Key, Now, Policy, Statuses},
 };
 
 /// Images that arrive within this time are applied together.
@@ -60,6 +60,8 @@ pub(crate) struct TierWriter {
     pub(crate) statuses: Arc<Statuses>,
     pub(crate) registry: Registry,
     pub(crate) seed: u64,
+    /// Encrypts the copies.
+    pub(crate) key: Option<Key>,
 }
 
 /// What the writer's tasks share.
@@ -75,6 +77,7 @@ struct Shared {
     pressure: watch::Sender<()>,
     random: Mutex<StdRng>,
     warnings: LogLimit,
+    key: Option<Key>,
 }
 
 impl Shared {
@@ -93,7 +96,8 @@ struct Running {
 impl TierWriter {
     /// Runs until the node stops. An interrupted upload is repeated by the next leader.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let mut resolver = Resolver::new(Arc::clone(&self.node), &self.published.image());
+        let key_id = self.key.as_ref().map_or(0, Key::id);
+        let mut resolver = Resolver::new(Arc::clone(&self.node), key_id, &self.published.image());
         let shared = Arc::new(Shared {
             remote: self.remote.clone(),
             clock: Arc::clone(&self.clock),
@@ -105,6 +109,7 @@ impl TierWriter {
             pressure: watch::Sender::new(()),
             random: Mutex::new(StdRng::seed_from_u64(self.seed ^ self.clock.wall_ms() as u64)),
             warnings: LogLimit::default(),
+            key: self.key.clone(),
         });
         let mut tasks = JoinSet::new();
         tokio::select! {

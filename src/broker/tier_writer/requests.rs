@@ -14,8 +14,8 @@ use crate::{
     log::{CompactionPause, ExportCursor, ExportRequest, LogError, MirrorEpochs},
     replication::{FetchError, Partition},
     tier::{
-        self, Action, ChunkBuilder, Failing, Fence, FormatError, LoadError, Outcome, Place, Sealed,
-        Trailer, Upload,
+        self, Action, ChunkBuilder, Failing, Fence, FormatError, Key, LoadError, Outcome, Place,
+        Sealed, Trailer, Upload,
     },
 };
 
@@ -42,7 +42,7 @@ enum Failure {
     Format(#[from] FormatError),
     #[error(
         "the topic has a connector's unencrypted secret, so it is not uploaded; set \
-         ottla.connect.secret.key and submit the config again, and uploads resume after compaction"
+         ottla.remote.encryption.key on every node"
     )]
     ClearSecret,
     /// The next decision sees the change.
@@ -280,7 +280,8 @@ impl Requests {
         let (partition, cursor) =
             (Arc::clone(&local.partition), self.cursor.clone().unwrap_or_default());
         let (epoch, now_ms) = (self.fence.leader_epoch, shared.now().wall_ms);
-        let read = move || read_chunk(&partition, epoch, &upload, &cursor, now_ms);
+        let cipher = shared.key.clone().filter(|_| upload.is_copy);
+        let read = move || read_chunk(&partition, epoch, &upload, &cursor, cipher.as_ref(), now_ms);
         let (sealed, cursor) = local.partition.io().background.run(read).await??;
         if must_be_dense && !sealed.is_dense {
             return Ok(Outcome::Sparse);
@@ -320,6 +321,7 @@ fn read_chunk(
     epoch: LeaderEpoch,
     upload: &Upload,
     cursor: &ExportCursor,
+    key: Option<&Key>,
     now_ms: i64,
 ) -> Result<(Sealed, ExportCursor), Failure> {
     let request = ExportRequest {
@@ -330,12 +332,15 @@ fn read_chunk(
     };
     let exported = partition.export(epoch, &request, cursor)?.ok_or(Failure::Outdated)?;
     // Connect's config topic has one partition.
-    let may_be_configs = upload.is_copy && partition.id().partition.0 == 0;
+    let may_be_configs = upload.is_copy && key.is_none() && partition.id().partition.0 == 0;
     if may_be_configs && tier::has_clear_secret(exported.batches.clone()) {
         return Err(Failure::ClearSecret);
     }
     let mut builder = ChunkBuilder::new(partition.id(), exported.offsets.start);
     builder.push(exported.batches)?;
+    if let Some(key) = key {
+        builder.encrypt(key);
+    }
     let producers = if upload.is_copy { Bytes::new() } else { exported.producers };
     let trailer =
         Trailer { end_offset: exported.offsets.end, aborted: exported.aborted, producers };

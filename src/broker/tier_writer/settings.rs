@@ -46,6 +46,7 @@ struct Source {
 /// Resolves a topic's settings again only if its source has changed.
 pub(super) struct Resolver {
     config: Arc<NodeConfig>,
+    key_id: u64,
     /// This broker's dynamic overrides, and the cluster's defaults.
     layers: [BTreeMap<String, String>; 2],
     node: Arc<NodeSettings>,
@@ -58,7 +59,7 @@ fn layers(config: &NodeConfig, image: &MetadataImage) -> [BTreeMap<String, Strin
 }
 
 impl Resolver {
-    pub(super) fn new(config: Arc<NodeConfig>, image: &MetadataImage) -> Self {
+    pub(super) fn new(config: Arc<NodeConfig>, key_id: u64, image: &MetadataImage) -> Self {
         let layers = layers(&config, image);
         let broker = config.layers(&layers[0], &layers[1]);
         let node = Arc::new(NodeSettings {
@@ -69,12 +70,12 @@ impl Resolver {
                 .unsigned_abs()
                 .max(1),
         });
-        Self { config, layers, node, topics: BTreeMap::new() }
+        Self { config, key_id, layers, node, topics: BTreeMap::new() }
     }
 
     pub(super) fn update(&mut self, image: &MetadataImage) {
         if layers(&self.config, image) != self.layers {
-            *self = Self::new(Arc::clone(&self.config), image);
+            *self = Self::new(Arc::clone(&self.config), self.key_id, image);
         }
         self.topics.retain(|id, _| image.topic(*id).is_some());
     }
@@ -117,7 +118,7 @@ impl Resolver {
         let remote = RemoteTopicConfig::resolve(TopicLayers { topic: &own, broker });
         let NodeSettings { remote: node, task_interval_ms, .. } = &*self.node;
         let is_registry = *topic.name == *ServiceName::Registry.state_topic();
-        let is_urgent = image.is_reserved(&topic.name) || is_registry;
+        let is_urgent = image.is_always_copied(&topic.name);
         // The share coordinator reads only the local log.
         let stays_local = config.cleanup_policy.compact || &*topic.name == SHARE_STATE_TOPIC;
 
@@ -138,7 +139,7 @@ impl Resolver {
         } else {
             return None;
         };
-        policy.uploads = !remote.is_copy_disabled;
+        (policy.uploads, policy.key_id) = (!remote.is_copy_disabled, self.key_id);
         if is_registry {
             // A restored record must not name a schema that the bucket lacks.
             policy.upload_interval_ms = 0;

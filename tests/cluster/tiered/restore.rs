@@ -249,6 +249,51 @@ mod long {
         site.logged(1, "was replaced by a restore").await;
     }
 
+    fn contains(path: &Path, text: &str) -> bool {
+        match fs::read_dir(path) {
+            Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
+            Err(_) => fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(text)),
+        }
+    }
+
+    #[tokio::test]
+    async fn copies_are_encrypted_and_share_groups_resume_with_or_without_their_state() {
+        let mut site = Site::new().await;
+        let more = format!(
+            "ottla.remote.encryption.key={KEY}\nshare.coordinator.state.topic.num.partitions=1"
+        );
+        site.configure(1, &format!("{more}\nottla.bootstrap.voters=1"));
+        let (mut former, _) = site.start(1).await;
+        site.ok("topic create jobs -p 1 -c remote.storage.enable=true").await;
+        site.ok("topic create configs -p 1 -c cleanup.policy=compact").await;
+        let secret = r#"connector-x:{"properties":{"password":"hunter2"}}"#;
+        site.run("produce configs -k : --compression none", secret).await.unwrap();
+        site.produce("jobs", 0..4).await;
+        let end = async |site: &Site, topic: &str| {
+            site.ok(&format!("consume {topic} --from-beginning --until-end -f %o\\n"))
+                .await
+                .lines()
+                .count() as i64
+        };
+        site.ok("group reset-offsets kept --share -t jobs --to-offset 2 --execute").await;
+        site.uploaded(1, &[("__share_group_state", 1)]).await;
+        site.ok("topic alter __share_group_state -c remote.log.copy.disable=true").await;
+        site.ok("group reset-offsets lost --share -t jobs --to-offset 3 --execute").await;
+        site.ok("config set --group lost share.auto.offset.reset=earliest").await;
+        site.ok("topic create last -p 1").await;
+        let offsets = ("__consumer_offsets", end(&site, "__consumer_offsets").await);
+        site.uploaded(1, &[("jobs", 4), ("configs", 1), ("last", 0), offsets]).await;
+        former.kill().await.unwrap();
+        assert!(!contains(&site.path().join("bucket"), "hunter2"));
+
+        site.configure(7, &more);
+        site.ok("cluster restore -c 7.properties").await;
+        let _node = site.start(7).await;
+        assert!(site.read("configs").await[0].contains("hunter2"));
+        assert_eq!(site.ok("consume jobs --share-group kept -n 1").await, "2\n");
+        assert_eq!(site.ok("consume jobs --share-group lost -n 1").await, "0\n");
+    }
+
     #[tokio::test]
     async fn a_deleted_topic_is_restored_beside_its_successor() {
         let mut site = Site::new().await;

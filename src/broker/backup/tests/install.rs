@@ -18,6 +18,8 @@ use crate::{
     tier::{ChunkBuilder, ObjectId, Trailer},
 };
 
+const NEWER_KEY: &str = "the key that encrypts after a rotation";
+
 /// A log on a simulated disk.
 struct Disk {
     files: SimDir,
@@ -101,6 +103,9 @@ impl Disk {
             assert_eq!(exported.offsets.end, end);
             let mut builder = ChunkBuilder::new(place.id, start);
             builder.push(exported.batches).unwrap();
+            if manifest.key_id != 0 {
+                builder.encrypt(&keys(KEY).for_copies()[0]);
+            }
             let object = ObjectId { writer: manifest.writer, random: end.0 as u64 };
             let trailer = Trailer {
                 end_offset: end,
@@ -123,8 +128,9 @@ impl Disk {
         image: &MetadataImage,
         at: TopicPartition,
     ) -> Result<Vec<std::ops::Range<Offset>>, Error> {
+        let keys = &keys(&format!("{NEWER_KEY},{KEY}"));
         let mut installation =
-            Installation { bucket, replica: self, image, at, now_ms: 5, lost: Vec::new() };
+            Installation { bucket, keys, replica: self, image, at, now_ms: 5, lost: Vec::new() };
         installation.run().await?;
         Ok(installation.lost.into_iter().map(|(offsets, _)| offsets).collect())
     }
@@ -332,4 +338,26 @@ async fn group_offsets_beyond_the_restored_ends_are_clamped() {
     let expected =
         [(key(b'b', b't'), clamped.clone()), (key(b'c', b't'), clamped), (key(b'e', b'x'), None)];
     assert_eq!(Vec::from_iter(appended), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_encrypted_copy_needs_its_key() {
+    let (bucket, source, key_id) =
+        (SimulatedBucket::new(1), source(), keys(KEY).for_copies()[0].id());
+    let mut manifest = Manifest { is_copy: true, key_id, ..manifest("t", at(1, 0), 0) };
+    source.upload(&bucket, &mut manifest, &[2, 7]).await;
+    for wrong in ["", NEWER_KEY] {
+        assert!(matches!(restore(&bucket, &keys(wrong)).await, Err(Error::WrongKey(_))));
+    }
+    let plan = restore(&bucket, &keys(&format!("{NEWER_KEY},{KEY}"))).await.unwrap();
+    assert!(reported(&plan, 1).notes.iter().any(|note| note.contains("first key")));
+    let disk = Disk::new(1);
+    disk.install(&bucket, &plan.image, at(1, 0)).await.unwrap();
+    let bytes =
+        |disk: &Disk| Vec::from_iter(disk.batches(Offset(0)).iter().map(|it| it.bytes().clone()));
+    assert_eq!(bytes(&disk), bytes(&source));
+
+    // Another key is no damage, so an accepted loss does not skip the records.
+    store(&bucket, &Manifest { key_id: 1, ..manifest }).await;
+    assert!(matches!(disk.install(&bucket, &plan.image, at(1, 0)).await, Err(Error::WrongKey(_))));
 }

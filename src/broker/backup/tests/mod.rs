@@ -110,12 +110,21 @@ async fn store(bucket: &SimulatedBucket, manifest: &Manifest) {
 
 /// The steps of `ottla cluster restore` that use the bucket.
 async fn restore(bucket: &SimulatedBucket, keys: &Keys) -> Result<Plan, Error> {
+    restore_on(bucket, keys, true).await
+}
+
+async fn restore_on(
+    bucket: &SimulatedBucket,
+    keys: &Keys,
+    compacts_by_default: bool,
+) -> Result<Plan, Error> {
     let target = Target {
         cluster_id: CLUSTER,
         store_id: "store".to_owned(),
         generation: RESTORED,
         node: NodeId(7),
         has_voters_target: false,
+        compacts_by_default,
     };
     let chosen = load_backup(bucket, keys, None).await?;
     let plan = Plan::new(&target, chosen, &Survey::take(bucket, |_| true, Some(RESTORED)).await?)?;

@@ -128,3 +128,23 @@ async fn manifests_without_a_backup_still_give_a_cluster() {
     assert_eq!(*plan.image.partition(at(1, 0)).unwrap().replicas, [NodeId(1), NodeId(7)]);
     assert!(plan.image.supports_repair() && plan.report.warnings[0].contains("no metadata backup"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_copy_of_a_topic_that_is_no_longer_compacted_is_not_restored() {
+    let bucket = SimulatedBucket::new(1);
+    let policy = |topic, value| config(&ConfigResource::topic(topic), "cleanup.policy", value);
+    let names = ["inherits", "deletes", "compacts", "_schemas"];
+    let topics = (1..).zip(names).map(|(id, name)| topic(name, id, 1));
+    let former =
+        cluster(topics.chain([policy("deletes", "delete"), policy("compacts", "compact")]));
+    back_up(&bucket, &former, &keys(KEY)).await;
+    for (id, name) in (1..).zip(names) {
+        store(&bucket, &Manifest { is_copy: true, ..manifest(name, at(id, 0), 10) }).await;
+    }
+    for (compacts_by_default, ends) in [(false, [0, 0, 10, 10]), (true, [10, 0, 10, 10])] {
+        let plan = restore_on(&bucket, &keys(KEY), compacts_by_default).await.unwrap();
+        assert_eq!([1, 2, 3, 4].map(|id| plan.ends.of(at(id, 0)).unwrap().0), ends);
+        assert_eq!(plan.image.remote_incarnation(id(2)), 1);
+        assert!(reported(&plan, 2).notes[0].contains("no longer compacted"));
+    }
+}

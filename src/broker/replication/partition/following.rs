@@ -187,7 +187,7 @@ impl Partition {
             }
             Some(Change::Truncate(to)) => self.cut(inner, move |log| truncate(log, to, committed)),
             Some(Change::Discard(from)) => {
-                self.cut(inner, move |log| log.discard_from(before_evicted(log, from)));
+                self.cut(inner, move |log| log.discard_from(log.before_evicted(from)));
             }
             Some(Change::Install(history)) => self.cut(inner, move |log| install(log, &history)),
             Some(Change::Rebuild) => {
@@ -416,15 +416,7 @@ fn truncate(log: &Log, to: Offset, committed: Offset) -> Result<(), LogError> {
             "truncating committed records that the leader lacks after an unclean election or compaction"
         );
     }
-    log.truncate_to(before_evicted(log, to))
-}
-
-/// The producer state at an evicted offset is unknown. A follower that must truncate there drops its
-/// history too, and gets the leader's with its next subscription.
-fn before_evicted(log: &Log, to: Offset) -> Offset {
-    log.evicted_offsets()
-        .filter(|evicted| evicted.contains(&to))
-        .map_or(to, |evicted| evicted.start)
+    log.truncate_to(log.before_evicted(to))
 }
 
 fn install(log: &Log, history: &History) -> Result<(), LogError> {

@@ -26,6 +26,8 @@ use crate::{
 
 /// How often a promotion checks whether the ISR has stored the log start offset.
 const ISR_POLL: Duration = Duration::from_millis(20);
+/// How often a truncation into evicted records tries to reach the object store.
+const STORE_RETRY: Duration = Duration::from_secs(1);
 
 impl Inner {
     /// The phase, if clients may not write.
@@ -90,9 +92,23 @@ impl Partition {
         let partition = Arc::clone(self);
         tokio::spawn(async move {
             let preparing = Arc::clone(&partition);
+            let evicted = partition.log().evicted_truncation(&mirror);
+            let open = match evicted {
+                Some(offset) => partition.open_transactions_at(offset).await,
+                None => Ok(None),
+            };
+            if open.is_err() {
+                tokio::time::sleep(STORE_RETRY).await;
+            }
             let prepare = move || {
-                let _deleting = preparing.deleting.lock();
-                preparing.log().prepare_mirror(&mirror)
+                let (_deleting, log) = (preparing.deleting.lock(), preparing.log());
+                match open {
+                    Ok(open) if log.evicted_truncation(&mirror) == evicted => {
+                        log.prepare_mirror_with(&mirror, open)
+                    }
+                    // The role change below repeats it.
+                    _ => Ok(()),
+                }
             };
             let outcome = partition.io().background.run(prepare).await;
             let lacks_space = matches!(&outcome, Ok(Err(error)) if error.is_no_space());

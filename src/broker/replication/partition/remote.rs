@@ -8,7 +8,7 @@ use std::{io, ops::Range, sync::Arc};
 use super::{FetchError, Isolation, Partition, PartitionRead, ReadRequest, Source, fetch::Records};
 use crate::{
     base::Offset,
-    log::{LogError, Operation, ReadLimits, StorageError},
+    log::{LogError, OpenTransactions, Operation, ReadLimits, StorageError},
     protocol::batch::Batch,
     tier::Place,
     tier_reader::{ReadError, RemoteRead, Replica, TierReader},
@@ -132,6 +132,36 @@ impl Partition {
         let replica = self.replica(incarnation, log.log_start_offset()..log.local_start_offset());
         let end = self.required_reader()?.uploaded_end(&replica);
         end.await.map_err(|error| self.remote_error(error))
+    }
+
+    /// The transactions that are open at an evicted offset. `Ok(None)` if the store cannot supply
+    /// them, and an error if a later attempt may succeed. Logs both.
+    pub(super) async fn open_transactions_at(
+        &self,
+        offset: Offset,
+    ) -> Result<Option<OpenTransactions>, ()> {
+        let (reader, replica) = (self.required_reader().or(Err(()))?, self.evicted().ok_or(())?);
+        let (log, now_ms) = (self.log(), self.shared.clock.wall_ms());
+        match reader.open_transactions(&replica, offset, now_ms).await {
+            Ok(open) => Ok(Some(open)),
+            Err(error) if error.is_permanent() => {
+                tracing::error!(
+                    log = log.name(), %offset, %error,
+                    "cannot find the open transactions where a mirror is truncated; this replica \
+                     drops all its records and copies them again"
+                );
+                Ok(None)
+            }
+            Err(error) => {
+                if let Some(suppressed) = self.shared.missing_store.permits() {
+                    tracing::warn!(
+                        log = log.name(), %offset, %error, suppressed,
+                        "the truncation of a mirror waits for the object store"
+                    );
+                }
+                Err(())
+            }
+        }
     }
 
     /// `None` if nothing is evicted.

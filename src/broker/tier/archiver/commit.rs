@@ -65,6 +65,7 @@ impl<V: Clone> Archiver<V> {
         let pages: Vec<_> =
             pages.into_iter().map(|(it, bytes)| (it.page_key(place), bytes)).collect();
         self.collector.forget_in(&mut next);
+        next.trim_branches();
         next.describe(log);
         next.topic.clone_from(&policy.topic);
         next.written_ms = now.wall_ms;
@@ -126,6 +127,7 @@ impl<V: Clone> Archiver<V> {
 
     pub(super) fn handle_loaded(&mut self, found: Option<(Box<Manifest>, V)>) {
         self.needs_load = false;
+        self.problem.take_if(|problem| *problem == Problem::DamagedManifest);
         let known = (self.manifest.revision, self.manifest.lineage.first());
         let Some((found, version)) = found else {
             if known.0 > 0 {

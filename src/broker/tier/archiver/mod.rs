@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - Only a conditional write of the manifest commits a change, and never over a higher fence.
-//! - Nothing is uploaded, expired or evicted before the manifest is reconciled with the log.
+//! - Nothing is uploaded or evicted before the manifest is reconciled with the log. Until then, only
+//!   what the local segments prove to be beyond the retention expires.
 //! - A write with an unknown outcome is repeated unchanged until a read shows what became of it.
 //! - The log start offset rises before the manifest drops a chunk.
 
@@ -336,12 +337,13 @@ impl<V: Clone> Archiver<V> {
 
     /// Raises the log start offset by retention, or to where an earlier leader has raised it.
     fn expire(&mut self, Inputs { log, policy, now }: Inputs<'_>) -> Step<V> {
-        if !self.is_reconciled || self.manifest.is_copy || !self.may_clean(now) {
-            return Ok(None);
-        }
-        let expired =
-            retention::expired_below(&self.manifest, log, policy.total, &self.pages, now)?;
-        let start = expired.max(self.manifest.start_offset.min(log.high_watermark));
+        let start = match self.is_reconciled {
+            _ if !self.may_clean(now) => return Ok(None),
+            false => retention::locally_expired_below(log, policy.total, now),
+            true if self.manifest.is_copy => return Ok(None),
+            true => retention::expired_below(&self.manifest, log, policy.total, &self.pages, now)?
+                .max(self.manifest.start_offset.min(log.high_watermark)),
+        };
         Ok((start > log.start).then(|| {
             self.is_cleaning = true;
             self.start(InFlight::RaiseStart, Action::RaiseStart(start))
@@ -445,6 +447,10 @@ impl<V: Clone> Archiver<V> {
         let in_flight = self.in_flight.take().expect("an outcome follows an action");
         match (in_flight, outcome) {
             (InFlight::LoadManifest, Outcome::Manifest(found)) => self.handle_loaded(found),
+            (InFlight::LoadManifest, Outcome::Damaged) => {
+                self.problem = Some(Problem::DamagedManifest);
+                self.retry.fail(&mut self.random, now);
+            }
             (InFlight::LoadPage(page), Outcome::Page(chunks)) => {
                 self.pages.insert(&page, Some(chunks));
             }

@@ -8,6 +8,15 @@ use crate::{
     tier::{bug::Bug, manifest::Manifest, replica::Replica, status::Problem},
 };
 
+/// The first offset at which the log has another history than the manifest.
+fn divergence(manifest: &Manifest, log: &Replica) -> Option<Offset> {
+    // The manifest has no epochs below its start, but none of them was above its writer's.
+    let later = log.start_after(manifest.writer.leader_epoch);
+    let later = later.filter(|start| *start < manifest.decided_offset);
+    let first = manifest.diverges_at(&log.epochs, log.end).into_iter().chain(later).min();
+    first.filter(|_| !Bug::SkipReconciliation.is_planted())
+}
+
 impl<V: Clone> Archiver<V> {
     /// Whether everything that earlier leaders committed is below the high watermark again.
     pub(super) fn has_caught_up(&self, log: &Replica) -> bool {
@@ -15,12 +24,18 @@ impl<V: Clone> Archiver<V> {
         log.high_watermark >= own_start.unwrap_or(log.end)
     }
 
-    fn divergence(&self, log: &Replica) -> Option<Offset> {
-        // The manifest has no epochs below its start, but none of them was above its writer's.
-        let later = log.start_after(self.manifest.writer.leader_epoch);
-        let later = later.filter(|start| *start < self.manifest.decided_offset);
-        let first = self.manifest.diverges_at(&log.epochs, log.end).into_iter().chain(later).min();
-        first.filter(|_| !Bug::SkipReconciliation.is_planted())
+    /// The branch that has more of the log's evicted records than the manifest, if one does.
+    fn better_branch(&self, log: &Replica) -> Option<usize> {
+        let reach = |manifest: &Manifest| {
+            divergence(manifest, log).map_or(manifest.end_offset, |at| at.min(manifest.end_offset))
+        };
+        let own = reach(&self.manifest).max(self.manifest.start_offset).max(log.start);
+        let branches = self.manifest.branches.iter().enumerate().filter(|_| own < log.local_start);
+        let useful = branches.filter_map(|(index, branch)| {
+            let end = reach(&branch.manifest(&self.manifest));
+            (end > own.max(branch.live_from)).then_some((end, index))
+        });
+        useful.max().map(|(_, index)| index)
     }
 
     pub(super) fn reconcile(&mut self, inputs: Inputs<'_>) -> Step<V> {
@@ -39,7 +54,7 @@ impl<V: Clone> Archiver<V> {
             (self.is_reconciled, self.problem) = (true, None);
             return Ok(None);
         }
-        let mut diverges = self.divergence(log);
+        let mut diverges = divergence(&self.manifest, log);
         if policy.is_copy || self.manifest.is_copy {
             // Compaction may have removed a value in favor of one that a truncation would remove.
             let is_obsolete = diverges.is_some() || policy.is_copy != self.manifest.is_copy;
@@ -56,6 +71,14 @@ impl<V: Clone> Archiver<V> {
             && log.end > self.manifest.end_offset;
 
         let mut next = self.next_revision();
+        let (mut writer, branch) = (self.manifest.writer, self.better_branch(log));
+        if let Some(index) = branch {
+            diverges = divergence(&next.branches[index].manifest(&next), log);
+            writer = next.take_back(index, writer, &self.pages, now.wall_ms)?;
+        }
+        if !next.is_copy && !next.is_empty() && diverges.is_some_and(|at| at < next.end_offset) {
+            next.add_branch(writer);
+        }
         next.is_copy = policy.is_copy;
         match diverges {
             // The records below either start were deleted on purpose.
@@ -67,7 +90,7 @@ impl<V: Clone> Archiver<V> {
                 self.retry.fail(&mut self.random, now);
                 return Ok(None);
             }
-            None if self.manifest.writer == self.fence => {
+            None if self.manifest.writer == self.fence && branch.is_none() => {
                 self.is_reconciled = true;
                 return Ok(None);
             }
@@ -91,7 +114,8 @@ impl<V: Clone> Archiver<V> {
     /// Looks for the new outcomes of transactions whose markers a truncation has removed.
     pub(super) fn find_aborts(&mut self, log: &Replica) -> Option<Action<V>> {
         let (end, stable, decided) = (self.manifest.end_offset, log.stable, log.high_watermark);
-        (stable.min(end) > self.manifest.stable_offset)
+        // The log no longer has the markers of the offsets in a gap.
+        (stable.min(end) > self.manifest.stable_offset && log.local_start <= end)
             .then(|| self.start(InFlight::FindAborts { stable, decided }, Action::FindAborts(end)))
     }
 }

@@ -95,14 +95,18 @@ impl<V: Clone> Archiver<V> {
         let mut from = manifest.end_offset.max(log.start);
         if from < log.local_start {
             // After unclean elections the records are lost, and waiting would only fill the disk.
-            if manifest.cuts.is_empty() && manifest.superseded.is_empty() {
+            if manifest.cuts.is_empty()
+                && manifest.superseded.is_empty()
+                && manifest.branches.is_empty()
+            {
                 self.handle_missing(from, inputs);
                 return None;
             }
             self.problem = Some(Problem::Missing(from..log.local_start));
             from = log.local_start;
-        } else if matches!(&self.problem, Some(Problem::Missing(gap)) if gap.end <= log.start || manifest.cuts.is_empty())
-        {
+        } else if let Some(&(start, end)) = manifest.gaps.last().filter(|gap| gap.1 > log.start) {
+            self.problem = Some(Problem::Missing(start..end));
+        } else if matches!(self.problem, Some(Problem::Missing(_))) {
             self.problem = None;
         }
         let is_due = self.upload_deadline(inputs).is_some_and(|at_ms| at_ms <= now.monotonic_ms);
@@ -112,7 +116,9 @@ impl<V: Clone> Archiver<V> {
             return self.pause(log);
         }
         let limit = self.upload_limit(inputs);
-        if !is_due || limit <= from || manifest.stable_offset < manifest.end_offset {
+        let is_settling =
+            manifest.stable_offset < manifest.end_offset && from == manifest.end_offset;
+        if !is_due || limit <= from || is_settling {
             return None;
         }
         let is_copy = manifest.is_copy;
@@ -133,7 +139,7 @@ impl<V: Clone> Archiver<V> {
         self.start(InFlight::Upload { object, decided }, Action::Upload(upload))
     }
 
-    /// Whether the copy is much larger than the log, or has too many chunks.
+    /// Whether the copy is much larger than the log, has too many chunks, or has another key.
     fn is_stale(&self, Inputs { log, policy, now }: Inputs<'_>) -> bool {
         let (bytes, local) = (self.manifest.bytes(), log.bytes());
         let uploaded_ms = match self.manifest.parts().next() {
@@ -145,6 +151,7 @@ impl<V: Clone> Archiver<V> {
         let is_old = now.wall_ms.saturating_sub(uploaded_ms) >= COPY_AGE_MAX_MS;
         bytes > if is_old { local } else { local + local / 2 }
             || self.manifest.chunk_count() > COPY_CHUNKS + bytes / small_bytes
+            || self.manifest.key_id != policy.key_id
     }
 
     pub(super) fn replace(&mut self, has_diverged: bool) {
@@ -200,7 +207,8 @@ impl<V: Clone> Archiver<V> {
         }
         let mut next = self.next_revision();
         next.restart_at(start, has_diverged, now.wall_ms);
-        next.is_copy = is_copy;
+        next.branches.clear();
+        (next.is_copy, next.key_id) = (is_copy, if is_copy { policy.key_id } else { 0 });
         self.staged.iter().for_each(|chunk| next.append(*chunk, self.staged_decided));
         self.begin_commit(next, inputs).map(Some)
     }

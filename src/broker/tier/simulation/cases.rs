@@ -7,7 +7,7 @@ use super::{
 use crate::{
     base::Offset,
     config::{BrokerLayers, RemoteConfig, RemoteTopicConfig, TopicLayers},
-    tier::{format_tests::PLACE, *},
+    tier::{branch::BRANCHES_MAX, format_tests::PLACE, *},
 };
 
 const ALL: &[usize] = &[0, 1, 2];
@@ -244,6 +244,85 @@ fn an_unclean_election_shortens_a_chunk_and_can_change_an_outcome() {
     );
 }
 
+/// Node 0 evicts a transaction whose abort marker node 1 never gets. Node 1 then leads.
+fn diverged() -> World {
+    let mut world = World::new(0, tiered());
+    world.append(Kind::Transactional { producer: 1 });
+    world.produce(1, ALL);
+    world.append(Kind::Marker { producer: 1, is_abort: true });
+    world.produce(29, &[]);
+    world.run(3_000);
+    assert_eq!(world.log().local_start(), 32);
+    world.elect(1);
+    world.append(Kind::Marker { producer: 1, is_abort: false });
+    world.produce(13, &[]);
+    world.run(10_000);
+    world
+}
+
+#[test]
+fn a_leader_that_returns_to_a_superseded_history_takes_its_chunks_back() {
+    let mut world = diverged();
+    for (node, end) in [(0, 36), (1, 20), (0, 40)] {
+        world.elect(node);
+        world.produce(4, &[]);
+        world.run(10_000);
+        assert_eq!(Vec::from_iter(world.checker.records.keys().copied()), Vec::from_iter(0..end));
+        assert_eq!(world.status().problem, None);
+    }
+}
+
+#[test]
+fn retention_in_another_history_keeps_the_rest_of_a_shortened_chunk() {
+    let mut world = diverged();
+    world.delete_records(3);
+    world.run(10_000);
+    world.elect(0);
+    world.produce(4, &[]);
+    world.run(10_000);
+    assert_eq!(Vec::from_iter(world.checker.records.keys().copied()), Vec::from_iter(3..36));
+}
+
+#[test]
+fn a_gap_leaves_earlier_outcomes_unknown_and_is_reported_until_its_records_are_deleted() {
+    let mut world = diverged();
+    world.checker.expects_gap = true;
+    world.policy.local = None;
+    let common = world.nodes[2].log.clone();
+    for _ in 0..BRANCHES_MAX {
+        (world.nodes[2].log, world.nodes[2].is_in_sync) = (common.clone(), false);
+        world.elect(2);
+        world.append(Kind::Marker { producer: 1, is_abort: false });
+        world.produce(3, &[]);
+        world.run(1_000);
+    }
+    // The second leadership has not seen the gap arise.
+    for _ in 0..2 {
+        world.elect(0);
+        world.produce(4, &[]);
+        world.run(3_000);
+        assert_eq!(world.manifest().unwrap().gap_end(), Offset(32));
+        assert_eq!(world.status().problem, Some(Problem::Missing(Offset(2)..Offset(32))));
+    }
+    world.delete_records(32);
+    world.run(1_000);
+    assert_eq!((world.manifest().unwrap().gap_end(), world.status().problem), (Offset(0), None));
+}
+
+#[test]
+fn a_copy_is_replaced_if_the_key_has_changed() {
+    let mut world = World::new(0, copied());
+    world.produce(4, ALL);
+    world.run(3_000);
+    let former = world.checker.listed.clone();
+    world.policy.key_id = 7;
+    world.elect(1);
+    world.commit(ALL);
+    world.run(10_000);
+    assert_eq!((world.manifest().unwrap().key_id, world.unlisted()), (7, 0));
+    assert!(world.checker.listed.is_disjoint(&former) && world.ranges() == [(0, 4)]);
+}
+
 #[test]
 fn a_lost_manifest_is_reported_and_not_replaced() {
     let mut world = World::new(0, tiered());
@@ -257,6 +336,45 @@ fn a_lost_manifest_is_reported_and_not_replaced() {
     world.objects.insert(PLACE.manifest_key(), lost);
     world.run(40_000);
     assert_eq!((world.ranges(), world.status().problem), (vec![(0, 4), (4, 8)], None));
+}
+
+#[test]
+fn a_leader_without_its_manifest_reports_its_lag_evicts_nothing_and_expires_what_it_can() {
+    for (evicts, total, start) in [(false, (0, -1), 12), (true, (0, -1), 0), (true, (-1, 4), 8)] {
+        let mut world = World::new(0, if evicts { tiered() } else { retaining(-1, -1) });
+        world.produce(4, ALL);
+        world.roll(0);
+        world.run(3_000);
+        world.elect(0);
+        (world.policy, world.nodes[0].lacks_space) = (retaining(total.0, total.1), true);
+        for _ in 0..2 {
+            world.produce(4, ALL);
+            world.roll(0);
+        }
+        for _ in 0..50 {
+            world.pass(100);
+            world.step(0, Fate::Fails);
+            world.evict(0);
+        }
+        let local_start = start.max(if evicts { 4 } else { 0 });
+        assert_eq!((world.log().start, world.log().local_start()), (start, local_start));
+        assert_eq!(world.status().lag_bytes, (12 - local_start) as u64 * RECORD_BYTES);
+    }
+}
+
+#[test]
+fn a_damaged_manifest_is_a_problem_until_it_is_restored() {
+    let mut world = World::new(0, tiered());
+    world.produce(4, ALL);
+    world.run(3_000);
+    let key = PLACE.manifest_key();
+    let intact = world.objects.insert(key.clone(), ("damaged".into(), 0)).unwrap();
+    world.elect(0);
+    world.run(1_000);
+    assert_eq!(world.status().problem, Some(Problem::DamagedManifest));
+    world.objects.insert(key, intact);
+    world.run(5_000);
+    assert_eq!(world.status().problem, None);
 }
 
 #[test]

@@ -17,6 +17,8 @@ pub(super) struct Checker {
     /// The log of each leadership.
     pub(super) histories: BTreeMap<Fence, Vec<Record>>,
     pub(super) unclean_elections: u32,
+    /// Set by a scenario with more histories than a manifest keeps.
+    pub(super) expects_gap: bool,
     /// The highest log start offset that retention or DeleteRecords has chosen.
     pub(super) deleted_below: i64,
     pub(super) stored: Option<Manifest>,
@@ -47,7 +49,6 @@ impl World {
         let manifest = self.manifest().unwrap();
         let history = &self.checker.histories[&manifest.writer];
         let (aborted, _) = transactions(history);
-        let may_have_gaps = self.checker.unclean_elections > 1;
         let mut listed: BTreeSet<_> =
             manifest.pages.iter().map(|it| it.object.page_key(PLACE)).collect();
         let (mut records, mut end) = (BTreeMap::new(), None);
@@ -55,7 +56,9 @@ impl World {
             let follows = end.map_or(chunk.start_offset <= manifest.start_offset, |end| {
                 chunk.start_offset == end
             });
-            assert!(follows || may_have_gaps, "chunks are contiguous: {chunk:?}");
+            let is_after_gap =
+                manifest.gaps.iter().any(|gap| (gap.0..=gap.1).contains(&chunk.start_offset));
+            assert!(follows || is_after_gap, "chunks are contiguous: {chunk:?}");
             end = Some(chunk.end_offset);
             let key = chunk.object.chunk_key(PLACE);
             let bytes = self.object(&key);
@@ -70,8 +73,9 @@ impl World {
                         .insert(at.0, *record.unwrap_or_else(|| panic!("no wrong record: {at}")));
                 }
             }
-            let stable = offsets.start..offsets.end.min(manifest.stable_offset);
-            if !manifest.is_copy && !stable.is_empty() && !may_have_gaps {
+            let stable =
+                offsets.start.max(manifest.gap_end())..offsets.end.min(manifest.stable_offset);
+            if !manifest.is_copy && !stable.is_empty() {
                 let found = manifest.aborted(&chunk, &footer, stable.clone());
                 assert_eq!(found, overlapping(aborted.clone(), &stable), "no wrong abort");
             }
@@ -91,7 +95,8 @@ impl World {
             assert!(former.writer <= manifest.writer, "fences never fall");
             assert_eq!(former.revision + 1, manifest.revision, "no write is overwritten unread");
         }
-        let was_cut = manifest.cuts.iter().any(|cut| cut.revision == manifest.revision);
+        let was_cut = manifest.cuts.iter().any(|cut| cut.revision == manifest.revision)
+            || manifest.branches.iter().any(|branch| branch.ended_in == manifest.revision);
         assert!(!was_cut || checker.unclean_elections > 0, "only an unclean election truncates");
         for key in checker.listed.difference(&listed) {
             checker.dropped_ms.insert(key.clone(), manifest.written_ms);
@@ -99,6 +104,7 @@ impl World {
                 checker.superseded.insert(key.clone());
             }
         }
+        checker.superseded.retain(|key| !listed.contains(key));
         (checker.stored, checker.records, checker.listed) = (Some(manifest), records, listed);
     }
 
@@ -135,13 +141,16 @@ impl World {
         }
     }
 
-    /// Every replica in the ISR could serve what it has evicted. A second unclean election can bring
-    /// back a history whose objects the first one has superseded.
+    /// Every replica in the ISR could serve what it has evicted, once its leader has reconciled the
+    /// manifest. Until then, a branch may have those records.
     pub(super) fn check_no_loss(&self) {
         let checker = &self.checker;
         let start = checker.stored.as_ref().map_or(0, |manifest| manifest.start_offset.0);
-        let in_sync = self.nodes.iter().filter(|it| it.is_in_sync && checker.unclean_elections < 2);
-        for log in in_sync.map(|node| &node.log) {
+        let is_reconciled = checker.stored.as_ref().is_none_or(|it| it.writer == self.fence);
+        if checker.expects_gap || checker.unclean_elections > 1 && !is_reconciled {
+            return;
+        }
+        for log in self.nodes.iter().filter(|it| it.is_in_sync).map(|node| &node.log) {
             for at in log.start.max(start)..log.local_start() {
                 let is_stored = checker.records.get(&at) == Some(&log.records[at as usize]);
                 assert!(is_stored || at < checker.deleted_below, "no evicted record is lost: {at}");

@@ -129,7 +129,10 @@ fn simulate(seed: u64) {
     world.run(40_000);
     let (status, log) = (world.status(), world.snapshot(world.leader));
     match status.problem {
-        Some(Problem::Missing(_)) if world.checker.unclean_elections > 1 => {}
+        // The leader of another history has deleted them.
+        Some(Problem::Missing(gap))
+            if gap.start.0 < world.checker.deleted_below && world.checker.unclean_elections > 1 => {
+        }
         problem => assert_eq!(problem, None, "the archiver catches up"),
     }
     let uploaded = world.manifest().map_or(log.start, |it| it.end_offset.max(log.start));

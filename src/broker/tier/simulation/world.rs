@@ -85,6 +85,7 @@ pub(super) fn tiered() -> Policy {
         total: Retention::default(),
         local: Some(Retention::new(-1, 0)),
         topic: TopicInfo::default(),
+        key_id: 0,
     }
 }
 
@@ -315,10 +316,13 @@ impl World {
                 if fate == Fate::Succeeds { Outcome::Done } else { Outcome::Failed }
             }
             _ if fate != Fate::Succeeds => Outcome::Failed,
-            Action::LoadManifest => {
-                let version = self.objects.get(&PLACE.manifest_key()).map(|it| it.1);
-                Outcome::Manifest(self.manifest().map(Box::new).zip(version))
-            }
+            Action::LoadManifest => match self.objects.get(&PLACE.manifest_key()) {
+                Some((bytes, version)) => Manifest::decode(PLACE, bytes)
+                    .map_or(Outcome::Damaged, |it| {
+                        Outcome::Manifest(Some((Box::new(it), *version)))
+                    }),
+                None => Outcome::Manifest(None),
+            },
             Action::Verify { chunk, offsets } => match self.read_back(node, &chunk, offsets) {
                 true => Outcome::Done,
                 false => Outcome::Damaged,

@@ -112,6 +112,20 @@ async fn read_committed_stops_where_a_truncation_has_reopened_a_transaction() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_committed_gets_no_transaction_whose_marker_may_be_in_a_gap() {
+    let store = Store::new(1);
+    let (mut tiered, reader) = (Tiered::new(&store, 0), reader(&store));
+    tiered.upload(&[batch(0, 0, &[0], 10), transactional(1, 1)], 2, &[]).await;
+    tiered.manifest.gaps.push((Offset(2), Offset(5)));
+    tiered.manifest.end_offset = Offset(5);
+    tiered.upload(&[transactional(5, 2)], 6, &[]).await;
+    assert_eq!(tiered.read_with(&reader, committed(0)).await.unwrap(), [0]);
+    assert_eq!(tiered.read_with(&reader, committed(1)).await, Err(Reason::Gap));
+    assert_eq!(tiered.read(&reader, 1).await.unwrap(), [1]);
+    assert_eq!(tiered.read_with(&reader, committed(5)).await.unwrap(), [5]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_archivers_manifest_saves_a_request_and_gives_the_uploaded_end() {
     let store = Store::new(1);
     let (mut tiered, reader) = (Tiered::new(&store, 0), reader(&store));

@@ -4,6 +4,7 @@ mod by_offset;
 mod by_time;
 mod faults;
 mod limits;
+mod transactions;
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -17,14 +18,16 @@ use super::{
     error::Reason,
 };
 use crate::{
-    base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition},
+    base::{
+        LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition,
+    },
     bucket::{
         Bucket, BucketError, Condition, Entry, Object, Reply, SharedBucket, SimulatedBucket,
         Version,
     },
     config::{BrokerLayers, RemoteConfig},
     log::{AbortedTxn, EpochStart, ReadLimits},
-    protocol::batch::{BatchBuilder, BatchOptions, Batches, NewRecord},
+    protocol::batch::{Attributes, BatchBuilder, BatchOptions, Batches, NewRecord, Producer},
     tier::{Chunk, ChunkBuilder, Fence, Manifest, ObjectId, PageRef, Place, Trailer},
 };
 
@@ -89,9 +92,19 @@ impl Store {
         end: Offset,
         aborted: &[AbortedTxn],
     ) -> Chunk {
+        let trailer = Trailer { end_offset: end, aborted: aborted.to_vec(), ..Trailer::default() };
+        self.upload_with(manifest, batches, trailer).await
+    }
+
+    async fn upload_with(
+        &self,
+        manifest: &mut Manifest,
+        batches: Vec<u8>,
+        trailer: Trailer,
+    ) -> Chunk {
         let mut builder = ChunkBuilder::new(manifest.place.id, manifest.end_offset);
         builder.push(batches.into()).unwrap();
-        let trailer = Trailer { end_offset: end, aborted: aborted.to_vec(), ..Trailer::default() };
+        let end = trailer.end_offset;
         let sealed = builder.finish(self.object(), trailer, 0).unwrap();
         let key = sealed.chunk.object.chunk_key(manifest.place);
         self.bucket.put(&key, sealed.body, Condition::Absent).await.unwrap();
@@ -172,6 +185,19 @@ fn batch(base: i64, epoch: i32, timestamps: &[i64], value_bytes: usize) -> Bytes
     for &timestamp_ms in timestamps {
         builder.push(&NewRecord { timestamp_ms, value: Some(&value), ..NewRecord::default() });
     }
+    builder.build().unwrap().bytes().clone()
+}
+
+/// A batch with one record in a transaction of `producer`.
+fn transactional(base: i64, producer: i64) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        base_offset: Offset(base),
+        leader_epoch: LeaderEpoch(0),
+        attributes: Attributes::default().with_transactional(true),
+        producer: Producer { id: ProducerId(producer), epoch: ProducerEpoch(0), base_sequence: 0 },
+        ..Default::default()
+    });
+    builder.push(&NewRecord::default());
     builder.build().unwrap().bytes().clone()
 }
 
