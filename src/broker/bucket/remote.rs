@@ -247,7 +247,11 @@ impl Keeper {
     /// can be used.
     pub async fn check(&mut self, expected: &Expected) -> Option<String> {
         let started = Instant::now();
-        let result = self.verify(expected).await;
+        let result = match self.verify(expected).await {
+            // Nodes that start together race for the claim. The losers read the winner's.
+            Err(ClaimError::Raced) => self.verify(expected).await,
+            result => result,
+        };
         let (before, access) = {
             let state = self.remote.0.state.borrow();
             (state.status.clone(), state.access)

@@ -152,3 +152,14 @@ async fn racing_nodes_agree_on_one_claim_despite_faults_and_one_restore_wins() {
         assert!(distinct > 0 && distinct == won.len(), "seed {seed}: {won:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_start_together_report_no_outage() {
+    let bucket = SimulatedBucket::new(1);
+    bucket.set_faults(Faults { latency: Duration::from_millis(50), ..Faults::default() });
+    let node =
+        async |number| Keeper::new(Arc::new(bucket.clone()), number).check(&expected()).await;
+    let ids = join_all((0..5).map(node)).await;
+    let claim = Claim::read(&bucket).await.unwrap().unwrap();
+    assert_eq!(ids, vec![Some(claim.store_id); 5]);
+}
