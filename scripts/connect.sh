@@ -84,7 +84,8 @@ need_seaweedfs() {
 }
 
 # start_s3 DIRECTORY: starts SeaweedFS with the bucket `test`. Sets OTTLA_TEST_S3 (the endpoint),
-# OTTLA_TEST_S3_KEY and OTTLA_TEST_S3_SECRET. The log is DIRECTORY/log.
+# OTTLA_TEST_S3_KEY, OTTLA_TEST_S3_SECRET, S3_PID, and S3_COMMAND (which starts it again). The log is
+# DIRECTORY/log.
 start_s3() {
   local dir=$1 port service ports=()
   port=$(free_port 8)
@@ -99,32 +100,43 @@ start_s3() {
   "credentials": [{"accessKey": "$OTTLA_TEST_S3_KEY", "secretKey": "$OTTLA_TEST_S3_SECRET"}]}]}
 IDENTITIES
   # By default, it listens on the machine's address and reports usage to its makers.
-  env -C "$dir" "$WEED" -logtostderr server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false \
-    -dir="$dir/data" "${ports[@]}" -s3 -s3.config="$dir/identities.json" -s3.port.iceberg=0 \
-    -s3.localSocket="$dir/s3.sock" -filer.localSocket="$dir/filer.sock" -volume.max=100 \
-    -volume.minFreeSpace=100MiB -master.volumeSizeLimitMB=1000 -master.electionTimeout=1s >"$dir/log" 2>&1 &
+  local command=(env -C "$dir" "$WEED" -logtostderr server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false
+    -dir="$dir/data" "${ports[@]}" -s3 -s3.config="$dir/identities.json" -s3.port.iceberg=0
+    -s3.localSocket="$dir/s3.sock" -filer.localSocket="$dir/filer.sock" -volume.max=100
+    -volume.minFreeSpace=100MiB -master.volumeSizeLimitMB=1000 -master.electionTimeout=1s)
+  "${command[@]}" >"$dir/log" 2>&1 &
   S3_PID=$!
+  export S3_PID S3_COMMAND="${command[*]}"
   await_server "$S3_PID" "$dir/log" s3_put test && await_server "$S3_PID" "$dir/log" s3_put test/ready --data ready
 }
 
-# Kills SeaweedFS, whose orderly stop is slow, and removes the sockets that it always creates in /tmp.
+# Kills SeaweedFS, whose orderly stop is slow.
 stop_s3() {
-  local port=${OTTLA_TEST_S3:-} service
   if [ -z "${S3_PID:-}" ]; then return 0; fi
   kill -KILL "$S3_PID" 2>/dev/null || true
   wait "$S3_PID" 2>/dev/null || true
-  S3_PID='' port=${port##*:}
+  S3_PID=''
+  remove_s3_sockets
+}
+
+# SeaweedFS always creates these in /tmp.
+remove_s3_sockets() {
+  local port=${OTTLA_TEST_S3##*:} service
   for service in s3 master volume filer; do
     rm -f "/tmp/seaweedfs-$service-grpc-$((port + 1)).sock"
     port=$((port + 2))
   done
 }
 
+# s3_curl ARGUMENT…: runs curl with signed requests. A query must be sorted and percent-encoded.
+s3_curl() {
+  curl -fsS --noproxy '*' --max-time 20 --aws-sigv4 aws:amz:us-east-1:s3 \
+    -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' --user "$OTTLA_TEST_S3_KEY:$OTTLA_TEST_S3_SECRET" "$@"
+}
+
 # s3_put PATH [CURL_OPTION…]: creates a bucket or an object.
 s3_put() {
-  curl -fsS --noproxy '*' --max-time 20 -X PUT --aws-sigv4 aws:amz:us-east-1:s3 \
-    -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' -H 'content-type: application/octet-stream' \
-    --user "$OTTLA_TEST_S3_KEY:$OTTLA_TEST_S3_SECRET" "${@:2}" "$OTTLA_TEST_S3/$1"
+  s3_curl -X PUT -H 'content-type: application/octet-stream' "${@:2}" "$OTTLA_TEST_S3/$1"
 }
 
 # Fetches Kafka Connect, its file connectors and Debezium's PostgreSQL connector, and sets

@@ -14,7 +14,8 @@ need_azurite() {
 }
 
 # start_azure DIRECTORY: starts Azurite with the account `ottla` and the container `test`. Sets
-# OTTLA_TEST_AZURE (the endpoint) and OTTLA_TEST_AZURE_KEY. The log is DIRECTORY/log.
+# OTTLA_TEST_AZURE (the endpoint), OTTLA_TEST_AZURE_KEY, AZURE_PID, and AZURE_COMMAND (which starts it
+# again). The log is DIRECTORY/log.
 start_azure() {
   local dir=$1 port
   port=$(free_port 1)
@@ -22,10 +23,12 @@ start_azure() {
   export OTTLA_TEST_AZURE=http://127.0.0.1:$port/ottla OTTLA_TEST_AZURE_KEY
   mkdir -p "$dir"
   # By default, it reports usage to its makers.
-  AZURITE_ACCOUNTS=ottla:$OTTLA_TEST_AZURE_KEY env -C "$dir" node "$AZURITE" --blobHost 127.0.0.1 \
-    --blobPort "$port" --location "$dir" --disableTelemetry --skipApiVersionCheck >"$dir/log" 2>&1 &
+  local command=(env -C "$dir" "AZURITE_ACCOUNTS=ottla:$OTTLA_TEST_AZURE_KEY" node "$AZURITE" --blobHost 127.0.0.1
+    --blobPort "$port" --location "$dir" --disableTelemetry --skipApiVersionCheck)
+  "${command[@]}" >"$dir/log" 2>&1 &
   AZURE_PID=$!
-  await_server "$AZURE_PID" "$dir/log" azure_create_container test
+  export AZURE_PID AZURE_COMMAND="${command[*]}"
+  await_server "$AZURE_PID" "$dir/log" azure_curl PUT test restype=container
 }
 
 stop_azure() {
@@ -35,13 +38,14 @@ stop_azure() {
   AZURE_PID=''
 }
 
-# azure_create_container NAME: sends a request with a Shared Key signature.
-azure_create_container() {
+# azure_curl METHOD CONTAINER QUERY: sends a request with a Shared Key signature. The query must be sorted.
+azure_curl() {
   local date version=2023-11-03 key signature
   date=$(LC_ALL=C date -u '+%a, %d %b %Y %T GMT')
   key=$(base64 -d <<<"$OTTLA_TEST_AZURE_KEY" | od -An -v -tx1 | tr -d ' \n')
-  signature=$(printf 'PUT\n\n\n\n\n\n\n\n\n\n\n\nx-ms-date:%s\nx-ms-version:%s\n/ottla/ottla/%s\nrestype:container' \
-    "$date" "$version" "$1" | openssl dgst -sha256 -mac HMAC -macopt "hexkey:$key" -binary | base64)
-  curl -fsS --noproxy '*' --max-time 20 -X PUT -H "x-ms-date: $date" -H "x-ms-version: $version" \
-    -H 'Content-Length: 0' -H "Authorization: SharedKey ottla:$signature" "$OTTLA_TEST_AZURE/$1?restype=container"
+  signature=$(printf '%s\n\n\n\n\n\n\n\n\n\n\n\nx-ms-date:%s\nx-ms-version:%s\n/ottla/ottla/%s\n%s' \
+    "$1" "$date" "$version" "$2" "$(tr '=&' ':\n' <<<"$3")" |
+    openssl dgst -sha256 -mac HMAC -macopt "hexkey:$key" -binary | base64)
+  curl -fsS --noproxy '*' --max-time 20 -X "$1" -H "x-ms-date: $date" -H "x-ms-version: $version" \
+    -H 'Content-Length: 0' -H "Authorization: SharedKey ottla:$signature" "$OTTLA_TEST_AZURE/$2?$3"
 }
