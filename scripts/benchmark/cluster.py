@@ -104,6 +104,12 @@ class Cluster:
         process.kill()
         process.wait()
 
+    def stop_node(self, node: int) -> None:
+        """Requests a controlled shutdown and waits for it."""
+        self.processes[node].terminate()
+        self.processes[node].wait(TIMEOUT_S)
+        del self.processes[node]
+
     def connect(self, without: int = 0) -> None:
         """Replaces the admin client. Its short backoffs keep it from adding to the times that are measured."""
         servers = [address for node, address in enumerate(self.bootstrap.split(","), 1) if node != without]
