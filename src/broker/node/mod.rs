@@ -385,10 +385,13 @@ impl Node {
         };
         let led_shards = publisher.start(&mut follow).await?;
         tasks.spawn(publisher.run(follow, led_shards));
-        let copies = (&cluster, remote.as_ref());
-        spawn_log_tasks(&partitions, copies, &dynamic, &published, &seams, &stop, tasks);
-        if let Some(remote) = remote.clone() {
+        let store = remote.clone().map(|remote| {
             let keys = restorer::keys(&config).expect("the node has checked its config");
+            (remote, keys.for_copies().to_vec())
+        });
+        let copies = (&cluster, store.clone());
+        spawn_log_tasks(&partitions, copies, &dynamic, &published, &seams, &stop, tasks);
+        if let Some((remote, keys)) = store {
             let writer = TierWriter {
                 node: Arc::clone(&config),
                 remote,
@@ -400,7 +403,7 @@ impl Node {
                 statuses: Arc::clone(&statuses),
                 registry: seams.registry.clone(),
                 seed: rng.random(),
-                key: keys.for_copies().first().cloned(),
+                key: keys.first().cloned(),
             };
             tasks.spawn(writer.run(stop.clone()));
         }

@@ -33,13 +33,14 @@ use crate::{
         cleaner, full_leaders::FullLeaders, maintenance, moves, repair, replacement,
         scrub::Scrubber, storage_limits, tombstones::Tombstones,
     },
+    tier::Key,
 };
 
 /// Spawns the tasks that maintain the local logs: retention and checkpoints, compaction, repair,
 /// moves between log directories, and the replacement of replicas from a failed one.
 pub(super) fn spawn_log_tasks(
     partitions: &Arc<Partitions>,
-    (cluster, remote): (&Cluster, Option<&Remote>),
+    (cluster, remote): (&Cluster, Option<(Remote, Vec<Key>)>),
     config: &DynamicConfig,
     published: &Published,
     seams: &Seams,
@@ -59,7 +60,7 @@ pub(super) fn spawn_log_tasks(
         partitions: partitions(),
         published: published.clone(),
         cluster: cluster.clone(),
-        remote: remote.cloned(),
+        remote,
         tombstones: Arc::clone(&tombstones),
         clock: clock(),
         metrics: metrics::with_local_recorder(&seams.registry, repair::Metrics::new),

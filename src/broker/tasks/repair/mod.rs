@@ -36,6 +36,7 @@ use crate::{
         repair::{Effect, Schedule},
         split_log_name,
     },
+    tier::Key,
 };
 
 /// How often the task checks for returned peers and removed replicas.
@@ -90,7 +91,8 @@ pub(crate) struct Repair {
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) published: Published,
     pub(crate) cluster: Cluster,
-    pub(crate) remote: Option<Remote>,
+    /// The object store, and the keys of its copies.
+    pub(crate) remote: Option<(Remote, Vec<Key>)>,
     pub(crate) tombstones: Arc<Tombstones>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,

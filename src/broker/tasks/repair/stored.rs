@@ -16,7 +16,7 @@ use crate::{
     metadata::TRANSACTION_TOPIC,
     protocol::batch::{Batch, Header},
     replication::{Partition, repair::shared_end},
-    tier::{self, Chunk, Footer, LoadError, Manifest, Part, Place},
+    tier::{self, Chunk, Footer, Key, LoadError, Manifest, Part, Place},
 };
 
 /// The size of one download, rounded up to whole blocks.
@@ -31,6 +31,7 @@ pub(super) enum Found {
 /// Reads one partition's objects, and keeps the indexes that it used last.
 pub(super) struct Stored<'a> {
     remote: &'a Remote,
+    keys: &'a [Key],
     partition: &'a Partition,
     place: Place,
     manifest: Option<Manifest>,
@@ -41,12 +42,12 @@ pub(super) struct Stored<'a> {
 impl<'a> Stored<'a> {
     /// `None` if the node has no store, or the topic is not uploaded.
     pub(super) fn of(repair: &'a Repair, partition: &'a Partition) -> Option<Self> {
-        let (remote, image) = (repair.remote.as_ref()?, repair.published.image());
+        let ((remote, keys), image) = (repair.remote.as_ref()?, repair.published.image());
         let (id, topic) = (partition.id(), &**partition.topic());
         let is_uploaded =
             image.is_tiered(topic) || image.is_reserved(topic) || partition.log().config().compact;
         let place = Place { id, incarnation: image.remote_incarnation(id.topic) };
-        let stored = Self { remote, partition, place, manifest: None, chunk: None };
+        let stored = Self { remote, keys, partition, place, manifest: None, chunk: None };
         (is_uploaded && topic != TRANSACTION_TOPIC).then_some(stored)
     }
 
@@ -111,6 +112,11 @@ impl<'a> Stored<'a> {
         let Some(part) = manifest.parts_from(from).next().filter(|_| from < shared) else {
             return nothing(wanted.end);
         };
+        let key = self.keys.iter().find(|key| key.id() == manifest.key_id);
+        if manifest.key_id != 0 && key.is_none() {
+            warn!(%place, "a repair cannot decrypt a copy; add its key to ottla.remote.encryption.key");
+            return nothing(wanted.end);
+        }
         if !self.chunk.as_ref().is_some_and(|(chunk, _)| chunk.offsets().contains(&from)) {
             let chunk = match part {
                 Part::Chunk(chunk) => *chunk,
@@ -127,7 +133,8 @@ impl<'a> Stored<'a> {
         }
         let Some((chunk, footer)) = &self.chunk else { return nothing(wanted.end) };
         let offsets = from..wanted.end.min(shared).min(chunk.end_offset);
-        let (batches, end) = read_chunk(bucket, place, chunk, footer.as_ref(), offsets).await?;
+        let (batches, end) =
+            read_chunk(bucket, (place, key), chunk, footer.as_ref(), offsets).await?;
         let is_copy = manifest.is_copy;
         Ok(batches.map_or(Found::Nothing { end }, |batches| Found::Batches {
             batches,
@@ -140,7 +147,7 @@ impl<'a> Stored<'a> {
 /// The batches from the start of `offsets` up to the returned offset, or `None` if they are damaged.
 async fn read_chunk(
     bucket: &dyn Bucket,
-    place: Place,
+    (place, key): (Place, Option<&Key>),
     chunk: &Chunk,
     footer: Option<&Footer>,
     offsets: Range<Offset>,
@@ -152,7 +159,14 @@ async fn read_chunk(
         for max_bytes in [RANGE_BYTES, 1] {
             let after = at + footer.blocks_within(at, offsets.end, max_bytes);
             end = footer.blocks.get(after).map_or(end, |next| next.start_offset.min(end));
-            let loaded = tier::load_blocks(bucket, place, chunk, &footer.blocks[at..after]).await;
+            let blocks = &footer.blocks[at..after];
+            let decrypt = |bytes| match key {
+                Some(key) => footer.decrypt(key, blocks, bytes).map_err(|source| {
+                    LoadError::Damaged { key: chunk.object.chunk_key(place), source }
+                }),
+                None => Ok(bytes),
+            };
+            let loaded = tier::load_blocks(bucket, place, chunk, blocks).await.and_then(decrypt);
             if let Some(mut loaded) = intact(loaded)? {
                 let batches = std::iter::from_fn(|| Batch::split_from(&mut loaded).ok());
                 let wanted = batches.filter(|batch| offsets.contains(&batch.last_offset()));
