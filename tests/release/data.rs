@@ -178,16 +178,21 @@ fn finalized_metadata_version(cluster: &Cluster) -> Value {
     feature.expect("the metadata version")["level"].clone()
 }
 
-fn fixture_file(name: &str, extension: &str) -> PathBuf {
+pub(crate) fn fixture_file(name: &str, extension: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/release/fixtures/{name}.{extension}"))
 }
 
-/// Unpacks a fixture and creates a CA for its cluster. `ottla dev` issues the node certificates.
-pub(crate) fn unpack_fixture(name: &str) -> TempDir {
+pub(crate) fn unpack(name: &str) -> TempDir {
     let archive = fixture_file(name, "tar.gz");
     let dir = TempDir::new().expect("create a directory");
     let status = Command::new("tar").arg("-xzf").arg(&archive).current_dir(&dir).status();
     assert!(status.expect("run tar").success(), "cannot unpack {}", archive.display());
+    dir
+}
+
+/// Unpacks a fixture and creates a CA for its cluster. `ottla dev` issues the node certificates.
+pub(crate) fn unpack_fixture(name: &str) -> TempDir {
+    let dir = unpack(name);
     let id = fs::read_to_string(dir.path().join("cluster-id")).expect("read the cluster ID");
     let create_ca = format!("cert ca --dir certificates --cluster {id}");
     run_json(&current_binary(), dir.path(), &create_ca).expect("create a CA");
@@ -195,7 +200,7 @@ pub(crate) fn unpack_fixture(name: &str) -> TempDir {
 }
 
 /// Reads pairs of a command and the JSON documents that it must print.
-fn read_expected(path: &Path) -> Vec<(String, Value)> {
+pub(crate) fn read_expected(path: &Path) -> Vec<(String, Value)> {
     let text = fs::read_to_string(path).expect("read the expected contents");
     let parse = |line| {
         let mut entry: Value = serde_json::from_str(line).expect("a line of JSON");
@@ -205,7 +210,7 @@ fn read_expected(path: &Path) -> Vec<(String, Value)> {
 }
 
 /// Polls, because leaders and high watermarks may still be recovering after a start.
-fn check_contents(cluster: &Cluster, expected: &[(String, Value)]) {
+pub(crate) fn check_contents(cluster: &Cluster, expected: &[(String, Value)]) {
     for (command, expected) in expected {
         eventually(|| {
             let actual = Value::from(cluster.command(command)?);

@@ -14,5 +14,6 @@ mod scenario;
 mod servers;
 mod snapshot;
 mod surface;
+mod tiered;
 #[cfg(test)]
 mod upgrade;
