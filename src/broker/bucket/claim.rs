@@ -64,7 +64,8 @@ pub enum ClaimError {
     OtherStore,
     #[error(
         "the prefix in ottla.remote.url has no {CLAIM_KEY}, so it is not this cluster's store; set \
-         the URL that the cluster has used. If the object was deleted, create it with: {content}"
+         the URL that the cluster has used, and mount it if it is a directory. Only if the object \
+         was deleted, create it with: {content}"
     )]
     Lost { content: String },
     #[error(

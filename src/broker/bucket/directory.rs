@@ -5,7 +5,9 @@
 //! raises. A read of a whole object syncs its directories too, so that no reader acts on a manifest
 //! that a power cut could take back.
 //!
-//! The root directory stands for the bucket: it is never created.
+//! The root directory stands for the bucket: it is never created. An unmount leaves another directory
+//! at its path. So once a client has seen the claim, a request succeeds only if the directory with that
+//! claim is the root before and after it.
 
 use std::{
     fs::{self, File, Metadata, TryLockError},
@@ -19,10 +21,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{
-    Bucket, BucketError, Condition, Entry, ErrorKind, Object, Reply, Version, check_directory,
-    check_key, is_name, resolve, time_limit,
+    Bucket, BucketError, CLAIM_KEY, Condition, Entry, ErrorKind, Object, Reply, Version,
+    check_directory, check_key, is_name, resolve, time_limit,
 };
 use crate::base::Blocking;
 
@@ -43,7 +46,12 @@ pub(super) struct DirectoryBucket {
 struct Files {
     root: PathBuf,
     swept: Once,
+    /// The root when the claim was last read or written.
+    claimed: Mutex<Option<RootId>>,
 }
+
+/// A directory's device and inode.
+type RootId = (u64, u64);
 
 enum Failure {
     /// Nothing has changed.
@@ -62,7 +70,8 @@ impl From<io::Error> for Failure {
 impl DirectoryBucket {
     pub(super) fn new(root: PathBuf) -> io::Result<Self> {
         let pool = Blocking::threads("remote-dir", THREADS, 1_024)?;
-        Ok(Self { files: Arc::new(Files { root, swept: Once::new() }), pool })
+        let files = Files { root, swept: Once::new(), claimed: Mutex::new(None) };
+        Ok(Self { files: Arc::new(files), pool })
     }
 
     /// `in_doubt` is the kind of error if `job` does not finish in the time for `bytes`.
@@ -74,8 +83,17 @@ impl DirectoryBucket {
     ) -> Result<T, BucketError> {
         let (files, owned) = (Arc::clone(&self.files), key.to_owned());
         let job = self.pool.run(move || {
-            let result = files.check_root().and_then(|()| job(&files, &owned));
-            result.map_err(|failure| failure.explain(action, &owned))
+            let (key, explain) = (&*owned, |failure: Failure| failure.explain(action, &owned));
+            let root = files.check_root(key).map_err(explain)?;
+            let result = job(&files, key).map_err(explain);
+            if files.check_root(key).ok() != Some(root) {
+                let reason = "its directory was unmounted or replaced meanwhile";
+                return Err(BucketError::of(in_doubt, action, key, reason));
+            }
+            if key == CLAIM_KEY && result.is_ok() {
+                *files.claimed.lock() = Some(root);
+            }
+            result
         });
         match tokio::time::timeout(time_limit(bytes), job).await {
             Ok(Ok(result)) => result,
@@ -100,14 +118,18 @@ impl Failure {
 }
 
 impl Files {
-    fn check_root(&self) -> Result<(), Failure> {
-        if existing(fs::metadata(&self.root))?.is_some_and(|root| root.is_dir()) {
-            return Ok(());
-        }
-        let message = format!(
-            "the directory {} does not exist; create or mount it, or correct ottla.remote.url",
-            self.root.display()
-        );
+    /// A request for the claim may use any root, because its caller judges the result.
+    fn check_root(&self, key: &str) -> Result<RootId, Failure> {
+        let root = existing(fs::metadata(&self.root))?.filter(Metadata::is_dir);
+        let claimed = (*self.claimed.lock()).filter(|_| key != CLAIM_KEY);
+        let has_claim = || existing(fs::metadata(self.root.join(CLAIM_KEY))).map(|it| it.is_some());
+        let fault = match (root.map(|root| (root.dev(), root.ino())), claimed) {
+            (None, _) => "does not exist; create or mount it, or correct ottla.remote.url",
+            (Some(root), None) => return Ok(root),
+            (Some(root), Some(claimed)) if root == claimed && has_claim()? => return Ok(root),
+            _ => "is no longer the one with the cluster's cluster.json; check that it is mounted",
+        };
+        let message = format!("the directory {} {fault}", self.root.display());
         Err(Failure::Store(BucketError::new(ErrorKind::Denied, message)))
     }
 

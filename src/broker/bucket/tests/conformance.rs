@@ -143,6 +143,44 @@ async fn a_missing_directory_is_rejected_and_not_created() {
 }
 
 #[tokio::test]
+async fn an_unmounted_directory_is_neither_written_nor_read_as_empty() {
+    let parent = tempfile::tempdir().unwrap();
+    let (root, mounted) = (parent.path().join("root"), parent.path().join("mounted"));
+    std::fs::create_dir(&root).unwrap();
+    let bucket = open(&format!("file://{}", root.display()), &[]);
+    bucket.put(CLAIM_KEY, body("claim"), Condition::Absent).await.unwrap();
+    bucket.put("a/b", body("x"), Condition::Absent).await.unwrap();
+    let is_rejected = async || {
+        let kinds = [
+            kind(bucket.put("a/c", body("x"), Condition::Absent).await),
+            kind(bucket.get("a/b", None).await),
+            kind(bucket.delete("a/b").await),
+            kind(bucket.list("a", 1).await),
+            kind(bucket.directories("a").await),
+        ];
+        kinds == [ErrorKind::Denied; 5]
+    };
+
+    std::fs::rename(&root, &mounted).unwrap();
+    std::fs::create_dir(&root).unwrap();
+    assert_eq!(kind(bucket.get(CLAIM_KEY, None).await), ErrorKind::Missing);
+    assert!(is_rejected().await);
+    assert_eq!(std::fs::read_dir(&root).unwrap().count(), 0);
+    // Another store, or this one on another device, needs a new read of the claim.
+    std::fs::write(root.join(CLAIM_KEY), "another claim").unwrap();
+    assert!(is_rejected().await);
+    bucket.get(CLAIM_KEY, None).await.unwrap();
+    assert_eq!(bucket.list("a", 1).await.unwrap(), []);
+
+    std::fs::remove_dir_all(&root).unwrap();
+    std::fs::rename(&mounted, &root).unwrap();
+    bucket.get(CLAIM_KEY, None).await.unwrap();
+    assert_eq!(bucket.get("a/b", None).await.unwrap().bytes, "x");
+    std::fs::remove_file(root.join(CLAIM_KEY)).unwrap();
+    assert!(is_rejected().await);
+}
+
+#[tokio::test]
 async fn the_first_write_removes_only_abandoned_uploads() {
     let root = tempfile::tempdir().unwrap();
     let uploads = root.path().join(".uploads");
