@@ -61,15 +61,17 @@ struct Source<'a> {
     valid_end: Offset,
     /// Transactional batches below this offset have an unknown outcome, which the read needs.
     unknown_below: Offset,
+    /// Set if the read needs outcomes, and their markers may be in another history than the log's.
+    diverges_at: Option<Offset>,
 }
 
 impl Reading<'_> {
     pub(super) async fn batches(&mut self, read: RemoteRead) -> Result<RemoteBatches, Stop> {
         let manifest = self.manifest(read.from).await?;
-        let valid_end = match (self.divergence(&manifest), read.needs_aborted) {
-            // The marker that a transaction's outcome comes from may be gone.
-            (Some(offset), true) => return Err(ReadError::Diverged(offset).into()),
-            (Some(offset), false) => offset,
+        let divergence = self.divergence(&manifest);
+        let diverges_at = divergence.filter(|_| read.needs_aborted);
+        let valid_end = match (divergence, read.needs_aborted) {
+            (Some(offset), _) => offset,
             (None, true) => manifest.stable_offset,
             (None, false) => manifest.end_offset,
         };
@@ -82,7 +84,14 @@ impl Reading<'_> {
             }
             let (footer, valid_end) = (self.footer(&chunk).await?, valid_end.min(chunk.end_offset));
             let unknown_below = if read.needs_aborted { manifest.gap_end() } else { Offset::ZERO };
-            let source = Source { manifest: &manifest, chunk, footer, valid_end, unknown_below };
+            let source = Source {
+                manifest: &manifest,
+                chunk,
+                footer,
+                valid_end,
+                unknown_below,
+                diverges_at,
+            };
             let is_exhausted = self.take_chunk(&source, read, &mut found).await?;
             if found.len_bytes > 0 {
                 let offsets = read.from..found.end_offset;
@@ -158,6 +167,8 @@ impl Reading<'_> {
             }
             let confirmed = if next > source.valid_end {
                 Err(ReadError::Diverged(source.valid_end))
+            } else if let Some(offset) = source.diverges_at.filter(|_| header.is_transactional()) {
+                Err(ReadError::Diverged(offset))
             } else if header.is_transactional() && header.base_offset < source.unknown_below {
                 Err(ReadError::UnknownOutcome(source.unknown_below))
             } else {

@@ -22,7 +22,8 @@ pub(crate) enum ReadError {
     UnknownOutcome(Offset),
     #[error(
         "the object store and this replica disagree about the log from offset {0} on; the leader \
-         reconciles them after a truncation"
+         reconciles them after a truncation. If a restore has fenced this cluster, read its earlier \
+         transactions with read_uncommitted, or from the restored cluster"
     )]
     Diverged(Offset),
     #[error("the records are not cached, and the read may not download them")]

@@ -126,6 +126,19 @@ async fn read_committed_gets_no_transaction_whose_marker_may_be_in_a_gap() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_committed_gets_no_transaction_of_a_manifest_with_another_history() {
+    let store = Store::new(1);
+    let (mut tiered, reader) = (Tiered::new(&store, 0), reader(&store));
+    tiered.upload(&[batch(0, 0, &[0], 10), transactional(1, 1)], 2, &[]).await;
+    tiered.append(2, 10, &[]).await;
+    tiered.replica.epochs.push(EpochStart { epoch: LeaderEpoch(1), start_offset: Offset(3) });
+    assert_eq!(tiered.read_with(&reader, committed(0)).await.unwrap(), [0]);
+    assert_eq!(tiered.read_with(&reader, committed(1)).await, Err(Reason::Diverged));
+    assert_eq!(tiered.read_with(&reader, committed(2)).await.unwrap(), [2]);
+    assert_eq!(tiered.read(&reader, 1).await.unwrap(), [1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_archivers_manifest_saves_a_request_and_gives_the_uploaded_end() {
     let store = Store::new(1);
     let (mut tiered, reader) = (Tiered::new(&store, 0), reader(&store));

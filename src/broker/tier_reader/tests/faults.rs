@@ -97,7 +97,7 @@ async fn records_that_an_unclean_election_replaced_are_not_served() {
     tiered.replica.epochs.push(elected);
     assert_eq!(tiered.read(&reader, 0).await.unwrap(), [0, 1, 2]);
     assert_eq!(tiered.read(&reader, 3).await, Err(Reason::Diverged));
-    assert_eq!(tiered.read_with(&reader, committed(0)).await, Err(Reason::Diverged));
+    assert_eq!(tiered.read_with(&reader, committed(0)).await.unwrap(), [0, 1, 2]);
     let by_time = reader.batch_for_timestamp(&tiered.replica, 4, Offset(0)..Offset(6)).await;
     assert!(matches!(by_time, Err(ReadError::Diverged(Offset(3)))));
 
