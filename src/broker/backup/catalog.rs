@@ -133,14 +133,61 @@ impl Ends {
         retry(|| bucket.put(&key, vec![bytes.clone()], Condition::Always)).await.map(drop)
     }
 
-    /// Those of the restore that led to `generation`.
-    pub(super) async fn load(bucket: &dyn Bucket, generation: u64) -> Result<Self, Error> {
+    /// Those of the restore that led to `generation`, or `None` if the bucket has none.
+    ///
+    /// They are lowered to those of earlier restores after generation `since`. State that was uploaded
+    /// in that generation lacks their corrections, although new records may have reused the offsets.
+    pub(super) async fn load(
+        bucket: &dyn Bucket,
+        generation: u64,
+        since: u64,
+    ) -> Result<Option<Self>, Error> {
         let names = list::<1>(bucket, RESTORES).await?;
-        let name = names.into_iter().find(|(numbers, _)| *numbers <= [generation]);
-        let missing =
-            || Error::Damaged(format!("the restore's object in '{RESTORES}/' is missing"));
-        let key = format!("{RESTORES}/{}", name.ok_or_else(missing)?.1);
+        let mut names = names.into_iter().filter(|([number], _)| *number <= generation);
+        let Some((_, latest)) = names.next() else { return Ok(None) };
+        let earlier: Vec<_> = names.filter(|([number], _)| *number > since).collect();
+        let mut ends = Self::read(bucket, &latest).await?;
+        for (_, name) in earlier {
+            for (topic, earlier) in Self::read(bucket, &name).await?.0 {
+                let ends = ends.0.get_mut(&topic).into_iter().flatten();
+                ends.zip(earlier).for_each(|(end, earlier)| *end = earlier.min(*end));
+            }
+        }
+        Ok(Some(ends))
+    }
+
+    async fn read(bucket: &dyn Bucket, name: &str) -> Result<Self, Error> {
+        let key = format!("{RESTORES}/{name}");
         let message: EndsMessage = unframe(ENDS_MAGIC, &key, &bucket.get(&key, None).await?.bytes)?;
         Ok(Self(message.topics.into_iter().map(|topic| (topic.id.into(), topic.ends)).collect()))
+    }
+
+    pub(super) fn missing() -> Error {
+        Error::Damaged(format!("the restore's object in '{RESTORES}/' is missing"))
+    }
+}
+
+/// The [`Ends`] of the latest restore, which a node reads once for all its partitions.
+#[derive(Debug, Default)]
+pub(crate) struct LatestEnds(tokio::sync::Mutex<Option<(u64, Ends)>>);
+
+impl LatestEnds {
+    /// The offset to which the groups of a partition are lowered, or 0 if there is none.
+    pub(super) async fn of(
+        &self,
+        bucket: &dyn Bucket,
+        generation: u64,
+        at: TopicPartition,
+    ) -> Result<Offset, Error> {
+        let mut cached = self.0.lock().await;
+        if cached.as_ref().is_none_or(|(known, _)| *known != generation) {
+            let ends = match retry(|| Ends::load(bucket, generation, generation)).await {
+                // The coordinators' partitions report this.
+                Err(Error::Damaged(_)) => None,
+                ends => ends?,
+            };
+            *cached = Some((generation, ends.unwrap_or_default()));
+        }
+        Ok(cached.as_ref().and_then(|(_, ends)| ends.of(at)).unwrap_or(Offset::ZERO))
     }
 }

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - An attempt starts by emptying the log, so it can be interrupted anywhere and repeated.
 //! - The log reaches the manifest's end, so no offset that the manifest lists is assigned again.
+//! - It also reaches the end to which the groups are lowered, so none of them skips a new record.
 //! - The appended batches depend only on the bucket and the leader epoch. Two replicas that install
 //!   the same partition therefore have the same log.
 
@@ -14,14 +15,20 @@ use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Error, Keys, catalog::Ends, corrections::Corrections, retry, survey::fence};
+use super::{
+    Error, Keys,
+    catalog::{Ends, LatestEnds},
+    corrections::Corrections,
+    retry,
+    survey::fence,
+};
 use crate::{
     base::{LeaderEpoch, Offset, TopicPartition},
     bucket::Bucket,
     coordinator::Record,
     link::Phase,
     log::{
-        AbortedTxn, Append, AppendError, History, Log, LogError, MirrorEpochs, Origin, Writer,
+        AbortedTxn, Append, AppendError, History, Log, MirrorEpochs, Origin, Writer,
         checkpoint_log_starts,
     },
     metadata::{MetadataImage, restore::OnDamage},
@@ -47,6 +54,7 @@ pub(crate) trait Replica: Sync {
 pub(crate) struct Installation<'a, R> {
     pub(crate) bucket: &'a dyn Bucket,
     pub(crate) keys: &'a Keys,
+    pub(crate) ends: &'a LatestEnds,
     pub(crate) replica: &'a R,
     pub(crate) image: &'a MetadataImage,
     pub(crate) at: TopicPartition,
@@ -83,10 +91,22 @@ impl<R: Replica> Installation<'_, R> {
             log_append_time_ms: None,
             now_ms: self.now_ms,
         };
-        let fenced = fence(self.bucket, place, generation, Some(leader_epoch)).await;
-        let Some(manifest) = self.tolerate(Offset::ZERO..Offset(i64::MAX), fenced)?.flatten()
-        else {
-            return self.change(|log| empty(log).map_err(Into::into)).await;
+        let mirror = image.links().mirrors.get(&at.topic);
+        let mirror = mirror.and_then(|mirror| mirror.partitions.get(at.partition.0 as usize));
+        let is_copying = mirror.is_some_and(|mirror| mirror.phase == Phase::Copying);
+        // A mirror gets the same records again from its source.
+        let least_end = if is_copying {
+            Offset::ZERO
+        } else {
+            self.ends.of(self.bucket, generation, at).await?
+        };
+        let fenced = match fence(self.bucket, place, generation, Some(leader_epoch)).await {
+            Ok(None) if least_end > Offset::ZERO => Err(Error::missing_manifest(place)),
+            fenced => fenced,
+        };
+        let all = Offset::ZERO..if least_end > Offset::ZERO { least_end } else { Offset(i64::MAX) };
+        let Some(manifest) = self.tolerate(all, fenced)?.flatten() else {
+            return self.change(move |log| empty(log, least_end, how)).await;
         };
 
         let (history, chunks) = self.find_start(&manifest, leader_epoch).await?;
@@ -100,19 +120,19 @@ impl<R: Replica> Installation<'_, R> {
         let mut records = Vec::new();
         if let Some(corrections) = corrections {
             let (bucket, end) = (self.bucket, manifest.end_offset);
-            let ends = retry(|| Ends::load(bucket, generation)).await;
+            let since = chunks.last().map_or(generation, |last| last.object.writer.generation);
+            let ends = retry(|| Ends::load(bucket, generation, since)).await;
+            let ends = ends.and_then(|ends| ends.ok_or_else(Ends::missing));
             if let Some(ends) = self.tolerate(end..end, ends)? {
                 records = corrections.finish(image, &ends, timestamp_ms);
             }
         }
-        let mirror = image.links().mirrors.get(&at.topic);
-        let mirror = mirror.and_then(|mirror| mirror.partitions.get(at.partition.0 as usize));
         let closing = Closing {
             start: manifest.start_offset,
-            end: manifest.end_offset,
+            end: manifest.end_offset.max(least_end),
             last_epoch: manifest.epochs.last().map_or(LeaderEpoch(0), |last| last.epoch),
             aborted: self.outcomes(&manifest).await?,
-            ends_transactions: mirror.is_none_or(|mirror| mirror.phase != Phase::Copying),
+            ends_transactions: !is_copying,
             corrections: records,
             timestamp_ms,
         };
@@ -254,13 +274,24 @@ impl<R: Replica> Installation<'_, R> {
     }
 }
 
-/// Drops the records of a replica from before the restore.
-fn empty(log: &Log) -> Result<(), LogError> {
-    if log.log_end_offset() > Offset::ZERO {
-        log.truncate_fully_and_start_at(Offset::ZERO)?;
-        log.flush()?;
+/// Leaves a log without records, which continues at `end`. Blocks.
+fn empty(log: &Arc<Log>, end: Offset, how: Append) -> Result<(), AppendError> {
+    if log.log_end_offset().max(end) == Offset::ZERO {
+        return Ok(());
     }
-    Ok(())
+    // The groups' offsets stay in range, as far as one segment can span them.
+    let start = end.plus(-i64::from(i32::MAX)).max(Offset::ZERO);
+    log.truncate_fully_and_start_at(start)?;
+    let closing = Closing {
+        start,
+        end,
+        last_epoch: LeaderEpoch(0),
+        aborted: None,
+        ends_transactions: false,
+        corrections: Vec::new(),
+        timestamp_ms: -1,
+    };
+    closing.apply(log, how)
 }
 
 /// Appends those of the batches that overlap `wanted`. Blocks.

@@ -21,7 +21,7 @@ mod survey;
 mod tests;
 mod uploader;
 
-pub(crate) use catalog::load_backup;
+pub(crate) use catalog::{LatestEnds, load_backup};
 pub(crate) use format::Keys;
 pub(crate) use install::{Installation, Replica};
 pub(crate) use plan::{Plan, Target};
@@ -31,7 +31,7 @@ pub(crate) use uploader::{Leadership, Progress, Uploader};
 use crate::{
     bucket::{BucketError, ErrorKind},
     log::AppendError,
-    tier::{FormatError, LoadError},
+    tier::{FormatError, LoadError, Place},
 };
 
 /// Why a step of a backup or a restore failed.
@@ -66,6 +66,15 @@ pub(crate) enum Error {
     /// The partition's restore has ended, its log is in use, or the node is stopping.
     #[error("the operation was interrupted")]
     Interrupted,
+}
+
+impl Error {
+    fn missing_manifest(place: Place) -> Self {
+        let key = place.manifest_key();
+        Self::Damaged(format!(
+            "the object {key} is missing, but its partition has uploaded records"
+        ))
+    }
 }
 
 impl From<BucketError> for Error {

@@ -169,7 +169,7 @@ impl<'a> Planner<'a> {
                 _ if self.former.topic_deletion(*id).is_some() => {
                     "it was deleted; until it is purged, `ottla topic restore` can bring it back"
                 }
-                (None, None) => "no backup has it, and all its manifests are damaged",
+                (None, None) => "no backup has it, and all its manifests are damaged or missing",
                 (None, Some(info)) => {
                     let (name, seen_ms) = (info.name.clone(), stored.written_ms);
                     let notes =
@@ -406,9 +406,16 @@ impl<'a> Planner<'a> {
             let mut report = stored.map(|stored| stored.report(id)).unwrap_or_default();
             let mut offsets = vec![0; factors.len()];
             for partition in &report.partitions {
-                // Offsets are not clamped to an end that is unknown.
-                let end = if partition.error.is_some() { i64::MAX } else { partition.end_offset };
-                offsets[partition.partition as usize] = end;
+                // The installed log reaches this, whether its manifest is put back or given up.
+                let chunk_end = stored.and_then(|it| it.chunk_ends.get(&partition.partition));
+                offsets[partition.partition as usize] = *chunk_end.unwrap_or(&partition.end_offset);
+            }
+            let absent = factors.len() - report.partitions.len();
+            if absent > 0 && image.is_tiered(&name) {
+                notes.push(format!(
+                    "{absent} partition(s) have no objects and start empty; if they had uploaded \
+                     records, the bucket is incomplete"
+                ));
             }
             ends.0.insert(id, offsets);
             if name == TRANSACTION_TOPIC {
@@ -435,7 +442,10 @@ impl StoredTopic {
         let partitions: Vec<_> = self.partitions.values().cloned().collect();
         let damaged = partitions.iter().filter_map(|it| Some((it.partition, it.error.as_ref()?)));
         let notes = damaged.map(|(partition, error)| {
-            format!("partition {partition} stays offline until you repair or accept this: {error}")
+            format!(
+                "partition {partition} stays offline until you put its manifest back, or run \
+                 `ottla topic restore --accept-loss` for the topic: {error}"
+            )
         });
         let is_empty = partitions.iter().all(|it| it.bytes == 0 && it.error.is_none());
         TopicReport {

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 
 use super::{Error, report::PartitionReport, retry};
 use crate::{
     base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition},
-    bucket::{Bucket, Condition, Written, put_and_confirm},
+    bucket::{Bucket, Condition, Version, Written, put_and_confirm},
     config::REMOTE_STORAGE_ENABLE,
     metadata::MetadataImage,
     tier::{self, Manifest, Place, TOPICS, TopicInfo},
@@ -17,12 +17,14 @@ const CONCURRENT_TOPICS: usize = 8;
 const CONCURRENT_PARTITIONS: usize = 8;
 /// More than a topic can have. It bounds what a wrong name in the bucket makes a restore create.
 const PARTITIONS_MAX: i32 = 1_000_000;
+/// How many chunks are read to find the end of a partition without a manifest.
+const CHUNKS_MAX: usize = 1_000_000;
 
 /// What the manifests of one incarnation of a topic hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct StoredTopic {
     pub(crate) incarnation: u64,
-    /// From the manifest that was written last. `None` if all are damaged.
+    /// From the manifest that was written last. `None` if all are damaged or missing.
     pub(crate) info: Option<TopicInfo>,
     pub(crate) written_ms: i64,
     /// The highest of any manifest.
@@ -34,6 +36,9 @@ pub(crate) struct StoredTopic {
     /// The [`Manifest::key_id`] of each copy that has records.
     pub(crate) key_ids: BTreeSet<u64>,
     pub(crate) partitions: BTreeMap<i32, PartitionReport>,
+    /// Where the chunks end of each partition whose manifest is damaged or missing. Only a survey
+    /// that fences reads them.
+    pub(super) chunk_ends: BTreeMap<i32, i64>,
 }
 
 impl StoredTopic {
@@ -84,7 +89,7 @@ impl StoredTopic {
     }
 }
 
-/// The topics that have a manifest.
+/// The topics that have objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Survey {
     /// The incarnations of each; at least one.
@@ -153,14 +158,18 @@ async fn read_topic(
             let place = Place { id, incarnation };
             let manifest = match generation {
                 Some(generation) => fence(bucket, place, generation, None).await,
-                None => retry(|| tier::load_manifest(bucket, place)).await.map(|it| Some(it?.0)),
+                None => retry(|| load(bucket, place)).await.map(|it| Some(it?.0)),
             };
-            (index, manifest)
+            let chunk_end = match &manifest {
+                Err(Error::Damaged(_)) if generation.is_some() => chunk_end(bucket, place).await,
+                _ => Ok(0),
+            };
+            (index, manifest, chunk_end)
         };
         let reads: Vec<_> = indexes.into_iter().map(read).collect();
         let mut reads = stream::iter(reads).buffered(CONCURRENT_PARTITIONS);
         let mut stored = StoredTopic { incarnation, ..StoredTopic::default() };
-        while let Some((partition, manifest)) = reads.next().await {
+        while let Some((partition, manifest, chunk_end)) = reads.next().await {
             match manifest {
                 Ok(Some(manifest)) => stored.add(manifest),
                 Ok(None) => {}
@@ -168,6 +177,7 @@ async fn read_topic(
                     let report =
                         PartitionReport { partition, error: Some(error), ..Default::default() };
                     stored.partitions.insert(partition, report);
+                    stored.chunk_ends.insert(partition, chunk_end?);
                 }
                 Err(error) => return Err(error),
             }
@@ -177,6 +187,34 @@ async fn read_topic(
         }
     }
     Ok((topic, found))
+}
+
+/// `None` if the partition has no objects. A leader writes the manifest before any other.
+async fn load(bucket: &dyn Bucket, place: Place) -> Result<Option<(Manifest, Version)>, Error> {
+    let loaded = tier::load_manifest(bucket, place).await?;
+    if loaded.is_none() && !bucket.list(&place.to_string(), 1).await?.is_empty() {
+        return Err(Error::missing_manifest(place));
+    }
+    Ok(loaded)
+}
+
+/// The highest end offset of the partition's readable chunks, or 0.
+async fn chunk_end(bucket: &dyn Bucket, place: Place) -> Result<i64, Error> {
+    let directory = format!("{place}/chunks");
+    let chunks = retry(|| bucket.list(&directory, CHUNKS_MAX)).await?;
+    let mut end = 0;
+    for chunks in chunks.chunks(CONCURRENT_PARTITIONS) {
+        let reads: Vec<_> =
+            chunks.iter().map(|chunk| retry(move || tier::load_end(bucket, chunk))).collect();
+        for read in join_all(reads).await {
+            match read {
+                Ok(offset) => end = end.max(offset.0),
+                Err(Error::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(end)
 }
 
 /// Makes the manifest at `place` final for a log that will end where it ends, and returns it. No
@@ -192,7 +230,7 @@ pub(super) async fn fence(
 ) -> Result<Option<Manifest>, Error> {
     let key = place.manifest_key();
     retry(|| async {
-        let Some((manifest, version)) = tier::load_manifest(bucket, place).await? else {
+        let Some((manifest, version)) = load(bucket, place).await? else {
             return Ok(None);
         };
         let writer = manifest.writer;

@@ -18,7 +18,7 @@ use tracing::{debug, error, warn};
 use super::Seams;
 use crate::{
     api::{Context, Tiering},
-    backup::{Error, Installation, Keys, Leadership, Replica, Uploader},
+    backup::{Error, Installation, Keys, LatestEnds, Leadership, Replica, Uploader},
     base::{Clock, LogLimit, NodeId, TopicPartition},
     bucket::Remote,
     cluster::{Controllers, view::Published},
@@ -104,6 +104,7 @@ struct Restorer {
     node: NodeId,
     remote: Remote,
     keys: Arc<Keys>,
+    ends: Arc<LatestEnds>,
     clock: Arc<dyn Clock>,
     published: Published,
     partitions: Arc<Partitions>,
@@ -129,6 +130,7 @@ impl Restorer {
             node: context.node.node_id,
             remote,
             keys: Arc::new(keys),
+            ends: Arc::default(),
             clock: Arc::clone(&context.clock),
             published: context.published.clone(),
             partitions: Arc::clone(&context.partitions),
@@ -194,9 +196,10 @@ impl Restorer {
             let (image, remote) = (self.published.image(), self.remote.clone());
             let (replica, now_ms) = (self.partitions.lookup(at), self.clock.wall_ms());
             let replica = replica.filter(|_| image.installer(at) == Some(self.node));
-            let keys = Arc::clone(&self.keys);
-            self.running
-                .spawn(async move { (at, install(remote, &keys, replica, image, now_ms).await) });
+            let (keys, ends) = (Arc::clone(&self.keys), Arc::clone(&self.ends));
+            self.running.spawn(async move {
+                (at, install(remote, &keys, &ends, replica, image, now_ms).await)
+            });
         }
     }
 
@@ -242,6 +245,7 @@ impl Restorer {
 async fn install(
     remote: Remote,
     keys: &Keys,
+    ends: &LatestEnds,
     replica: Option<Arc<Partition>>,
     image: Arc<MetadataImage>,
     now_ms: i64,
@@ -253,6 +257,7 @@ async fn install(
     let mut installation = Installation {
         bucket,
         keys,
+        ends,
         replica: &replica,
         image: &image,
         at,

@@ -144,6 +144,11 @@ pub(crate) struct Footer {
 fields!(Footer { id, start_offset, end_offset, blocks, epochs, aborted, producers, seals });
 
 impl Footer {
+    /// Verifies the checksum of a footer that no manifest describes, and returns its end offset.
+    pub(super) fn end_in(bytes: &[u8]) -> Result<Offset, FormatError> {
+        codec::open(MAGIC, bytes, Field::take).map(|footer: Self| footer.end_offset)
+    }
+
     /// The index of the first block with a batch that ends after `offset`, or the number of blocks.
     pub(crate) fn block_at(&self, offset: Offset) -> usize {
         self.blocks.partition_point(|block| block.end_offset <= offset)

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::{
-    chunk::{Block, Chunk, Footer},
+    chunk::{Block, Chunk, FOOTER_BYTES_MAX, Footer},
     codec::FormatError,
     keys::Place,
     manifest::{Manifest, Part},
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     base::Offset,
-    bucket::{self, Bucket, BucketError, ErrorKind, Version},
+    bucket::{self, Bucket, BucketError, Entry, ErrorKind, Version},
 };
 
 /// Why an object could not be used.
@@ -84,6 +84,16 @@ pub(crate) async fn load_footer(
     let key = chunk.object.chunk_key(place);
     let object = bucket.get(&key, Some(chunk.footer_range())).await?;
     chunk.decode_footer(&object.bytes).map_err(damaged(key))
+}
+
+/// The end offset of a chunk that a listing has found.
+pub(crate) async fn load_end(bucket: &dyn Bucket, chunk: &Entry) -> Result<Offset, LoadError> {
+    let (key, end) = (&chunk.key, chunk.size.saturating_sub(4));
+    let length = bucket.get(key, Some(end..end + 4)).await?.bytes;
+    let length = length.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
+    let start = end.checked_sub(length.into()).filter(|_| (1..=FOOTER_BYTES_MAX).contains(&length));
+    let start = start.ok_or(FormatError::Truncated).map_err(damaged(key.clone()))?;
+    Footer::end_in(&bucket.get(key, Some(start..end)).await?.bytes).map_err(damaged(key.clone()))
 }
 
 /// The batches of consecutive blocks, with one request. They may reach beyond `chunk.end_offset`.

@@ -245,7 +245,8 @@ impl Manifest {
     /// leader epoch. Its new markers must agree with the aborted transactions that are listed.
     pub(crate) fn restored(&self, generation: u64, random: u64) -> Self {
         let mut next = self.successor(Fence { generation, ..self.writer }, random);
-        next.decided_offset = next.end_offset;
+        // Chunks may have been lost since, and the restored log can have some of their offsets.
+        (next.decided_offset, next.verified_offset) = (next.end_offset, Offset::ZERO);
         next.epochs.retain(|entry| entry.start_offset < self.end_offset);
         next
     }

@@ -33,7 +33,9 @@ pub(crate) use cipher::Key;
 pub(crate) use codec::FormatError;
 pub(crate) use edit::Shape;
 pub(crate) use keys::{Fence, ObjectId, Place, TOPICS};
-pub(crate) use load::{LoadError, find_chunk, load_blocks, load_footer, load_manifest, load_page};
+pub(crate) use load::{
+    LoadError, find_chunk, load_blocks, load_end, load_footer, load_manifest, load_page,
+};
 pub(crate) use manifest::{Manifest, Part, TopicInfo};
 pub(crate) use page::PageRef;
 pub(crate) use policy::{Now, Policy, Retention};

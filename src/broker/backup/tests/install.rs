@@ -6,7 +6,7 @@ use bytes::{BufMut as _, Bytes};
 
 use super::*;
 use crate::{
-    backup::{Installation, Replica},
+    backup::{Installation, LatestEnds, Replica},
     base::{ProducerEpoch, ProducerId},
     bucket::Faults,
     log::{Append, ExportCursor, ExportRequest, Log, LogDirectory, Origin, SimDir},
@@ -129,8 +129,9 @@ impl Disk {
         at: TopicPartition,
     ) -> Result<Vec<std::ops::Range<Offset>>, Error> {
         let keys = &keys(&format!("{NEWER_KEY},{KEY}"));
+        let (ends, lost) = (&LatestEnds::default(), Vec::new());
         let mut installation =
-            Installation { bucket, keys, replica: self, image, at, now_ms: 5, lost: Vec::new() };
+            Installation { bucket, keys, ends, replica: self, image, at, now_ms: 5, lost };
         installation.run().await?;
         Ok(installation.lost.into_iter().map(|(offsets, _)| offsets).collect())
     }
@@ -190,6 +191,12 @@ fn source() -> Disk {
 
 async fn restored(bucket: &SimulatedBucket) -> MetadataImage {
     restore(bucket, &keys("")).await.unwrap().image
+}
+
+fn accepted(image: &MetadataImage) -> MetadataImage {
+    let mut accepted = PartitionChangeRecord::new(at(1, 0));
+    accepted.leader_recovery_state = Some(OnDamage::Skip as i32);
+    with(image, vec![accepted.into()])
 }
 
 #[tokio::test(start_paused = true)]
@@ -272,12 +279,48 @@ async fn damage_blocks_a_restore_until_its_loss_is_accepted() {
     let (disk, image) = (Disk::new(1), restored(&bucket).await);
     assert!(matches!(disk.install(&bucket, &image, at(1, 0)).await, Err(Error::Damaged(_))));
 
-    let mut accepted = PartitionChangeRecord::new(at(1, 0));
-    accepted.leader_recovery_state = Some(OnDamage::Skip as i32);
-    let lost = disk.install(&bucket, &with(&image, vec![accepted.into()]), at(1, 0)).await.unwrap();
+    let lost = disk.install(&bucket, &accepted(&image), at(1, 0)).await.unwrap();
     assert_eq!(lost, std::slice::from_ref(&(Offset(2)..Offset(5))));
     let disk = disk.after_power_cut(1, 1);
     assert_eq!((disk.records(0).len(), disk.log.log_end_offset()), (2, Offset(5)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_manifest_blocks_its_partition_whose_offsets_are_never_reused() {
+    for (is_copy, is_missing) in [(false, false), (false, true), (true, true)] {
+        let (bucket, source) = (SimulatedBucket::new(1), source());
+        back_up(&bucket, &cluster([topic("t", 1, 1)]), &keys("")).await;
+        let mut manifest = Manifest { is_copy, ..manifest("t", at(1, 0), 0) };
+        source.upload(&bucket, &mut manifest, &[2]).await;
+        let (earlier, key) = (manifest.clone(), manifest.place.manifest_key());
+        source.upload(&bucket, &mut manifest, &[7]).await;
+        if is_missing {
+            bucket.remove(&key);
+        } else {
+            bucket.damage(&key);
+        }
+
+        let plan = restore(&bucket, &keys("")).await.unwrap();
+        assert!(reported(&plan, 1).notes[0].contains(&key), "{:?}", plan.report);
+        assert_eq!(plan.ends.of(at(1, 0)), Some(Offset(7)));
+        let (disk, image) = (Disk::new(1), plan.image);
+        assert!(matches!(disk.install(&bucket, &image, at(1, 0)).await, Err(Error::Damaged(_))));
+
+        let lost = disk.install(&bucket, &accepted(&image), at(1, 0)).await.unwrap();
+        assert_eq!(lost, std::slice::from_ref(&(Offset(0)..Offset(7))));
+        let disk = disk.after_power_cut(1, 1);
+        let offsets = (disk.log.log_start_offset(), disk.log.log_end_offset());
+        assert_eq!((offsets, disk.records(0).len()), ((Offset(0), Offset(7)), 0));
+
+        // An operator puts an earlier version back instead.
+        store(&bucket, &earlier).await;
+        assert_eq!(disk.install(&bucket, &image, at(1, 0)).await.unwrap(), []);
+        assert_eq!(disk.log.log_end_offset(), Offset(7));
+
+        let objects = bucket.keys().into_iter().filter(|key| key.starts_with("topics/"));
+        objects.for_each(|key| bucket.remove(&key));
+        assert!(matches!(disk.install(&bucket, &image, at(1, 0)).await, Err(Error::Damaged(_))));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -338,6 +381,28 @@ async fn group_offsets_beyond_the_restored_ends_are_clamped() {
     let expected =
         [(key(b'b', b't'), clamped.clone()), (key(b'c', b't'), clamped), (key(b'e', b'x'), None)];
     assert_eq!(Vec::from_iter(appended), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_repeats_the_corrections_that_were_not_uploaded() {
+    let key = [0, 1, 0, 1, b'g', 0, 1, b't', 0, 0, 0, 0];
+    let value = |offset: i64| [&[0, 3][..], &offset.to_be_bytes(), &[255; 4], &[0; 10]].concat();
+    // The offsets were last uploaded before or after the first restore.
+    for (generation, expected) in [(1, 15), (RESTORED, 16)] {
+        let (bucket, source) = (SimulatedBucket::new(1), Disk::new(2));
+        source.write(None, &[(&key, &value(17))]);
+        let mut offsets = Manifest { is_copy: true, ..manifest(OFFSETS_TOPIC, at(2, 0), 0) };
+        offsets.writer.generation = generation;
+        source.upload(&bucket, &mut offsets, &[1]).await;
+        store(&bucket, &manifest("t", at(1, 0), 15)).await;
+        let image = restored(&bucket).await;
+        let image = with(&image, vec![remote::store_record(Some("store"), 2 * RESTORED)]);
+        catalog::Ends([(id(1), vec![16])].into()).store(&bucket, 2 * RESTORED).await.unwrap();
+
+        let disk = Disk::new(2);
+        disk.install(&bucket, &image, at(2, 0)).await.unwrap();
+        assert_eq!(disk.records(1)[0].value.as_deref(), Some(&value(expected)[..]));
+    }
 }
 
 #[tokio::test(start_paused = true)]

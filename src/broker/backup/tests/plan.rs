@@ -117,7 +117,17 @@ async fn deleted_topics_and_damaged_manifests_are_reported() {
     for (topic, note) in [(1, "ottla topic restore"), (2, "stays offline"), (3, "are damaged")] {
         assert!(reported(&plan, topic).notes[0].contains(note), "{:?}", plan.report);
     }
-    assert_eq!(plan.ends.of(at(2, 0)), Some(Offset(i64::MAX)));
+    assert_eq!(plan.ends.of(at(2, 0)), Some(Offset::ZERO));
+}
+
+#[tokio::test(start_paused = true)]
+async fn tiered_partitions_without_objects_are_reported() {
+    let bucket = SimulatedBucket::new(1);
+    let tiered = config(&ConfigResource::topic("t"), "remote.storage.enable", "true");
+    back_up(&bucket, &cluster([topic("t", 1, 3), tiered]), &keys(KEY)).await;
+    store(&bucket, &manifest("t", at(1, 1), 10)).await;
+    let plan = restore(&bucket, &keys(KEY)).await.unwrap();
+    assert!(reported(&plan, 1).notes[0].starts_with("2 partition(s) have no objects"));
 }
 
 #[tokio::test(start_paused = true)]

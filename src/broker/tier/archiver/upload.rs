@@ -110,6 +110,10 @@ impl<V: Clone> Archiver<V> {
             self.problem = None;
         }
         let is_due = self.upload_deadline(inputs).is_some_and(|at_ms| at_ms <= now.monotonic_ms);
+        if is_due && manifest.revision == 0 {
+            // With the manifest first, a restore knows that one is lost if it finds only chunks.
+            return self.commit_changes(inputs).ok();
+        }
         let is_unusable = manifest.is_empty() || manifest.end_offset < log.start;
         if policy.uploads && manifest.is_copy && (is_due && is_unusable || self.is_stale(inputs)) {
             self.replace(false);

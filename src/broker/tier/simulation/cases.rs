@@ -76,7 +76,7 @@ fn an_idle_partition_has_no_timer_and_makes_no_request() {
     world.produce(4, ALL);
     world.run(5_000);
     assert!(world.is_idle());
-    assert_eq!(world.requests, 5, "a load, the upload and the read-back, and their commits");
+    assert_eq!(world.requests, 6, "a load, the upload, the read-back, and a commit after each");
 }
 
 #[test]
