@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Error, catalog::Ends};
 use crate::{
-    base::{Offset, PartitionIndex, ProducerId, TopicPartition},
+    base::{Offset, ProducerId},
     coordinator::Record,
     group::{clamp_offset, recheck_share_state},
     metadata::{MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC},
@@ -92,15 +92,13 @@ impl Corrections {
     pub(super) fn finish(self, image: &MetadataImage, ends: &Ends, now_ms: i64) -> Vec<Record> {
         match self {
             Self::Offsets(values) => {
-                let end = |topic: &str, partition| {
-                    let (topic, partition) =
-                        (image.topic_by_name(topic)?.id, PartitionIndex(partition));
-                    ends.of(TopicPartition { topic, partition })
-                };
                 let records = values.committed.into_iter();
                 let records = records.map(|(key, (_, value))| Record { key, value: Some(value) });
-                let correct = |it| clamp_offset(&it, end).or_else(|| recheck_share_state(&it));
-                records.filter_map(correct).collect()
+                let correct = |record: Record| {
+                    let clamped = clamp_offset(&record, image, |at| ends.of(at));
+                    clamped.into_iter().chain(recheck_share_state(&record))
+                };
+                records.flat_map(correct).collect()
             }
             Self::Shares(shares) => shares.clamp(|at| ends.of(at), now_ms),
         }

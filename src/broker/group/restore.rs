@@ -1,31 +1,46 @@
 //! Fits committed offsets to the logs of a restored cluster.
 
-use super::state::Change;
-use crate::{base::Offset, coordinator::Record};
+use super::state::{Change, OffsetTopic};
+use crate::{
+    base::{Offset, PartitionIndex, TopicPartition},
+    coordinator::Record,
+    metadata::MetadataImage,
+};
 
-/// The record to append after `record`, the latest of its key, if that commits an offset beyond the
-/// restored end of its partition. A consumer would otherwise skip the new records up to there.
+/// The records to append after `record`, the latest of its key, so that its group skips no record.
+/// An offset is lowered to the restored end of its partition, and follows a topic that was renamed.
 ///
-/// `end` takes a topic's name and a partition, and returns `None` if that was not restored.
+/// `end` returns `None` for a partition that was not restored.
 pub(crate) fn clamp_offset(
     record: &Record,
-    end: impl FnOnce(&str, i32) -> Option<Offset>,
-) -> Option<Record> {
+    image: &MetadataImage,
+    end: impl FnOnce(TopicPartition) -> Option<Offset>,
+) -> Vec<Record> {
     let Ok(Some(Change::Offset { group, topic, partition, offset: Some(mut commit) })) =
         Change::decode(record)
     else {
-        return None;
+        return Vec::new();
     };
-    let offset = match end(&topic, partition) {
-        Some(end) if commit.offset <= end.0 => return None,
-        Some(end) => {
-            (commit.offset, commit.leader_epoch) = (end.0, -1);
-            if let Some(mirror) = &mut commit.mirror {
-                mirror.copied_offset = mirror.copied_offset.min(end.0);
-            }
-            Some(commit)
+    let change =
+        |topic, offset| Change::Offset { group: group.clone(), topic, partition, offset }.encode();
+    let restored = match commit.topic {
+        OffsetTopic::Stored(id) | OffsetTopic::InMemory(id) => image.topic(id),
+        OffsetTopic::Unknown => image.topic_by_name(&topic),
+    };
+    let end = restored
+        .and_then(|it| end(TopicPartition { topic: it.id, partition: PartitionIndex(partition) }));
+    let Some((restored, Offset(end))) = restored.zip(end) else {
+        return vec![change(topic, None)];
+    };
+    let is_beyond = commit.offset > end;
+    if is_beyond {
+        (commit.offset, commit.leader_epoch) = (end, -1);
+        if let Some(mirror) = &mut commit.mirror {
+            mirror.copied_offset = mirror.copied_offset.min(end);
         }
-        None => None,
-    };
-    Some(Change::Offset { group, topic, partition, offset }.encode())
+    }
+    if *restored.name != *topic {
+        return vec![change(restored.name.clone(), Some(commit)), change(topic, None)];
+    }
+    Vec::from_iter(is_beyond.then(|| change(topic, Some(commit))))
 }

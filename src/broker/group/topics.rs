@@ -1,7 +1,8 @@
 //! Ties each offset to a topic ID, so that a re-created topic does not inherit it.
 //!
-//! An offset is *stale* if the image has no topic with its ID. Stale offsets are never returned.
-//! They are deleted only on request, after the caller has confirmed that the image is current.
+//! An offset is *stale* if the image has no topic with its ID and its name, which a restore can
+//! change. Stale offsets are never returned. They are deleted only on request, after the caller has
+//! confirmed that the image is current.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -89,7 +90,7 @@ impl TopicIds {
         topic: &str,
         offset: &CommittedOffset,
     ) -> bool {
-        self.id(topic, offset).is_some_and(|id| image.topic(id).is_none())
+        self.id(topic, offset).is_some_and(|id| image.topic(id).is_none_or(|it| *it.name != *topic))
     }
 
     /// The groups, topics and partitions whose offsets all belong to deleted topics.

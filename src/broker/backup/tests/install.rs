@@ -384,6 +384,29 @@ async fn group_offsets_beyond_the_restored_ends_are_clamped() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_offset_follows_its_topic_and_not_a_later_one_with_that_name() {
+    let key = |topic: &str| {
+        [&[0, 1, 0, 1, b'g', 0, topic.len() as u8][..], topic.as_bytes(), &[0; 4]].concat()
+    };
+    // Version 4, with the topic's ID in tag 0.
+    let value = [&[0, 4][..], &9_i64.to_be_bytes(), &[0; 4], &[1], &[0; 8], &[1, 0, 16]].concat();
+    let value = [&value[..], id(1).0.as_bytes()].concat();
+    let (bucket, source) = (SimulatedBucket::new(1), Disk::new(2));
+    source.write(None, &[(&key("t"), &value)]);
+    let mut offsets = Manifest { is_copy: true, ..manifest(OFFSETS_TOPIC, at(2, 0), 0) };
+    source.upload(&bucket, &mut offsets, &[1]).await;
+    store(&bucket, &manifest("t", at(1, 0), 10)).await;
+    store(&bucket, &Manifest { written_ms: TAKEN_MS, ..manifest("t", at(3, 0), 20) }).await;
+
+    let disk = Disk::new(2);
+    disk.install(&bucket, &restored(&bucket).await, at(2, 0)).await.unwrap();
+    let appended =
+        disk.records(1).into_iter().map(|it| (it.key.unwrap().to_vec(), it.value.map(Vec::from)));
+    let renamed = key(&format!("t-restored-{}", id(1)));
+    assert_eq!(Vec::from_iter(appended), [(renamed, Some(value)), (key("t"), None)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restore_repeats_the_corrections_that_were_not_uploaded() {
     let key = [0, 1, 0, 1, b'g', 0, 1, b't', 0, 0, 0, 0];
     let value = |offset: i64| [&[0, 3][..], &offset.to_be_bytes(), &[255; 4], &[0; 10]].concat();

@@ -97,6 +97,15 @@ fn a_late_deletion_removes_only_the_offsets_of_the_old_topic() {
 }
 
 #[test]
+fn a_topic_that_returns_under_another_name_gives_its_successor_no_offset() {
+    let mut sim = Sim::at_level(4);
+    let topic_id = sim.image.topic_by_name("t").unwrap().id.into();
+    sim.recreate();
+    sim.change_metadata(vec![Metadata::Topic(TopicRecord { name: "former".to_owned(), topic_id })]);
+    assert_eq!(sim.visible(GROUP), None);
+}
+
+#[test]
 fn a_new_coordinator_finds_stale_offsets_also_if_they_have_their_own_retention() {
     let mut sim = Sim::at_level(4);
     let Request::CommitOffsets { request, .. } = commit("old client", 100) else { panic!() };
