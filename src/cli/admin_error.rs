@@ -2,8 +2,8 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use super::failure::GRANT_RIGHT;
-use crate::client::{ClientError, Partition};
+use super::{damage::problem::Kind, failure::GRANT_RIGHT};
+use crate::client::{ClientError, Partition, WireError};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdminError {
@@ -40,6 +40,30 @@ pub(super) enum AdminError {
     LossRejected(Arc<str>),
     #[error("node {node} may or may not have given up the records: {cause}")]
     LossUnknown { node: u32, cause: ClientError },
+    #[error("{0} is being restored from the object store, so it has no replica to elect")]
+    Restoring(Partition),
+    /// The broker has rejected `topic restore`.
+    #[error("cannot {action}: {reason}")]
+    RestoreRejected { action: String, error: WireError, reason: String },
+}
+
+fn restore_step(error: WireError) -> &'static str {
+    match error {
+        WireError::TopicAlreadyExists | WireError::InvalidTopicException => {
+            "choose another name with --as; the existing topic stays as it is"
+        }
+        WireError::InvalidReplicationFactor => {
+            "pass a --replication-factor of at most the number of brokers"
+        }
+        WireError::TopicAuthorizationFailed | WireError::ClusterAuthorizationFailed => GRANT_RIGHT,
+        WireError::KafkaStorageError => "check the object store with 'ottla doctor'",
+        WireError::RequestTimedOut => "check with 'ottla topic list' whether the topic was created",
+        WireError::UnknownTopicOrPartition => {
+            "run 'ottla topic damage' to see the running restores"
+        }
+        WireError::UnsupportedVersion => "upgrade the nodes, then run 'ottla feature upgrade'",
+        _ => "run 'ottla topic restore --dry-run' to see the topics that can be restored",
+    }
 }
 
 impl AdminError {
@@ -54,6 +78,8 @@ impl AdminError {
             Self::LossRejected(_) | Self::LossUnknown { .. } => {
                 "run 'ottla topic damage' to see the current state".to_owned()
             }
+            Self::Restoring(at) => Kind::Restoring.next_step(&at.topic, at.partition),
+            Self::RestoreRejected { error, .. } => restore_step(*error).to_owned(),
             Self::NodeOnline(node) => {
                 format!("drain it with 'ottla node decommission {node}', then stop it")
             }

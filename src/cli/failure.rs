@@ -227,7 +227,10 @@ impl Failure {
             Self::Stop(error) => error.exit_code(),
             Self::Incomplete { .. }
             | Self::DeliveryTimeout(_)
-            | Self::Admin(AdminError::LossUnknown { .. }) => 3,
+            | Self::Admin(
+                AdminError::LossUnknown { .. }
+                | AdminError::RestoreRejected { error: WireError::RequestTimedOut, .. },
+            ) => 3,
             Self::Operator(error) if error.is_unreachable() => 3,
             Self::Usage(_)
             | Self::ShareStart { .. }

@@ -6,17 +6,18 @@ use clap::Args;
 use indicatif::HumanBytes;
 
 use super::{
+    admin_error::AdminError,
     failure::Failure,
     output::{Out, or_dash, printable, progress, warn},
     times::utc,
 };
 use crate::{
-    client::{Client, ClientError, Target, WireError},
+    client::{Client, Target, WireError},
     node::{
         self,
         restore_report::{ClusterReport, Records, TAG, TopicReport, TopicRequest},
     },
-    protocol::messages::{ApiKey, DescribeQuorumRequest},
+    protocol::messages::DescribeQuorumRequest,
 };
 
 #[derive(Debug, Args)]
@@ -46,7 +47,7 @@ pub(super) struct RestoreTopic {
     /// Replicas per partition (default: as before)
     #[arg(short, long, requires = "topic", value_parser = clap::value_parser!(u32).range(1..))]
     replication_factor: Option<u32>,
-    /// Let this topic's running restore skip damaged or missing objects, and lose their records
+    /// Let this topic's running restore skip the damaged or missing objects that block it, and lose their records
     #[arg(long, requires = "topic", conflicts_with_all = ["id", "new_name", "replication_factor"])]
     accept_loss: bool,
     /// Show what the object store holds and validate the request, but change nothing
@@ -131,7 +132,8 @@ fn print_topics(topics: &[TopicReport], out: &mut Out) -> Result<(), Failure> {
     let empty = topics.iter().filter(|topic| topic.records == Records::Empty).count();
     if empty > 0 {
         out.note(&format!(
-            "\n{empty} topic(s) come back empty: they were not tiered, or had uploaded no records."
+            "\n{empty} topic(s) come back empty: they were not tiered, or the bucket has no \
+             records of them that are still retained."
         ))?;
     }
     for topic in topics {
@@ -159,8 +161,9 @@ pub(super) async fn topic(
     if accept_loss {
         let verb = if dry_run { "would" } else { "will" };
         return out.note(&format!(
-            "{partition_count} partition(s) of {topic} {verb} skip damaged objects. Their nodes log \
-             the lost offsets."
+            "{partition_count} partition(s) of {topic} {verb} skip the damaged or missing objects \
+             that block their restore. Their nodes log the lost offsets. Delete a damaged manifest \
+             afterwards, so that uploads resume."
         ));
     }
     print_topics(&topics, out)?;
@@ -184,6 +187,11 @@ async fn send(client: &Client, request: &TopicRequest) -> Result<Vec<TopicReport
         Some(error) => (error, response.error_message.map(|message| message.as_str().into())),
         None => return Ok(serde_json::from_slice(&response.unknown_tagged_fields[&TAG])?),
     };
-    let subject = request.topic.as_deref().unwrap_or("the object store").into();
-    Err(ClientError::Refused { api: ApiKey::DescribeQuorum, subject, error, message }.into())
+    let action = match &request.topic {
+        Some(topic) => format!("restore topic {topic}"),
+        None => "list the topics in the object store".to_owned(),
+    };
+    let reason = message.filter(|text: &String| !text.is_empty());
+    let reason = printable(&reason.unwrap_or_else(|| format!("{error:?}")));
+    Err(AdminError::RestoreRejected { action, error, reason }.into())
 }

@@ -53,13 +53,16 @@ pub enum ClaimError {
     Unreadable,
     #[error(
         "the prefix in ottla.remote.url belongs to cluster {found}, but this is cluster {cluster}; \
-         use another prefix, or run `ottla cluster restore` to restore that cluster"
+         use another prefix. If that cluster's disks were lost, this start has bootstrapped a new \
+         one: stop its nodes, empty their directories, and run `ottla cluster restore` before any \
+         starts again"
     )]
     ForeignCluster { found: String, cluster: String },
     #[error(
         "the prefix in ottla.remote.url has this cluster's ID, but the cluster's metadata does not \
-         know it. If the nodes' disks were wiped, run `ottla cluster restore`; otherwise set the \
-         URL that the other nodes have, or use an empty prefix"
+         know it. If the nodes' disks were wiped, this start has bootstrapped a new cluster: stop \
+         every node, empty their directories again, and run `ottla cluster restore` before any \
+         starts. Otherwise set the URL that the other nodes have, or use an empty prefix"
     )]
     OtherStore,
     #[error(
@@ -146,7 +149,7 @@ impl Claim {
         })
     }
 
-    pub(super) fn encode(&self, restore_id: Option<String>) -> String {
+    pub(crate) fn encode(&self, restore_id: Option<String>) -> String {
         let stored =
             Stored { format: FORMAT, claim: self.clone(), checksum: self.checksum(), restore_id };
         serde_json::to_string(&stored).expect("strings and numbers are valid JSON")

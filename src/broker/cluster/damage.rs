@@ -68,6 +68,10 @@ pub struct PartitionReport {
     pub leader: Option<u32>,
     /// If leaderless: the unavailable replicas that once had every committed record.
     pub waiting_for: Vec<u32>,
+    /// It has no leader until a replica has installed its history from the object store.
+    pub restoring: bool,
+    /// The node of that replica, if one is available.
+    pub restored_by: Option<u32>,
     pub replicas: Vec<ReplicaReport>,
 }
 

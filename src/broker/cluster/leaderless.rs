@@ -28,7 +28,8 @@ const GRACE: Duration = Duration::from_secs(5);
 /// Qualifies every mention of quorum recovery: a node cannot tell lost voters from unreachable ones.
 pub(super) const RECOVERY_ADVICE: &str = "Only if a majority of the voters has permanently lost \
      its disks or metadata stores, use `ottla quorum recover` (see docs/disaster-recovery.md); \
-     if those voters still run, it splits the cluster";
+     if those voters still run, it splits the cluster. If every node has lost its disks, see \
+     docs/restore.md instead";
 
 /// The result of one attempt to find the leader.
 enum Attempt {

@@ -396,7 +396,8 @@ impl Election<'_> {
             return Err(ResponseError::ElectionNotNeeded.into());
         }
         if image.is_restoring(at) {
-            let message = "The partition is being restored from the object store.";
+            let message = "The partition is being restored from the object store, and no election \
+                           can override that.";
             return Err(Refusal::new(unavailable, message));
         }
         let mut rules = self.rules.of(self.view, at.topic);

@@ -22,10 +22,11 @@ use super::{
 };
 use crate::{
     backup::{Keys, Plan, Survey, Target, load_backup, report::ClusterReport},
-    base::{Clock as _, ClusterId, NodeId, SystemClock},
+    base::{Clock as _, ClusterId, DirectoryId, NodeId, SystemClock},
     bucket::{Bucket, Claim, Store, probe},
     config::{NodeConfig, RemoteStoreConfig, Sources, TopicConfig, TopicLayers},
     log::{LogDirectory, MetaProperties, StdDir, is_log_name},
+    metadata::MetadataImage,
     quorum::{self, Member, RocksStore, Store as _},
 };
 
@@ -47,6 +48,12 @@ pub enum RestoreError {
     /// No cluster has claimed the bucket.
     #[error("no cluster has used this object store: check ottla.remote.url, including its prefix")]
     Unclaimed,
+    /// The bucket has a metadata backup, but no claim. This is the content that the claim had.
+    #[error(
+        "the object store has metadata backups, but no cluster.json. Put that object back, or \
+         create it with: {0}"
+    )]
+    LostClaim(String),
     /// The node's certificate is of another cluster.
     #[error(
         "the object store belongs to cluster {stored}, but this node's cluster secret or \
@@ -57,7 +64,9 @@ pub enum RestoreError {
     /// The node has data.
     #[error(
         "{} is not empty: it has {found}. A restore needs a node without data. If a restore has \
-         completed here, start the node",
+         completed here, start the node. If the node was started after its disks were lost, it has \
+         bootstrapped a new cluster: stop every such node, empty its directories, and run the \
+         command again before any starts",
         directory.display()
     )]
     NotEmpty { directory: PathBuf, found: String },
@@ -103,7 +112,9 @@ pub async fn restore_cluster(
         check_empty(&config)?;
     }
     let bucket = &*store.open().map_err(unusable)?;
-    let claim = Claim::read(bucket).await.map_err(unusable)?.ok_or(RestoreError::Unclaimed)?;
+    let Some(claim) = Claim::read(bucket).await.map_err(unusable)? else {
+        return Err(unclaimed(bucket, &keys).await);
+    };
     let cluster_id: ClusterId = claim.cluster_id.parse().map_err(unusable)?;
     let credentials =
         credentials::load(&config, SystemClock.wall_ms()).map_err(ProcessError::from)?;
@@ -131,13 +142,16 @@ pub async fn restore_cluster(
     }
     drop(trial);
 
-    let (_lock, member) = claim_home(&config)?;
+    // The directory gets its ID only once every check has passed.
+    let directory_id = directory_id(&config)?;
+    let visitor = Member { node_id: config.node_id, directory_id };
     if let Some(credentials) = credentials.filter(|_| !config.seeds.is_empty())
-        && let (Some(quorum), _) = query_seeds(&config, &credentials, member).await?
+        && let (Some(quorum), _) = query_seeds(&config, &credentials, visitor).await?
     {
         return Err(RestoreError::Running(quorum.leader));
     }
     probe(bucket).await.map_err(unusable)?;
+    let (_lock, member) = claim_home(&config, directory_id)?;
     let claim = Claim::take_over(bucket, &claim.cluster_id).await.map_err(unfinished)?;
     // The former cluster may have written more until now.
     let plan = plan(bucket, &keys, backup, &target(&claim), true).await.map_err(unfinished)?;
@@ -145,6 +159,22 @@ pub async fn restore_cluster(
     let written = write_store(config.metadata_home(), cluster_id, member, &plan);
     written.map_err(|error| RestoreError::Unfinished(in_words(&error)))?;
     Ok(plan.report)
+}
+
+/// Why a bucket without a claim cannot be restored.
+async fn unclaimed(bucket: &dyn Bucket, keys: &Keys) -> RestoreError {
+    let backup = match load_backup(bucket, keys, None).await {
+        Ok(chosen) => chosen.backup,
+        Err(error) => return RestoreError::Bucket(format!("cluster.json is missing, and {error}")),
+    };
+    let Some((_, backup)) = backup else { return RestoreError::Unclaimed };
+    let image = MetadataImage::default().apply(1, &backup.batch).0;
+    let Some((cluster_id, store_id)) = image.cluster_id().zip(image.remote_store_id()) else {
+        return RestoreError::Unclaimed;
+    };
+    let (cluster_id, store_id) = (cluster_id.to_string(), store_id.to_owned());
+    let claim = Claim { cluster_id, store_id, generation: image.remote_generation() };
+    RestoreError::LostClaim(claim.encode(None))
 }
 
 async fn plan(
@@ -192,8 +222,19 @@ fn check_empty(config: &NodeConfig) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// Locks the metadata directory, and gives it an ID unless it has one.
-fn claim_home(config: &NodeConfig) -> Result<(LogDirectory, Member), RestoreError> {
+fn directory_id(config: &NodeConfig) -> Result<DirectoryId, ProcessError> {
+    let path = config.metadata_home().to_owned();
+    let rng = StdRng::try_from_rng(&mut SysRng);
+    let mut rng =
+        rng.map_err(|it| ProcessError::Directory { path, source: io::Error::other(it) })?;
+    Ok(super::new_directory_id(&mut rng))
+}
+
+/// Locks the metadata directory, and gives it `directory_id` unless it has an ID.
+fn claim_home(
+    config: &NodeConfig,
+    directory_id: DirectoryId,
+) -> Result<(LogDirectory, Member), RestoreError> {
     let (home, node_id) = (config.metadata_home(), config.node_id);
     let failed = |source| ProcessError::Directory { path: home.to_owned(), source };
     let dir = StdDir::create(home).map_err(failed)?;
@@ -205,8 +246,6 @@ fn claim_home(config: &NodeConfig) -> Result<(LogDirectory, Member), RestoreErro
             return Err(RestoreError::NotEmpty { directory: home.to_owned(), found });
         }
         None => {
-            let rng = StdRng::try_from_rng(&mut SysRng).map_err(|it| failed(io::Error::other(it)));
-            let directory_id = super::new_directory_id(&mut rng?);
             // The node adds the cluster ID when it starts with the store.
             let meta = MetaProperties { cluster_id: None, node_id, directory_id };
             directory.set_meta(meta).map_err(|it| failed(io::Error::other(it)))?;

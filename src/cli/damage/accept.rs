@@ -171,6 +171,9 @@ pub(in crate::cli) async fn run(
     let incomplete = |missing| Failure::Incomplete { missing, cause: None };
     let unknown = || incomplete(format!("the broker does not know {partition}"));
     let mut plan = Plan::new(report.partitions.first().ok_or_else(unknown)?);
+    if plan.before.restoring {
+        return Err(AdminError::Restoring(partition).into());
+    }
     let omissions = printable(&problem::omissions(&report).join("; "));
     evidence::print(&report.partitions, out)?;
     let result = if plan.is_empty() && !omissions.is_empty() {

@@ -54,6 +54,7 @@ fn print(report: &Report, out: &mut Out) -> Result<(), Failure> {
     }
     out.rows(&rows, &["topic", "partition", "node", "status", "detail"], Clone::clone)?;
     out.note("")?;
-    evidence::print(report.partitions.iter().filter(|it| it.leader.is_none()), out)?;
+    let unelected = report.partitions.iter().filter(|it| it.leader.is_none() && !it.restoring);
+    evidence::print(unelected, out)?;
     steps.iter().try_for_each(|(kind, step)| out.note(&format!("next ({}): {step}", kind.label())))
 }

@@ -10,6 +10,7 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::cli) enum Kind {
     Leaderless,
+    Restoring,
     Unrepairable,
     Conflict,
     Repairing,
@@ -20,6 +21,7 @@ impl Kind {
     pub(in crate::cli) const fn label(self) -> &'static str {
         match self {
             Self::Leaderless => "leaderless",
+            Self::Restoring => "restoring",
             Self::Unrepairable => "no intact copy",
             Self::Conflict => "conflict",
             Self::Repairing => "repairing",
@@ -31,13 +33,17 @@ impl Kind {
         !matches!(self, Self::Repairing | Self::LostTail)
     }
 
-    /// No step loses data: `accept-loss` only previews without `--execute`.
+    /// No step loses data: `accept-loss` only previews without `--execute`, or with `--dry-run`.
     pub(in crate::cli) fn next_step(self, topic: &str, partition: i32) -> String {
         let preview = format!("'ottla topic accept-loss {topic} --partition {partition}'");
         match self {
             Self::Leaderless => format!(
                 "start the nodes of its replicas, with their disks mounted; if that is impossible \
                  or does not help, {preview} shows what an unclean election would lose"
+            ),
+            Self::Restoring => format!(
+                "wait for the restore. If its node logs a damaged or missing object, put that back, \
+                 or give its records up: see 'ottla topic restore {topic} --accept-loss --dry-run'"
             ),
             Self::Unrepairable => format!(
                 "start every node that has a replica; if none has the records, {preview} shows \
@@ -77,7 +83,13 @@ pub(in crate::cli) fn all(report: &Report) -> Vec<Problem<'_>> {
         let (topic, partition) = (one.topic.as_str(), one.partition);
         let mut add =
             |node, kind, detail| problems.push(Problem { topic, partition, node, kind, detail });
-        if one.leader.is_none() {
+        if one.restoring {
+            let detail = match one.restored_by {
+                Some(node) => format!("node {node} is restoring it from the object store"),
+                None => "its restore from the object store waits for a node to start".to_owned(),
+            };
+            add(None, Kind::Restoring, detail);
+        } else if one.leader.is_none() {
             add(None, Kind::Leaderless, leaderless_cause(one));
         }
         for replica in &one.replicas {

@@ -23,7 +23,7 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
     let mut faults = BTreeMap::new();
     for problem in problem::all(report) {
         let (fault, node) = match (problem.kind, problem.node) {
-            (Kind::Leaderless, _) | (_, None) => continue,
+            (Kind::Leaderless | Kind::Restoring, _) | (_, None) => continue,
             (Kind::Unrepairable, Some(node)) => (Fault::DamageUnrepairable, node),
             (Kind::Conflict, Some(node)) => (Fault::ReplicaConflict, node),
             (Kind::Repairing, Some(node)) => (Fault::ReplicaRepairing, node),

@@ -131,25 +131,23 @@ async fn run(
 }
 
 fn find<'a>(
-    topics: Vec<(TopicId, &'a StoredTopic)>,
+    mut topics: Vec<(TopicId, &'a StoredTopic)>,
     name: &str,
     id: Option<&str>,
 ) -> Result<(TopicId, &'a StoredTopic), WireError> {
-    let matches = topics.into_iter().filter(|(found, stored)| {
-        stored.info.as_ref().is_some_and(|info| info.name == name)
-            && id.is_none_or(|id| found.to_string() == id)
-    });
-    match matches.collect::<Vec<_>>()[..] {
-        [(id, stored)] => Ok((id, stored)),
-        [] => Err(invalid(format!(
-            "the object store has no such topic '{name}' that the cluster lacks; \
-             `ottla topic restore --dry-run` lists those that it has"
-        ))),
-        ref several => Err(invalid(format!(
-            "the object store has several topics named '{name}'; choose one with --id: {}",
-            Vec::from_iter(several.iter().map(|(id, _)| id.to_string())).join(", ")
-        ))),
-    }
+    topics.retain(|(_, stored)| stored.info.as_ref().is_some_and(|info| info.name == name));
+    let ids = Vec::from_iter(topics.iter().map(|(id, _)| id.to_string())).join(", ");
+    topics.retain(|(found, _)| id.is_none_or(|id| found.to_string() == id));
+    Err(invalid(match topics[..] {
+        [(id, stored)] => return Ok((id, stored)),
+        [] if ids.is_empty() => {
+            format!("the object store has no such topic '{name}' that the cluster lacks")
+        }
+        [] => format!("no former topic '{name}' has that ID; choose one with --id: {ids}"),
+        _ => format!(
+            "the object store has several topics named '{name}'; choose one with --id: {ids}"
+        ),
+    }))
 }
 
 async fn send(context: &RequestContext, request: RestoreRequest) -> Result<(), WireError> {
