@@ -4,7 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::{failure::Failure, output::Out};
+use super::{
+    failure::Failure,
+    output::{Out, printable, warn},
+};
 use crate::{
     base::NodeId,
     node::{self, AffectedPartition, Recovery, RecoveryError, Survivor},
@@ -89,6 +92,7 @@ fn print_log(survivor: &Survivor, out: &mut Out) -> Result<(), Failure> {
 
 fn print_partitions(recovery: &Recovery, args: &RecoverArgs, out: &mut Out) -> Result<(), Failure> {
     let Recovery { lost_partitions: lost, dependent_partitions: dependent, .. } = recovery;
+    print_shorter_logs(recovery, out)?;
     if !lost.is_empty() {
         out.note(&format!(
             "{} partition(s) have no surviving in-sync replica. Their records are lost, except for \
@@ -105,10 +109,34 @@ fn print_partitions(recovery: &Recovery, args: &RecoverArgs, out: &mut Out) -> R
         ))?;
         return print_table(dependent, out);
     }
-    if lost.is_empty() {
+    if lost.is_empty() && recovery.shorter_logs.is_empty() {
         out.note("No partition is lost: each has an in-sync replica on a surviving node.")?;
     }
     Ok(())
+}
+
+fn print_shorter_logs(recovery: &Recovery, out: &mut Out) -> Result<(), Failure> {
+    if let Some(error) = &recovery.object_store_error {
+        warn(&printable(&format!(
+            "the object store may have records that this node lacks, but cannot be read: {error}"
+        )));
+    }
+    let logs = &recovery.shorter_logs;
+    if logs.is_empty() {
+        return Ok(());
+    }
+    out.note(&format!(
+        "The object store has records that this node lacks in {} partition(s). If this node leads \
+         them, those records are lost. Unless another survivor has them, consider 'ottla cluster \
+         restore' instead; its --dry-run shows what it keeps. --output json lists all:",
+        logs.len()
+    ))?;
+    let columns = ["topic", "partition", "end here", "end in object store"];
+    out.rows(&logs[..logs.len().min(ROWS_MAX)], &columns, |log| {
+        let numbers = [log.partition.into(), log.end_offset, log.stored_end_offset];
+        [log.topic.clone()].into_iter().chain(numbers.map(|it: i64| it.to_string())).collect()
+    })?;
+    out.note("")
 }
 
 fn print_table(partitions: &[AffectedPartition], out: &mut Out) -> Result<(), Failure> {

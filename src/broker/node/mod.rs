@@ -23,6 +23,7 @@ mod parts;
 mod process;
 mod readiness;
 mod recover;
+mod recover_bucket;
 mod remote;
 mod restore;
 mod restorer;
@@ -107,6 +108,8 @@ pub use recover::{
     AffectedPartition, FormerVoter, RecoverError, Recovery, RecoveryError, Survivor, recover,
     recover_cluster,
 };
+#[doc(hidden)]
+pub use recover_bucket::ShorterLog;
 #[doc(hidden)]
 pub use remote::ExtraSeams;
 #[doc(hidden)]

@@ -16,7 +16,11 @@ use futures::{FutureExt as _, future::BoxFuture};
 use rand::{TryRng as _, rngs::SysRng};
 use tokio::time::Instant;
 
-use super::{ProcessError, credentials, process::QUORUM_DIRECTORY};
+use super::{
+    ProcessError, credentials,
+    process::QUORUM_DIRECTORY,
+    recover_bucket::{ShorterLog, shorter_logs},
+};
 use crate::{
     base::{Clock as _, NodeId, SystemClock},
     cert::Credentials,
@@ -123,6 +127,12 @@ pub struct Recovery {
     pub lost_partitions: Vec<AffectedPartition>,
     /// The other partitions without an in-sync replica on the survivor. Each needs another node.
     pub dependent_partitions: Vec<AffectedPartition>,
+    /// The survivor's replicas that lack records which the object store has.
+    #[doc(hidden)]
+    pub shorter_logs: Vec<ShorterLog>,
+    /// Why the logs could not be compared with the object store.
+    #[doc(hidden)]
+    pub object_store_error: Option<String>,
 }
 
 /// A partition without an in-sync replica on the survivor.
@@ -166,7 +176,7 @@ pub enum RecoveryError {
 /// # Errors
 /// See [`RecoverError`].
 pub async fn recover(config: &Path, confirmation: Option<&str>) -> Result<Survivor, RecoverError> {
-    let (store, survey, _) = inspect(config).await?;
+    let (store, survey, _) = inspect(&load(config)?).await?;
     recover_in(&store, &survey, confirmation, &BTreeSet::new())
 }
 
@@ -179,7 +189,8 @@ pub async fn recover_cluster(
     confirmation: Option<&str>,
     lost: &BTreeSet<NodeId>,
 ) -> Result<Recovery, RecoveryError> {
-    let (store, survey, running) = inspect(config).await?;
+    let config = load(config)?;
+    let (store, survey, running) = inspect(&config).await?;
     let running = running.map_err(|explanation| RecoveryError::Unverified { explanation })?;
     let own = survey.identity.member;
     let voters = survey.voters();
@@ -199,8 +210,18 @@ pub async fn recover_cluster(
     let (lost_partitions, dependent_partitions) = affected_partitions(&image, own.node_id, lost)
         .into_iter()
         .partition(|one| one.in_sync.iter().all(|node| lost.contains(&NodeId(*node))));
+    let (shorter_logs, object_store_error) = match shorter_logs(&config, &image).await {
+        Ok(logs) => (logs, None),
+        Err(error) => (Vec::new(), Some(error)),
+    };
     let survivor = recover_in(&store, &survey, confirmation, lost)?;
-    Ok(Recovery { survivor, lost_partitions, dependent_partitions })
+    Ok(Recovery {
+        survivor,
+        lost_partitions,
+        dependent_partitions,
+        shorter_logs,
+        object_store_error,
+    })
 }
 
 fn affected_partitions(
@@ -230,16 +251,19 @@ fn affected_partitions(
 /// The members that respond at the seeds, or why a seed that is running cannot be queried.
 type RunningMembers = Result<Vec<Member>, String>;
 
+fn load(config: &Path) -> Result<NodeConfig, RecoverError> {
+    Ok(Sources::of_process(Some(config)).load().map_err(ProcessError::from)?.config)
+}
+
 /// Opens the survivor's store and queries its seeds. Fails if they know a confirmed leader.
 async fn inspect(
-    config: &Path,
+    config: &NodeConfig,
 ) -> Result<(RocksStore, quorum::Survey, RunningMembers), RecoverError> {
-    let config = Sources::of_process(Some(config)).load().map_err(ProcessError::from)?.config;
     let store = open(config.metadata_home().join(QUORUM_DIRECTORY))?;
     let survey = survey(&store, config.node_id)?;
-    let loaded = credentials::load(&config, SystemClock.wall_ms()).map_err(ProcessError::from)?;
+    let loaded = credentials::load(config, SystemClock.wall_ms()).map_err(ProcessError::from)?;
     let Some(credentials) = loaded else { return Ok((store, survey, Ok(Vec::new()))) };
-    let (description, running) = query_seeds(&config, &credentials, survey.identity.member).await?;
+    let (description, running) = query_seeds(config, &credentials, survey.identity.member).await?;
     let Some(description) = description else { return Ok((store, survey, running)) };
     let voters = description.replicas.iter().filter(|replica| replica.is_voter);
     Err(RecoverError::Alive {
