@@ -211,6 +211,7 @@ mod long {
         site.configure(7, &format!("{key}\nottla.seeds={seed}"));
         site.fails("cluster restore -c 7.properties", "the cluster is running").await;
         assert_eq!(claim(), before);
+        assert!(!site.path().join("data-7").exists());
 
         second.kill().await.unwrap();
         site.configure(7, &key);
@@ -295,6 +296,89 @@ mod long {
     }
 
     #[tokio::test]
+    async fn groups_and_consumers_continue_after_an_accepted_loss() {
+        let mut site = Site::new().await;
+        let more = "ottla.bootstrap.voters=1\nlog.retention.check.interval.ms=100";
+        site.configure(1, more);
+        let (mut former, _) = site.start(1).await;
+        let tiered = "-p 1 -c remote.storage.enable=true -c local.retention.ms=1 -c segment.ms=100";
+        for topic in ["manifest", "chunk"] {
+            site.ok(&format!("topic create {topic} {tiered}")).await;
+            site.produce(topic, 0..10).await;
+        }
+        site.ok("consume manifest -g app --from-beginning -n 10").await;
+        let offsets =
+            site.ok("consume __consumer_offsets --from-beginning --until-end -f %o\\n").await;
+        let offsets = ("__consumer_offsets", offsets.lines().count() as i64);
+        let topics = site.uploaded(1, &[("manifest", 10), ("chunk", 10), offsets]).await;
+        let bucket = site.path().join("bucket");
+        let place = |name: &str| {
+            bucket.join(format!("topics/{}/0/0", topics[name]["id"].as_str().unwrap()))
+        };
+        let chunks = || fs::read_dir(place("chunk").join("chunks")).unwrap();
+        let intact: Vec<_> = chunks().map(|it| it.unwrap().path()).collect();
+        site.produce("chunk", 10..20).await;
+        site.uploaded(1, &[("chunk", 20)]).await;
+        former.kill().await.unwrap();
+        let later = chunks().map(|it| it.unwrap().path()).filter(|it| !intact.contains(it));
+        later.for_each(|chunk| fs::write(chunk, "truncated").unwrap());
+        for lost in [place("manifest").join("manifest"), bucket.join("cluster.json")] {
+            fs::remove_file(lost).unwrap();
+        }
+
+        site.configure(7, &more.replace("voters=1", "voters=7"));
+        let error = site.run("cluster restore -c 7.properties", "").await.unwrap_err();
+        let claim = error.split_once("create it with: ").expect(&error).1.lines().next().unwrap();
+        fs::write(bucket.join("cluster.json"), claim).unwrap();
+        assert!(site.ok("cluster restore -c 7.properties").await.contains("/manifest is missing"));
+        let _node = site.start(7).await;
+        site.logged(7, "cannot restore a partition").await;
+        assert!(site.ok("topic damage manifest").await.contains("node 7 is restoring it"));
+        site.fails("topic accept-loss manifest -p 0", "topic restore manifest --accept-loss").await;
+        for topic in ["manifest", "chunk"] {
+            site.ok(&format!("topic restore {topic} --accept-loss")).await;
+            site.produce(topic, 100..120).await;
+        }
+        // Once the segments with the lost offsets are evicted, their reads use the bucket.
+        for (topic, lost) in [("manifest", 0), ("chunk", 10)] {
+            let segment = site.path().join(format!("data-7/{topic}-0/{lost:020}.log"));
+            eventually("the eviction", || (!segment.exists()).then_some(())).await;
+        }
+        assert_eq!(site.ok("consume manifest -g app -n 1").await, "100\n");
+        assert_eq!((site.read("manifest").await.len(), site.read("chunk").await.len()), (20, 30));
+    }
+
+    #[tokio::test]
+    async fn a_quorum_recovery_reports_the_records_that_only_the_bucket_has() {
+        let mut site = Site::new().await;
+        site.configure(1, "ottla.bootstrap.voters=1");
+        let (mut leader, seed) = site.start(1).await;
+        site.configure(2, &format!("ottla.seeds={seed}"));
+        let (mut survivor, _) = site.start(2).await;
+        site.ok("topic create t -p 1 -r 2 -c remote.storage.enable=true -c min.insync.replicas=1")
+            .await;
+        site.produce("t", 0..10).await;
+        // The controller fences it when its session expires.
+        survivor.kill().await.unwrap();
+        site.bootstrap =
+            site.logged(1, r#""message":"ready""#).await["servers"].as_str().unwrap().into();
+        site.produce("t", 10..30).await;
+        site.uploaded(1, &[("t", 30)]).await;
+        leader.kill().await.unwrap();
+
+        let report = site.ok("quorum recover -c 2.properties --lost 1").await;
+        assert!(
+            report.contains("lacks in 1 partition(s)") && !report.contains("No partition is lost")
+        );
+        let report = site.until("quorum recover -c 2.properties --lost 1", |_| true).await;
+        let log = &report["shorter_logs"][0];
+        assert!(
+            log["end_offset"].as_i64().unwrap() <= 10 && log["stored_end_offset"] == 30,
+            "{log}"
+        );
+    }
+
+    #[tokio::test]
     async fn a_deleted_topic_is_restored_beside_its_successor() {
         let mut site = Site::new().await;
         site.configure(1, "ottla.bootstrap.voters=1");
@@ -308,7 +392,9 @@ mod long {
         site.ok("topic create orders").await;
 
         site.until("topic restore --dry-run", |topics| topics[0]["topic"] == "orders").await;
-        site.fails("topic restore orders", "already exists").await;
+        site.fails("topic restore orders", "cannot restore topic orders").await;
+        site.fails("topic restore orders", "choose another name with --as").await;
+        site.fails("topic restore orders --id wrong", "has that ID; choose one with --id").await;
         site.ok("topic restore orders --as former --dry-run").await;
         assert!(!site.ok("topic list").await.contains("former"));
         site.ok("topic restore orders --as former").await;
