@@ -13,7 +13,7 @@ use super::{
     Bucket, BucketError, Condition, ErrorKind, Version, Written, get_if_exists, put_and_confirm,
 };
 
-pub const CLAIM_KEY: &str = "cluster.json";
+pub(crate) const CLAIM_KEY: &str = "cluster.json";
 const FORMAT: u32 = 1;
 /// A restore raises the generation to the next multiple of this, and a quorum recovery by one. A
 /// fenced cluster therefore stays fenced if its quorum is recovered.
@@ -21,10 +21,11 @@ const RESTORE_STEP: u64 = 1_000_000;
 
 /// The content of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Claim {
-    pub cluster_id: String,
-    pub store_id: String,
-    pub generation: u64,
+    pub(crate) cluster_id: String,
+    pub(crate) store_id: String,
+    pub(crate) generation: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -91,7 +92,7 @@ pub enum ClaimError {
 impl ClaimError {
     /// Whether the error lasts until an operator acts.
     #[must_use]
-    pub fn is_permanent(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         match self {
             Self::Store(error) => error.kind == ErrorKind::Denied,
             // The damage may have happened in transit.
@@ -103,12 +104,12 @@ impl ClaimError {
 
 impl Claim {
     /// Reads the claim, and writes nothing.
-    pub async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, ClaimError> {
+    pub(crate) async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, ClaimError> {
         Ok(Self::read_versioned(bucket).await?.map(|(claim, _)| claim))
     }
 
     /// Raises the generation for a restore of `cluster_id`, which fences the cluster that has the
-    /// claim. That cluster may write for another [`CLAIM_LEASE`](super::CLAIM_LEASE).
+    /// claim. That cluster may write for another `CLAIM_LEASE`.
     pub async fn take_over(
         bucket: &dyn Bucket,
         cluster_id: impl ToString,
@@ -173,7 +174,7 @@ async fn store(bucket: &dyn Bucket, body: String, when: Condition) -> Result<(),
 
 /// Checks that the store enforces conditions, serves ranges, lists and deletes. It writes one object
 /// below `probes`, and deletes it. Read the claim first: some servers create a bucket on a write.
-pub async fn probe(bucket: &dyn Bucket) -> Result<(), ClaimError> {
+pub(crate) async fn probe(bucket: &dyn Bucket) -> Result<(), ClaimError> {
     probe_as(bucket, Uuid::new_v4().as_u64_pair().1).await
 }
 

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 /// What a failed request means to its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum ErrorKind {
     /// The store reports that the object does not exist.
     Missing,
@@ -23,7 +24,7 @@ pub enum ErrorKind {
 impl ErrorKind {
     /// The value of the `kind` label in metrics.
     #[must_use]
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Missing => "missing",
             Self::WrongSize => "wrong_size",
@@ -38,6 +39,7 @@ impl ErrorKind {
 /// A failed request. The message names the object, and never contains a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
+#[non_exhaustive]
 pub struct BucketError {
     pub kind: ErrorKind,
     pub message: String,
@@ -45,7 +47,7 @@ pub struct BucketError {
 
 impl BucketError {
     #[must_use]
-    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into() }
     }
 

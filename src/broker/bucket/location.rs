@@ -92,13 +92,13 @@ impl Store {
 
     /// A short hash of the URL without its options.
     #[must_use]
-    pub fn fingerprint(&self) -> String {
+    pub(crate) fn fingerprint(&self) -> String {
         format!("{:08x}", crc32c::crc32c(self.to_string().as_bytes()))
     }
 
     /// A warning if records reach another machine unencrypted.
     #[must_use]
-    pub fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let Location::Cloud(cloud) = &self.location else { return None };
         let endpoint = Url::parse(cloud.option("endpoint")?).ok()?;
         let host = endpoint.host_str()?.trim_matches(['[', ']']);

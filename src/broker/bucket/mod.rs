@@ -1,7 +1,8 @@
 //! The object store of tiered storage, behind a trait, and the cluster's claim to it.
 //!
 //! Keys are relative to the prefix in `ottla.remote.url`. Other modules get their [`Bucket`] from
-//! [`Remote`], which yields it only after the store is probed and claimed.
+//! [`Remote`], which yields it only after the store is probed and claimed. Only what the chaos suite
+//! and the integration tests need is public.
 
 mod claim;
 mod cloud;
@@ -19,18 +20,20 @@ mod tests;
 use std::{fmt::Debug, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-pub use claim::{CLAIM_KEY, Claim, ClaimError, probe};
+pub(crate) use claim::{CLAIM_KEY, probe};
+pub use claim::{Claim, ClaimError};
 pub use error::{BucketError, ErrorKind};
 use futures::future::BoxFuture;
 pub use location::{SetupError, Store};
-pub use remote::{CLAIM_LEASE, Claimed, Expected, Keeper, Remote, Status};
+pub(crate) use remote::{CLAIM_LEASE, Expected, Keeper};
+pub use remote::{Claimed, Remote, Status};
 pub use simulated::{Faults, SimulatedBucket};
 
 /// The largest object that [`Bucket::get`] returns without a range.
-pub const MAX_WHOLE_OBJECT_BYTES: u64 = 256 << 20;
+pub(crate) const MAX_WHOLE_OBJECT_BYTES: u64 = 256 << 20;
 
 /// The timeout of the largest upload. A small request times out after 30 seconds.
-pub const MAX_REQUEST_TIME: Duration = Duration::from_secs(300);
+pub(crate) const MAX_REQUEST_TIME: Duration = Duration::from_secs(300);
 
 /// The result of a request to a [`Bucket`].
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
@@ -45,6 +48,7 @@ pub struct Version {
 
 /// What must hold for a write to take effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Condition {
     /// Nothing: the write creates or replaces the object.
     Always,
@@ -56,6 +60,7 @@ pub enum Condition {
 
 /// An object, or a range of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Object {
     pub bytes: Bytes,
     /// The size of the whole object.
@@ -65,6 +70,7 @@ pub struct Object {
 
 /// An object in a listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct Entry {
     /// The whole key, including the listed directory.
     pub key: String,
@@ -100,7 +106,10 @@ pub trait Bucket: Debug + Send + Sync + 'static {
 pub type SharedBucket = Arc<dyn Bucket>;
 
 /// Reads a whole object, if it exists.
-pub async fn get_if_exists(bucket: &dyn Bucket, key: &str) -> Result<Option<Object>, BucketError> {
+pub(crate) async fn get_if_exists(
+    bucket: &dyn Bucket,
+    key: &str,
+) -> Result<Option<Object>, BucketError> {
     match bucket.get(key, None).await {
         Ok(object) => Ok(Some(object)),
         Err(error) if error.kind == ErrorKind::Missing => Ok(None),
@@ -110,7 +119,7 @@ pub async fn get_if_exists(bucket: &dyn Bucket, key: &str) -> Result<Option<Obje
 
 /// The result of [`put_and_confirm`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Written {
+pub(crate) enum Written {
     /// The object has the body.
     Stored(Version),
     /// The object has other content, or none, and the condition no longer holds. The body may have
@@ -122,7 +131,7 @@ pub enum Written {
 /// a response can be lost, and a repeated write can conflict with its first attempt.
 ///
 /// After [`ErrorKind::Unknown`] the write may still take effect. Call again with the same arguments.
-pub async fn put_and_confirm(
+pub(crate) async fn put_and_confirm(
     bucket: &dyn Bucket,
     key: &str,
     body: Bytes,

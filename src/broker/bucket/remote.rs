@@ -20,13 +20,14 @@ use super::{
 };
 
 /// How long a node may write after it has read a valid claim.
-pub const CLAIM_LEASE: Duration = Duration::from_secs(30);
+pub(crate) const CLAIM_LEASE: Duration = Duration::from_secs(30);
 /// The directories that a cluster writes to.
 const DATA: [&str; 2] = ["backups", "topics"];
 const STATE: &str = "ottla_remote_store_state";
 
 /// The result of the last check of the object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Status {
     /// No check has finished, or the cluster's metadata does not record the store yet.
     Starting,
@@ -89,12 +90,14 @@ enum Access {
     None,
     Read,
     WriteUntil(Instant),
+    #[cfg(test)]
     Write,
 }
 
 impl State {
     fn check_writable(&self) -> Result<(), BucketError> {
         match self.access {
+            #[cfg(test)]
             Access::Write => Ok(()),
             Access::WriteUntil(end) if Instant::now() < end => Ok(()),
             _ => Err(self.status.to_error()),
@@ -104,6 +107,7 @@ impl State {
 
 /// The store of a cluster that has the claim.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct Claimed {
     /// Rejects writes and deletions once the claim is lost.
     pub bucket: SharedBucket,
@@ -121,9 +125,9 @@ struct Guarded {
 }
 
 impl Remote {
-    /// A handle that is always claimed, for a caller that checks the claim itself.
-    #[must_use]
-    pub fn ready(bucket: SharedBucket, generation: u64) -> Self {
+    /// A handle that is always claimed.
+    #[cfg(test)]
+    pub(crate) fn ready(bucket: SharedBucket, generation: u64) -> Self {
         let state = State { status: Status::Ready, generation, access: Access::Write };
         Self(Arc::new(Guarded { bucket, state: watch::Sender::new(state) }))
     }
@@ -150,7 +154,7 @@ impl Remote {
     }
 
     /// Waits until [`Self::claimed`] succeeds.
-    pub async fn wait(&self) -> Claimed {
+    pub(crate) async fn wait(&self) -> Claimed {
         let mut changes = self.0.state.subscribe();
         loop {
             if let Ok(claimed) = self.claimed() {
@@ -161,7 +165,7 @@ impl Remote {
     }
 
     /// Waits until the status is not [`Status::Starting`].
-    pub async fn first_status(&self) -> Status {
+    pub(crate) async fn first_status(&self) -> Status {
         let mut changes = self.0.state.subscribe();
         let state = changes.wait_for(|state| state.status != Status::Starting).await;
         state.expect("this handle has the sender").status.clone()
@@ -198,22 +202,22 @@ impl Bucket for Guarded {
 
 /// What the cluster's metadata records of its store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Expected {
-    pub cluster_id: String,
+pub(crate) struct Expected {
+    pub(crate) cluster_id: String,
     /// The start of every store ID of this cluster.
-    pub token: String,
+    pub(crate) token: String,
     /// `None` until the controller has recorded a claim.
-    pub store_id: Option<String>,
-    pub generation: u64,
+    pub(crate) store_id: Option<String>,
+    pub(crate) generation: u64,
     /// The [fingerprint](super::Store::fingerprint) of this node's URL.
-    pub location: String,
+    pub(crate) location: String,
     /// Whether the cluster may leave its store for one with another URL.
-    pub may_move: bool,
+    pub(crate) may_move: bool,
 }
 
 /// Verifies the claim, and sets the status of its [`Remote`].
 #[derive(Debug)]
-pub struct Keeper {
+pub(crate) struct Keeper {
     remote: Remote,
     rng: SmallRng,
     is_probed: bool,
@@ -223,7 +227,7 @@ pub struct Keeper {
 impl Keeper {
     /// Registers the store's metrics with the current recorder.
     #[must_use]
-    pub fn new(bucket: SharedBucket, seed: u64) -> Self {
+    pub(crate) fn new(bucket: SharedBucket, seed: u64) -> Self {
         describe_gauge!(STATE, "1 for the result of this node's last check of the object store");
         let state = State { status: Status::Starting, generation: 0, access: Access::None };
         let guarded =
@@ -239,13 +243,13 @@ impl Keeper {
     }
 
     #[must_use]
-    pub fn remote(&self) -> Remote {
+    pub(crate) fn remote(&self) -> Remote {
         self.remote.clone()
     }
 
     /// Checks the store once. Returns a store ID that the controller must record before the store
     /// can be used.
-    pub async fn check(&mut self, expected: &Expected) -> Option<String> {
+    pub(crate) async fn check(&mut self, expected: &Expected) -> Option<String> {
         let started = Instant::now();
         let result = match self.verify(expected).await {
             // Nodes that start together race for the claim. The losers read the winner's.

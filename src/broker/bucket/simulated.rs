@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, mem,
+    fmt,
     ops::Range,
     sync::Arc,
     time::Duration,
@@ -19,6 +19,7 @@ use super::{
 
 /// The faults of a [`SimulatedBucket`]. Each `f64` is a probability per request.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[non_exhaustive]
 pub struct Faults {
     /// The longest delay of a request, and again of its response.
     pub latency: Duration,
@@ -141,53 +142,6 @@ impl SimulatedBucket {
         self.client.lock().is_down = is_down;
     }
 
-    /// The number of requests that this client has sent.
-    #[must_use]
-    pub fn requests(&self) -> u64 {
-        self.client.lock().requests
-    }
-
-    /// The keys of all objects, in order.
-    #[must_use]
-    pub fn keys(&self) -> Vec<String> {
-        self.store.lock().objects.keys().cloned().collect()
-    }
-
-    /// Reads an object without a request.
-    #[must_use]
-    pub fn peek(&self, key: &str) -> Option<Bytes> {
-        self.store.lock().objects.get(key).map(|(bytes, _)| bytes.clone())
-    }
-
-    /// Flips a random bit of an object, if it exists. Its version stays.
-    pub fn damage(&self, key: &str) {
-        let mut store = self.store.lock();
-        if let Some((bytes, version)) = store.objects.remove(key) {
-            let bytes = store.flip_bit(&bytes);
-            store.objects.insert(key.to_owned(), (bytes, version));
-        }
-    }
-
-    /// Shortens an object, if it exists. Its version stays.
-    pub fn truncate(&self, key: &str, length: usize) {
-        if let Some((bytes, _)) = self.store.lock().objects.get_mut(key) {
-            bytes.truncate(length);
-        }
-    }
-
-    /// Loses an object.
-    pub fn remove(&self, key: &str) {
-        self.store.lock().objects.remove(key);
-    }
-
-    /// Executes all late writes and deletions now.
-    pub fn settle(&self) {
-        let mut store = self.store.lock();
-        for change in mem::take(&mut store.late).into_values() {
-            let _ = store.apply(change);
-        }
-    }
-
     async fn delay(&self) {
         let latency = self.client.lock().faults.latency;
         if !latency.is_zero() {
@@ -251,6 +205,53 @@ impl SimulatedBucket {
             });
         }
         result
+    }
+}
+
+#[cfg(test)]
+impl SimulatedBucket {
+    /// The number of requests that this client has sent.
+    pub(crate) fn requests(&self) -> u64 {
+        self.client.lock().requests
+    }
+
+    /// The keys of all objects, in order.
+    pub(crate) fn keys(&self) -> Vec<String> {
+        self.store.lock().objects.keys().cloned().collect()
+    }
+
+    /// Reads an object without a request.
+    pub(crate) fn peek(&self, key: &str) -> Option<Bytes> {
+        self.store.lock().objects.get(key).map(|(bytes, _)| bytes.clone())
+    }
+
+    /// Flips a random bit of an object, if it exists. Its version stays.
+    pub(crate) fn damage(&self, key: &str) {
+        let mut store = self.store.lock();
+        if let Some((bytes, version)) = store.objects.remove(key) {
+            let bytes = store.flip_bit(&bytes);
+            store.objects.insert(key.to_owned(), (bytes, version));
+        }
+    }
+
+    /// Shortens an object, if it exists. Its version stays.
+    pub(crate) fn truncate(&self, key: &str, length: usize) {
+        if let Some((bytes, _)) = self.store.lock().objects.get_mut(key) {
+            bytes.truncate(length);
+        }
+    }
+
+    /// Loses an object.
+    pub(crate) fn remove(&self, key: &str) {
+        self.store.lock().objects.remove(key);
+    }
+
+    /// Executes all late writes and deletions now.
+    pub(crate) fn settle(&self) {
+        let mut store = self.store.lock();
+        for change in std::mem::take(&mut store.late).into_values() {
+            let _ = store.apply(change);
+        }
     }
 }
 
