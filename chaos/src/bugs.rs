@@ -84,6 +84,15 @@ const QUEUE: [(&str, &[Kind]); 2] = [
     ("share-gaps-are-finished", &[Kind::GroupSkip]),
 ];
 
+/// The same for the tiered workload. Nodes verify what they read, so a wrong bucket shows as records
+/// that the final read cannot reach.
+const TIERED: [(&str, &[Kind]); 4] = [
+    ("tier-evict-unverified", &[Kind::LostWrite, Kind::LostTransaction]),
+    ("tier-skip-reconciliation", &[Kind::LostWrite, Kind::Disagreement]),
+    ("tier-unknown-is-failed", &[Kind::LostWrite, Kind::LostTransaction]),
+    ("tier-count-twice", &[Kind::LostWrite]),
+];
+
 /// The same for `chaos link`.
 const LINK: [(&str, &[Kind]); 2] = [
     ("link-skip-abort", &[Kind::HangingTransaction]),
@@ -115,6 +124,7 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
         Workload::Transactions => Some(&TRANSACTIONAL),
         Workload::Registry => Some(&REGISTRY),
         Workload::Queue => Some(&QUEUE),
+        Workload::Tiered => Some(&TIERED),
         _ => None,
     };
     let known: Vec<_> = match in_simulation {

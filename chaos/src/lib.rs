@@ -4,6 +4,7 @@
 //! - [`history`]: the requests of clients and their responses.
 //! - [`mod@check`]: the guarantees that a history is checked against.
 //! - [`network`], [`clock`], [`disk`]: fault injection for packets, wall clocks and disks.
+//! - `store`: fault injection for an object store.
 //! - [`scenario`], `drive`: fault schedules, and applying one to a real or simulated cluster.
 //! - [`sim`]: whole nodes with a simulated network, disks and time. A seed replays a run exactly.
 //! - `link`: two simulated or real clusters with a cluster link between them.
@@ -44,3 +45,4 @@ pub mod report;
 pub mod run;
 pub mod scenario;
 pub mod sim;
+mod store;

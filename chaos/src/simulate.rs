@@ -61,22 +61,24 @@ pub(crate) struct SimArgs {
     /// their write buffers [default: 100]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Duration of the random faults, in simulated seconds; 10 for transactions and the queue, and
-    /// 30 for the registry
+    /// Duration of the random faults, in simulated seconds; 30 for the registry, and 10 for the
+    /// other workloads besides records
     #[arg(long, default_value_t = 20.0)]
     #[arg(default_value_ifs([
         ("workload", "transactions", "10"),
         ("workload", "registry", "30"),
         ("workload", "queue", "10"),
+        ("workload", "tiered", "10"),
     ]))]
     seconds: f64,
-    /// Average number of random faults per minute; 30 for transactions and the queue, and 10 for
-    /// the registry
+    /// Average number of random faults per minute; 10 for the registry, and 30 for the other
+    /// workloads besides records
     #[arg(long, default_value_t = 20.0)]
     #[arg(default_value_ifs([
         ("workload", "transactions", "30"),
         ("workload", "registry", "10"),
         ("workload", "queue", "30"),
+        ("workload", "tiered", "30"),
     ]))]
     per_minute: f64,
     /// Types of random fault, comma-separated, or `all` [default: depends on the workload]
@@ -153,7 +155,7 @@ fn config(args: &SimArgs, seed: u64) -> anyhow::Result<ClusterConfig> {
         Some(name) => named_scenario(name)?,
         None => random_scenario(args.workload, &args.fault, args.seconds, args.per_minute, seed),
     };
-    validate(&scenario, args.workload)?;
+    validate(&scenario, args.workload, args.nodes, args.replication_factor)?;
     Ok(ClusterConfig {
         seed,
         nodes: args.nodes,

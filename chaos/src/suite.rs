@@ -124,7 +124,8 @@ pub(crate) fn check(file: &Path) -> anyhow::Result<bool> {
     Ok(anomalies.is_empty())
 }
 
-/// Prints the counts of transactions, registry requests and queued records, if the history has any.
+/// Prints the counts of transactions, registry requests, queued records and remote reads, if the
+/// history has any.
 pub(crate) fn show_counts(ops: &[Op]) {
     let summary = TransactionSummary::of(ops);
     if summary != TransactionSummary::default() {
@@ -134,7 +135,7 @@ pub(crate) fn show_counts(ops: &[Op]) {
     if summary != RegistrySummary::default() {
         println!("  {summary}");
     }
-    if let Some(summary) = check::queue_summary(ops) {
+    if let Some(summary) = check::queue_summary(ops).or_else(|| check::tiered_summary(ops)) {
         println!("  {summary}");
     }
 }
@@ -186,7 +187,10 @@ pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
     let filter = EnvFilter::new(ottla::base::log_targets::to_targets(&directives));
     log.with_env_filter(filter.add_directive(quiet)).init();
     let scenario = scenario(&args)?;
-    validate(&scenario, args.workload)?;
+    validate(&scenario, args.workload, args.nodes, args.replication_factor)?;
+    if args.workload == Workload::Tiered && args.network == Some(Joined::Namespaces) {
+        bail!("nodes in namespaces cannot reach the tiered workload's store; remove --network");
+    }
     if args.workload != Workload::Records && args.client == Client::Librdkafka {
         bail!("the {} workload does not use librdkafka; remove --client", args.workload.name());
     }
@@ -285,6 +289,10 @@ pub(crate) fn random_scenario(
     }
     if names.is_empty() {
         mix.faults = COORDINATION_FAULTS.to_vec();
+        if workload == Workload::Tiered {
+            // A new replica starts at the leader's local log.
+            mix.faults.extend([Fault::Wipe; 2]);
+        }
     } else if names.iter().any(|name| name == ALL) {
         mix.faults.retain(|fault| *fault != Fault::ChangeVersion);
     }
@@ -293,7 +301,18 @@ pub(crate) fn random_scenario(
 }
 
 /// Rejects a scenario that is invalid or that the workload cannot run.
-pub(crate) fn validate(scenario: &Scenario, workload: Workload) -> anyhow::Result<()> {
+pub(crate) fn validate(
+    scenario: &Scenario,
+    workload: Workload,
+    nodes: u32,
+    replication_factor: i16,
+) -> anyhow::Result<()> {
+    if workload == Workload::Tiered && (nodes < 3 || replication_factor < 3) {
+        bail!(
+            "the tiered workload writes while a node is down; set --nodes and --replication-factor \
+             to at least 3"
+        );
+    }
     if let Some(problem) = scenario.problem() {
         bail!(problem);
     }

@@ -13,6 +13,7 @@ mod queue;
 pub(crate) mod registry;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tiered;
 pub(crate) mod transactions;
 mod watermarks;
 mod writes;
@@ -24,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use self::log::Log;
 pub use self::progress::{WRITTEN_AGAIN, undecided, unread, unwritten};
 #[doc(hidden)]
-pub use self::queue::queue_summary;
+pub use self::{queue::queue_summary, tiered::tiered_summary};
 use crate::history::{Op, OpId, Outcome, Partition, What};
 
 /// A rule that does not hold.
@@ -210,6 +211,7 @@ pub fn check(ops: &[Op]) -> Vec<Anomaly> {
     anomalies.extend(watermarks::check(ops));
     anomalies.extend(transactions::check(ops));
     anomalies.extend(registry::check(ops));
+    anomalies.extend(tiered::check(ops, &log));
     anomalies.extend(failures(ops));
     if broke_off {
         anomalies.retain(|anomaly| anomaly.kind.needs_no_end());

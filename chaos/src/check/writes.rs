@@ -7,7 +7,7 @@ use super::{
     Anomaly, Kind,
     log::{Log, in_words},
 };
-use crate::history::{Number, Op, OpId, Outcome, Partition, Process, What};
+use crate::history::{Number, Op, OpId, Outcome, Partition, Process, What, tiered::is_lossy};
 
 struct Sent {
     id: OpId,
@@ -24,6 +24,9 @@ pub(super) fn check(ops: &[Op], log: &Log) -> Vec<Anomaly> {
     let mut last: BTreeMap<(Process, Partition), (i64, OpId)> = BTreeMap::new();
     for (id, op) in ops.iter().enumerate() {
         let What::Send { partition, number, outcome, .. } = &op.what else { continue };
+        if is_lossy(*partition) {
+            continue;
+        }
         let is_doubtful = *outcome == Outcome::Doubtful;
         sent.insert(*number, Sent { id, process: op.process, partition: *partition, is_doubtful });
         let Outcome::Acknowledged(offset) = outcome else { continue };

@@ -8,21 +8,24 @@
 mod backend;
 mod conditions;
 mod recovery;
+mod unclean;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use rand::rngs::StdRng;
+use rand::{RngExt as _, rngs::StdRng};
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub(crate) use self::backend::{Backend, Disks, Leads, Links, VoterChange};
 use self::conditions::{DiskFaults, NetworkFaults};
 use crate::{
+    history::Partition,
     load::Shared,
     report::Event,
     scenario::{Fault, Files, Scenario, Step},
+    store::Store,
 };
 
 /// When a log directory's replicas begin anew elsewhere; sooner than an operator would have it.
@@ -73,6 +76,8 @@ pub(crate) struct Driver<'a, B, P> {
     damaged_store: Option<u32>,
     network: NetworkFaults,
     disks: DiskFaults,
+    /// Set for the tiered workload.
+    tiering: Option<unclean::Tiering>,
     done: &'a mut Done,
 }
 
@@ -98,14 +103,21 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
             damaged_store: None,
             network: NetworkFaults::default(),
             disks: DiskFaults::default(),
+            tiering: None,
             done,
         }
+    }
+
+    /// With a store, the run has unclean elections between the scenario's steps. `partitions` is the
+    /// partition count of the load's topic.
+    pub(crate) fn with_store(self, store: Option<Store>, partitions: Partition) -> Self {
+        Self { tiering: store.map(|store| (store, partitions)), ..self }
     }
 
     /// Does what the scenario says, each step when its time has come. Returns when the last fault was
     /// over, with all that ending it takes: from then on the cluster must serve.
     pub(crate) async fn run(mut self, scenario: &Scenario) -> Result<Instant, B::Error> {
-        let begun = Instant::now();
+        let mut begun = Instant::now();
         let version = Fault::ChangeVersion;
         let upgrades = scenario.has(version) && self.backend.cannot(version).is_none();
         let mut moments = Vec::new();
@@ -122,9 +134,17 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
             moments.push((step.at + step.lasts, false, index));
         }
         moments.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let latest = scenario.seconds.clamp(0.0, unclean::INTERVAL_SECONDS);
+        let mut unclean_at = self.tiering.is_some().then(|| self.rng.random_range(0.0..=latest));
         for (at, begins, index) in moments {
             sleep_until(begun + Duration::from_secs_f64(at)).await;
             self.backend.are_alive()?;
+            if unclean_at.is_some_and(|due| due <= at) && self.is_whole() {
+                let started = Instant::now();
+                self.elect_uncleanly().await?;
+                begun += started.elapsed();
+                unclean_at = Some(at + unclean::INTERVAL_SECONDS);
+            }
             let step = &scenario.steps[index];
             if begins {
                 self.begin(index, step).await?;
@@ -140,6 +160,9 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
             return Err(self.backend.too_late("a node to repair its metadata store"));
         }
         self.refill().await?;
+        if unclean_at.is_some_and(|due| due <= scenario.seconds.max(0.0)) {
+            self.elect_uncleanly().await?;
+        }
         if upgrades {
             self.upgrade().await?;
         }
@@ -168,6 +191,13 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
     /// Whether neither the network nor a disk is disturbed.
     fn is_calm(&self) -> bool {
         self.network.is_empty() && self.disks.is_empty()
+    }
+
+    /// Whether every fault has ended, and every node votes and may hold replicas.
+    fn is_whole(&self) -> bool {
+        self.done.events.iter().all(|event| event.to_ms.is_some())
+            && self.no_voters.is_empty()
+            && self.emptied.is_none()
     }
 
     async fn begin(&mut self, index: usize, step: &Step) -> Result<(), B::Error> {

@@ -8,6 +8,7 @@ mod edn;
 mod file;
 pub(crate) mod queue;
 mod registry;
+pub(crate) mod tiered;
 mod transactions;
 mod value;
 

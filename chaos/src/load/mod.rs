@@ -13,6 +13,7 @@ mod own;
 mod pace;
 pub(crate) mod queue;
 pub(crate) mod registry;
+pub(crate) mod tiered;
 pub(crate) mod transactions;
 
 use std::{
@@ -54,12 +55,15 @@ const MISSED: Duration = Duration::from_secs(10);
 /// The ID of the consumer group.
 pub(crate) const GROUP: &str = "chaos";
 /// The topics besides the load's own that some workload depends on.
-pub(crate) const OTHER_TOPICS: [&str; 8] = [
+pub(crate) const OTHER_TOPICS: [&str; 11] = [
     transactions::OUTPUT_TOPIC,
     registry::SCHEMAS_TOPIC,
     queue::COMPACTED_TOPIC,
     queue::EXPIRING_TOPIC,
     queue::DEAD_LETTER_TOPIC,
+    tiered::TRANSACTIONAL_TOPIC,
+    tiered::EXPIRING_TOPIC,
+    tiered::UNCLEAN_TOPIC,
     "__consumer_offsets",
     "__transaction_state",
     "__share_group_state",
@@ -80,6 +84,8 @@ pub enum Workload {
     Registry,
     /// Plain and transactional producers, and a share group with a dead-letter topic
     Queue,
+    /// Producers and readers of tiered topics, with a failing object store and unclean elections
+    Tiered,
 }
 
 impl Workload {
@@ -91,6 +97,7 @@ impl Workload {
             Self::Transactions => "transactions",
             Self::Registry => "registry",
             Self::Queue => "queue",
+            Self::Tiered => "tiered",
         }
     }
 }
@@ -226,6 +233,12 @@ impl Load {
 
     pub(crate) fn all_partitions(&self) -> impl Iterator<Item = Partition> {
         (0..self.partitions).map(|partition| Partition::new(&*self.topic, partition))
+    }
+
+    /// The number of a partition in the history. The output topic's follow those of the load's topic.
+    fn history_partition(&self, partition: &Partition) -> history::Partition {
+        let first = if *partition.topic == *self.topic { 0 } else { self.partitions };
+        tiered::first_partition(&partition.topic).unwrap_or(first) + partition.partition
     }
 
     fn consumer(&self, client: &Client, tells_setbacks: bool) -> Consumer {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ottla::client::{
     Acks, Client, ClientError, Consumer, ConsumerConfig, Fetched, GroupConfig, OffsetSpec,
-    Producer, ProducerConfig, Receipt, Record,
+    Partition, Producer, ProducerConfig, Receipt, Record,
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::{sync::watch, task::JoinSet, time};
@@ -69,10 +69,11 @@ impl Load {
         let mut receipts = JoinSet::new();
         let started = time::Instant::now();
         let mut pace = Pace::new(self.pause);
+        let first = self.history_partition(&Partition::new(&*self.topic, 0));
         while let Some(due) = pace.next(&mut rng, &mut stop).await {
             let partition = rng.random_range(0..self.partitions);
             let filling_bytes = rng.random_range(0..=self.filling_bytes);
-            let (op, number) = history.lock().send_due(process, partition, due);
+            let (op, number) = history.lock().send_due(process, first + partition, due);
             let key = Some(history::key(number).into());
             let value = Some(history::value(number, filling_bytes).into());
             let elapsed_ms = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);

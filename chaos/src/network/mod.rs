@@ -15,6 +15,7 @@ mod switch;
 use std::{collections::BTreeMap, io, net::IpAddr, process::ExitStatus, sync::Arc};
 
 pub use self::link::Conditions;
+pub(crate) use self::proxy::store::StoreProxy;
 use self::{links::Links, namespaces::Namespaces, proxy::Proxy};
 
 /// Where the clients are.

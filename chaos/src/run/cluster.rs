@@ -19,7 +19,11 @@ use super::{RunError, TOPIC, monitor::Monitor};
 use crate::{
     drive::{Backend, Disks, Leads, Links, NO_ROOM, VoterChange},
     live,
-    load::{OTHER_TOPICS, registry::SCHEMAS_TOPIC},
+    load::{
+        OTHER_TOPICS,
+        registry::SCHEMAS_TOPIC,
+        tiered::{UNCLEAN_REPLICAS, UNCLEAN_TOPIC},
+    },
     nodes::{LOOK, Nodes, NodesError, PATIENCE},
     scenario::{Fault, Files},
 };
@@ -111,9 +115,12 @@ impl Backend for Processes {
         let view = self.client.view();
         let wanted = usize::try_from(self.factor).unwrap_or(0);
         topics.iter().filter_map(|topic| view.topic(topic)).all(|topic| {
-            // The registry chooses its own replication factor.
-            let wanted =
-                if &*topic.name == SCHEMAS_TOPIC { self.count.min(3) as usize } else { wanted };
+            let wanted = match &*topic.name {
+                // The registry chooses its own replication factor.
+                SCHEMAS_TOPIC => self.count.min(3) as usize,
+                UNCLEAN_TOPIC => UNCLEAN_REPLICAS as usize,
+                _ => wanted,
+            };
             topic.partitions.iter().all(|partition| partition.isr.len() == wanted)
         })
     }

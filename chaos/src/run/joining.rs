@@ -11,13 +11,14 @@ use crate::{
 /// behind a proxy.
 pub(super) async fn join(
     config: &RunConfig,
+    wanted: Option<NetworkKind>,
     seed: u64,
     left_out: &mut Vec<String>,
     progress: &mut impl FnMut(String),
 ) -> Result<Nodes, RunError> {
-    let kind = config.network.unwrap_or(NetworkKind::Namespaces);
+    let kind = wanted.unwrap_or(NetworkKind::Namespaces);
     let network = match Network::new(kind, config.nodes, seed).await {
-        Err(error) if config.network.is_none() => {
+        Err(error) if wanted.is_none() => {
             let why = with_causes(&error);
             progress(format!("{why}; using a loopback proxy instead"));
             left_out.extend(lacks(NetworkKind::Proxy, &config.scenario.steps));

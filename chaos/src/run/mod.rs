@@ -9,6 +9,7 @@ pub(crate) mod damage;
 mod joining;
 mod monitor;
 pub(crate) mod pair;
+mod store;
 mod work;
 
 use std::{
@@ -39,6 +40,7 @@ use crate::{
         Asked, Clients, Load, Shared, Workload,
         queue::{self, Queue},
         registry::RegistryClients,
+        tiered::{self, LIVE_INTERVAL_MS, Tiered},
         transactions::{self, OPERATION_TIMEOUT, Transactions},
     },
     network::{Network, NetworkError, NetworkKind},
@@ -46,6 +48,7 @@ use crate::{
     replicas::ReplicasError,
     report::{Report, slices},
     scenario::Scenario,
+    store::Store,
 };
 
 /// The partition count of the topic.
@@ -131,6 +134,8 @@ struct Run<'a> {
     readers: Vec<JoinHandle<()>>,
     /// The clients of another workload, which replace the writers and readers.
     other: Option<OtherClients>,
+    /// Set for the tiered workload.
+    store: Option<Store>,
     /// Each node, for whoever asks it alone.
     asked: Vec<Asked>,
     done: Done,
@@ -144,6 +149,7 @@ enum OtherClients {
     Transactions(Transactions),
     Registry(RegistryClients),
     Queue(Queue),
+    Tiered(Tiered),
 }
 
 /// How the cluster fared, as far as the run got.
@@ -164,7 +170,8 @@ pub async fn run(config: &RunConfig, progress: impl FnMut(String)) -> Result<Out
     run_workload(config, Workload::Records, progress).await
 }
 
-/// Like [`run`], with the given workload. Only the record workload uses `rate` and `clients`.
+/// Like [`run`], with the given workload. Only the record workload uses `clients`, and only it and
+/// the tiered one use `rate`. The tiered one always runs behind a proxy.
 ///
 /// # Errors
 /// As for [`run`].
@@ -175,8 +182,11 @@ pub async fn run_workload(
 ) -> Result<Outcome, RunError> {
     let mut rng = StdRng::seed_from_u64(config.seed);
     let mut done = Done::default();
+    // A node in its own namespace cannot reach a store on loopback.
+    let network =
+        if workload == Workload::Tiered { Some(NetworkKind::Proxy) } else { config.network };
     let (mut nodes, no_disks) =
-        prepare(config, &mut rng, &mut done.left_out, &mut progress).await?;
+        prepare(config, network, &mut rng, &mut done.left_out, &mut progress).await?;
     if config.scenario.moves_clocks() {
         let clocks = Clocks::new(config.nodes, &config.directory).map_err(NodesError::from)?;
         nodes.go_by(clocks);
@@ -209,7 +219,14 @@ pub async fn run_workload(
             nodes.set(&name, &value);
         }
     }
-    let start = |nodes| Run::start(config, workload, nodes, rng, done, no_disks);
+    let mut store = None;
+    if workload == Workload::Tiered {
+        for (name, value) in tiered::settings(config.replication_factor, LIVE_INTERVAL_MS) {
+            nodes.set(&name, &value);
+        }
+        store = Some(store::attach(&mut nodes, rng.random()).await.map_err(NodesError::from)?);
+    }
+    let start = |nodes| Run::start(config, workload, nodes, rng, done, no_disks, store);
     live::run(nodes, config.nodes, start, progress).await
 }
 
@@ -242,13 +259,17 @@ impl<'a> Run<'a> {
         mut rng: StdRng,
         done: Done,
         no_disks: Option<String>,
+        store: Option<Store>,
     ) -> Result<Self, RunError> {
         let client = connect(&nodes, config, REQUEST_TIMEOUT, PATIENCE, &mut rng)?;
         let load = Load {
             pause: pause(config.rate, 1),
             ..live::default_load(PARTITIONS, config.replication_factor, rng.random())
         };
-        live::create_topic(&load, &client).await?;
+        match workload {
+            Workload::Tiered => tiered::prepare(&load, &client, LIVE_INTERVAL_MS).await?,
+            _ => live::create_topic(&load, &client).await?,
+        }
         let history = Shared::default();
         let watching = connect(&nodes, config, LOOK * 25, LOOK * 25, &mut rng)?;
         let monitor = Monitor::start(watching, nodes.watcher(), TOPIC, Arc::clone(&history));
@@ -272,6 +293,7 @@ impl<'a> Run<'a> {
             writers: Vec::new(),
             readers: Vec::new(),
             other: None,
+            store,
             asked: Vec::new(),
             done,
             anomalies: Vec::new(),
@@ -300,6 +322,13 @@ impl<'a> Run<'a> {
                 let ids: Vec<_> = (1..=config.nodes).collect();
                 let clients = Queue::start(&run.load, &run.history, &ids, connect)?;
                 run.other = Some(OtherClients::Queue(clients));
+            }
+            Workload::Tiered => {
+                let (nodes, rng) = (&run.cluster.nodes, &mut run.rng);
+                let connect = |timeout| connect(nodes, config, REQUEST_TIMEOUT, timeout, rng);
+                let store = run.store.as_ref().expect("the tiered workload has a store");
+                let clients = Tiered::start(&run.load, &run.history, store, connect)?;
+                run.other = Some(OtherClients::Tiered(clients));
             }
         }
         run.written_since(Instant::now(), PATIENCE).await?;
@@ -341,8 +370,9 @@ impl LiveScenario for Run<'_> {
         sleep(BEFORE).await;
         let (scenario, history) = (&self.config.scenario, Arc::clone(&self.history));
         let until = Instant::now() + scenario.length();
-        let Self { cluster, rng, done, .. } = self;
-        let over = Driver::new(cluster, history, rng, done, progress).run(scenario).await?;
+        let Self { cluster, rng, done, store, .. } = self;
+        let driver = Driver::new(cluster, history, rng, done, progress);
+        let over = driver.with_store(store.clone(), PARTITIONS).run(scenario).await?;
         self.figures.written = self.written_since(over, WRITTEN_AGAIN).await?;
         self.anomalies.extend(unwritten(&self.history.lock(), PARTITIONS, over));
         let in_sync = live::in_sync(
@@ -384,6 +414,10 @@ impl LiveScenario for Run<'_> {
             Some(OtherClients::Queue(queue)) => {
                 progress("draining the queue, then reading all records".to_owned());
                 queue.finish(&self.cluster.client).await?;
+            }
+            Some(OtherClients::Tiered(tiered)) => {
+                progress("restoring the damaged objects, then reading all records".to_owned());
+                tiered.finish(&self.cluster.client, &mut self.anomalies).await?;
             }
             None => {
                 self.end_work().await?;
@@ -482,11 +516,12 @@ impl LiveScenario for Run<'_> {
 /// have none, where rights do not suffice.
 async fn prepare(
     config: &RunConfig,
+    network: Option<NetworkKind>,
     rng: &mut StdRng,
     left_out: &mut Vec<String>,
     progress: &mut impl FnMut(String),
 ) -> Result<(Nodes, Option<String>), RunError> {
-    let mut nodes = joining::join(config, rng.random(), left_out, progress).await?;
+    let mut nodes = joining::join(config, network, rng.random(), left_out, progress).await?;
     if !config.scenario.steps.iter().any(|step| step.fault.needs_disks()) {
         return Ok((nodes, None));
     }

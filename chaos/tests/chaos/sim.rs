@@ -100,6 +100,11 @@ mod long {
     }
 
     #[test]
+    fn equal_seeds_give_equal_tiered_runs() {
+        equal(&["--workload", "tiered", "--fault", "kill,power-cut"]);
+    }
+
+    #[test]
     fn equal_seeds_give_equal_runs_of_linked_clusters() {
         replays(&["link", "--sim", "--seconds", "4", "--ending", "failback"]);
     }

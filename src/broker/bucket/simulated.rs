@@ -34,6 +34,8 @@ pub struct Faults {
     pub late_by: Duration,
     /// A read returns one flipped bit. The object stays intact.
     pub damaged_reads: f64,
+    /// A write of a chunk succeeds, but stores one flipped bit or nothing.
+    pub damaged_chunks: f64,
 }
 
 /// A client of a simulated store. Clones share everything; see also [`Self::client`].
@@ -186,7 +188,11 @@ impl SimulatedBucket {
         let unknown = || BucketError::of(ErrorKind::Unknown, action, key, "a simulated timeout");
         let mut late = None;
         let execute = |store: &mut Store, faults: Faults| {
-            let change = Change { key: key.to_owned(), body, when };
+            let mut change = Change { key: key.to_owned(), body, when };
+            if key.contains("/chunks/") && store.happens(faults.damaged_chunks) {
+                let kept = change.body.take().filter(|_| store.happens(0.5));
+                change.body = kept.map(|body| store.flip_bit(&body));
+            }
             if store.happens(faults.late_writes) {
                 store.sequence += 1;
                 store.late.insert(store.sequence, change);

@@ -18,7 +18,7 @@ pub(crate) use self::{offsets::unprocessed, owners::unconverged};
 use super::{Anomaly, Kind};
 use crate::history::{
     CommittedRead, Number, Op, OpId, Partition, Reading, Transaction, TransactionSummary,
-    TransactionalSend, What,
+    TransactionalSend, What, tiered::is_transactional,
 };
 
 /// A record and the transaction that sent it.
@@ -65,7 +65,11 @@ impl<'a> Index<'a> {
 
     fn reads(&self) -> impl Iterator<Item = (OpId, &'a CommittedRead)> + use<'a> {
         self.ops.iter().enumerate().filter_map(|(id, op)| match &op.what {
-            What::ReadCommitted(read) => Some((id, read)),
+            What::ReadCommitted(read)
+                if read.tiered.is_none() || is_transactional(read.partition) =>
+            {
+                Some((id, read))
+            }
             _ => None,
         })
     }

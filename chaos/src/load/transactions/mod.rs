@@ -53,7 +53,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const WRITERS: [Process; 2] = [1, 2];
 const MEMBERS: [Process; 3] = [3, 4, 5];
 const READER: Process = 6;
-const FINAL_READER: Process = 0;
+pub(super) const FINAL_READER: Process = 0;
 
 /// The node settings that the workload needs.
 pub(crate) fn settings(replication_factor: i16) -> impl Iterator<Item = (String, String)> {
@@ -96,10 +96,6 @@ impl Load {
         self.all_partitions().chain(self.of_outputs().all_partitions()).collect()
     }
 
-    fn history_partition(&self, partition: &Partition) -> history::Partition {
-        partition.partition + if *partition.topic == *self.topic { 0 } else { self.partitions }
-    }
-
     /// Records a fetch and returns its records.
     fn record_read(
         &self,
@@ -121,6 +117,57 @@ impl Load {
             history.did(process, What::ReadCommitted(read));
         }
         records
+    }
+
+    /// Waits for open transactions to end, and returns the last stable offsets.
+    pub(super) async fn stable_offsets(
+        &self,
+        client: &Client,
+        history: &Shared,
+        partitions: Vec<Partition>,
+    ) -> Result<Vec<(Partition, i64)>, ClientError> {
+        let specs: Vec<_> = partitions.iter().map(|it| (it.clone(), OffsetSpec::Latest)).collect();
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let (ends, stable) = loop {
+            let ends = client.list_offsets(&specs).await?;
+            let stable = client.list_stable_offsets(&specs).await?;
+            if ends == stable || Instant::now() >= deadline {
+                break (ends, stable);
+            }
+            sleep(POLL).await;
+        };
+        let offsets = partitions.into_iter().map(|partition| {
+            let [high_watermark, last_stable] =
+                [&ends, &stable].map(|it| it.get(&partition).copied().flatten().unwrap_or(0));
+            let number = self.history_partition(&partition);
+            let what = What::StableOffset { partition: number, last_stable, high_watermark };
+            history.lock().did(FINAL_READER, what);
+            (partition, last_stable)
+        });
+        Ok(offsets.collect())
+    }
+
+    /// The final read, up to the last stable offsets `ends`.
+    pub(super) async fn read_committed(
+        &self,
+        client: &Client,
+        history: &Shared,
+        ends: &[(Partition, i64)],
+    ) -> Result<(), ClientError> {
+        let mut consumer = consumer(client, ends.iter().map(|(partition, _)| partition.clone()));
+        let is_behind = |consumer: &Consumer| {
+            let positions = consumer.positions();
+            ends.iter().any(|(partition, end)| positions.get(partition).is_none_or(|at| at < end))
+        };
+        while consumer.has_ready() || is_behind(&consumer) {
+            let Some(fetched) = consumer.poll(SETTLE_TIMEOUT).await? else {
+                let reason = "the final read did not reach the last stable offset";
+                history.lock().failed(FINAL_READER, &reason);
+                break;
+            };
+            self.record_read(history, (FINAL_READER, Reading::AtTheEnd, None), &fetched);
+        }
+        Ok(())
     }
 }
 
@@ -166,7 +213,7 @@ impl Transactions {
         join_clients(std::mem::take(&mut self.readers), &self.history).await;
         anomalies.extend(idle(self.history.lock().ops()));
 
-        let ends = self.stable_offsets(client).await?;
+        let ends = self.load.stable_offsets(client, &self.history, self.load.both_topics()).await?;
         let inputs: Vec<_> = self.load.all_partitions().collect();
         let committed = client.committed_stable(GROUP, Some(&inputs)).await?;
         for partition in inputs {
@@ -174,53 +221,12 @@ impl Transactions {
             let what = What::Committed { partition: partition.partition, offset };
             self.history.lock().did(FINAL_READER, what);
         }
-        self.read_to(client, &ends).await
+        self.load.read_committed(client, &self.history, &ends).await
     }
 
     fn unfinished(&self) -> Option<Anomaly> {
         let (history, partitions) = (self.history.lock(), self.load.partitions);
         unconverged(history.ops(), partitions).or_else(|| unprocessed(history.ops(), partitions))
-    }
-
-    /// Waits for open transactions to end, and returns the last stable offsets.
-    async fn stable_offsets(&self, client: &Client) -> Result<Vec<(Partition, i64)>, ClientError> {
-        let partitions = self.load.both_topics();
-        let specs: Vec<_> = partitions.iter().map(|it| (it.clone(), OffsetSpec::Latest)).collect();
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        let (ends, stable) = loop {
-            let ends = client.list_offsets(&specs).await?;
-            let stable = client.list_stable_offsets(&specs).await?;
-            if ends == stable || Instant::now() >= deadline {
-                break (ends, stable);
-            }
-            sleep(POLL).await;
-        };
-        let offsets = partitions.into_iter().map(|partition| {
-            let [high_watermark, last_stable] =
-                [&ends, &stable].map(|it| it.get(&partition).copied().flatten().unwrap_or(0));
-            let number = self.load.history_partition(&partition);
-            let what = What::StableOffset { partition: number, last_stable, high_watermark };
-            self.history.lock().did(FINAL_READER, what);
-            (partition, last_stable)
-        });
-        Ok(offsets.collect())
-    }
-
-    async fn read_to(&self, client: &Client, ends: &[(Partition, i64)]) -> Result<(), ClientError> {
-        let mut consumer = consumer(client, ends.iter().map(|(partition, _)| partition.clone()));
-        let is_behind = |consumer: &Consumer| {
-            let positions = consumer.positions();
-            ends.iter().any(|(partition, end)| positions.get(partition).is_none_or(|at| at < end))
-        };
-        while consumer.has_ready() || is_behind(&consumer) {
-            let Some(fetched) = consumer.poll(SETTLE_TIMEOUT).await? else {
-                let reason = "the final read did not reach the last stable offset";
-                self.history.lock().failed(FINAL_READER, &reason);
-                break;
-            };
-            self.load.record_read(&self.history, (FINAL_READER, Reading::AtTheEnd, None), &fetched);
-        }
-        Ok(())
     }
 }
 

@@ -9,6 +9,7 @@
 //! The operator endpoint and the Schema Registry are reached directly, without faults.
 
 mod datagrams;
+pub(super) mod store;
 mod streams;
 #[cfg(test)]
 mod tests;

@@ -29,6 +29,7 @@ use crate::{
         Clients, Load, Role, Shared, Worker, Workload,
         queue::{self, Queue},
         registry::{Endpoint, RegistryClients},
+        tiered::{self, Tiered},
         transactions::{OPERATION_TIMEOUT, Transactions},
     },
     scenario::Scenario,
@@ -140,12 +141,15 @@ impl Course {
         let client = self.client(&nodes, COMES_UP)?;
         let operator = self.client(&nodes, COMES_UP)?;
         self.machines.operates_through(operator);
-        create_topic(&self.load, &client).await?;
+        if workload != Workload::Tiered {
+            create_topic(&self.load, &client).await?;
+        }
         match workload {
             Workload::Records => self.run_records(&nodes, client).await?,
             Workload::Transactions => self.run_transactions(&nodes, client).await?,
             Workload::Registry => self.run_registry(&nodes).await?,
             Workload::Queue => self.run_queue(&nodes, client).await?,
+            Workload::Tiered => self.run_tiered(&nodes, client).await?,
         }
         if let Some(says) = self.comes_about(EQUAL, |this| unequal(&this.machines)).await {
             self.result.anomalies.push(Anomaly::of_cluster(Kind::Diverged, says));
@@ -209,12 +213,30 @@ impl Course {
         clients.finish(&client).await.map_err(|error| failed("the final drain", &error))
     }
 
+    async fn run_tiered(
+        &mut self,
+        nodes: &[u32],
+        client: Client,
+    ) -> std::result::Result<(), Anomaly> {
+        let prepared = tiered::prepare(&self.load, &client, tiered::SIMULATED_INTERVAL_MS).await;
+        prepared.map_err(|error| failed("cannot create the tiered topics", &error))?;
+        let (load, history) = (self.load.clone(), Arc::clone(&self.history));
+        let store = self.machines.world.store.clone().expect("the tiered workload has a store");
+        let clients =
+            Tiered::start(&load, &history, &store, |timeout| self.client(nodes, timeout))?;
+        self.inject_faults().await?;
+        self.written_until = Some(Instant::now());
+        let finished = clients.finish(&client, &mut self.result.anomalies).await;
+        finished.map_err(|error| failed("the final read", &error))
+    }
+
     /// Runs the scenario and waits for the cluster to recover. Returns when the last fault ended.
     async fn inject_faults(&mut self) -> std::result::Result<Instant, Anomaly> {
         if self.written_since(Instant::now(), COMES_UP).await.is_none() {
             return Err(failed("before any fault", &"some partitions accept no writes"));
         }
         let until = Instant::now() + self.scenario.length();
+        let store = self.machines.world.store.clone();
         let driver = Driver::new(
             &mut self.machines,
             Arc::clone(&self.history),
@@ -222,7 +244,7 @@ impl Course {
             &mut self.result.done,
             |line| info!("{line}"),
         );
-        let over = driver.run(&self.scenario).await?;
+        let over = driver.with_store(store, PARTITIONS).run(&self.scenario).await?;
 
         self.result.written = self.written_since(over, WRITTEN_AGAIN).await;
         self.result.anomalies.extend(unwritten(&self.history.lock(), PARTITIONS, over));
@@ -364,7 +386,8 @@ impl Course {
     }
 }
 
-/// Describes the first partition whose replicas are not byte-identical.
+/// Describes the first partition whose replicas are not byte-identical. Tiered replicas evict
+/// independently, so only the bytes that both have are compared.
 pub(super) fn unequal(machines: &Machines) -> Option<String> {
     let Some(image) = machines.image() else { return Some("no node is ready".to_owned()) };
     let topic = image.topic_by_name(TOPIC)?;
@@ -374,7 +397,10 @@ pub(super) fn unequal(machines: &Machines) -> Option<String> {
             (node.0, bytes)
         });
         let (first, expected) = replicas.next()?;
-        let other = replicas.find(|(_, bytes)| *bytes != expected)?;
+        let other = replicas.find(|(_, bytes)| match machines.world.store {
+            Some(_) => !bytes.ends_with(&expected) && !expected.ends_with(bytes),
+            None => *bytes != expected,
+        })?;
         Some(format!(
             "{TOPIC}-{index}: node {first} has {} bytes, node {} has {}, and they differ",
             expected.len(),

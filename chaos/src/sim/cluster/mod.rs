@@ -20,6 +20,7 @@ use std::{
 };
 
 use ottla::{
+    bucket::SimulatedBucket,
     cert,
     log::SimDir,
     metadata::{Release, records::Uuid},
@@ -37,9 +38,10 @@ use crate::{
     check::{Anomaly, Kind},
     drive::REPLACED_AFTER_MS,
     history::{Op, Summary},
-    load::{Workload, queue, registry, transactions},
+    load::{Workload, queue, registry, tiered, transactions},
     report::{Report, leaders_told, slices},
     scenario::{Fault, Scenario},
+    store::{self, Conditions, Store},
 };
 
 /// A run that takes longer, in virtual time, hangs.
@@ -118,6 +120,8 @@ struct World {
     seats: Vec<Arc<Seat>>,
     links: Links,
     commands: Commands,
+    /// Set for the tiered workload.
+    store: Option<Store>,
 }
 
 impl World {
@@ -153,17 +157,33 @@ impl World {
         if workload == Workload::Queue {
             settings.extend(queue::settings(config.replication_factor));
         }
+        let bucket = (workload == Workload::Tiered).then(|| SimulatedBucket::new(rng.random()));
+        if bucket.is_some() {
+            settings
+                .extend(tiered::settings(config.replication_factor, tiered::SIMULATED_INTERVAL_MS));
+            // The simulated bucket replaces the store that this names.
+            settings.insert("ottla.remote.url".to_owned(), "file:///simulated".to_owned());
+        }
         settings.extend(overrides);
         let mut seats = Vec::new();
         for node in 1..=config.nodes {
             let shared = (links.clone(), Arc::clone(&commands));
-            let seat = Seat::new(site, node, config.nodes, pki, shared, &settings, rng.random())?;
+            let mut seat =
+                Seat::new(site, node, config.nodes, pki, shared, &settings, rng.random())?;
+            seat.bucket = bucket.as_ref().map(SimulatedBucket::client);
             if config.scenario.has(Fault::ChangeVersion) {
                 seat.install(Release::OLDEST);
             }
             seats.push(Arc::new(seat));
         }
-        Ok(Arc::new(Self { site, seats, links, commands }))
+        let clients = seats.iter().filter_map(|seat| seat.bucket.clone()).map(|client| {
+            Box::new(move |conditions: Conditions| {
+                client.set_faults(conditions.faults);
+                client.set_down(conditions.is_down);
+            }) as store::Client
+        });
+        let store = bucket.map(|bucket| Store::new(Arc::new(bucket), clients));
+        Ok(Arc::new(Self { site, seats, links, commands, store }))
     }
 
     /// Adds a host for each node and starts it.
@@ -291,7 +311,9 @@ fn run_captured(
     let mut rng = StdRng::seed_from_u64(config.seed);
     let settings = config.scenario.settings();
     let world = World::new(Site::SINGLE, config, workload, settings, pki, &mut rng)?;
-    let mut sim = simulation(rng.random(), TICK);
+    // A tiered run is longer, and each tick has a cost.
+    let tick = if workload == Workload::Tiered { 2 * TICK } else { TICK };
+    let mut sim = simulation(rng.random(), tick);
     world.install(&mut sim);
     let course = Course::new(config, rate.unwrap_or(100), Arc::clone(&world), &mut rng)?;
     let result: Arc<Mutex<CourseResult>> = Arc::default();

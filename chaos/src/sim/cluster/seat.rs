@@ -13,13 +13,14 @@ use std::{
 
 use ottla::{
     api::Published,
-    base::{Blocking, Clock, FurtherDelay, NodeId, TokioClock},
+    base::{Blocking, Clock, FurtherDelay, NodeId, Runtimes, TokioClock},
+    bucket::SimulatedBucket,
     cert::{self, CertError, NewNode},
     cluster::{VotersChange, VotersError},
     config::NodeConfig,
     log::{Dir, SimDir},
     metadata::{MetadataImage, Release},
-    node::{Beginning, ClusterSeams, Node, Operator, READINESS, Seams},
+    node::{Beginning, ClusterSeams, ExtraSeams, Node, Operator, READINESS, Seams},
     observability::{Readiness, Registry},
     quorum::{self, MemStore},
     replication::Partitions,
@@ -97,6 +98,8 @@ struct Window {
 /// A machine, what is on its disks, and the node that lives on it.
 pub(super) struct Seat {
     pub(super) node: u32,
+    /// Its client of the object store, if the cluster has one.
+    pub(super) bucket: Option<SimulatedBucket>,
     site: Site,
     config: Arc<NodeConfig>,
     certificate: Certificate,
@@ -252,6 +255,7 @@ impl Seat {
         let founds = (node == 1).then(|| (1..=nodes).map(NodeId).collect());
         Ok(Self {
             node,
+            bucket: None,
             site,
             config: Arc::new(NodeConfig::from_settings(all)?),
             certificate: Certificate::new(site, node, pki)?,
@@ -328,8 +332,11 @@ impl Seat {
         let listener = SimListener::bind(KAFKA_PORT).await?;
         let listeners = vec![("PLAINTEXT".to_owned(), listener)];
         let mut stop = self.stop.subscribe();
+        let (config, runtimes) = (Arc::clone(&self.config), Runtimes::default());
+        let mut extra = ExtraSeams::default();
+        extra.bucket = self.bucket.clone().map(|bucket| Arc::new(bucket) as _);
         tokio::select! {
-            started = Node::start(Arc::clone(&self.config), seams, listeners) => match started {
+            started = Node::start_with(config, (seams, extra), listeners, &runtimes) => match started {
                 Ok(node) => self.serve(node, registry).await,
                 Err(error) => self.ends(format!("failed to start: {}", with_causes(&error))),
             },

@@ -129,6 +129,7 @@ async fn racing_nodes_agree_on_one_claim_despite_faults_and_one_restore_wins() {
             late_writes: 0.05,
             late_by: latency * 50,
             damaged_reads: 0.1,
+            ..Faults::default()
         });
         let node = async |number| {
             let mut keeper = Keeper::new(Arc::new(bucket.clone()), number);

@@ -218,7 +218,7 @@ async fn confirmed_writes_apply_exactly_once_and_a_seed_replays() {
             lost_responses: 0.2,
             late_writes: 0.2,
             late_by: second,
-            damaged_reads: 0.0,
+            ..Faults::default()
         });
         let mut when = Condition::Absent;
         for number in 0..30 {
