@@ -130,6 +130,13 @@ pub(crate) struct Cut {
     pub(crate) bytes: u64,
 }
 
+impl Cut {
+    /// Whether the replacement of a damaged chunk has caused it, rather than a truncation.
+    pub(super) const fn is_replacement(&self) -> bool {
+        self.revision == 0
+    }
+}
+
 /// Objects that the manifest no longer lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Dropped {

@@ -42,6 +42,9 @@ impl Verified {
         // The rest of a damaged segment may be what another replica needs for its repair.
         let has_damage = log.segments.iter().any(|segment| segment.is_damaged);
         let from = if has_damage { verified } else { samples[0].0 };
+        // The leader has passed these offsets without a local copy. This follower may have the last.
+        let shortened = manifest.cuts.iter().filter(|cut| cut.is_replacement()).map(|it| it.offset);
+        let from = shortened.fold(from.max(manifest.gap_end()), Offset::max).min(verified);
         Clearance {
             end: if waits { covered.min(verified) } else { covered },
             trusted: from..verified,

@@ -10,7 +10,7 @@ use super::{Action, Archiver, InFlight, Inputs, Step, Upload};
 use crate::{
     base::Offset,
     tier::{
-        manifest::Part,
+        manifest::{Cut, Part},
         policy::Now,
         replica::{Replica, Span},
         status::Problem,
@@ -95,7 +95,7 @@ impl<V: Clone> Archiver<V> {
         let mut from = manifest.end_offset.max(log.start);
         if from < log.local_start {
             // After unclean elections the records are lost, and waiting would only fill the disk.
-            if manifest.cuts.is_empty()
+            if manifest.cuts.iter().all(Cut::is_replacement)
                 && manifest.superseded.is_empty()
                 && manifest.branches.is_empty()
             {

@@ -86,9 +86,7 @@ impl World {
         for at in (from..below.0).filter(|_| !is_other_bug) {
             let readers = self.damage.readers.get(&log.records[at as usize].serial);
             let is_verified = readers.is_some_and(|it| !leads || it.contains(&node));
-            // A leader counts what it has evicted as verified, also a gap of unclean elections.
-            let may_have_gaps = !leads && self.checker.unclean_elections > 1;
-            assert!(is_verified || may_have_gaps, "only verified records are evicted: {at}");
+            assert!(is_verified, "only verified records are evicted: {at}");
         }
     }
 
@@ -202,6 +200,7 @@ fn a_damaged_page_is_replaced_with_its_chunks() {
 #[test]
 fn a_partly_evicted_chunk_keeps_only_its_evicted_offsets() {
     let mut world = uploaded();
+    world.evict(1);
     world.set_local_retention(14 * super::RECORD_BYTES as i64);
     world.run(1_000);
     assert_eq!(world.log().local_start(), 6);
@@ -209,6 +208,8 @@ fn a_partly_evicted_chunk_keeps_only_its_evicted_offsets() {
     world.set_local_retention(0);
     world.run(3_000);
     assert_eq!((world.log().local_start(), world.damaged_ranges()), (20, vec![(4, 6)]));
+    world.evict(1);
+    assert_eq!(world.nodes[1].log.local_start(), 4, "the follower has the last copy");
 }
 
 #[test]
