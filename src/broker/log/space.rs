@@ -263,6 +263,11 @@ impl Log {
         self.disk.volume.reserve.lock().is_nearly_full()
     }
 
+    /// The free space of its directory. Blocks.
+    pub(crate) fn usable_bytes(&self) -> Result<u64, LogError> {
+        Ok(self.disk.run(Operation::Read, &self.name, Dir::space)?.usable_bytes)
+    }
+
     /// The bytes per second that offset commits may write to its directory. Does no I/O.
     pub(crate) fn commit_rate(&self) -> u64 {
         self.disk.volume.reserve.lock().commit_rate()

@@ -23,7 +23,6 @@ use self::{
 };
 use super::{
     clean::Outcome,
-    dir::Dir,
     epochs::Epochs,
     error::{Damage, LogError, Operation},
     header,
@@ -351,7 +350,7 @@ impl Patch {
         }
         self.place()?;
         let disk = &self.log.disk;
-        let usable_bytes = disk.run(Operation::Read, &self.log.name, Dir::space)?.usable_bytes;
+        let usable_bytes = self.log.usable_bytes()?;
         let expected_bytes = self.file.len.saturating_sub(self.written_bytes);
         // The last two terms are for the output's buffer and its indexes.
         if usable_bytes < bytes + expected_bytes + 3 * RESERVE_BYTES + self.written_bytes / 64 {

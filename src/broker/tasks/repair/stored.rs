@@ -66,11 +66,12 @@ impl<'a> Stored<'a> {
         within(timeout, read).await
     }
 
-    /// Reads on from the log's end, if the bucket continues its history. Also returns the epoch of the
-    /// leader that wrote the manifest.
+    /// Reads on from the log's end, if the bucket continues its history by at most `max_bytes`.
+    /// Also returns the epoch of the leader that wrote the manifest.
     pub(super) async fn read_after(
         &mut self,
         log_end: Offset,
+        max_bytes: u64,
         timeout: Duration,
     ) -> Result<Option<(Found, LeaderEpoch)>, BucketError> {
         let bucket = self.remote.readable()?;
@@ -78,9 +79,19 @@ impl<'a> Stored<'a> {
             let shared = self.shared_end(&*bucket, log_end.plus(-1)).await?;
             let is_prefix = shared >= log_end || self.partition.log().log_start_offset() == log_end;
             let manifest = self.manifest.as_ref().filter(|it| is_prefix && it.end_offset > log_end);
-            let Some((end, writer)) = manifest.map(|it| (it.end_offset, it.writer)) else {
+            let Some(manifest) = manifest else { return Ok(None) };
+            let (end, writer, bytes) =
+                (manifest.end_offset, manifest.writer, bytes_from(manifest, log_end));
+            if bytes > max_bytes {
+                warn!(
+                    log = self.partition.log().name(),
+                    bytes,
+                    max_bytes,
+                    "the object store has a lost tail that is too large to copy back; start another \
+                     replica, or free disk space, because an unclean election drops those records"
+                );
                 return Ok(None);
-            };
+            }
             Ok(Some((self.read_below(&*bucket, log_end..end, end).await?, writer.leader_epoch)))
         };
         within(timeout, read).await
@@ -142,6 +153,16 @@ impl<'a> Stored<'a> {
             is_copy,
         }))
     }
+}
+
+/// About the size of the records from `offset` on, if those of a part are of one size.
+fn bytes_from(manifest: &Manifest, offset: Offset) -> u64 {
+    let share = |part: Part<'_>| {
+        let Range { start, end } = part.offsets();
+        let (wanted, all) = (end.since(start.max(offset)), end.since(start).max(1));
+        (u128::from(part.bytes()) * wanted as u128 / all as u128) as u64
+    };
+    manifest.parts_from(offset).map(share).sum()
 }
 
 /// The batches from the start of `offsets` up to the returned offset, or `None` if they are damaged.

@@ -49,10 +49,17 @@ pub(super) async fn run(shared: Arc<Shared>) {
 async fn extend(repair: &Repair, partition: &Arc<Partition>) -> Result<(), BucketError> {
     let Some(mut stored) = Stored::of(repair, partition) else { return Ok(()) };
     let log = partition.log();
+    let measure = partition.io().background.run({
+        let log = Arc::clone(&log);
+        move || log.usable_bytes()
+    });
+    let Ok(Ok(usable_bytes)) = measure.await else { return Ok(()) };
+    // A log whose directory is lost lacks its whole history, and nothing is evicted without a leader.
+    let max_bytes = usable_bytes / 4;
     while !log.is_volume_nearly_full() {
         let mut end = log.log_end_offset();
         let Some((Found::Batches { mut batches, .. }, written_in)) =
-            stored.read_after(end, READ_TIMEOUT).await?
+            stored.read_after(end, max_bytes, READ_TIMEOUT).await?
         else {
             break;
         };
