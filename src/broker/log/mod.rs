@@ -136,3 +136,5 @@ pub(crate) use scrub::Scrub;
 pub use segment::{AbortedTxn, TimestampOffset};
 pub use sim_dir::{SimBackup, SimDir, SimFault, SimOperation};
 pub use std_dir::StdDir;
+#[cfg(test)]
+pub(crate) use tests::mirror::truncated as truncated_mirror;

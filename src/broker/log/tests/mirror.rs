@@ -21,7 +21,7 @@ const fn writable(epoch: i32) -> MirrorPartition {
     MirrorPartition { phase, ..COPYING }
 }
 
-const fn truncated(offset: i64, epoch: i32) -> MirrorPartition {
+pub(crate) const fn truncated(offset: i64, epoch: i32) -> MirrorPartition {
     let truncation = Some(Truncation { offset: Offset(offset), epoch: LeaderEpoch(epoch) });
     MirrorPartition { truncation, ..COPYING }
 }

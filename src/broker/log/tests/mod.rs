@@ -12,7 +12,7 @@ mod full;
 mod journal;
 mod kafka_tool;
 mod lifecycle;
-mod mirror;
+pub(super) mod mirror;
 mod moves;
 mod patch;
 mod positions;

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::{
-    link::{MirrorPartition, Phase, Truncation},
     log::{Append, ExportCursor, ExportRequest, LogDirectory, Origin, SimDir, StoredCopy},
     protocol::batch::Marker,
 };
@@ -59,8 +58,7 @@ async fn truncated(offset: i64, has_store: bool) -> (i64, Vec<i64>) {
     log.evict(StoredCopy { end, last_epoch: leader_epoch, incarnation: 0 }, end, 0).unwrap();
     tiered.replica.evicted = log.evicted_offsets().unwrap();
 
-    let truncation = Some(Truncation { offset: Offset(offset), epoch: LeaderEpoch(1) });
-    let mirror = MirrorPartition { since_epoch: LeaderEpoch(1), phase: Phase::Copying, truncation };
+    let mirror = crate::log::truncated_mirror(offset, 1);
     let at = log.evicted_truncation(&mirror).unwrap();
     let open = reader(&store).open_transactions(&tiered.replica, at, 0).await.unwrap();
     log.prepare_mirror_with(&mirror, has_store.then_some(open)).unwrap();
