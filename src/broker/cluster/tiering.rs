@@ -17,6 +17,7 @@ pub const HEALTH: &[u8] = b"health";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct Report {
     /// Only of topics that are tiered or copied. Only a partition's leader knows its values.
     pub partitions: Vec<PartitionReport>,
@@ -26,6 +27,7 @@ pub struct Report {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct PartitionReport {
     pub topic: String,
     pub partition: i32,
@@ -38,6 +40,7 @@ pub struct PartitionReport {
 /// What the store has of a partition. `None` means unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct Remote {
     /// Whether the log stays local, and the store has a copy for a restore.
     pub is_copy: bool,
@@ -53,6 +56,7 @@ pub struct Remote {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct Uploads {
     /// Whether the topic has `remote.log.copy.disable=true`.
     pub is_disabled: bool,
@@ -68,6 +72,7 @@ pub struct Uploads {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct Problem {
     /// The `problem` label of `ottla_remote_problem_partitions`.
     pub kind: String,
@@ -78,6 +83,7 @@ pub struct Problem {
 /// An operation whose latest attempts have failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct Failure {
     /// The `operation` label of `ottla_remote_archive_errors_total`.
     pub operation: String,
@@ -89,6 +95,7 @@ pub struct Failure {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct NodeState {
     /// The `state` label of `ottla_remote_store_state`, or `None` if this node has no store.
     pub state: Option<String>,
@@ -106,6 +113,7 @@ pub struct NodeState {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct ControllerState {
     /// The age of the oldest metadata change that the store lacks.
     pub backup_lag_ms: u64,
@@ -121,6 +129,7 @@ pub struct ControllerState {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct DuePurge {
     /// The name that the topic had.
     pub topic: String,

@@ -1,46 +1,37 @@
 //! The `tiering` check against facts with one planted fault.
 
+use serde_json::{from_value, json};
+
 use super::{Case, Check, Contact, Facts, Fault::*, after, assert_healthy, gap};
-use crate::cluster::tiering::{
-    ControllerState, DuePurge, Failure, NodeState, PartitionReport, Problem, Remote, Report,
-    Uploads,
-};
+use crate::cluster::tiering::{ControllerState, Failure, NodeState, Report, Uploads};
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 1_440 * MINUTE_MS;
 
 /// Node 2 is the controller. Each node leads one partition of `t`. All are exactly at the thresholds.
 fn report(node: i32) -> Report {
-    let uploads = Uploads {
-        interval_ms: 10 * MINUTE_MS,
-        has_backlog: true,
-        unsaved_ms: 30 * MINUTE_MS,
-        failures: vec![failure("commit", 2), failure("delete", 2)],
-        ..Uploads::default()
-    };
-    let remote = Remote { size_bytes: Some(1), upload_lag_bytes: Some(2_048), ..Remote::default() };
-    let partition =
-        PartitionReport { topic: "t".into(), partition: node, remote, uploads: Some(uploads) };
-    let purge =
-        DuePurge { topic: "old".into(), directory: "topics/x".into(), overdue_ms: 60 * MINUTE_MS };
-    let controller = (node == 2).then(|| ControllerState {
-        backup_lag_ms: 10 * MINUTE_MS,
-        backup_interval_ms: MINUTE_MS,
-        purges: vec![purge],
-        ..ControllerState::default()
+    let uploads = json!({
+        "interval_ms": 10 * MINUTE_MS,
+        "has_backlog": true,
+        "unsaved_ms": 30 * MINUTE_MS,
+        "failures": [failure("commit", 2), failure("delete", 2)],
     });
-    let state = NodeState {
-        state: Some("ready".into()),
-        is_supported: true,
-        stores: vec![vec![1, 2, 3]],
-        controller,
-        ..NodeState::default()
-    };
-    Report { partitions: vec![partition], node: Some(state) }
+    let remote = json!({"size_bytes": 1, "upload_lag_bytes": 2_048});
+    let controller = json!({
+        "backup_lag_ms": 10 * MINUTE_MS,
+        "backup_interval_ms": MINUTE_MS,
+        "purges": [{"topic": "old", "directory": "topics/x", "overdue_ms": 60 * MINUTE_MS}],
+    });
+    let controller = (node == 2).then_some(controller);
+    let report = json!({
+        "partitions": [{"topic": "t", "partition": node, "remote": remote, "uploads": uploads}],
+        "node": {"state": "ready", "is_supported": true, "stores": [[1, 2, 3]], "controller": controller},
+    });
+    from_value(report).unwrap()
 }
 
 fn failure(operation: &str, attempts: u32) -> Failure {
-    Failure { operation: operation.into(), attempts, error: Some("403".into()), is_withheld: false }
+    from_value(json!({"operation": operation, "attempts": attempts, "error": "403"})).unwrap()
 }
 
 /// Each editor gives the cluster a store first.
@@ -69,7 +60,7 @@ impl Facts {
     }
 
     fn set_problem(&mut self, kind: &str, message: &str) {
-        self.uploads().problem = Some(Problem { kind: kind.into(), message: message.into() });
+        self.uploads().problem = from_value(json!({"kind": kind, "message": message})).unwrap();
         self.uploads().unsaved_ms = 2 * DAY_MS;
     }
 
