@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::{
     api::pipeline::request::RequestContext,
     backup::Progress,
-    base::{PartitionIndex, TopicPartition},
+    base::{Offset, PartitionIndex, TopicPartition},
     bucket,
     cluster::tiering::{
         ControllerState, DuePurge, Failure, HEALTH, NodeState, PartitionReport, Problem, Remote,
@@ -114,7 +114,9 @@ impl Reporter<'_> {
             local_start_offset: leads.then_some(local_start.0),
             ..Remote::default()
         };
-        if let Some(status) = status.as_ref().filter(|it| it.is_reconciled) {
+        // A partition that never had a record has uploaded none, and its leader reads no manifest.
+        let is_unused = log.log_end_offset() == Offset::ZERO;
+        if let Some(status) = status.as_ref().filter(|it| it.is_reconciled || is_unused) {
             let manifest = status.manifest.as_deref();
             remote.size_bytes = Some(manifest.map_or(0, |it| it.bytes()));
             // The status has the lag only as of the archiver's last decision.
