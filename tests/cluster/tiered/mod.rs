@@ -99,3 +99,28 @@ async fn a_compacted_topic_is_copied_although_its_tiering_was_turned_off() {
     eventually("the record is uploaded", || (count_files(&chunks) > 0).then_some(())).await;
     node.stop().await;
 }
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_node_that_starts_without_its_store_reports_its_lag_and_applies_retention() {
+        let (machine, (store, url)) = (Machine::default(), reads::new_store());
+        let settings = reads::eager(&url, &[]);
+        let node = TestCluster::standalone(&machine, &settings).await;
+        node.create_topic_with("t", &reads::EVICTING).await;
+        produce_and_evict(&node, 0..2).await;
+        node.stop().await;
+
+        std::fs::write(store.path().join("cluster.json"), "damaged").unwrap();
+        let node = TestCluster::standalone(&machine, &settings).await;
+        node.produce("t", [record("k", Some(vec![2]), 1_000)]).await.remove(0).unwrap();
+        let lag = || node.metric(r#"ottla_remote_upload_lag_bytes{kind="tiered"}"#);
+        eventually("the lag is reported", || lag().filter(|bytes| *bytes > 0.0)).await;
+        assert_eq!(log(&node).log_start_offset(), Offset(0));
+        node.set(ottla::client::Resource::Topic("t".into()), "retention.bytes", "0").await;
+        eventually("the records expire", || (log(&node).log_start_offset().0 == 3).then_some(()))
+            .await;
+        node.stop().await;
+    }
+}

@@ -15,15 +15,16 @@ use crate::{
     captured_logs::CapturedLogs,
     config::TopicConfig,
     link::{LocalError, MirrorLog, MirrorPartition, Phase, Truncation},
-    log::{LogConfig, Origin, SimDir, SimFault, SimOperation},
+    log::{LogConfig, LogDirectory, Origin, SimDir, SimFault, SimOperation, StoredCopy},
     protocol::batch::{
         Attributes, Batch, BatchBuilder, BatchOptions, Header, Marker, NewRecord, Producer,
     },
     replication::{
         subscription::{Answer, Progress, Session},
-        tests::{NODE, NOW_MS, batch, registration, replica},
+        tests::{NODE, NOW_MS, batch, registration, replica, replica_in},
         wire::Pushed,
     },
+    tier_reader::{TierReader, tests::Store},
 };
 
 const OTHER: NodeId = NodeId(2);
@@ -284,4 +285,42 @@ async fn a_follower_truncates_committed_records_without_reporting_a_loss() {
     push(&partition, session, 5, plain(3..7)).await;
     assert_eq!(offsets(&partition), [5, 7, 7]);
     assert_eq!(logs.text(), "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_truncation_into_evicted_records_waits_for_the_store_and_reopens_a_transaction() {
+    for (is_lost, expected) in [(false, (2, Some(Offset(1)))), (true, (0, None))] {
+        let directory = LogDirectory::open(Arc::new(SimDir::new())).unwrap();
+        directory.enable_repair();
+        let partition = replica_in(directory, TopicConfig::default(), Blocking::inline());
+        let mut marker = ABORT.batch(NOW_MS).to_vec();
+        marker[..8].copy_from_slice(&2_i64.to_be_bytes());
+        let mut batches = [plain(0..1).to_vec(), transactional(1).bytes().to_vec(), marker];
+        batches.iter_mut().for_each(|batch| batch[12..16].fill(0));
+        let (log, end, leader_epoch) = (partition.log(), Offset(3), LeaderEpoch(0));
+        let how = crate::log::Append {
+            origin: Origin::Replication,
+            leader_epoch,
+            log_append_time_ms: None,
+            now_ms: NOW_MS,
+        };
+        log.append(&batches.clone().map(Bytes::from), how).unwrap();
+        log.high_watermark_moved(end);
+        log.evict(StoredCopy { end, last_epoch: leader_epoch, incarnation: 0 }, end, NOW_MS)
+            .unwrap();
+        let (store, mut manifest) = (Store::new(1), Store::manifest(partition.id()));
+        let chunk = store.upload(&mut manifest, batches.concat(), end, &[]).await;
+        partition.shared.tier_reader.set(TierReader::new(store.clone(), 1 << 20, 1)).unwrap();
+        if is_lost {
+            store.bucket.remove(&chunk.object.chunk_key(manifest.place));
+        }
+
+        store.bucket.set_down(true);
+        assign(&partition, 1, &[NODE], Some(truncated(2, 1)));
+        time::sleep(Duration::from_secs(10)).await;
+        assert_eq!((partition.leader_epoch(), log.log_end_offset()), (None, end));
+        store.bucket.set_down(false);
+        partition.mirror_log(LeaderEpoch(1)).await.unwrap();
+        assert_eq!((log.log_end_offset().0, log.first_unstable_offset(end)), expected);
+    }
 }
