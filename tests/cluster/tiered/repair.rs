@@ -210,7 +210,9 @@ async fn with_an_outdated_copy(store: &Store) -> (TestNode, Machine) {
 async fn a_copy_repairs_a_compacted_segment_without_its_deleted_keys() {
     let store = Store::new();
     let (node, machine) = with_an_outdated_copy(&store).await;
-    flip(&machine, 2).await;
+    for (path, at) in [0, 2].map(|offset| find(&machine, offset).unwrap()) {
+        machine.first().corrupt(&path, at, 1);
+    }
     metric_is(&node, REPAIRS, 1.0).await;
     assert_serves(&node, [0, 2, 3, 5, 6, 7]).await;
     node.stop().await;
@@ -223,12 +225,12 @@ mod long {
     async fn a_copy_that_would_bring_a_deleted_key_back_is_not_used() {
         let store = Store::new();
         let (node, machine) = with_an_outdated_copy(&store).await;
-        // The batch's length, so that the headers no longer show which batches the segment had.
-        let (path, _) = find(&machine, 0).unwrap();
-        machine.first().corrupt(&path, 11, 1);
+        // The headers no longer show that compaction has removed offset 1.
+        let (path, at) = find(&machine, 2).unwrap();
+        machine.first().zero(&path, 0..at);
         metric_is(&node, UNREPAIRABLE, 1.0).await;
         node.command(ACCEPT_LOSS).await.assert(0, "gave up offsets");
-        assert_serves(&node, [2, 3, 5, 6, 7]).await;
+        assert_serves(&node, [3, 5, 6, 7]).await;
         node.stop().await;
     }
 

@@ -36,13 +36,22 @@ impl Patch {
                 None => return Err(PatchError::Differs),
             }
         }
-        let bases = self.original.as_ref().and_then(|original| original.bases.as_ref());
-        let was_present = |bytes: &&Bytes| match (bases, header::parse(bytes)) {
-            (Some(bases), Ok(header)) => bases.contains(&header.base_offset),
-            _ => true,
-        };
-        let batches: Vec<Bytes> = batches.iter().filter(was_present).cloned().collect();
-        self.append(&batches)
+        if self.original.as_ref().is_none_or(|original| original.bases.is_none()) {
+            return self.append(batches);
+        }
+        for bytes in batches {
+            let header = header::parse(bytes)?;
+            let offsets = header.base_offset..header.next_offset();
+            let bases = self.original.as_ref().and_then(|original| original.bases.as_ref());
+            // The file's own intact batches may be compacted further than the copy's.
+            if bases.is_some_and(|it| it.contains(&offsets.start))
+                && self.runs_in(&offsets).is_empty()
+            {
+                self.copy_own(self.written_end..offsets.start)?;
+                self.append(std::slice::from_ref(bytes))?;
+            }
+        }
+        Ok(())
     }
 
     fn read_original(&self, summary: &SegmentSummary) -> Original {
