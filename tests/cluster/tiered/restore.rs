@@ -349,6 +349,22 @@ mod long {
     }
 
     #[tokio::test]
+    async fn a_fenced_cluster_purges_nothing_while_its_lease_lasts() {
+        let mut site = Site::new().await;
+        site.configure(1, "ottla.bootstrap.voters=1\nottla.remote.delete.delay.ms=0");
+        let _former = site.start(1).await;
+        site.ok("topic create t -p 1 -c remote.storage.enable=true").await;
+        site.produce("t", 0..10).await;
+        site.uploaded(1, &[("t", 10)]).await;
+        site.configure(7, "");
+        site.ok("cluster restore -c 7.properties").await;
+        site.ok("topic delete t").await;
+        site.logged(1, "cannot purge a deleted topic").await;
+        let _node = site.start(7).await;
+        assert_eq!(site.read("t").await.len(), 10);
+    }
+
+    #[tokio::test]
     async fn a_quorum_recovery_reports_the_records_that_only_the_bucket_has() {
         let mut site = Site::new().await;
         site.configure(1, "ottla.bootstrap.voters=1");
