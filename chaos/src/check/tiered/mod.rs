@@ -222,7 +222,7 @@ impl Summary {
                     summary.remote_fetches[topic] += usize::from(is_remote);
                 }
                 Event::Lookup { found_ms, .. } => {
-                    summary.lookups += usize::from(found_ms.is_some())
+                    summary.lookups += usize::from(found_ms.is_some());
                 }
                 Event::StorageError => summary.storage_errors += 1,
                 Event::LogStart { offset } => summary.expired = summary.expired.max(offset),

@@ -172,7 +172,7 @@ impl Worker {
                     self.record_event(pass, Event::OutOfRange { offset: from });
                 }
                 _ if error.is_retriable() => {
-                    self.client.refresh(&[&partition.topic], false).await?
+                    self.client.refresh(&[&partition.topic], false).await?;
                 }
                 _ => {
                     let reason = format!("a fetch of {partition} at offset {from} failed: {error}");
