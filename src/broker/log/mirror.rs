@@ -79,7 +79,7 @@ impl MirrorEpochs {
 }
 
 impl Log {
-    /// Whether [`Self::prepare_mirror`] has nothing to do. Does not block.
+    /// Whether [`Self::prepare_mirror_with`] has nothing to do. Does not block.
     pub(crate) fn is_prepared_for(&self, mirror: &MirrorPartition) -> bool {
         let stored = self.mirror_epochs();
         stored == stored.after(mirror)

@@ -179,7 +179,7 @@ impl Files {
             stored = Stored::read(disk, &file, MirrorEpochs::decode)?;
         }
         let found = stored.valid().copied().unwrap_or(MirrorEpochs::NONE);
-        // If both are lost, `Log::prepare_mirror` restores the state from the cluster's metadata.
+        // If both are lost, `Log::prepare_mirror_with` restores the state from the cluster's metadata.
         let mirror = loaded.manifest.as_ref().map_or(found, |manifest| manifest.mirror);
         match stored {
             Stored::Damaged(damage) if !self.tolerates_damage => {
