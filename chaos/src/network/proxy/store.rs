@@ -114,10 +114,7 @@ async fn read_request(node: &mut TcpStream) -> io::Result<Vec<u8>> {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let Some(head_bytes) = head_bytes(&request) else { continue };
-        let head = String::from_utf8_lossy(&request[..head_bytes]).to_ascii_lowercase();
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length:"));
-        let length = length.and_then(|length| length.trim().parse().ok()).unwrap_or(0);
-        if request.len() - head_bytes >= length {
+        if request.len() - head_bytes >= content_length(&request[..head_bytes]).unwrap_or(0) {
             let (headers, rest) = request.split_at(head_bytes - 2);
             return Ok([headers, b"connection: close\r\n", rest].concat());
         }
@@ -129,10 +126,26 @@ fn head_bytes(message: &[u8]) -> Option<usize> {
     message.windows(4).position(|bytes| bytes == b"\r\n\r\n").map(|at| at + 4)
 }
 
+fn content_length(head: &[u8]) -> Option<usize> {
+    let head = String::from_utf8_lossy(head).to_ascii_lowercase();
+    head.lines().find_map(|line| line.strip_prefix("content-length:"))?.trim().parse().ok()
+}
+
+/// Whether all of a response has arrived, going by its length or its last chunk.
+fn is_complete(response: &[u8], request: &[u8]) -> bool {
+    let Some(head_bytes) = head_bytes(response) else { return false };
+    let (head, body) = response.split_at(head_bytes);
+    request.starts_with(b"HEAD ")
+        || head.starts_with(b"HTTP/1.1 204 ")
+        || content_length(head).is_some_and(|length| body.len() >= length)
+        || content_length(head).is_none() && body.ends_with(b"\r\n0\r\n\r\n")
+}
+
+/// SeaweedFS can keep a connection open long after its last response.
 async fn send(store: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     let (mut stream, mut response) = (TcpStream::connect(store).await?, Vec::new());
     stream.write_all(request).await?;
-    stream.read_to_end(&mut response).await?;
+    while stream.read_buf(&mut response).await? > 0 && !is_complete(&response, request) {}
     Ok(response)
 }
 
@@ -166,6 +179,24 @@ mod tests {
         assert_eq!(exchange(PUT, |it| it.faults.lost_responses = 1.0).await, b"");
         assert_eq!(exchange(PUT, |it| it.faults.late_writes = 1.0).await, b"");
         assert_eq!(exchange(GET, |it| it.faults.late_writes = 1.0).await, OK);
+    }
+
+    #[tokio::test]
+    async fn a_response_is_relayed_although_the_store_keeps_the_connection_open() {
+        let sized = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi".as_slice();
+        let chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n";
+        for response in [sized, chunked, b"HTTP/1.1 204 No Content\r\n\r\n"] {
+            assert!(!is_complete(&response[..response.len() - 1], GET));
+            let store = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+            let proxy = StoreProxy::start(store.local_addr().unwrap(), 1).await.unwrap();
+            let respond = async {
+                let (mut stream, _) = store.accept().await.unwrap();
+                stream.write_all(response).await.unwrap();
+                stream
+            };
+            let (received, _open) = tokio::join!(send(proxy.address, GET), respond);
+            assert_eq!(received.unwrap(), response);
+        }
     }
 
     #[tokio::test]
