@@ -26,6 +26,7 @@ pub(super) const INTERVAL_SECONDS: f64 = 45.0;
 const OPERATOR: Process = 301;
 /// An archiver waits up to 30 seconds after repeated failures, and its next attempt can fail too.
 const TIMEOUT: Duration = Duration::from_secs(2 * PATIENCE.as_secs());
+const KILLS_MAX: usize = 3;
 
 /// The store, and the partition count of the load's topic.
 pub(super) type Tiering = (Store, history::Partition);
@@ -40,22 +41,9 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
             return Ok(());
         };
         let from_us = self.history.lock().now_us();
-        if !self.gets_in_sync().await {
-            return Err(self.backend.too_late("all replicas to be in sync"));
-        }
-        let replicas = async || {
-            let view = describe(&client).await.filter(|it| it.leader > 0 && it.isr.len() == 2)?;
-            let follower = view.isr.iter().find(|node| **node != view.leader)?;
-            Some((view.leader as u32, *follower as u32))
-        };
-        let (leader, follower) = self.until("two in-sync replicas", replicas).await?;
         let (is_outage_first, pauses) = (self.rng.random::<bool>(), self.rng.random_bool(0.3));
-        self.say(format!("          unclean election: node {follower} replaces node {leader}"));
-
-        if is_outage_first {
-            store.start_outage(&self.history, self.rng);
-        }
-        self.backend.kill(&[follower]).await?;
+        let outage = is_outage_first.then_some(&store);
+        let (leader, follower) = self.kill_follower(&client, partitions, outage).await?;
         self.until_written(partitions).await?;
         store.end_outage();
         let end = async || list(&client, OffsetSpec::Latest).await;
@@ -90,6 +78,44 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
             false => self.backend.start(leader).await?,
         }
         self.joins(leader, PATIENCE).await
+    }
+
+    /// Returns the leader, which is then alone in the ISR, and the killed follower. `outage` starts
+    /// before the kill.
+    ///
+    /// Just after a fault, the controller may be fencing the leader although all views show it in
+    /// sync. The kill then hits the only complete replica, so the driver restarts it and retries.
+    async fn kill_follower(
+        &mut self,
+        client: &Client,
+        partitions: history::Partition,
+        outage: Option<&Store>,
+    ) -> Result<(u32, u32), B::Error> {
+        for _ in 0..KILLS_MAX {
+            self.until_written(partitions).await?;
+            if !self.gets_in_sync().await {
+                return Err(self.backend.too_late("all replicas to be in sync"));
+            }
+            let replicas = async || {
+                let view =
+                    describe(client).await.filter(|it| it.leader > 0 && it.isr.len() == 2)?;
+                Some((view.leader, *view.isr.iter().find(|node| **node != view.leader)?))
+            };
+            let (leader, follower) = self.until("two in-sync replicas", replicas).await?;
+            self.say(format!("          unclean election: node {follower} replaces node {leader}"));
+            if let Some(store) = outage {
+                store.start_outage(&self.history, self.rng);
+            }
+            self.backend.kill(&[follower as u32]).await?;
+            let shrunk = async || describe(client).await.filter(|it| !it.isr.contains(&follower));
+            if self.until("the killed follower to leave the ISR", shrunk).await?.leader == leader {
+                return Ok((leader as u32, follower as u32));
+            }
+            outage.into_iter().for_each(Store::end_outage);
+            self.backend.start(follower as u32).await?;
+            self.joins(follower as u32, PATIENCE).await?;
+        }
+        Err(self.backend.too_late("a leader that outlasts the kill of its follower"))
     }
 
     /// Waits until the unclean partition and those of the load's topic accept new records.
