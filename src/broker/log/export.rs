@@ -17,6 +17,7 @@ use super::{
     read::View,
     scan::{Found, Scan, ScanFailure},
     segment::{AbortedTxn, Kind, Segment},
+    spare_buffers::SpareBuffers,
     verify::Sequence,
 };
 use crate::{
@@ -64,6 +65,7 @@ pub(crate) struct ExportRequest {
     /// producer state, and lists only the transactions that are aborted so far.
     pub(crate) is_copy: bool,
     pub(crate) now_ms: i64,
+    pub(crate) buffers: Arc<SpareBuffers>,
 }
 
 /// A committed range. Its transactions are decided, unless it is for a copy.
@@ -118,7 +120,12 @@ impl Log {
         let until = request.offsets.end.min(stable).min(high_watermark);
         let export = |view: &View| {
             self.check_readable(&self.state.read(), Some(from))?;
-            let run = self.read_run(view, from..until.min(view.end), request.max_bytes)?;
+            let run = self.read_run(
+                view,
+                from..until.min(view.end),
+                request.max_bytes,
+                &request.buffers,
+            )?;
             if run.end <= from {
                 return Ok(None);
             }
@@ -197,7 +204,7 @@ impl Log {
         // An eviction or deletion may have removed the snapshots.
         self.check_unchanged(&segments[0], segments[0].version())?;
         while at < offset {
-            let run = self.read_run(view, at..offset, REPLAY_BYTES)?;
+            let run = self.read_run(view, at..offset, REPLAY_BYTES, &SpareBuffers::default())?;
             if run.end <= at {
                 break;
             }
@@ -239,6 +246,7 @@ impl Log {
         view: &View,
         offsets: Range<Offset>,
         max_bytes: u32,
+        buffers: &SpareBuffers,
     ) -> Result<Run, LogError> {
         let (mut extents, mut len_bytes, mut from) = (Vec::new(), 0u32, offsets.start);
         while from < offsets.end
@@ -260,7 +268,8 @@ impl Log {
                 None => break,
             }
         }
-        let (mut batches, mut headers) = (vec![0; len_bytes as usize], Vec::new());
+        let (mut batches, mut headers) =
+            (buffers.take(len_bytes as usize, max_bytes as usize), Vec::new());
         let mut rest = &mut batches[..];
         for (segment, extent) in extents {
             let (buffer, later) = rest.split_at_mut(extent.len_bytes as usize);

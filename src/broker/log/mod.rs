@@ -78,6 +78,7 @@ mod sim_dir;
 mod skipped;
 mod small_files;
 mod space;
+mod spare_buffers;
 mod std_dir;
 mod summary;
 mod suspect;
@@ -135,6 +136,7 @@ pub(crate) use response_slice::ResponseSlice;
 pub(crate) use scrub::Scrub;
 pub use segment::{AbortedTxn, TimestampOffset};
 pub use sim_dir::{SimBackup, SimDir, SimFault, SimOperation};
+pub(crate) use spare_buffers::SpareBuffers;
 pub use std_dir::StdDir;
 #[cfg(test)]
 pub(crate) use tests::mirror::truncated as truncated_mirror;

@@ -36,6 +36,7 @@ use crate::{
     bucket::Remote,
     cluster::{Controllers, view::Published},
     config::NodeConfig,
+    log::SpareBuffers,
     metadata::MetadataImage,
     observability::Registry,
     quorum::Handle,
@@ -47,6 +48,8 @@ use crate::{
 const APPLY_PAUSE: Duration = Duration::from_millis(100);
 /// How often the directories' free space is checked, which is how often it is measured.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+/// An upload's buffer is freed after one to two such intervals without use.
+const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The handles that the writer uses.
 pub(crate) struct TierWriter {
@@ -72,6 +75,7 @@ struct Shared {
     statuses: Arc<Statuses>,
     settings: ArcSwap<NodeSettings>,
     limits: Limits,
+    buffers: Arc<SpareBuffers>,
     metrics: Metrics,
     /// Notified once a second while a directory lacks space.
     pressure: watch::Sender<()>,
@@ -105,6 +109,7 @@ impl TierWriter {
             statuses: Arc::clone(&self.statuses),
             settings: ArcSwap::new(resolver.node()),
             limits: Limits::new(),
+            buffers: Arc::default(),
             metrics: Metrics::register(&self.registry, &self.statuses, &self.clock),
             pressure: watch::Sender::new(()),
             random: Mutex::new(StdRng::seed_from_u64(self.seed ^ self.clock.wall_ms() as u64)),
@@ -117,6 +122,7 @@ impl TierWriter {
             () = self.supervise(&shared, &mut resolver, &mut tasks) => {}
             () = self.watch_space(&shared) => {}
             () = purge::run(&self, &shared) => {}
+            () = trim_buffers(&shared.buffers) => {}
         }
         tasks.shutdown().await;
     }
@@ -193,5 +199,12 @@ impl TierWriter {
                 shared.pressure.send_replace(());
             }
         }
+    }
+}
+
+async fn trim_buffers(buffers: &SpareBuffers) {
+    loop {
+        time::sleep(TRIM_INTERVAL).await;
+        buffers.trim();
     }
 }

@@ -14,8 +14,8 @@ use crate::{
     log::{CompactionPause, ExportCursor, ExportRequest, LogError, MirrorEpochs},
     replication::{FetchError, Partition},
     tier::{
-        self, Action, ChunkBuilder, Failing, Fence, FormatError, Key, LoadError, Outcome, Place,
-        Sealed, Trailer, Upload,
+        self, Action, ChunkBuilder, Failing, Fence, FormatError, Key, LoadError, ObjectId, Outcome,
+        Place, Sealed, Trailer, Upload,
     },
 };
 
@@ -281,13 +281,23 @@ impl Requests {
             (Arc::clone(&local.partition), self.cursor.clone().unwrap_or_default());
         let (epoch, now_ms) = (self.fence.leader_epoch, shared.now().wall_ms);
         let cipher = shared.key.clone().filter(|_| upload.is_copy);
-        let read = move || read_chunk(&partition, epoch, &upload, &cursor, cipher.as_ref(), now_ms);
+        let request = ExportRequest {
+            offsets: upload.offsets,
+            max_bytes: u32::try_from(upload.max_bytes).unwrap_or(u32::MAX),
+            is_copy: upload.is_copy,
+            now_ms,
+            buffers: Arc::clone(&shared.buffers),
+        };
+        let read = move || {
+            read_chunk(&partition, epoch, upload.object, &request, &cursor, cipher.as_ref())
+        };
         let (sealed, cursor) = local.partition.io().background.run(read).await??;
         if must_be_dense && !sealed.is_dense {
             return Ok(Outcome::Sparse);
         }
         slot.charge(sealed.chunk.bytes);
-        bucket.put(&key, sealed.body, Condition::Always).await?;
+        bucket.put(&key, sealed.body.clone(), Condition::Always).await?;
+        sealed.body.into_iter().for_each(|part| shared.buffers.put(part));
         shared.metrics.uploaded_bytes.increment(sealed.chunk.bytes);
         shared.metrics.uploaded_chunks.increment(1);
         self.cursor = Some(cursor);
@@ -319,20 +329,14 @@ impl Requests {
 fn read_chunk(
     partition: &Partition,
     epoch: LeaderEpoch,
-    upload: &Upload,
+    object: ObjectId,
+    request: &ExportRequest,
     cursor: &ExportCursor,
     key: Option<&Key>,
-    now_ms: i64,
 ) -> Result<(Sealed, ExportCursor), Failure> {
-    let request = ExportRequest {
-        offsets: upload.offsets.clone(),
-        max_bytes: u32::try_from(upload.max_bytes).unwrap_or(u32::MAX),
-        is_copy: upload.is_copy,
-        now_ms,
-    };
-    let exported = partition.export(epoch, &request, cursor)?.ok_or(Failure::Outdated)?;
+    let exported = partition.export(epoch, request, cursor)?.ok_or(Failure::Outdated)?;
     // Connect's config topic has one partition.
-    let may_be_configs = upload.is_copy && key.is_none() && partition.id().partition.0 == 0;
+    let may_be_configs = request.is_copy && key.is_none() && partition.id().partition.0 == 0;
     if may_be_configs && tier::has_clear_secret(exported.batches.clone()) {
         return Err(Failure::ClearSecret);
     }
@@ -341,10 +345,10 @@ fn read_chunk(
     if let Some(key) = key {
         builder.encrypt(key);
     }
-    let producers = if upload.is_copy { Bytes::new() } else { exported.producers };
+    let producers = if request.is_copy { Bytes::new() } else { exported.producers };
     let trailer =
         Trailer { end_offset: exported.offsets.end, aborted: exported.aborted, producers };
-    let mut sealed = builder.finish(upload.object, trailer, now_ms)?;
+    let mut sealed = builder.finish(object, trailer, request.now_ms)?;
     sealed.chunk.newest_ms = sealed.chunk.newest_ms.max(exported.newest_ms);
     Ok((sealed, exported.cursor))
 }

@@ -95,8 +95,13 @@ impl Disk {
     async fn upload(&self, bucket: &SimulatedBucket, manifest: &mut Manifest, ends: &[i64]) {
         for end in ends.iter().copied().map(Offset) {
             let (place, start, is_copy) = (manifest.place, manifest.end_offset, manifest.is_copy);
-            let request =
-                ExportRequest { offsets: start..end, max_bytes: 1 << 20, is_copy, now_ms: 0 };
+            let request = ExportRequest {
+                offsets: start..end,
+                max_bytes: 1 << 20,
+                is_copy,
+                now_ms: 0,
+                buffers: Default::default(),
+            };
             let exported =
                 self.log.export(&request, &ExportCursor::default(), self.log.log_end_offset());
             let exported = exported.unwrap().unwrap();

@@ -44,7 +44,13 @@ fn fill(log: &Log) -> Vec<Vec<u8>> {
 
 fn request(from: i64, max_bytes: u32) -> ExportRequest {
     let offsets = Offset(from)..Offset(i64::MAX);
-    ExportRequest { offsets, max_bytes, is_copy: false, now_ms: NOW_MS }
+    ExportRequest {
+        offsets,
+        max_bytes,
+        is_copy: false,
+        now_ms: NOW_MS,
+        buffers: Default::default(),
+    }
 }
 
 fn export(log: &Log, request: &ExportRequest) -> Result<Option<Exported>, LogError> {

@@ -203,8 +203,13 @@ async fn a_peer_neither_offers_evicted_records_nor_has_deleted_them() {
 async fn only_the_current_leader_exports_and_applies_retention() {
     let leader = leader().await;
     let offsets_wanted = Offset(6)..Offset(99);
-    let request =
-        ExportRequest { offsets: offsets_wanted, max_bytes: 999, is_copy: false, now_ms: NOW_MS };
+    let request = ExportRequest {
+        offsets: offsets_wanted,
+        max_bytes: 999,
+        is_copy: false,
+        now_ms: NOW_MS,
+        buffers: Default::default(),
+    };
     let export = |epoch| leader.export(LeaderEpoch(epoch), &request, &ExportCursor::default());
     assert_eq!(export(0).unwrap().unwrap().offsets.end, leader.stable_end());
     assert!(matches!(export(1), Err(FetchError::NotLeader)));

@@ -46,7 +46,13 @@ async fn truncated(offset: i64, has_store: bool) -> (i64, Vec<i64>) {
     let end = log.log_end_offset();
     log.high_watermark_moved(end);
     for offsets in [Offset(0)..Offset(2), Offset(2)..Offset(6), Offset(6)..end] {
-        let request = ExportRequest { offsets, max_bytes: 1 << 20, is_copy: false, now_ms: 0 };
+        let request = ExportRequest {
+            offsets,
+            max_bytes: 1 << 20,
+            is_copy: false,
+            now_ms: 0,
+            buffers: Default::default(),
+        };
         let found = log.export(&request, &ExportCursor::default(), end).unwrap().unwrap();
         let trailer = Trailer {
             end_offset: found.offsets.end,
