@@ -64,7 +64,9 @@ impl NewestOffsets {
     }
 }
 
-fn records(batch: &Batch) -> Result<impl Iterator<Item = Result<Record, Damage>> + use<>, Damage> {
+pub(super) fn records(
+    batch: &Batch,
+) -> Result<impl Iterator<Item = Result<Record, Damage>> + use<>, Damage> {
     let records = batch.records(RecordLimits::default()).map_err(|_| Damage::Records)?;
     Ok(records.map(|record| record.map_err(|_| Damage::Records)))
 }
@@ -178,7 +180,7 @@ impl Filter {
             None if self.now_ms.is_none() => Ok(Outcome::Kept),
             None => {
                 let kept: Vec<Record> = records(batch)?.collect::<Result<_, _>>()?;
-                rebuild(batch, &kept, self.new_horizon_ms()).map(Outcome::Replaced)
+                rebuild(batch, &kept, self.new_horizon_ms(), true).map(Outcome::Replaced)
             }
             Some(horizon_ms) if !self.has_passed(horizon_ms) => Ok(Outcome::Kept),
             Some(_) if batch.base_offset() >= self.keeps_markers_from => {
@@ -219,7 +221,7 @@ impl Filter {
         if kept.len() == batch.count() as usize && new_horizon.is_none() {
             return Ok(Outcome::Kept);
         }
-        rebuild(batch, &kept, new_horizon.or(horizon)).map(Outcome::Replaced)
+        rebuild(batch, &kept, new_horizon.or(horizon), true).map(Outcome::Replaced)
     }
 
     fn keeps(&mut self, record: &Record, horizon_ms: Option<i64>) -> bool {
@@ -254,23 +256,31 @@ fn horizon_ms(batch: &Batch) -> Option<i64> {
     header.attributes.has_delete_horizon().then_some(header.base_timestamp_ms)
 }
 
-/// The batch with some of its records only. What a client has numbered is not to be relied on.
-fn rebuild(batch: &Batch, records: &[Record], horizon_ms: Option<i64>) -> Result<Bytes, Damage> {
+/// The batch with only these records. Their offsets come from a client, so they are validated.
+pub(super) fn rebuild(
+    batch: &Batch,
+    records: &[Record],
+    horizon_ms: Option<i64>,
+    keep_producer: bool,
+) -> Result<Bytes, Damage> {
     let header = batch.header();
     let offsets = header.base_offset..header.next_offset();
     let is_within = records.iter().all(|record| offsets.contains(&record.offset));
     if !is_within || !records.is_sorted_by(|one, next| one.offset < next.offset) {
         return Err(Damage::Records);
     }
+    let producer = Producer {
+        id: header.producer_id,
+        epoch: header.producer_epoch,
+        base_sequence: header.base_sequence,
+    };
+    let attributes =
+        header.attributes.with_transactional(keep_producer && batch.is_transactional());
     let mut builder = BatchBuilder::new(BatchOptions {
         base_offset: header.base_offset,
         codec: header.compression.into(),
-        producer: Producer {
-            id: header.producer_id,
-            epoch: header.producer_epoch,
-            base_sequence: header.base_sequence,
-        },
-        attributes: header.attributes.with_delete_horizon(horizon_ms.is_some()),
+        producer: if keep_producer { producer } else { Producer::default() },
+        attributes: attributes.with_delete_horizon(horizon_ms.is_some()),
         leader_epoch: header.leader_epoch,
     });
     if let Some(horizon_ms) = horizon_ms {
@@ -296,7 +306,7 @@ fn rebuild(batch: &Batch, records: &[Record], horizon_ms: Option<i64>) -> Result
 }
 
 /// The batch without its records; without its producer and transaction too where nobody needs it.
-fn empty(batch: &Batch, keep_producer: bool) -> Bytes {
+pub(super) fn empty(batch: &Batch, keep_producer: bool) -> Bytes {
     let mut header = *batch.header();
     header.count = 0;
     header.batch_length = (HEADER_BYTES - LENGTH_PREFIX_BYTES) as i32;

@@ -162,7 +162,7 @@ impl Log {
         if is_needed() { self.roll(self.log_end_offset(), now_ms) } else { Ok(()) }
     }
 
-    pub(super) fn clean_to(&self) -> Offset {
+    pub(crate) fn clean_to(&self) -> Offset {
         let point = self.disk.cleaner_points.offsets.lock().get(&*self.name).copied();
         let state = self.state.read();
         let point = point.filter(|point| *point <= state.log_end_offset);

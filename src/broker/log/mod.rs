@@ -124,7 +124,7 @@ pub use moves::{Copied, CopyError, CopyTurn, SwapError, copy, settle, swap};
 #[doc(hidden)]
 pub use offline::{Inspection, inspect_files};
 pub use partition::{Append, Appended, FileSlice, Log, StampedHeader};
-pub(crate) use patch::{Patch, PatchError};
+pub(crate) use patch::{LiveRecords, LiveScan, Patch, PatchError};
 pub(crate) use producer_budget::Admission;
 pub use producers::{ActiveProducer, Origin};
 pub use read::TimestampBatch;

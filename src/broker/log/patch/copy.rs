@@ -3,7 +3,8 @@
 //! The copy takes no part in the floor that holds tombstones back. It can have a value whose tombstone
 //! every replica has removed since, and that value must not return.
 //!
-//! Invariant: a segment that compaction may have changed gets exactly the batches that it had.
+//! Invariant: a segment that compaction may have changed gets exactly the batches that it had. If the
+//! copy lacks those, `live` compacts it instead.
 
 use std::collections::BTreeSet;
 

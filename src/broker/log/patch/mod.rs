@@ -7,6 +7,7 @@
 //! segment or the whole new one.
 
 mod copy;
+mod live;
 mod salvage;
 mod survey;
 
@@ -17,6 +18,7 @@ use std::{
 
 use bytes::Bytes;
 
+pub(crate) use self::live::{LiveRecords, LiveScan};
 use self::{
     copy::Original,
     survey::{Run, Survey},

@@ -121,6 +121,12 @@ enum Step {
     Move,
     /// A new replica copies the log from its start, in appends of this size, and takes over.
     Replace(u32),
+    ReplaceCopy,
+    /// A segment's file is lost, and the live records of the bucket's copy replace it.
+    RepairFromCopy {
+        segment: usize,
+        max_key_bytes: usize,
+    },
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -143,6 +149,9 @@ fn step() -> impl Strategy<Value = Step> {
         2 => prop::option::of(0..8usize).prop_map(|loses_index| Step::Restart { loses_index }),
         1 => Just(Step::Move),
         1 => (1..600u32).prop_map(Step::Replace),
+        1 => Just(Step::ReplaceCopy),
+        3 => (0..8usize, prop_oneof![Just(200usize), Just(1 << 20)])
+            .prop_map(|(segment, max_key_bytes)| Step::RepairFromCopy { segment, max_key_bytes }),
     ]
 }
 
@@ -166,6 +175,9 @@ struct World {
     compacts: bool,
     /// Snapshots and new replicas lack some first offsets, which can only raise the stable offset.
     is_exact: bool,
+    /// The bucket's copy, which grows before each compaction, and its end.
+    copy: Vec<Batch>,
+    copy_end: Offset,
 }
 
 impl World {
@@ -184,6 +196,8 @@ impl World {
             truncated_to: Offset::ZERO,
             compacts,
             is_exact: true,
+            copy: Vec::new(),
+            copy_end: Offset::ZERO,
         }
     }
 
@@ -254,10 +268,18 @@ impl World {
                 self.directory.as_ref().unwrap().checkpoint().unwrap();
             }
             Step::Compact { max_map_bytes } if self.compacts => {
+                self.upload();
                 let stable_offset = stable_offset(&log, committed);
                 compact(&log, Compact { now_ms: NOW_MS, stable_offset, max_map_bytes }, false);
             }
-            Step::Compact { .. } => {}
+            Step::RepairFromCopy { segment, max_key_bytes } if self.compacts => {
+                self.repair_from_copy(segment, max_key_bytes);
+            }
+            Step::Compact { .. } | Step::RepairFromCopy { .. } => {}
+            Step::ReplaceCopy => {
+                (self.copy, self.copy_end) = (Vec::new(), Offset::ZERO);
+                self.upload();
+            }
             Step::ExpireProducers => log.expire_producers(2 * NOW_MS),
             Step::Crash(seed) => {
                 self.directory = None;
@@ -280,6 +302,47 @@ impl World {
         self.written.retain(|batch| batch.base < end.0);
         self.log.high_watermark_moved(self.high_watermark);
         self.is_exact |= self.high_watermark == end && self.open_at(end.0).is_empty();
+    }
+
+    fn read(&self, offsets: std::ops::Range<Offset>) -> Vec<Batch> {
+        let (mut from, mut read) = (offsets.start.max(self.log.log_start_offset()), Vec::new());
+        while from < offsets.end
+            && let Some(slice) = self.log.read(from, offsets.end, 1 << 20, true).unwrap()
+        {
+            read.extend(batches(&slice));
+            from = read.last().unwrap().last_offset().plus(1);
+        }
+        read
+    }
+
+    fn upload(&mut self) {
+        self.copy.extend(self.read(self.copy_end..self.high_watermark));
+        self.copy_end = self.high_watermark;
+    }
+
+    fn repair_from_copy(&mut self, segment: usize, max_key_bytes: usize) {
+        let spans: Vec<_> = self.log.state.read().spans().map(|(it, end)| it.base..end).collect();
+        let closed = &spans[..spans.len() - 1];
+        let start = self.log.log_start_offset();
+        let copied: Vec<_> =
+            closed.iter().filter(|it| start < it.end && it.end <= self.copy_end).collect();
+        let Some(lost) = copied.get(segment % copied.len().max(1)) else { return };
+        let tail = self.read(self.copy_end..self.log.log_end_offset());
+        self.directory.take().unwrap().close().unwrap();
+        self.dir.remove(&format!("t-0/{:020}.log", lost.start.0));
+        self.reopen();
+        let mut patch = self.log.begin_patch((*lost).clone(), NOW_MS).unwrap();
+        let mut left = patch.missing();
+        while !left.is_empty() {
+            let mut scan = LiveScan::new(left.clone(), max_key_bytes, &self.log.active_producers());
+            let later = self.copy.iter().filter(|batch| batch.last_offset() >= left.start);
+            later.clone().chain(&tail).for_each(|batch| scan.push(batch).unwrap());
+            let live = scan.finish(self.high_watermark);
+            let kept = live.filter_all(later.map(|batch| batch.bytes().clone()).collect());
+            patch.append(&kept.unwrap()).unwrap();
+            left.start = live.end;
+        }
+        patch.commit().unwrap();
     }
 
     fn restart(&mut self, loses_index: Option<usize>) {

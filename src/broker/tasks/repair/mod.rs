@@ -3,6 +3,7 @@
 //! This task drives `replication::repair::Schedule`. A round (`round`) tries each damaged range of one
 //! replica once. Accepting a loss is a round that may skip the offsets that no replica has.
 
+mod live;
 mod round;
 mod serve;
 mod stored;

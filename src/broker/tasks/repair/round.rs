@@ -7,18 +7,19 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::{
     Outcome, Repair, Shared,
+    live::{Scanned, Scanner},
     stored::{Found, Stored},
 };
 use crate::{
     base::{BlockingStopped, DamageBug, NodeId, Offset, TopicPartition},
-    bucket::BucketError,
+    bucket::{BucketError, ErrorKind},
     cluster::{ReplicaCallError, ReplicaRequest, ReplicaResponse, WantedRange},
-    log::{Damage, Patch, PatchError},
+    log::{Damage, LiveRecords, Patch, PatchError, Surveys},
     protocol::batch::Batch,
     replication::{
         FetchError, Partition,
@@ -46,6 +47,12 @@ pub(super) enum RepairError {
          restore this node's access to it"
     )]
     StoreUnavailable { first: Offset, last: Offset, cause: BucketError },
+    #[error(
+        "no replica has offsets {first} to {last}. The object store has an outdated or damaged copy \
+         that could bring deleted keys back, so it is not used; to read its records, copy the bucket \
+         to another prefix and restore a cluster from that, before you accept the loss"
+    )]
+    UnusableCopy { first: Offset, last: Offset },
     #[error("the affected offsets have changed; run the command again to review them")]
     Unconfirmed,
     #[error("it has no online replica of the partition")]
@@ -68,6 +75,7 @@ pub(super) enum PeerFailure {
 
 pub(super) struct Round<'a> {
     repair: &'a Repair,
+    surveys: &'a Arc<Surveys>,
     partition: Arc<Partition>,
     /// Until then, the round waits for a peer to offer what is missing.
     grace_end: Instant,
@@ -79,6 +87,22 @@ pub(super) struct Round<'a> {
 struct Survey {
     offers: Offers,
     failures: BTreeMap<NodeId, PeerFailure>,
+}
+
+/// The bucket as a source for one range.
+struct Source<'a> {
+    /// `None` if the topic is not uploaded, or the bucket's batches have turned out not to fit.
+    stored: Option<Stored<'a>>,
+    copy: CopyUse,
+}
+
+/// How the copy of a compacted log is used.
+enum CopyUse {
+    /// It must have exactly the batches that the segment had.
+    Exact,
+    /// It supplies its live records, which the last scan has found.
+    Live(Option<Arc<LiveRecords>>),
+    Unusable,
 }
 
 /// What the bucket has supplied of the first offsets of a range, up to `end`.
@@ -101,7 +125,7 @@ impl Round<'_> {
         let partition = partition.ok_or(RepairError::NoReplica)?;
         let damaged = partition.log().damaged_ranges();
         let (grace_end, accepts_loss) = (Instant::now() + grace, confirmed.is_some());
-        let round = Round { repair, partition, grace_end, accepts_loss };
+        let round = Round { repair, surveys: &shared.surveys, partition, grace_end, accepts_loss };
         let (mut lost, mut failure) = (Vec::new(), None);
         if let Some(confirmed) = confirmed {
             let conflict = round.partition.conflict();
@@ -118,11 +142,10 @@ impl Round<'_> {
         for range in damaged {
             // A deletion may have shortened or removed the range.
             while let Some(left) = round.damage_within(&range.offsets) {
-                let stored = Stored::of(repair, &round.partition);
-                let mut result = round.repair_range(left.clone(), stored).await;
-                if let Err(RepairError::Patch(error @ PatchError::Differs)) = &result {
-                    info!(log = round.partition.log().name(), %error, "a repair ignores the bucket");
-                    result = round.repair_range(left, None).await;
+                let source = |copy| Source { stored: Stored::of(repair, &round.partition), copy };
+                let mut result = round.repair_range(left.clone(), source(CopyUse::Exact)).await;
+                if matches!(result, Err(RepairError::Patch(PatchError::Differs))) {
+                    result = round.repair_range(left, source(CopyUse::Live(None))).await;
                 }
                 match result {
                     Ok(None) => continue,
@@ -144,13 +167,13 @@ impl Round<'_> {
     async fn repair_range(
         &self,
         range: Range<Offset>,
-        stored: Option<Stored<'_>>,
+        source: Source<'_>,
     ) -> Result<Option<Vec<Range<Offset>>>, RepairError> {
         let (log, now_ms) = (self.partition.log(), self.repair.clock.wall_ms());
         let (first, last) = (range.start, range.end.plus(-1));
         let pool = &self.partition.io().background;
         let mut patch = Some(pool.run(move || log.begin_patch(range, now_ms)).await??);
-        let filled = self.fill(&mut patch, stored).await;
+        let filled = self.fill(&mut patch, source).await;
         // Dropping a patch removes its files, so that blocks too.
         let is_complete = matches!(filled, Ok(Some(_)));
         pool.run(move || patch.filter(|_| is_complete).map(Patch::commit).transpose()).await??;
@@ -167,7 +190,7 @@ impl Round<'_> {
     async fn fill(
         &self,
         patch: &mut Option<Patch>,
-        mut stored: Option<Stored<'_>>,
+        mut source: Source<'_>,
     ) -> Result<Option<Vec<Range<Offset>>>, RepairError> {
         let mut left = self.with_patch(patch, |patch| Ok(patch.missing())).await?;
         if DamageBug::RepairStopsEarly.is_planted() {
@@ -197,7 +220,7 @@ impl Round<'_> {
                 }
                 Step::Missing { end } => {
                     let (end, outage) =
-                        match self.download(patch, &mut stored, left.start..end).await? {
+                        match self.download(patch, &mut source, left.start..end).await? {
                             Download::Copied { end } => {
                                 left.start = end;
                                 continue;
@@ -219,7 +242,10 @@ impl Round<'_> {
                         return Err(RepairError::StoreUnavailable { first, last, cause });
                     }
                     if !self.accepts_loss {
-                        return Err(RepairError::NoCopy { first, last });
+                        return Err(match source.copy {
+                            CopyUse::Unusable => RepairError::UnusableCopy { first, last },
+                            _ => RepairError::NoCopy { first, last },
+                        });
                     }
                     lost.extend(self.with_patch(patch, move |it| it.salvage(first..end)).await?);
                     left.start = end;
@@ -247,33 +273,73 @@ impl Round<'_> {
         }
     }
 
-    /// Copies the first offsets of `range` from the bucket. Empties `stored` if its batches do not fit.
+    /// Copies the first offsets of `range` from the bucket.
     async fn download(
         &self,
         patch: &mut Option<Patch>,
-        stored: &mut Option<Stored<'_>>,
+        source: &mut Source<'_>,
         range: Range<Offset>,
     ) -> Result<Download, RepairError> {
         let missing = Download::Missing { end: range.end };
-        let Some(source) = stored else { return Ok(missing) };
+        let Some(stored) = &mut source.stored else { return Ok(missing) };
         // A slow store must not keep the replica out of service for longer than a slow peer does.
         let is_paused = self.repair.partitions.is_repairing(self.partition.id());
         let timeout = if is_paused { OFFER_TIMEOUT } else { READ_TIMEOUT };
-        let (batches, end, is_copy) = match source.read(range, timeout).await {
+        let (mut batches, mut end, is_copy) = match stored.read(range.clone(), timeout).await {
             Ok(Found::Batches { batches, end, is_copy }) => (batches, end, is_copy),
             Ok(Found::Nothing { end }) => return Ok(Download::Missing { end }),
             Err(cause) => return Ok(Download::Failed(cause)),
         };
         self.repair.metrics.copied_bytes.increment(batches.iter().map(|it| it.len() as u64).sum());
-        let append = if is_copy { Patch::append_copy } else { Patch::append };
+        let mut append = if is_copy { Patch::append_copy } else { Patch::append };
+        if let CopyUse::Live(known) = &mut source.copy
+            && is_copy
+        {
+            let live = match known.take().filter(|live| range.start < live.end) {
+                Some(live) => live,
+                None => match self.scan(stored, range, is_paused).await? {
+                    Scanned::Live(live) => Arc::new(live),
+                    Scanned::Failed(cause) => return Ok(Download::Failed(cause)),
+                    Scanned::Unprovable => {
+                        *source = Source { stored: None, copy: CopyUse::Unusable };
+                        return Ok(missing);
+                    }
+                },
+            };
+            (*known, end, append) = (Some(Arc::clone(&live)), end.min(live.end), Patch::append);
+            let filter = move || live.filter_all(batches);
+            batches =
+                self.partition.io().background.run(filter).await?.map_err(PatchError::from)?;
+        }
         match self.with_patch(patch, move |patch| append(patch, &batches)).await {
             Err(RepairError::Patch(error @ PatchError::Invalid(_))) => {
                 warn!(log = self.partition.log().name(), %error, "a repair ignores the bucket");
-                *stored = None;
+                source.stored = None;
                 Ok(missing)
             }
             appended => appended.map(|()| Download::Copied { end }),
         }
+    }
+
+    /// While the replica is out of service, the whole scan gets the time of one read.
+    async fn scan(
+        &self,
+        stored: &mut Stored<'_>,
+        range: Range<Offset>,
+        is_paused: bool,
+    ) -> Result<Scanned, RepairError> {
+        let (partition, now_ms, end) =
+            (&*self.partition, self.repair.clock.wall_ms(), stored.end());
+        let scanner = Scanner { partition, surveys: self.surveys, now_ms, timeout: READ_TIMEOUT };
+        let scan = scanner.scan(stored, range, end);
+        if !is_paused || self.accepts_loss {
+            return scan.await;
+        }
+        timeout(OFFER_TIMEOUT, scan).await.unwrap_or_else(|_| {
+            let cause =
+                "the scan of its copy timed out, and a later round allows more time".to_owned();
+            Ok(Scanned::Failed(BucketError::new(ErrorKind::Unavailable, cause)))
+        })
     }
 
     /// Runs `job` on the directory's threads. The slot is empty afterwards only if they have stopped.

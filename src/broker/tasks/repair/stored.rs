@@ -51,6 +51,11 @@ impl<'a> Stored<'a> {
         (is_uploaded && topic != TRANSACTION_TOPIC).then_some(stored)
     }
 
+    /// The end of the manifest that was read.
+    pub(super) fn end(&self) -> Offset {
+        self.manifest.as_ref().map_or(Offset::ZERO, |manifest| manifest.end_offset)
+    }
+
     /// Reads from the start of `wanted`, which is not empty. An error means that the bucket may have
     /// the records.
     pub(super) async fn read(
