@@ -137,11 +137,7 @@ impl Ends {
     ///
     /// They are lowered to those of earlier restores after generation `since`. State that was uploaded
     /// in that generation lacks their corrections, although new records may have reused the offsets.
-    pub(super) async fn load(
-        bucket: &dyn Bucket,
-        generation: u64,
-        since: u64,
-    ) -> Result<Option<Self>, Error> {
+    async fn load(bucket: &dyn Bucket, generation: u64, since: u64) -> Result<Option<Self>, Error> {
         let names = list::<1>(bucket, RESTORES).await?;
         let mut names = names.into_iter().filter(|([number], _)| *number <= generation);
         let Some((_, latest)) = names.next() else { return Ok(None) };
@@ -162,8 +158,24 @@ impl Ends {
         Ok(Self(message.topics.into_iter().map(|topic| (topic.id.into(), topic.ends)).collect()))
     }
 
-    pub(super) fn missing() -> Error {
-        Error::Damaged(format!("the restore's object in '{RESTORES}/' is missing"))
+    /// [`Self::load`] for group state, which cannot be installed without them.
+    pub(super) async fn require(
+        bucket: &dyn Bucket,
+        generation: u64,
+        since: u64,
+    ) -> Result<Self, Error> {
+        let load = || async {
+            // Otherwise an earlier restore's object would stand in for a missing one.
+            Self::read(bucket, &generation.to_string()).await?;
+            Self::load(bucket, generation, since).await
+        };
+        let cause = match retry(load).await {
+            Ok(Some(ends)) => return Ok(ends),
+            Ok(None) => format!("the restore's object in '{RESTORES}/' is missing"),
+            Err(Error::Damaged(cause)) => cause,
+            Err(error) => return Err(error),
+        };
+        Err(Error::NoEnds(cause))
     }
 }
 

@@ -119,13 +119,9 @@ impl<R: Replica> Installation<'_, R> {
         let timestamp_ms = manifest.written_ms;
         let mut records = Vec::new();
         if let Some(corrections) = corrections {
-            let (bucket, end) = (self.bucket, manifest.end_offset);
             let since = chunks.last().map_or(generation, |last| last.object.writer.generation);
-            let ends = retry(|| Ends::load(bucket, generation, since)).await;
-            let ends = ends.and_then(|ends| ends.ok_or_else(Ends::missing));
-            if let Some(ends) = self.tolerate(end..end, ends)? {
-                records = corrections.finish(image, &ends, timestamp_ms);
-            }
+            let ends = Ends::require(self.bucket, generation, since).await?;
+            records = corrections.finish(image, &ends, timestamp_ms);
         }
         let closing = Closing {
             start: manifest.start_offset,

@@ -3,7 +3,7 @@
 //! | Step | Runs on | Parts |
 //! |---|---|---|
 //! | Back up | The active controller | `uploader`, `content`, `format`, `catalog` |
-//! | Read and fence the bucket | The command, or a broker for one topic | `survey` |
+//! | Read and fence the bucket | The command, or a broker for one topic | `survey`, `inventory` |
 //! | Decide the new metadata, without I/O | The command | `plan` |
 //! | Install a partition's history | One of its replicas | `install`, `corrections` |
 //!
@@ -14,6 +14,7 @@ mod content;
 mod corrections;
 mod format;
 mod install;
+mod inventory;
 mod plan;
 pub mod report;
 mod survey;
@@ -49,6 +50,18 @@ pub(crate) enum Error {
          set that to the former cluster's key"
     )]
     WrongKey(String),
+    #[error(
+        "the copy of topic '{topic}' is encrypted with a key that ottla.remote.encryption.key does \
+         not list; add that key, or move the objects in '{directory}/' out of the prefix to restore \
+         without them"
+    )]
+    UnlistedKey { topic: String, directory: String },
+    /// Not [`Self::Damaged`], whose loss an operator could accept.
+    #[error(
+        "{0}. Without it, groups could skip new records; put it back, or delete it and restore the \
+         cluster again"
+    )]
+    NoEnds(String),
     #[error("each key in ottla.remote.encryption.key must have at least 32 characters")]
     ShortKey,
     #[error("the bucket has no backup named '{0}'; a dry run lists the backups")]

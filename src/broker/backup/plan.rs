@@ -34,6 +34,7 @@ const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
 /// Configs of one node that describe its former host, or an operation that has ended with it.
 const HOST_CONFIGS: [&str; 4] =
     ["advertised.listeners", "cordoned.log.dirs", "listeners", "ottla.broker.drain"];
+const COPY_DISABLE: &str = "remote.log.copy.disable";
 const VOTERS_TARGET: &str = "ottla.quorum.voters.target";
 /// Leaves room for a suffix in a topic name of at most 249 characters.
 const NAME_PREFIX_MAX: usize = 200;
@@ -127,7 +128,7 @@ impl Plan {
         // A new store starts at index 1.
         let image = MetadataImage::default().apply(header.index.saturating_add(2), &batch).0;
         image.check().map_err(|violation| Error::Inconsistent(violation.to_string()))?;
-        let (ends, report) = planner.finish(&image);
+        let (ends, report) = planner.finish(&image, target);
         Ok(Self { image, header, ends, report })
     }
 }
@@ -195,6 +196,22 @@ impl<'a> Planner<'a> {
             true => stored.configs(),
             false => former.config_map(&ConfigResource::topic(name)),
         };
+        let is_tiered = former.is_tiered(name) || is_on(&configs, REMOTE_STORAGE_ENABLE);
+        stored.is_copy
+            && !stored.has_tiered_records
+            && !is_tiered
+            && !self.is_copied(id, name, &configs, target)
+    }
+
+    /// Whether a topic with these configs stays local, and has a copy in the bucket.
+    fn is_copied(
+        &self,
+        id: TopicId,
+        name: &str,
+        configs: &BTreeMap<String, String>,
+        target: &Target,
+    ) -> bool {
+        let former = &self.former;
         let compacts = |policy: &str| policy.contains("compact");
         let default = |resource: &ConfigResource| {
             former.config_value(resource, "log.cleanup.policy").map(compacts)
@@ -208,27 +225,20 @@ impl<'a> Planner<'a> {
             .unwrap_or(target.compacts_by_default)
             || replicas.any(|node| default(&ConfigResource::broker(*node)) == Some(true));
         let is_compacted = configs.get("cleanup.policy").map_or(inherited, |it| compacts(it));
-        let is_tiered = former.is_tiered(name)
-            || configs
-                .get(REMOTE_STORAGE_ENABLE)
-                .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
-        stored.is_copy
-            && !stored.has_tiered_records
-            && !is_compacted
-            && !is_tiered
-            && !former.is_always_copied(name)
+        (is_compacted || former.is_always_copied(name)) && name != TRANSACTION_TOPIC
     }
 
     /// Fails if a copy needs a key that is not `listed`, and notes those that lack the first one.
     fn check_keys(&mut self, listed: &[u64]) -> Result<(), Error> {
         for (id, topic) in &mut self.topics {
-            let mut used = topic.stored.into_iter().flat_map(|stored| &stored.key_ids);
-            if used.clone().any(|key| *key != 0 && !listed.contains(key)) {
-                return Err(Error::WrongKey(format!("topics/{id}")));
-            }
-            if listed.first().is_some_and(|first| used.any(|key| key != first)) {
-                let note = "its copy is not encrypted with the first key yet";
-                topic.notes.push(note.to_owned());
+            let Some(stored) = topic.stored else { continue };
+            stored.check_keys(*id, &topic.name, listed)?;
+            if listed.first().is_some_and(|first| stored.key_ids.iter().any(|key| key != first)) {
+                let mut note = "its copy is not encrypted with the first key yet".to_owned();
+                if is_on(&stored.configs(), COPY_DISABLE) {
+                    note += "; that needs an upload, which remote.log.copy.disable prevents";
+                }
+                topic.notes.push(note);
             }
         }
         Ok(())
@@ -395,9 +405,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn finish(mut self, image: &MetadataImage) -> (Ends, ClusterReport) {
+    fn finish(mut self, image: &MetadataImage, target: &Target) -> (Ends, ClusterReport) {
         let mut ends = Ends::default();
-        for (id, Topic { name, stored, mut notes, .. }) in self.topics {
+        for (id, Topic { name, stored, mut notes, .. }) in std::mem::take(&mut self.topics) {
             let partitions =
                 image.topic(id).into_iter().flat_map(|topic| topic.partitions.values());
             let factors: Vec<_> = partitions.map(|partition| partition.replicas.len()).collect();
@@ -411,7 +421,13 @@ impl<'a> Planner<'a> {
                 offsets[partition.partition as usize] = *chunk_end.unwrap_or(&partition.end_offset);
             }
             let absent = factors.len() - report.partitions.len();
-            if absent > 0 && image.is_tiered(&name) {
+            let configs = image.config_map(&ConfigResource::topic(&name));
+            let is_copied = self.is_copied(id, &name, &configs, target);
+            // Without a readable manifest, only the configs show the kind.
+            if is_copied && stored.is_some_and(|it| it.info.is_none()) {
+                report.records = Records::Downloaded;
+            }
+            if absent > 0 && (is_copied || image.is_tiered(&name)) {
                 notes.push(format!(
                     "{absent} partition(s) have no objects and start empty; if they had uploaded \
                      records, the bucket is incomplete"
@@ -447,6 +463,14 @@ impl StoredTopic {
                  `ottla topic restore --accept-loss` for the topic: {error}"
             )
         });
+        let incomplete = partitions.iter().filter_map(|it| {
+            let (partition, count, key) =
+                (it.partition, it.missing_offsets, it.missing_object.as_ref()?);
+            Some(format!(
+                "partition {partition} lacks {count} offset(s), in missing or damaged objects such \
+                 as {key}; put those back, or the partition stays offline or its consumers stop there"
+            ))
+        });
         let is_empty = partitions.iter().all(|it| it.bytes == 0 && it.error.is_none());
         TopicReport {
             topic: self.info.as_ref().map(|info| info.name.clone()).unwrap_or_default(),
@@ -458,10 +482,14 @@ impl StoredTopic {
             },
             partition_count: self.partition_count(),
             replication_factor: self.info.as_ref().map_or(0, |info| info.replication_factor),
-            notes: notes.collect(),
+            notes: notes.chain(incomplete).collect(),
             partitions,
         }
     }
+}
+
+fn is_on(configs: &BTreeMap<String, String>, key: &str) -> bool {
+    configs.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 fn config(resource: &ConfigResource, key: &str, value: Option<&String>) -> Record {

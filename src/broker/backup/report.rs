@@ -105,4 +105,8 @@ pub struct PartitionReport {
     pub recovery_point_ms: Option<i64>,
     /// Why the manifest cannot be read.
     pub error: Option<String>,
+    /// How many of the offsets are in objects that are missing or have the wrong size.
+    pub missing_offsets: i64,
+    /// The first of those objects.
+    pub missing_object: Option<String>,
 }

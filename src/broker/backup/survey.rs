@@ -14,11 +14,11 @@ use crate::{
 };
 
 const CONCURRENT_TOPICS: usize = 8;
-const CONCURRENT_PARTITIONS: usize = 8;
+pub(super) const CONCURRENT_PARTITIONS: usize = 8;
 /// More than a topic can have. It bounds what a wrong name in the bucket makes a restore create.
 const PARTITIONS_MAX: i32 = 1_000_000;
-/// How many chunks are read to find the end of a partition without a manifest.
-const CHUNKS_MAX: usize = 1_000_000;
+/// How many chunks of a partition are listed.
+pub(super) const CHUNKS_MAX: usize = 1_000_000;
 
 /// What the manifests of one incarnation of a topic hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl StoredTopic {
             end_offset: manifest.end_offset.0,
             bytes: manifest.bytes(),
             recovery_point_ms: Some(manifest.recovery_point_ms).filter(|ms| *ms >= 0),
-            error: None,
+            ..PartitionReport::default()
         };
         self.partitions.insert(partition, report);
         self.leader_epoch = self.leader_epoch.max(manifest.writer.leader_epoch.0);
@@ -70,6 +70,14 @@ impl StoredTopic {
     pub(crate) fn partition_count(&self) -> i32 {
         let listed = self.partitions.last_key_value().map_or(0, |(last, _)| last + 1);
         listed.max(self.info.as_ref().map_or(0, |info| info.partitions as i32))
+    }
+
+    /// Fails if a copy needs a key that is not `listed`.
+    pub(crate) fn check_keys(&self, id: TopicId, name: &str, listed: &[u64]) -> Result<(), Error> {
+        if self.key_ids.iter().all(|key| *key == 0 || listed.contains(key)) {
+            return Ok(());
+        }
+        Err(Error::UnlistedKey { topic: name.to_owned(), directory: format!("{TOPICS}/{id}") })
     }
 
     /// The configs of the manifests, with which the topic serves the records that they list.
@@ -113,6 +121,15 @@ impl Survey {
     pub(super) fn others(&self, image: &MetadataImage, topic: TopicId, chosen: u64) -> Vec<u64> {
         let all = self.topics.get(&topic).into_iter().flatten().map(|it| it.incarnation);
         all.filter(|it| *it != chosen && !image.is_beyond_restore(topic, *it)).collect()
+    }
+
+    /// [`StoredTopic::find_missing`] for every topic.
+    pub(crate) async fn find_missing(&mut self, bucket: &dyn Bucket) -> Result<(), Error> {
+        let mut checks = Vec::new();
+        for (id, incarnations) in &mut self.topics {
+            checks.extend(incarnations.iter_mut().map(|stored| stored.find_missing(bucket, *id)));
+        }
+        stream::iter(checks).buffer_unordered(CONCURRENT_TOPICS).try_collect().await
     }
 
     /// Reads the manifests of the topics that are `wanted`. With a `generation`, also fences the

@@ -136,7 +136,8 @@ pub async fn restore_cluster(
         .cleanup_policy
         .compact,
     };
-    let trial = plan(bucket, &keys, backup, &target(&claim), false).await.map_err(unusable)?;
+    let pass = if dry_run { Pass::DryRun } else { Pass::Check };
+    let trial = plan(bucket, &keys, backup, &target(&claim), pass).await.map_err(unusable)?;
     if dry_run {
         return Ok(ClusterReport { dry_run, ..trial.report });
     }
@@ -154,7 +155,8 @@ pub async fn restore_cluster(
     let (_lock, member) = claim_home(&config, directory_id)?;
     let claim = Claim::take_over(bucket, &claim.cluster_id).await.map_err(unfinished)?;
     // The former cluster may have written more until now.
-    let plan = plan(bucket, &keys, backup, &target(&claim), true).await.map_err(unfinished)?;
+    let plan =
+        plan(bucket, &keys, backup, &target(&claim), Pass::Fence).await.map_err(unfinished)?;
     plan.ends.store(bucket, claim.generation).await.map_err(unfinished)?;
     let written = write_store(config.metadata_home(), cluster_id, member, &plan);
     written.map_err(|error| RestoreError::Unfinished(in_words(&error)))?;
@@ -177,15 +179,28 @@ async fn unclaimed(bucket: &dyn Bucket, keys: &Keys) -> RestoreError {
     RestoreError::LostClaim(claim.encode(None))
 }
 
+/// Why a restore is planned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    DryRun,
+    /// Before the first write. Its report is not shown.
+    Check,
+    Fence,
+}
+
 async fn plan(
     bucket: &dyn Bucket,
     keys: &Keys,
     backup: Option<&str>,
     target: &Target,
-    fences: bool,
+    pass: Pass,
 ) -> Result<Plan, crate::backup::Error> {
     let chosen = load_backup(bucket, keys, backup).await?;
-    let survey = Survey::take(bucket, |_| true, fences.then_some(target.generation)).await?;
+    let generation = (pass == Pass::Fence).then_some(target.generation);
+    let mut survey = Survey::take(bucket, |_| true, generation).await?;
+    if pass != Pass::Check {
+        survey.find_missing(bucket).await?;
+    }
     Plan::new(target, chosen, &survey)
 }
 

@@ -28,7 +28,7 @@ use crate::{
     metadata::{ConfigResource, MetadataImage, restore::RestoreRequest},
     quorum::Handle,
     replication::{Partition, Partitions},
-    tier::Statuses,
+    tier::{Key, Statuses},
 };
 
 const CONCURRENT_INSTALLS: usize = 16;
@@ -52,6 +52,7 @@ pub(super) fn spawn(
 ) {
     let Some(remote) = remote else { return };
     let keys = keys(&context.node).expect("the node has checked its config");
+    let key_ids = keys.for_copies().iter().map(Key::id).collect();
     let (clock, blocking) = (Arc::clone(&seams.clock), seams.log_io.clone());
     let (uploader, restorer) = metrics::with_local_recorder(&seams.registry, || {
         (
@@ -60,7 +61,7 @@ pub(super) fn spawn(
         )
     });
     let backups = uploader.progress();
-    context.tiering.get_or_init(|| Tiering { remote: remote.clone(), statuses, backups });
+    context.tiering.get_or_init(|| Tiering { remote: remote.clone(), statuses, backups, key_ids });
     let (config, quorum) = (Arc::clone(&context.node), context.quorum.clone());
     tasks.spawn(uploader.run(move || leadership(&config, &quorum)));
     tasks.spawn(restorer.run());

@@ -70,6 +70,11 @@ impl Chunk {
         self.bytes..self.bytes + u64::from(self.footer_bytes)
     }
 
+    /// The size of the whole object, which ends with the footer's length.
+    pub(crate) fn object_bytes(&self) -> u64 {
+        self.footer_range().end + size_of::<u32>() as u64
+    }
+
     /// Verifies and decodes the bytes of [`Self::footer_range`].
     pub(crate) fn decode_footer(&self, bytes: &[u8]) -> Result<Footer, FormatError> {
         if codec::stored_checksum(bytes) != self.footer_crc {

@@ -330,6 +330,8 @@ mod long {
         let error = site.run("cluster restore -c 7.properties", "").await.unwrap_err();
         let claim = error.split_once("create it with: ").expect(&error).1.lines().next().unwrap();
         fs::write(bucket.join("cluster.json"), claim).unwrap();
+        let dry_run = site.ok("cluster restore -c 7.properties --dry-run").await;
+        assert!(dry_run.contains("partition 0 lacks 10 offset(s)"), "{dry_run}");
         assert!(site.ok("cluster restore -c 7.properties").await.contains("/manifest is missing"));
         let _node = site.start(7).await;
         site.logged(7, "cannot restore a partition").await;
@@ -346,6 +348,31 @@ mod long {
         }
         assert_eq!(site.ok("consume manifest -g app -n 1").await, "100\n");
         assert_eq!((site.read("manifest").await.len(), site.read("chunk").await.len()), (20, 30));
+    }
+
+    #[tokio::test]
+    async fn a_topic_is_not_restored_without_the_key_of_its_copy() {
+        let mut site = Site::new().await;
+        let configure = |site: &Site, key: &str| {
+            site.configure(
+                1,
+                &format!("ottla.bootstrap.voters=1\nottla.remote.encryption.key={key}"),
+            );
+        };
+        configure(&site, KEY);
+        let (mut node, _) = site.start(1).await;
+        site.ok("topic create table -p 1 -c cleanup.policy=compact").await;
+        site.produce("table", 0..10).await;
+        site.uploaded(1, &[("table", 10)]).await;
+        site.ok("topic delete table").await;
+        node.kill().await.unwrap();
+
+        configure(&site, "another key that also has enough characters");
+        let _node = site.start(1).await;
+        let topics = site.until("topic restore --dry-run", |it| it[0]["topic"] == "table").await;
+        assert!(topics[0]["notes"].to_string().contains("ottla.remote.encryption.key"), "{topics}");
+        site.fails("topic restore table", "ottla.remote.encryption.key").await;
+        assert!(!site.ok("topic list").await.contains("table"));
     }
 
     #[tokio::test]

@@ -18,6 +18,7 @@ use crate::{
         report::{Records, TopicReport, TopicRequest},
     },
     base::TopicId,
+    bucket::SharedBucket,
     controller::{Request, Response},
     metadata::restore::{RestoreRequest, RestoredTopic},
     protocol::ResponseError as E,
@@ -25,6 +26,8 @@ use crate::{
 };
 
 const REQUEST_MAX_BYTES: usize = 4 << 10;
+const NEEDS_KEY: &str = "its copy is encrypted with a key that ottla.remote.encryption.key does not \
+                         list; add that key on every node, and restart them";
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves the tagged field of a DescribeQuorum request, and returns the result as JSON.
@@ -46,24 +49,33 @@ fn invalid(message: impl Into<String>) -> WireError {
     WireError::new(E::InvalidRequest, message.into())
 }
 
+fn failed(error: impl std::error::Error) -> WireError {
+    WireError::new(E::KafkaStorageError, error.to_string())
+}
+
 /// The topics that the bucket has and the cluster does not.
-async fn survey(context: &RequestContext) -> Result<Survey, WireError> {
+async fn survey(context: &RequestContext) -> Result<(Survey, SharedBucket), WireError> {
     let remote = context.tiering.get().map(|it| &it.remote);
     let remote = remote.ok_or_else(|| invalid("this broker has no ottla.remote.url"))?;
-    let failed = |error: String| WireError::new(E::KafkaStorageError, error);
-    let claimed = remote.claimed().map_err(|error| failed(error.to_string()))?;
+    let claimed = remote.claimed().map_err(failed)?;
     let image = context.image();
     let survey = Survey::take(&*claimed.bucket, |id| image.topic(id).is_none(), None).await;
-    survey.map_err(|error| failed(error.to_string()))
+    Ok((survey.map_err(failed)?, claimed.bucket))
+}
+
+fn key_ids(context: &RequestContext) -> &[u64] {
+    context.tiering.get().map_or(&[], |tiering| &tiering.key_ids)
 }
 
 async fn list(context: &RequestContext) -> Result<Vec<TopicReport>, WireError> {
-    let (survey, image) = (survey(context).await?, context.image());
+    let (survey, image) = (survey(context).await?.0, context.image());
     let report = |(id, stored): (TopicId, &StoredTopic)| {
         let mut report = stored.report(id);
         if image.is_beyond_restore(id, stored.incarnation) {
             report.records = Records::Skipped;
             report.notes.push("its objects are being purged".to_owned());
+        } else if stored.check_keys(id, &report.topic, key_ids(context)).is_err() {
+            report.notes.push(NEEDS_KEY.to_owned());
         }
         report
     };
@@ -99,7 +111,14 @@ async fn run(
     let validate_only = request.dry_run;
     if request.accept_loss {
         let image = context.image();
-        let id = image.topic_by_name(topic).ok_or(E::UnknownTopicOrPartition)?.id;
+        let unknown = || {
+            let message = format!(
+                "the cluster has no topic '{topic}'; --accept-loss takes the new name of a topic \
+                 whose restore has started"
+            );
+            WireError::new(E::UnknownTopicOrPartition, message)
+        };
+        let id = image.topic_by_name(topic).ok_or_else(unknown)?.id;
         let count = image.restores().filter(|at| at.topic == id).count() as i32;
         if count == 0 {
             return Err(invalid(format!("no partition of topic '{topic}' is being restored")));
@@ -113,8 +132,11 @@ async fn run(
     if !validate_only && !context.may(Operation::Create, Resource::CLUSTER) {
         context.authorize(Operation::Create, Resource::topic(name))?;
     }
-    let survey = survey(context).await?;
+    let (survey, bucket) = survey(context).await?;
     let (id, stored) = find(survey.topics(&context.image()), topic, request.id.as_deref())?;
+    stored.check_keys(id, topic, key_ids(context)).map_err(|_| invalid(NEEDS_KEY))?;
+    let mut stored = stored.clone();
+    stored.find_missing(&*bucket, id).await.map_err(failed)?;
     let mut report = TopicReport { topic: name.to_owned(), ..stored.report(id) };
     report.replication_factor = request.replication_factor.unwrap_or(report.replication_factor);
     let create = Some(RestoredTopic {

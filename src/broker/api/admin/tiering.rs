@@ -31,6 +31,8 @@ pub(crate) struct Tiering {
     pub(crate) remote: bucket::Remote,
     pub(crate) statuses: Arc<Statuses>,
     pub(crate) backups: watch::Receiver<Progress>,
+    /// The IDs of the keys with which this node decrypts copies.
+    pub(crate) key_ids: Vec<u64>,
 }
 
 /// The response's field for the request's field `scope`. `asked` is `None` for all partitions.

@@ -291,6 +291,23 @@ async fn damage_blocks_a_restore_until_its_loss_is_accepted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_survey_finds_missing_and_truncated_chunks() {
+    let (bucket, mut manifest) = (SimulatedBucket::new(1), manifest("t", at(1, 0), 0));
+    source().upload(&bucket, &mut manifest, &[2, 5, 7]).await;
+    let key = |index: usize| manifest.chunks[index].object.chunk_key(manifest.place);
+    let missing = async || {
+        let mut survey = Survey::take(&bucket, |_| true, None).await.unwrap();
+        survey.find_missing(&bucket).await.unwrap();
+        let report = survey.topics(&MetadataImage::default())[0].1.partitions[&0].clone();
+        (report.missing_offsets, report.missing_object)
+    };
+    assert_eq!(missing().await, (0, None));
+    put(&bucket, &key(2), "short".into()).await;
+    bucket.remove(&key(1));
+    assert_eq!(missing().await, (5, Some(key(1))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_manifest_blocks_its_partition_whose_offsets_are_never_reused() {
     for (is_copy, is_missing) in [(false, false), (false, true), (true, true)] {
         let (bucket, source) = (SimulatedBucket::new(1), source());
@@ -434,13 +451,32 @@ async fn a_restore_repeats_the_corrections_that_were_not_uploaded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn group_offsets_are_never_installed_without_the_restored_ends() {
+    for is_missing in [false, true] {
+        let bucket = SimulatedBucket::new(1);
+        let mut offsets = Manifest { is_copy: true, ..manifest(OFFSETS_TOPIC, at(1, 0), 0) };
+        source().upload(&bucket, &mut offsets, &[2]).await;
+        let (image, key) = (accepted(&restored(&bucket).await), format!("restores/{RESTORED}"));
+        if is_missing {
+            bucket.remove(&key);
+            catalog::Ends::default().store(&bucket, RESTORED - 1).await.unwrap();
+        } else {
+            bucket.damage(&key);
+        }
+        let error = Disk::new(1).install(&bucket, &image, at(1, 0)).await.unwrap_err();
+        assert!(error.to_string().contains("restore the cluster again"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_encrypted_copy_needs_its_key() {
     let (bucket, source, key_id) =
         (SimulatedBucket::new(1), source(), keys(KEY).for_copies()[0].id());
     let mut manifest = Manifest { is_copy: true, key_id, ..manifest("t", at(1, 0), 0) };
     source.upload(&bucket, &mut manifest, &[2, 7]).await;
     for wrong in ["", NEWER_KEY] {
-        assert!(matches!(restore(&bucket, &keys(wrong)).await, Err(Error::WrongKey(_))));
+        let error = restore(&bucket, &keys(wrong)).await.unwrap_err().to_string();
+        assert!(error.contains("topic 't'") && error.contains("move"), "{error}");
     }
     let plan = restore(&bucket, &keys(&format!("{NEWER_KEY},{KEY}"))).await.unwrap();
     assert!(reported(&plan, 1).notes.iter().any(|note| note.contains("first key")));

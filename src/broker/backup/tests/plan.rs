@@ -93,7 +93,7 @@ async fn what_is_newer_than_the_backup_comes_from_the_manifests() {
     assert_eq!([1, 2, 3, 4, 5, 6].map(describe), expected);
     assert_eq!(
         [1, 2, 3, 4, 5, 6].map(|topic| reported(&plan, topic).notes.len()),
-        [2, 1, 0, 1, 2, 1]
+        [3, 1, 0, 1, 2, 2]
     );
     assert_eq!((plan.image.remote_incarnation(id(6)), plan.report.nodes_needed), (1, 3));
 }
@@ -121,13 +121,22 @@ async fn deleted_topics_and_damaged_manifests_are_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tiered_partitions_without_objects_are_reported() {
-    let bucket = SimulatedBucket::new(1);
-    let tiered = config(&ConfigResource::topic("t"), "remote.storage.enable", "true");
-    back_up(&bucket, &cluster([topic("t", 1, 3), tiered]), &keys(KEY)).await;
-    store(&bucket, &manifest("t", at(1, 1), 10)).await;
-    let plan = restore(&bucket, &keys(KEY)).await.unwrap();
-    assert!(reported(&plan, 1).notes[0].starts_with("2 partition(s) have no objects"));
+async fn uploaded_topics_report_their_kind_and_their_partitions_without_objects() {
+    for (name, value, records) in [
+        ("remote.storage.enable", "true", Records::Tiered),
+        ("cleanup.policy", "compact", Records::Downloaded),
+    ] {
+        let bucket = SimulatedBucket::new(1);
+        let uploaded = config(&ConfigResource::topic("t"), name, value);
+        let former = cluster([topic("t", 1, 3), uploaded, topic("local", 2, 1)]);
+        back_up(&bucket, &former, &keys(KEY)).await;
+        let manifest = manifest("t", at(1, 1), 10);
+        store(&bucket, &manifest).await;
+        bucket.damage(&manifest.place.manifest_key());
+        let plan = restore_on(&bucket, &keys(KEY), false).await.unwrap();
+        assert!(reported(&plan, 1).notes[0].starts_with("2 partition(s) have no objects"));
+        assert_eq!((reported(&plan, 1).records, reported(&plan, 2).notes.len()), (records, 0));
+    }
 }
 
 #[tokio::test(start_paused = true)]

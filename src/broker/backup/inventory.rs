@@ -1,0 +1,89 @@
+//! Compares a topic's manifests with listings of their chunks, so that a dry run shows what the
+//! bucket has lost. It downloads no chunk, so it does not find changed bytes.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::{
+    Error, retry,
+    survey::{CHUNKS_MAX, CONCURRENT_PARTITIONS, StoredTopic},
+};
+use crate::{
+    base::{Offset, PartitionIndex, TopicId, TopicPartition},
+    bucket::Bucket,
+    tier::{self, Manifest, Part, Place},
+};
+
+/// The listed offsets whose object is missing or has the wrong size, and the first such object.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Missing {
+    offsets: i64,
+    key: Option<String>,
+}
+
+impl StoredTopic {
+    /// Sets `missing_offsets` and `missing_object` in each partition's report.
+    pub(crate) async fn find_missing(
+        &mut self,
+        bucket: &dyn Bucket,
+        topic: TopicId,
+    ) -> Result<(), Error> {
+        let incarnation = self.incarnation;
+        let mut checks = Vec::new();
+        for report in self.partitions.values_mut().filter(|it| it.end_offset > it.start_offset) {
+            let id = TopicPartition { topic, partition: PartitionIndex(report.partition) };
+            checks.push(async move {
+                let place = Place { id, incarnation };
+                let mut missing = check(bucket, place).await?;
+                // A running cluster may have deleted the objects of the manifest that was read.
+                if missing.key.is_some() {
+                    missing = check(bucket, place).await?;
+                }
+                (report.missing_offsets, report.missing_object) = (missing.offsets, missing.key);
+                Ok::<_, Error>(())
+            });
+        }
+        stream::iter(checks).buffer_unordered(CONCURRENT_PARTITIONS).try_collect().await
+    }
+}
+
+async fn check(bucket: &dyn Bucket, place: Place) -> Result<Missing, Error> {
+    let mut missing = Missing::default();
+    let Some((manifest, _)) = retry(|| tier::load_manifest(bucket, place)).await? else {
+        return Ok(missing);
+    };
+    let directory = format!("{place}/chunks");
+    let listed = retry(|| bucket.list(&directory, CHUNKS_MAX)).await?;
+    let is_complete = listed.len() < CHUNKS_MAX;
+    let sizes: BTreeMap<_, _> = listed.into_iter().map(|entry| (entry.key, entry.size)).collect();
+    for part in manifest.parts() {
+        let chunks = match part {
+            Part::Chunk(chunk) => vec![*chunk],
+            Part::Page(page) => match retry(|| tier::load_page(bucket, place, page)).await {
+                Err(Error::Damaged(_)) => {
+                    missing.add(&manifest, page.offsets(), page.object.page_key(place));
+                    continue;
+                }
+                chunks => chunks?,
+            },
+        };
+        for chunk in chunks {
+            let key = chunk.object.chunk_key(place);
+            if sizes.get(&key).map_or(is_complete, |size| *size != chunk.object_bytes()) {
+                missing.add(&manifest, chunk.offsets(), key);
+            }
+        }
+    }
+    Ok(missing)
+}
+
+impl Missing {
+    fn add(&mut self, manifest: &Manifest, offsets: std::ops::Range<Offset>, key: String) {
+        let count = offsets.end.since(offsets.start.max(manifest.start_offset));
+        if count > 0 {
+            self.offsets += count;
+            self.key.get_or_insert(key);
+        }
+    }
+}
