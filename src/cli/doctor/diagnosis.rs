@@ -73,6 +73,7 @@ faults! {
     StoreFenced: Tiering, Error;
     StoreUnavailable: Tiering, Error;
     StoreUnused: Tiering, Warning;
+    RestoreIncomplete: Tiering, Error;
     RemoteRecordsMissing: Tiering, Error;
     RemoteObjectDamaged: Tiering, Error;
     UploadsFenced: Tiering, Warning;

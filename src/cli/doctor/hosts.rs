@@ -5,6 +5,7 @@ use indicatif::HumanBytes;
 use super::{
     diagnosis::{Check, Diagnosis, Fault},
     facts::{ClockSample, Facts, Gap, Node, number},
+    tiering,
 };
 use crate::{
     cli::{balance::RESERVE, times::utc},
@@ -14,6 +15,8 @@ use crate::{
 /// A volume with less free space than this share is nearly full.
 const DISK_WARNING_PERCENT: u128 = 10;
 const DISK_ERROR_PERCENT: u128 = 5;
+const RESTORE_STORE: &str =
+    "restore the node's access to the object store, without which it evicts no tiered records";
 const FREE_SPACE: &str = "enlarge the volume, delete topics or records, lower retention.ms or \
                           retention.bytes, or move replicas; 'ottla node directories --replicas' \
                           lists their sizes";
@@ -55,6 +58,10 @@ fn each_report(
 pub(super) fn disks(facts: &Facts, out: &mut Diagnosis) {
     for node in &facts.nodes {
         let object = node.object();
+        let free_space = match tiering::lacks_store(node) {
+            true => format!("{RESTORE_STORE}; until then, {FREE_SPACE}"),
+            false => FREE_SPACE.to_owned(),
+        };
         for directory in out.require(Check::Disks, &object, &node.directories).into_iter().flatten()
         {
             let path = &directory.path;
@@ -79,16 +86,18 @@ pub(super) fn disks(facts: &Facts, out: &mut Diagnosis) {
                         node.id
                     )
                 } else {
-                    FREE_SPACE.to_owned()
+                    free_space.clone()
                 };
                 out.report(Fault::DiskFull, &object, cause, next);
             } else {
-                space(&object, path, directory.usable_bytes, directory.total_bytes, out);
+                let bytes = (directory.usable_bytes, directory.total_bytes);
+                space(&object, path, bytes, &free_space, out);
             }
         }
         let Some(report) = out.require(Check::Disks, &object, &node.report) else { continue };
         if let Some(volume) = &report.metadata_volume {
-            space(&object, &volume.path, volume.usable_bytes, volume.total_bytes, out);
+            let bytes = (volume.usable_bytes, volume.total_bytes);
+            space(&object, &volume.path, bytes, FREE_SPACE, out);
         }
         if report.disk_hangs {
             out.report(
@@ -101,7 +110,13 @@ pub(super) fn disks(facts: &Facts, out: &mut Diagnosis) {
     }
 }
 
-fn space(object: &str, path: &str, usable_bytes: i64, total_bytes: i64, out: &mut Diagnosis) {
+fn space(
+    object: &str,
+    path: &str,
+    (usable_bytes, total_bytes): (i64, i64),
+    next: &str,
+    out: &mut Diagnosis,
+) {
     let (Ok(usable), Ok(total @ 1..)) = (u64::try_from(usable_bytes), u64::try_from(total_bytes))
     else {
         let reason = format!("the volume of {path} did not report its free space");
@@ -124,7 +139,7 @@ fn space(object: &str, path: &str, usable_bytes: i64, total_bytes: i64, out: &mu
             HumanBytes(usable),
             HumanBytes(total)
         ),
-        FREE_SPACE,
+        next,
     );
 }
 

@@ -9,10 +9,13 @@ use indicatif::{HumanBytes, HumanDuration};
 
 use super::{
     diagnosis::{Check, Diagnosis, Fault},
-    facts::{Facts, Gap},
+    facts::{Facts, Gap, Node},
     print::some_of,
 };
-use crate::cluster::tiering::{ControllerState, Failure, NodeState, PartitionReport, Uploads};
+use crate::{
+    cli::damage::problem::{self, Kind, Problem},
+    cluster::tiering::{ControllerState, Failure, NodeState, PartitionReport, Uploads},
+};
 
 /// An upload or a backup is late after this many of its intervals, but not before the minimum.
 const LATE_INTERVALS: u64 = 3;
@@ -32,6 +35,7 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
     if known().next().is_some() && known().all(Option::is_none) {
         return;
     }
+    restores(facts, out);
     let (mut states, mut topics) = (Vec::new(), BTreeMap::<(&str, Fault), Affected>::new());
     for node in &facts.nodes {
         let object = node.object();
@@ -81,6 +85,27 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
             out.skip(Check::Tiering, "cluster", &gap);
         }
     }
+}
+
+/// The partitions that wait for their history. The `damage` check reports a missing survey.
+fn restores(facts: &Facts, out: &mut Diagnosis) {
+    let mut topics = BTreeMap::new();
+    let problems = facts.damage.iter().flat_map(problem::all);
+    for problem in problems.filter(|problem| problem.kind == Kind::Restoring) {
+        topics.entry(problem.topic).or_insert((0, problem)).0 += 1;
+    }
+    for (topic, (count, Problem { partition, kind, detail, .. })) in topics {
+        let cause =
+            format!("{count} partition(s) are offline, such as partition {partition}: {detail}");
+        let next = kind.next_step(topic, partition);
+        out.report(Fault::RestoreIncomplete, &format!("topic {topic}"), cause, next);
+    }
+}
+
+/// Whether the node has an object store that it cannot use, and so evicts nothing.
+pub(super) fn lacks_store(node: &Node) -> bool {
+    let report = node.tiering.as_ref().ok().and_then(Option::as_ref);
+    report.and_then(|it| it.node.as_ref()).is_some_and(|it| it.state.is_some() && !is_ready(it))
 }
 
 fn is_ready(node: &NodeState) -> bool {

@@ -336,6 +336,8 @@ mod long {
         let _node = site.start(7).await;
         site.logged(7, "cannot restore a partition").await;
         assert!(site.ok("topic damage manifest").await.contains("node 7 is restoring it"));
+        site.run("doctor --only tiering", "").await.expect_err("a restore is blocked");
+        site.fails("topic restore unknown --accept-loss", "has no topic 'unknown'").await;
         site.fails("topic accept-loss manifest -p 0", "topic restore manifest --accept-loss").await;
         for topic in ["manifest", "chunk"] {
             site.ok(&format!("topic restore {topic} --accept-loss")).await;

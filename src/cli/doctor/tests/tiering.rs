@@ -85,6 +85,10 @@ pub(super) const CASES: &[Case] = &[
         f.fail_store("starting");
         f.store(1).is_supported = false;
     }),
+    (RestoreIncomplete, "topic t", "node 2 is restoring it", |f| {
+        f.tiering(0);
+        f.set_damage(json!({"partitions": [{"topic": "t", "partition": 1, "restoring": true, "restored_by": 2}]}));
+    }),
     (RemoteRecordsMissing, "topic t", "partition 2 on node 2: lacks 3..7", |f| f.set_problem("missing", "lacks 3..7; act")),
     (RemoteObjectDamaged, "topic t", "restore it; the node's log", |f| f.set_problem("damaged", "a page; restore it")),
     (UploadsFenced, "topic t", "epoch 9", |f| f.set_problem("fenced", "epoch 9")),
@@ -134,6 +138,18 @@ fn settings_that_delay_uploads_are_no_faults() {
     ];
     for change in changes {
         assert_healthy(&after(change));
+    }
+}
+
+#[test]
+fn a_full_disk_names_the_store_that_stops_its_eviction() {
+    for usable_bytes in [0, 60] {
+        let diagnosis = after(|f| {
+            f.fail_store("unavailable");
+            f.directory().usable_bytes = usable_bytes;
+        });
+        let disk = diagnosis.findings.iter().find(|it| it.check == Check::Disks).unwrap();
+        assert!(disk.next.contains("object store"), "{}", disk.next);
     }
 }
 
