@@ -1,5 +1,5 @@
-//! Handles the brokers' reports about their logs: elects leaders on that [`Evidence`], and lets
-//! damaged replicas resign.
+//! Handles the brokers' reports about their logs: elects leaders on that [`Evidence`], lets
+//! damaged replicas resign, and lets a follower with the last copy of records take over.
 //!
 //! State: the reports for each leaderless partition. It is soft, because brokers repeat their reports
 //! until a leader is elected. A report counts only in its leader epoch and broker epoch.
@@ -22,7 +22,7 @@ use super::{
 use crate::{
     base::{BrokerEpoch, LeaderEpoch, NodeId, TopicPartition},
     metadata::{
-        Broker, LogReport, LogReports, MetadataImage, Partition,
+        Broker, LogReport, LogReports, MetadataImage, Partition, Takeover,
         records::{LeaderChange, PartitionChangeRecord},
     },
 };
@@ -64,6 +64,11 @@ impl Reports {
         let (mut draft, mut rules) = (Draft::new(view.image), RulesByTopic::default());
         for at in reports.resignations.into_iter().map(TopicPartition::from) {
             if let Some(record) = resign(draft.image(), at, broker.id, rules.of(view, at.topic)) {
+                draft.add_alone(record);
+            }
+        }
+        for takeover in reports.takeovers {
+            if let Some(record) = take_over(draft.image(), takeover, broker.id) {
                 draft.add_alone(record);
             }
         }
@@ -188,4 +193,20 @@ fn resign(
     // A new epoch ends the replica's subscription, so that the leader does not add it back.
     record.leader.get_or_insert(LeaderChange { leader: partition.leader.map(|leader| leader.0) });
     Some(record)
+}
+
+/// Elects an in-sync follower. Of several requests in one leader epoch, only the first succeeds.
+fn take_over(
+    image: &MetadataImage,
+    takeover: Takeover,
+    node: NodeId,
+) -> Option<PartitionChangeRecord> {
+    let at = takeover.partition.into();
+    let partition = image.partition(at)?;
+    let is_allowed = partition.leader_epoch.0 == takeover.leader_epoch
+        && partition.leader.is_some_and(|leader| leader != node)
+        && partition.isr.contains(&node)
+        && may_lead(image, partition, node);
+    let leader = Some(LeaderChange { leader: Some(node.0) });
+    is_allowed.then(|| PartitionChangeRecord { leader, ..PartitionChangeRecord::new(at) })
 }

@@ -22,6 +22,18 @@ pub struct LogReports {
     /// The replicas that resign because they are being repaired.
     #[prost(message, repeated, tag = "2")]
     pub(crate) resignations: Vec<PartitionId>,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) takeovers: Vec<Takeover>,
+}
+
+/// A follower's request to lead, because it has records that the object store has lost.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct Takeover {
+    #[prost(message, required, tag = "1")]
+    pub(crate) partition: PartitionId,
+    /// The epoch of the leader that it would replace.
+    #[prost(int32, tag = "2")]
+    pub(crate) leader_epoch: i32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]

@@ -59,9 +59,9 @@ pub use image::{
 };
 pub(crate) use image::{SHARE_STATE_TOPIC, is_internal};
 pub use invariants::Violation;
-pub(crate) use log_report::ReportedEpoch;
 #[doc(hidden)]
 pub use log_report::{LogReport, LogReports};
+pub(crate) use log_report::{ReportedEpoch, Takeover};
 pub use overrides::Overrides;
 pub(crate) use pins::Pin;
 pub use records::{Batch, DecodeError, Record};

@@ -1,5 +1,5 @@
-//! Sends the controller the logs of leaderless partitions, until it elects a leader, and the
-//! resignations of damaged or full replicas.
+//! Sends the controller the logs of leaderless partitions, until it elects a leader, the
+//! resignations of damaged or full replicas, and the followers' requests to lead.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,10 +7,10 @@ use tokio::time::{self, Instant};
 use tracing::debug;
 
 use crate::{
-    base::NodeId,
+    base::{LeaderEpoch, NodeId, TopicPartition},
     cluster::Controllers,
     controller::{Request, Response},
-    metadata::LogReports,
+    metadata::{LogReports, Takeover},
     replication::Partitions,
 };
 
@@ -60,6 +60,12 @@ impl LogReporter {
             }
         }
         Some(index)
+    }
+
+    /// Requests the leadership of a partition once. Returns whether the controller has responded.
+    pub(crate) async fn take_over(&self, id: TopicPartition, leader_epoch: LeaderEpoch) -> bool {
+        let takeovers = vec![Takeover { partition: id.into(), leader_epoch: leader_epoch.0 }];
+        self.send(&LogReports { takeovers, ..LogReports::default() }).await.is_some()
     }
 
     async fn send(&self, reports: &LogReports) -> Option<u64> {

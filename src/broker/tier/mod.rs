@@ -19,6 +19,7 @@ mod manifest;
 mod page;
 mod policy;
 mod replica;
+mod rescue;
 mod retention;
 mod secrets;
 #[cfg(test)]
@@ -40,6 +41,7 @@ pub(crate) use manifest::{Manifest, Part, TopicInfo};
 pub(crate) use page::PageRef;
 pub(crate) use policy::{Now, Policy, Retention};
 pub(crate) use replica::{Replica, Span};
+pub(crate) use rescue::Rescue;
 pub(crate) use secrets::has_clear_secret;
 pub(crate) use status::{Archived, Failing, Problem, Status, Statuses};
 pub(crate) use verified::Verified;

@@ -44,6 +44,10 @@ impl Replica {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
+    pub(super) fn is_damaged(&self) -> bool {
+        self.damaged_end().is_some()
+    }
+
     /// About how many bytes are between two offsets, if a segment's records are of one size.
     pub(super) fn bytes_between(&self, from: Offset, to: Offset) -> u64 {
         let share = |segment: &Span| {

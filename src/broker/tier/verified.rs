@@ -40,8 +40,7 @@ impl Verified {
         samples.push_back((verified, now.monotonic_ms));
         samples.drain(..samples.len().saturating_sub(SAMPLES_MAX));
         // The rest of a damaged segment may be what another replica needs for its repair.
-        let has_damage = log.segments.iter().any(|segment| segment.is_damaged);
-        let from = if has_damage { verified } else { samples[0].0 };
+        let from = if log.is_damaged() { verified } else { samples[0].0 };
         // The leader has passed these offsets without a local copy. This follower may have the last.
         let shortened = manifest.cuts.iter().filter(|cut| cut.is_replacement()).map(|it| it.offset);
         let from = shortened.fold(from.max(manifest.gap_end()), Offset::max).min(verified);

@@ -1,14 +1,15 @@
 //! A follower evicts what the leader has uploaded. It reads the manifest only when a segment is due,
-//! and reads records back only if the leader has not just done so.
+//! and reads records back only if the leader has not just done so. If the bucket has lost those, it
+//! takes over the leadership to upload them again.
 
 use std::ops::Range;
 
-use tracing::error;
+use tracing::{error, warn};
 
 use super::{local::Local, settings::TopicSettings, verify::verify_chunk};
 use crate::{
-    base::Offset,
-    tier::{self, Fence, LoadError, Manifest, Replica, Verified, Wait},
+    base::{LeaderEpoch, Offset},
+    tier::{self, Chunk, Fence, LoadError, Manifest, Replica, Rescue, Verified, Wait},
 };
 
 /// How soon a follower whose disk is full reads the manifest again.
@@ -29,6 +30,7 @@ pub(super) struct Follower {
     verified: Verified,
     /// The offsets that failed the last verification.
     suspect: Option<Range<Offset>>,
+    rescue: Rescue,
 }
 
 impl Follower {
@@ -56,6 +58,9 @@ impl Follower {
                 };
                 self.fruitless = if has_evicted { 0 } else { self.fruitless.saturating_add(1) };
                 self.loaded_ms = Some(local.shared.now().monotonic_ms);
+                if self.rescue.is_due(leader_epoch, &log, policy) && local.partition.is_in_sync() {
+                    self.take_over(local, leader_epoch).await;
+                }
                 return;
             }
         }
@@ -63,6 +68,16 @@ impl Follower {
         let soon = is_active.then(|| now.monotonic_ms.saturating_add(policy.task_interval_ms));
         let until_ms = until_ms.into_iter().chain(soon).min();
         local.sleep(Wait { until_ms, bytes: if is_active { u64::MAX } else { 1 } }, &log).await;
+    }
+
+    async fn take_over(&mut self, local: &Local, leader_epoch: LeaderEpoch) {
+        if local.shared.reporter.take_over(local.partition.id(), leader_epoch).await {
+            self.rescue.handle_requested(local.shared.now());
+            warn!(
+                log = local.partition.log().name(),
+                "requested the leadership, to re-upload records that the bucket has lost"
+            );
+        }
     }
 
     /// Verifies and evicts the segments that are due. Returns whether that freed any.
@@ -111,8 +126,23 @@ impl Follower {
             if !is_following || !local.is_wanted() {
                 return false;
             }
-            let cause = match verify_next(local, manifest, left.clone()).await {
+            // No replica can write the entries of evicted records again.
+            let local_start = local.partition.log().local_start_offset();
+            let mut is_replaceable = manifest
+                .find(left.start)
+                .is_none_or(|part| part.offsets().start.max(manifest.start_offset) >= local_start);
+            let verified = match find_chunk(local, manifest, left.start).await {
+                Ok(Some(chunk)) => {
+                    is_replaceable = true;
+                    let end = left.end.min(chunk.end_offset);
+                    let read = verify_chunk(&local.shared, manifest.place, &chunk, left.start..end);
+                    read.await.map(|()| Some(end))
+                }
+                found => found.map(|_| None),
+            };
+            let cause = match verified {
                 Ok(Some(end)) => {
+                    self.rescue.handle_intact(left.start..end);
                     left.start = end;
                     continue;
                 }
@@ -124,11 +154,15 @@ impl Follower {
                 }
             };
             local.shared.metrics.count_error("verify");
+            if is_replaceable {
+                let (leader_epoch, now) = (manifest.writer.leader_epoch, local.shared.now());
+                self.rescue.handle_damage(left.start, leader_epoch, now);
+            }
             if let Some(more) = local.shared.warnings.permits() {
                 error!(
                     log = local.partition.log().name(), offset = %left.start, cause, more,
                     "the bucket has no intact copy of records that this follower has, so it keeps \
-                     them; if this repeats, make this replica the leader, which uploads them again"
+                     them; unless the leader uploads them again, this replica takes over to do so"
                 );
             }
             return false;
@@ -138,19 +172,14 @@ impl Follower {
     }
 }
 
-/// Verifies the part of `offsets` that is in the first chunk, and returns its end. `None` in a gap.
-async fn verify_next(
+/// `None` in a gap.
+async fn find_chunk(
     local: &Local,
     manifest: &Manifest,
-    offsets: Range<Offset>,
-) -> Result<Option<Offset>, LoadError> {
-    let (bucket, permit) = (local.shared.remote.readable()?, local.shared.limits.request().await);
-    let found = tier::find_chunk(&*bucket, manifest, offsets.start).await?;
-    drop(permit);
-    let Some(chunk) = found else { return Ok(None) };
-    let end = offsets.end.min(chunk.end_offset);
-    verify_chunk(&local.shared, manifest.place, &chunk, offsets.start..end).await?;
-    Ok(Some(end))
+    offset: Offset,
+) -> Result<Option<Chunk>, LoadError> {
+    let (bucket, _permit) = (local.shared.remote.readable()?, local.shared.limits.request().await);
+    tier::find_chunk(&*bucket, manifest, offset).await
 }
 
 async fn load(local: &Local, settings: &TopicSettings) -> Option<Manifest> {

@@ -41,6 +41,7 @@ use crate::{
     observability::Registry,
     quorum::Handle,
     replication::{Partition, Partitions},
+    tasks::log_reports::LogReporter,
     tier::{Archived, Key, Now, Policy, Statuses},
 };
 
@@ -82,6 +83,7 @@ struct Shared {
     random: Mutex<StdRng>,
     warnings: LogLimit,
     key: Option<Key>,
+    reporter: LogReporter,
 }
 
 impl Shared {
@@ -115,6 +117,11 @@ impl TierWriter {
             random: Mutex::new(StdRng::seed_from_u64(self.seed ^ self.clock.wall_ms() as u64)),
             warnings: LogLimit::default(),
             key: self.key.clone(),
+            reporter: LogReporter {
+                node: self.node.node_id,
+                partitions: Arc::clone(&self.partitions),
+                controllers: self.controllers.clone(),
+            },
         });
         let mut tasks = JoinSet::new();
         tokio::select! {

@@ -68,6 +68,13 @@ impl World {
         self.send_reports(id, &LogReports { resignations, ..LogReports::default() });
         (self.elected(), self.partition("a", 0).isr)
     }
+
+    fn take_over(&mut self, id: u32, leader_epoch: i32) -> Option<u32> {
+        let partition = self.at("a", 0).into();
+        let takeovers = vec![crate::metadata::Takeover { partition, leader_epoch }];
+        self.send_reports(id, &LogReports { takeovers, ..LogReports::default() });
+        self.elected()
+    }
 }
 
 /// A flushed log of one epoch.
@@ -332,6 +339,17 @@ fn a_damaged_replica_resigns_without_blocking_writes() {
     assert_eq!(world.resign(1), (Some(2), nodes(&[2, 3])));
     assert_eq!(world.resign(2), (Some(3), nodes(&[2, 3])));
     assert_eq!(cluster(&[1], "1").resign(1), (Some(1), nodes(&[1])));
+}
+
+#[test]
+fn only_an_in_sync_follower_of_the_current_leader_takes_over() {
+    let mut world = cluster(&[1, 2, 3], "2");
+    let epoch = world.partition("a", 0).leader_epoch.0;
+    assert_eq!(world.take_over(3, epoch), Some(3));
+    assert_eq!(world.take_over(2, epoch), Some(3));
+    assert_eq!(world.resign(1), (Some(3), nodes(&[2, 3])));
+    let epoch = world.partition("a", 0).leader_epoch.0;
+    assert_eq!([1, 3, 2].map(|id| world.take_over(id, epoch)), [Some(3), Some(3), Some(2)]);
 }
 
 #[test]

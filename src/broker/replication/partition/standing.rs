@@ -78,6 +78,11 @@ impl Partition {
         self.inner.lock().is_repairing
     }
 
+    /// Whether the metadata lists this replica in the ISR.
+    pub(crate) fn is_in_sync(&self) -> bool {
+        self.inner.lock().standing.is_in_sync
+    }
+
     /// Call before the role of the same image is assigned.
     pub(in crate::replication) fn set_standing(&self, standing: Standing) {
         let mut inner = self.inner.lock();

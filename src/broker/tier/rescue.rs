@@ -1,0 +1,70 @@
+//! Decides when a follower requests the leadership, because the bucket has lost records that it has.
+//!
+//! Only a leader uploads, and it may have evicted those records or never had them. A follower cannot
+//! see that, so it first leaves the leader time to replace the object.
+
+use std::ops::Range;
+
+use super::{
+    policy::{Now, Policy},
+    replica::Replica,
+};
+use crate::base::{LeaderEpoch, Offset};
+
+/// How long the damage must persist under one leader.
+const GRACE_MS: u64 = 10_000;
+/// The pause after a request doubles, so that replicas which all fail to upload rarely take turns.
+const PAUSE_MIN_MS: u64 = 5_000;
+const PAUSE_MAX_MS: u64 = 3_600_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Rescue {
+    lost: Option<Lost>,
+    /// The requests for this offset so far.
+    requests: u32,
+    paused_until_ms: u64,
+}
+
+/// The offset whose read-back has failed.
+#[derive(Debug, Clone, Copy)]
+struct Lost {
+    offset: Offset,
+    leader_epoch: LeaderEpoch,
+    first_seen_ms: u64,
+    last_seen_ms: u64,
+}
+
+impl Rescue {
+    pub(crate) fn handle_damage(&mut self, offset: Offset, leader_epoch: LeaderEpoch, now: Now) {
+        let known = self.lost.filter(|lost| lost.offset == offset);
+        if known.is_none() {
+            (self.requests, self.paused_until_ms) = (0, 0);
+        }
+        let known = known.filter(|lost| lost.leader_epoch == leader_epoch);
+        let first_seen_ms = known.map_or(now.monotonic_ms, |lost| lost.first_seen_ms);
+        self.lost =
+            Some(Lost { offset, leader_epoch, first_seen_ms, last_seen_ms: now.monotonic_ms });
+    }
+
+    pub(crate) fn handle_intact(&mut self, offsets: Range<Offset>) {
+        self.lost.take_if(|lost| offsets.contains(&lost.offset));
+    }
+
+    /// The next request needs another failed read-back, so an outage of the store causes none.
+    pub(crate) fn handle_requested(&mut self, now: Now) {
+        let pause_ms = (PAUSE_MIN_MS << self.requests.min(16)).min(PAUSE_MAX_MS);
+        self.paused_until_ms = now.after(pause_ms);
+        self.requests = self.requests.saturating_add(1);
+    }
+
+    /// Whether to replace the leader of `leader_epoch`. That helps only if this replica can upload.
+    pub(crate) fn is_due(&self, leader_epoch: LeaderEpoch, log: &Replica, policy: &Policy) -> bool {
+        self.lost.is_some_and(|lost| {
+            lost.leader_epoch == leader_epoch
+                && lost.last_seen_ms >= (lost.first_seen_ms + GRACE_MS).max(self.paused_until_ms)
+                && policy.uploads
+                && lost.offset >= log.local_start
+                && !log.is_damaged()
+        })
+    }
+}
