@@ -39,7 +39,7 @@ pub(crate) use load::{
 };
 pub(crate) use manifest::{Manifest, Part, TopicInfo};
 pub(crate) use page::PageRef;
-pub(crate) use policy::{Now, Policy, Retention};
+pub(crate) use policy::{Now, Policy, Retention, ScrubPolicy};
 pub(crate) use replica::{Replica, Span};
 pub(crate) use rescue::Rescue;
 pub(crate) use secrets::has_clear_secret;

@@ -54,6 +54,13 @@ impl Now {
     }
 }
 
+/// How often a copy is read back as a whole. A rate of 0 turns that off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ScrubPolicy {
+    pub(crate) interval_ms: u64,
+    pub(crate) bytes_per_second: u64,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Policy {
     /// Whether the log stays local, and the bucket has a copy for a restore.
@@ -64,6 +71,8 @@ pub(crate) struct Policy {
     /// The shortest time between two rounds of retention, and between two early uploads.
     pub(crate) task_interval_ms: u64,
     pub(crate) delete_delay_ms: i64,
+    /// Set for a copy.
+    pub(crate) scrub: Option<ScrubPolicy>,
     /// `remote.copy.lag.*`: what a segment must exceed before it is uploaded.
     pub(crate) lag: Option<Retention>,
     /// Unlimited for a copy and for a read-only mirror, whose log start offset others raise.
@@ -109,6 +118,7 @@ impl Policy {
             upload_interval_ms: broker.backup_interval_ms.unsigned_abs() / 5 * 4,
             task_interval_ms,
             delete_delay_ms: broker.delete_delay_ms,
+            scrub: None,
             lag: None,
             total: Retention::default(),
             local: None,

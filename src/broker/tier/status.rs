@@ -23,8 +23,15 @@ pub(crate) enum Problem {
     )]
     DamagedChunk(Range<Offset>),
     #[error(
+        "the copy in the bucket lacks offsets {0:?}, and has not been replaced, so a restore would \
+         lose them; set remote.log.copy.disable=false, repair the log if it is damaged, and check \
+         the node's log"
+    )]
+    DamagedCopy(Range<Offset>),
+    #[error(
         "the manifest is damaged, so nothing is uploaded or evicted, and evicted records do not \
-         expire by age; restore it from a version or a backup"
+         expire by age; restore it from a version or a backup, or delete it if no record of the \
+         partition is evicted, as in a compacted topic or after `ottla topic restore --accept-loss`"
     )]
     DamagedManifest,
     #[error(
@@ -41,7 +48,10 @@ impl Problem {
     pub(crate) fn label(&self) -> &'static str {
         Self::LABELS[match self {
             Self::Missing(_) => 0,
-            Self::DamagedPage | Self::DamagedChunk(_) | Self::DamagedManifest => 1,
+            Self::DamagedPage
+            | Self::DamagedChunk(_)
+            | Self::DamagedCopy(_)
+            | Self::DamagedManifest => 1,
             Self::Fenced(_) => 2,
         }]
     }
@@ -64,6 +74,23 @@ pub(crate) struct Status {
     pub(crate) is_reconciled: bool,
     /// At most one for each operation.
     pub(crate) failures: Vec<Failing>,
+}
+
+impl Status {
+    /// The bucket has the records that were stable before this time. `None` while a damaged or
+    /// missing object would block the partition's restore.
+    pub(crate) fn recovery_point_ms(&self, now_ms: i64) -> Option<i64> {
+        match self.problem {
+            Some(Problem::DamagedManifest | Problem::DamagedCopy(_)) => None,
+            Some(Problem::Missing(_)) if !self.is_reconciled => None,
+            _ => Some(self.saved_until_ms(now_ms)),
+        }
+    }
+
+    /// The records that were stable before this time are uploaded.
+    pub(crate) fn saved_until_ms(&self, now_ms: i64) -> i64 {
+        self.unsaved_since_ms.map_or(now_ms, |since_ms| since_ms.min(now_ms))
+    }
 }
 
 /// An operation whose latest attempts have failed.

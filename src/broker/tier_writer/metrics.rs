@@ -47,7 +47,7 @@ impl Metrics {
                 ),
                 verified_bytes: described(
                     "ottla_remote_verified_bytes_total",
-                    "Bytes of uploaded batches that were read back before their eviction.",
+                    "Bytes of uploaded batches that were read back.",
                 ),
                 evicted_bytes: described(
                     "ottla_remote_evicted_bytes_total",
@@ -73,8 +73,9 @@ fn render(statuses: &Statuses, now_ms: i64, out: &mut Render) {
     for (kind, is_copy) in [("tiered", false), ("copy", true)] {
         let of_kind = || all.iter().map(|(_, status)| status).filter(|it| it.is_copy == is_copy);
         let sum = |of: fn(&Status) -> u64| of_kind().map(of).sum::<u64>() as f64;
-        let unsaved_ms = |status: &Status| status.unsaved_since_ms.unwrap_or(now_ms).min(now_ms);
-        let lagging_ms = of_kind().filter(|it| it.lag_bytes > 0).map(unsaved_ms).min();
+        let lagging = of_kind().filter(|it| it.lag_bytes > 0);
+        let lagging_ms = lagging.map(|it| it.saved_until_ms(now_ms)).min();
+        let recovery_ms = of_kind().map(|it| it.recovery_point_ms(now_ms).unwrap_or(0)).min();
         let mut gauge = |name, help, value| out.gauge(name, help, &[("kind", kind)], value);
         gauge(
             "ottla_remote_upload_lag_bytes",
@@ -88,8 +89,8 @@ fn render(statuses: &Statuses, now_ms: i64, out: &mut Render) {
         );
         gauge(
             "ottla_remote_recovery_point_timestamp_seconds",
-            "The bucket has the records that were stable before this time.",
-            of_kind().map(unsaved_ms).min().unwrap_or(now_ms) as f64 / 1e3,
+            "The bucket has the records that were stable before this time. 0 if a restore would fail.",
+            recovery_ms.unwrap_or(now_ms) as f64 / 1e3,
         );
         gauge(
             "ottla_remote_stored_bytes",

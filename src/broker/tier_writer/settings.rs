@@ -6,14 +6,14 @@ use crate::{
     base::TopicId,
     budget::memory_limit,
     config::{
-        BudgetConfig, NodeConfig, RemoteConfig, RemoteStoreConfig, RemoteTopicConfig, TopicConfig,
-        TopicLayers,
+        BudgetConfig, NodeConfig, RemoteConfig, RemoteStoreConfig, RemoteTopicConfig, RepairConfig,
+        TopicConfig, TopicLayers,
     },
     metadata::{
         ConfigResource, MetadataImage, Overrides, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, Topic,
     },
     service::ServiceName,
-    tier::{Policy, TopicInfo},
+    tier::{Policy, ScrubPolicy, TopicInfo},
 };
 
 /// Uploads may use this part of `ottla.memory.limit.bytes`.
@@ -135,7 +135,12 @@ impl Resolver {
             return None;
         } else if is_urgent || stays_local {
             // The state topics of Connect and SQL can have any name, so all compacted ones count.
-            Policy::copy(node, *task_interval_ms)
+            let repair = RepairConfig::resolve(broker);
+            let scrub = Some(ScrubPolicy {
+                interval_ms: repair.scrub_interval_ms.unsigned_abs(),
+                bytes_per_second: repair.scrub_bytes_per_second.unsigned_abs(),
+            });
+            Policy { scrub, ..Policy::copy(node, *task_interval_ms) }
         } else {
             return None;
         };

@@ -8,7 +8,7 @@ use ottla::{
 };
 use tempfile::TempDir;
 
-use super::log;
+use super::{count_files, log};
 use crate::common::{Machine, TestCluster, TestNode, eventually, record};
 
 const TIERED: &[(&str, &str)] = &[("remote.storage.enable", "true"), ("retention.ms", "-1")];
@@ -20,6 +20,7 @@ const COMPACT: &[(&str, &str)] = &[
 ];
 const REPAIRS: &str = "ottla_log_repairs_total";
 const UNREPAIRABLE: &str = "ottla_unrepairable_replicas";
+const DAMAGED: &str = r#"ottla_remote_problem_partitions{problem="damaged"}"#;
 const VERIFIED: &str = "ottla_remote_verified_bytes_total";
 const ACCEPT_LOSS: &str = "topic accept-loss t --partition 0 --execute";
 
@@ -129,6 +130,16 @@ async fn set(node: &TestNode, name: &str, value: &str) {
     node.set(Resource::Topic("t".into()), name, value).await;
 }
 
+async fn create_replicated(node: &TestNode) {
+    let topic = NewTopic {
+        name: "t".to_owned(),
+        partitions: Some(1),
+        replication_factor: Some(3),
+        configs: TIERED.iter().map(|&(name, value)| (name.into(), value.into())).collect(),
+    };
+    node.client().create_topic(&topic, false).await.unwrap();
+}
+
 async fn stop_uploads(node: &TestNode) {
     set(node, "remote.log.copy.disable", "true").await;
     // The archiver records the new config.
@@ -218,8 +229,101 @@ async fn a_copy_repairs_a_compacted_segment_without_its_deleted_keys() {
     node.stop().await;
 }
 
+/// One batch has offsets 0 to 39. Offset 40 replaces key 1, and 41 deletes key 2. Once the copy has
+/// those, compaction rewrites the batch and removes the tombstone. Returns the remaining offsets.
+async fn with_a_rewritten_batch(store: &Store) -> (TestNode, Machine, Vec<i64>) {
+    let held = [COMPACT, &[("min.compaction.lag.ms", "9000000000000")]].concat();
+    let (node, machine) = store.node(&held).await;
+    let batch = (0..40).map(|offset: i64| record(&offset.to_string(), Some(value(offset)), 20_000));
+    assert!(node.produce("t", batch).await.iter().all(Result::is_ok));
+    write(&node, 1, "1", Some(value(40))).await;
+    write(&node, 1, "2", None).await;
+    store.has_everything(&node).await;
+    stop_uploads(&node).await;
+    set(&node, "min.compaction.lag.ms", "0").await;
+    for offset in 42..45 {
+        write(&node, offset, &offset.to_string(), Some(value(offset))).await;
+        let directory = &node.node.context().partitions.directories()[0];
+        eventually("compaction", || directory.cleaner_point("t-0").filter(|at| at.0 >= offset))
+            .await;
+    }
+    let live: Vec<_> = (0..45).filter(|offset| ![1, 2, 41].contains(offset)).collect();
+    assert_serves(&node, live.clone()).await;
+    (node, machine, live)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_repairs_batches_that_compaction_has_rewritten() {
+    for loses_headers in [false, true] {
+        let store = Store::new();
+        let (node, machine, live) = with_a_rewritten_batch(&store).await;
+        let (path, at) = find(&machine, 3).unwrap();
+        match loses_headers {
+            true => machine.first().zero(&path, 0..at),
+            false => machine.first().corrupt(&path, at, 1),
+        }
+        metric_is(&node, REPAIRS, 1.0).await;
+        assert_serves(&node, live).await;
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_with_a_missing_object_is_uploaded_again_or_reported() {
+    let store = Store::new();
+    let (node, _machine) = store.node(COMPACT).await;
+    fill(&node, 0..3).await;
+    store.has_everything(&node).await;
+    let chunks = store.partition(&node).join("chunks");
+    let remove_chunks = || {
+        fs::read_dir(&chunks).unwrap().for_each(|it| drop(fs::remove_file(it.unwrap().path())));
+    };
+    remove_chunks();
+    eventually("another upload", || (count_files(&chunks) > 0).then_some(())).await;
+    fs::remove_file(store.partition(&node).join("manifest")).unwrap();
+    store.has_everything(&node).await;
+
+    stop_uploads(&node).await;
+    remove_chunks();
+    metric_is(&node, DAMAGED, 1.0).await;
+    let recovery_point = r#"ottla_remote_recovery_point_timestamp_seconds{kind="copy"}"#;
+    assert_eq!(node.metric(recovery_point), Some(0.0));
+    set(&node, "remote.log.copy.disable", "false").await;
+    metric_is(&node, DAMAGED, 0.0).await;
+    assert!(count_files(&chunks) > 0);
+    node.stop().await;
+}
+
 mod long {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_follower_with_the_last_copy_becomes_the_leader_and_uploads_it_again() {
+        let (store, cluster) = (Store::new(), TestCluster::new(3));
+        let machines = [(); 3].map(|()| Machine::default());
+        let mut nodes = cluster.all(&machines, &store.settings()).await;
+        create_replicated(&nodes[0]).await;
+        fill(&nodes[0], 0..6).await;
+        store.has_everything(&nodes[0]).await;
+        let image = nodes[0].node.context().image();
+        let leader = image.topic_by_name("t").unwrap().partition(PartitionIndex(0)).unwrap().leader;
+        let follower = leader.unwrap().0 % 3 + 1;
+        let machine = &machines[follower as usize - 1];
+        eventually("the record is written", || find(machine, 5)).await;
+        nodes.remove(follower as usize - 1).stop().await;
+        set(&nodes[0], "local.retention.ms", "1").await;
+        for node in &nodes {
+            eventually("the eviction", || (log(node).local_start_offset().0 == 6).then_some(()))
+                .await;
+        }
+        fs::remove_file(store.flip(&nodes[0], 2)).unwrap();
+
+        let follower = cluster.start_with(follower, machine, &[1, 2, 3], &store.settings());
+        let follower = follower.serves().await;
+        eventually("the eviction", || (log(&follower).local_start_offset().0 == 6).then_some(()))
+            .await;
+        assert_serves(&nodes[0], 0..6).await;
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_copy_that_would_bring_a_deleted_key_back_is_not_used() {
@@ -246,7 +350,7 @@ mod long {
         }
         metric_is(&node, UNREPAIRABLE, 1.0).await;
         set(&node, "local.retention.ms", "1").await;
-        metric_is(&node, r#"ottla_remote_problem_partitions{problem="damaged"}"#, 1.0).await;
+        metric_is(&node, DAMAGED, 1.0).await;
         assert_eq!(log(&node).local_start_offset(), Offset(0));
         node.command(ACCEPT_LOSS).await.assert(0, "gave up offsets");
         eventually("the eviction", || (log(&node).local_start_offset().0 == 8).then_some(())).await;
@@ -259,13 +363,7 @@ mod long {
         let (store, cluster) = (Store::new(), TestCluster::new(3));
         let machines = [(); 3].map(|()| Machine::default());
         let nodes = cluster.all(&machines, &store.settings()).await;
-        let topic = NewTopic {
-            name: "t".to_owned(),
-            partitions: Some(1),
-            replication_factor: Some(3),
-            configs: TIERED.iter().map(|&(name, value)| (name.into(), value.into())).collect(),
-        };
-        nodes[0].client().create_topic(&topic, false).await.unwrap();
+        create_replicated(&nodes[0]).await;
         fill(&nodes[0], 0..6).await;
         store.has_everything(&nodes[0]).await;
         for machine in &machines {

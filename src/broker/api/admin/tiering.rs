@@ -125,7 +125,7 @@ impl Reporter<'_> {
             let from = manifest.map_or(local_start, |it| it.end_offset.max(local_start));
             let has_more = from < log.log_end_offset();
             remote.upload_lag_bytes = Some(if has_more { log.bytes_from(from).max(1) } else { 0 });
-            remote.recovery_point_ms = Some(self.recovery_point_ms(status));
+            remote.recovery_point_ms = status.recovery_point_ms(self.now_ms);
         }
         let uploads = archived.zip(status).filter(|_| self.is_health);
         let uploads = uploads.map(|(archived, status)| self.uploads(archived, status));
@@ -135,10 +135,6 @@ impl Reporter<'_> {
             remote,
             uploads,
         })
-    }
-
-    fn recovery_point_ms(&self, status: &Status) -> i64 {
-        status.unsaved_since_ms.map_or(self.now_ms, |it| it.min(self.now_ms))
     }
 
     fn uploads(&self, archived: Archived, status: Status) -> Uploads {
@@ -152,7 +148,7 @@ impl Reporter<'_> {
             is_disabled: !archived.uploads,
             interval_ms: archived.upload_interval_ms,
             has_backlog: status.lag_bytes > 0,
-            unsaved_ms: self.now_ms.abs_diff(self.recovery_point_ms(&status)),
+            unsaved_ms: self.now_ms.abs_diff(status.saved_until_ms(self.now_ms)),
             problem: status
                 .problem
                 .map(|it| Problem { kind: it.label().to_owned(), message: it.to_string() }),

@@ -12,6 +12,7 @@
 
 mod commit;
 mod reconcile;
+mod scrub;
 mod upload;
 mod verify;
 
@@ -20,7 +21,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-use self::{commit::Commit, upload::Replacement, verify::Verification};
+use self::{commit::Commit, scrub::Scrub, upload::Replacement, verify::Verification};
 use super::{
     backlog::Backlog,
     bug::Bug,
@@ -116,6 +117,7 @@ enum InFlight {
     LoadPage(Box<PageRef>),
     Upload { object: ObjectId, decided: Offset },
     Verify(verify::Pending),
+    Scrub(Range<Offset>),
     PutPage,
     Commit,
     FindAborts { stable: Offset, decided: Offset },
@@ -175,6 +177,7 @@ pub(crate) struct Archiver<V> {
     replacement: Option<Replacement>,
     commit: Option<Commit>,
     verification: Verification,
+    scrub: Scrub,
     backlog: Backlog,
     /// Whether an earlier leader left records that have waited for a whole interval.
     is_overdue: bool,
@@ -210,6 +213,7 @@ impl<V: Clone> Archiver<V> {
             replacement: None,
             commit: None,
             verification: Verification::default(),
+            scrub: Scrub::default(),
             backlog: Backlog::default(),
             is_overdue: false,
             collector: Collector::default(),
@@ -242,7 +246,12 @@ impl<V: Clone> Archiver<V> {
             unsaved_since_ms: self.backlog.waiting_since_ms(from).map(to_wall),
             is_copy: inputs.policy.is_copy,
             local_bytes: log.bytes(),
-            problem: self.problem.clone().or_else(|| self.verification.problem()),
+            problem: match &self.problem {
+                None | Some(Problem::DamagedPage) => self.scrub_problem(),
+                Some(_) => None,
+            }
+            .or_else(|| self.problem.clone())
+            .or_else(|| self.verification.problem()),
             is_reconciled: self.is_reconciled,
             failures: Vec::new(),
         }
@@ -412,6 +421,7 @@ impl<V: Clone> Archiver<V> {
             self.retry.deadline(now),
             self.delete_retry.deadline(now),
             self.verification.retry.deadline(now),
+            self.scrub.retry.deadline(now),
             (self.cleanup_at_ms > now.monotonic_ms).then_some(self.cleanup_at_ms),
         ];
         if matches!(self.problem, Some(Problem::Fenced(_))) {
@@ -424,6 +434,8 @@ impl<V: Clone> Archiver<V> {
             let times = [expiry, deletion, lag].into_iter().flatten();
             deadlines.extend(times.map(|at_ms| Some(now.deadline_for(at_ms, policy))));
         }
+        let scrub_at_ms = self.scrub_due_ms(policy);
+        deadlines.push(scrub_at_ms.filter(|at_ms| *at_ms > now.monotonic_ms));
         let upload_at_ms = self.upload_deadline(inputs);
         let pending = log.bytes_between(self.manifest.end_offset, self.upload_limit(inputs));
         let bytes = match upload_at_ms {
@@ -478,6 +490,7 @@ impl<V: Clone> Archiver<V> {
                 self.retry.fail(&mut self.random, now);
             }
             (InFlight::Verify(pending), outcome) => self.handle_verification(pending, outcome, now),
+            (InFlight::Scrub(offsets), outcome) => self.handle_scrubbed(offsets, &outcome, now),
             (InFlight::PutPage, Outcome::Done) => self.handle_page_written(),
             (InFlight::Commit, outcome) => self.handle_commit_outcome(outcome, now),
             (InFlight::FindAborts { stable, decided }, Outcome::Aborts(aborted)) => {

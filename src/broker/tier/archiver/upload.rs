@@ -163,7 +163,7 @@ impl<V: Clone> Archiver<V> {
         self.replacement = Some(Replacement { has_diverged, is_paused: false, target: None });
     }
 
-    fn pause(&mut self, log: &Replica) -> Option<Action<V>> {
+    pub(super) fn pause(&mut self, log: &Replica) -> Option<Action<V>> {
         // Until then, the log may be compacted by records above the high watermark.
         self.has_caught_up(log)
             .then(|| self.start(InFlight::PauseCompaction, Action::PauseCompaction))
@@ -190,6 +190,14 @@ impl<V: Clone> Archiver<V> {
         let Inputs { log, policy, now } = inputs;
         let Some(replacement) = &mut self.replacement else { return Ok(None) };
         let has_diverged = replacement.has_diverged;
+        let is_hopeless = self.scrub.is_confirmed() && log.is_damaged();
+        if self.is_reconciled && !has_diverged && (!policy.uploads || is_hopeless) {
+            // The copy stays valid, and its uploads and its scrub continue.
+            self.replacement = None;
+            self.abandon_staged();
+            self.scrub.retry.fail(&mut self.random, now);
+            return Ok(None);
+        }
         if !policy.uploads {
             self.replace(has_diverged);
             self.abandon_staged();
@@ -212,6 +220,7 @@ impl<V: Clone> Archiver<V> {
         let mut next = self.next_revision();
         next.restart_at(start, has_diverged, now.wall_ms);
         next.branches.clear();
+        self.scrub.handle_replacement(&mut next);
         (next.is_copy, next.key_id) = (is_copy, if is_copy { policy.key_id } else { 0 });
         self.staged.iter().for_each(|chunk| next.append(*chunk, self.staged_decided));
         self.begin_commit(next, inputs).map(Some)

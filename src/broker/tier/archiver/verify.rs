@@ -72,16 +72,20 @@ impl<V: Clone> Archiver<V> {
         {
             return Ok(Some(upload));
         }
-        let action = self.verify(inputs)?;
-        self.verification.has_had_turn = action.is_some();
+        let action = self.verify(inputs);
+        self.verification.has_had_turn = !matches!(action, Ok(None));
+        let action = action?;
         let may_upload = !self.needs_load && self.replacement.is_none();
         Ok(action.or_else(|| may_upload.then(|| self.upload(inputs)).flatten()))
     }
 
     fn verify(&mut self, inputs: Inputs<'_>) -> Step<V> {
         let Inputs { log, policy, now } = inputs;
-        if self.manifest.is_copy || self.needs_load || self.replacement.is_some() {
+        if self.needs_load || self.replacement.is_some() {
             return Ok(None);
+        }
+        if self.manifest.is_copy {
+            return self.scrub(inputs);
         }
         let evictable = log.eviction(self.uploaded().min(self.verification.end), policy, now);
         if evictable.is_some_and(|end| end > self.manifest.verified_offset) {

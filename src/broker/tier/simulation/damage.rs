@@ -14,7 +14,7 @@ use super::{
     EVENTS,
     model::{Kind, transactions},
     random_event, random_world,
-    world::{World, tiered},
+    world::{World, scrubbed, tiered},
 };
 use crate::{
     base::Offset,
@@ -131,6 +131,12 @@ fn simulate(seed: u64) {
     for write in std::mem::take(&mut world.late) {
         world.apply(write);
     }
+    if world.policy.is_copy {
+        world.wake();
+        world.run(120_000);
+        let damaged = world.checker.listed.iter().find(|key| world.damage.affects(key));
+        return assert_eq!(damaged, None, "a damaged copy is replaced");
+    }
     world.set_local_retention(0);
     for _ in 0..60 {
         if world.log().local_start() == world.log().end() {
@@ -143,8 +149,7 @@ fn simulate(seed: u64) {
 }
 
 fn first_violation(seeds: Range<u64>) -> Option<(u64, String)> {
-    // The other seeds have a copy, which evicts nothing.
-    seeds.into_iter().filter(|seed| seed % 4 != 3).find_map(|seed| {
+    seeds.into_iter().find_map(|seed| {
         let panic = panic::catch_unwind(|| simulate(seed)).err()?;
         Some((seed, panic.downcast_ref().cloned().unwrap_or_default()))
     })
@@ -152,7 +157,11 @@ fn first_violation(seeds: Range<u64>) -> Option<(u64, String)> {
 
 /// Three replicas with 20 records in segments of 2. A page has the first chunks, of 4 records each.
 fn uploaded() -> World {
-    let mut world = World::new(0, Policy { local: Some(Retention::default()), ..tiered() });
+    uploaded_with(Policy { local: Some(Retention::default()), ..tiered() })
+}
+
+fn uploaded_with(policy: Policy) -> World {
+    let mut world = World::new(0, policy);
     for _ in 0..10 {
         (0..2).for_each(|key| world.append(Kind::Value { key }));
         world.commit(&[0, 1, 2]);
@@ -166,7 +175,7 @@ fn uploaded() -> World {
 
 #[test]
 fn a_few_seeds_with_damaged_objects_keep_the_invariants() {
-    assert_eq!(first_violation(1..7), None);
+    assert_eq!(first_violation(1..8), None);
 }
 
 #[test]
@@ -245,6 +254,68 @@ fn a_follower_relies_only_on_a_recent_verification_and_replaces_damage_as_the_le
     world.commit(&[0, 1, 2]);
     world.run(3_000);
     assert_eq!((world.log().local_start(), world.damaged_ranges()), (20, vec![]));
+}
+
+#[test]
+fn a_follower_takes_over_only_for_lasting_damage_that_it_can_replace() {
+    let (mut world, mut rescue) = (uploaded(), Rescue::default());
+    let (epoch, log) = (world.fence.leader_epoch, world.snapshot(1));
+    let mut requested_s = Vec::new();
+    for second in 0..100 {
+        rescue.handle_damage(Offset(8), epoch, world.now);
+        if rescue.is_due(epoch, &log, &world.policy) {
+            assert!(!rescue.is_due(epoch, &log, &Policy { uploads: false, ..tiered() }));
+            assert!(!rescue.is_due(
+                epoch,
+                &Replica { local_start: Offset(9), ..log.clone() },
+                &tiered()
+            ));
+            rescue.handle_requested(world.now);
+            requested_s.push(second);
+        }
+        world.pass(1_000);
+    }
+    assert_eq!(requested_s, [10, 15, 25, 45, 85]);
+    world.pass(3_600_000);
+    rescue.handle_damage(Offset(8), epoch, world.now);
+    rescue.handle_intact(Offset(8)..Offset(12));
+    assert!(!rescue.is_due(epoch, &log, &world.policy));
+}
+
+#[test]
+fn a_copy_is_read_back_and_replaced_if_a_chunk_or_a_page_is_damaged() {
+    for is_page in [false, true] {
+        let mut world = uploaded_with(scrubbed());
+        assert_eq!(world.damage.readers.len(), 20, "each upload is read back");
+        let page = world.manifest().unwrap().pages[0].object.page_key(PLACE);
+        match is_page {
+            true => world.damage.keys.extend([page]),
+            false => world.damage_chunk(9),
+        }
+        world.run(90_000);
+        assert!(!world.checker.listed.iter().any(|key| world.damage.affects(key)));
+        assert!(!world.objects.keys().any(|key| world.damage.affects(key)));
+        assert_eq!((world.checker.records.len(), world.status().problem), (20, None));
+    }
+}
+
+#[test]
+fn a_damaged_copy_that_cannot_be_replaced_has_no_recovery_point() {
+    for is_page in [false, true] {
+        let mut world = uploaded_with(scrubbed());
+        world.policy.uploads = false;
+        let page = world.manifest().unwrap().pages[0].object.page_key(PLACE);
+        match is_page {
+            true => world.damage.keys.extend([page]),
+            false => world.damage_chunk(9),
+        }
+        world.run(30_000);
+        assert!(matches!(world.status().problem, Some(Problem::DamagedCopy(_))));
+        assert_eq!(world.status().recovery_point_ms(1), None);
+        world.policy.uploads = true;
+        world.run(70_000);
+        assert_eq!((world.damaged_ranges(), world.status().problem), (vec![], None));
+    }
 }
 
 mod long {

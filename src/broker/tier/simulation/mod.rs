@@ -15,7 +15,7 @@ use rand::RngExt;
 
 use self::{
     model::{Kind, RECORD_BYTES, transactions},
-    world::{Fate, NODES, World, copied, tiered},
+    world::{Fate, NODES, World, scrubbed, tiered},
 };
 use super::{
     Problem, Retention,
@@ -25,7 +25,7 @@ use super::{
 const EVENTS: usize = 1_200;
 
 fn random_world(seed: u64) -> World {
-    let mut world = World::new(seed, if seed % 4 == 3 { copied() } else { tiered() });
+    let mut world = World::new(seed, if seed % 4 == 3 { scrubbed() } else { tiered() });
     let World { random, policy, .. } = &mut world;
     let mut limit =
         |most: i64| if random.random_bool(0.5) { random.random_range(0..most) } else { -1 };

@@ -81,6 +81,7 @@ pub(super) fn tiered() -> Policy {
         upload_interval_ms: 2_000,
         task_interval_ms: 500,
         delete_delay_ms: 3_000,
+        scrub: None,
         lag: None,
         total: Retention::default(),
         local: Some(Retention::new(-1, 0)),
@@ -91,6 +92,11 @@ pub(super) fn tiered() -> Policy {
 
 pub(super) fn copied() -> Policy {
     Policy { is_copy: true, local: None, ..tiered() }
+}
+
+pub(super) fn scrubbed() -> Policy {
+    let scrub = Some(ScrubPolicy { interval_ms: 20_000, bytes_per_second: 1 << 20 });
+    Policy { scrub, ..copied() }
 }
 
 impl World {
