@@ -409,7 +409,7 @@ impl World {
             if self.compacts {
                 let deleted = expected.iter().filter(|row| row.2 && !found.contains(row));
                 for (at, key, _) in deleted {
-                    let is_older = |row: &Row| row.1 == *key && row.0 < *at;
+                    let is_older = |row: &Row| row.1 == *key && row.0 < *at && !row.2;
                     assert!(!found.iter().any(is_older), "key {key} outlives its tombstone");
                 }
                 expected.retain(|row| found.contains(row) || !row.2 && newest[&row.1] == row.0);
