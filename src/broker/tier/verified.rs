@@ -2,17 +2,20 @@
 
 use std::{collections::VecDeque, ops::Range};
 
-use super::{manifest::Manifest, policy::Now, replica::Replica};
+use super::{keys::Fence, manifest::Manifest, policy::Now, replica::Replica};
 use crate::base::Offset;
 
 /// How long a follower relies on the leader's verification.
 const TRUST_MS: u64 = 3_600_000;
 const SAMPLES_MAX: usize = 32;
 
-/// The values of [`Manifest::verified_offset`] that a follower has seen, each with the last time at
-/// which it saw that one. The offsets from a value on were verified after that time.
+/// The values of [`Manifest::verified_offset`] that a follower has seen under one leader, each with the
+/// last time at which it saw that one. That leader verified the offsets from a value on after that time.
 #[derive(Debug, Default)]
-pub(crate) struct Verified(VecDeque<(Offset, u64)>);
+pub(crate) struct Verified {
+    writer: Option<Fence>,
+    samples: VecDeque<(Offset, u64)>,
+}
 
 /// What a follower does with one manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +36,10 @@ impl Verified {
         waits: bool,
         now: Now,
     ) -> Clearance {
-        let (samples, verified) = (&mut self.0, manifest.verified_offset);
+        let (samples, verified) = (&mut self.samples, manifest.verified_offset);
+        if self.writer.replace(manifest.writer) != Some(manifest.writer) {
+            samples.clear();
+        }
         samples.retain(|(offset, at_ms)| {
             *offset < verified && now.monotonic_ms.saturating_sub(*at_ms) <= TRUST_MS
         });

@@ -69,7 +69,9 @@ impl<V: Clone> Archiver<V> {
         next.describe(log);
         next.topic.clone_from(&policy.topic);
         next.written_ms = now.wall_ms;
-        next.verified_offset = next.verified_offset.max(self.verification.end);
+        // This leader reads nothing below its local start. By skipping that in its first commit, it
+        // has read every offset that a follower sees `verified_offset` pass afterwards.
+        next.verified_offset = next.verified_offset.max(self.verification.end).max(log.local_start);
         let covered = self.backlog.covered(next.end_offset);
         next.recovery_point_ms = covered.map_or(next.recovery_point_ms, |sample| sample.wall_ms);
         assert_eq!(next.check(), Ok(()), "a manifest that cannot be read again: {next:?}");

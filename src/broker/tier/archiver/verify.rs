@@ -3,7 +3,8 @@
 //! Invariants:
 //! - A leader evicts only records that it has read back itself, and only after a commit has
 //!   recorded that for its followers.
-//! - A replacement is read back like any other chunk.
+//! - A replacement is read back before its commit, because a follower may be evicting its records on
+//!   the strength of the old chunk. Afterwards it is read back like any other.
 
 use std::ops::Range;
 
@@ -22,6 +23,8 @@ pub(super) struct Verification {
     /// Their new chunks so far, and the log offset below which those are decided.
     fresh: Vec<Chunk>,
     decided: Offset,
+    /// The new chunk that is not read back yet.
+    unread: Option<Chunk>,
     /// The damage that was found last, until its offsets are verified or deleted.
     unresolved: Option<Range<Offset>>,
     /// Separate, so that uploads continue.
@@ -42,6 +45,7 @@ pub(super) enum Pending {
         object: ObjectId,
         decided: Offset,
     },
+    ReadFresh,
 }
 
 impl Verification {
@@ -140,6 +144,10 @@ impl<V: Clone> Archiver<V> {
 
     fn replace_damaged(&mut self, damaged: Range<Offset>, inputs: Inputs<'_>) -> Step<V> {
         let Inputs { log, policy, now } = inputs;
+        if let Some(chunk) = self.verification.unread {
+            let action = Action::Verify { chunk: Box::new(chunk), offsets: chunk.offsets() };
+            return Ok(Some(self.start(InFlight::Verify(Pending::ReadFresh), action)));
+        }
         let from = self.verification.fresh.last().map_or(damaged.start, |last| last.end_offset);
         if from < damaged.end {
             let is_decided = self.has_caught_up(log)
@@ -185,15 +193,20 @@ impl<V: Clone> Archiver<V> {
             }
             (Pending::Upload { decided, .. }, Outcome::Uploaded(chunk)) => {
                 verification.fresh.push(chunk);
-                verification.decided = decided;
+                (verification.decided, verification.unread) = (decided, Some(chunk));
                 return;
             }
+            (Pending::ReadFresh, Outcome::Done) => {
+                verification.unread = None;
+                return;
+            }
+            (Pending::ReadFresh, Outcome::Damaged) => self.abandon_fresh(),
             (Pending::Read { replaceable, .. }, Outcome::Damaged) => {
                 verification.handle_damage(replaceable);
                 // A later leader may have deleted the chunk.
                 self.needs_load = true;
             }
-            (Pending::Read { .. }, _) => {}
+            (Pending::Read { .. } | Pending::ReadFresh, _) => {}
             (Pending::Upload { object, .. }, outcome) => {
                 if matches!(outcome, Outcome::Unknown) {
                     self.collector.abandon_if_few(object.chunk_key(self.place));
@@ -209,7 +222,7 @@ impl<V: Clone> Archiver<V> {
     fn abandon_fresh(&mut self) {
         let (place, fresh) = (self.place, self.verification.fresh.drain(..));
         self.collector.abandon(fresh.map(|chunk| chunk.object.chunk_key(place)));
-        self.verification.damaged = None;
+        (self.verification.damaged, self.verification.unread) = (None, None);
     }
 
     /// For a manifest that may list other chunks.

@@ -14,7 +14,7 @@ use super::{
     EVENTS,
     model::{Kind, transactions},
     random_event, random_world,
-    world::{World, scrubbed, tiered},
+    world::{Fate, World, scrubbed, tiered},
 };
 use crate::{
     base::Offset,
@@ -253,6 +253,43 @@ fn a_follower_relies_only_on_a_recent_verification_and_replaces_damage_as_the_le
     world.elect(2);
     world.commit(&[0, 1, 2]);
     world.run(3_000);
+    assert_eq!((world.log().local_start(), world.damaged_ranges()), (20, vec![]));
+}
+
+#[test]
+fn a_follower_does_not_rely_on_a_leader_that_had_evicted_the_records_already() {
+    let mut world = uploaded();
+    world.evict(2);
+    world.set_local_retention(0);
+    world.evict(1);
+    assert_eq!(world.nodes[1].log.local_start(), 20);
+    world.damage_chunk(9);
+    world.elect(1);
+    world.append(Kind::Value { key: 0 });
+    world.commit(&[0, 1, 2]);
+    world.run(5_000);
+    assert_eq!(world.manifest().unwrap().verified_offset, Offset(21));
+    world.evict(2);
+    assert_eq!(world.nodes[2].log.local_start(), 8);
+}
+
+#[test]
+fn a_replacement_that_the_store_has_lost_is_never_listed() {
+    let mut world = uploaded();
+    world.damage_chunk(17);
+    world.set_local_retention(0);
+    let lost = (0..1_000).find_map(|_| {
+        if !world.step(world.leader, Fate::Succeeds) {
+            world.pass(250);
+        }
+        let Some(Action::Upload(upload)) = world.pending(world.leader) else { return None };
+        Some(upload.object.chunk_key(PLACE))
+    });
+    world.damage.keys.insert(lost.clone().unwrap());
+    for _ in 0..40 {
+        world.run(0);
+        assert!(!world.checker.listed.contains(lost.as_ref().unwrap()));
+    }
     assert_eq!((world.log().local_start(), world.damaged_ranges()), (20, vec![]));
 }
 
