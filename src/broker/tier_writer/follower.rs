@@ -53,8 +53,18 @@ impl Follower {
             if until_ms.is_none_or(|at_ms| at_ms <= now.monotonic_ms) {
                 let leader = Fence { generation, leader_epoch };
                 let has_evicted = match load(local, &settings).await {
-                    Some(manifest) => self.evict(local, &log, &manifest, leader, &settings).await,
-                    None => false,
+                    Ok(Stored::Manifest(manifest)) => {
+                        self.evict(local, &log, &manifest, leader, &settings).await
+                    }
+                    Ok(Stored::OnlyChunks) => {
+                        self.rescue.handle_damage(log.start, leader_epoch, local.shared.now());
+                        false
+                    }
+                    Ok(Stored::Nothing) => false,
+                    Err(error) => {
+                        local.report("load", &error);
+                        false
+                    }
                 };
                 self.fruitless = if has_evicted { 0 } else { self.fruitless.saturating_add(1) };
                 self.loaded_ms = Some(local.shared.now().monotonic_ms);
@@ -182,11 +192,20 @@ async fn find_chunk(
     tier::find_chunk(&*bucket, manifest, offset).await
 }
 
-async fn load(local: &Local, settings: &TopicSettings) -> Option<Manifest> {
+/// What the bucket has of a partition.
+enum Stored {
+    Manifest(Box<Manifest>),
+    /// The manifest is lost. Only a replica that has evicted nothing can write it again.
+    OnlyChunks,
+    Nothing,
+}
+
+async fn load(local: &Local, settings: &TopicSettings) -> Result<Stored, LoadError> {
     let _permit = local.shared.limits.request().await;
-    let loaded = match local.shared.remote.readable() {
-        Ok(bucket) => tier::load_manifest(&*bucket, local.place(settings)).await,
-        Err(error) => Err(error.into()),
-    };
-    loaded.inspect_err(|error| local.report("load", error)).ok()?.map(|(manifest, _)| manifest)
+    let (bucket, place) = (local.shared.remote.readable()?, local.place(settings));
+    if let Some((manifest, _)) = tier::load_manifest(&*bucket, place).await? {
+        return Ok(Stored::Manifest(Box::new(manifest)));
+    }
+    let chunks = bucket.list(&format!("{place}/chunks"), 1).await?;
+    Ok(if chunks.is_empty() { Stored::Nothing } else { Stored::OnlyChunks })
 }

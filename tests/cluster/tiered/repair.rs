@@ -299,6 +299,10 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_follower_with_the_last_copy_becomes_the_leader_and_uploads_it_again() {
+        tokio::join!(follower_takes_over(false), follower_takes_over(true));
+    }
+
+    async fn follower_takes_over(loses_manifest: bool) {
         let (store, cluster) = (Store::new(), TestCluster::new(3));
         let machines = [(); 3].map(|()| Machine::default());
         let mut nodes = cluster.all(&machines, &store.settings()).await;
@@ -317,6 +321,9 @@ mod long {
                 .await;
         }
         fs::remove_file(store.flip(&nodes[0], 2)).unwrap();
+        if loses_manifest {
+            fs::remove_file(store.partition(&nodes[0]).join("manifest")).unwrap();
+        }
 
         let follower = cluster.start_with(follower, machine, &[1, 2, 3], &store.settings());
         let follower = follower.serves().await;
@@ -335,6 +342,26 @@ mod long {
         metric_is(&node, UNREPAIRABLE, 1.0).await;
         node.command(ACCEPT_LOSS).await.assert(0, "gave up offsets");
         assert_serves(&node, [3, 5, 6, 7]).await;
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_damaged_log_does_not_hide_the_loss_of_its_manifest() {
+        let store = Store::new();
+        let (node, machine) = store.node(COMPACT).await;
+        fill(&node, 0..4).await;
+        store.has_everything(&node).await;
+        stop_uploads(&node).await;
+        let manifest = store.partition(&node).join("manifest");
+        fs::remove_file(&manifest).unwrap();
+        flip(&machine, 0).await;
+        metric_is(&node, UNREPAIRABLE, 1.0).await;
+        set(&node, "remote.log.copy.disable", "false").await;
+        // Many times the backup interval.
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        assert!(!manifest.exists());
+        node.command(ACCEPT_LOSS).await.assert(0, "gave up offsets");
+        store.has_everything(&node).await;
         node.stop().await;
     }
 

@@ -110,6 +110,11 @@ impl<V: Clone> Archiver<V> {
             self.problem = None;
         }
         let is_due = self.upload_deadline(inputs).is_some_and(|at_ms| at_ms <= now.monotonic_ms);
+        if is_due && manifest.revision == 0 && log.is_damaged() {
+            // If the manifest was lost, an empty one would hide that until the log can be uploaded.
+            self.retry.fail(&mut self.random, now);
+            return None;
+        }
         if is_due && manifest.revision == 0 {
             // With the manifest first, a restore knows that one is lost if it finds only chunks.
             return self.commit_changes(inputs).ok();
