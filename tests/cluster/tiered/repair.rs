@@ -230,7 +230,7 @@ async fn a_copy_repairs_a_compacted_segment_without_its_deleted_keys() {
 }
 
 /// One batch has offsets 0 to 39. Offset 40 replaces key 1, and 41 deletes key 2. Once the copy has
-/// those, compaction rewrites the batch and removes the tombstone. Returns the remaining offsets.
+/// those and a large chunk with offset 42, compaction rewrites the batch and removes the tombstone. Returns the remaining offsets.
 async fn with_a_rewritten_batch(store: &Store) -> (TestNode, Machine, Vec<i64>) {
     let held = [COMPACT, &[("min.compaction.lag.ms", "9000000000000")]].concat();
     let (node, machine) = store.node(&held).await;
@@ -239,15 +239,17 @@ async fn with_a_rewritten_batch(store: &Store) -> (TestNode, Machine, Vec<i64>) 
     write(&node, 1, "1", Some(value(40))).await;
     write(&node, 1, "2", None).await;
     store.has_everything(&node).await;
+    write(&node, 1, &"long key".repeat(1_000), Some(value(42))).await;
+    store.has_everything(&node).await;
     stop_uploads(&node).await;
     set(&node, "min.compaction.lag.ms", "0").await;
-    for offset in 42..45 {
+    for offset in 43..46 {
         write(&node, offset, &offset.to_string(), Some(value(offset))).await;
         let directory = &node.node.context().partitions.directories()[0];
         eventually("compaction", || directory.cleaner_point("t-0").filter(|at| at.0 >= offset))
             .await;
     }
-    let live: Vec<_> = (0..45).filter(|offset| ![1, 2, 41].contains(offset)).collect();
+    let live: Vec<_> = (0..46).filter(|offset| ![1, 2, 41].contains(offset)).collect();
     assert_serves(&node, live.clone()).await;
     (node, machine, live)
 }
@@ -257,6 +259,13 @@ async fn a_copy_repairs_batches_that_compaction_has_rewritten() {
     for loses_headers in [false, true] {
         let store = Store::new();
         let (node, machine, live) = with_a_rewritten_batch(&store).await;
+        if loses_headers {
+            // The log has all offsets of this chunk.
+            let mut chunks = fs::read_dir(store.partition(&node).join("chunks")).unwrap();
+            let has_last = |path: &PathBuf| fs::read(path).unwrap().len() > 5_000;
+            fs::remove_file(chunks.find_map(|it| Some(it.ok()?.path()).filter(has_last)).unwrap())
+                .unwrap();
+        }
         let (path, at) = find(&machine, 3).unwrap();
         match loses_headers {
             true => machine.first().zero(&path, 0..at),

@@ -185,6 +185,7 @@ impl Patch {
             if next <= self.missing.start
                 || found >= self.missing.end
                 || is_padding
+                || (found < self.old.base && self.starts_in_compacted_batch())
                 || self.was_compacted_away(&header, expected)
             {
                 continue;
@@ -205,6 +206,11 @@ impl Patch {
             self.write(bytes)?;
         }
         Ok(())
+    }
+
+    /// A follower that copies a compacted log from its start can begin within a removed batch.
+    fn starts_in_compacted_batch(&self) -> bool {
+        self.log.config().compact && self.old.base <= self.log.log_start_offset()
     }
 
     /// A follower that copies a compacted log starts a new epoch before the gap that precedes its first

@@ -22,7 +22,7 @@ const READ_BYTES: u32 = 1 << 20;
 
 pub(super) enum Scanned {
     Live(LiveRecords),
-    /// The copy is damaged, or the log is not compacted or may have lost a tombstone that the copy lacks.
+    /// The log is not compacted, or may have lost a tombstone that the copy lacks.
     Unprovable,
     Failed(BucketError),
 }
@@ -43,8 +43,9 @@ impl Scanner<'_> {
         range: Range<Offset>,
         copy_end: Offset,
     ) -> Result<Scanned, RepairError> {
+        let tail = || copy_end..self.partition.log().log_end_offset();
         // This costs no download, and each retry of an unrepairable range repeats it.
-        if !self.partition.log().config().compact || self.scan_log(None, copy_end).await?.is_none()
+        if !self.partition.log().config().compact || self.scan_log(None, tail()).await?.is_none()
         {
             return Ok(Scanned::Unprovable);
         }
@@ -54,7 +55,12 @@ impl Scanner<'_> {
         while from < copy_end {
             let (batches, end) = match stored.read(from..copy_end, self.timeout).await {
                 Ok(Found::Batches { batches, end, .. }) => (batches, end),
-                Ok(Found::Nothing { .. }) => return Ok(Scanned::Unprovable),
+                Ok(Found::Nothing { end }) => {
+                    let scanned = self.scan_log(Some(scan), from..end).await?.flatten();
+                    let Some(scanned) = scanned else { return Ok(Scanned::Unprovable) };
+                    (scan, from) = (scanned, end);
+                    continue;
+                }
                 Err(error) => return Ok(Scanned::Failed(error)),
             };
             let push = move || {
@@ -68,19 +74,18 @@ impl Scanner<'_> {
         }
         // Before the log is read, so that the records below it cannot be truncated.
         let committed = self.partition.known_high_watermark().max(self.partition.log().clean_to());
-        Ok(match self.scan_log(Some(scan), copy_end).await?.flatten() {
+        Ok(match self.scan_log(Some(scan), tail()).await?.flatten() {
             Some(scan) => Scanned::Live(scan.finish(committed.max(copy_end))),
             None => Scanned::Unprovable,
         })
     }
 
-    /// Continues `scan` to the log's end. `None` unless every offset from `from` on has a record.
+    /// Continues `scan` in the log. `None` unless every offset of the range has a record.
     async fn scan_log(
         &self,
         mut scan: Option<LiveScan>,
-        mut from: Offset,
+        Range { start: mut from, end }: Range<Offset>,
     ) -> Result<Option<Option<LiveScan>>, RepairError> {
-        let end = self.partition.log().log_end_offset();
         while from < end {
             let (log, surveys, now_ms) =
                 (self.partition.log(), Arc::clone(self.surveys), self.now_ms);
