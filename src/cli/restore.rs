@@ -163,7 +163,8 @@ pub(super) async fn topic(
         return out.note(&format!(
             "{partition_count} partition(s) of {topic} {verb} skip the damaged or missing objects \
              that block their restore. Their nodes log the lost offsets. Delete a damaged manifest \
-             afterwards, so that uploads resume."
+             afterwards, so that uploads resume. A lost object in restores/ cannot be skipped: put it \
+             back, or restore the cluster again."
         ));
     }
     print_topics(&topics, out)?;

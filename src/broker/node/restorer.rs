@@ -19,7 +19,7 @@ use super::Seams;
 use crate::{
     api::{Context, Tiering},
     backup::{Error, Installation, Keys, LatestEnds, Leadership, Replica, Uploader},
-    base::{Clock, LogLimit, NodeId, TopicPartition},
+    base::{Clock, LogLimit, NodeId, TopicId, TopicPartition},
     bucket::Remote,
     cluster::{Controllers, view::Published},
     config::{NodeConfig, RemoteConfig, RemoteStoreConfig},
@@ -113,7 +113,8 @@ struct Restorer {
     progress: BTreeMap<TopicPartition, Progress>,
     queue: VecDeque<TopicPartition>,
     running: JoinSet<(TopicPartition, Result<Arc<Log>, Error>)>,
-    errors: LogLimit,
+    /// By topic, because each may need another remedy.
+    errors: BTreeMap<TopicId, LogLimit>,
     pending: Gauge,
     failures: Counter,
 }
@@ -139,7 +140,7 @@ impl Restorer {
             progress: BTreeMap::new(),
             queue: VecDeque::new(),
             running: JoinSet::new(),
-            errors: LogLimit::default(),
+            errors: BTreeMap::new(),
             pending: gauge!(PENDING),
             failures: counter!(FAILURES),
         }
@@ -150,6 +151,7 @@ impl Restorer {
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             if self.progress.is_empty() {
+                self.errors.clear();
                 self.published.wait_until(MetadataImage::has_restores).await;
             }
             tokio::select! {
@@ -211,7 +213,7 @@ impl Restorer {
             Err(error) => {
                 self.failures.increment(1);
                 if let Some(topic) = self.published.image().topic(at.topic)
-                    && let Some(more) = self.errors.permits()
+                    && let Some(more) = self.errors.entry(at.topic).or_default().permits()
                 {
                     let (topic, partition) = (&topic.name, at.partition);
                     let remedy = matches!(error, Error::Damaged(_)).then(|| {

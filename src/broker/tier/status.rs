@@ -24,8 +24,7 @@ pub(crate) enum Problem {
     DamagedChunk(Range<Offset>),
     #[error(
         "the copy in the bucket lacks offsets {0:?}, and has not been replaced, so a restore would \
-         lose them; set remote.log.copy.disable=false, repair the log if it is damaged, and check \
-         the node's log"
+         lose them; repair the log if it is damaged, or unset remote.log.copy.disable if it is set"
     )]
     DamagedCopy(Range<Offset>),
     #[error(

@@ -73,8 +73,8 @@ impl Metrics {
             Reason::Unavailable => "check the object store and the credentials",
             Reason::Diverged => "if this lasts, check the uploads of the partition's leader",
             Reason::Missing | Reason::Damaged | Reason::Gap => {
-                "if this lasts, restore the object from a backup, or give the records up with \
-                 DeleteRecords"
+                "if this lasts, restore the object from a backup, make a replica that still has the \
+                 records the leader, or give them up with DeleteRecords"
             }
         };
         warn!(

@@ -42,8 +42,8 @@ impl Kind {
                  or does not help, {preview} shows what an unclean election would lose"
             ),
             Self::Restoring => format!(
-                "wait for the restore. If its node logs a damaged or missing object, put that back, \
-                 or give its records up: see 'ottla topic restore {topic} --accept-loss --dry-run'"
+                "wait for the restore. If its node logs a damaged or missing object, put that back or \
+                 follow the remedy in the log; to give records up, see 'ottla topic restore {topic} --accept-loss --dry-run'"
             ),
             Self::Unrepairable => format!(
                 "start every node that has a replica; if none has the records, {preview} shows \

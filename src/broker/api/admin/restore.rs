@@ -23,6 +23,7 @@ use crate::{
     metadata::restore::{RestoreRequest, RestoredTopic},
     protocol::ResponseError as E,
     security::{Operation, Resource},
+    tier::TOPICS,
 };
 
 const REQUEST_MAX_BYTES: usize = 4 << 10;
@@ -74,6 +75,13 @@ async fn list(context: &RequestContext) -> Result<Vec<TopicReport>, WireError> {
         if image.is_beyond_restore(id, stored.incarnation) {
             report.records = Records::Skipped;
             report.notes.push("its objects are being purged".to_owned());
+        } else if stored.info.is_none() {
+            let name = image.topic_deletion(id).map(|deletion| deletion.name.to_string());
+            (report.topic, report.records) = (name.unwrap_or_default(), Records::Skipped);
+            report.notes = vec![format!(
+                "all its manifests in '{TOPICS}/{id}' are damaged or missing; put one back to \
+                 restore it"
+            )];
         } else if stored.check_keys(id, &report.topic, key_ids(context)).is_err() {
             report.notes.push(NEEDS_KEY.to_owned());
         }

@@ -45,8 +45,7 @@ impl Scanner<'_> {
     ) -> Result<Scanned, RepairError> {
         let tail = || copy_end..self.partition.log().log_end_offset();
         // This costs no download, and each retry of an unrepairable range repeats it.
-        if !self.partition.log().config().compact || self.scan_log(None, tail()).await?.is_none()
-        {
+        if !self.partition.log().config().compact || self.scan_log(None, tail()).await?.is_none() {
             return Ok(Scanned::Unprovable);
         }
         let (mut from, pool) = (range.start, &self.partition.io().background);
