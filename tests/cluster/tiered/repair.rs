@@ -329,10 +329,8 @@ mod long {
             eventually("the eviction", || (log(node).local_start_offset().0 == 6).then_some(()))
                 .await;
         }
-        fs::remove_file(store.flip(&nodes[0], 2)).unwrap();
-        if loses_manifest {
-            fs::remove_file(store.partition(&nodes[0]).join("manifest")).unwrap();
-        }
+        let manifest = store.partition(&nodes[0]).join("manifest");
+        fs::remove_file(if loses_manifest { manifest } else { store.flip(&nodes[0], 2) }).unwrap();
 
         let follower = cluster.start_with(follower, machine, &[1, 2, 3], &store.settings());
         let follower = follower.serves().await;
