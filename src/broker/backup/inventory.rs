@@ -20,10 +20,11 @@ use crate::{
 struct Missing {
     offsets: i64,
     key: Option<String>,
+    unlisted_chunks: usize,
 }
 
 impl StoredTopic {
-    /// Sets `missing_offsets` and `missing_object` in each partition's report.
+    /// Adds the missing and the unlisted objects to each partition's report.
     pub(crate) async fn find_missing(
         &mut self,
         bucket: &dyn Bucket,
@@ -31,16 +32,17 @@ impl StoredTopic {
     ) -> Result<(), Error> {
         let incarnation = self.incarnation;
         let mut checks = Vec::new();
-        for report in self.partitions.values_mut().filter(|it| it.end_offset > it.start_offset) {
+        for report in self.partitions.values_mut().filter(|it| it.error.is_none()) {
             let id = TopicPartition { topic, partition: PartitionIndex(report.partition) };
             checks.push(async move {
                 let place = Place { id, incarnation };
                 let mut missing = check(bucket, place).await?;
                 // A running cluster may have deleted the objects of the manifest that was read.
-                if missing.key.is_some() {
+                if missing != Missing::default() {
                     missing = check(bucket, place).await?;
                 }
                 (report.missing_offsets, report.missing_object) = (missing.offsets, missing.key);
+                report.unlisted_chunks = missing.unlisted_chunks;
                 Ok::<_, Error>(())
             });
         }
@@ -55,6 +57,9 @@ async fn check(bucket: &dyn Bucket, place: Place) -> Result<Missing, Error> {
     };
     let directory = format!("{place}/chunks");
     let listed = retry(|| bucket.list(&directory, CHUNKS_MAX)).await?;
+    if manifest.is_empty() && manifest.dropped.is_empty() {
+        missing.unlisted_chunks = listed.len();
+    }
     let is_complete = listed.len() < CHUNKS_MAX;
     let sizes: BTreeMap<_, _> = listed.into_iter().map(|entry| (entry.key, entry.size)).collect();
     for part in manifest.parts() {

@@ -471,6 +471,13 @@ impl StoredTopic {
                  as {key}; put those back, or the partition stays offline or its consumers stop there"
             ))
         });
+        let unlisted = partitions.iter().filter(|it| it.unlisted_chunks > 0).map(|it| {
+            format!(
+                "partition {} starts empty, but has {} chunk(s) that its manifest does not list; if \
+                 it had uploaded records, put an earlier version of the manifest back and restore again",
+                it.partition, it.unlisted_chunks
+            )
+        });
         let is_empty = partitions.iter().all(|it| it.bytes == 0 && it.error.is_none());
         TopicReport {
             topic: self.info.as_ref().map(|info| info.name.clone()).unwrap_or_default(),
@@ -482,7 +489,7 @@ impl StoredTopic {
             },
             partition_count: self.partition_count(),
             replication_factor: self.info.as_ref().map_or(0, |info| info.replication_factor),
-            notes: notes.chain(incomplete).collect(),
+            notes: notes.chain(incomplete).chain(unlisted).collect(),
             partitions,
         }
     }

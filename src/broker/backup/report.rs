@@ -109,4 +109,6 @@ pub struct PartitionReport {
     pub missing_offsets: i64,
     /// The first of those objects.
     pub missing_object: Option<String>,
+    /// The chunks beside a manifest that lists none. That may have replaced a lost one.
+    pub unlisted_chunks: usize,
 }

@@ -305,6 +305,12 @@ async fn a_survey_finds_missing_and_truncated_chunks() {
     put(&bucket, &key(2), "short".into()).await;
     bucket.remove(&key(1));
     assert_eq!(missing().await, (5, Some(key(1))));
+
+    store(&bucket, &super::manifest("t", at(1, 0), 0)).await;
+    let mut survey = Survey::take(&bucket, |_| true, None).await.unwrap();
+    survey.find_missing(&bucket).await.unwrap();
+    let notes = survey.topics(&MetadataImage::default())[0].1.report(id(1)).notes;
+    assert!(notes[0].contains("starts empty, but has 2 chunk(s)"), "{notes:?}");
 }
 
 #[tokio::test(start_paused = true)]
