@@ -3,6 +3,9 @@
 //!
 //! The topic allows unclean elections only meanwhile. A second one before the old leader has
 //! truncated its log could return to a history that the bucket no longer lists.
+//!
+//! Likewise, `min.insync.replicas` is 1 only meanwhile. With that value, a fenced replica is not
+//! eligible to lead, so a wipe of the other one would leave the partition offline.
 
 use std::time::Duration;
 
@@ -10,13 +13,13 @@ use ottla::client::{Client, ConfigChange, OffsetSpec, Partition, PartitionView, 
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep};
 
-use super::{Backend, Driver, LOOK, PATIENCE};
+use super::{Backend, Driver, LOOK};
 use crate::{
     history::{
         self, Process,
         tiered::{Event, UNCLEAN},
     },
-    load::tiered::{EARLIEST_LOCAL, LATEST_TIERED, UNCLEAN_TOPIC},
+    load::tiered::{EARLIEST_LOCAL, LATEST_TIERED, UNCLEAN_REPLICAS, UNCLEAN_TOPIC},
     store::Store,
 };
 
@@ -25,8 +28,10 @@ pub(super) const INTERVAL_SECONDS: f64 = 45.0;
 /// The operator's process in the history.
 const OPERATOR: Process = 301;
 /// An archiver waits up to 30 seconds after repeated failures, and its next attempt can fail too.
-const TIMEOUT: Duration = Duration::from_secs(2 * PATIENCE.as_secs());
+const TIMEOUT: Duration = Duration::from_secs(120);
 const KILLS_MAX: usize = 3;
+const MIN_ISR: &str = "min.insync.replicas";
+const ALLOW_UNCLEAN: &str = "unclean.leader.election.enable";
 
 /// The store, and the partition count of the load's topic.
 pub(super) type Tiering = (Store, history::Partition);
@@ -43,6 +48,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
         let from_us = self.history.lock().now_us();
         let (is_outage_first, pauses) = (self.rng.random::<bool>(), self.rng.random_bool(0.3));
         let outage = is_outage_first.then_some(&store);
+        self.set_config(&client, MIN_ISR, 1).await?;
         let (leader, follower) = self.kill_follower(&client, partitions, outage).await?;
         self.until_written(partitions).await?;
         store.end_outage();
@@ -51,7 +57,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
         let uploaded = async || list(&client, LATEST_TIERED).await.filter(|last| *last >= end);
         self.until("an upload of records that only the leader has", uploaded).await?;
 
-        self.allow_unclean(&client, true).await?;
+        self.set_config(&client, ALLOW_UNCLEAN, true).await?;
         if !is_outage_first {
             store.start_outage(&self.history, self.rng);
         }
@@ -66,7 +72,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
         let leader_epoch = self.until("an unclean election", elected).await?.leader_epoch;
         let event = Event::UncleanElection { leader_epoch };
         self.history.lock().tiered(OPERATOR, UNCLEAN, from_us, event);
-        self.allow_unclean(&client, false).await?;
+        self.set_config(&client, ALLOW_UNCLEAN, false).await?;
 
         // The old leader then cannot copy the offsets that it must truncate.
         if self.rng.random_bool(0.3) {
@@ -77,7 +83,8 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
             true => self.backend.pause(leader, false)?,
             false => self.backend.start(leader).await?,
         }
-        self.joins(leader, PATIENCE).await
+        self.joins(leader, TIMEOUT).await?;
+        self.set_config(&client, MIN_ISR, UNCLEAN_REPLICAS).await
     }
 
     /// Returns the leader, which is then alone in the ISR, and the killed follower. `outage` starts
@@ -113,7 +120,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
             }
             outage.into_iter().for_each(Store::end_outage);
             self.backend.start(follower as u32).await?;
-            self.joins(follower as u32, PATIENCE).await?;
+            self.joins(follower as u32, TIMEOUT).await?;
         }
         Err(self.backend.too_late("a leader that outlasts the kill of its follower"))
     }
@@ -128,12 +135,16 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
         self.until("writes after a failover, which must not need the object store", written).await
     }
 
-    async fn allow_unclean(&mut self, client: &Client, is_allowed: bool) -> Result<(), B::Error> {
-        let name = "unclean.leader.election.enable".to_owned();
-        let changes = [ConfigChange::Set(name, is_allowed.to_string())];
+    async fn set_config(
+        &mut self,
+        client: &Client,
+        name: &str,
+        value: impl ToString,
+    ) -> Result<(), B::Error> {
+        let changes = [ConfigChange::Set(name.to_owned(), value.to_string())];
         let topic = Resource::Topic(UNCLEAN_TOPIC.to_owned());
         let altered = async || client.alter_configs(&topic, &changes, false).await.ok();
-        self.until("a change of unclean.leader.election.enable", altered).await
+        self.until("a change of the topic's configuration", altered).await
     }
 
     async fn until<T>(

@@ -96,7 +96,7 @@ fn loads(load: &Load) -> [Load; 4] {
     let expiring = Load { filling_bytes: 0, ..of(EXPIRING_TOPIC, 1) };
     let unclean = Load {
         replication_factor: UNCLEAN_REPLICAS,
-        min_insync_replicas: 1,
+        min_insync_replicas: UNCLEAN_REPLICAS,
         pause: Duration::from_millis(150),
         ..of(UNCLEAN_TOPIC, 1)
     };
