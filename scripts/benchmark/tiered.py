@@ -247,6 +247,8 @@ def history(options: argparse.Namespace) -> Iterator[str]:
         rates = medians([partition.read_rates() for _ in range(options.rounds)])
         lines = [[name, number(rate), number(rates["Consumer"] / rate)] for name, rate in rates.items()]
         yield table(["Sequential read", "MiB/s", "Consumer's share"], lines)
+        # The reads have filled the cache, which must not count as memory of the uploads.
+        partition.restart()
         partition.grow(options.history_mib * MIB)
         yield footprints("Large objects", small, partition.footprint(options.rounds))
         others = [node for node in cluster.processes if node != partition.leader]
