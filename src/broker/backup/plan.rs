@@ -13,7 +13,7 @@ use super::{
     content::{describe_config, is_broker_config},
     format::Header,
     report::{ClusterReport, MetadataReport, Records, TopicReport},
-    survey::{StoredTopic, Survey},
+    survey::{StoredTopic, Survey, is_on},
 };
 use crate::{
     base::{ClusterId, LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition},
@@ -493,10 +493,6 @@ impl StoredTopic {
             partitions,
         }
     }
-}
-
-fn is_on(configs: &BTreeMap<String, String>, key: &str) -> bool {
-    configs.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 fn config(resource: &ConfigResource, key: &str, value: Option<&String>) -> Record {

@@ -89,12 +89,15 @@ impl StoredTopic {
         &self,
         mut configs: BTreeMap<String, String>,
     ) -> BTreeMap<String, String> {
-        let is_on = |value: &String| value.trim().eq_ignore_ascii_case("true");
-        if self.has_tiered_records && !configs.get(REMOTE_STORAGE_ENABLE).is_some_and(is_on) {
+        if self.has_tiered_records && !is_on(&configs, REMOTE_STORAGE_ENABLE) {
             configs.insert(REMOTE_STORAGE_ENABLE.to_owned(), "true".to_owned());
         }
         configs
     }
+}
+
+pub(super) fn is_on(configs: &BTreeMap<String, String>, key: &str) -> bool {
+    configs.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// The topics that have objects.
