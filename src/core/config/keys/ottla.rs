@@ -176,10 +176,11 @@ definitions! {
         "Free space below which a log directory rejects produce requests; -1 is 1% of its volume, \
          at least an eighth of it up to 256 MiB, and at most 10 GiB";
     "ottla.log.scrub.bytes.per.second": Long = Some("8388608"), at_least(0), Low, ClusterWide,
-        "Rate at which each log directory is read in the background to find damage; 0 turns the \
-         scrub off";
+        "Rate at which each log directory is read in the background to find damage, and each \
+         compacted partition's copy in the object store; 0 turns the scrub off";
     "ottla.log.scrub.interval.ms": Long = Some("86400000"), at_least(100), Low, ClusterWide,
-        "Minimum time between the starts of two scrubs of a log directory";
+        "Minimum time between the starts of two scrubs of a log directory, or of a partition's \
+         manifest and copy in the object store";
     "ottla.memory.limit.bytes": Long = None, at_least(1), Medium, ReadOnly,
         "Memory that the default budgets and buffer sizes are shares of; defaults to the lowest of \
          the cgroup limit, the process's data and address space limits, and the machine's memory. \
@@ -227,8 +228,9 @@ definitions! {
     "ottla.remote.delete.delay.ms": Long = Some("3600000"), at_least(0), Low, ClusterWide,
         "Time between dropping an object from its manifest and deleting it";
     "ottla.remote.encryption.key": Password = None, Any, High, ReadOnly,
-        "Random text, equal on all nodes, that encrypts the cluster's metadata in the object \
-         store; a restore needs it. List the new and the old one during a rotation";
+        "Random text, equal on all nodes, that encrypts the cluster's metadata and compacted \
+         topics in the object store; a restore needs it. List the new and the old one during a \
+         rotation";
     "ottla.remote.upload.bytes": Int = Some("67108864"), Between(1_024, 1_073_741_824), Medium,
         ClusterWide, "Bytes of committed records at which a tiered partition uploads an object";
     "ottla.remote.upload.interval.ms": Long = Some("600000"), at_least(100), Medium, ClusterWide,
