@@ -108,6 +108,14 @@ impl<R: Replica> Installation<'_, R> {
         let Some(manifest) = self.tolerate(all, fenced)?.flatten() else {
             return self.change(move |log| empty(log, least_end, how)).await;
         };
+        if manifest.end_offset < least_end {
+            let (key, end) = (place.manifest_key(), manifest.end_offset);
+            let reason = format!(
+                "the object {key} ends at offset {end}, but its partition had uploaded records up \
+                 to {least_end}, so it may be an older version"
+            );
+            self.tolerate::<()>(end..least_end, Err(Error::Damaged(reason)))?;
+        }
 
         let (history, chunks) = self.find_start(&manifest, leader_epoch).await?;
         self.change(move |log| log.install_history(&history).map_err(Into::into)).await?;

@@ -342,8 +342,12 @@ async fn a_lost_manifest_blocks_its_partition_whose_offsets_are_never_reused() {
 
         // An operator puts an earlier version back instead.
         store(&bucket, &earlier).await;
-        assert_eq!(disk.install(&bucket, &image, at(1, 0)).await.unwrap(), []);
+        assert!(matches!(disk.install(&bucket, &image, at(1, 0)).await, Err(Error::Damaged(_))));
+        let lost = disk.install(&bucket, &accepted(&image), at(1, 0)).await.unwrap();
+        assert_eq!(lost, std::slice::from_ref(&(Offset(2)..Offset(7))));
         assert_eq!(disk.log.log_end_offset(), Offset(7));
+        store(&bucket, &manifest).await;
+        assert_eq!(disk.install(&bucket, &image, at(1, 0)).await.unwrap(), []);
 
         let objects = bucket.keys().into_iter().filter(|key| key.starts_with("topics/"));
         objects.for_each(|key| bucket.remove(&key));
