@@ -121,7 +121,7 @@ impl Shared {
                 let range = blocks[0].position..blocks[count - 1].range().end;
                 let bytes = bucket.get(&key, Some(range)).await?.bytes;
                 self.metrics.downloaded_bytes.increment(bytes.len() as u64);
-                return Ok(split(&key, blocks, &bytes));
+                return Ok(split(&key, blocks, &bytes).await);
             }
         };
         Ok(vec![Ok(value)])
@@ -130,12 +130,20 @@ impl Shared {
 
 /// Verifies each block on its own, so that a damaged one does not hide its neighbours. Copies them,
 /// so that evicting one frees its memory.
-fn split(key: &str, blocks: &[Block], bytes: &[u8]) -> Vec<Outcome> {
+async fn split(key: &str, blocks: &[Block], bytes: &[u8]) -> Vec<Outcome> {
     let verified = |block: &Block| {
         let start = (block.position - blocks[0].position) as usize;
         let bytes = bytes.get(start..start + block.bytes as usize).ok_or(FormatError::Truncated)?;
         block.verify(bytes).map(|()| Value::Block(Bytes::copy_from_slice(bytes)))
     };
     let damaged = |source| LoadError::Damaged { key: key.to_owned(), source }.into();
-    blocks.iter().map(|block| verified(block).map_err(damaged)).collect()
+    let mut outcomes = Vec::with_capacity(blocks.len());
+    for block in blocks {
+        if !outcomes.is_empty() {
+            // A large download must not delay the local reads on this thread.
+            tokio::task::yield_now().await;
+        }
+        outcomes.push(verified(block).map_err(damaged));
+    }
+    outcomes
 }

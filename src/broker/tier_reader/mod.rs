@@ -51,7 +51,7 @@ use crate::{
     tier::{Manifest, Place},
 };
 
-/// The most that one request downloads, unless a single block is larger.
+/// The most that a read downloads when it misses the cache, unless a single block is larger.
 const DOWNLOAD_MAX_BYTES: u64 = 4 << 20;
 /// What a read downloads at least, unless its chunk is smaller: one block.
 const DOWNLOAD_MIN_BYTES: u64 = 256 << 10;
@@ -150,8 +150,12 @@ impl TierReader {
 
     /// About how much a read of up to `max_bytes` downloads if it misses the cache.
     pub(crate) fn download_bytes(&self, max_bytes: u64) -> u64 {
-        let largest = DOWNLOAD_MAX_BYTES.min(self.shared.cache.block_capacity() / 16);
-        max_bytes.min(largest).max(DOWNLOAD_MIN_BYTES)
+        self.fit_to_cache(max_bytes.min(DOWNLOAD_MAX_BYTES))
+    }
+
+    /// Limits the size of a download, so that the cache has room for many at a time.
+    fn fit_to_cache(&self, bytes: u64) -> u64 {
+        bytes.min(self.shared.cache.block_capacity() / 16).max(DOWNLOAD_MIN_BYTES)
     }
 
     /// Whole batches of one chunk, from the first that has records and ends after `read.from`.

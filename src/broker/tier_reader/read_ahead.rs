@@ -19,7 +19,10 @@ use crate::{
 };
 
 const WINDOW_MIN_BYTES: u64 = 1 << 20;
-const WINDOW_MAX_BYTES: u64 = 48 << 20;
+const WINDOW_MAX_BYTES: u64 = 128 << 20;
+/// The most that one request reads ahead. A store charges for each request, and may have to decode
+/// more than the range, so this is larger than a download that a fetch waits for.
+const DOWNLOAD_MAX_BYTES: u64 = 16 << 20;
 /// A window is this many times what its reader has read.
 const WINDOW_GROWTH: u64 = 4;
 const WINDOW_MAX_CHUNKS: usize = 32;
@@ -88,7 +91,7 @@ impl Reading<'_> {
         let window = window.min(config.fetch_bytes_per_second.unsigned_abs());
         let mut ahead = Ahead {
             reading: self,
-            download_bytes: reader.download_bytes(window / 4),
+            download_bytes: reader.fit_to_cache(DOWNLOAD_MAX_BYTES.min(window / 4)),
             left_bytes: window,
             max_downloads: config.max_downloads.unsigned_abs() as usize,
         };
