@@ -1,11 +1,10 @@
-//! The probe of a store, and `cluster.json`, which names the one cluster that may write to a prefix.
+//! `cluster.json`, which names the one cluster that may write to a prefix.
 //!
 //! The cluster ID is not enough for that: nodes with wiped disks bootstrap again under the same one.
 //! A store ID therefore starts with a random token that the controller has committed. The node that
 //! creates the claim appends its URL's fingerprint and a random number, so two prefixes never have
 //! the same ID.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -170,43 +169,4 @@ async fn store(bucket: &dyn Bucket, body: String, when: Condition) -> Result<(),
         Written::Stored(_) => Ok(()),
         Written::Superseded(_) => Err(ClaimError::Raced),
     }
-}
-
-/// Checks that the store enforces conditions, serves ranges, lists and deletes. It writes one object
-/// below `probes`, and deletes it. Read the claim first: some servers create a bucket on a write.
-pub(crate) async fn probe(bucket: &dyn Bucket) -> Result<(), ClaimError> {
-    probe_as(bucket, Uuid::new_v4().as_u64_pair().1).await
-}
-
-pub(super) async fn probe_as(bucket: &dyn Bucket, random: u64) -> Result<(), ClaimError> {
-    let key = format!("probes/{random:016x}");
-    let result = exercise(bucket, &key).await;
-    let deleted = bucket.delete(&key).await;
-    result.and(deleted.map_err(ClaimError::from))
-}
-
-async fn exercise(bucket: &dyn Bucket, key: &str) -> Result<(), ClaimError> {
-    let put = |body: &'static str, when| bucket.put(key, vec![Bytes::from(body)], when);
-    let require_conflict = |result: Result<Version, BucketError>, fault| match result {
-        Err(error) if error.kind == ErrorKind::Conflict => Ok(()),
-        Err(error) => Err(ClaimError::Store(error)),
-        Ok(_) => Err(ClaimError::Unsuitable(fault)),
-    };
-    let first = put("first", Condition::Absent).await?;
-    let again = put("again", Condition::Absent).await;
-    require_conflict(again, "overwrites an object that a write requires to be absent")?;
-    let read = bucket.get(key, Some(1..3)).await?;
-    if let Err(error) = put("second", Condition::Matches(read.version)).await {
-        return Err(match error.kind {
-            ErrorKind::Conflict => ClaimError::Unsuitable("rejects a write with the right version"),
-            _ => error.into(),
-        });
-    }
-    let stale = put("stale", Condition::Matches(first)).await;
-    require_conflict(stale, "accepts a write with an outdated version")?;
-    let listed = bucket.list("probes", 10_000).await?;
-    if !listed.iter().any(|entry| entry.key == key) {
-        return Err(ClaimError::Unsuitable("does not list an object that it has stored"));
-    }
-    Ok(())
 }

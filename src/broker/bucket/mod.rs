@@ -1,8 +1,8 @@
 //! The object store of tiered storage, behind a trait, and the cluster's claim to it.
 //!
 //! Keys are relative to the prefix in `ottla.remote.url`. Other modules get their [`Bucket`] from
-//! [`Remote`], which yields it only after the store is probed and claimed. Only what the chaos suite
-//! and the integration tests need is public.
+//! [`Remote`], which yields it only for a claimed store, and to writers only after a probe. Only what
+//! the chaos suite and the integration tests need is public.
 
 mod claim;
 mod cloud;
@@ -12,6 +12,7 @@ mod error;
 mod http;
 mod location;
 mod metered;
+mod probe;
 mod remote;
 mod simulated;
 #[cfg(test)]
@@ -20,11 +21,12 @@ mod tests;
 use std::{fmt::Debug, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-pub(crate) use claim::{CLAIM_KEY, probe};
+pub(crate) use claim::CLAIM_KEY;
 pub use claim::{Claim, ClaimError};
 pub use error::{BucketError, ErrorKind};
 use futures::future::BoxFuture;
 pub use location::{SetupError, Store};
+pub(crate) use probe::probe;
 pub(crate) use remote::{CLAIM_LEASE, Expected, Keeper};
 pub use remote::{Claimed, Remote, Status};
 pub use simulated::{Faults, SimulatedBucket};

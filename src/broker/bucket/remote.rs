@@ -16,7 +16,7 @@ use tracing::{error, info, warn};
 
 use super::{
     Bucket, BucketError, Claim, ClaimError, Condition, Entry, ErrorKind, Object, Reply,
-    SharedBucket, Version, claim::probe_as, metered::Metered,
+    SharedBucket, Version, metered::Metered, probe::probe_as,
 };
 
 /// How long a node may write after it has read a valid claim.
@@ -112,6 +112,20 @@ pub struct Claimed {
     /// Rejects writes and deletions once the claim is lost.
     pub bucket: SharedBucket,
     pub generation: u64,
+}
+
+impl Claimed {
+    /// Reads the claim again, for a change that no manifest's fence protects.
+    pub(crate) async fn confirm(&self) -> Result<(), BucketError> {
+        let denied = |reason: String| BucketError::new(ErrorKind::Denied, reason);
+        let claim = Claim::read(&*self.bucket).await.map_err(|error| denied(error.to_string()))?;
+        if claim.is_none_or(|claim| claim.generation > self.generation) {
+            return Err(denied(
+                "this cluster no longer has the claim to the object store".to_owned(),
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// A node's handle to the object store. Clones are cheap.
@@ -221,6 +235,8 @@ pub(crate) struct Keeper {
     remote: Remote,
     rng: SmallRng,
     is_probed: bool,
+    /// Whether the last read of the claim showed the store that the metadata records.
+    is_own_store: bool,
     gauges: [(&'static str, Gauge); 5],
 }
 
@@ -236,6 +252,7 @@ impl Keeper {
             remote: Remote(Arc::new(guarded)),
             rng: SmallRng::seed_from_u64(seed),
             is_probed: false,
+            is_own_store: false,
             gauges: Status::LABELS.map(|label| (label, gauge!(STATE, "state" => label))),
         };
         keeper.show(&Status::Starting);
@@ -270,7 +287,10 @@ impl Keeper {
                 (Status::Starting, Access::None)
             }
             Err(error @ ClaimError::Fenced { .. }) => (Status::Fenced(error), Access::Read),
-            Err(error) if error.is_permanent() => (Status::Rejected(error), Access::None),
+            Err(error) if error.is_permanent() => (
+                Status::Rejected(error),
+                if self.is_own_store { Access::Read } else { Access::None },
+            ),
             Err(_) if matches!(before, Status::Fenced(_)) => return None,
             Err(error) => (Status::Unavailable(error), access),
         };
@@ -303,6 +323,7 @@ impl Keeper {
     /// Returns the ID of the store, once it has a claim of this cluster's generation.
     async fn verify(&mut self, expected: &Expected) -> Result<String, ClaimError> {
         let bucket = Arc::clone(&self.remote.0.bucket);
+        self.is_own_store = false;
         let Expected { cluster_id, token, store_id, generation, location, may_move } =
             expected.clone();
         // Equal URLs can name different stores, such as a directory that is not shared. Their nodes
@@ -337,6 +358,11 @@ impl Keeper {
         }
         if claim.generation > generation {
             return Err(ClaimError::Fenced { found: claim.generation, generation });
+        }
+        self.is_own_store = expected.store_id.as_ref() == Some(&claim.store_id);
+        // Reads need no probe, so they work while the store is full or read-only.
+        if self.is_own_store && self.remote.readable().is_err() {
+            self.remote.0.state.send_modify(|state| state.access = Access::Read);
         }
         self.probe(&*bucket).await?;
         if claim.generation < generation {

@@ -136,8 +136,8 @@ fn store(object: &str, node: &NodeState, out: &mut Diagnosis) {
         ),
         Some("rejected") => (
             Fault::StoreRejected,
-            "the node cannot use the object store, so it uploads nothing and cannot read evicted \
-             records",
+            "the node cannot use the object store, so it uploads nothing and reads of evicted \
+             records may fail",
             "correct the bucket or its permissions, or correct ottla.remote.url or the credentials \
              and restart the node; its log has the error",
         ),
@@ -149,8 +149,8 @@ fn store(object: &str, node: &NodeState, out: &mut Diagnosis) {
         ),
         Some(_) => (
             Fault::StoreUnavailable,
-            "the node's check of the object store fails, so its uploads and its reads of evicted \
-             records wait",
+            "the node's check of the object store fails, so its uploads wait and reads of evicted \
+             records may fail",
             "check the store, the node's network path to it and the node's log; the node retries \
              automatically",
         ),

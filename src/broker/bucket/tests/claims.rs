@@ -164,3 +164,41 @@ async fn nodes_that_start_together_report_no_outage() {
     let claim = Claim::read(&bucket).await.unwrap().unwrap();
     assert_eq!(ids, vec![Some(claim.store_id); 5]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_outlasts_failed_requests_and_never_blames_the_store_for_them() {
+    let mut failed = 0;
+    for seed in 0..200 {
+        let bucket = SimulatedBucket::new(seed);
+        bucket.set_faults(Faults {
+            latency: Duration::from_millis(50),
+            failures: 0.1,
+            lost_responses: 0.2,
+            late_writes: 0.2,
+            late_by: Duration::from_secs(1),
+            damaged_reads: 0.1,
+            ..Faults::default()
+        });
+        if let Err(error) = probe(&bucket).await {
+            assert!(!error.is_permanent(), "seed {seed}: {error}");
+            failed += 1;
+        }
+    }
+    assert!(failed < 20, "{failed} of 200 probes failed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_starts_while_writes_fail_still_reads() {
+    let bucket = SimulatedBucket::new(1);
+    let (_, recorded) = claimed(&bucket).await;
+    bucket.set_faults(Faults { lost_responses: 1.0, ..Faults::default() });
+    let mut keeper = Keeper::new(Arc::new(bucket.clone()), 2);
+    let remote = keeper.remote();
+    keeper.check(&expected()).await;
+    assert!(remote.readable().is_err(), "the metadata does not record this store");
+    keeper.check(&recorded).await;
+    assert!(matches!(remote.status(), Status::Unavailable(_)) && remote.claimed().is_err());
+    assert!(remote.readable().is_ok());
+    keeper.check(&Expected { cluster_id: "other".into(), ..recorded }).await;
+    assert!(remote.readable().is_err());
+}
