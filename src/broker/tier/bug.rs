@@ -15,6 +15,8 @@ pub(super) enum Bug {
     CountTwice,
     /// A leader evicts records without reading their chunks back.
     EvictUnverified,
+    /// A deposed leader writes its manifest over one that it cannot read.
+    RewriteUnconfirmed,
 }
 
 #[cfg(test)]
@@ -36,6 +38,7 @@ impl Bug {
             (Self::UnknownIsFailed, "tier-unknown-is-failed"),
             (Self::CountTwice, "tier-count-twice"),
             (Self::EvictUnverified, "tier-evict-unverified"),
+            (Self::RewriteUnconfirmed, "tier-rewrite-unconfirmed"),
         ];
         Planted::of_process(&names).is(self)
     }

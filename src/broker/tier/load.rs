@@ -44,9 +44,18 @@ pub(crate) async fn load_manifest(
     bucket: &dyn Bucket,
     place: Place,
 ) -> Result<Option<(Manifest, Version)>, LoadError> {
+    let Some((decoded, version)) = read_manifest(bucket, place).await? else { return Ok(None) };
+    Ok(Some((decoded?, version)))
+}
+
+/// Like [`load_manifest`], but also returns the version of a damaged one.
+pub(crate) async fn read_manifest(
+    bucket: &dyn Bucket,
+    place: Place,
+) -> Result<Option<(Result<Manifest, LoadError>, Version)>, LoadError> {
     let key = place.manifest_key();
-    let Some(object) = bucket::get_if_exists(bucket, &key).await? else { return Ok(None) };
-    Ok(Some((Manifest::decode(place, &object.bytes).map_err(damaged(key))?, object.version)))
+    let object = bucket::get_if_exists(bucket, &key).await?;
+    Ok(object.map(|it| (Manifest::decode(place, &it.bytes).map_err(damaged(key)), it.version)))
 }
 
 /// The chunks of a page that are not dropped. Cache them by `page.object` and `page.skipped`.

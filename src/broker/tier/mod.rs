@@ -36,6 +36,7 @@ pub(crate) use edit::Shape;
 pub(crate) use keys::{Fence, ObjectId, Place, TOPICS};
 pub(crate) use load::{
     LoadError, find_chunk, load_blocks, load_end, load_footer, load_manifest, load_page,
+    read_manifest,
 };
 pub(crate) use manifest::{Manifest, Part, TopicInfo};
 pub(crate) use page::PageRef;

@@ -54,7 +54,7 @@ impl Now {
     }
 }
 
-/// How often a copy is read back as a whole. A rate of 0 turns that off.
+/// How often a whole copy, or the manifest of a tiered partition, is read back. A rate of 0 turns that off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ScrubPolicy {
     pub(crate) interval_ms: u64,
@@ -71,7 +71,6 @@ pub(crate) struct Policy {
     /// The shortest time between two rounds of retention, and between two early uploads.
     pub(crate) task_interval_ms: u64,
     pub(crate) delete_delay_ms: i64,
-    /// Set for a copy.
     pub(crate) scrub: Option<ScrubPolicy>,
     /// `remote.copy.lag.*`: what a segment must exceed before it is uploaded.
     pub(crate) lag: Option<Retention>,

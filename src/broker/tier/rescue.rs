@@ -32,18 +32,47 @@ struct Lost {
     leader_epoch: LeaderEpoch,
     first_seen_ms: u64,
     last_seen_ms: u64,
+    grace_ms: u64,
 }
 
 impl Rescue {
     pub(crate) fn handle_damage(&mut self, offset: Offset, leader_epoch: LeaderEpoch, now: Now) {
+        self.record(offset, leader_epoch, GRACE_MS, now);
+    }
+
+    /// The partition has no object, although records from `offset` on are due for eviction. That is
+    /// a loss once the leader must have uploaded them, which a copy lag can delay indefinitely.
+    pub(crate) fn handle_empty_directory(
+        &mut self,
+        offset: Offset,
+        leader_epoch: LeaderEpoch,
+        policy: &Policy,
+        now: Now,
+    ) {
+        if policy.lag.is_none() && policy.uploads {
+            self.record(
+                offset,
+                leader_epoch,
+                policy.upload_interval_ms.saturating_add(GRACE_MS),
+                now,
+            );
+        }
+    }
+
+    fn record(&mut self, offset: Offset, leader_epoch: LeaderEpoch, grace_ms: u64, now: Now) {
         let known = self.lost.filter(|lost| lost.offset == offset);
         if known.is_none() {
             (self.requests, self.paused_until_ms) = (0, 0);
         }
         let known = known.filter(|lost| lost.leader_epoch == leader_epoch);
         let first_seen_ms = known.map_or(now.monotonic_ms, |lost| lost.first_seen_ms);
-        self.lost =
-            Some(Lost { offset, leader_epoch, first_seen_ms, last_seen_ms: now.monotonic_ms });
+        self.lost = Some(Lost {
+            offset,
+            leader_epoch,
+            first_seen_ms,
+            last_seen_ms: now.monotonic_ms,
+            grace_ms,
+        });
     }
 
     pub(crate) fn handle_intact(&mut self, offsets: Range<Offset>) {
@@ -61,7 +90,8 @@ impl Rescue {
     pub(crate) fn is_due(&self, leader_epoch: LeaderEpoch, log: &Replica, policy: &Policy) -> bool {
         self.lost.is_some_and(|lost| {
             lost.leader_epoch == leader_epoch
-                && lost.last_seen_ms >= (lost.first_seen_ms + GRACE_MS).max(self.paused_until_ms)
+                && lost.last_seen_ms
+                    >= lost.first_seen_ms.saturating_add(lost.grace_ms).max(self.paused_until_ms)
                 && policy.uploads
                 && lost.offset >= log.local_start
                 && !log.is_damaged()

@@ -28,11 +28,18 @@ pub(crate) enum Problem {
     )]
     DamagedCopy(Range<Offset>),
     #[error(
-        "the manifest is damaged, so nothing is uploaded or evicted, and evicted records do not \
-         expire by age; restore it from a version or a backup, or delete it if no record of the \
-         partition is evicted, as in a compacted topic or after `ottla topic restore --accept-loss`"
+        "the manifest is damaged, and this leader cannot write it again, so nothing is uploaded or \
+         evicted, and evicted records may not expire by age; restore it from a version or a backup, \
+         or delete it if no record of the partition is evicted, as in a compacted topic or after \
+         `ottla topic restore --accept-loss`"
     )]
     DamagedManifest,
+    #[error(
+        "the manifest is missing, damaged or rolled back, so nothing is uploaded or evicted; this \
+         leader has the only current one and keeps trying to write it, so do not restart it, and \
+         check the log for the cause"
+    )]
+    UnwrittenManifest,
     #[error(
         "leader epoch {} of generation {} has written the manifest, so this leader no longer uploads",
         .0.leader_epoch, .0.generation
@@ -50,7 +57,8 @@ impl Problem {
             Self::DamagedPage
             | Self::DamagedChunk(_)
             | Self::DamagedCopy(_)
-            | Self::DamagedManifest => 1,
+            | Self::DamagedManifest
+            | Self::UnwrittenManifest => 1,
             Self::Fenced(_) => 2,
         }]
     }
@@ -80,7 +88,9 @@ impl Status {
     /// missing object would block the partition's restore.
     pub(crate) fn recovery_point_ms(&self, now_ms: i64) -> Option<i64> {
         match self.problem {
-            Some(Problem::DamagedManifest | Problem::DamagedCopy(_)) => None,
+            Some(
+                Problem::DamagedManifest | Problem::UnwrittenManifest | Problem::DamagedCopy(_),
+            ) => None,
             Some(Problem::Missing(_)) if !self.is_reconciled => None,
             _ => Some(self.saved_until_ms(now_ms)),
         }

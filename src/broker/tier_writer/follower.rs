@@ -60,7 +60,11 @@ impl Follower {
                         self.rescue.handle_damage(log.start, leader_epoch, local.shared.now());
                         false
                     }
-                    Ok(Stored::Nothing) => false,
+                    Ok(Stored::Nothing) => {
+                        let now = local.shared.now();
+                        self.rescue.handle_empty_directory(log.start, leader_epoch, policy, now);
+                        false
+                    }
                     Err(error) => {
                         local.report("load", &error);
                         false

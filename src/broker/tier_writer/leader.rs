@@ -37,6 +37,9 @@ pub(super) async fn lead(local: &mut Local, generation: u64, leader_epoch: Leade
         let policy = effective_policy(local, &settings, &log);
         let inputs = Inputs { log: &log, policy: &policy, now };
         let action = archiver.next(inputs);
+        if matches!(action, Action::Wait(_)) && !archiver.is_retrying(now) {
+            requests.forget_obsolete_failures();
+        }
         reported.failures.clone_from(&requests.failures);
         reported.publish(local, &archiver, inputs);
         if !archiver.is_replacing() {

@@ -19,6 +19,7 @@ pub(super) struct Metrics {
     pub(super) verified_bytes: Counter,
     pub(super) evicted_bytes: Counter,
     pub(super) deleted_objects: Counter,
+    pub(super) rewritten_manifests: Counter,
     errors: [Counter; OPERATIONS.len()],
 }
 
@@ -56,6 +57,10 @@ impl Metrics {
                 deleted_objects: described(
                     "ottla_remote_deleted_objects_total",
                     "Objects that retention, a replacement or a purge has deleted.",
+                ),
+                rewritten_manifests: described(
+                    "ottla_remote_manifest_rewrites_total",
+                    "Attempts to replace a manifest that was missing, damaged or rolled back.",
                 ),
                 errors: OPERATIONS.map(|operation| counter!(ERRORS, "operation" => operation)),
             }

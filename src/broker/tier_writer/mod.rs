@@ -71,6 +71,7 @@ pub(crate) struct TierWriter {
 /// What the writer's tasks share.
 struct Shared {
     remote: Remote,
+    quorum: Handle,
     clock: Arc<dyn Clock>,
     origin: Instant,
     statuses: Arc<Statuses>,
@@ -106,6 +107,7 @@ impl TierWriter {
         let mut resolver = Resolver::new(Arc::clone(&self.node), key_id, &self.published.image());
         let shared = Arc::new(Shared {
             remote: self.remote.clone(),
+            quorum: self.quorum.clone(),
             clock: Arc::clone(&self.clock),
             origin: Instant::now(),
             statuses: Arc::clone(&self.statuses),

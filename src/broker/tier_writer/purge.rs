@@ -12,7 +12,7 @@ use tracing::{debug, info, warn};
 
 use super::{Shared, TierWriter, requests::CONCURRENT_DELETIONS};
 use crate::{
-    bucket::{BucketError, Claim, Claimed, ErrorKind},
+    bucket::BucketError,
     controller::Request,
     metadata::{Purge, RemoteRequest},
 };
@@ -82,14 +82,11 @@ async fn round(writer: &TierWriter, shared: &Shared) -> Result<(), BucketError> 
 
 /// Deletes the objects of one listing, and returns their number.
 async fn delete_some(shared: &Shared, purge: Purge) -> Result<usize, BucketError> {
-    let Claimed { bucket, generation } = &shared.remote.claimed()?;
+    let claimed = shared.remote.claimed()?;
+    let bucket = &claimed.bucket;
     let entries = bucket.list(&purge.directory(), LISTING_MAX).await?;
     // The lease outlasts a restore, and no manifest fences a purge.
-    let denied = |reason: String| BucketError::new(ErrorKind::Denied, reason);
-    let claim = Claim::read(&**bucket).await.map_err(|error| denied(error.to_string()))?;
-    if claim.is_none_or(|claim| claim.generation > *generation) {
-        return Err(denied("this cluster no longer has the claim to the object store".to_owned()));
-    }
+    claimed.confirm().await?;
     let (count, mut deletions) = (entries.len(), Vec::new());
     for entry in entries {
         deletions.push(async move {

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::{local::Local, settings::TopicSettings, verify::verify_chunk};
 use crate::{
@@ -23,6 +23,7 @@ use crate::{
 pub(super) const CONCURRENT_DELETIONS: usize = 8;
 /// How long retention waits for the ISR. The log start offset stays raised afterwards.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(30);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a replacement checks whether a compaction has ended.
 const PAUSE_POLL: Duration = Duration::from_millis(100);
 /// Added to an estimate of the remaining bytes, because records differ in size.
@@ -34,6 +35,10 @@ enum Failure {
     Bucket(#[from] BucketError),
     #[error(transparent)]
     Load(#[from] LoadError),
+    #[error("{0}")]
+    DamagedManifest(LoadError, Version),
+    #[error("cannot write the lost manifest again until the metadata quorum responds")]
+    NoQuorum,
     #[error(transparent)]
     Partition(#[from] FetchError),
     #[error(transparent)]
@@ -93,7 +98,7 @@ impl Requests {
         settings: &TopicSettings,
     ) -> Outcome<Version> {
         let operation = match action {
-            Action::LoadManifest | Action::LoadPage(_) => "load",
+            Action::LoadManifest | Action::LoadPage(_) | Action::ConfirmLeadership => "load",
             Action::Upload(_) | Action::PauseCompaction | Action::Wait(_) => "upload",
             Action::PutPage { .. } | Action::Commit { .. } | Action::FindAborts(_) => "commit",
             Action::RaiseStart(_) | Action::Delete(_) => "delete",
@@ -128,11 +133,18 @@ impl Requests {
                 self.record(operation, &error);
                 match error {
                     Failure::Bucket(error) if error.kind == ErrorKind::Unknown => Outcome::Unknown,
+                    Failure::DamagedManifest(_, version) => Outcome::DamagedManifest(version),
                     Failure::Load(error) if error.is_damage() => Outcome::Damaged,
                     _ => Outcome::Failed,
                 }
             }
         }
+    }
+
+    /// For an archiver that needs none of its failed reads and writes any more, so that no success
+    /// would end their reports.
+    pub(super) fn forget_obsolete_failures(&mut self) {
+        self.failures.retain(|it| it.operation == "delete");
     }
 
     fn record(&mut self, operation: &'static str, error: &Failure) {
@@ -155,8 +167,24 @@ impl Requests {
         Ok(match action {
             Action::LoadManifest => {
                 let _permit = limits.request().await;
-                let found = tier::load_manifest(&*self.bucket(local)?, place).await?;
-                Outcome::Manifest(found.map(|(manifest, version)| (Box::new(manifest), version)))
+                Outcome::Manifest(match tier::read_manifest(&*self.bucket(local)?, place).await? {
+                    Some((Ok(manifest), version)) => Some((Box::new(manifest), version)),
+                    Some((Err(error), version)) => {
+                        return Err(Failure::DamagedManifest(error, version));
+                    }
+                    None => None,
+                })
+            }
+            Action::ConfirmLeadership => {
+                self.confirm_leadership(local).await?;
+                local.shared.metrics.rewritten_manifests.increment(1);
+                warn!(
+                    log = local.partition.log().name(),
+                    key = place.manifest_key(),
+                    "the manifest is missing, damaged or rolled back, so its leader writes it \
+                     again; check what else changes the bucket"
+                );
+                Outcome::Done
             }
             Action::LoadPage(page) => {
                 let _permit = limits.request().await;
@@ -202,6 +230,22 @@ impl Requests {
             }
             Action::Wait(_) => Outcome::Done,
         })
+    }
+
+    /// Unlike [`Self::check_leading`], fails on a deposed leader that has not learned of its successor.
+    async fn confirm_leadership(&self, local: &Local) -> Result<(), Failure> {
+        let (shared, id) = (&local.shared, self.place.id);
+        let read = time::timeout(CONFIRM_TIMEOUT, shared.quorum.read_index()).await;
+        read.ok().and_then(Result::ok).ok_or(Failure::NoQuorum)?;
+        let (image, claimed) = (shared.quorum.image(), shared.remote.claimed()?);
+        let is_current = claimed.generation == self.fence.generation
+            && image.remote_incarnation(id.topic) == self.place.incarnation
+            && image.partition(id).is_some_and(|it| it.leader_epoch == self.fence.leader_epoch);
+        if !is_current {
+            return Err(Failure::Outdated);
+        }
+        let _permit = shared.limits.request().await;
+        Ok(claimed.confirm().await?)
     }
 
     async fn put(

@@ -135,15 +135,15 @@ impl Resolver {
             return None;
         } else if is_urgent || stays_local {
             // The state topics of Connect and SQL can have any name, so all compacted ones count.
-            let repair = RepairConfig::resolve(broker);
-            let scrub = Some(ScrubPolicy {
-                interval_ms: repair.scrub_interval_ms.unsigned_abs(),
-                bytes_per_second: repair.scrub_bytes_per_second.unsigned_abs(),
-            });
-            Policy { scrub, ..Policy::copy(node, *task_interval_ms) }
+            Policy::copy(node, *task_interval_ms)
         } else {
             return None;
         };
+        let repair = RepairConfig::resolve(broker);
+        policy.scrub = Some(ScrubPolicy {
+            interval_ms: repair.scrub_interval_ms.unsigned_abs(),
+            bytes_per_second: repair.scrub_bytes_per_second.unsigned_abs(),
+        });
         (policy.uploads, policy.key_id) = (!remote.is_copy_disabled, self.key_id);
         if is_registry {
             // A restored record must not name a schema that the bucket lacks.

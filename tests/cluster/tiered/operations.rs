@@ -113,6 +113,23 @@ async fn the_doctor_finds_missing_records_and_a_withheld_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_forgets_a_failure_that_needs_no_retry() {
+    let (machine, bucket) = (Machine::default(), TempDir::new().unwrap());
+    let node = start(&machine, bucket.path()).await;
+    node.create_topic_with("t", TIERED).await;
+    described(&node, "t", |it| it["remote"]["size_bytes"] == 0).await;
+    let directory = bucket.path().join(format!("topics/{}/0/0", log(&node).topic_id()));
+    let chunks = directory.join("chunks");
+    fs::create_dir_all(&directory).unwrap();
+    fs::write(&chunks, "").unwrap();
+    node.produce("t", [record("k", Some(vec![1]), 1_000)]).await.remove(0).unwrap();
+    finds(node.address, ONLY, 4, &["uploads-failing topic t"]).await;
+    node.command("topic delete-records t --all-records --execute").await.assert(0, "");
+    finds(node.address, ONLY, 0, &[]).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_finds_failing_uploads_until_they_resume() {
     let (machine, bucket) = (Machine::default(), TempDir::new().unwrap());
     let node = start(&machine, bucket.path()).await;

@@ -303,15 +303,42 @@ async fn a_copy_with_a_missing_object_is_uploaded_again_or_reported() {
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_leader_writes_a_lost_damaged_or_older_manifest_again() {
+    let store = Store::new();
+    let (node, machine) = store.node(&[TIERED, &[("local.retention.ms", "1")]].concat()).await;
+    let manifest = store.partition(&node).join("manifest");
+    fill(&node, 0..3).await;
+    store.has_everything(&node).await;
+    let older = fs::read(&manifest).unwrap();
+    fill(&node, 3..6).await;
+    eventually("the eviction", || (log(&node).local_start_offset().0 == 6).then_some(())).await;
+    for content in [None, Some(Vec::new()), Some(older[..older.len() / 2].to_vec()), Some(older)] {
+        content.map_or_else(|| fs::remove_file(&manifest), |it| fs::write(&manifest, it)).unwrap();
+        store.has_everything(&node).await;
+    }
+    node.stop().await;
+    let node = TestCluster::standalone(&machine, &store.settings()).await;
+    assert_serves(&node, 0..6).await;
+    node.stop().await;
+}
+
 mod long {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_follower_with_the_last_copy_becomes_the_leader_and_uploads_it_again() {
-        tokio::join!(follower_takes_over(false), follower_takes_over(true));
+    enum Lost {
+        Chunk,
+        ManifestAndLastChunk,
+        Everything,
     }
 
-    async fn follower_takes_over(loses_manifest: bool) {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_follower_with_the_last_copy_becomes_the_leader_and_uploads_it_again() {
+        let losses = [Lost::Chunk, Lost::ManifestAndLastChunk, Lost::Everything];
+        futures::future::join_all(losses.map(follower_takes_over)).await;
+    }
+
+    async fn follower_takes_over(lost: Lost) {
         let (store, cluster) = (Store::new(), TestCluster::new(3));
         let machines = [(); 3].map(|()| Machine::default());
         let mut nodes = cluster.all(&machines, &store.settings()).await;
@@ -329,8 +356,15 @@ mod long {
             eventually("the eviction", || (log(node).local_start_offset().0 == 6).then_some(()))
                 .await;
         }
-        let manifest = store.partition(&nodes[0]).join("manifest");
-        fs::remove_file(if loses_manifest { manifest } else { store.flip(&nodes[0], 2) }).unwrap();
+        let directory = store.partition(&nodes[0]);
+        match lost {
+            Lost::Chunk => fs::remove_file(store.flip(&nodes[0], 2)).unwrap(),
+            Lost::ManifestAndLastChunk => {
+                store.flip(&nodes[0], 5);
+                fs::remove_file(directory.join("manifest")).unwrap();
+            }
+            Lost::Everything => fs::rename(directory, store.directory.path().join("lost")).unwrap(),
+        }
 
         let follower = cluster.start_with(follower, machine, &[1, 2, 3], &store.settings());
         let follower = follower.serves().await;
@@ -349,26 +383,6 @@ mod long {
         metric_is(&node, UNREPAIRABLE, 1.0).await;
         node.command(ACCEPT_LOSS).await.assert(0, "gave up offsets");
         assert_serves(&node, [3, 5, 6, 7]).await;
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_damaged_log_does_not_hide_the_loss_of_its_manifest() {
-        let store = Store::new();
-        let (node, machine) = store.node(COMPACT).await;
-        fill(&node, 0..4).await;
-        store.has_everything(&node).await;
-        stop_uploads(&node).await;
-        let manifest = store.partition(&node).join("manifest");
-        fs::remove_file(&manifest).unwrap();
-        flip(&machine, 0).await;
-        metric_is(&node, UNREPAIRABLE, 1.0).await;
-        set(&node, "remote.log.copy.disable", "false").await;
-        // Many times the backup interval.
-        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-        assert!(!manifest.exists());
-        node.command(ACCEPT_LOSS).await.assert(0, "gave up offsets");
-        store.has_everything(&node).await;
         node.stop().await;
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::RngExt;
 
-use super::{Action, Archiver, Backoff, InFlight, Inputs, Outcome};
+use super::{Action, Archiver, Backoff, InFlight, Inputs, Outcome, rewrite::Found};
 use crate::tier::{
     bug::Bug, edit::NeedsPage, keys::ObjectId, manifest::Manifest, policy::Now, splice::NewPages,
     status::Problem,
@@ -21,6 +21,12 @@ pub(super) struct Commit {
     created: Vec<String>,
     /// Whether a write may have reached the store.
     is_sent: bool,
+}
+
+impl Commit {
+    pub(super) const fn without_new_objects(next: Manifest) -> Self {
+        Self { next, pages: Vec::new(), created: Vec::new(), is_sent: false }
+    }
 }
 
 impl<V: Clone> Archiver<V> {
@@ -127,8 +133,19 @@ impl<V: Clone> Archiver<V> {
         (self.is_reconciled, self.retry) = (true, Backoff::default());
     }
 
-    pub(super) fn handle_loaded(&mut self, found: Option<(Box<Manifest>, V)>) {
-        self.needs_load = false;
+    pub(super) fn handle_loaded(&mut self, found: Option<(Box<Manifest>, V)>, now: Now) {
+        let known = (self.fence, self.manifest.revision);
+        match found {
+            None if self.owns_manifest() => self.handle_lost_manifest(Found::Nothing, now),
+            Some((it, version)) if self.owns_manifest() && (it.writer, it.revision) < known => {
+                self.handle_lost_manifest(Found::Older(it, version), now);
+            }
+            found => self.accept_loaded(found),
+        }
+    }
+
+    pub(super) fn accept_loaded(&mut self, found: Option<(Box<Manifest>, V)>) {
+        (self.needs_load, self.rewrite) = (false, None);
         self.problem.take_if(|problem| *problem == Problem::DamagedManifest);
         let known = (self.manifest.revision, self.manifest.lineage.first());
         let Some((found, version)) = found else {

@@ -12,6 +12,7 @@
 
 mod commit;
 mod reconcile;
+mod rewrite;
 mod scrub;
 mod upload;
 mod verify;
@@ -21,7 +22,13 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-use self::{commit::Commit, scrub::Scrub, upload::Replacement, verify::Verification};
+use self::{
+    commit::Commit,
+    rewrite::{Found, Rewrite},
+    scrub::Scrub,
+    upload::Replacement,
+    verify::Verification,
+};
 use super::{
     backlog::Backlog,
     bug::Bug,
@@ -44,8 +51,10 @@ const RETRY_MAX_MS: u64 = 30_000;
 /// What the driver is to do. `V` is the store's version of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action<V> {
-    /// Gives [`Outcome::Manifest`].
+    /// Gives [`Outcome::Manifest`] or `DamagedManifest`.
     LoadManifest,
+    /// Gives [`Outcome::Done`] only if no later leader or generation existed when it started.
+    ConfirmLeadership,
     /// Gives [`Outcome::Page`], `Absent` or `Damaged`.
     LoadPage(Box<PageRef>),
     /// Gives [`Outcome::Uploaded`] or `Sparse`.
@@ -97,6 +106,7 @@ pub(crate) struct Wait {
 pub(crate) enum Outcome<V> {
     Done,
     Manifest(Option<(Box<Manifest>, V)>),
+    DamagedManifest(V),
     Page(Vec<Chunk>),
     Absent,
     Damaged,
@@ -118,6 +128,7 @@ enum InFlight {
     Upload { object: ObjectId, decided: Offset },
     Verify(verify::Pending),
     Scrub(Range<Offset>),
+    Rewrite,
     PutPage,
     Commit,
     FindAborts { stable: Offset, decided: Offset },
@@ -176,6 +187,7 @@ pub(crate) struct Archiver<V> {
     settlement: Option<(Vec<AbortedTxn>, Offset, Offset)>,
     replacement: Option<Replacement>,
     commit: Option<Commit>,
+    rewrite: Option<Rewrite<V>>,
     verification: Verification,
     scrub: Scrub,
     backlog: Backlog,
@@ -212,6 +224,7 @@ impl<V: Clone> Archiver<V> {
             settlement: None,
             replacement: None,
             commit: None,
+            rewrite: None,
             verification: Verification::default(),
             scrub: Scrub::default(),
             backlog: Backlog::default(),
@@ -246,12 +259,14 @@ impl<V: Clone> Archiver<V> {
             unsaved_since_ms: self.backlog.waiting_since_ms(from).map(to_wall),
             is_copy: inputs.policy.is_copy,
             local_bytes: log.bytes(),
-            problem: match &self.problem {
-                None | Some(Problem::DamagedPage) => self.scrub_problem(),
-                Some(_) => None,
-            }
-            .or_else(|| self.problem.clone())
-            .or_else(|| self.verification.problem()),
+            problem: self
+                .rewrite_problem()
+                .or_else(|| match &self.problem {
+                    None | Some(Problem::DamagedPage) => self.scrub_problem(),
+                    Some(_) => None,
+                })
+                .or_else(|| self.problem.clone())
+                .or_else(|| self.verification.problem()),
             is_reconciled: self.is_reconciled,
             failures: Vec::new(),
         }
@@ -271,6 +286,12 @@ impl<V: Clone> Archiver<V> {
             }
             Ok(None) | Err(_) => Action::Wait(self.wait(inputs)),
         }
+    }
+
+    /// Whether a failed read or write waits for its next attempt. Deletions do not count.
+    pub(crate) fn is_retrying(&self, now: Now) -> bool {
+        let all = [&self.retry, &self.verification.retry, &self.scrub.retry];
+        all.iter().any(|backoff| backoff.deadline(now).is_some())
     }
 
     /// Ends the leadership. Returns the keys of its objects that no manifest lists or ever will.
@@ -306,6 +327,9 @@ impl<V: Clone> Archiver<V> {
             // A partition that never had a record costs no request.
             let is_used = log.end > Offset::ZERO;
             return Ok(is_used.then(|| self.start(InFlight::LoadManifest, Action::LoadManifest)));
+        }
+        if self.rewrite.is_some() {
+            return self.continue_rewrite(log);
         }
         if self.commit.is_some() {
             return Ok(self.continue_commit());
@@ -458,8 +482,11 @@ impl<V: Clone> Archiver<V> {
     pub(crate) fn handle(&mut self, outcome: Outcome<V>, now: Now) {
         let in_flight = self.in_flight.take().expect("an outcome follows an action");
         match (in_flight, outcome) {
-            (InFlight::LoadManifest, Outcome::Manifest(found)) => self.handle_loaded(found),
-            (InFlight::LoadManifest, Outcome::Damaged) => {
+            (InFlight::LoadManifest, Outcome::Manifest(found)) => self.handle_loaded(found, now),
+            (InFlight::LoadManifest, Outcome::DamagedManifest(version)) if self.owns_manifest() => {
+                self.handle_lost_manifest(Found::Damaged(version), now);
+            }
+            (InFlight::LoadManifest, Outcome::Damaged | Outcome::DamagedManifest(_)) => {
                 self.problem = Some(Problem::DamagedManifest);
                 self.retry.fail(&mut self.random, now);
             }
@@ -491,6 +518,7 @@ impl<V: Clone> Archiver<V> {
             }
             (InFlight::Verify(pending), outcome) => self.handle_verification(pending, outcome, now),
             (InFlight::Scrub(offsets), outcome) => self.handle_scrubbed(offsets, &outcome, now),
+            (InFlight::Rewrite, outcome) => self.handle_rewrite_step(&outcome),
             (InFlight::PutPage, Outcome::Done) => self.handle_page_written(),
             (InFlight::Commit, outcome) => self.handle_commit_outcome(outcome, now),
             (InFlight::FindAborts { stable, decided }, Outcome::Aborts(aborted)) => {

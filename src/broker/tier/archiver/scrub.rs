@@ -1,4 +1,5 @@
-//! Reads a copy back after each upload, and as a whole once per scrub interval.
+//! Reads a copy back after each upload, and as a whole once per scrub interval. Of a tiered
+//! partition, a pass reads only the manifest.
 //!
 //! The log has everything that a copy needs, so a damaged copy is replaced. A new leader starts its
 //! first whole pass at a random time, so that a failover downloads nothing.
@@ -38,6 +39,11 @@ pub(super) struct Scrub {
 }
 
 impl Scrub {
+    /// Reads the whole copy now.
+    pub(super) const fn restart(&mut self) {
+        self.end = Some(Offset::ZERO);
+    }
+
     /// For a manifest that lists only new chunks.
     pub(super) fn handle_replacement(&mut self, next: &mut Manifest) {
         (self.end, self.reads) = (Some(Offset::ZERO), 0);
@@ -61,7 +67,8 @@ impl<V: Clone> Archiver<V> {
     /// A large copy takes longer than the configured interval, so that it keeps to the scrub's rate.
     fn scrub_interval_ms(&self, policy: &Policy) -> Option<u64> {
         let ScrubPolicy { interval_ms, bytes_per_second } = policy.scrub?;
-        let read_ms = self.manifest.bytes().saturating_mul(1_000).checked_div(bytes_per_second)?;
+        let bytes = if self.manifest.is_copy { self.manifest.bytes() } else { 0 };
+        let read_ms = bytes.saturating_mul(1_000).checked_div(bytes_per_second)?;
         Some(interval_ms.max(read_ms).max(1))
     }
 
@@ -109,7 +116,10 @@ impl<V: Clone> Archiver<V> {
     }
 
     /// Ends a pass that found everything intact, and starts the next with the manifest if it is due.
-    fn start_pass(&mut self, Inputs { policy, now, .. }: Inputs<'_>) -> Option<Action<V>> {
+    pub(super) fn start_pass(
+        &mut self,
+        Inputs { policy, now, .. }: Inputs<'_>,
+    ) -> Option<Action<V>> {
         let (interval_ms, now_ms) =
             (self.scrub_interval_ms(policy), now.monotonic_ms.cast_signed());
         let started_ms = self.scrub.started_ms.or_else(|| {

@@ -18,6 +18,8 @@ use crate::{
 pub(super) struct Verification {
     /// The local records below this offset were intact in the bucket.
     pub(super) end: Offset,
+    /// The local records below this offset are read back now, although none is due for eviction.
+    pub(super) suspect_below: Option<Offset>,
     /// The offsets that are being uploaded again.
     damaged: Option<Range<Offset>>,
     /// Their new chunks so far, and the log offset below which those are decided.
@@ -91,6 +93,11 @@ impl<V: Clone> Archiver<V> {
         if self.manifest.is_copy {
             return self.scrub(inputs);
         }
+        if self.manifest.revision > 0
+            && let Some(load) = self.start_pass(inputs)
+        {
+            return Ok(Some(load));
+        }
         let evictable = log.eviction(self.uploaded().min(self.verification.end), policy, now);
         if evictable.is_some_and(|end| end > self.manifest.verified_offset) {
             return self.commit_changes(inputs).map(Some);
@@ -107,7 +114,14 @@ impl<V: Clone> Archiver<V> {
         if let Some(damaged) = self.verification.damaged.clone() {
             return self.replace_damaged(damaged, inputs);
         }
-        let due = log.eviction(self.manifest.stable_offset, policy, now);
+        let stable = self.manifest.stable_offset;
+        let suspect_below = self.verification.suspect_below.map(|end| end.min(stable));
+        if suspect_below.is_some_and(|end| end <= from) {
+            // Their eviction may be days away, and needs a recent read.
+            self.restart_verification();
+            return self.verify(inputs);
+        }
+        let due = log.eviction(stable, policy, now).max(suspect_below);
         let Some(due) = due.filter(|end| *end > from) else { return Ok(None) };
         let part = self.manifest.parts_from(from).next();
         let chunk = match part {

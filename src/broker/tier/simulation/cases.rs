@@ -13,7 +13,7 @@ use crate::{
 const ALL: &[usize] = &[0, 1, 2];
 
 impl World {
-    fn produce(&mut self, count: u8, followers: &[usize]) {
+    pub(super) fn produce(&mut self, count: u8, followers: &[usize]) {
         (0..count).for_each(|key| self.append(Kind::Value { key }));
         self.commit(followers);
     }
@@ -31,12 +31,12 @@ impl World {
         panic!("the action never came");
     }
 
-    fn ranges(&self) -> Vec<(i64, i64)> {
+    pub(super) fn ranges(&self) -> Vec<(i64, i64)> {
         let chunks = self.manifest().map(|it| self.chunks_of(&it)).unwrap_or_default();
         chunks.iter().map(|chunk| (chunk.start_offset.0, chunk.end_offset.0)).collect()
     }
 
-    fn unlisted(&self) -> usize {
+    pub(super) fn unlisted(&self) -> usize {
         self.objects.len() - 1 - self.checker.listed.len()
     }
 
@@ -222,6 +222,26 @@ fn a_deposed_leader_is_fenced_and_deletes_its_chunk() {
 }
 
 #[test]
+fn a_follower_takes_back_a_branch_that_its_leader_had_not_uploaded_again() {
+    let mut world = World::new(0, Policy { local: Some(Retention::default()), ..tiered() });
+    world.produce(4, &[0, 1, 2]);
+    world.produce(4, &[1]);
+    world.run(1_000);
+    world.nodes[1].log.evict(Offset(8));
+    world.policy.uploads = false;
+    for leader in [2, 0] {
+        world.elect(leader);
+        world.run(1_000);
+    }
+    world.commit(&[1]);
+    assert_eq!((world.ranges(), world.nodes[1].log.local_start()), (vec![(0, 4)], 8));
+    world.check_no_loss();
+    world.elect(1);
+    world.run(1_000);
+    assert_eq!((world.ranges(), world.status().problem), (vec![(0, 4), (4, 8)], None));
+}
+
+#[test]
 fn an_unclean_election_shortens_a_chunk_and_can_change_an_outcome() {
     let mut world = World::new(0, tiered());
     world.append(Kind::Transactional { producer: 1 });
@@ -321,21 +341,6 @@ fn a_copy_is_replaced_if_the_key_has_changed() {
     world.run(10_000);
     assert_eq!((world.manifest().unwrap().key_id, world.unlisted()), (7, 0));
     assert!(world.checker.listed.is_disjoint(&former) && world.ranges() == [(0, 4)]);
-}
-
-#[test]
-fn a_lost_manifest_is_reported_and_not_replaced() {
-    let mut world = World::new(0, tiered());
-    world.produce(4, ALL);
-    world.run(1_000);
-    let lost = world.objects.remove(&PLACE.manifest_key()).unwrap();
-    world.produce(4, ALL);
-    world.run(5_000);
-    assert_eq!(world.status().problem, Some(Problem::Missing(Offset(0)..Offset(4))));
-    assert!(world.manifest().is_none() && world.log().start == 0);
-    world.objects.insert(PLACE.manifest_key(), lost);
-    world.run(40_000);
-    assert_eq!((world.ranges(), world.status().problem), (vec![(0, 4), (4, 8)], None));
 }
 
 #[test]

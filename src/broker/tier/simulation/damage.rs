@@ -5,13 +5,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    panic,
 };
 
 use rand::{RngExt, seq::IteratorRandom};
 
 use super::{
-    EVENTS,
+    EVENTS, first_violation,
     model::{Kind, transactions},
     random_event, random_world,
     world::{Fate, World, scrubbed, tiered},
@@ -27,7 +26,9 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub(super) struct Damage {
-    keys: BTreeSet<String>,
+    pub(super) keys: BTreeSet<String>,
+    /// Whether some reads of an intact manifest return a damaged one.
+    pub(super) hits_manifest_reads: bool,
     /// The serial number of each record that was read back intact, with the nodes that read it.
     readers: BTreeMap<u64, BTreeSet<usize>>,
 }
@@ -148,13 +149,6 @@ fn simulate(seed: u64) {
     assert!(is_stuck, "eviction catches up: {:?}", world.status().problem);
 }
 
-fn first_violation(seeds: Range<u64>) -> Option<(u64, String)> {
-    seeds.into_iter().find_map(|seed| {
-        let panic = panic::catch_unwind(|| simulate(seed)).err()?;
-        Some((seed, panic.downcast_ref().cloned().unwrap_or_default()))
-    })
-}
-
 /// Three replicas with 20 records in segments of 2. A page has the first chunks, of 4 records each.
 fn uploaded() -> World {
     uploaded_with(Policy { local: Some(Retention::default()), ..tiered() })
@@ -175,13 +169,13 @@ fn uploaded_with(policy: Policy) -> World {
 
 #[test]
 fn a_few_seeds_with_damaged_objects_keep_the_invariants() {
-    assert_eq!(first_violation(1..8), None);
+    assert_eq!(first_violation(1..8, simulate), None);
 }
 
 #[test]
 fn eviction_without_verification_is_found() {
     IN_THIS_TEST.set(Some(Bug::EvictUnverified));
-    let found = first_violation(0..20);
+    let found = first_violation(0..20, simulate);
     IN_THIS_TEST.set(None);
     assert!(found.as_ref().is_some_and(|(_, text)| text.contains("only verified")), "{found:?}");
 }
@@ -358,6 +352,6 @@ fn a_damaged_copy_that_cannot_be_replaced_has_no_recovery_point() {
 mod long {
     #[test]
     fn a_thousand_seeds_with_damaged_objects_keep_the_invariants() {
-        assert_eq!(super::first_violation(0..1_334), None);
+        assert_eq!(super::first_violation(0..1_334, super::simulate), None);
     }
 }

@@ -47,6 +47,10 @@ impl World {
     /// Reads the whole manifest as a reader or a restore would.
     pub(super) fn check_manifest(&mut self) {
         let manifest = self.manifest().unwrap();
+        // A leader repeats a commit if the manifest was lost before it learned the outcome.
+        if self.checker.stored.as_ref() == Some(&manifest) {
+            return;
+        }
         let history = &self.checker.histories[&manifest.writer];
         let (aborted, _) = transactions(history);
         let mut listed: BTreeSet<_> =
@@ -142,7 +146,8 @@ impl World {
     }
 
     /// Every replica in the ISR could serve what it has evicted, once its leader has reconciled the
-    /// manifest. Until then, a branch may have those records.
+    /// manifest. Until then, a branch may have those records. So it may for a follower, while the
+    /// leader uploads them again: the follower would take the branch back.
     pub(super) fn check_no_loss(&self) {
         let checker = &self.checker;
         let start = checker.stored.as_ref().map_or(0, |manifest| manifest.start_offset.0);
@@ -150,11 +155,24 @@ impl World {
         if checker.expects_gap || checker.unclean_elections > 1 && !is_reconciled {
             return;
         }
-        for log in self.nodes.iter().filter(|it| it.is_in_sync).map(|node| &node.log) {
+        for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].is_in_sync) {
+            let log = &self.nodes[node].log;
             for at in log.start.max(start)..log.local_start() {
-                let is_stored = checker.records.get(&at) == Some(&log.records[at as usize]);
+                let record = &log.records[at as usize];
+                let is_stored = checker.records.get(&at) == Some(record)
+                    || node != self.leader && self.is_in_branch(Offset(at), record.epoch);
                 assert!(is_stored || at < checker.deleted_below, "no evicted record is lost: {at}");
             }
         }
+    }
+
+    fn is_in_branch(&self, at: Offset, epoch: i32) -> bool {
+        let Some(stored) = &self.checker.stored else { return false };
+        stored.branches.iter().any(|branch| {
+            let former = branch.manifest(stored);
+            let written_in = former.epochs.iter().rfind(|it| it.start_offset <= at);
+            (branch.live_from..former.end_offset).contains(&at)
+                && written_in.is_some_and(|it| it.epoch.0 == epoch)
+        })
     }
 }

@@ -6,6 +6,7 @@
 mod cases;
 mod damage;
 mod invariants;
+mod lost_manifest;
 mod model;
 mod world;
 
@@ -115,7 +116,10 @@ fn simulate(seed: u64) {
         random_event(&mut world, [0, 1, u32::MAX][(seed % 3) as usize], &mut is_down);
         world.check_no_loss();
     }
+    check_catches_up(world);
+}
 
+fn check_catches_up(mut world: World) {
     (world.now.is_trusted, world.policy.uploads) = (true, true);
     for producer in transactions(&world.log().records).1.into_keys() {
         world.append(Kind::Marker { producer, is_abort: producer == 0 });
@@ -148,7 +152,7 @@ fn simulate(seed: u64) {
 }
 
 /// The first seed that violates an invariant, with the message.
-fn first_violation(seeds: Range<u64>) -> Option<(u64, String)> {
+fn first_violation(seeds: Range<u64>, simulate: fn(u64)) -> Option<(u64, String)> {
     seeds.into_iter().find_map(|seed| {
         let panic = panic::catch_unwind(|| simulate(seed)).err()?;
         let text = panic.downcast_ref::<&str>().map(ToString::to_string);
@@ -158,7 +162,7 @@ fn first_violation(seeds: Range<u64>) -> Option<(u64, String)> {
 
 #[test]
 fn a_few_seeds_keep_the_invariants() {
-    assert_eq!(first_violation(0..12), None);
+    assert_eq!(first_violation(0..12, simulate), None);
 }
 
 #[test]
@@ -170,7 +174,7 @@ fn planted_bugs_are_found() {
         (Bug::CountTwice, "nothing expires early"),
     ] {
         IN_THIS_TEST.set(Some(bug));
-        let found = first_violation(0..100);
+        let found = first_violation(0..100, simulate);
         IN_THIS_TEST.set(None);
         assert!(
             found.as_ref().is_some_and(|(_, text)| text.contains(invariant)),
@@ -188,6 +192,6 @@ fn a_divergence_below_the_log_start_leaves_no_wrong_record() {
 mod long {
     #[test]
     fn a_thousand_seeds_keep_the_invariants() {
-        assert_eq!(super::first_violation(0..1_000), None);
+        assert_eq!(super::first_violation(0..1_000, super::simulate), None);
     }
 }

@@ -55,6 +55,7 @@ pub(super) struct Node {
     pub(super) verified: Verified,
     pub(super) is_in_sync: bool,
     pub(super) lacks_space: bool,
+    pub(super) is_damaged: bool,
 }
 
 #[derive(Debug)]
@@ -130,8 +131,11 @@ impl World {
     }
 
     pub(super) fn snapshot(&self, node: usize) -> Replica {
-        let Node { log, leads, lacks_space, .. } = &self.nodes[node];
-        log.snapshot(leads.as_ref().map(|it| (it.fence.leader_epoch.0, it.start)), *lacks_space)
+        let Node { log, leads, lacks_space, is_damaged, .. } = &self.nodes[node];
+        let leads_in = leads.as_ref().map(|it| (it.fence.leader_epoch.0, it.start));
+        let mut snapshot = log.snapshot(leads_in, *lacks_space);
+        snapshot.segments.iter_mut().for_each(|segment| segment.is_damaged = *is_damaged);
+        snapshot
     }
 
     pub(super) fn status(&self) -> Status {
@@ -321,10 +325,18 @@ impl World {
                 keys[..count].iter().for_each(|key| self.delete(key));
                 if fate == Fate::Succeeds { Outcome::Done } else { Outcome::Failed }
             }
+            Action::LoadManifest
+                if self.damage.hits_manifest_reads && fate == Fate::LosesResponse =>
+            {
+                let stored = self.objects.get(&PLACE.manifest_key());
+                stored.map_or(Outcome::Failed, |(_, version)| Outcome::DamagedManifest(*version))
+            }
             _ if fate != Fate::Succeeds => Outcome::Failed,
+            Action::ConfirmLeadership if node == self.leader => Outcome::Done,
+            Action::ConfirmLeadership => Outcome::Failed,
             Action::LoadManifest => match self.objects.get(&PLACE.manifest_key()) {
                 Some((bytes, version)) => Manifest::decode(PLACE, bytes)
-                    .map_or(Outcome::Damaged, |it| {
+                    .map_or(Outcome::DamagedManifest(*version), |it| {
                         Outcome::Manifest(Some((Box::new(it), *version)))
                     }),
                 None => Outcome::Manifest(None),

@@ -1,0 +1,236 @@
+//! Lost, damaged and rolled-back manifests: only the current leader writes its own again.
+
+use bytes::Bytes;
+use rand::{RngExt, seq::IndexedRandom};
+
+use super::{
+    EVENTS, check_catches_up, first_violation, random_event, random_world,
+    world::{Fate, NODES, World, scrubbed, tiered},
+};
+use crate::{
+    base::Offset,
+    tier::{
+        bug::{Bug, IN_THIS_TEST},
+        format_tests::PLACE,
+        *,
+    },
+};
+
+const ALL: &[usize] = &[0, 1, 2];
+
+impl World {
+    /// Changes the stored manifest as a failing store or an operator would.
+    fn tamper(&mut self, content: Option<Bytes>) {
+        match content {
+            Some(bytes) => self.objects.insert(PLACE.manifest_key(), (bytes, self.random.random())),
+            None => self.objects.remove(&PLACE.manifest_key()),
+        };
+    }
+
+    /// Runs only the leader, with faults, until the store has a current manifest.
+    fn run_until_rewritten(&mut self) {
+        for step in 0..20_000 {
+            if step == 10_000 {
+                // A new leader that replaces its copy first waits for the high watermark.
+                self.commit(&[]);
+            }
+            let stored = self.objects.get(&PLACE.manifest_key());
+            if stored.and_then(|it| Manifest::decode(PLACE, &it.0).ok()) == self.checker.stored {
+                return;
+            }
+            let faults = [Fate::Fails, Fate::LosesResponse, Fate::IsLate];
+            let fate = faults.get(self.random.random_range(0..12)).unwrap_or(&Fate::Succeeds);
+            if !self.step(self.leader, *fate) {
+                self.pass(500);
+            }
+        }
+        panic!("a lost manifest is written again: {:?}", self.nodes[self.leader].leads);
+    }
+
+    /// Runs the leader and then its predecessors, which no other event gives so many steps in a row.
+    fn run_deposed(&mut self) {
+        for node in (self.leader..).take(NODES).map(|node| node % NODES) {
+            for _ in 0..30 {
+                let is_lost = node != self.leader && self.random.random_ratio(1, 3);
+                if !self.step(node, if is_lost { Fate::LosesResponse } else { Fate::Succeeds }) {
+                    self.pass(500);
+                }
+            }
+        }
+    }
+}
+
+/// Every leader's reads of the manifest are damaged at times, also those of deposed ones.
+fn simulate(seed: u64) {
+    let (mut world, mut is_down, mut older) = (random_world(seed), false, Vec::new());
+    (world.policy.scrub, world.damage.hits_manifest_reads) = (scrubbed().scrub, true);
+    for _ in 0..EVENTS {
+        random_event(&mut world, [0, 1, u32::MAX][(seed % 3) as usize], &mut is_down);
+        if world.random.random_ratio(1, 100) {
+            world.run_deposed();
+        }
+        if world.random.random_ratio(1, 100)
+            && world.checker.unclean_elections < 2
+            && let Some(known) = world.status().manifest.filter(|it| it.writer == world.fence)
+        {
+            let choices = [None, Some("damaged".into()), older.choose(&mut world.random).cloned()];
+            let content = choices.choose(&mut world.random).unwrap().clone();
+            world.tamper(content);
+            world.run_until_rewritten();
+            older.push(known.encode());
+        }
+        world.check_no_loss();
+    }
+    check_catches_up(world);
+}
+
+/// A leader that has evicted offsets 0 to 7, and the manifest that ended at 4.
+fn evicted() -> (World, Bytes) {
+    let mut world = World::new(0, tiered());
+    world.produce(4, ALL);
+    world.run(1_000);
+    let older = world.manifest().unwrap().encode();
+    world.produce(4, ALL);
+    world.run(1_000);
+    assert_eq!(world.log().local_start(), 8);
+    (world, older)
+}
+
+#[test]
+fn a_few_seeds_with_lost_manifests_keep_the_invariants() {
+    assert_eq!(first_violation(0..8, simulate), None);
+}
+
+#[test]
+fn a_rewrite_by_a_deposed_leader_is_found() {
+    IN_THIS_TEST.set(Some(Bug::RewriteUnconfirmed));
+    let found = first_violation(0..200, simulate);
+    IN_THIS_TEST.set(None);
+    assert!(found.as_ref().is_some_and(|(_, text)| text.contains("fences never")), "{found:?}");
+}
+
+#[test]
+fn the_next_commit_restores_the_manifest_and_uploads_nothing_twice() {
+    for content in [None, Some("damaged".into()), Some(evicted().1)] {
+        let (mut world, _) = evicted();
+        world.tamper(content);
+        world.produce(4, ALL);
+        world.run(1_000);
+        assert_eq!(world.ranges(), [(0, 4), (4, 8), (8, 12)]);
+        assert_eq!((world.unlisted(), world.status().problem), (0, None));
+    }
+}
+
+#[test]
+fn chunks_that_are_lost_with_the_manifest_are_uploaded_again_from_the_log() {
+    for (lost, is_rolled_back) in [(2..3, false), (3..4, false), (2..4, false), (2..4, true)] {
+        let (mut world, older) = evicted();
+        world.policy.local = Some(Retention::default());
+        world.produce(8, ALL);
+        world.run(1_000);
+        let keys = |world: &World| -> Vec<String> {
+            let chunks = world.chunks_of(&world.manifest().unwrap());
+            chunks.iter().map(|chunk| chunk.object.chunk_key(PLACE)).collect()
+        };
+        let lost = keys(&world)[lost].to_vec();
+        world.damage.keys.extend(lost.clone());
+        world.tamper(is_rolled_back.then_some(older));
+        world.produce(4, ALL);
+        world.run(20_000);
+        assert_eq!((world.ranges().len(), world.status().problem), (5, None));
+        assert!(!keys(&world).iter().any(|key| lost.contains(key)));
+        let archiver = &world.nodes[0].leads.as_ref().unwrap().archiver;
+        assert!(archiver.covered() <= Offset(8), "an eviction needs another read");
+        assert!(!archiver.is_retrying(world.now));
+    }
+}
+
+#[test]
+fn a_lost_manifest_is_reported_by_a_new_leader_or_if_its_chunks_are_lost_too() {
+    for has_new_leader in [false, true] {
+        let (mut world, _) = evicted();
+        let intact = world.objects.clone();
+        world.tamper(None);
+        match has_new_leader {
+            true => world.elect(0),
+            false => world.objects.clear(),
+        }
+        world.produce(4, ALL);
+        world.run(20_000);
+        assert_eq!(world.status().problem, Some(Problem::Missing(Offset(0)..Offset(8))));
+        assert!(world.manifest().is_none() && world.log().start == 0);
+        world.objects.extend(intact);
+        world.run(40_000);
+        assert_eq!((world.ranges().len(), world.status().problem), (3, None));
+    }
+}
+
+#[test]
+fn an_operator_can_replace_a_manifest_that_a_new_leader_found_rolled_back() {
+    let (mut world, older) = evicted();
+    let newest = world.manifest().unwrap();
+    world.checker.expects_gap = true;
+    world.elect(0);
+    let missing = Problem::Missing(Offset(4)..Offset(8));
+    for (content, problem) in [(older, Some(missing)), (newest.encode(), None)] {
+        world.tamper(Some(content));
+        world.checker.stored = None;
+        world.run(40_000);
+        assert_eq!(world.status().problem, problem);
+    }
+    assert_eq!(world.ranges(), [(0, 4), (4, 8)]);
+}
+
+#[test]
+fn a_store_that_damages_every_manifest_gets_few_requests_and_is_reported() {
+    let (mut world, _) = evicted();
+    world.produce(4, ALL);
+    let (before, until_ms) = (world.requests, world.now.monotonic_ms + 600_000);
+    while world.now.monotonic_ms < until_ms {
+        if world.objects[&PLACE.manifest_key()].0 != "damaged" {
+            world.tamper(Some("damaged".into()));
+        }
+        if !world.step(0, Fate::Succeeds) {
+            world.evict(0);
+            world.pass(250);
+        }
+        assert!(world.requests - before < 200);
+    }
+    let status = world.status();
+    assert_eq!((status.recovery_point_ms(1), world.log().local_start()), (None, 8));
+    assert_eq!(status.problem, Some(Problem::UnwrittenManifest));
+}
+
+#[test]
+fn a_damaged_log_does_not_hide_the_loss_of_its_manifest() {
+    let mut world = World::new(0, scrubbed());
+    world.produce(4, ALL);
+    world.nodes[0].is_damaged = true;
+    world.run(60_000);
+    assert_eq!(world.manifest(), None);
+    world.nodes[0].is_damaged = false;
+    world.run(40_000);
+    assert_eq!(world.ranges(), [(0, 4)]);
+}
+
+#[test]
+fn a_follower_takes_over_an_empty_directory_only_after_an_upload_was_due() {
+    for (lag, expected_s) in [(None, Some(12)), (Some(Retention::new(1_000, -1)), None)] {
+        let (mut world, mut rescue) = (evicted().0, Rescue::default());
+        let (epoch, log) = (world.fence.leader_epoch, world.snapshot(1));
+        let policy = Policy { lag, ..tiered() };
+        let requested_s = (0..100).find(|_| {
+            world.pass(1_000);
+            rescue.handle_empty_directory(log.start, epoch, &policy, world.now);
+            rescue.is_due(epoch, &log, &policy)
+        });
+        assert_eq!(requested_s, expected_s);
+    }
+}
+
+mod long {
+    #[test]
+    fn a_thousand_seeds_with_lost_manifests_keep_the_invariants() {
+        assert_eq!(super::first_violation(0..1_000, super::simulate), None);
+    }
+}
