@@ -1,26 +1,30 @@
 //! Compares a topic's manifests with listings of their chunks, so that a dry run shows what the
-//! bucket has lost. It downloads no chunk, so it does not find changed bytes.
+//! bucket has lost. It downloads no records, so it does not find changed bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{
     Error, retry,
-    survey::{CHUNKS_MAX, CONCURRENT_PARTITIONS, StoredTopic},
+    survey::{CHUNKS_MAX, CONCURRENT_PARTITIONS, StoredTopic, read_ends},
 };
 use crate::{
     base::{Offset, PartitionIndex, TopicId, TopicPartition},
-    bucket::Bucket,
+    bucket::{Bucket, Entry},
     tier::{self, Manifest, Part, Place},
 };
+
+/// How many of a partition's unlisted chunks are read to find their end.
+const UNLISTED_MAX: usize = 1_000;
 
 /// The listed offsets whose object is missing or has the wrong size, and the first such object.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Missing {
     offsets: i64,
     key: Option<String>,
-    unlisted_chunks: usize,
+    /// The keys of the chunks that reach beyond the manifest's end, or are beside an empty one.
+    unlisted: BTreeSet<String>,
 }
 
 impl StoredTopic {
@@ -37,12 +41,14 @@ impl StoredTopic {
             checks.push(async move {
                 let place = Place { id, incarnation };
                 let mut missing = check(bucket, place).await?;
-                // A running cluster may have deleted the objects of the manifest that was read.
+                // A running cluster may have deleted the objects of the manifest that was read, or
+                // committed an upload since.
                 if missing != Missing::default() {
-                    missing = check(bucket, place).await?;
+                    let first = std::mem::replace(&mut missing, check(bucket, place).await?);
+                    missing.unlisted.retain(|key| first.unlisted.contains(key));
                 }
                 (report.missing_offsets, report.missing_object) = (missing.offsets, missing.key);
-                report.unlisted_chunks = missing.unlisted_chunks;
+                report.unlisted_chunks = missing.unlisted.len();
                 Ok::<_, Error>(())
             });
         }
@@ -58,10 +64,12 @@ async fn check(bucket: &dyn Bucket, place: Place) -> Result<Missing, Error> {
     let directory = format!("{place}/chunks");
     let listed = retry(|| bucket.list(&directory, CHUNKS_MAX)).await?;
     if manifest.is_empty() && manifest.dropped.is_empty() {
-        missing.unlisted_chunks = listed.len();
+        missing.unlisted = listed.into_iter().map(|entry| entry.key).collect();
+        return Ok(missing);
     }
     let is_complete = listed.len() < CHUNKS_MAX;
-    let sizes: BTreeMap<_, _> = listed.into_iter().map(|entry| (entry.key, entry.size)).collect();
+    let mut sizes: BTreeMap<_, _> =
+        listed.into_iter().map(|entry| (entry.key, entry.size)).collect();
     for part in manifest.parts() {
         let chunks = match part {
             Part::Chunk(chunk) => vec![*chunk],
@@ -75,11 +83,16 @@ async fn check(bucket: &dyn Bucket, place: Place) -> Result<Missing, Error> {
         };
         for chunk in chunks {
             let key = chunk.object.chunk_key(place);
-            if sizes.get(&key).map_or(is_complete, |size| *size != chunk.object_bytes()) {
+            if sizes.remove(&key).map_or(is_complete, |size| size != chunk.object_bytes()) {
                 missing.add(&manifest, chunk.offsets(), key);
             }
         }
     }
+    let unlisted = sizes.into_iter().take(UNLISTED_MAX).map(|(key, size)| Entry { key, size });
+    let ends = read_ends(bucket, &Vec::from_iter(unlisted)).await?;
+    missing
+        .unlisted
+        .extend(ends.into_iter().filter(|it| it.1 > manifest.end_offset).map(|it| it.0));
     Ok(missing)
 }
 

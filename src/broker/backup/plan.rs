@@ -472,10 +472,15 @@ impl StoredTopic {
             ))
         });
         let unlisted = partitions.iter().filter(|it| it.unlisted_chunks > 0).map(|it| {
+            let (partition, count) = (it.partition, it.unlisted_chunks);
+            let state = match it.bytes {
+                0 => "starts empty".to_owned(),
+                _ => format!("ends at offset {}", it.end_offset),
+            };
             format!(
-                "partition {} starts empty, but has {} chunk(s) that its manifest does not list; if \
-                 it had uploaded records, put an earlier version of the manifest back and restore again",
-                it.partition, it.unlisted_chunks
+                "partition {partition} {state}, but has {count} chunk(s) with later records that its \
+                 manifest does not list; an interrupted upload leaves those, but if the manifest was \
+                 lost or rolled back, put the version that lists them back and restore again"
             )
         });
         let is_empty = partitions.iter().all(|it| it.bytes == 0 && it.error.is_none());

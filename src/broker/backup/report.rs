@@ -109,6 +109,6 @@ pub struct PartitionReport {
     pub missing_offsets: i64,
     /// The first of those objects.
     pub missing_object: Option<String>,
-    /// The chunks beside a manifest that lists none. That may have replaced a lost one.
+    /// The chunks with records beyond `end_offset`, or beside a manifest that lists none.
     pub unlisted_chunks: usize,
 }

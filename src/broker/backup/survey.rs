@@ -6,8 +6,8 @@ use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 
 use super::{Error, report::PartitionReport, retry};
 use crate::{
-    base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition},
-    bucket::{Bucket, Condition, Version, Written, put_and_confirm},
+    base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition},
+    bucket::{Bucket, Condition, Entry, Version, Written, put_and_confirm},
     config::REMOTE_STORAGE_ENABLE,
     metadata::MetadataImage,
     tier::{self, Manifest, Place, TOPICS, TopicInfo},
@@ -222,19 +222,27 @@ async fn load(bucket: &dyn Bucket, place: Place) -> Result<Option<(Manifest, Ver
 async fn chunk_end(bucket: &dyn Bucket, place: Place) -> Result<i64, Error> {
     let directory = format!("{place}/chunks");
     let chunks = retry(|| bucket.list(&directory, CHUNKS_MAX)).await?;
-    let mut end = 0;
+    Ok(read_ends(bucket, &chunks).await?.iter().map(|(_, end)| end.0).max().unwrap_or(0))
+}
+
+/// The key and the end offset of each of these chunks that is readable.
+pub(super) async fn read_ends(
+    bucket: &dyn Bucket,
+    chunks: &[Entry],
+) -> Result<Vec<(String, Offset)>, Error> {
+    let mut ends = Vec::new();
     for chunks in chunks.chunks(CONCURRENT_PARTITIONS) {
         let reads: Vec<_> =
             chunks.iter().map(|chunk| retry(move || tier::load_end(bucket, chunk))).collect();
-        for read in join_all(reads).await {
+        for (read, chunk) in join_all(reads).await.into_iter().zip(chunks) {
             match read {
-                Ok(offset) => end = end.max(offset.0),
+                Ok(end) => ends.push((chunk.key.clone(), end)),
                 Err(Error::Damaged(_)) => {}
                 Err(error) => return Err(error),
             }
         }
     }
-    Ok(end)
+    Ok(ends)
 }
 
 /// Makes the manifest at `place` final for a log that will end where it ends, and returns it. No

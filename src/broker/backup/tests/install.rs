@@ -314,6 +314,25 @@ async fn a_survey_finds_missing_and_truncated_chunks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_survey_reports_the_chunks_beyond_a_rolled_back_manifest() {
+    let (bucket, source) = (SimulatedBucket::new(1), source());
+    let mut manifest = manifest("t", at(1, 0), 0);
+    source.upload(&bucket, &mut manifest, &[2]).await;
+    let older = manifest.clone();
+    source.upload(&bucket, &mut manifest, &[5, 7]).await;
+    let notes = async |manifest: &Manifest| {
+        store(&bucket, manifest).await;
+        let mut survey = Survey::take(&bucket, |_| true, None).await.unwrap();
+        survey.find_missing(&bucket).await.unwrap();
+        survey.topics(&MetadataImage::default())[0].1.report(id(1)).notes.join("\n")
+    };
+    assert!(notes(&older).await.contains("ends at offset 2, but has 2 chunk(s)"));
+    // An expired chunk that awaits its deletion is unlisted too.
+    manifest.start_offset = manifest.chunks.remove(0).end_offset;
+    assert_eq!(notes(&manifest).await, "");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_manifest_blocks_its_partition_whose_offsets_are_never_reused() {
     for (is_copy, is_missing) in [(false, false), (false, true), (true, true)] {
         let (bucket, source) = (SimulatedBucket::new(1), source());
