@@ -165,11 +165,16 @@ fn find<'a>(
     name: &str,
     id: Option<&str>,
 ) -> Result<(TopicId, &'a StoredTopic), WireError> {
+    let unnamed = topics.iter().filter(|(_, stored)| stored.info.is_none()).count();
     topics.retain(|(_, stored)| stored.info.as_ref().is_some_and(|info| info.name == name));
     let ids = Vec::from_iter(topics.iter().map(|(id, _)| id.to_string())).join(", ");
     topics.retain(|(found, _)| id.is_none_or(|id| found.to_string() == id));
     Err(invalid(match topics[..] {
         [(id, stored)] => return Ok((id, stored)),
+        [] if ids.is_empty() && unnamed > 0 => format!(
+            "no readable manifest names a former topic '{name}', but {unnamed} topic(s) have only \
+             damaged or missing ones; `ottla topic restore --dry-run` lists the objects to put back"
+        ),
         [] if ids.is_empty() => {
             format!("the object store has no such topic '{name}' that the cluster lacks")
         }
