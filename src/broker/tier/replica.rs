@@ -112,4 +112,10 @@ impl Replica {
         let diverges = manifest.diverges_at(&self.epochs, self.end);
         diverges.map_or(manifest.stable_offset, |at| at.min(manifest.stable_offset))
     }
+
+    /// The first offset after the manifest's end, if `leader` has evicted it and so cannot upload it.
+    pub(crate) fn lost_by(&self, manifest: &Manifest, leader: Fence) -> Option<Offset> {
+        let next = manifest.end_offset.max(self.start);
+        (manifest.writer == leader && next < manifest.verified_offset).then_some(next)
+    }
 }

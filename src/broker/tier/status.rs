@@ -11,8 +11,8 @@ use crate::base::{Offset, TopicId, TopicPartition};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Problem {
     #[error(
-        "the bucket lacks the evicted offsets {0:?}; restore the partition's objects, or give the \
-         records below their end up with DeleteRecords"
+        "the bucket lacks the evicted offsets {0:?}; unless a replica that has them takes over, \
+         restore the partition's objects, or give the records below their end up with DeleteRecords"
     )]
     Missing(Range<Offset>),
     #[error("a page of the manifest is damaged or missing; restore it from a version or a backup")]
@@ -30,7 +30,7 @@ pub(crate) enum Problem {
     #[error(
         "the manifest is damaged, and this leader cannot write it again, so nothing is uploaded or \
          evicted, and evicted records may not expire by age; restore it from a version or a backup, \
-         or delete it if no record of the partition is evicted, as in a compacted topic or after \
+         or delete it if an in-sync replica has evicted nothing, as in a compacted topic or after \
          `ottla topic restore --accept-loss`"
     )]
     DamagedManifest,
@@ -85,13 +85,13 @@ pub(crate) struct Status {
 
 impl Status {
     /// The bucket has the records that were stable before this time. `None` while a damaged or
-    /// missing object would block the partition's restore.
+    /// missing object makes that untrue.
     pub(crate) fn recovery_point_ms(&self, now_ms: i64) -> Option<i64> {
         match self.problem {
             Some(
                 Problem::DamagedManifest | Problem::UnwrittenManifest | Problem::DamagedCopy(_),
             ) => None,
-            Some(Problem::Missing(_)) if !self.is_reconciled => None,
+            Some(Problem::Missing(_) | Problem::DamagedChunk(_)) => None,
             _ => Some(self.saved_until_ms(now_ms)),
         }
     }

@@ -54,9 +54,14 @@ impl Follower {
                 let leader = Fence { generation, leader_epoch };
                 let has_evicted = match load(local, &settings).await {
                     Ok(Stored::Manifest(manifest)) => {
+                        if let Some(offset) = log.lost_by(&manifest, leader) {
+                            report_loss(local, offset, "the manifest ends below the leader's log");
+                            self.rescue.handle_damage(offset, leader_epoch, local.shared.now());
+                        }
                         self.evict(local, &log, &manifest, leader, &settings).await
                     }
                     Ok(Stored::OnlyChunks) => {
+                        report_loss(local, log.local_start, "the manifest is missing");
                         self.rescue.handle_damage(log.start, leader_epoch, local.shared.now());
                         false
                     }
@@ -167,22 +172,26 @@ impl Follower {
                     return false;
                 }
             };
-            local.shared.metrics.count_error("verify");
             if is_replaceable {
                 let (leader_epoch, now) = (manifest.writer.leader_epoch, local.shared.now());
                 self.rescue.handle_damage(left.start, leader_epoch, now);
             }
-            if let Some(more) = local.shared.warnings.permits() {
-                error!(
-                    log = local.partition.log().name(), offset = %left.start, cause, more,
-                    "the bucket has no intact copy of records that this follower has, so it keeps \
-                     them; unless the leader uploads them again, this replica takes over to do so"
-                );
-            }
+            report_loss(local, left.start, &cause);
             return false;
         }
         self.suspect = None;
         true
+    }
+}
+
+fn report_loss(local: &Local, offset: Offset, cause: &str) {
+    local.shared.metrics.count_error("verify");
+    if let Some(more) = local.shared.warnings.permits() {
+        error!(
+            log = local.partition.log().name(), %offset, cause, more,
+            "the bucket has lost records, so this follower keeps those that it has; unless the \
+             leader repairs that, a replica that can upload them again takes over"
+        );
     }
 }
 

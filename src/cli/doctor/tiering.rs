@@ -188,8 +188,9 @@ fn partition(
         let (fault, next) = match &*problem.kind {
             "missing" => (
                 Fault::RemoteRecordsMissing,
-                "put the partition's objects back from the bucket's versions or a backup, or give \
-                 the records up with 'ottla topic delete-records'",
+                "start any stopped replica, which takes over if it has the records; otherwise put the \
+                 partition's objects back from the bucket's versions or a backup, or give the \
+                 records up with 'ottla topic delete-records'",
             ),
             "fenced" => (
                 Fault::UploadsFenced,

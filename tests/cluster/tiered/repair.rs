@@ -330,11 +330,13 @@ mod long {
         Chunk,
         ManifestAndLastChunk,
         Everything,
+        LaterRevisions,
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_follower_with_the_last_copy_becomes_the_leader_and_uploads_it_again() {
-        let losses = [Lost::Chunk, Lost::ManifestAndLastChunk, Lost::Everything];
+        let losses =
+            [Lost::Chunk, Lost::ManifestAndLastChunk, Lost::Everything, Lost::LaterRevisions];
         futures::future::join_all(losses.map(follower_takes_over)).await;
     }
 
@@ -343,7 +345,11 @@ mod long {
         let machines = [(); 3].map(|()| Machine::default());
         let mut nodes = cluster.all(&machines, &store.settings()).await;
         create_replicated(&nodes[0]).await;
-        fill(&nodes[0], 0..6).await;
+        fill(&nodes[0], 0..3).await;
+        store.has_everything(&nodes[0]).await;
+        let directory = store.partition(&nodes[0]);
+        let older = fs::read(directory.join("manifest")).unwrap();
+        fill(&nodes[0], 3..6).await;
         store.has_everything(&nodes[0]).await;
         let image = nodes[0].node.context().image();
         let leader = image.topic_by_name("t").unwrap().partition(PartitionIndex(0)).unwrap().leader;
@@ -356,8 +362,16 @@ mod long {
             eventually("the eviction", || (log(node).local_start_offset().0 == 6).then_some(()))
                 .await;
         }
-        let directory = store.partition(&nodes[0]);
         match lost {
+            Lost::LaterRevisions => {
+                futures::future::join_all(nodes.drain(..).map(TestNode::stop)).await;
+                fs::write(directory.join("manifest"), older).unwrap();
+                let others = (1..=3).filter(|id| *id != follower).map(|id| {
+                    let machine = &machines[id as usize - 1];
+                    cluster.start_with(id, machine, &[1, 2, 3], &store.settings()).serves()
+                });
+                nodes = futures::future::join_all(others).await;
+            }
             Lost::Chunk => fs::remove_file(store.flip(&nodes[0], 2)).unwrap(),
             Lost::ManifestAndLastChunk => {
                 store.flip(&nodes[0], 5);

@@ -77,7 +77,9 @@ impl<V: Clone> Archiver<V> {
         next.written_ms = now.wall_ms;
         // This leader reads nothing below its local start. By skipping that in its first commit, it
         // has read every offset that a follower sees `verified_offset` pass afterwards.
-        next.verified_offset = next.verified_offset.max(self.verification.end).max(log.local_start);
+        // A value above the end therefore tells followers that it cannot upload the records between.
+        let verified = next.verified_offset.max(self.verification.end).min(next.end_offset);
+        next.verified_offset = verified.max(log.local_start);
         let covered = self.backlog.covered(next.end_offset);
         next.recovery_point_ms = covered.map_or(next.recovery_point_ms, |sample| sample.wall_ms);
         assert_eq!(next.check(), Ok(()), "a manifest that cannot be read again: {next:?}");
@@ -134,10 +136,9 @@ impl<V: Clone> Archiver<V> {
     }
 
     pub(super) fn handle_loaded(&mut self, found: Option<(Box<Manifest>, V)>, now: Now) {
-        let known = (self.fence, self.manifest.revision);
         match found {
             None if self.owns_manifest() => self.handle_lost_manifest(Found::Nothing, now),
-            Some((it, version)) if self.owns_manifest() && (it.writer, it.revision) < known => {
+            Some((it, version)) if self.owns_manifest() && self.is_rolled_back_to(&it) => {
                 self.handle_lost_manifest(Found::Older(it, version), now);
             }
             found => self.accept_loaded(found),

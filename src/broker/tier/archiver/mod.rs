@@ -14,6 +14,7 @@ mod commit;
 mod reconcile;
 mod rewrite;
 mod scrub;
+mod spot_check;
 mod upload;
 mod verify;
 
@@ -128,6 +129,7 @@ enum InFlight {
     Upload { object: ObjectId, decided: Offset },
     Verify(verify::Pending),
     Scrub(Range<Offset>),
+    SpotCheck(Range<Offset>),
     Rewrite,
     PutPage,
     Commit,
@@ -190,6 +192,8 @@ pub(crate) struct Archiver<V> {
     rewrite: Option<Rewrite<V>>,
     verification: Verification,
     scrub: Scrub,
+    /// Where the current pass of spot checks continues.
+    spot_check_from: Option<Offset>,
     backlog: Backlog,
     /// Whether an earlier leader left records that have waited for a whole interval.
     is_overdue: bool,
@@ -227,6 +231,7 @@ impl<V: Clone> Archiver<V> {
             rewrite: None,
             verification: Verification::default(),
             scrub: Scrub::default(),
+            spot_check_from: None,
             backlog: Backlog::default(),
             is_overdue: false,
             collector: Collector::default(),
@@ -497,6 +502,11 @@ impl<V: Clone> Archiver<V> {
                 // An earlier leader deleted it, after its chunks.
                 self.collector.handle_swept(Sweep::Entries(vec![Garbage::PageAndChunks(*page)]));
             }
+            (InFlight::LoadPage(_), Outcome::Absent | Outcome::Damaged)
+                if self.rewrite.is_some() =>
+            {
+                self.handle_unreadable_chunk();
+            }
             (InFlight::LoadPage(page), Outcome::Absent | Outcome::Damaged) => {
                 self.pages.insert(&page, None);
                 // Another leader may have replaced and deleted it.
@@ -518,6 +528,7 @@ impl<V: Clone> Archiver<V> {
             }
             (InFlight::Verify(pending), outcome) => self.handle_verification(pending, outcome, now),
             (InFlight::Scrub(offsets), outcome) => self.handle_scrubbed(offsets, &outcome, now),
+            (InFlight::SpotCheck(local), outcome) => self.handle_spot_check(local, &outcome, now),
             (InFlight::Rewrite, outcome) => self.handle_rewrite_step(&outcome),
             (InFlight::PutPage, Outcome::Done) => self.handle_page_written(),
             (InFlight::Commit, outcome) => self.handle_commit_outcome(outcome, now),

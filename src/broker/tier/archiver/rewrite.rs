@@ -58,6 +58,14 @@ impl<V: Clone> Archiver<V> {
             && !matches!(self.problem, Some(Problem::Missing(_)))
     }
 
+    /// A higher revision of this leader can be older too: they start again after a lost directory.
+    pub(super) fn is_rolled_back_to(&self, found: &Manifest) -> bool {
+        let age = found.revision.checked_sub(self.manifest.revision);
+        let ancestor = age.and_then(|age| found.lineage.get(usize::try_from(age).ok()?));
+        found.writer < self.fence
+            || found.writer == self.fence && ancestor != self.manifest.lineage.first()
+    }
+
     /// The loss is a problem if it outlasts the first attempts to end it.
     pub(super) fn rewrite_problem(&self) -> Option<Problem> {
         (self.rewrite.is_some() && self.retry.failures > 2).then_some(Problem::UnwrittenManifest)
@@ -78,7 +86,7 @@ impl<V: Clone> Archiver<V> {
         // This also stops the eviction until the manifest is back.
         self.restart_verification();
         // Whatever hit the manifest may have hit chunks that the log can still replace.
-        self.verification.suspect_below = Some(self.manifest.end_offset);
+        self.spot_check_from = Some(Offset::ZERO);
         self.scrub.restart();
         self.needs_load = false;
         self.rewrite = Some(Rewrite { found, stage, losses, failed_samples });
@@ -139,7 +147,7 @@ impl<V: Clone> Archiver<V> {
     }
 
     /// Tries the next sample, or continues from what the bucket has.
-    fn handle_unreadable_chunk(&mut self) {
+    pub(super) fn handle_unreadable_chunk(&mut self) {
         self.needs_load = true;
         let given_up = self.rewrite.take_if(|rewrite| {
             rewrite.failed_samples += 1;

@@ -1,5 +1,5 @@
 //! Reads a copy back after each upload, and as a whole once per scrub interval. Of a tiered
-//! partition, a pass reads only the manifest.
+//! partition, a pass reads the manifest and starts the spot checks.
 //!
 //! The log has everything that a copy needs, so a damaged copy is replaced. A new leader starts its
 //! first whole pass at a random time, so that a failover downloads nothing.

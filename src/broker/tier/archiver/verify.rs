@@ -18,8 +18,6 @@ use crate::{
 pub(super) struct Verification {
     /// The local records below this offset were intact in the bucket.
     pub(super) end: Offset,
-    /// The local records below this offset are read back now, although none is due for eviction.
-    pub(super) suspect_below: Option<Offset>,
     /// The offsets that are being uploaded again.
     damaged: Option<Range<Offset>>,
     /// Their new chunks so far, and the log offset below which those are decided.
@@ -56,7 +54,15 @@ impl Verification {
         self.unresolved.clone().filter(|_| self.retry.failures > 1).map(Problem::DamagedChunk)
     }
 
-    fn handle_damage(&mut self, offsets: Range<Offset>) {
+    /// A spot check has found the chunk with these offsets.
+    pub(super) fn handle_present(&mut self, offsets: &Range<Offset>) {
+        self.unresolved.take_if(|damaged| offsets.contains(&damaged.end.plus(-1)));
+        if self.unresolved.is_none() {
+            self.retry = Backoff::default();
+        }
+    }
+
+    pub(super) fn handle_damage(&mut self, offsets: Range<Offset>) {
         self.end = self.end.min(offsets.start);
         (self.damaged, self.unresolved) = (Some(offsets.clone()), Some(offsets));
     }
@@ -96,6 +102,7 @@ impl<V: Clone> Archiver<V> {
         if self.manifest.revision > 0
             && let Some(load) = self.start_pass(inputs)
         {
+            self.spot_check_from.get_or_insert(Offset::ZERO);
             return Ok(Some(load));
         }
         let evictable = log.eviction(self.uploaded().min(self.verification.end), policy, now);
@@ -114,15 +121,10 @@ impl<V: Clone> Archiver<V> {
         if let Some(damaged) = self.verification.damaged.clone() {
             return self.replace_damaged(damaged, inputs);
         }
-        let stable = self.manifest.stable_offset;
-        let suspect_below = self.verification.suspect_below.map(|end| end.min(stable));
-        if suspect_below.is_some_and(|end| end <= from) {
-            // Their eviction may be days away, and needs a recent read.
-            self.restart_verification();
-            return self.verify(inputs);
-        }
-        let due = log.eviction(stable, policy, now).max(suspect_below);
-        let Some(due) = due.filter(|end| *end > from) else { return Ok(None) };
+        let due = log.eviction(self.manifest.stable_offset, policy, now);
+        let Some(due) = due.filter(|end| *end > from) else {
+            return self.spot_check(local_start, now);
+        };
         let part = self.manifest.parts_from(from).next();
         let chunk = match part {
             None => return Ok(None),
@@ -150,7 +152,7 @@ impl<V: Clone> Archiver<V> {
     }
 
     /// No readable entry has these offsets, but the log does.
-    fn handle_unlisted(&mut self, offsets: Range<Offset>, now: Now) -> Step<V> {
+    pub(super) fn handle_unlisted(&mut self, offsets: Range<Offset>, now: Now) -> Step<V> {
         self.verification.handle_damage(offsets);
         self.verification.retry.fail(&mut self.random, now);
         Ok(None)

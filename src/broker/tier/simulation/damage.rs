@@ -113,6 +113,9 @@ impl World {
 fn simulate(seed: u64) {
     let (mut world, mut is_down) = (random_world(seed), false);
     let damages_pages = seed.is_multiple_of(5);
+    if seed % 4 == 2 {
+        world.policy.scrub = scrubbed().scrub;
+    }
     for _ in 0..EVENTS {
         random_event(&mut world, [0, 1, u32::MAX][(seed % 3) as usize], &mut is_down);
         if world.random.random_ratio(1, 40) {
@@ -188,6 +191,26 @@ fn damaged_chunks_in_a_page_and_in_the_head_are_replaced_before_their_eviction()
     world.run(10_000);
     assert_eq!((world.log().local_start(), world.damaged_ranges()), (20, vec![]));
     assert_eq!(world.objects.len(), 1 + world.checker.listed.len(), "the damaged ones are deleted");
+}
+
+#[test]
+fn the_scrub_reports_and_replaces_lost_objects_that_no_eviction_would_read() {
+    for is_page in [false, true] {
+        let mut world = uploaded();
+        let page = world.manifest().unwrap().pages[0].object.page_key(PLACE);
+        match is_page {
+            true => world.damage.keys.extend([page]),
+            false => [1, 17].into_iter().for_each(|offset| world.damage_chunk(offset)),
+        }
+        (world.policy.scrub, world.policy.uploads) = (scrubbed().scrub, false);
+        world.wake();
+        world.run(60_000);
+        assert_eq!(world.status().problem.map(|it| it.label()), Some("damaged"));
+        world.policy.uploads = true;
+        world.run(120_000);
+        assert!(!world.checker.listed.iter().any(|key| world.damage.affects(key)));
+        assert_eq!((world.log().local_start(), world.status().problem), (0, None));
+    }
 }
 
 #[test]

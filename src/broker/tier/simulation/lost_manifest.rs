@@ -176,9 +176,37 @@ fn an_operator_can_replace_a_manifest_that_a_new_leader_found_rolled_back() {
         world.tamper(Some(content));
         world.checker.stored = None;
         world.run(40_000);
+        let lost = world.snapshot(1).lost_by(&world.manifest().unwrap(), world.fence);
+        assert_eq!(lost, problem.as_ref().map(|_| Offset(4)));
+        assert_eq!(world.status().recovery_point_ms(1).is_none(), problem.is_some());
         assert_eq!(world.status().problem, problem);
     }
     assert_eq!(world.ranges(), [(0, 4), (4, 8)]);
+}
+
+#[test]
+fn a_manifest_from_before_the_loss_of_the_directory_is_older_despite_its_revision() {
+    for uploads in 1..16 {
+        let policy =
+            Policy { local: Some(Retention::default()), upload_bytes: 1 << 20, ..tiered() };
+        let mut world = World::new(0, policy);
+        let upload = |world: &mut World| {
+            world.produce(1, ALL);
+            world.run(10_000);
+        };
+        (0..uploads).for_each(|_| upload(&mut world));
+        let backup = std::mem::take(&mut world.objects);
+        world.checker.stored = None;
+        world.checker.listed.clear();
+        upload(&mut world);
+        world.policy.local = tiered().local;
+        upload(&mut world);
+        assert_eq!(world.log().local_start(), uploads + 2);
+        world.objects.extend(backup);
+        upload(&mut world);
+        let end = world.manifest().unwrap().end_offset;
+        assert_eq!((end.0, world.status().problem), (uploads + 3, None));
+    }
 }
 
 #[test]
