@@ -112,7 +112,8 @@ impl<R: Replica> Installation<'_, R> {
             let (key, end) = (place.manifest_key(), manifest.end_offset);
             let reason = format!(
                 "the object {key} ends at offset {end}, but its partition had uploaded records up \
-                 to {least_end}, so it may be an older version"
+                 to {least_end}, so it may be an older version; if it is the newest, an interrupted \
+                 upload or an unclean election left those records out"
             );
             self.tolerate::<()>(end..least_end, Err(Error::Damaged(reason)))?;
         }

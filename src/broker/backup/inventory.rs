@@ -12,7 +12,7 @@ use super::{
 use crate::{
     base::{Offset, PartitionIndex, TopicId, TopicPartition},
     bucket::{Bucket, Entry},
-    tier::{self, Manifest, Part, Place},
+    tier::{self, Garbage, Manifest, ObjectId, Part, Place},
 };
 
 /// How many of a partition's unlisted chunks are read to find their end.
@@ -88,12 +88,34 @@ async fn check(bucket: &dyn Bucket, place: Place) -> Result<Missing, Error> {
             }
         }
     }
+    for removed in manifest.dropped.iter().chain(&manifest.superseded) {
+        for object in chunks_in(bucket, place, removed.garbage).await? {
+            sizes.remove(&object.chunk_key(place));
+        }
+    }
     let unlisted = sizes.into_iter().take(UNLISTED_MAX).map(|(key, size)| Entry { key, size });
     let ends = read_ends(bucket, &Vec::from_iter(unlisted)).await?;
     missing
         .unlisted
         .extend(ends.into_iter().filter(|it| it.1 > manifest.end_offset).map(|it| it.0));
     Ok(missing)
+}
+
+/// The chunks that a manifest has removed on purpose with `garbage`.
+async fn chunks_in(
+    bucket: &dyn Bucket,
+    place: Place,
+    garbage: Garbage,
+) -> Result<Vec<ObjectId>, Error> {
+    match garbage {
+        Garbage::Chunk(object) => Ok(vec![object]),
+        Garbage::Page(_) => Ok(Vec::new()),
+        Garbage::PageAndChunks(page) => match retry(|| tier::load_page(bucket, place, &page)).await
+        {
+            Err(Error::Damaged(_)) => Ok(Vec::new()),
+            chunks => Ok(chunks?.iter().map(|chunk| chunk.object).collect()),
+        },
+    }
 }
 
 impl Missing {

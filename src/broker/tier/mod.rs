@@ -38,7 +38,7 @@ pub(crate) use load::{
     LoadError, find_chunk, load_blocks, load_end, load_footer, load_manifest, load_page,
     read_manifest,
 };
-pub(crate) use manifest::{Manifest, Part, TopicInfo};
+pub(crate) use manifest::{Garbage, Manifest, Part, TopicInfo};
 pub(crate) use page::PageRef;
 pub(crate) use policy::{Now, Policy, Retention, ScrubPolicy};
 pub(crate) use replica::{Replica, Span};
