@@ -26,7 +26,7 @@ pub use claim::{Claim, ClaimError};
 pub use error::{BucketError, ErrorKind};
 use futures::future::BoxFuture;
 pub use location::{SetupError, Store};
-pub(crate) use probe::probe;
+pub(crate) use probe::{probe, probe_as};
 pub(crate) use remote::{CLAIM_LEASE, Expected, Keeper};
 pub use remote::{Claimed, Remote, Status};
 pub use simulated::{Faults, SimulatedBucket};

@@ -22,7 +22,7 @@ pub(crate) async fn probe(bucket: &dyn Bucket) -> Result<(), ClaimError> {
     probe_as(bucket, Uuid::new_v4().as_u64_pair().1).await
 }
 
-pub(super) async fn probe_as(bucket: &dyn Bucket, random: u64) -> Result<(), ClaimError> {
+pub(crate) async fn probe_as(bucket: &dyn Bucket, random: u64) -> Result<(), ClaimError> {
     let key = format!("probes/{random:016x}");
     let result = exercise(bucket, &key).await;
     let deleted = retry(|| bucket.delete(&key)).await;

@@ -75,6 +75,11 @@ impl Rescue {
         });
     }
 
+    /// The leader cannot upload either, so its time for the first upload starts again.
+    pub(crate) fn handle_store_failure(&mut self) {
+        self.lost.take_if(|lost| lost.grace_ms > GRACE_MS);
+    }
+
     pub(crate) fn handle_intact(&mut self, offsets: Range<Offset>) {
         self.lost.take_if(|lost| offsets.contains(&lost.offset));
     }

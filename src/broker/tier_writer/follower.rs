@@ -4,11 +4,13 @@
 
 use std::ops::Range;
 
+use rand::RngExt as _;
 use tracing::{error, warn};
 
 use super::{local::Local, settings::TopicSettings, verify::verify_chunk};
 use crate::{
     base::{LeaderEpoch, Offset},
+    bucket::probe_as,
     tier::{self, Chunk, Fence, LoadError, Manifest, Replica, Rescue, Verified, Wait},
 };
 
@@ -54,11 +56,15 @@ impl Follower {
                 let leader = Fence { generation, leader_epoch };
                 let has_evicted = match load(local, &settings).await {
                     Ok(Stored::Manifest(manifest)) => {
-                        if let Some(offset) = log.lost_by(&manifest, leader) {
+                        let lost = log.lost_by(&manifest, leader).filter(|_| policy.uploads);
+                        if let Some(offset) = lost.filter(|offset| *offset >= log.local_start) {
+                            // No eviction: a second loss that it finds would restart the grace period.
                             report_loss(local, offset, "the manifest ends below the leader's log");
                             self.rescue.handle_damage(offset, leader_epoch, local.shared.now());
+                            false
+                        } else {
+                            self.evict(local, &log, &manifest, leader, &settings).await
                         }
-                        self.evict(local, &log, &manifest, leader, &settings).await
                     }
                     Ok(Stored::OnlyChunks) => {
                         report_loss(local, log.local_start, "the manifest is missing");
@@ -68,10 +74,16 @@ impl Follower {
                     Ok(Stored::Nothing) => {
                         let now = local.shared.now();
                         self.rescue.handle_empty_directory(log.start, leader_epoch, policy, now);
+                        if self.rescue.is_due(leader_epoch, &log, policy)
+                            && !accepts_writes(local).await
+                        {
+                            self.rescue.handle_store_failure();
+                        }
                         false
                     }
                     Err(error) => {
                         local.report("load", &error);
+                        self.rescue.handle_store_failure();
                         false
                     }
                 };
@@ -182,6 +194,14 @@ impl Follower {
         self.suspect = None;
         true
     }
+}
+
+/// A full or read-only store explains an empty directory, and another leader would not help.
+async fn accepts_writes(local: &Local) -> bool {
+    let Ok(claimed) = local.shared.remote.claimed() else { return false };
+    let _permit = local.shared.limits.request().await;
+    let random = local.shared.random.lock().random();
+    probe_as(&*claimed.bucket, random).await.is_ok()
 }
 
 fn report_loss(local: &Local, offset: Offset, cause: &str) {

@@ -330,13 +330,18 @@ mod long {
         Chunk,
         ManifestAndLastChunk,
         Everything,
-        LaterRevisions,
+        LaterRevisions { and_chunk: bool },
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_follower_with_the_last_copy_becomes_the_leader_and_uploads_it_again() {
-        let losses =
-            [Lost::Chunk, Lost::ManifestAndLastChunk, Lost::Everything, Lost::LaterRevisions];
+        let losses = [
+            Lost::Chunk,
+            Lost::ManifestAndLastChunk,
+            Lost::Everything,
+            Lost::LaterRevisions { and_chunk: false },
+            Lost::LaterRevisions { and_chunk: true },
+        ];
         futures::future::join_all(losses.map(follower_takes_over)).await;
     }
 
@@ -363,7 +368,10 @@ mod long {
                 .await;
         }
         match lost {
-            Lost::LaterRevisions => {
+            Lost::LaterRevisions { and_chunk } => {
+                if and_chunk {
+                    store.flip(&nodes[0], 1);
+                }
                 futures::future::join_all(nodes.drain(..).map(TestNode::stop)).await;
                 fs::write(directory.join("manifest"), older).unwrap();
                 let others = (1..=3).filter(|id| *id != follower).map(|id| {
