@@ -5,14 +5,14 @@
 
 use std::ops::Range;
 
-use super::{Action, Archiver, InFlight, Outcome, Step};
+use super::{Action, Archiver, InFlight, Inputs, Outcome, Step};
 use crate::{
     base::Offset,
     tier::{manifest::Part, policy::Now},
 };
 
 impl<V: Clone> Archiver<V> {
-    pub(super) fn spot_check(&mut self, local_start: Offset, now: Now) -> Step<V> {
+    pub(super) fn spot_check(&mut self, local_start: Offset, inputs: Inputs<'_>) -> Step<V> {
         while let Some(from) = self.spot_check_from.map(|from| from.max(local_start)) {
             let part = self.manifest.parts_from(from).next();
             let chunk = match part {
@@ -22,7 +22,7 @@ impl<V: Clone> Archiver<V> {
                     Some(chunks) => chunks[chunks.partition_point(|it| it.end_offset <= from)],
                     None if page.offsets().start.max(self.manifest.start_offset) >= local_start => {
                         let offsets = page.offsets().start.max(local_start)..page.end_offset;
-                        return self.handle_unlisted(offsets, now);
+                        return self.handle_unlisted(offsets, inputs.now);
                     }
                     // The entries of evicted records cannot be written again, which is reported.
                     None => {
@@ -36,8 +36,9 @@ impl<V: Clone> Archiver<V> {
             let action = Action::Verify { chunk: Box::new(chunk), offsets: end.plus(-1)..end };
             return Ok(Some(self.start(in_flight, action)));
         }
-        self.spot_check_from = None;
-        Ok(None)
+        let load = if self.manifest.revision > 0 { self.start_pass(inputs) } else { None };
+        self.spot_check_from = load.is_some().then_some(Offset::ZERO);
+        Ok(load)
     }
 
     /// `local` are the chunk's offsets that the log has.

@@ -99,12 +99,6 @@ impl<V: Clone> Archiver<V> {
         if self.manifest.is_copy {
             return self.scrub(inputs);
         }
-        if self.manifest.revision > 0
-            && let Some(load) = self.start_pass(inputs)
-        {
-            self.spot_check_from.get_or_insert(Offset::ZERO);
-            return Ok(Some(load));
-        }
         let evictable = log.eviction(self.uploaded().min(self.verification.end), policy, now);
         if evictable.is_some_and(|end| end > self.manifest.verified_offset) {
             return self.commit_changes(inputs).map(Some);
@@ -123,7 +117,7 @@ impl<V: Clone> Archiver<V> {
         }
         let due = log.eviction(self.manifest.stable_offset, policy, now);
         let Some(due) = due.filter(|end| *end > from) else {
-            return self.spot_check(local_start, now);
+            return self.spot_check(local_start, inputs);
         };
         let part = self.manifest.parts_from(from).next();
         let chunk = match part {
