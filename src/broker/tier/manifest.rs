@@ -121,7 +121,8 @@ pub(crate) struct TopicInfo {
 fields!(TopicInfo { name, partitions, replication_factor, configs });
 
 /// A truncation of the log. Chunks of earlier revisions are wrong about markers from `offset` on.
-/// One of revision 0 affects no markers: a replacement has shortened a damaged chunk.
+/// One of revision 0 affects no markers: it follows a damaged chunk, which a replacement may have
+/// shortened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cut {
     pub(crate) revision: u64,
@@ -131,7 +132,7 @@ pub(crate) struct Cut {
 }
 
 impl Cut {
-    /// Whether the replacement of a damaged chunk has caused it, rather than a truncation.
+    /// Whether a damaged chunk has caused it, rather than a truncation.
     pub(super) const fn is_replacement(&self) -> bool {
         self.revision == 0
     }

@@ -7,7 +7,12 @@ use rand::RngExt;
 
 use super::{Action, Archiver, Backoff, InFlight, Inputs, Outcome, rewrite::Found};
 use crate::tier::{
-    bug::Bug, edit::NeedsPage, keys::ObjectId, manifest::Manifest, policy::Now, splice::NewPages,
+    bug::Bug,
+    edit::NeedsPage,
+    keys::ObjectId,
+    manifest::{Cut, Manifest},
+    policy::Now,
+    splice::NewPages,
     status::Problem,
 };
 
@@ -26,6 +31,14 @@ pub(super) struct Commit {
 impl Commit {
     pub(super) const fn without_new_objects(next: Manifest) -> Self {
         Self { next, pages: Vec::new(), created: Vec::new(), is_sent: false }
+    }
+
+    /// Makes followers read back the records that this leader has verified so far.
+    pub(super) fn withdraw_verification(&mut self) {
+        let cut = Cut { revision: 0, offset: self.next.verified_offset, bytes: 0 };
+        if !self.next.cuts.contains(&cut) {
+            self.next.cuts.insert(0, cut);
+        }
     }
 }
 

@@ -5,8 +5,8 @@
 //! Invariants:
 //! - The leadership is confirmed between the read that found the loss and the write, which requires
 //!   the version of that read. A deposed leader therefore never overwrites its successor's manifest.
-//! - If no sampled chunk is intact, the whole directory may be lost. The manifest is then not
-//!   written, because followers would trust it and evict the last copies of its records.
+//! - If a sampled chunk is lost, followers may have the last copies of records. The manifest then
+//!   makes them read everything back. If all samples are lost, it is not written.
 
 use super::{Action, Archiver, InFlight, Outcome, Step, commit::Commit};
 use crate::{
@@ -127,9 +127,7 @@ impl<V: Clone> Archiver<V> {
         let Some(rewrite) = &mut self.rewrite else { return };
         let outcome = if Bug::RewriteUnconfirmed.is_planted() { &Outcome::Done } else { outcome };
         match (rewrite.stage, outcome) {
-            (Stage::CheckChunk, Outcome::Done) => {
-                (rewrite.stage, rewrite.failed_samples) = (Stage::Confirm, 0);
-            }
+            (Stage::CheckChunk, Outcome::Done) => rewrite.stage = Stage::Confirm,
             (Stage::CheckChunk, Outcome::Damaged) => self.handle_unreadable_chunk(),
             (Stage::Confirm, Outcome::Done) => {
                 rewrite.stage = Stage::Write;
@@ -137,10 +135,15 @@ impl<V: Clone> Archiver<V> {
                     Found::Nothing => None,
                     Found::Damaged(version) | Found::Older(_, version) => Some(version.clone()),
                 };
+                let has_lost_chunks = rewrite.failed_samples > 0;
                 // A commit in flight may be the lost revision, on which followers have relied.
-                if self.commit.is_none() {
-                    self.commit = Some(Commit::without_new_objects(self.next_revision()));
+                let commit = self.commit.take();
+                let mut commit =
+                    commit.unwrap_or_else(|| Commit::without_new_objects(self.next_revision()));
+                if has_lost_chunks {
+                    commit.withdraw_verification();
                 }
+                self.commit = Some(commit);
             }
             _ => self.needs_load = true,
         }

@@ -146,6 +146,37 @@ fn chunks_that_are_lost_with_the_manifest_are_uploaded_again_from_the_log() {
 }
 
 #[test]
+fn a_follower_keeps_the_last_copy_of_chunks_that_were_lost_with_the_manifest() {
+    let (mut world, older) = evicted();
+    world.roll(1);
+    world.evict(1);
+    world.produce(4, ALL);
+    world.roll(1);
+    world.run(1_000);
+    assert_eq!(world.log().local_start(), 12);
+    let lost = world.chunks_of(&world.manifest().unwrap())[2];
+    world.damage.keys.insert(lost.object.chunk_key(PLACE));
+    world.tamper(Some(older));
+    world.produce(4, ALL);
+    world.run(20_000);
+    world.evict(1);
+    assert_eq!((world.ranges().len(), world.nodes[1].log.local_start()), (4, 8));
+}
+
+#[test]
+fn a_scrub_that_is_always_due_does_not_stop_the_eviction() {
+    let (mut world, _) = evicted();
+    world.policy.scrub = scrubbed().scrub;
+    world.produce(4, ALL);
+    for _ in 0..100 {
+        world.step(0, Fate::Succeeds);
+        world.pass(30_000);
+        world.evict(0);
+    }
+    assert_eq!(world.log().local_start(), 12);
+}
+
+#[test]
 fn a_lost_manifest_is_reported_by_a_new_leader_or_if_its_chunks_are_lost_too() {
     for has_new_leader in [false, true] {
         let (mut world, _) = evicted();
@@ -247,6 +278,9 @@ fn a_follower_takes_over_an_empty_directory_only_after_an_upload_was_due() {
         let (mut world, mut rescue) = (evicted().0, Rescue::default());
         let (epoch, log) = (world.fence.leader_epoch, world.snapshot(1));
         let policy = Policy { lag, ..tiered() };
+        rescue.handle_empty_directory(log.start, epoch, &policy, world.now);
+        world.pass(60_000);
+        rescue.handle_store_failure();
         let requested_s = (0..100).find(|_| {
             world.pass(1_000);
             rescue.handle_empty_directory(log.start, epoch, &policy, world.now);
