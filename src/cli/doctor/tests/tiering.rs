@@ -77,9 +77,9 @@ impl Facts {
 pub(super) const CASES: &[Case] = &[
     (StoreMismatch, "cluster", "store 2 on node(s) 3", |f| f.store(0).stores = vec![vec![1, 2], vec![3]]),
     (StoreMismatch, "cluster", "no store on node(s) 4", |f| f.store(0).nodes_without_store = vec![4]),
-    (StoreRejected, "node 2", "records: 403", |f| f.fail_store("rejected")),
+    (StoreRejected, "node 2", "may fail: 403", |f| f.fail_store("rejected")),
     (StoreFenced, "node 2", "move the clients", |f| f.fail_store("fenced")),
-    (StoreUnavailable, "node 2", "wait: 403", |f| f.fail_store("unavailable")),
+    (StoreUnavailable, "node 2", "may fail: 403", |f| f.fail_store("unavailable")),
     (StoreUnused, "node 2", "not claimed", |f| f.fail_store("starting")),
     (StoreUnused, "node 2", "feature upgrade", |f| {
         f.fail_store("starting");
