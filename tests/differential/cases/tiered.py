@@ -204,6 +204,8 @@ def tiered_lookups(s: Session) -> None:
     topic = s.topic("local", configs=ON | {NO_COPY: "true"})
     look_up("empty", topic)
     fill(s, topic, [10, 30])
+    # For a short time after the creation of a tiered topic, Kafka fails its lookups by time.
+    await_offset(s, topic, T0, 0)
     look_up("not uploaded", topic)
     topic = s.topic("evicted", configs=EVICTING)
     evict(s, topic, [10, 30, 20])
