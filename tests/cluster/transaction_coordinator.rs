@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kafka_protocol::{messages::*, protocol::StrBytes};
-use ottla::{metadata::Release, protocol::ResponseError};
+use ottla::{client::Resource, metadata::Release, protocol::ResponseError};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually};
@@ -115,6 +115,23 @@ async fn another_coordinator_writes_the_marker_when_the_partition_is_back() {
     for node in nodes {
         node.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_timeout_that_passed_during_an_outage_takes_effect_once_the_clock_is_trusted() {
+    let (cluster, machines) = (TestCluster::new(3), [(); 3].map(|()| Machine::default()));
+    let mut nodes = cluster.all(&machines, SETTINGS).await;
+    nodes[0].create_topic("orders").await;
+    let (index, _) = begin(&nodes, &["orders"]).await;
+    // Clocks that jump together are distrusted until the operator accepts them.
+    machines.iter().for_each(|machine| machine.set_clock_ahead(86_400_000));
+    nodes.remove(index).stop().await;
+    retry(async || has_state(&nodes, "Ongoing").await.then_some(())).await;
+    nodes[0].set(Resource::BrokerDefaults, "ottla.clock.jump.hold.ms", "0").await;
+    let is_aborted = async || {
+        has_state(&nodes, "PrepareAbort").await || has_state(&nodes, "CompleteAbort").await
+    };
+    retry(async || is_aborted().await.then_some(())).await;
 }
 
 #[tokio::test]

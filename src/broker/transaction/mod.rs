@@ -20,6 +20,7 @@ mod records;
 mod shard;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod timers;
 mod transitions;
 

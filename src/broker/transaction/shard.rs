@@ -15,6 +15,7 @@ use super::{
     budget::Accounts,
     metrics::Outcome,
     records,
+    timeouts::Timeouts,
     timers::Timers,
     transitions::{self, Blocked, Step, Transition},
 };
@@ -35,6 +36,8 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 const MAX_WAITING: usize = 128;
 /// The delay before the coordinator repeats a write of its own that the log rejected.
 pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(500);
+/// How often a distrusted wall clock is checked while a timeout depends on it.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// See [`transaction`](super).
 #[derive(Debug)]
@@ -51,6 +54,7 @@ pub(crate) struct TransactionShard {
     /// Whether the metadata level allows owners in records.
     stores_owners: bool,
     timers: Timers<Timer>,
+    timeouts: Timeouts,
     is_clock_trusted: bool,
     /// The ids whose markers are in flight.
     writing_markers: BTreeSet<Id>,
@@ -66,6 +70,7 @@ enum Timer {
     /// Ends the wait of the id's requests.
     Wait(Id),
     IdExpiration,
+    ClockCheck,
 }
 
 #[derive(Debug)]
@@ -101,6 +106,7 @@ impl TransactionShard {
             sender: Sender::default(),
             stores_owners: false,
             timers: Timers::new(),
+            timeouts: Timeouts::default(),
             is_clock_trusted: true,
             writing_markers: BTreeSet::new(),
             waiting: BTreeMap::new(),
@@ -171,6 +177,7 @@ impl TransactionShard {
         if entry.state != State::Ongoing {
             self.timers.cancel(&Timer::Transaction(id.clone()));
         } else if former.is_none_or(|former| former.state != State::Ongoing) {
+            self.timeouts.start(id, &entry, now);
             self.start_timer(id, Duration::ZERO, now);
         }
         if entry.state.is_prepared() {
@@ -192,18 +199,28 @@ impl TransactionShard {
     /// Schedules the coordinator's next step for `id`, no earlier than after `min_delay`.
     fn start_timer(&mut self, id: &Id, min_delay: Duration, now: Now) {
         let timer = Timer::Transaction(id.clone());
-        let delay = match self.entries.get(id) {
-            Some(entry) if entry.state == State::Ongoing => {
-                // Another node's clock set the start, so it may appear to be in the future.
-                let elapsed_ms = now.wall_ms.saturating_sub(entry.started_ms).max(0);
-                let elapsed_ms = if self.is_clock_trusted { elapsed_ms } else { 0 };
-                let left_ms = i64::from(entry.timeout_ms).saturating_sub(elapsed_ms);
-                Duration::from_millis(u64::try_from(left_ms).unwrap_or(0))
+        let deadline = match self.entries.get(id) {
+            Some(entry) if entry.state == State::Ongoing => self.timeouts.deadline(id),
+            Some(entry) if entry.state.is_prepared() => None,
+            _ => {
+                self.timeouts.remove(id);
+                return self.timers.cancel(&timer);
             }
-            Some(entry) if entry.state.is_prepared() => Duration::ZERO,
-            _ => return self.timers.cancel(&timer),
         };
-        self.timers.set(timer, now.monotonic + delay.max(min_delay));
+        self.timers.set(timer, deadline.unwrap_or_default().max(now.monotonic + min_delay));
+    }
+
+    /// Corrects the timeouts of inherited transactions, or waits until the wall clock is trusted.
+    fn check_clock(&mut self, now: Now) {
+        if self.is_clock_trusted {
+            for id in self.timeouts.apply_wall_clock(now) {
+                if self.entries.get(&id).is_some_and(|entry| entry.state == State::Ongoing) {
+                    self.start_timer(&id, Duration::ZERO, now);
+                }
+            }
+        } else if self.timeouts.needs_wall_clock() {
+            self.timers.set(Timer::ClockCheck, now.monotonic + CLOCK_CHECK_INTERVAL);
+        }
     }
 
     fn transaction_timer_expired(&mut self, id: &Id, now: Now, out: &mut Effects<Self>) {
@@ -220,6 +237,7 @@ impl TransactionShard {
         let was_in_flight = self.writing_markers.remove(id);
         let entry = self.entries.get(id).filter(|entry| was_in_flight && entry.state.is_prepared());
         let Some(entry) = entry else { return };
+        self.timeouts.remove(id);
         self.write(id, transitions::complete(entry, now.wall_ms), None, now, out);
         // Their records follow this one in the log, so they need not wait for its commit.
         self.timers.cancel(&Timer::Wait(id.clone()));
@@ -284,8 +302,12 @@ impl Shard for TransactionShard {
                 self.entries.insert(id.clone(), Arc::new(entry));
             }
             self.accounts.replace(id, None, self.entries.get(id).map(Arc::as_ref));
+            if entry.state == State::Ongoing {
+                self.timeouts.inherit(id, entry, now);
+            }
             self.start_timer(id, Duration::ZERO, now);
         }
+        self.check_clock(now);
         self.timers
             .set(Timer::IdExpiration, now.monotonic + self.config.id_expiration_check_interval);
     }
@@ -334,6 +356,7 @@ impl Shard for TransactionShard {
                 }
             }
             Some(Timer::IdExpiration) => self.expire_ids(now, out),
+            Some(Timer::ClockCheck) => self.check_clock(now),
             None => {}
         }
     }

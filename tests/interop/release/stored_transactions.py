@@ -99,6 +99,8 @@ def new_producer_aborts() -> None:
 
 def timeout_aborts() -> None:
     """a transaction whose timeout passed during the outage is aborted"""
+    # Distinguishes lost records from a transaction that stays open.
+    await_values("txn-expired", [*OFFSETS, "plain"], "read_uncommitted")
     await_values("txn-expired", ["committed", "plain"])
     expect_offset("txn-expired", "committed")
 

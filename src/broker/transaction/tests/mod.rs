@@ -1,6 +1,7 @@
 //! Drives a shard through its pipeline, one event at a time.
 
 mod budget;
+mod clocks;
 mod protocol;
 mod random;
 
@@ -31,7 +32,7 @@ struct Harness {
     budgets: Budgets,
     epoch: i32,
     now: Now,
-    /// Applies from the next failover on.
+    /// The shard learns it as in the runtime: on a load, a timer and a rejected append.
     is_clock_trusted: bool,
     /// Numbers both tokens and producer ids.
     next: u64,
@@ -135,6 +136,7 @@ impl Harness {
 
     fn reject(&mut self) {
         if self.pipeline.take_batch().is_some() {
+            self.pipeline.shard_mut().set_clock_trusted(self.is_clock_trusted);
             self.pipeline.failed(AppendError::NotEnoughReplicas, self.now);
         }
     }
@@ -154,6 +156,7 @@ impl Harness {
         self.now.monotonic += time;
         self.now.wall_ms += time.as_millis() as i64;
         while self.pipeline.next_deadline().is_some_and(|at| at <= self.now.monotonic) {
+            self.pipeline.shard_mut().set_clock_trusted(self.is_clock_trusted);
             self.pipeline.expire(self.now);
         }
     }

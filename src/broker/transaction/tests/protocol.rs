@@ -130,18 +130,6 @@ fn a_timeout_counts_from_the_first_partition_and_survives_a_failover() {
 }
 
 #[test]
-fn a_new_coordinator_that_distrusts_its_clock_restarts_the_timeout() {
-    let (mut shard, _) = ongoing(0, Classic);
-    shard.now.wall_ms += 86_400_000;
-    shard.is_clock_trusted = false;
-    shard.fail_over();
-    shard.advance(TIMEOUT - Duration::from_millis(1));
-    assert_eq!(shard.entry().state, State::Ongoing);
-    shard.advance(Duration::from_millis(1));
-    assert_eq!(shard.entry().state, State::PrepareAbort);
-}
-
-#[test]
 fn a_new_coordinator_resumes_the_markers_with_its_own_epoch() {
     let (mut shard, producer) = ongoing(0, V2);
     shard.call(end(producer, true, V2)).unwrap();
