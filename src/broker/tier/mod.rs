@@ -38,6 +38,8 @@ pub(crate) use load::{
     LoadError, find_chunk, load_blocks, load_end, load_footer, load_manifest, load_page,
     read_manifest,
 };
+#[cfg(test)]
+pub(crate) use manifest::Dropped;
 pub(crate) use manifest::{Garbage, Manifest, Part, TopicInfo};
 pub(crate) use page::PageRef;
 pub(crate) use policy::{Now, Policy, Retention, ScrubPolicy};

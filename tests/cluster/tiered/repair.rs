@@ -396,6 +396,35 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn no_follower_takes_over_while_the_store_rejects_writes() {
+        let (store, cluster) = (Store::new(), TestCluster::new(3));
+        let machines = [(); 3].map(|()| Machine::default());
+        let nodes = cluster.all(&machines, &store.settings()).await;
+        for node in &nodes {
+            metric_is(node, r#"ottla_remote_store_state{state="ready"}"#, 1.0).await;
+        }
+        // Below a dangling link, reads find nothing and writes fail.
+        let links = ["topics", "probes"].map(|name| store.directory.path().join(name));
+        for link in &links {
+            drop(fs::remove_dir_all(link));
+            std::os::unix::fs::symlink("missing/directory", link).unwrap();
+        }
+        create_replicated(&nodes[0]).await;
+        fill(&nodes[0], 0..3).await;
+        set(&nodes[0], "local.retention.ms", "1").await;
+        // Twice the followers' grace period.
+        tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+        let image = nodes[0].node.context().image();
+        let partition = image.topic_by_name("t").unwrap().partition(PartitionIndex(0)).unwrap();
+        assert_eq!((partition.leader_epoch.0, log(&nodes[0]).local_start_offset().0), (0, 0));
+
+        links.iter().for_each(|link| fs::remove_file(link).unwrap());
+        eventually("the eviction", || (log(&nodes[0]).local_start_offset().0 == 3).then_some(()))
+            .await;
+        assert_serves(&nodes[0], 0..3).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_copy_that_would_bring_a_deleted_key_back_is_not_used() {
         let store = Store::new();
         let (node, machine) = with_an_outdated_copy(&store).await;

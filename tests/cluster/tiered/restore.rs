@@ -430,13 +430,22 @@ mod long {
         let _node = site.start(1).await;
         site.ok("topic create orders -p 2 -c remote.storage.enable=true").await;
         site.produce("orders", 0..50).await;
-        site.uploaded(1, &[("orders", 50)]).await;
+        let topics = site.uploaded(1, &[("orders", 50)]).await;
+        let id = topics["orders"]["id"].as_str().unwrap();
         let orders = site.read("orders").await;
         site.fails("topic restore orders", "no such topic 'orders' that the cluster lacks").await;
         site.ok("topic delete orders").await;
         site.ok("topic create orders").await;
 
         site.until("topic restore --dry-run", |topics| topics[0]["topic"] == "orders").await;
+        let manifests = (0..2).filter_map(|partition| {
+            let path = site.path().join(format!("bucket/topics/{id}/0/{partition}/manifest"));
+            Some((fs::read(&path).ok()?, path))
+        });
+        let manifests = Vec::from_iter(manifests);
+        manifests.iter().for_each(|(_, path)| fs::write(path, "damaged").unwrap());
+        site.fails("topic restore orders", "1 topic(s) have only damaged or missing").await;
+        manifests.iter().for_each(|(intact, path)| fs::write(path, intact).unwrap());
         site.fails("topic restore orders", "cannot restore topic orders").await;
         site.fails("topic restore orders", "choose another name with --as").await;
         site.fails("topic restore orders --id wrong", "has that ID; choose one with --id").await;

@@ -15,7 +15,7 @@ use crate::{
         self, Attributes, BatchBuilder, BatchOptions, Batches, Marker, NewRecord, Producer,
         RecordLimits,
     },
-    tier::{ChunkBuilder, ObjectId, Trailer},
+    tier::{ChunkBuilder, Dropped, Garbage, ObjectId, Trailer},
 };
 
 const NEWER_KEY: &str = "the key that encrypts after a rotation";
@@ -327,6 +327,10 @@ async fn a_survey_reports_the_chunks_beyond_a_rolled_back_manifest() {
         survey.topics(&MetadataImage::default())[0].1.report(id(1)).notes.join("\n")
     };
     assert!(notes(&older).await.contains("ends at offset 2, but has 2 chunk(s)"));
+    // An unclean election has discarded the last chunk.
+    let discarded = Dropped { at_ms: 0, garbage: Garbage::Chunk(manifest.chunks[2].object) };
+    let superseding = Manifest { superseded: vec![discarded], ..older };
+    assert!(notes(&superseding).await.contains("ends at offset 2, but has 1 chunk(s)"));
     // An expired chunk that awaits its deletion is unlisted too.
     manifest.start_offset = manifest.chunks.remove(0).end_offset;
     assert_eq!(notes(&manifest).await, "");
