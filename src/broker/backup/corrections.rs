@@ -9,6 +9,7 @@ use crate::{
     base::{Offset, ProducerId},
     coordinator::Record,
     group::{clamp_offset, recheck_share_state},
+    log::EndMarker,
     metadata::{MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC},
     protocol::batch::{Batch, RecordLimits},
     share::coordinator::RestoredShares,
@@ -47,8 +48,7 @@ impl LatestValues {
     fn replay(&mut self, batch: &Batch, offset: Offset, record: Record) {
         if batch.is_control() {
             let pending = self.pending.remove(&batch.producer_id()).unwrap_or_default();
-            // The key is a version, and 1 for a commit.
-            if record.key.ends_with(&[0, 1]) {
+            if EndMarker::is_commit(&record.key) == Some(true) {
                 pending.iter().for_each(|(offset, record)| self.commit(*offset, record));
             }
         } else if batch.is_transactional() {

@@ -57,11 +57,14 @@ impl EndMarker {
         let key = rest.take(key_len)?;
         let value_len = usize::try_from(rest.varint()?).ok()?;
         let value = rest.take(value_len)?;
-        let kind = i16::from_be_bytes(key.get(2..4)?.try_into().ok()?);
         let coordinator_epoch = i32::from_be_bytes(value.get(2..6)?.try_into().ok()?);
-        match kind {
-            0 => Some(Self { committed: false, coordinator_epoch }),
-            1 => Some(Self { committed: true, coordinator_epoch }),
+        Some(Self { committed: Self::is_commit(key)?, coordinator_epoch })
+    }
+
+    /// Reads a control record's key, which is a version and a type. `None` for another type.
+    pub(crate) const fn is_commit(key: &[u8]) -> Option<bool> {
+        match key {
+            [_, _, 0, kind @ 0..=1, ..] => Some(*kind == 1),
             _ => None,
         }
     }

@@ -114,6 +114,7 @@ pub(crate) use eviction::LocalSegment;
 #[doc(hidden)]
 pub use eviction::StoredCopy;
 pub(crate) use export::{ExportCursor, ExportRequest, Exported};
+pub(crate) use header::EndMarker;
 #[doc(hidden)]
 pub use history::History;
 pub(crate) use history::OpenTransactions;

@@ -16,6 +16,7 @@ use crate::{
     log::{
         clean::{empty, rebuild, records},
         error::Damage,
+        header::EndMarker,
         producers::ActiveProducer,
     },
     protocol::batch::{Batch, Record},
@@ -123,8 +124,7 @@ impl LiveScan {
         let Some(Open { first_offset, keys }) = self.open.remove(&producer_id) else {
             return Ok(());
         };
-        // The key is a version, and 1 for a commit.
-        let is_committed = record.key.is_some_and(|key| key.ends_with(&[0, 1]));
+        let is_committed = record.key.as_deref().and_then(EndMarker::is_commit) == Some(true);
         if is_committed {
             keys.into_iter().for_each(|(key, it)| self.keys.entry(key).or_default().add(&it));
         }
