@@ -386,7 +386,8 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
         (Some(E::LeaderNotAvailable | E::NotLeaderOrFollower), _)
         | (_, ClientError::NoLeader { .. }) => {
             "run 'ottla topic describe --unavailable-partitions' and start a node that has a \
-             replica of each partition listed"
+             replica of each partition listed; if those nodes are running, 'ottla topic damage' \
+             shows the cause"
         }
         (Some(E::CoordinatorNotAvailable | E::NotCoordinator), _) => {
             "the coordinator is offline; run 'ottla topic describe __consumer_offsets \

@@ -480,7 +480,8 @@ impl StoredTopic {
             format!(
                 "partition {partition} {state}, but has {count} chunk(s) with later records that its \
                  manifest does not list; an interrupted upload leaves those, but if the manifest was \
-                 lost or rolled back, put the version that lists them back and restore again"
+                 lost or rolled back, put the version that lists them back and restore again; \
+                 after `ottla topic restore`, first delete the restored topic"
             )
         });
         let is_empty = partitions.iter().all(|it| it.bytes == 0 && it.error.is_none());
