@@ -182,8 +182,9 @@ impl Reading<'_> {
             }
             confirmed?;
             found.end_offset = next;
-            // A client that receives only empty batches may stand still.
-            if header.count > 0 || !is_first {
+            // A client that receives only empty batches may stand still, but it needs the last one
+            // to reach the end.
+            if header.count > 0 || !is_first || next == limits.upper_bound {
                 found.len_bytes = len_bytes;
                 taken = Some(taken.map_or(position.start, |taken| taken.start)..position.end);
             }

@@ -159,6 +159,7 @@ impl TierReader {
     }
 
     /// Whole batches of one chunk, from the first that has records and ends after `read.from`.
+    /// If there is none, this returns the empty batch that ends at the read's upper bound.
     ///
     /// Completes without waiting if the first batch is cached, and returns only those that are.
     pub(crate) async fn read(

@@ -341,12 +341,14 @@ mod long {
         site.fails("topic accept-loss manifest -p 0", "topic restore manifest --accept-loss").await;
         for topic in ["manifest", "chunk"] {
             site.ok(&format!("topic restore {topic} --accept-loss")).await;
-            site.produce(topic, 100..120).await;
         }
         // Once the segments with the lost offsets are evicted, their reads use the bucket.
         for (topic, lost) in [("manifest", 0), ("chunk", 10)] {
+            assert_eq!(site.read(topic).await.len(), lost);
             let segment = site.path().join(format!("data-7/{topic}-0/{lost:020}.log"));
             eventually("the eviction", || (!segment.exists()).then_some(())).await;
+            assert_eq!(site.read(topic).await.len(), lost);
+            site.produce(topic, 100..120).await;
         }
         assert_eq!(site.ok("consume manifest -g app -n 1").await, "100\n");
         assert_eq!((site.read("manifest").await.len(), site.read("chunk").await.len()), (20, 30));

@@ -154,3 +154,16 @@ async fn the_archivers_manifest_saves_a_request_and_gives_the_uploaded_end() {
     assert_eq!(tiered.read(&reader, 8).await.unwrap(), [8, 9]);
     assert_eq!(store.reads() - before, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_empty_batch_is_served_if_it_is_the_last_that_the_consumer_may_see() {
+    let store = Store::new(1);
+    let (mut tiered, reader) = (Tiered::filled(&store, 0, 1, 2, 10).await, reader(&store));
+    tiered.upload(&[batch(4, 0, &[], 0), batch(9, 0, &[], 0)], 10, &[]).await;
+    for (upper_bound, expected) in [(5, vec![4]), (10, vec![9]), (11, vec![])] {
+        for mut read in [request(2, MIB as u32), committed(2)] {
+            read.limits.upper_bound = Offset(upper_bound);
+            assert_eq!(tiered.read_with(&reader, read).await.unwrap(), expected);
+        }
+    }
+}
