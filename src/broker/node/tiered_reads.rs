@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
+    base::Offset,
     bucket::{BucketError, Remote, SharedBucket},
     budget,
     cluster::view::Published,
@@ -47,5 +48,9 @@ impl Environment for Parts {
 
     fn manifest(&self, place: Place) -> Option<Arc<Manifest>> {
         self.statuses.get(place.id)?.manifest.filter(|manifest| manifest.place == place)
+    }
+
+    fn report_loss(&self, place: Place, offset: Offset) {
+        self.statuses.report_failed_read(place.id, offset);
     }
 }

@@ -122,7 +122,7 @@ fields!(TopicInfo { name, partitions, replication_factor, configs });
 
 /// A truncation of the log. Chunks of earlier revisions are wrong about markers from `offset` on.
 /// One of revision 0 affects no markers: it follows a damaged chunk, which a replacement may have
-/// shortened.
+/// shortened, or the chunks that were verified before the manifest was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cut {
     pub(crate) revision: u64,
@@ -135,6 +135,11 @@ impl Cut {
     /// Whether a damaged chunk has caused it, rather than a truncation.
     pub(super) const fn is_replacement(&self) -> bool {
         self.revision == 0
+    }
+
+    /// Whether its only effect is that followers read the earlier records back.
+    pub(super) const fn is_withdrawal(&self) -> bool {
+        self.is_replacement() && self.bytes == 0
     }
 }
 

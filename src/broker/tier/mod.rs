@@ -46,5 +46,5 @@ pub(crate) use policy::{Now, Policy, Retention, ScrubPolicy};
 pub(crate) use replica::{Replica, Span};
 pub(crate) use rescue::Rescue;
 pub(crate) use secrets::has_clear_secret;
-pub(crate) use status::{Archived, Failing, Problem, Status, Statuses};
-pub(crate) use verified::Verified;
+pub(crate) use status::{Archived, Failing, Leadership, Problem, Status, Statuses};
+pub(crate) use verified::{Check, Verified};

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use parking_lot::RwLock;
+use tokio::sync::watch;
 
 use super::{keys::Fence, manifest::Manifest};
 use crate::base::{Offset, TopicId, TopicPartition};
@@ -15,6 +16,12 @@ pub(crate) enum Problem {
          restore the partition's objects, or give the records below their end up with DeleteRecords"
     )]
     Missing(Range<Offset>),
+    #[error(
+        "an object with the evicted offsets {0:?} is missing or damaged, and others may be too; \
+         unless a replica that has the records takes over, put the objects back, or give the records \
+         up with DeleteRecords"
+    )]
+    LostObject(Range<Offset>),
     #[error("a page of the manifest is damaged or missing; restore it from a version or a backup")]
     DamagedPage,
     #[error(
@@ -53,7 +60,7 @@ impl Problem {
     /// The value of the `problem` label in metrics.
     pub(crate) fn label(&self) -> &'static str {
         Self::LABELS[match self {
-            Self::Missing(_) => 0,
+            Self::Missing(_) | Self::LostObject(_) => 0,
             Self::DamagedPage
             | Self::DamagedChunk(_)
             | Self::DamagedCopy(_)
@@ -91,7 +98,7 @@ impl Status {
             Some(
                 Problem::DamagedManifest | Problem::UnwrittenManifest | Problem::DamagedCopy(_),
             ) => None,
-            Some(Problem::Missing(_) | Problem::DamagedChunk(_)) => None,
+            Some(Problem::Missing(_) | Problem::LostObject(_) | Problem::DamagedChunk(_)) => None,
             _ => Some(self.saved_until_ms(now_ms)),
         }
     }
@@ -122,10 +129,18 @@ pub(crate) struct Archived {
     pub(crate) upload_interval_ms: u64,
 }
 
+/// A leadership, as other tasks reach it.
+#[derive(Debug, Clone)]
+pub(crate) struct Leadership {
+    pub(crate) fence: Fence,
+    /// The latest offset whose object a fetch has found damaged, missing or unlisted.
+    pub(crate) failed_reads: watch::Sender<Offset>,
+}
+
 /// The statuses of a node's partitions. Reading one costs no request.
 #[derive(Debug, Default)]
 pub(crate) struct Statuses {
-    partitions: RwLock<BTreeMap<TopicPartition, (Fence, Status)>>,
+    partitions: RwLock<BTreeMap<TopicPartition, (Leadership, Status)>>,
     /// The archived topics that have a replica on this node.
     pub(crate) topics: RwLock<BTreeMap<TopicId, Archived>>,
     /// The error of the last round of purges, on the active controller.
@@ -141,14 +156,21 @@ impl Statuses {
         self.partitions.read().iter().map(|(id, (_, status))| (*id, status.clone())).collect()
     }
 
-    pub(crate) fn set(&self, id: TopicPartition, leader: Fence, status: Status) {
+    pub(crate) fn set(&self, id: TopicPartition, leader: Leadership, status: Status) {
         self.partitions.write().insert(id, (leader, status));
+    }
+
+    /// Notifies the partition's archiver, if this node leads it.
+    pub(crate) fn report_failed_read(&self, id: TopicPartition, offset: Offset) {
+        if let Some((leader, _)) = self.partitions.read().get(&id) {
+            leader.failed_reads.send_replace(offset);
+        }
     }
 
     /// Removes the status of a leadership that has ended, but not that of its successor.
     pub(crate) fn remove(&self, id: TopicPartition, leader: Fence) {
         let mut all = self.partitions.write();
-        if all.get(&id).is_some_and(|(owner, _)| *owner == leader) {
+        if all.get(&id).is_some_and(|(owner, _)| owner.fence == leader) {
             all.remove(&id);
         }
     }

@@ -1,4 +1,4 @@
-//! Which records a follower may evict without reading them back, because its leader just has.
+//! Which records a follower need not download before it evicts them, because its leader just has.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -10,7 +10,7 @@ const TRUST_MS: u64 = 3_600_000;
 const SAMPLES_MAX: usize = 32;
 
 /// The values of [`Manifest::verified_offset`] that a follower has seen under one leader, each with the
-/// last time at which it saw that one. That leader verified the offsets from a value on after that time.
+/// time until which it counts. That leader verified the offsets from a value on after it wrote the value.
 #[derive(Debug, Default)]
 pub(crate) struct Verified {
     writer: Option<Fence>,
@@ -23,6 +23,14 @@ pub(crate) struct Clearance {
     /// It evicts at most the records below this offset.
     pub(crate) end: Offset,
     trusted: Range<Offset>,
+}
+
+/// What a follower reads of a chunk before it evicts its records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Check {
+    /// This finds a chunk that was deleted, truncated or replaced after the leader read it back.
+    Footer,
+    Records,
 }
 
 impl Verified {
@@ -40,10 +48,10 @@ impl Verified {
         if self.writer.replace(manifest.writer) != Some(manifest.writer) {
             samples.clear();
         }
-        samples.retain(|(offset, at_ms)| {
-            *offset < verified && now.monotonic_ms.saturating_sub(*at_ms) <= TRUST_MS
-        });
-        samples.push_back((verified, now.monotonic_ms));
+        samples.retain(|(offset, until_ms)| *offset < verified && now.monotonic_ms < *until_ms);
+        // The time of this read proves nothing, because the manifest may have been rolled back.
+        let age_ms = now.wall_ms.abs_diff(manifest.written_ms);
+        samples.push_back((verified, now.after(TRUST_MS.saturating_sub(age_ms))));
         samples.drain(..samples.len().saturating_sub(SAMPLES_MAX));
         // The rest of a damaged segment may be what another replica needs for its repair.
         let from = if log.is_damaged() { verified } else { samples[0].0 };
@@ -58,10 +66,14 @@ impl Verified {
 }
 
 impl Clearance {
-    /// The parts of `offsets` that the follower must read back itself.
-    pub(crate) fn unverified(&self, offsets: Range<Offset>) -> Vec<Range<Offset>> {
-        let before = offsets.start..offsets.end.min(self.trusted.start);
-        let after = offsets.start.max(self.trusted.end)..offsets.end;
-        [before, after].into_iter().filter(|part| !part.is_empty()).collect()
+    /// Divides `offsets` by the check that they need, in order.
+    pub(crate) fn checks(&self, offsets: Range<Offset>) -> Vec<(Range<Offset>, Check)> {
+        let Range { start, end } = offsets;
+        let parts = [
+            (start..end.min(self.trusted.start), Check::Records),
+            (start.max(self.trusted.start)..end.min(self.trusted.end), Check::Footer),
+            (start.max(self.trusted.end)..end, Check::Records),
+        ];
+        parts.into_iter().filter(|(part, _)| !part.is_empty()).collect()
     }
 }

@@ -66,7 +66,17 @@ struct Source<'a> {
 }
 
 impl Reading<'_> {
-    pub(super) async fn batches(&mut self, read: RemoteRead) -> Result<RemoteBatches, Stop> {
+    /// Also returns the offset that the attempt has reached, which a failure is about.
+    pub(super) async fn batches(
+        &mut self,
+        read: RemoteRead,
+    ) -> (Result<RemoteBatches, Stop>, Offset) {
+        let mut found = RemoteBatches { end_offset: read.from, ..RemoteBatches::default() };
+        let (outcome, reached) = (self.collect(read, &mut found).await, found.end_offset);
+        (outcome.map(|()| found), reached)
+    }
+
+    async fn collect(&mut self, read: RemoteRead, found: &mut RemoteBatches) -> Result<(), Stop> {
         let manifest = self.manifest(read.from).await?;
         let divergence = self.divergence(&manifest);
         let diverges_at = divergence.filter(|_| read.needs_aborted);
@@ -76,7 +86,6 @@ impl Reading<'_> {
             (None, false) => manifest.end_offset,
         };
         let end = read.limits.upper_bound.min(self.replica.evicted.end);
-        let mut found = RemoteBatches { end_offset: read.from, ..RemoteBatches::default() };
         while found.end_offset < end {
             let chunk = self.chunk_at(&manifest, found.end_offset).await?;
             if found.end_offset >= valid_end {
@@ -92,7 +101,7 @@ impl Reading<'_> {
                 unknown_below,
                 diverges_at,
             };
-            let is_exhausted = self.take_chunk(&source, read, &mut found).await?;
+            let is_exhausted = self.take_chunk(&source, read, found).await?;
             if found.len_bytes > 0 {
                 let offsets = read.from..found.end_offset;
                 if read.needs_aborted {
@@ -110,7 +119,7 @@ impl Reading<'_> {
             // Compaction had removed the rest of the chunk's records before the topic was tiered.
             found.end_offset = valid_end.min(end);
         }
-        Ok(found)
+        Ok(())
     }
 
     /// Adds the chunk's batches to `found`. Returns whether none is left for a later read.

@@ -58,6 +58,11 @@ impl ReadError {
         self.reason().is_some_and(|reason| reason != Reason::Unavailable)
     }
 
+    /// Whether the store lacks an intact object or entry for the records.
+    pub(super) fn is_loss(&self) -> bool {
+        matches!(self, Self::Load(_) | Self::Gap(_)) && self.is_permanent()
+    }
+
     /// `None` if nothing is wrong with the store.
     pub(super) fn reason(&self) -> Option<Reason> {
         Some(match self {

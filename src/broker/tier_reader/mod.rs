@@ -65,6 +65,9 @@ pub(crate) trait Environment: Debug + Send + Sync + 'static {
 
     /// The newest manifest of a partition that this node archives.
     fn manifest(&self, place: Place) -> Option<Arc<Manifest>>;
+
+    /// The object of this offset is damaged, missing or unlisted.
+    fn report_loss(&self, place: Place, offset: Offset);
 }
 
 /// What a replica's log knows about the records that it has evicted.
@@ -170,8 +173,11 @@ impl TierReader {
         let mode = if read.may_download { Mode::Fetch } else { Mode::CacheOnly };
         let mut reading = Reading::new(self, replica, mode);
         loop {
-            let outcome = reading.batches(read).await;
+            let (outcome, reached) = reading.batches(read).await;
             if let Some(outcome) = reading.conclude(outcome).await {
+                if outcome.as_ref().is_err_and(ReadError::is_loss) {
+                    self.shared.environment.report_loss(replica.place, reached);
+                }
                 return outcome;
             }
         }

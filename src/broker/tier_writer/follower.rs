@@ -7,11 +7,15 @@ use std::ops::Range;
 use rand::RngExt as _;
 use tracing::{error, warn};
 
-use super::{local::Local, settings::TopicSettings, verify::verify_chunk};
+use super::{
+    local::Local,
+    settings::TopicSettings,
+    verify::{verify_chunk, verify_footer},
+};
 use crate::{
     base::{LeaderEpoch, Offset},
     bucket::probe_as,
-    tier::{self, Chunk, Fence, LoadError, Manifest, Replica, Rescue, Verified, Wait},
+    tier::{self, Check, Chunk, Fence, LoadError, Manifest, Replica, Rescue, Verified, Wait},
 };
 
 /// How soon a follower whose disk is full reads the manifest again.
@@ -128,17 +132,16 @@ impl Follower {
         let start = log.local_start.max(manifest.start_offset);
         // Known damage goes first, so that a retry downloads little and relies on no leader.
         if let Some(suspect) = self.suspect.take()
-            && !self
-                .verify(local, manifest, suspect.start.max(start)..suspect.end.min(covered))
-                .await
+            && let offsets = (suspect.start.max(start)..suspect.end.min(covered))
+            && !self.verify(local, manifest, offsets, Check::Records).await
         {
             return false;
         }
         let (mut verified, mut has_evicted) = (Offset::ZERO, false);
         for segment in log.segments.iter().take_while(|segment| segment.end <= end) {
-            for part in clearance.unverified(segment.start.max(start)..segment.end) {
+            for (part, check) in clearance.checks(segment.start.max(start)..segment.end) {
                 has_evicted |= local.evict(log, verified, settings).await;
-                if !self.verify(local, manifest, part).await {
+                if !self.verify(local, manifest, part, check).await {
                     return has_evicted;
                 }
             }
@@ -148,7 +151,13 @@ impl Follower {
     }
 
     /// Returns whether the bucket has `offsets` intact. Gives up if the replica's role changes.
-    async fn verify(&mut self, local: &Local, manifest: &Manifest, offsets: Range<Offset>) -> bool {
+    async fn verify(
+        &mut self,
+        local: &Local,
+        manifest: &Manifest,
+        offsets: Range<Offset>,
+        check: Check,
+    ) -> bool {
         let mut left = offsets;
         while !left.is_empty() {
             self.suspect = Some(left.clone());
@@ -166,8 +175,14 @@ impl Follower {
                 Ok(Some(chunk)) => {
                     is_replaceable = true;
                     let end = left.end.min(chunk.end_offset);
-                    let read = verify_chunk(&local.shared, manifest.place, &chunk, left.start..end);
-                    read.await.map(|()| Some(end))
+                    let (shared, place) = (&local.shared, manifest.place);
+                    let read = match check {
+                        Check::Footer => verify_footer(shared, place, &chunk).await.map(drop),
+                        Check::Records => {
+                            verify_chunk(shared, place, &chunk, left.start..end).await
+                        }
+                    };
+                    read.map(|()| Some(end))
                 }
                 found => found.map(|_| None),
             };

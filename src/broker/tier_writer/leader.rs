@@ -3,14 +3,21 @@
 use std::{borrow::Cow, pin::pin, time::Duration};
 
 use rand::RngExt;
-use tokio::time;
+use tokio::{sync::watch, time};
 use tracing::{error, info, warn};
 
-use super::{local::Local, requests::Requests, settings::TopicSettings};
+use super::{
+    local::{Local, WAKE_INTERVAL},
+    requests::Requests,
+    settings::TopicSettings,
+};
 use crate::{
-    base::LeaderEpoch,
+    base::{LeaderEpoch, Offset},
     bucket::Version,
-    tier::{Action, Archiver, Failing, Fence, Inputs, Policy, Problem, Replica, Retention, Shape},
+    tier::{
+        Action, Archiver, Failing, Fence, Inputs, Leadership, Policy, Problem, Replica, Retention,
+        Shape,
+    },
 };
 
 /// How often eviction and the status proceed while an action is slow.
@@ -22,7 +29,9 @@ pub(super) async fn lead(local: &mut Local, generation: u64, leader_epoch: Leade
     let seed = local.shared.random.lock().random();
     let mut archiver = Archiver::new(place, fence, Shape::default(), seed);
     let mut requests = Requests::new(place, fence);
-    let mut reported = Reported { fence, problem: None, revision: None, failures: Vec::new() };
+    let (sender, mut failed_reads) = watch::channel(Offset::ZERO);
+    let leader = Leadership { fence, failed_reads: sender };
+    let mut reported = Reported { leader, problem: None, revision: None, failures: Vec::new() };
     loop {
         let (settings, now) = (local.settings(), local.shared.now());
         let log = local.snapshot(now);
@@ -36,6 +45,9 @@ pub(super) async fn lead(local: &mut Local, generation: u64, leader_epoch: Leade
         }
         let policy = effective_policy(local, &settings, &log);
         let inputs = Inputs { log: &log, policy: &policy, now };
+        if failed_reads.has_changed().unwrap_or(false) {
+            archiver.handle_failed_read(*failed_reads.borrow_and_update());
+        }
         let action = archiver.next(inputs);
         if matches!(action, Action::Wait(_)) && !archiver.is_retrying(now) {
             requests.forget_obsolete_failures();
@@ -53,7 +65,18 @@ pub(super) async fn lead(local: &mut Local, generation: u64, leader_epoch: Leade
                 let is_awaited = is_covered || policy.uploads && policy.lag.is_none();
                 let eviction = log.eviction_deadline(&policy, now).filter(|_| is_awaited);
                 wait.until_ms = wait.until_ms.into_iter().chain(eviction).min();
-                local.sleep(wait, &log).await;
+                let failed_read = async {
+                    if failed_reads.changed().await.is_ok() {
+                        failed_reads.mark_changed();
+                    }
+                    // Stuck consumers keep retrying.
+                    time::sleep(WAKE_INTERVAL).await;
+                };
+                tokio::select! {
+                    biased;
+                    () = local.sleep(wait, &log) => {}
+                    () = failed_read => {}
+                }
             }
             continue;
         }
@@ -105,7 +128,7 @@ fn effective_policy<'a>(
 
 /// What has been logged, so that each change is logged once.
 struct Reported {
-    fence: Fence,
+    leader: Leadership,
     problem: Option<Problem>,
     revision: Option<u64>,
     failures: Vec<Failing>,
@@ -137,6 +160,6 @@ impl Reported {
                  operator deletes them"
             );
         }
-        local.shared.statuses.set(local.partition.id(), self.fence, status);
+        local.shared.statuses.set(local.partition.id(), self.leader.clone(), status);
     }
 }

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The shortest time between two wake-ups by the partition. Every transaction marker causes one.
-const WAKE_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const WAKE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a leader waits for the node's claim on the store before it starts without one.
 const CLAIM_WAIT: Duration = Duration::from_secs(10);
 /// No claim has it, so an archiver of this generation sends no request, and ends with the claim.

@@ -36,9 +36,9 @@ impl Commit {
     /// Makes followers read back the records that this leader has verified so far.
     pub(super) fn withdraw_verification(&mut self) {
         let cut = Cut { revision: 0, offset: self.next.verified_offset, bytes: 0 };
-        if !self.next.cuts.contains(&cut) {
-            self.next.cuts.insert(0, cut);
-        }
+        // It covers the earlier withdrawals, so that repeated losses do not grow the manifest.
+        self.next.cuts.retain(|it| !it.is_withdrawal() || it.offset > cut.offset);
+        self.next.cuts.insert(0, cut);
     }
 }
 

@@ -11,6 +11,7 @@
 //! - The log start offset rises before the manifest drops a chunk.
 
 mod commit;
+mod evicted;
 mod reconcile;
 mod rewrite;
 mod scrub;
@@ -25,6 +26,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use self::{
     commit::Commit,
+    evicted::EvictedCheck,
     rewrite::{Found, Rewrite},
     scrub::Scrub,
     upload::Replacement,
@@ -130,6 +132,7 @@ enum InFlight {
     Verify(verify::Pending),
     Scrub(Range<Offset>),
     SpotCheck(Range<Offset>),
+    EvictedCheck(Range<Offset>),
     Rewrite,
     PutPage,
     Commit,
@@ -194,6 +197,7 @@ pub(crate) struct Archiver<V> {
     scrub: Scrub,
     /// Where the current pass of spot checks continues.
     spot_check_from: Option<Offset>,
+    evicted: EvictedCheck,
     backlog: Backlog,
     /// Whether an earlier leader left records that have waited for a whole interval.
     is_overdue: bool,
@@ -232,6 +236,7 @@ impl<V: Clone> Archiver<V> {
             verification: Verification::default(),
             scrub: Scrub::default(),
             spot_check_from: None,
+            evicted: EvictedCheck::default(),
             backlog: Backlog::default(),
             is_overdue: false,
             collector: Collector::default(),
@@ -258,6 +263,8 @@ impl<V: Clone> Archiver<V> {
         let lag_bytes = log.bytes_between(from, self.upload_limit(inputs));
         let to_wall = |at_ms| now.wall_ms - now.monotonic_ms.saturating_sub(at_ms) as i64;
         let is_known = self.is_reconciled && self.manifest.revision > 0;
+        // Damage that stops the eviction is more urgent.
+        let lost = self.evicted.problem().map(|lost| self.verification.problem().unwrap_or(lost));
         Status {
             manifest: is_known.then(|| Arc::clone(&self.manifest)),
             lag_bytes,
@@ -267,7 +274,7 @@ impl<V: Clone> Archiver<V> {
             problem: self
                 .rewrite_problem()
                 .or_else(|| match &self.problem {
-                    None | Some(Problem::DamagedPage) => self.scrub_problem(),
+                    None | Some(Problem::DamagedPage) => self.scrub_problem().or(lost),
                     Some(_) => None,
                 })
                 .or_else(|| self.problem.clone())
@@ -366,6 +373,9 @@ impl<V: Clone> Archiver<V> {
         if let Some(action) = self.find_aborts(log) {
             return Ok(Some(action));
         }
+        if let Some(action) = self.check_evicted(inputs)? {
+            return Ok(Some(action));
+        }
         self.verify_or_upload(inputs)
     }
 
@@ -390,7 +400,7 @@ impl<V: Clone> Archiver<V> {
 
     /// The offset below which the manifest may drop records, once it ends at `end`.
     fn trim_target(&self, log: &Replica, end: Offset) -> Offset {
-        if !self.manifest.is_copy {
+        if !self.manifest.is_copy || self.manifest.revision == 0 && log.start == log.end {
             return log.start;
         }
         // A coordinator deletes records that later ones make obsolete, so the copy needs those.
@@ -439,7 +449,10 @@ impl<V: Clone> Archiver<V> {
         // Damaged pages are read again in the next round.
         let has_damage = std::mem::take(&mut self.pages).has_damage();
         if has_damage {
-            self.cleanup_at_ms = now.after(RETRY_MAX_MS);
+            // Other readers of the page retry sooner, and must not postpone retention each time.
+            if self.may_clean(now) {
+                self.cleanup_at_ms = now.after(RETRY_MAX_MS);
+            }
             self.problem.get_or_insert(Problem::DamagedPage);
         } else if self.problem == Some(Problem::DamagedPage) && self.may_clean(now) {
             self.problem = None;
@@ -451,6 +464,7 @@ impl<V: Clone> Archiver<V> {
             self.delete_retry.deadline(now),
             self.verification.retry.deadline(now),
             self.scrub.retry.deadline(now),
+            self.evicted.deadline(now),
             (self.cleanup_at_ms > now.monotonic_ms).then_some(self.cleanup_at_ms),
         ];
         if matches!(self.problem, Some(Problem::Fenced(_))) {
@@ -529,6 +543,9 @@ impl<V: Clone> Archiver<V> {
             (InFlight::Verify(pending), outcome) => self.handle_verification(pending, outcome, now),
             (InFlight::Scrub(offsets), outcome) => self.handle_scrubbed(offsets, &outcome, now),
             (InFlight::SpotCheck(local), outcome) => self.handle_spot_check(local, &outcome, now),
+            (InFlight::EvictedCheck(offsets), outcome) => {
+                self.handle_evicted_check(offsets, &outcome, now);
+            }
             (InFlight::Rewrite, outcome) => self.handle_rewrite_step(&outcome),
             (InFlight::PutPage, Outcome::Done) => self.handle_page_written(),
             (InFlight::Commit, outcome) => self.handle_commit_outcome(outcome, now),

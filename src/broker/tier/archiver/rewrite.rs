@@ -5,8 +5,8 @@
 //! Invariants:
 //! - The leadership is confirmed between the read that found the loss and the write, which requires
 //!   the version of that read. A deposed leader therefore never overwrites its successor's manifest.
-//! - If a sampled chunk is lost, followers may have the last copies of records. The manifest then
-//!   makes them read everything back. If all samples are lost, it is not written.
+//! - Chunks may be lost too, and followers may have their last copies. The manifest therefore makes
+//!   them read everything back. If all sampled chunks are lost, it is not written.
 
 use super::{Action, Archiver, InFlight, Outcome, Step, commit::Commit};
 use crate::{
@@ -39,6 +39,8 @@ pub(super) struct Rewrite<V> {
     /// Consecutive reads that have found a loss.
     losses: u32,
     failed_samples: usize,
+    /// The offset of the current sample, if the log has evicted it.
+    evicted_sample: Option<Offset>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +91,7 @@ impl<V: Clone> Archiver<V> {
         self.spot_check_from = Some(Offset::ZERO);
         self.scrub.restart();
         self.needs_load = false;
-        self.rewrite = Some(Rewrite { found, stage, losses, failed_samples });
+        self.rewrite = Some(Rewrite { found, stage, losses, failed_samples, evicted_sample: None });
     }
 
     pub(super) fn continue_rewrite(&mut self, log: &Replica) -> Step<V> {
@@ -97,6 +99,7 @@ impl<V: Clone> Archiver<V> {
         let (oldest, newest) = (self.manifest.start_offset, self.manifest.end_offset.plus(-1));
         let samples: [Offset; SAMPLES] = [newest, log.local_start.plus(-1).min(newest), oldest];
         let offset = samples[rewrite.failed_samples].max(oldest);
+        rewrite.evicted_sample = (offset < log.local_start).then_some(offset);
         let part = self.manifest.parts_from(offset).next();
         let sample = match (rewrite.stage, part) {
             (Stage::Write, _) if self.commit.is_some() => return Ok(self.continue_commit()),
@@ -135,14 +138,11 @@ impl<V: Clone> Archiver<V> {
                     Found::Nothing => None,
                     Found::Damaged(version) | Found::Older(_, version) => Some(version.clone()),
                 };
-                let has_lost_chunks = rewrite.failed_samples > 0;
                 // A commit in flight may be the lost revision, on which followers have relied.
                 let commit = self.commit.take();
                 let mut commit =
                     commit.unwrap_or_else(|| Commit::without_new_objects(self.next_revision()));
-                if has_lost_chunks {
-                    commit.withdraw_verification();
-                }
+                commit.withdraw_verification();
                 self.commit = Some(commit);
             }
             _ => self.needs_load = true,
@@ -152,6 +152,9 @@ impl<V: Clone> Archiver<V> {
     /// Tries the next sample, or continues from what the bucket has.
     pub(super) fn handle_unreadable_chunk(&mut self) {
         self.needs_load = true;
+        if let Some(offset) = self.rewrite.as_ref().and_then(|rewrite| rewrite.evicted_sample) {
+            self.handle_failed_read(offset);
+        }
         let given_up = self.rewrite.take_if(|rewrite| {
             rewrite.failed_samples += 1;
             rewrite.failed_samples == SAMPLES

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Damage counts once it was read this many times in a row, because it can happen in transit.
-const CONFIRMING_READS: u32 = 2;
+pub(super) const CONFIRMING_READS: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Scrub {

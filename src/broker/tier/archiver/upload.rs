@@ -103,6 +103,7 @@ impl<V: Clone> Archiver<V> {
                 return None;
             }
             self.problem = Some(Problem::Missing(from..log.local_start));
+            self.evicted.watch_unlisted(from, now);
             from = log.local_start;
         } else if let Some(&(start, end)) = manifest.gaps.last().filter(|gap| gap.1 > log.start) {
             self.problem = Some(Problem::Missing(start..end));
@@ -110,12 +111,15 @@ impl<V: Clone> Archiver<V> {
             self.problem = None;
         }
         let is_due = self.upload_deadline(inputs).is_some_and(|at_ms| at_ms <= now.monotonic_ms);
-        if is_due && manifest.revision == 0 && log.is_damaged() {
+        // A log whose records are all deleted needs one too, or a restore would reuse its offsets.
+        let is_emptied = policy.uploads && log.start > Offset::ZERO && log.start == log.end;
+        let needs_manifest = manifest.revision == 0 && (is_due || is_emptied);
+        if needs_manifest && log.is_damaged() {
             // If the manifest was lost, an empty one would hide that until the log can be uploaded.
             self.retry.fail(&mut self.random, now);
             return None;
         }
-        if is_due && manifest.revision == 0 {
+        if needs_manifest {
             // With the manifest first, a restore knows that one is lost if it finds only chunks.
             return self.commit_changes(inputs).ok();
         }

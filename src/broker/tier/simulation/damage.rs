@@ -27,6 +27,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Damage {
     pub(super) keys: BTreeSet<String>,
+    /// Those of `keys` whose footers are unreadable too.
+    missing: BTreeSet<String>,
     /// Whether some reads of an intact manifest return a damaged one.
     pub(super) hits_manifest_reads: bool,
     /// The serial number of each record that was read back intact, with the nodes that read it.
@@ -66,14 +68,21 @@ impl World {
             return Offset::ZERO;
         };
         let chunks = self.chunks_of(&manifest);
-        let parts = clearance.unverified(log.local_start.max(manifest.start_offset)..end);
-        for at in parts.into_iter().flat_map(|part| part.start.0..part.end.0).map(Offset) {
+        let parts = clearance.checks(log.local_start.max(manifest.start_offset)..end);
+        let each = |(part, check): (Range<Offset>, Check)| {
+            (part.start.0..part.end.0).map(move |at| (Offset(at), check))
+        };
+        for (at, check) in parts.into_iter().flat_map(each) {
             let is_listed = match manifest.find(at) {
                 Some(Part::Page(page)) => !self.damage.affects(&page.object.page_key(PLACE)),
                 _ => true,
             };
             let chunk = chunks.iter().find(|chunk| is_listed && chunk.offsets().contains(&at));
-            if !chunk.is_some_and(|chunk| self.read_back(node, chunk, at..at.plus(1))) {
+            let is_intact = chunk.is_some_and(|chunk| match check {
+                Check::Footer => !self.damage.missing.contains(&chunk.object.chunk_key(PLACE)),
+                Check::Records => self.read_back(node, chunk, at..at.plus(1)),
+            });
+            if !is_intact {
                 return at;
             }
         }
@@ -121,7 +130,9 @@ fn simulate(seed: u64) {
         if world.random.random_ratio(1, 40) {
             let keys = world.checker.listed.iter();
             let keys = keys.filter(|key| damages_pages || key.contains("/chunks/"));
-            world.damage.keys.extend(keys.choose(&mut world.random).cloned());
+            let key = keys.choose(&mut world.random).cloned();
+            world.damage.missing.extend(key.clone().filter(|_| seed % 7 < 3));
+            world.damage.keys.extend(key);
         }
         world.check_no_loss();
     }
@@ -271,6 +282,98 @@ fn a_follower_relies_only_on_a_recent_verification_and_replaces_damage_as_the_le
     world.commit(&[0, 1, 2]);
     world.run(3_000);
     assert_eq!((world.log().local_start(), world.damaged_ranges()), (20, vec![]));
+}
+
+#[test]
+fn a_follower_keeps_the_records_of_a_chunk_that_is_deleted_after_the_leaders_verification() {
+    let mut world = uploaded();
+    world.evict(1);
+    world.set_local_retention(0);
+    world.run(1_000);
+    world.damage_chunk(9);
+    world.damage.missing = world.damage.keys.clone();
+    world.evict(1);
+    assert_eq!([0, 1].map(|node| world.nodes[node].log.local_start()), [20, 8]);
+}
+
+#[test]
+fn a_lost_object_that_a_read_finds_is_reported_until_it_is_back_or_has_expired() {
+    for (is_page, expires) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut world = uploaded();
+        world.set_local_retention(0);
+        world.run(1_000);
+        let page = world.manifest().unwrap().pages[0];
+        match is_page {
+            true => world.damage.keys.extend([page.object.page_key(PLACE)]),
+            false => world.damage_chunk(5),
+        }
+        for offset in [7, 5, 6] {
+            world.fail_read(0, offset);
+            world.run(60_000);
+        }
+        let lost = Offset(5)..if is_page { page.end_offset } else { Offset(8) };
+        assert_eq!(world.status().problem, Some(Problem::LostObject(lost)));
+        assert_eq!(world.status().recovery_point_ms(1), None);
+        match expires {
+            true => world.policy.total = Retention::new(1_000, -1),
+            false => world.damage.keys.clear(),
+        }
+        world.run(120_000);
+        assert_eq!(world.status().recovery_point_ms(1), Some(1), "{is_page} {expires}");
+    }
+}
+
+#[test]
+fn an_old_page_that_cannot_be_read_stops_no_upload() {
+    let mut world = uploaded();
+    world.set_local_retention(0);
+    world.produce(24, &[0, 1, 2]);
+    world.run(3_000);
+    let old = Action::LoadPage(Box::new(world.manifest().unwrap().pages[0]));
+    world.fail_read(0, 1);
+    for step in 0..2_000 {
+        if step == 1_000 {
+            world.produce(4, &[0, 1, 2]);
+        }
+        let fate = if world.pending(0) == Some(&old) { Fate::Fails } else { Fate::Succeeds };
+        if !world.step(0, fate) {
+            world.pass(250);
+        }
+    }
+    assert_eq!(world.manifest().unwrap().end_offset, Offset(48));
+}
+
+#[test]
+fn reads_that_keep_failing_cause_few_requests() {
+    for is_damaged in [false, true] {
+        let mut world = uploaded();
+        world.set_local_retention(0);
+        world.run(1_000);
+        if is_damaged {
+            world.damage_chunk(17);
+        }
+        let before = world.requests;
+        for _ in 0..240 {
+            world.fail_read(0, 17);
+            world.run(0);
+        }
+        assert!(world.requests - before < 40, "{}", world.requests - before);
+        assert_eq!(world.status().problem.is_some(), is_damaged);
+    }
+}
+
+#[test]
+fn retention_continues_while_a_partly_evicted_page_is_damaged() {
+    let mut world = uploaded();
+    world.set_local_retention(14 * super::RECORD_BYTES as i64);
+    world.run(1_000);
+    world.damage.keys.insert(world.manifest().unwrap().pages[0].object.page_key(PLACE));
+    world.set_local_retention(0);
+    world.run(60_000);
+    assert_eq!(world.status().problem, Some(Problem::DamagedPage));
+    world.policy.total = Retention::new(1_000, -1);
+    world.run(120_000);
+    assert_eq!(world.log().start, 20);
 }
 
 #[test]

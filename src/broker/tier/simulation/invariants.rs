@@ -47,8 +47,14 @@ impl World {
     /// Reads the whole manifest as a reader or a restore would.
     pub(super) fn check_manifest(&mut self) {
         let manifest = self.manifest().unwrap();
-        // A leader repeats a commit if the manifest was lost before it learned the outcome.
-        if self.checker.stored.as_ref() == Some(&manifest) {
+        // A leader repeats a commit if the manifest was lost before it learned the outcome. The
+        // repetition differs only in that it withdraws the verification.
+        let content = |it: &Manifest| {
+            let cuts = it.cuts.iter().filter(|cut| !cut.is_withdrawal()).copied().collect();
+            Manifest { cuts, ..it.clone() }
+        };
+        if self.checker.stored.as_ref().map(content) == Some(content(&manifest)) {
+            self.checker.stored = Some(manifest);
             return;
         }
         let history = &self.checker.histories[&manifest.writer];

@@ -161,6 +161,73 @@ fn a_follower_keeps_the_last_copy_of_chunks_that_were_lost_with_the_manifest() {
     world.run(20_000);
     world.evict(1);
     assert_eq!((world.ranges().len(), world.nodes[1].log.local_start()), (4, 8));
+    assert_eq!(world.status().problem.map(|it| it.label()), Some("missing"));
+}
+
+#[test]
+fn a_manifest_that_returns_after_a_rollback_is_no_new_verification() {
+    for is_rewritten in [false, true] {
+        let (mut world, older) = evicted();
+        world.produce(4, ALL);
+        world.commit(ALL);
+        world.roll(1);
+        world.run(1_000);
+        let current = world.manifest().unwrap();
+        // The leader's samples do not include this chunk.
+        let lost = world.chunks_of(&current)[1];
+        world.damage.keys.insert(lost.object.chunk_key(PLACE));
+        world.pass(if is_rewritten { 0 } else { 2 * 3_600_000 });
+        world.tamper(Some(older));
+        world.evict(1);
+        if is_rewritten {
+            world.produce(4, ALL);
+            world.run(20_000);
+        } else {
+            world.tamper(Some(current.encode()));
+        }
+        world.evict(1);
+        assert!(world.nodes[1].log.local_start() <= 4, "{is_rewritten}");
+    }
+}
+
+#[test]
+fn a_partition_without_records_stores_its_end_offset_again() {
+    let (mut world, _) = evicted();
+    world.objects.clear();
+    world.checker.stored = None;
+    world.checker.listed.clear();
+    world.policy.total = Retention::new(1_000, -1);
+    world.wake();
+    world.run(60_000);
+    assert_eq!(world.manifest().map(|it| (it.start_offset.0, it.end_offset.0)), Some((8, 8)));
+}
+
+#[test]
+fn a_copy_that_is_emptied_before_its_first_upload_stores_its_end_offset() {
+    let mut world = World::new(0, scrubbed());
+    world.produce(1, ALL);
+    world.run(0);
+    assert_eq!(world.manifest(), None);
+    (world.log().start, world.checker.deleted_below) = (1, 1);
+    world.run(10_000);
+    assert_eq!(world.manifest().unwrap().end_offset, Offset(1));
+}
+
+#[test]
+fn an_idle_leader_notices_the_manifest_that_an_operator_puts_back_over_a_gap() {
+    let (mut world, older) = evicted();
+    let (newest, mut older) = (world.manifest().unwrap(), Manifest::decode(PLACE, &older).unwrap());
+    // After a truncation, uploads do not wait for missing records.
+    let garbage = Garbage::Chunk(newest.chunks[1].object);
+    older.superseded.push(Dropped { at_ms: 0, garbage });
+    world.checker.expects_gap = true;
+    world.elect(0);
+    for (manifest, has_problem) in [(older, true), (newest, false)] {
+        world.tamper(Some(manifest.encode()));
+        world.checker.stored = None;
+        world.run(60_000);
+        assert_eq!(world.status().problem.is_some(), has_problem);
+    }
 }
 
 #[test]

@@ -74,7 +74,11 @@ fn random_event(world: &mut World, unclean_max: u32, is_down: &mut bool) {
         720..770 => world.roll(node),
         770..795 if world.policy.is_copy => world.compact(node),
         770..850 => world.evict(node),
-        850..950 => {
+        850..855 => {
+            let offset = world.random.random_range(0..=world.nodes[node].log.local_start());
+            world.fail_read(node, offset);
+        }
+        855..950 => {
             let ms = world.random.random_range(1..1_200);
             world.pass(ms);
         }

@@ -286,6 +286,14 @@ impl World {
         self.nodes.iter_mut().flat_map(|node| &mut node.leads).for_each(|it| it.wait = None);
     }
 
+    /// A consumer's read of this offset fails on the node.
+    pub(super) fn fail_read(&mut self, node: usize, offset: i64) {
+        if let Some(leads) = &mut self.nodes[node].leads {
+            leads.archiver.handle_failed_read(Offset(offset));
+            leads.wait = None;
+        }
+    }
+
     /// The action that the node has decided on.
     pub(super) fn pending(&self, node: usize) -> Option<&Action<u64>> {
         self.nodes[node].leads.as_ref()?.action.as_ref()

@@ -166,3 +166,14 @@ async fn consumers_receive_every_record_once_despite_faults() {
         assert!(all.is_ok(), "seed {seed} made no progress");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_reported_at_its_own_offset_after_a_compacted_gap() {
+    let store = Store::new(1);
+    let mut tiered = Tiered::new(&store, 0);
+    tiered.upload(&[batch(0, 0, &[0], 1)], 5, &[]).await;
+    let lost = tiered.append(2, 1, &[]).await;
+    store.bucket.delete(&tiered.key(&lost)).await.unwrap();
+    assert_eq!(tiered.read(&reader(&store), 1).await, Err(Reason::Missing));
+    assert_eq!(store.state.lock().losses, [Offset(5)]);
+}

@@ -49,6 +49,7 @@ pub(crate) struct StoreState {
     pub(crate) latency: Duration,
     /// Of each request.
     bytes_per_second: f64,
+    losses: Vec<Offset>,
     archived: Option<Arc<Manifest>>,
     /// The key and the size of each read; 0 for a whole object.
     pub(crate) reads: Vec<(String, u64)>,
@@ -63,6 +64,7 @@ impl Store {
             config: RemoteConfig::resolve(BrokerLayers::DEFAULTS),
             latency: Duration::from_millis(10),
             bytes_per_second: f64::INFINITY,
+            losses: Vec::new(),
             archived: None,
             reads: Vec::new(),
             running: 0,
@@ -139,6 +141,10 @@ impl Environment for Store {
 
     fn manifest(&self, _: Place) -> Option<Arc<Manifest>> {
         self.state.lock().archived.clone()
+    }
+
+    fn report_loss(&self, _: Place, offset: Offset) {
+        self.state.lock().losses.push(offset);
     }
 }
 

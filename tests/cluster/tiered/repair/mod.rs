@@ -1,5 +1,7 @@
 //! The bucket and the replicas repair each other.
 
+mod evicted;
+
 use std::{fs, ops::Range, path::PathBuf};
 
 use ottla::{
@@ -138,6 +140,33 @@ async fn create_replicated(node: &TestNode) {
         configs: TIERED.iter().map(|&(name, value)| (name.into(), value.into())).collect(),
     };
     node.client().create_topic(&topic, false).await.unwrap();
+}
+
+/// Stops a follower that has offsets 0 to 5, which the others then evict. Returns its ID, and the
+/// manifest that ended at 3.
+async fn evict_without_a_follower(
+    store: &Store,
+    machines: &[Machine],
+    nodes: &mut Vec<TestNode>,
+) -> (u32, Vec<u8>) {
+    create_replicated(&nodes[0]).await;
+    fill(&nodes[0], 0..3).await;
+    store.has_everything(&nodes[0]).await;
+    let directory = store.partition(&nodes[0]);
+    let older = fs::read(directory.join("manifest")).unwrap();
+    fill(&nodes[0], 3..6).await;
+    store.has_everything(&nodes[0]).await;
+    let image = nodes[0].node.context().image();
+    let leader = image.topic_by_name("t").unwrap().partition(PartitionIndex(0)).unwrap().leader;
+    let follower = leader.unwrap().0 % 3 + 1;
+    let machine = &machines[follower as usize - 1];
+    eventually("the record is written", || find(machine, 5)).await;
+    nodes.remove(follower as usize - 1).stop().await;
+    set(&nodes[0], "local.retention.ms", "1").await;
+    for node in &*nodes {
+        eventually("the eviction", || (log(node).local_start_offset().0 == 6).then_some(())).await;
+    }
+    (follower, older)
 }
 
 async fn stop_uploads(node: &TestNode) {
@@ -349,24 +378,8 @@ mod long {
         let (store, cluster) = (Store::new(), TestCluster::new(3));
         let machines = [(); 3].map(|()| Machine::default());
         let mut nodes = cluster.all(&machines, &store.settings()).await;
-        create_replicated(&nodes[0]).await;
-        fill(&nodes[0], 0..3).await;
-        store.has_everything(&nodes[0]).await;
-        let directory = store.partition(&nodes[0]);
-        let older = fs::read(directory.join("manifest")).unwrap();
-        fill(&nodes[0], 3..6).await;
-        store.has_everything(&nodes[0]).await;
-        let image = nodes[0].node.context().image();
-        let leader = image.topic_by_name("t").unwrap().partition(PartitionIndex(0)).unwrap().leader;
-        let follower = leader.unwrap().0 % 3 + 1;
-        let machine = &machines[follower as usize - 1];
-        eventually("the record is written", || find(machine, 5)).await;
-        nodes.remove(follower as usize - 1).stop().await;
-        set(&nodes[0], "local.retention.ms", "1").await;
-        for node in &nodes {
-            eventually("the eviction", || (log(node).local_start_offset().0 == 6).then_some(()))
-                .await;
-        }
+        let (follower, older) = evict_without_a_follower(&store, &machines, &mut nodes).await;
+        let (directory, machine) = (store.partition(&nodes[0]), &machines[follower as usize - 1]);
         match lost {
             Lost::LaterRevisions { and_chunk } => {
                 if and_chunk {

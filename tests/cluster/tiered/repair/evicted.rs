@@ -1,0 +1,70 @@
+//! The bucket loses objects whose records the leader has evicted, and no scrub is due.
+
+use std::time::Duration;
+
+use super::*;
+
+const MISSING: &str = r#"ottla_remote_problem_partitions{problem="missing"}"#;
+
+fn without_scrub(store: &Store) -> [(&str, &str); 8] {
+    store.settings().map(|setting| match setting {
+        ("ottla.log.scrub.interval.ms", _) => ("ottla.log.scrub.bytes.per.second", "0"),
+        other => other,
+    })
+}
+
+async fn evicts_everything(node: &TestNode) {
+    eventually("the eviction", || (log(node).local_start_offset().0 == 6).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_fetch_makes_an_idle_leader_rewrite_its_manifest_and_report_the_chunk() {
+    let store = Store::new();
+    let node = TestCluster::standalone(&Machine::default(), &without_scrub(&store)).await;
+    node.create_topic_with("t", &[TIERED, &[("local.retention.ms", "1")]].concat()).await;
+    fill(&node, 0..6).await;
+    evicts_everything(&node).await;
+    store.flip(&node, 3);
+    fs::write(store.partition(&node).join("manifest"), "damaged").unwrap();
+    let operator = async {
+        metric_is(&node, MISSING, 1.0).await;
+        store.has_everything(&node).await;
+        node.command("doctor --only tiering").await.assert(1, "[remote-records-missing]");
+    };
+    let consumer = async {
+        loop {
+            drop(node.command("consume t --from-beginning -n 6").await);
+        }
+    };
+    tokio::select! {
+        () = operator => {}
+        _ = consumer => {}
+    }
+    node.command("topic delete-records t --before-offset 6 --execute").await.assert(0, "");
+    metric_is(&node, MISSING, 0.0).await;
+    node.stop().await;
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_follower_that_has_seen_an_older_manifest_keeps_the_last_copy() {
+        let (store, cluster) = (Store::new(), TestCluster::new(3));
+        let (machines, settings) = ([(); 3].map(|()| Machine::default()), without_scrub(&store));
+        let mut nodes = cluster.all(&machines, &settings).await;
+        let (follower, older) = evict_without_a_follower(&store, &machines, &mut nodes).await;
+        let manifest = store.partition(&nodes[0]).join("manifest");
+        let current = fs::read(&manifest).unwrap();
+        fs::write(&manifest, older).unwrap();
+        fs::remove_file(store.flip(&nodes[0], 1)).unwrap();
+
+        let machine = &machines[follower as usize - 1];
+        let follower = cluster.start_with(follower, machine, &[1, 2, 3], &settings).serves().await;
+        // Time for the follower to read the older manifest.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        fs::write(&manifest, current).unwrap();
+        evicts_everything(&follower).await;
+        assert_serves(&nodes[0], 0..6).await;
+    }
+}
