@@ -27,6 +27,19 @@ fn registry_and_records_output_is_kept() {
 }
 
 #[test]
+fn rest_proxy_output_is_kept() {
+    Scenario::start("").run("rest");
+}
+
+#[test]
+fn share_group_and_tiered_storage_output_is_kept() {
+    let options = "--tiered --override ottla.remote.upload.interval.ms=100 \
+                   --override ottla.remote.backup.interval.ms=100 \
+                   --override remote.log.manager.task.interval.ms=100";
+    Scenario::start(options).run("queues");
+}
+
+#[test]
 fn link_output_is_kept() {
     let (source, mut destination) = (Scenario::start(""), Scenario::start(""));
     destination.variables.insert("source".into(), source.expand("{kafka}"));

@@ -1,4 +1,4 @@
-//! The released surface of `ottla-connect` and `ottla-sql`.
+//! The released surface of `ottla-connect`, `ottla-sql`, `chaos` and `raft-tests`.
 //!
 //! Cargo does not build these binaries for this test, so the tests are ignored unless requested.
 
@@ -60,6 +60,21 @@ fn sql_surface_is_kept() {
     };
     assert!(!is_known("no_such_function"));
     Snapshot::check_each("sql-functions-ad-hoc.txt", is_known);
+}
+
+#[test]
+#[ignore = "needs chaos and raft-tests beside ottla; run scripts/test release"]
+fn test_tools_keep_their_flags_and_scenarios() {
+    for tool in ["chaos", "raft-tests"] {
+        check_commands(&binary().with_file_name(tool), &format!("commands-{tool}.txt"));
+    }
+    let listing = run(&binary().with_file_name("chaos"), Path::new("/"), "scenarios").stdout;
+    let listing = String::from_utf8_lossy(&listing);
+    let mut snapshot = Snapshot::load("chaos-scenarios.txt");
+    for name in listing.lines().filter_map(|line| line.split_whitespace().next()) {
+        snapshot.insert(name.to_owned());
+    }
+    snapshot.finish();
 }
 
 /// Checks the flags, the metric names, and the config keys that `--help` lists.

@@ -43,6 +43,10 @@ impl Snapshot {
         snapshot.finish();
     }
 
+    pub(crate) const fn released(&self) -> &BTreeSet<String> {
+        &self.released
+    }
+
     pub(crate) fn insert(&mut self, entry: String) {
         self.found.insert(entry);
     }

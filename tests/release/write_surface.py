@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Adds a release's commands, config keys, routes, metric names and test steps to surface/.
+"""Adds a release's commands, config keys, routes, metric names and script options to surface/.
 
 Usage: write_surface.py BINARY CHECKOUT
 """
@@ -18,6 +18,7 @@ HIDDEN = [
     *(f"completions {shell}" for shell in ("bash", "elvish", "fish", "powershell", "zsh")),
     "connect status",
     "consume --idle VALUE",
+    "consume --max-messages VALUE",
     "consume --isolation-level read-committed",
     "consume --isolation-level read-uncommitted",
     "feature finalise",
@@ -32,9 +33,11 @@ HIDDEN = [
     "topic reassign --lift-throttles",
     "topic reassign --reassignment-json-file VALUE",
 ]
+HIDDEN_IN_TOOLS = {"chaos": ["damage --here", "link --here", "sim --here"], "raft-tests": []}
 
 # Strings that only look like a metric or a user's variable.
-NOT_SURFACE = {"ottla_client", "ottla_login", "ottla_rows", "ottla_session", "OTTLA_UPDATE_DOCS"}
+NOT_SURFACE = {"ottla_client", "ottla_login", "ottla_rows", "ottla_session", "ottla_signals", "ottla_sink_progress"}
+NOT_SURFACE |= {"process_id", "CACHE", "KAFKA", "OTTLA_UPDATE_DOCS", "REGISTRY_URLS"}
 
 OPTION = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <)?(.*(?:\n {8,}.*)*)", re.MULTILINE)
 
@@ -103,7 +106,12 @@ def routes(directory: Path) -> Iterator[str]:
 
 
 def registry_routes(directory: Path) -> Iterator[str]:
-    yield from routes(directory)
+    for route in routes(directory):
+        method, path = route.split()
+        # The table of version 3 is relative to the list of clusters.
+        is_relative = path.startswith("/{cluster}")
+        prefixes = ["/v3/clusters", "/kafka/v3/clusters"] if is_relative else [""]
+        yield from (f"{method} {prefix}{path}" for prefix in prefixes)
     for route in routes(directory / "api"):
         if "{context}" not in route:
             yield route.replace(" ", " /contexts/{context}")
@@ -128,6 +136,36 @@ def unlisted_keys(src: Path) -> Iterator[str]:
     yield from re.findall(r'"(OTTLA_[A-Z_]+)"', clients)
 
 
+def script_headers(checkout: Path) -> dict[str, str]:
+    """Returns the usage text at the top of each script that users run."""
+    scripts = (it for it in (checkout / "scripts").iterdir() if it.is_file() and it.name != "rocksdb-cxx")
+    return {it.name: it.read_text().partition("\nset -")[0] for it in scripts if not it.suffix}
+
+
+def script_variables(checkout: Path) -> Iterator[str]:
+    """Yields the variables that the scripts read from the environment, and that a header or the manual names."""
+    code = "".join(it.read_text() for it in (checkout / "scripts").iterdir() if it.is_file())
+    pages = [*script_headers(checkout).values(), *(it.read_text() for it in (checkout / "docs").rglob("*.md"))]
+    documented = set(re.findall(r"\b[A-Z][A-Z_]+\b", "\n".join(pages)))
+    return (name for name in re.findall(r"\$\{([A-Z_]+):?[-+?=]", code) if name in documented)
+
+
+def check_script_arguments(checkout: Path) -> None:
+    """An entry needs valid values, so script-arguments.txt is written by hand. Fails if it lacks an option."""
+    calls = [line.split() for line in (HERE / "surface" / "script-arguments.txt").read_text().splitlines()]
+    parsers = {"compare": "__main__.py", "bench-tiered": "tiered.py"}
+    missing = []
+    for name, header in script_headers(checkout).items():
+        parser = (checkout / "scripts/benchmark" / parsers[name]).read_text() if name in parsers else ""
+        parser = parser.partition("ArgumentParser(")[2].partition("\n\n\n")[0]
+        options = re.findall(r"(?:^#   |\[|\| )(--[a-z-]+)", header, re.MULTILINE)
+        options += re.findall(r'(?:add\(|\(|^ +)"(--[a-z-]+)"(?!.*SUPPRESS)', parser, re.MULTILINE)
+        listed = {word for call in calls if call[0] == name for word in call}
+        missing += [f"{name} {word}" for word in {name, *options} - listed]
+    if missing:
+        sys.exit(f"add calls to surface/script-arguments.txt for: {', '.join(sorted(missing))}")
+
+
 def main() -> None:
     binary, checkout = sys.argv[1:]
     src, servers = Path(checkout, "src"), ["connect", "sql"]
@@ -143,8 +181,12 @@ def main() -> None:
         add_to_snapshot(f"commands-{server}.txt", commands(f"{binary}-{server}", []))
         add_to_snapshot(f"http-routes-{server}.txt", routes(src / server))
         add_to_snapshot(f"metric-names-{server}.txt", METRIC.findall(sources(src / server)))
+    for tool, hidden in HIDDEN_IN_TOOLS.items():
+        add_to_snapshot(f"commands-{tool}.txt", [*commands(str(Path(binary).with_name(tool)), []), *hidden])
+    add_to_snapshot("script-variables.txt", script_variables(Path(checkout)))
     steps = re.findall(r"_STEPS=\((.*?)\)", Path(checkout, "scripts/test").read_text(), re.DOTALL)
     add_to_snapshot("test-steps.txt", " ".join(steps).split())
+    check_script_arguments(Path(checkout))
 
 
 if __name__ == "__main__":

@@ -1,0 +1,112 @@
+//! A released logger name must select the same modules, also after they have moved.
+
+use std::{collections::BTreeSet, fs, path::Path};
+
+use ottla::base::log_targets::to_targets;
+use tempfile::TempDir;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+
+use crate::{
+    cluster::Cluster,
+    snapshot::{Snapshot, binary, is_recording},
+};
+
+const SNAPSHOT: &str = "logger-names.txt";
+
+/// An entry is the target that a module's events had in a release.
+#[test]
+fn logger_names_lead_to_modules_that_log() {
+    let targets = event_targets();
+    if is_recording() {
+        let mut snapshot = Snapshot::load(SNAPSHOT);
+        for name in snapshot.released().iter().chain(&targets).cloned().collect::<Vec<_>>() {
+            snapshot.insert(name);
+        }
+        snapshot.finish();
+    }
+    Snapshot::check_each(SNAPSHOT, |name| {
+        let module = target_of(name);
+        targets.iter().any(|it| *it == module || it.starts_with(&format!("{module}::")))
+    });
+}
+
+/// A directive matches by prefix, so `ottla::tier` also selects `ottla::tier_writer`.
+#[test]
+fn a_logger_and_its_parents_select_what_they_did() {
+    let snapshot = Snapshot::load(SNAPSHOT);
+    let modules: Vec<_> = snapshot.released().iter().map(|it| (it, target_of(it))).collect();
+    // These modules log nothing themselves, but their names are prefixes of others that do.
+    let mut loggers = BTreeSet::from(["ottla", "ottla_broker::share", "ottla_broker::tier"]);
+    for name in snapshot.released() {
+        loggers.extend(name.match_indices("::").map(|(end, _)| &name[..end]));
+        loggers.insert(name);
+    }
+    for logger in loggers {
+        let public = logger.replace("ottla_broker::", "ottla::");
+        let filter: Targets = to_targets(&format!("warn,{public}=debug")).parse().unwrap();
+        let level = |target: &str, level: LevelFilter| {
+            filter.would_enable(target, &level.into_level().unwrap())
+        };
+        for (name, target) in &modules {
+            assert!(level(target, LevelFilter::WARN), "{public}=debug silences {target}");
+            let is_selected = level(target, LevelFilter::DEBUG);
+            assert_eq!(is_selected, name.starts_with(logger), "{public}=debug, and {target}");
+        }
+    }
+}
+
+#[test]
+fn kafka_loggers_are_listed() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::start(&binary(), dir.path(), 1);
+    let mut snapshot = Snapshot::load("logger-names-kafka.txt");
+    for row in cluster.must("config get --broker-loggers 1")[0].as_array().unwrap() {
+        snapshot.insert(row["key"].as_str().unwrap().to_owned());
+    }
+    snapshot.finish();
+}
+
+/// The target that the events of a released module have in this build.
+fn target_of(name: &str) -> String {
+    to_targets(name).split(',').next().expect("a directive").to_owned()
+}
+
+/// The targets of the events in the working tree's `src/`.
+fn event_targets() -> BTreeSet<String> {
+    let mut targets = BTreeSet::new();
+    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    for path in entries.expect("list src").map(|entry| entry.expect("read an entry").path()) {
+        let name = path.file_name().and_then(|name| name.to_str()).expect("a name");
+        let module = if name == "cli" { "ottla::cli".to_owned() } else { format!("ottla_{name}") };
+        collect_targets(&path, &module, &mut targets);
+    }
+    targets
+}
+
+fn collect_targets(path: &Path, module: &str, targets: &mut BTreeSet<String>) {
+    if path.is_dir() {
+        for entry in fs::read_dir(path).expect("list a folder") {
+            let path = entry.expect("read an entry").path();
+            match path.file_stem().and_then(|name| name.to_str()).expect("a name") {
+                "web" => {}
+                name if name.ends_with("tests") => {}
+                "mod" | "lib" | "main" => collect_targets(&path, module, targets),
+                name => collect_targets(&path, &format!("{module}::{name}"), targets),
+            }
+        }
+    } else if path.extension().is_some_and(|extension| extension == "rs") {
+        let text = fs::read_to_string(path).expect("read a source file");
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let is_called = |name: &str| {
+            let mut calls = code.match_indices(name);
+            calls.any(|(at, _)| !code[..at].ends_with(|c: char| c == '_' || c.is_alphanumeric()))
+        };
+        if let Some((_, rest)) = code.split_once("event!(target: \"") {
+            targets.extend(rest.split('"').next().map(str::to_owned));
+        } else if code.contains("target: AUDIT_TARGET") {
+            targets.insert(ottla::base::log_targets::AUDIT_TARGET.to_owned());
+        } else if ["trace!(", "debug!(", "info!(", "warn!(", "error!("].into_iter().any(is_called) {
+            targets.insert(module.to_owned());
+        }
+    }
+}
