@@ -54,6 +54,16 @@ fn one_node_at_metadata_version_4_opens() {
     check_fixture("metadata-version-4-1-node", 1, 4);
 }
 
+#[test]
+fn one_node_of_9bbe448_opens() {
+    check_fixture("9bbe448-1-node", 1, 4);
+}
+
+#[test]
+fn three_nodes_of_9bbe448_open() {
+    check_fixture("9bbe448-3-nodes", 3, 4);
+}
+
 /// One principal wrote the fixture, so a rejection must report that it holds all of the budget's use.
 #[test]
 fn producers_and_groups_at_metadata_version_4_keep_their_owner() {

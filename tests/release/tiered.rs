@@ -10,6 +10,7 @@ use crate::{
 };
 
 const LEVEL_4: &str = "metadata-version-4-tiered";
+const RELEASE_0_3: &str = "9bbe448-tiered";
 
 /// Writes the node's config for this directory, and returns the ports in it.
 fn configure(dir: &Path) -> Ports {
@@ -38,18 +39,37 @@ fn check(name: &str, dir: &Path, ports: Ports) {
     check_contents(&cluster, &[(consume, json!(values))]);
 }
 
+fn check_node_opens(name: &str) {
+    let dir = unpack(name);
+    assert!(!dir.path().join("data/events-0/00000000000000000010.log").exists(), "it is evicted");
+    check(name, dir.path(), configure(dir.path()));
+}
+
+fn check_store_restores(name: &str) {
+    let dir = unpack(name);
+    fs::remove_dir_all(dir.path().join("data")).expect("remove the data directory");
+    let ports = configure(dir.path());
+    run_json(&current_binary(), dir.path(), "cluster restore --config node.properties")
+        .expect("restore the cluster");
+    check(name, dir.path(), ports);
+}
+
 #[test]
 fn a_tiered_node_at_metadata_version_4_opens() {
-    let dir = unpack(LEVEL_4);
-    assert!(!dir.path().join("data/events-0/00000000000000000010.log").exists(), "it is evicted");
-    check(LEVEL_4, dir.path(), configure(dir.path()));
+    check_node_opens(LEVEL_4);
 }
 
 #[test]
 fn a_store_of_metadata_version_4_restores() {
-    let dir = unpack(LEVEL_4);
-    fs::remove_dir_all(dir.path().join("data")).expect("remove the data directory");
-    let ports = configure(dir.path());
-    run_json(&current_binary(), dir.path(), "cluster restore --config node.properties").unwrap();
-    check(LEVEL_4, dir.path(), ports);
+    check_store_restores(LEVEL_4);
+}
+
+#[test]
+fn a_tiered_node_of_9bbe448_opens() {
+    check_node_opens(RELEASE_0_3);
+}
+
+#[test]
+fn a_store_of_9bbe448_restores() {
+    check_store_restores(RELEASE_0_3);
 }

@@ -173,7 +173,7 @@ write_share_group() {
 # Joins a Streams group with StreamsGroupHeartbeat 0, and leaves the member in it.
 write_streams_group() {
     ottla config set --group application streams.initial.rebalance.delay.ms=0
-    "$PYTHON" - "$port" <<'EOF'
+    "$PYTHON" - "$port" "$nodes" <<'EOF'
 import socket, struct, sys
 
 def string(text):
@@ -184,12 +184,15 @@ subtopology = string("0") + ONE + string("plain") + EMPTY * 5 + NO_TAGS
 request = struct.pack(">hhih", 88, 0, 1, -1) + NO_TAGS + string("application") + string("member")
 request += struct.pack(">ii", 0, 0) + NULL * 2 + struct.pack(">ibi", 60_000, 1, 0) + ONE + subtopology + NO_TAGS
 request += EMPTY * 3 + string("process") + b"\xff" + EMPTY + NULL * 2 + b"\0" + NO_TAGS
-with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as connection:
-    connection.sendall(struct.pack(">i", len(request)) + request)
-    response = connection.makefile("rb")
-    body = response.read(int.from_bytes(response.read(4), "big"))
-if body[9:11] != bytes(2):
-    sys.exit(f"the Streams member was rejected: {body}")
+# Only the group's coordinator accepts the request.
+for node in range(int(sys.argv[2])):
+    with socket.create_connection(("127.0.0.1", int(sys.argv[1]) + node)) as connection:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        response = connection.makefile("rb")
+        body = response.read(int.from_bytes(response.read(4), "big"))
+    if body[9:11] == bytes(2):
+        sys.exit()
+sys.exit(f"the Streams member was rejected: {body}")
 EOF
 }
 

@@ -32,6 +32,8 @@ DAY_MS = 86_400_000
 HOST, KAFKA_PORT = BOOTSTRAP.split(":")[0], int(BOOTSTRAP.split(":")[1])
 CLUSTER_PORT, REGISTRY_PORT = KAFKA_PORT + 4, KAFKA_PORT + 8
 REGISTRY_URL = f"http://{HOST}:{REGISTRY_PORT}"
+# Only a single node has an operator endpoint. It takes the port of the absent second registry.
+HTTP_URL = f"http://{HOST}:{REGISTRY_PORT + 1}"
 
 PASSWORD = "fixture-password"
 SECRET_KEY = "fixture-key-0123456789-0123456789"
@@ -101,6 +103,7 @@ def node_command(name: str, index: int, overrides: Settings) -> list[str]:
         "ottla.bootstrap.superuser.password.file": str(WORK / "password"),
         "delegation.token.secret.key": SECRET_KEY,
         "offsets.topic.num.partitions": "3",
+        "share.coordinator.state.topic.num.partitions": "3",
         "transaction.state.log.num.partitions": "3",
         "transaction.max.timeout.ms": str(DAY_MS),
         "group.initial.rebalance.delay.ms": "0",
@@ -112,6 +115,8 @@ def node_command(name: str, index: int, overrides: Settings) -> list[str]:
         "log.retention.ms": "-1",
         # A checkpoint would empty the journal.
         "log.flush.offset.checkpoint.interval.ms": str(DAY_MS),
+        # From level 4, a node would not trust its clock for an hour after the fixture's outage.
+        "ottla.clock.jump.hold.ms": "0",
         # A loaded machine must not cause failovers.
         "ottla.cluster.failure.detector.timeout.ms": "0",
         "ottla.balancer.enable": "false",
@@ -133,6 +138,7 @@ def start_nodes() -> Nodes:
     if REPLICAS == 1:
         # Three nodes derive this key from the cluster secret instead.
         settings["ottla.link.secret.key"] = SECRET_KEY
+        settings["ottla.http.listener"] = HTTP_URL.removeprefix("http://")
     else:
         settings["ottla.seeds"] = ",".join(f"{HOST}:{CLUSTER_PORT + index}" for index in indexes)
     return Nodes([node_command(f"node-{i + 1}", i, settings | {"node.id": str(i + 1)}) for i in indexes])

@@ -21,9 +21,9 @@ from fixture import (
 )
 from support import WORK
 
-BROKER_AREAS = ["security", "schemas", "link", "groups", "transactions", "journal"]
+BROKER_AREAS = ["security", "schemas", "link", "groups", "queues", "transactions", "journal"]
 # These are clients, so the number of nodes does not affect what they store.
-CLIENT_AREAS = ["connectors", "queries"]
+CLIENT_AREAS = ["connectors", "queries", "values"]
 
 
 def write() -> None:
