@@ -6,7 +6,7 @@
 
 : "${ROOT:?}" "${CACHE:?}"
 # The commit of the newest release, from which `scripts/test upgrade` starts.
-LAST_RELEASE=01075c93
+LAST_RELEASE=9bbe4489
 NEXTEST_VERSION=0.9.132
 ROCKSDB_CXX=$ROOT/scripts/rocksdb-cxx
 BUILD=$CACHE/build
