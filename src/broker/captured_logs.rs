@@ -9,6 +9,8 @@ use tracing::{
 };
 use tracing_subscriber::{EnvFilter, fmt::MakeWriter};
 
+use crate::base::log_targets::to_targets;
+
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<u8>>>);
 
@@ -50,7 +52,7 @@ impl CapturedLogs {
     pub(crate) fn of(module: &str, level: tracing::Level) -> Self {
         let lines = Lines::default();
         let subscriber = tracing_subscriber::fmt()
-            .with_env_filter(EnvFilter::new(format!("off,{module}={level}")))
+            .with_env_filter(EnvFilter::new(to_targets(&format!("off,{module}={level}"))))
             .with_ansi(false)
             .without_time()
             .with_writer(lines.clone())

@@ -10,6 +10,7 @@ use std::{
     },
 };
 
+use ottla::base::log_targets::to_targets;
 use parking_lot::Mutex;
 use tracing_subscriber::{
     EnvFilter,
@@ -18,10 +19,10 @@ use tracing_subscriber::{
 
 /// Which events count: all packets, and what the node and this suite tell. The Raft library tells
 /// of the election timeouts that it draws unseeded, which the quorum's core then replaces.
-const EVENTS: &str = "off,turmoil=trace,ottla=debug,ottla_broker::quorum::raft=info,chaos=debug";
+const EVENTS: &str = "off,turmoil=trace,ottla=debug,ottla::quorum::raft=info,chaos=debug";
 /// The same where nodes talk to each other: turmoil would tell what is in their packets, which is
 /// encrypted, and so never the same.
-const EVENTS_OF_NODES: &str = "off,ottla=debug,ottla_broker::quorum::raft=info,chaos=debug";
+const EVENTS_OF_NODES: &str = "off,ottla=debug,ottla::quorum::raft=info,chaos=debug";
 
 /// A trace. Clones share it.
 #[derive(Clone, Default)]
@@ -85,7 +86,7 @@ impl Trace {
 
     fn capture_events<T>(self, events: &str, run: impl FnOnce() -> T) -> T {
         let subscriber = tracing_subscriber::fmt()
-            .with_env_filter(EnvFilter::new(events))
+            .with_env_filter(EnvFilter::new(to_targets(events)))
             .with_ansi(false)
             .with_timer(VirtualTime)
             .with_writer(self)

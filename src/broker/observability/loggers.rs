@@ -54,7 +54,7 @@ pub(crate) fn logger_level(name: &str) -> Option<LevelFilter> {
 /// The directives of a log filter.
 #[derive(Debug)]
 pub(super) struct Directives {
-    /// Levels by target prefix. The root's prefix is empty.
+    /// Levels by the prefix of a module path. The root's prefix is empty.
     levels: BTreeMap<String, LevelFilter>,
     /// Directives that select spans or fields. They have no logger, and are kept unchanged.
     others: Vec<String>,
@@ -76,43 +76,47 @@ impl Directives {
 
     /// Every logger with the name of its effective level.
     pub(super) fn loggers(&self) -> BTreeMap<String, &'static str> {
-        let level = |target: &str| {
+        let filter = Self::parse(&log_targets::to_targets(&self.to_text()));
+        let level = |path: &str| {
+            let targets = log_targets::to_targets(path);
+            let target = targets.split(',').next().unwrap_or_default();
             // Of two prefixes of one target, the longer sorts last.
-            let nearest = self.levels.iter().rfind(|(prefix, _)| target.starts_with(*prefix));
+            let nearest = filter.levels.iter().rfind(|(prefix, _)| target.starts_with(*prefix));
             let level = nearest.map_or(LevelFilter::OFF, |(_, level)| *level);
             LOGGER_LEVELS.iter().find(|(_, known)| *known == level).map_or("", |(name, _)| *name)
         };
-        self.targets().map(|target| (logger_name(&target), level(&target))).collect()
+        self.paths().map(|path| (logger_name(path), level(path))).collect()
     }
 
     /// Sets the level of a logger. With `None`, the logger inherits its level again.
     pub(super) fn set(&mut self, logger: &str, level: Option<LevelFilter>) {
-        let Some(target) = self.targets().find(|target| logger_name(target) == logger) else {
-            return;
-        };
+        let path = self.paths().find(|path| logger_name(path) == logger);
+        let Some(path) = path.map(str::to_owned) else { return };
         match level {
-            Some(level) => self.levels.insert(target, level),
-            None => self.levels.remove(&target),
+            Some(level) => self.levels.insert(path, level),
+            None => self.levels.remove(&path),
         };
     }
 
     /// The text to build a filter from.
-    pub(super) fn into_text(mut self) -> String {
-        let root = self.levels.remove("").unwrap_or(LevelFilter::OFF).to_string();
-        let levels = self.levels.iter().map(|(target, level)| format!("{target}={level}"));
-        [root].into_iter().chain(levels).chain(self.others).collect::<Vec<_>>().join(",")
+    pub(super) fn to_text(&self) -> String {
+        let root = self.levels.get("").unwrap_or(&LevelFilter::OFF).to_string();
+        let levels = self.levels.iter().filter(|(path, _)| !path.is_empty());
+        let levels = levels.map(|(path, level)| format!("{path}={level}"));
+        [root].into_iter().chain(levels).chain(self.others.clone()).collect::<Vec<_>>().join(",")
     }
 
-    fn targets(&self) -> impl Iterator<Item = String> {
-        let modules = MODULES.iter().map(|module| log_targets::to_targets(module));
-        [String::new()].into_iter().chain(modules).chain(self.levels.keys().cloned())
+    fn paths(&self) -> impl Iterator<Item = &str> {
+        [""].into_iter()
+            .chain(MODULES.iter().copied())
+            .chain(self.levels.keys().map(String::as_str))
     }
 }
 
-fn logger_name(target: &str) -> String {
-    match target {
+fn logger_name(path: &str) -> String {
+    match path {
         "" => ROOT_LOGGER.to_owned(),
-        _ => log_targets::to_public_paths(target).replace("::", "."),
+        _ => path.replace("::", "."),
     }
 }
 

@@ -6,8 +6,10 @@
 use std::{
     collections::BTreeMap,
     io::{self, IsTerminal as _},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use tracing_subscriber::{
     EnvFilter, Layer, Registry,
     filter::{FilterExt as _, LevelFilter, ParseError, Targets},
@@ -24,6 +26,8 @@ use crate::{base::log_targets, config::LogFormat};
 #[derive(Debug, Clone)]
 pub struct LogLevel {
     filter: reload::Handle<EnvFilter, Registry>,
+    /// The operator's directives, with public paths. The filter may have more, for moved modules.
+    directives: Arc<Mutex<String>>,
 }
 
 /// Why directives were refused.
@@ -70,7 +74,7 @@ pub enum SetLevelError {
 /// # Errors
 /// Where `level` is no level, or the process has a log already.
 pub fn init(level: &str, format: LogFormat) -> Result<LogLevel, InitError> {
-    let (filter, handle) = reload::Layer::new(parse(level)?);
+    let (level, filter) = LogLevel::new(level)?;
     let lines = fmt::layer().with_writer(io::stderr);
     let lines = match format {
         LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).boxed(),
@@ -79,29 +83,33 @@ pub fn init(level: &str, format: LogFormat) -> Result<LogLevel, InitError> {
     // Lowering the level must not turn off the audit log.
     let audit = Targets::new().with_target(log_targets::AUDIT_TARGET, LevelFilter::INFO);
     tracing_subscriber::registry().with(lines.with_filter(filter.or(audit))).try_init()?;
-    Ok(LogLevel { filter: handle })
+    Ok(level)
 }
 
 impl LogLevel {
+    fn new(directives: &str) -> Result<(Self, reload::Layer<EnvFilter, Registry>), InvalidLevel> {
+        let (filter, handle) = reload::Layer::new(parse(directives)?);
+        let directives = Arc::new(Mutex::new(normalize(directives)?));
+        Ok((Self { filter: handle, directives }, filter))
+    }
+
     /// The directives in force.
     #[must_use]
     pub fn current(&self) -> String {
-        let targets = self.filter.with_current(ToString::to_string).unwrap_or_default();
-        log_targets::to_public_paths(&targets)
+        self.directives.lock().clone()
     }
 
-    /// Puts `directives` in force in place of those that are.
+    /// Replaces all directives.
     ///
     /// # Errors
-    /// Where they are malformed; those in force stay.
+    /// If they are malformed. The current ones then stay in force.
     pub fn set(&self, directives: &str) -> Result<(), SetLevelError> {
-        Ok(self.filter.reload(parse(directives)?)?)
+        self.replace(&mut self.directives.lock(), directives)
     }
 
     /// Every logger with the name of its effective level.
     pub(crate) fn loggers(&self) -> BTreeMap<String, &'static str> {
-        let filter = self.filter.with_current(ToString::to_string).unwrap_or_default();
-        Directives::parse(&filter).loggers()
+        Directives::parse(&self.current()).loggers()
     }
 
     /// Sets or removes the levels of loggers, atomically with respect to other changes.
@@ -109,22 +117,30 @@ impl LogLevel {
         &self,
         changes: &[(&str, Option<LevelFilter>)],
     ) -> Result<(), SetLevelError> {
-        let mut result = Ok(());
-        self.filter.modify(|filter| {
-            let mut directives = Directives::parse(&filter.to_string());
-            for (logger, level) in changes {
-                directives.set(logger, *level);
-            }
-            result = parse(&directives.into_text()).map(|changed| *filter = changed);
-        })?;
-        Ok(result?)
+        let mut current = self.directives.lock();
+        let mut directives = Directives::parse(&current);
+        for (logger, level) in changes {
+            directives.set(logger, *level);
+        }
+        self.replace(&mut current, &directives.to_text())
+    }
+
+    fn replace(&self, current: &mut String, directives: &str) -> Result<(), SetLevelError> {
+        let (filter, normalized) = (parse(directives)?, normalize(directives)?);
+        self.filter.reload(filter)?;
+        *current = normalized;
+        Ok(())
     }
 
     #[cfg(test)]
     pub(super) fn detached(level: &str) -> (Self, reload::Layer<EnvFilter, Registry>) {
-        let (filter, handle) = reload::Layer::new(parse(level).expect("a level"));
-        (Self { filter: handle }, filter)
+        Self::new(level).expect("a level")
     }
+}
+
+/// Gives each module one name and one directive, and sorts the most specific first.
+fn normalize(directives: &str) -> Result<String, InvalidLevel> {
+    Ok(EnvFilter::try_new(log_targets::to_public_paths(directives))?.to_string())
 }
 
 pub(crate) fn parse(directives: &str) -> Result<EnvFilter, InvalidLevel> {

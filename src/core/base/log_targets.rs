@@ -1,49 +1,147 @@
-//! Translates log directives between public module paths and `tracing` targets.
+//! Translates log directives between logger names and `tracing` targets.
 //!
-//! Operators name a module by its public path (`ottla::quorum=debug`), but an event's target starts
-//! with the crate that defines the module (`ottla_broker::quorum`).
+//! Operators name a module by its public path (`ottla::quorum=debug`). An event's target starts with
+//! the crate that defines the module and includes its folder (`ottla_broker::control::quorum`).
+//!
+//! Invariant: a released name selects the same events after its modules have moved.
+
+use tracing::level_filters::LevelFilter;
 
 /// The target of audit events. The log level does not apply to it.
 pub const AUDIT_TARGET: &str = "ottla_broker::audit";
 
+const BROKER: &str = "ottla_broker::";
+
 /// Public path prefix and target prefix. The first match applies.
-const PREFIXES: [(&str, &str); 12] = [
-    // These keep the names that they had before `api` was divided into folders.
-    ("ottla::api::handler", "ottla_broker::api::pipeline::handler"),
-    ("ottla::api::reply", "ottla_broker::api::pipeline::reply"),
-    ("ottla::api::throttler", "ottla_broker::api::pipeline::throttler"),
-    ("ottla::api::log_dirs", "ottla_broker::api::admin::log_dirs"),
-    ("ottla::api::loggers", "ottla_broker::api::admin::loggers"),
+const CRATES: [(&str, &str); 7] = [
     ("ottla::base", "ottla_core::base"),
     ("ottla::config", "ottla_core::config"),
     ("ottla::http", "ottla_core::http"),
     ("ottla::protocol", "ottla_core::protocol"),
     ("ottla::client", "ottla_client"),
     ("ottla::cli", "ottla::cli"),
-    ("ottla::", "ottla_broker::"),
+    ("ottla::", BROKER),
+];
+
+/// The released name and the current path of each broker module that logs and has moved, sorted by
+/// path.
+const MOVED: &[(&str, &str)] = &[
+    ("api::log_dirs", "api::admin::log_dirs"),
+    ("api::loggers", "api::admin::loggers"),
+    ("api::handler", "api::pipeline::handler"),
+    ("api::reply", "api::pipeline::reply"),
+    ("api::throttler", "api::pipeline::throttler"),
+];
+
+/// Released loggers that other modules have moved into. They do not select those modules.
+const PARENTS_OF_MOVED: &[&str] = &[];
+
+/// Names of release 0.1.0, and the names that later releases use.
+const ALIASES: [(&str, &str); 7] = [
+    ("node::assignments", "tasks::assignments"),
+    ("node::broker", "tasks::lifecycle"),
+    ("node::cleaner", "tasks::cleaner"),
+    ("node::follow", "tasks::metadata_publisher"),
+    ("node::maintenance", "tasks::maintenance"),
+    ("node::replacement", "tasks::replacement"),
+    ("node::sizes", "tasks::sizes"),
 ];
 
 /// Rewrites the public paths in comma-separated directives to targets.
+///
+/// The result starts with one directive for each given one. Further directives follow for moved
+/// modules that would otherwise get another level than their released names do.
 #[must_use]
 pub fn to_targets(directives: &str) -> String {
-    // An earlier release's target is first read as a public path, because its module may have moved.
-    replace_prefixes(&to_public_paths(directives), &PREFIXES)
+    let mut filter: Vec<_> = directives.split(',').map(Directive::parse).collect();
+    let given = filter.len();
+    for (released, path) in MOVED {
+        let (released, target) = (format!("{BROKER}{released}"), format!("{BROKER}{path}"));
+        let wanted = level_of(&filter[..given], |it| it.selects(&released, &target));
+        if level_of(&filter, |it| target.starts_with(it.prefix())) != wanted {
+            filter.push(Directive { released, target, rest: format!("={wanted}") });
+        }
+    }
+    filter.into_iter().map(|it| it.target + &it.rest).collect::<Vec<_>>().join(",")
 }
 
 /// Rewrites the targets in comma-separated directives to public paths.
 #[must_use]
 pub fn to_public_paths(directives: &str) -> String {
-    replace_prefixes(directives, &PREFIXES.map(|(public, target)| (target, public)))
+    let to_public = CRATES.map(|(public, target)| (target, public));
+    let rewrite = |it: Directive| replace_prefix(&it.released, &to_public) + &it.rest;
+    directives.split(',').map(Directive::parse).map(rewrite).collect::<Vec<_>>().join(",")
 }
 
-fn replace_prefixes(directives: &str, prefixes: &[(&str, &str)]) -> String {
-    let replace = |directive: &str| {
-        prefixes
-            .iter()
-            .find_map(|(from, to)| Some(format!("{to}{}", directive.strip_prefix(from)?)))
-            .unwrap_or_else(|| directive.to_owned())
-    };
-    directives.split(',').map(str::trim).map(replace).collect::<Vec<_>>().join(",")
+struct Directive {
+    /// The target that the name had when it was released.
+    released: String,
+    target: String,
+    /// The span, the fields and the level, as given.
+    rest: String,
+}
+
+impl Directive {
+    fn parse(text: &str) -> Self {
+        let text = text.trim();
+        let (name, rest) = text.split_at(text.find(['[', '=']).unwrap_or(text.len()));
+        let name = replace_module(&replace_prefix(name, &CRATES), ALIASES);
+        let released = replace_module(&name, MOVED.iter().map(|&(old, new)| (new, old)));
+        let target = replace_module(&released, MOVED.iter().copied());
+        Self { released, target, rest: rest.to_owned() }
+    }
+
+    /// Whether this is a level without a target, such as `info`.
+    fn is_default(&self) -> bool {
+        self.rest.is_empty() && self.target.parse::<LevelFilter>().is_ok()
+    }
+
+    /// The directive applies to the targets that start with this.
+    fn prefix(&self) -> &str {
+        if self.is_default() { "" } else { &self.target }
+    }
+
+    /// `None` if the directive is empty or malformed, or selects spans or fields.
+    fn level(&self) -> Option<LevelFilter> {
+        match self.rest.as_str() {
+            "" if self.target.is_empty() => None,
+            "" => Some(self.target.parse().unwrap_or(LevelFilter::TRACE)),
+            rest => rest.strip_prefix('=')?.parse().ok(),
+        }
+    }
+
+    /// Whether the directive names a moved module or one of its parents, before or after the move.
+    fn selects(&self, released: &str, target: &str) -> bool {
+        let module = self.released.strip_prefix(BROKER);
+        let is_later_parent = module.is_some_and(|module| PARENTS_OF_MOVED.contains(&module));
+        released.starts_with(&self.released)
+            || (target.starts_with(self.prefix()) && !is_later_parent)
+    }
+}
+
+/// The level of the most specific directive that applies. Of equal ones, the last counts.
+fn level_of(directives: &[Directive], applies: impl Fn(&Directive) -> bool) -> LevelFilter {
+    let directives = directives.iter().filter(|it| applies(it));
+    let levels = directives.filter_map(|it| Some((it.prefix().len(), it.level()?)));
+    levels.max_by_key(|(length, _)| *length).map_or(LevelFilter::OFF, |(_, level)| level)
+}
+
+fn replace_prefix(name: &str, prefixes: &[(&str, &str)]) -> String {
+    let replace = |(from, to): &(&str, &str)| Some(format!("{to}{}", name.strip_prefix(from)?));
+    prefixes.iter().find_map(replace).unwrap_or_else(|| name.to_owned())
+}
+
+/// Replaces the innermost broker module that contains `target` and has a replacement.
+fn replace_module<'a>(
+    target: &str,
+    modules: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> String {
+    let matches = modules.into_iter().filter_map(|(from, to)| {
+        let rest = target.strip_prefix(BROKER)?.strip_prefix(from)?;
+        (rest.is_empty() || rest.starts_with("::")).then_some((to, rest))
+    });
+    let innermost = matches.min_by_key(|(_, rest)| rest.len());
+    innermost.map_or_else(|| target.to_owned(), |(to, rest)| format!("{BROKER}{to}{rest}"))
 }
 
 #[cfg(test)]
@@ -52,13 +150,14 @@ mod tests {
 
     #[test]
     fn public_paths_and_targets_translate_both_ways() {
-        let public = "info,ottla=warn,ottla::quorum::raft=debug,ottla::client::cluster=trace,\
+        let public = "info,ottla=warn,ottla::node::check=debug,ottla::client::cluster=trace,\
                       ottla::cli=off,ottla::config=debug,quinn=error";
-        let targets = "info,ottla=warn,ottla_broker::quorum::raft=debug,ottla_client::cluster=trace,\
+        let targets = "info,ottla=warn,ottla_broker::node::check=debug,ottla_client::cluster=trace,\
                        ottla::cli=off,ottla_core::config=debug,quinn=error";
         assert_eq!(to_targets(public), targets);
         assert_eq!(to_targets(targets), targets);
         assert_eq!(to_public_paths(targets), public);
+        assert_eq!(to_targets(""), "");
     }
 
     #[test]
@@ -68,5 +167,13 @@ mod tests {
             assert_eq!(to_targets(name), target);
         }
         assert_eq!(to_public_paths(target), "ottla::api::handler=debug");
+        let fields = "ottla_broker::api::pipeline::handler[{peer}]=debug";
+        assert_eq!(to_targets("ottla::api::handler[{peer}]=debug"), fields);
+    }
+
+    /// `to_targets` must decide a parent's level before those of the modules in it.
+    #[test]
+    fn moved_modules_are_sorted_by_path() {
+        assert!(MOVED.is_sorted_by_key(|(_, path)| path));
     }
 }
