@@ -357,8 +357,14 @@ impl Source {
             return Some(SERVICE_LAYER);
         }
         let mut parts = self.module_path().iter();
-        let first = parts.next()?.to_str()?;
-        parts.next().map(|_| first)
+        let (first, second) = (parts.next()?.to_str()?, parts.next()?.to_str()?);
+        parts.next().or_else(|| {
+            (second != "mod.rs" || IMPORTS.iter().any(|it| it.0 == first)).then(Default::default)
+        })?;
+        // A folder of the broker may group several modules.
+        let is_module = |name| IMPORTS.iter().any(|(module, _)| *module == name);
+        let is_grouped = !is_module(first) || ["telemetry", "tier_writer"].contains(&second);
+        Some(if self.path.starts_with("broker") && is_grouped { second } else { first })
     }
 
     fn is_test(&self) -> bool {
@@ -471,7 +477,7 @@ fn modules_import_only_what_the_table_allows() {
             if !allowed.contains(&import.as_str()) {
                 refused.push(format!("src/{path} imports {import}, which {module} may not"));
             }
-            let within = source.module_path().strip_prefix(module).unwrap().to_str().unwrap();
+            let within = source.path.to_str().unwrap().split_once(&format!("{module}/")).unwrap().1;
             for (of, what, files) in ONLY_IN {
                 let elsewhere = !files.iter().any(|file| within.starts_with(file));
                 if (*of, *what) == (module, &import) && elsewhere && !source.is_test() {
