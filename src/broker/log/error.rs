@@ -2,7 +2,7 @@
 
 use std::{fmt, io, sync::Arc};
 
-use super::space::{DroppedWrites, is_no_space};
+use super::directory::space::{DroppedWrites, is_no_space};
 use crate::base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
 /// What was asked of the disk.

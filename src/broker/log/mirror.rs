@@ -15,14 +15,11 @@ use tracing::warn;
 use super::{
     checkpoint::{MIRROR, parse_lines},
     error::{AppendError, Damage, LogError, Operation},
-    header::EndMarker,
-    history::OpenTransactions,
-    manifest::Manifest,
+    integrity::{manifest::Manifest, small_files::Stored},
     partition::{Append, Appended, Log, StampedHeader},
-    producers::Producers,
-    segment::path,
-    small_files::Stored,
-    undo::Undo,
+    producers::{Producers, undo::Undo},
+    remote::history::OpenTransactions,
+    segment::{header::EndMarker, path},
 };
 use crate::{
     base::{LeaderEpoch, Offset},

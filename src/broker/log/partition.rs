@@ -21,20 +21,26 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{
     config::LogConfig,
-    damage::{LostTail, unless_corrupt},
-    dir::File,
-    disk::{Disk, DiskId},
-    durable::{DirChanges, Durable},
+    directory::space::unless_no_space,
     epochs::{EpochStart, Epochs},
     error::{AppendError, Damage, LogError},
-    header::{self, EndMarker},
-    manifest::ManifestFile,
+    fs::{
+        dir::File,
+        disk::{Disk, DiskId},
+    },
+    integrity::{
+        damage::{LostTail, unless_corrupt},
+        manifest::ManifestFile,
+    },
     mirror::{self, MirrorEpochs},
-    producer_budget::ProducerCharges,
-    producers::{ActiveProducer, Origin, Producers, Staged},
-    segment::{IndexLimits, Kind, Segment},
-    space::unless_no_space,
-    undo::Undo,
+    producers::{
+        ActiveProducer, Origin, Producers, Staged, producer_budget::ProducerCharges, undo::Undo,
+    },
+    segment::{
+        IndexLimits, Kind, Segment,
+        header::{self, EndMarker},
+    },
+    write::durable::{DirChanges, Durable},
 };
 use crate::{
     base::{LeaderEpoch, Offset, TopicId},

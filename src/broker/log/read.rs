@@ -8,14 +8,15 @@ use std::{cmp::Reverse, ops::Range, sync::Arc};
 
 use super::{
     error::LogError,
-    fresh::Age,
-    index::TimeEntry,
-    lookup::{Located, MemoryOnly, Miss, ReadLimits},
+    integrity::{fresh::Age, verify::Verified},
     partition::{FileSlice, Log, State},
-    response_slice::ResponseSlice,
-    scan::Found,
-    segment::{Kind, Segment, TimestampOffset},
-    verify::Verified,
+    segment::{
+        Kind, Segment, TimestampOffset,
+        index::TimeEntry,
+        lookup::{Located, MemoryOnly, Miss, ReadLimits},
+        response_slice::ResponseSlice,
+        scan::Found,
+    },
 };
 use crate::{
     base::Offset,

@@ -16,9 +16,11 @@ use crate::{
     log::{
         MetaProperties,
         checkpoint::{CLEANER, META_PROPERTIES},
+        directory::{
+            ownership::{MARKED, is_log_file},
+            root_files::copies_of,
+        },
         is_log_name,
-        ownership::{MARKED, is_log_file},
-        root_files::copies_of,
     },
 };
 

@@ -28,7 +28,7 @@ use crate::{
     base::{Blocking, Runtimes, SystemClock, host_port},
     cert::{self, CertError},
     config::{Listener, LoadError, Loaded, NodeConfig, Origin},
-    log::{Dir, StdDir, ballast},
+    log::{Dir, StdDir, directory::ballast},
     metadata::Release,
     net::{Listener as _, SocketBuffers, TcpListener},
     observability::{LogLevel, Readiness, Registry, logging, process_metrics},

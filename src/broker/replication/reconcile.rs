@@ -25,7 +25,8 @@ use crate::{
     base::{HashSet, NodeId, Offset, PartitionIndex, TopicPartition},
     config::TopicConfig,
     log::{
-        self, CreateError, Log, LogConfig, LogDirectory, LogError, Writer, ownership::KnownTopic,
+        self, CreateError, Log, LogConfig, LogDirectory, LogError, Writer,
+        directory::ownership::KnownTopic,
     },
     metadata::{self, ConfigResourceType, MetadataDelta, MetadataImage},
 };

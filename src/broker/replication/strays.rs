@@ -2,7 +2,7 @@
 //!
 //! A log that this node created is deleted if its topic was deleted or its replica was reassigned. If
 //! it could be the last copy of some records, it is set aside (`-stray`), and only an operator removes
-//! it. Logs that the node did not create are set aside before they are opened (`log::ownership`).
+//! it. Logs that the node did not create are set aside before they are opened (`log::directory::ownership`).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::{Partitions, moves::split, with_space};
 use crate::{
     base::{BlockingStopped, PartitionIndex, TopicId, TopicPartition},
-    log::{Log, LogDirectory, ownership::KnownTopic},
+    log::{Log, LogDirectory, directory::ownership::KnownTopic},
     metadata::MetadataImage,
 };
 

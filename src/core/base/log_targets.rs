@@ -31,10 +31,25 @@ const MOVED: &[(&str, &str)] = &[
     ("api::handler", "api::pipeline::handler"),
     ("api::reply", "api::pipeline::reply"),
     ("api::throttler", "api::pipeline::throttler"),
+    ("log::incarnations", "log::directory::incarnations"),
+    ("log::inventory", "log::directory::inventory"),
+    ("log::ownership", "log::directory::ownership"),
+    ("log::root_files", "log::directory::root_files"),
+    ("log::space", "log::directory::space"),
+    ("log::disk", "log::fs::disk"),
+    ("log::retrying_dir", "log::fs::retrying_dir"),
+    ("log::fault", "log::integrity::fault"),
+    ("log::patch", "log::integrity::patch"),
+    ("log::quarantine", "log::integrity::quarantine"),
+    ("log::scrub", "log::integrity::scrub"),
+    ("log::producer_owners", "log::producers::producer_owners"),
+    ("log::replay", "log::producers::replay"),
+    ("log::history", "log::remote::history"),
+    ("log::journal", "log::write::journal"),
 ];
 
 /// Released loggers that other modules have moved into. They do not select those modules.
-const PARENTS_OF_MOVED: &[&str] = &[];
+const PARENTS_OF_MOVED: &[&str] = &["log::directory"];
 
 /// Names of release 0.1.0, and the names that later releases use.
 const ALIASES: [(&str, &str); 7] = [

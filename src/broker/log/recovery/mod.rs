@@ -21,17 +21,18 @@ use self::files::Files;
 use super::{
     checkpoint::LEADER_EPOCHS,
     config::LogConfig,
-    damage::LostTail,
-    disk::Disk,
-    durable::{DirChanges, Durable},
     epochs::Epochs,
     error::{Damage, LogError},
-    manifest::{MANIFEST, Manifest, ManifestFile},
+    fs::disk::Disk,
+    integrity::{
+        damage::LostTail,
+        manifest::{MANIFEST, Manifest, ManifestFile},
+        small_files::Stored,
+    },
     partition::{Log, State},
-    producers::Producers,
+    producers::{Producers, undo::Undo},
     segment::{Kind, Segment, path},
-    small_files::Stored,
-    undo::Undo,
+    write::durable::{DirChanges, Durable},
 };
 use crate::base::{Offset, TopicId};
 
@@ -190,7 +191,8 @@ impl Log {
         manifest: ManifestFile,
     ) -> Self {
         Self {
-            key: super::moves::key_of(&name).map_or_else(|| Arc::clone(&name), Arc::from),
+            key: super::directory::moves::key_of(&name)
+                .map_or_else(|| Arc::clone(&name), Arc::from),
             name,
             topic_id: RwLock::new(topic_id),
             disk: Arc::clone(disk),

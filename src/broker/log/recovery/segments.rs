@@ -10,13 +10,15 @@ use super::{
 use crate::{
     base::Offset,
     log::{
-        damage::{LostTail, unless_corrupt},
         error::{Damage, LogError, Operation},
-        manifest::Manifest,
+        integrity::{
+            damage::{LostTail, unless_corrupt},
+            manifest::Manifest,
+            summary::SegmentSummary,
+            suspect::SuspectFile,
+        },
         partition::Log,
         segment::{Kind, Segment, path},
-        summary::SegmentSummary,
-        suspect::SuspectFile,
     },
 };
 

@@ -5,7 +5,7 @@
 
 use crate::{
     base::Offset,
-    log::{error::Damage, suspect::SuspectFile},
+    log::{error::Damage, integrity::suspect::SuspectFile},
     protocol::batch::HEADER_BYTES,
 };
 

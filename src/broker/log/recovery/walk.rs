@@ -8,10 +8,12 @@ use crate::{
     log::{
         epochs::Epochs,
         error::{Damage, LogError},
+        integrity::{
+            order::{Order, Wrong},
+            suspect::SuspectFile,
+        },
         mirror::MirrorEpochs,
-        order::{Order, Wrong},
-        scan::{Found, ScanFailure},
-        suspect::SuspectFile,
+        segment::scan::{Found, ScanFailure},
     },
     protocol::batch::Header,
 };

@@ -28,7 +28,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::*;
+use super::{
+    fs::dir,
+    integrity::{manifest, offline},
+    *,
+};
 use crate::{
     base::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
     protocol::batch::{Attributes, BatchBuilder, BatchOptions, Batches, NewRecord, Producer},
@@ -162,7 +166,7 @@ pub(super) fn read_all(log: &Log) -> Vec<(Offset, Vec<u8>)> {
 
 /// The producers as all batches of the log make them. The log stays as it is.
 fn replayed(log: &Log) -> producers::Producers {
-    let nothing = super::undo::Undo::new(Offset(i64::MAX));
+    let nothing = producers::undo::Undo::new(Offset(i64::MAX));
     let undo = std::mem::replace(&mut log.state.write().undo, nothing);
     let before = log.state.read().producers.clone();
     log.rebuild_producers(Vec::new()).unwrap();

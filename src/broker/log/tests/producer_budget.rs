@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     base::TopicPartition,
     budget::{Account, Budget, Budgets, Kind, Owner},
-    log::producer_budget::PRODUCER_BYTES,
+    log::producers::producer_budget::PRODUCER_BYTES,
     protocol::batch::Header,
     security::Principal,
 };

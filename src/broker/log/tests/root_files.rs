@@ -7,8 +7,8 @@ use crate::{
     base::{BrokerEpoch, ClusterId, DirectoryId, NodeId},
     captured_logs::CapturedLogs,
     log::{
-        inspect::inspect_directory, ownership::KnownTopic, quarantine::QUARANTINE,
-        root_files::copies_of,
+        directory::{ownership::KnownTopic, root_files::copies_of},
+        integrity::{inspect::inspect_directory, quarantine::QUARANTINE},
     },
 };
 

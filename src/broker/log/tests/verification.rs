@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    log::{dir::read_all as read_file, offline, segment::Kind},
+    log::{fs::dir::read_all as read_file, integrity::offline, segment::Kind},
     protocol::batch::HEADER_BYTES,
 };
 

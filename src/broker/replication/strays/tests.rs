@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::*;
 use crate::{
     base::{ClusterId, DirectoryId, NodeId, Offset},
-    log::{Dir as _, MetaProperties, Open, SimDir, ownership::MARKED},
+    log::{Dir as _, MetaProperties, Open, SimDir, directory::ownership::MARKED},
     metadata::{Batch, records::RegisterBrokerRecord},
     replication::tests::{DIRECTORY, INCARNATION, NODE, NOW_MS, append, image, opened},
 };

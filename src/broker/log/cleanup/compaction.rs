@@ -1,0 +1,598 @@
+//! Compaction: rewrites closed segments so that only the newest record of each key is left.
+//!
+//! A compaction maps the keys of the dirty section as far as memory allows, rewrites all segments
+//! up to there in groups of up to `segment.bytes`, and swaps each group in as `swap` describes. It
+//! goes in steps that read and write about a megabyte, so that whoever drives it can pause or stop
+//! in between. Readers that hold slices of old files go on reading them.
+//!
+//! A group that lacks disk space is skipped. It keeps records that later tombstones and markers
+//! cancel, so that compaction then removes none of those and leaves the checkpoint where it is.
+//!
+//! Invariants: a log has one compaction at a time; the cleaner's checkpoint is raised after
+//! everything below it is clean on disk; neither the writer nor readers wait for it. Dropping a
+//! compaction leaves at most `.cleaned` files, which the next one overwrites and the next opening
+//! of the log removes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::{ControlFlow, Range},
+    sync::{Arc, atomic::Ordering},
+};
+
+use bytes::Bytes;
+
+use super::{
+    clean::{AbortedRanges, Filter, LastOfProducers, NewestOffsets},
+    compact::{Compact, Plan, groups},
+    output::{Output, remove_cleaned, remove_cleaned_held},
+    swap,
+};
+use crate::{
+    base::Offset,
+    log::{
+        config::LogConfig,
+        directory::reserve::Writer,
+        error::{Damage, LogError, Operation},
+        fs::dir::{Dir, File},
+        integrity::verify::VerifiedScan,
+        partition::Log,
+        segment::{AbortedTxn, Kind, Segment, header},
+    },
+    protocol::batch::{Batch, Header},
+};
+
+/// What one step reads and writes, but for the last batch.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// Why a log was not compacted. It stays as it was, and can be read and written.
+#[derive(Debug, thiserror::Error)]
+pub enum CompactError {
+    /// The disk failed, or the records of a batch do not decode (`Corrupt`, which leaves the
+    /// directory online).
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// The old and the new segments do not find room beside each other.
+    #[error("compacting {log} needs {needed_bytes} bytes, but only {usable_bytes} are free")]
+    NoRoom {
+        /// The log.
+        log: Arc<str>,
+        /// What the new segment may take.
+        needed_bytes: u64,
+        /// What the volume has left.
+        usable_bytes: u64,
+    },
+}
+
+impl CompactError {
+    pub(crate) fn is_no_space(&self) -> bool {
+        match self {
+            Self::Log(error) => error.is_no_space(),
+            Self::NoRoom { .. } => true,
+        }
+    }
+}
+
+/// What a compaction did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Compacted {
+    /// Everything below is clean.
+    pub clean_to: Offset,
+    /// The rewritten segments' size before.
+    pub read_bytes: u64,
+    /// Their size now.
+    pub written_bytes: u64,
+    /// Segments before less segments now.
+    pub merged_segments: usize,
+}
+
+/// What a step did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Step {
+    /// Bytes read and written.
+    pub bytes: u64,
+    /// What the whole compaction did, after its last step.
+    pub done: Option<Compacted>,
+}
+
+/// The right to compact a log, until it is dropped.
+#[derive(Debug)]
+pub(in crate::log) struct Turn(pub(in crate::log) Arc<Log>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.compacting.store(false, Ordering::Release);
+    }
+}
+
+/// A compaction under way. Blocks in [`Self::step`] only.
+pub struct Compaction {
+    turn: Turn,
+    config: Arc<LogConfig>,
+    how: Compact,
+    /// The offset up to which the other replicas have compacted, if that limits removals.
+    floor: Option<Offset>,
+    target: Offset,
+    rewrites_clean_log: bool,
+    is_clock_trusted: bool,
+    is_held: bool,
+    /// Why the first skipped group was skipped.
+    skipped: Option<CompactError>,
+    has_freed_space: bool,
+    stage: Stage,
+    done: Compacted,
+    /// The log's, as far as this compaction has changed it.
+    generation: u64,
+}
+
+enum Stage {
+    Begin,
+    Map(Box<Mapping>),
+    Rewrite(Box<Rewriting>),
+    Done,
+}
+
+/// The walk that finds the newest offset of each key.
+struct Mapping {
+    plan: Plan,
+    filter: Filter,
+    at: usize,
+    source: Option<Source>,
+}
+
+struct Rewriting {
+    segments: Vec<(Arc<Segment>, Offset)>,
+    /// Those that remain, starting with `group` if that is in progress.
+    groups: VecDeque<Range<usize>>,
+    filter: Filter,
+    group: Option<Group>,
+}
+
+/// Segments that become one.
+struct Group {
+    segments: Range<usize>,
+    at: usize,
+    source: Option<Source>,
+    output: Output,
+    /// The batch before, which is decided once it is known not to be the last.
+    waiting: Option<Located>,
+    aborted: BTreeMap<Offset, AbortedTxn>,
+}
+
+/// A walk over a segment; its file stays readable whatever becomes of the log.
+struct Source {
+    scan: VerifiedScan,
+    path: Arc<str>,
+}
+
+/// A batch and where it lies.
+struct Located {
+    path: Arc<str>,
+    position: u64,
+    batch: Batch,
+}
+
+impl Compaction {
+    pub(in crate::log) fn new(turn: Turn, how: Compact) -> Self {
+        let config = turn.0.config();
+        let done = Compacted::default();
+        Self {
+            turn,
+            config,
+            how,
+            floor: None,
+            target: Offset::ZERO,
+            rewrites_clean_log: false,
+            is_clock_trusted: true,
+            is_held: false,
+            skipped: None,
+            has_freed_space: false,
+            stage: Stage::Begin,
+            done,
+            generation: 0,
+        }
+    }
+
+    /// Keeps the tombstones and markers that a replica which has compacted up to `floor` may need.
+    /// Call this before the first step.
+    // Differs from Kafka, which removes them after `delete.retention.ms` regardless of other replicas.
+    pub(crate) const fn limit_removal(&mut self, floor: Offset) {
+        self.floor = Some(floor);
+    }
+
+    /// Includes the active segment if it starts below `target`, and optionally runs without dirty
+    /// records. Call this before the first step.
+    pub(crate) const fn force(&mut self, target: Offset, rewrites_clean_log: bool) {
+        self.target = target;
+        self.rewrites_clean_log = rewrites_clean_log;
+    }
+
+    /// With a distrusted clock, all tombstones and markers stay, and none gets a delete horizon. Call
+    /// this before the first step.
+    pub(crate) const fn set_clock_trusted(&mut self, is_trusted: bool) {
+        self.is_clock_trusted = is_trusted;
+    }
+
+    /// Whether [`Self::limit_removal`] has kept an expired tombstone or marker, or a skipped group may
+    /// have.
+    pub(crate) const fn is_held(&self) -> bool {
+        self.is_held || self.skipped.is_some()
+    }
+
+    /// The log.
+    #[must_use]
+    pub const fn log(&self) -> &Arc<Log> {
+        &self.turn.0
+    }
+
+    /// Goes on for about a megabyte. After an error, or a step that is the last, nothing is left
+    /// to do. A log that was cut, deleted or closed meanwhile ends the compaction without error.
+    ///
+    /// # Errors
+    /// See [`CompactError`].
+    pub fn step(&mut self) -> Result<Step, CompactError> {
+        let step = match std::mem::replace(&mut self.stage, Stage::Done) {
+            Stage::Begin => self.begin(),
+            Stage::Map(mapping) => self.map(mapping),
+            Stage::Rewrite(rewriting) => self.rewrite(rewriting),
+            Stage::Done => Ok(self.end(0)),
+        };
+        match step {
+            Err(CompactError::Log(LogError::Closed(_))) => Ok(self.end(0)),
+            Err(CompactError::Log(LogError::Corrupt { .. })) if self.was_cut() => Ok(self.end(0)),
+            step => step,
+        }
+    }
+
+    /// Gives up and removes what was written so far. Blocks.
+    pub fn abandon(mut self) {
+        if let Stage::Rewrite(rewriting) = &self.stage
+            && let Some(group) = &rewriting.group
+        {
+            // A failure takes the directory offline and is logged there.
+            drop(remove_cleaned(self.log(), group.output.base()));
+        }
+        self.stage = Stage::Done;
+    }
+
+    fn was_cut(&self) -> bool {
+        self.log().state.read().generation != self.generation
+    }
+
+    /// Nothing is left to do.
+    fn end(&mut self, bytes: u64) -> Step {
+        self.stage = Stage::Done;
+        self.done.clean_to = self.log().clean_to();
+        Step { bytes, done: Some(self.done) }
+    }
+
+    fn begin(&mut self) -> Result<Step, CompactError> {
+        let log = Arc::clone(self.log());
+        log.roll_below(self.target, self.how.now_ms)?;
+        // What is stable may rest on markers that only now become durable: were one lost after its
+        // transaction's data were dropped as aborted, the transaction would be open without them.
+        log.flush()?;
+        self.generation = log.state.read().generation;
+        let plan = log.plan(&self.config, self.how.now_ms, self.how.stable_offset);
+        let Some(plan) = plan.filter(|plan| plan.is_dirty() || self.rewrites_clean_log) else {
+            return Ok(self.end(0));
+        };
+        // Only segments below the recovery point are compacted, so they need no sync.
+        log.disk.discard_journaled(&log.name, plan.end, || Ok(()))?;
+        // The batches that are left may not say where an epoch began.
+        log.checkpoint_epochs()?;
+        let aborted = {
+            let _cutting = log.cutting.lock();
+            log.check_open()?;
+            log.aborted_transactions(log.local_start_offset(), plan.end)?
+        };
+        let floor = self.floor.map_or(plan.end, |floor| floor.min(plan.first_dirty));
+        let filter = Filter {
+            end: plan.end,
+            newest: NewestOffsets::new(self.how.max_map_bytes),
+            last: LastOfProducers::default(),
+            active: log.active_producers().iter().map(|producer| producer.producer_id).collect(),
+            skipped: log.state.read().producers.skipped.clone(),
+            aborted: AbortedRanges::new(&aborted),
+            keeps_tombstones_from: floor,
+            // Any record that this log has compacted may have replaced a transaction's data. A
+            // replica that has compacted less may still have the data, however old the marker is.
+            keeps_markers_from: if floor < plan.first_dirty { Offset::ZERO } else { floor },
+            is_held: false,
+            now_ms: self.is_clock_trusted.then_some(self.how.now_ms),
+            delete_retention_ms: self.config.delete_retention_ms,
+            with_data: BTreeSet::new(),
+        };
+        self.stage = Stage::Map(Box::new(Mapping { plan, filter, at: 0, source: None }));
+        Ok(Step { bytes: 0, done: None })
+    }
+
+    /// Maps the keys of the dirty section, as far as they find room.
+    fn map(&mut self, mut mapping: Box<Mapping>) -> Result<Step, CompactError> {
+        let log = Arc::clone(self.log());
+        let mut bytes = 0;
+        while bytes < STEP_BYTES {
+            // A full map still reads its last segment to the end, which verifies the mapped offsets.
+            let is_full = mapping.filter.end < mapping.plan.end;
+            let segment = mapping.plan.segments.get(mapping.at);
+            let Some((segment, next)) = segment.filter(|_| !is_full || mapping.source.is_some())
+            else {
+                return Ok(self.mapped(*mapping, bytes));
+            };
+            let source = match &mut mapping.source {
+                Some(source) => source,
+                none => none.insert(Source::open(&log, segment)?),
+            };
+            let filter = &mut mapping.filter;
+            if is_full || *next <= mapping.plan.first_dirty {
+                if let Some(header) = source.next_header(&log)? {
+                    bytes += header.size_bytes() as u64;
+                    if !is_full {
+                        filter.last.add(&header);
+                    }
+                    continue;
+                }
+            } else if let Some(found) = source.next_batch(&log)? {
+                bytes += found.batch.bytes().len() as u64;
+                filter.last.add(&header_of(found.batch.bytes()));
+                if found.batch.is_control() || filter.is_aborted(&found.batch) {
+                    continue;
+                }
+                let full = filter.newest.add(&found.batch, mapping.plan.first_dirty);
+                if let Some(offset) = full.map_err(|damage| found.undecodable(&log, damage))? {
+                    filter.end = offset;
+                }
+                continue;
+            }
+            mapping.source = None;
+            mapping.at += 1;
+        }
+        self.stage = Stage::Map(mapping);
+        Ok(Step { bytes, done: None })
+    }
+
+    fn mapped(&mut self, mapping: Mapping, bytes: u64) -> Step {
+        let Mapping { plan, filter, .. } = mapping;
+        let mut segments = plan.segments;
+        segments.truncate(segments.partition_point(|(segment, _)| segment.base < filter.end));
+        let mut config = LogConfig::clone(&self.config);
+        config.segment_bytes =
+            self.log().disk.volume.reserve.lock().limit_segment(config.segment_bytes);
+        let groups = groups(&segments, &config).into();
+        let rewriting = Rewriting { segments, groups, filter, group: None };
+        self.stage = Stage::Rewrite(Box::new(rewriting));
+        Step { bytes, done: None }
+    }
+
+    fn rewrite(&mut self, mut rewriting: Box<Rewriting>) -> Result<Step, CompactError> {
+        let Some(range) = rewriting.groups.front().cloned() else {
+            if self.skipped.is_some() && self.has_freed_space {
+                // The skipped groups may fit now, so the next compaction need not wait.
+                return Ok(self.end(0));
+            }
+            return self.skipped.take().map_or_else(|| Ok(self.finish(rewriting.filter.end)?), Err);
+        };
+        let base = rewriting.segments[range.start].0.base;
+        let bytes = match self.rewrite_group(&mut rewriting, range) {
+            Ok(ControlFlow::Continue(bytes)) => bytes,
+            Ok(ControlFlow::Break(bytes)) => return Ok(self.end(bytes)),
+            Err(error) if error.is_no_space() => {
+                remove_cleaned(self.log(), base)?;
+                self.skipped.get_or_insert(error);
+                // No later tombstone or marker gets a delete horizon, or is removed after one.
+                rewriting.filter.now_ms = None;
+                STEP_BYTES
+            }
+            Err(error) => return Err(error),
+        };
+        if rewriting.group.is_none() {
+            rewriting.groups.pop_front();
+        }
+        self.stage = Stage::Rewrite(rewriting);
+        Ok(Step { bytes, done: None })
+    }
+
+    /// Starts or continues the group of the segments at `range`, and returns the bytes read and
+    /// written. Breaks if the log was truncated or deleted.
+    fn rewrite_group(
+        &mut self,
+        rewriting: &mut Rewriting,
+        range: Range<usize>,
+    ) -> Result<ControlFlow<u64, u64>, CompactError> {
+        let log = Arc::clone(self.log());
+        let Rewriting { segments, filter, group: in_progress, .. } = rewriting;
+        let old = &segments[range.clone()];
+        let old_bytes = old.iter().map(|(old, _)| u64::from(old.size_bytes())).sum();
+        let Some(mut group) = in_progress.take() else {
+            check_space(&log, old_bytes)?;
+            let Some(output) = Output::begin(&log, old[0].0.base, &self.config)? else {
+                return Ok(ControlFlow::Break(0));
+            };
+            *in_progress = Some(Group::new(range, output));
+            return Ok(ControlFlow::Continue(0));
+        };
+        let written = group.output.written_bytes();
+        let read = match group.rewrite(&log, segments, filter) {
+            Ok(read) => read,
+            Err(error) => {
+                // What was written takes room, and nobody needs it.
+                drop(remove_cleaned(&log, group.output.base()));
+                return Err(error.into());
+            }
+        };
+        let before = group.output.written_bytes();
+        let bytes = read + before - written;
+        self.done.read_bytes += read;
+        self.is_held = filter.is_held;
+        if group.at < group.segments.end {
+            *in_progress = Some(group);
+            return Ok(ControlFlow::Continue(bytes));
+        }
+        let Some(after) = self.replace(old, group)? else { return Ok(ControlFlow::Break(bytes)) };
+        self.has_freed_space |= (1..old_bytes).contains(&after);
+        Ok(ControlFlow::Continue(bytes + after - before))
+    }
+
+    /// Puts the new segment in the place of the old ones; its size. None where the log was cut or
+    /// deleted meanwhile.
+    fn replace(
+        &mut self,
+        old: &[(Arc<Segment>, Offset)],
+        group: Group,
+    ) -> Result<Option<u64>, LogError> {
+        let Group { output, aborted, .. } = group;
+        let changed = output.changed() || old.len() > 1;
+        if let Some(marker) = output.last_removed_marker() {
+            self.log().remove_snapshots_up_to(marker)?;
+        }
+        let aborted: Vec<AbortedTxn> =
+            aborted.into_values().filter(|txn| output.keeps_marker(txn.last_offset)).collect();
+        let (fresh, files) = output.finish(&aborted)?;
+        let size = u64::from(fresh.size_bytes());
+        if changed && size > 0 {
+            if !self.swap_in(old, fresh, files)? {
+                return Ok(None);
+            }
+            self.done.merged_segments += old.len() - 1;
+        } else {
+            drop(files);
+            remove_cleaned(self.log(), fresh.base)?;
+        }
+        self.done.written_bytes += size;
+        Ok(Some(size))
+    }
+
+    fn swap_in(
+        &mut self,
+        old: &[(Arc<Segment>, Offset)],
+        fresh: Segment,
+        files: [Arc<dyn File>; 4],
+    ) -> Result<bool, LogError> {
+        let log = Arc::clone(self.log());
+        let _cutting = log.cutting.lock();
+        log.check_open()?;
+        let base = fresh.base;
+        // One that was cut may have grown again since: the newest record of a key may be another.
+        let Some(at) = place_of(&log, old).filter(|_| !self.was_cut()) else {
+            remove_cleaned_held(&log, base)?;
+            return Ok(false);
+        };
+        log.swap_segments(at..at + old.len(), (fresh, files), swap::CLEANED)?;
+        self.generation += 1;
+        Ok(true)
+    }
+
+    /// Everything below `end` is clean on disk.
+    fn finish(&mut self, end: Offset) -> Result<Step, LogError> {
+        let log = Arc::clone(self.log());
+        let _cutting = log.cutting.lock();
+        log.check_open()?;
+        if !self.was_cut() {
+            log.disk.raise_cleaner_point(&log.name, end)?;
+        }
+        Ok(self.end(0))
+    }
+}
+
+impl Group {
+    fn new(segments: Range<usize>, output: Output) -> Self {
+        let (at, aborted) = (segments.start, BTreeMap::new());
+        Self { segments, at, source: None, output, waiting: None, aborted }
+    }
+
+    /// Takes over what is kept of the next batches; returns how much was read.
+    fn rewrite(
+        &mut self,
+        log: &Log,
+        segments: &[(Arc<Segment>, Offset)],
+        filter: &mut Filter,
+    ) -> Result<u64, LogError> {
+        let mut bytes = 0;
+        while bytes < STEP_BYTES && self.at < self.segments.end {
+            let source = match &mut self.source {
+                Some(source) => source,
+                none => {
+                    let segment = &segments[self.at].0;
+                    let source = none.insert(Source::open(log, segment)?);
+                    let aborted = segment.aborted(&log.disk)?;
+                    self.aborted.extend(aborted.into_iter().map(|txn| (txn.last_offset, txn)));
+                    source
+                }
+            };
+            let next = source.next_batch(log)?;
+            let is_end = next.is_none();
+            bytes += next.as_ref().map_or(0, |next| next.batch.bytes().len() as u64);
+            if is_end {
+                self.source = None;
+                self.at += 1;
+                if self.at < self.segments.end {
+                    continue;
+                }
+            }
+            let Some(found) = std::mem::replace(&mut self.waiting, next) else { continue };
+            let outcome = filter.decide(&found.batch, is_end);
+            let outcome = outcome.map_err(|damage| found.undecodable(log, damage))?;
+            self.output.take(&found.batch, outcome)?;
+        }
+        Ok(bytes)
+    }
+}
+
+impl Source {
+    fn open(log: &Log, segment: &Arc<Segment>) -> Result<Self, LogError> {
+        let _cutting = log.cutting.lock();
+        log.check_open()?;
+        Ok(Self { scan: log.verified_scan(segment)?, path: segment.path(Kind::Log).into() })
+    }
+
+    fn next_header(&mut self, log: &Log) -> Result<Option<Header>, LogError> {
+        Ok(self.scan.next_batch(log)?.map(|(found, _)| found.header))
+    }
+
+    fn next_batch(&mut self, log: &Log) -> Result<Option<Located>, LogError> {
+        let path = &self.path;
+        let Some((found, bytes)) = self.scan.next_batch(log)? else { return Ok(None) };
+        let position = found.position;
+        let batch = Batch::split_from(&mut Bytes::copy_from_slice(bytes));
+        let batch = batch.map_err(|_| undecodable(log, path, position, Damage::Records))?;
+        Ok(Some(Located { path: Arc::clone(path), position, batch }))
+    }
+}
+
+impl Located {
+    fn undecodable(&self, log: &Log, damage: Damage) -> LogError {
+        undecodable(log, &self.path, self.position, damage)
+    }
+}
+
+fn undecodable(log: &Log, path: &str, position: u64, damage: Damage) -> LogError {
+    LogError::Corrupt { path: log.disk.absolute(path), position, damage }
+}
+
+pub(in crate::log) fn header_of(batch: &[u8]) -> Header {
+    header::parse(batch).expect("the bytes are a whole batch that was parsed or built")
+}
+
+/// Where `old` lie in the log, if all of them still do.
+fn place_of(log: &Log, old: &[(Arc<Segment>, Offset)]) -> Option<usize> {
+    let state = log.state.read();
+    let at = state.segments.iter().position(|held| Arc::ptr_eq(held, &old[0].0))?;
+    let next = state.segments.get(at + old.len()).map(|next| next.base);
+    let mut held = state.segments[at..].iter().zip(old);
+    let same = next == old.last().map(|(_, next)| *next)
+        && held.all(|(held, (old, _))| Arc::ptr_eq(held, old));
+    same.then_some(at)
+}
+
+/// Keeps a compaction from filling the disk. If the disk is full already, the compaction proceeds,
+/// because its output is usually far smaller than `needed_bytes` and each write is checked.
+fn check_space(log: &Log, needed_bytes: u64) -> Result<(), CompactError> {
+    // The estimate still includes the output of the previous group.
+    log.disk.volume.measure();
+    let space = log.disk.run(Operation::Read, &log.name, Dir::space)?;
+    let floor_bytes = log.disk.volume.reserve.lock().floor_bytes(Writer::Replica);
+    let usable_bytes = space.usable_bytes.saturating_sub(floor_bytes);
+    if usable_bytes >= needed_bytes || (log.is_volume_full() && space.usable_bytes > 0) {
+        return Ok(());
+    }
+    Err(CompactError::NoRoom { log: Arc::clone(&log.name), needed_bytes, usable_bytes })
+}

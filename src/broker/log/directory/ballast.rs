@@ -1,0 +1,59 @@
+//! Preallocated files that the node deletes when another program has filled its volume.
+//!
+//! Each file frees a little space and one inode, so a program that keeps writing gets only a part of
+//! it. The files are the only state, which lets the metadata store use them before the directory opens.
+
+use std::io;
+
+use crate::log::fs::dir::Dir;
+
+/// In the root of a log directory.
+const BALLAST: &str = "ottla-ballast";
+pub(in crate::log) const FILES: u64 = 64;
+
+/// The numbers of the files that exist.
+fn files(dir: &dyn Dir) -> io::Result<Vec<u64>> {
+    let entries = match dir.list(BALLAST) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries?,
+    };
+    let files = entries.iter().filter(|entry| !entry.is_dir && entry.name.len() == 2);
+    let numbers = files.filter_map(|entry| entry.name.parse().ok()).filter(|it| *it < FILES);
+    Ok(numbers.collect())
+}
+
+fn path(number: u64) -> String {
+    format!("{BALLAST}/{number:02}")
+}
+
+/// Deletes one file. Returns false if none is left.
+pub(crate) fn release(dir: &dyn Dir) -> bool {
+    let last = files(dir).ok().and_then(|mut files| files.pop());
+    last.is_some_and(|number| dir.remove_file(&path(number)).is_ok())
+}
+
+/// Allocates the missing files, using at most `spare_bytes`, and returns whether all exist. With
+/// `verifies`, it also allocates the existing ones, which have no blocks after a restore.
+pub(in crate::log) fn fill(
+    dir: &dyn Dir,
+    file_bytes: u64,
+    mut spare_bytes: u64,
+    verifies: bool,
+) -> io::Result<bool> {
+    let existing = files(dir)?;
+    for number in (0..FILES).filter(|number| verifies || !existing.contains(number)) {
+        if spare_bytes < file_bytes {
+            return Ok(false);
+        }
+        dir.create_dir(BALLAST)?;
+        let is_new = !existing.contains(&number);
+        if let Err(error) = dir.allocate(&path(number), file_bytes) {
+            if is_new {
+                dir.remove_file(&path(number))?;
+            }
+            return Err(error);
+        }
+        spare_bytes -= if is_new { file_bytes } else { 0 };
+    }
+    Ok(true)
+}

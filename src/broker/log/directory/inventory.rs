@@ -1,0 +1,223 @@
+//! The logs that a directory should hold, so that a lost log differs from a deleted one.
+//!
+//! Each checkpoint lists the logs in a root file, so creating a log costs no sync. A younger log is
+//! known only through its journal entries.
+//!
+//! Invariants:
+//! - A log is listed only after its directory is durable.
+//! - A log is durably *released* before it is deliberately removed.
+//! - A loss is recorded in the directory's state before its evidence is removed, and stays there
+//!   until the log has recorded its lost tail.
+
+use std::collections::BTreeMap;
+
+use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{LogDirectory, log_name, root_files::INVENTORY, space::unless_no_space};
+use crate::{
+    base::{Offset, TopicId, TopicPartition},
+    log::{
+        LostTail,
+        error::{Damage, LogError},
+        partition::Log,
+    },
+};
+
+/// What is known of a log from outside its own directory.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(in crate::log) struct ExpectedLog {
+    topic_id: u128,
+    /// It was flushed at least up to this offset.
+    reached: i64,
+}
+
+impl ExpectedLog {
+    pub(in crate::log) const fn new(topic_id: TopicId, reached: Offset) -> Self {
+        Self { topic_id: topic_id.0.as_u128(), reached: reached.0 }
+    }
+
+    const fn topic_id(self) -> TopicId {
+        TopicId(Uuid::from_u128(self.topic_id))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::log) struct Inventory {
+    /// The topic IDs by log name, as last written. Held over the write.
+    listed: Mutex<BTreeMap<String, u128>>,
+    /// The expected logs that were neither opened nor released yet. Never held over I/O.
+    unopened: Mutex<BTreeMap<String, ExpectedLog>>,
+    /// Shared from the release of logs until they are removed.
+    releasing: RwLock<()>,
+}
+
+impl LogDirectory {
+    /// Reads the inventory while the directory opens, after the journal's replay.
+    pub(in crate::log) fn read_inventory(&self) -> Result<(), LogError> {
+        let stored = self.disk.read_root(INVENTORY)?;
+        let listed: BTreeMap<String, u128> = match &stored {
+            Some(bytes) => serde_json::from_slice(bytes)
+                .map_err(|_| self.disk.corrupt(INVENTORY, 0, Damage::Format))?,
+            None => self.missing_with_recovery_point(),
+        };
+        let mut unopened = self.disk.state().lost.clone();
+        for (name, &topic_id) in &listed {
+            let reached = self.checkpointed(name).recovery_point.0;
+            if !self.disk.state().released.contains(name) {
+                unopened.entry(name.clone()).or_insert(ExpectedLog { topic_id, reached });
+            }
+        }
+        *self.inventory.unopened.lock() = unopened;
+        if stored.is_some() {
+            *self.inventory.listed.lock() = listed;
+        }
+        Ok(())
+    }
+
+    /// Stands in for a lost inventory. The topic IDs are unknown.
+    fn missing_with_recovery_point(&self) -> BTreeMap<String, u128> {
+        // Below metadata level 4, deletions are not recorded.
+        if !self.disk.state().has_all_copies {
+            return BTreeMap::new();
+        }
+        let found = &self.found;
+        let missing = found.recovery_points.iter().filter(|&(name, point)| {
+            *point > Offset::ZERO
+                && found.names.binary_search(name).is_err()
+                && !found.futures.contains_key(name)
+        });
+        missing.map(|(name, _)| (name.clone(), TopicId::NONE.0.as_u128())).collect()
+    }
+
+    /// Lists the current logs, and forgets the releases that this makes unnecessary.
+    pub(in crate::log) fn write_inventory(&self) -> Result<(), LogError> {
+        let mut listed = self.inventory.listed.lock();
+        let no_release = self.inventory.releasing.try_write();
+        let unopened = self.unopened_logs().into_iter();
+        let open = self.logs().into_iter().map(|log| (log.name().to_owned(), log.topic_id()));
+        let now: BTreeMap<_, _> =
+            unopened.chain(open).map(|(name, id)| (name, id.0.as_u128())).collect();
+        if self.disk.repairs() && *listed != now {
+            self.sync_names()?;
+            let bytes = serde_json::to_vec(&now).expect("all keys are strings");
+            self.disk.write_root(INVENTORY, bytes)?;
+            listed.clone_from(&now);
+        }
+        if no_release.is_some() {
+            let mut released = self.disk.state().released.clone();
+            released.retain(|name| !now.contains_key(name) && self.disk.has_journaled(name));
+            self.disk.update_state(|state| state.released = released)?;
+        }
+        Ok(())
+    }
+
+    /// The logs that this directory should hold, but that are not open. Does no I/O.
+    pub(crate) fn unopened_logs(&self) -> Vec<(String, TopicId)> {
+        let unopened = self.inventory.unopened.lock();
+        unopened.iter().map(|(name, log)| (name.clone(), log.topic_id())).collect()
+    }
+
+    /// Logs the missing logs that a start has neither released nor re-created in this directory.
+    pub(in crate::log) fn report_missing(&self) {
+        for (name, _) in self.unopened_logs() {
+            if self.found.names.binary_search(&name).is_err() {
+                tracing::error!(
+                    log = name,
+                    directory = self.location(),
+                    "a log is missing from its directory and was not re-created there; its \
+                     records are lost unless another replica or an offline directory has them"
+                );
+            }
+        }
+    }
+
+    /// Whether this directory should have the log, but has not opened it.
+    pub(crate) fn misses(&self, topic: &str, id: TopicPartition) -> bool {
+        self.expects(&log_name(topic, id.partition), id.topic)
+    }
+
+    fn expects(&self, name: &str, topic_id: TopicId) -> bool {
+        self.expected_topic(name).is_some_and(|id| [topic_id, TopicId::NONE].contains(&id))
+    }
+
+    /// The topic ID that the log `name` should have, until it is opened.
+    pub(in crate::log) fn expected_topic(&self, name: &str) -> Option<TopicId> {
+        self.inventory.unopened.lock().get(name).map(|log| log.topic_id())
+    }
+
+    /// Durably records that these logs are not expected any more. The caller keeps the result until
+    /// they are closed.
+    pub(crate) fn release(&self, names: Vec<String>) -> Result<impl Drop, LogError> {
+        let releasing = self.inventory.releasing.read();
+        for name in names {
+            self.inventory.unopened.lock().remove(&name);
+            let mut state = self.disk.state();
+            state.lost.remove(&name);
+            state.released.insert(name);
+        }
+        // A deletion must work on a full disk, and the next write of the state includes this. A crash
+        // before that makes a start report the logs as missing if they are replicas again.
+        unless_no_space(self.disk.write_state())?;
+        Ok(releasing)
+    }
+
+    /// Ends the release of an earlier log called `name`, which would hide the loss of the new one.
+    /// Its journal entries must be cancelled. During a concurrent release, this is left to the next
+    /// checkpoint.
+    pub(in crate::log) fn end_release(&self, name: &str) -> Result<(), LogError> {
+        if !self.disk.repairs() || !self.disk.state().released.contains(name) {
+            return Ok(());
+        }
+        let listed = self.inventory.listed.lock();
+        if listed.contains_key(name) {
+            drop(listed);
+            return self.write_inventory();
+        }
+        let Some(_no_release) = self.inventory.releasing.try_write() else { return Ok(()) };
+        // One write covers all logs of a re-created topic that have no journal entries.
+        let mut released = self.disk.state().released.clone();
+        released.retain(|other| listed.contains_key(other) || self.disk.has_journaled(other));
+        self.disk.update_state(|state| state.released = released)
+    }
+
+    /// Before the log `name` is created, durably records its loss if it should exist already.
+    pub(in crate::log) fn record_if_lost(
+        &self,
+        name: &str,
+        topic_id: TopicId,
+    ) -> Result<(), LogError> {
+        if !self.expects(name, topic_id) {
+            return Ok(());
+        }
+        tracing::error!(
+            log = name,
+            directory = self.location(),
+            "a log is missing; re-creating it as an incomplete replica"
+        );
+        let _turn = self.inventory.listed.lock();
+        if self.disk.state().lost.contains_key(name) {
+            return self.disk.check();
+        }
+        // One write covers all missing logs.
+        let mut lost = self.inventory.unopened.lock().clone();
+        lost.retain(|other, _| other == name || self.found.names.binary_search(other).is_err());
+        self.disk.update_state(|state| state.lost.extend(lost))
+    }
+
+    /// Passes a recorded loss on to a log that was just loaded or created.
+    pub(in crate::log) fn handle_opened(&self, log: &Log) -> Result<(), LogError> {
+        self.inventory.unopened.lock().remove(log.name());
+        let Some(lost) = self.disk.state().lost.get(log.name()).copied() else { return Ok(()) };
+        if [log.topic_id(), TopicId::NONE].contains(&lost.topic_id()) {
+            log.mark_lost_tail(LostTail::new(
+                log.log_end_offset().max(Offset(lost.reached)),
+                false,
+            ))?;
+        }
+        self.disk.state().lost.remove(log.name());
+        let was_last = self.disk.state().lost.is_empty();
+        if was_last { self.disk.write_state() } else { Ok(()) }
+    }
+}

@@ -1,0 +1,700 @@
+//! A log directory: the logs in it, its identity, its checkpoints and its lock.
+//!
+//! Opening reads only the directory's own files; the logs are then loaded one by one, so that a
+//! caller can load many at once. Invariant: the marker of a clean shutdown is removed, durably,
+//! before the first log is opened for writing, and written again only after all are closed.
+
+pub(crate) mod ballast;
+#[doc(hidden)]
+pub mod checkpoint;
+pub(super) mod directory_state;
+pub(super) mod incarnations;
+pub(super) mod inventory;
+pub(super) mod log_start;
+pub(super) mod moves;
+pub(crate) mod ownership;
+pub(super) mod reserve;
+pub(crate) mod root_files;
+pub(super) mod space;
+pub(super) mod trusted_time;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use parking_lot::{Mutex, RwLock};
+
+use self::{
+    checkpoint::{
+        CLEAN_SHUTDOWN, CLEANER, HIGH_WATERMARKS, LOG_STARTS, META_PROPERTIES, MetaProperties,
+        Offsets, PARTITION_METADATA, RECOVERY_POINTS, decode_offsets, encode_clean_shutdown,
+        encode_partition_metadata,
+    },
+    incarnations::read_clean_shutdown,
+    inventory::Inventory,
+    ownership::MARKED,
+};
+use super::{
+    config::LogConfig,
+    error::{LogError, Operation},
+    fs::{
+        dir::{Dir, Lock, Space},
+        disk::{Disk, DiskId, SYNCED_EACH},
+    },
+    partition::Log,
+    recovery::{Checkpointed, Recovery},
+    write::journal::ALL_SEGMENTS,
+};
+use crate::base::{BrokerEpoch, Offset, PartitionIndex, TopicId};
+
+/// The longest name of a file, in bytes.
+pub(super) const NAME_MAX: usize = 255;
+pub(super) const DELETED: &str = "-delete";
+
+/// Why a directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// Another process uses it.
+    #[error("log directory {location} is in use by another process")]
+    Locked {
+        /// The directory.
+        location: String,
+    },
+    /// The disk or a file failed.
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
+/// Why a log was not created.
+#[derive(Debug, thiserror::Error)]
+pub enum CreateError {
+    /// A log of another topic has the name.
+    #[error("the directory of {name} contains a log with a different topic id, {found}")]
+    Inconsistent {
+        /// The log.
+        name: String,
+        /// The topic id of the one that is there.
+        found: TopicId,
+    },
+    /// The disk failed.
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
+/// A directory of logs.
+#[derive(Debug)]
+pub struct LogDirectory {
+    pub(super) disk: Arc<Disk>,
+    lock: Mutex<Option<Box<dyn Lock>>>,
+    meta: RwLock<Option<MetaProperties>>,
+    pub(super) logs: RwLock<BTreeMap<Arc<str>, Arc<Log>>>,
+    /// Copies that are to take the place of a log in another directory, by that log's name.
+    pub(super) futures: RwLock<BTreeMap<Arc<str>, Arc<Log>>>,
+    /// Logs that have moved to another directory: what is left of them here is not used.
+    /// Async tasks read it, so it is never write-locked during I/O.
+    pub(super) moved: RwLock<Offsets>,
+    pub(super) found: Found,
+    pub(super) inventory: Inventory,
+    deletions: Mutex<u64>,
+    /// Deleted logs whose directory could not be renamed for lack of space. Held over the renames.
+    unrenamed: Mutex<BTreeMap<Arc<str>, TopicId>>,
+    /// Whether a log was deleted since the last [`Self::sweep`].
+    pub(super) needs_sweep: AtomicBool,
+    /// For the clean shutdown marker.
+    broker_epoch: Mutex<Option<BrokerEpoch>>,
+    /// Whether no log is begun or deleted any more, as the directory closes.
+    closed: RwLock<bool>,
+}
+
+/// What lay in the directory when it was opened.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    clean_epoch: Option<BrokerEpoch>,
+    /// Whether the root files are older than the broker's last registration.
+    pub(super) is_outdated: AtomicBool,
+    /// Whether the node's logs have owner markers, which earlier releases did not write.
+    pub(super) is_marked: bool,
+    /// The directories of logs, in order.
+    pub(super) names: Vec<String>,
+    /// Directories of futures, by the name of the log.
+    pub(super) futures: BTreeMap<String, String>,
+    pub(super) recovery_points: Offsets,
+    pub(super) log_starts: Offsets,
+}
+
+/// The name of a partition's log.
+pub(super) fn log_name(topic: &str, partition: PartitionIndex) -> String {
+    format!("{topic}-{partition}")
+}
+
+impl LogDirectory {
+    /// Locks a directory, reads its checkpoints and replays its journal. No log is loaded yet.
+    ///
+    /// # Errors
+    /// Where another process has it, or its files cannot be read.
+    pub fn open(dir: Arc<dyn Dir>) -> Result<Self, OpenError> {
+        let disk = Arc::new(Disk::new(dir));
+        let lock = disk.run(Operation::Lock, "", |dir| match dir.lock() {
+            Ok(lock) => Ok(Some(lock)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(error),
+        })?;
+        let lock = lock.ok_or_else(|| OpenError::Locked { location: disk.location() })?;
+        // After a kill or a failed sync, a rename can be visible without being durable.
+        disk.run(Operation::Sync, "", |dir| dir.sync_dir(""))?;
+        // This comes first: if it is unreadable, the disk has failed and nothing is rebuilt.
+        let meta = match disk.read_root(META_PROPERTIES)? {
+            Some(bytes) => Some(
+                MetaProperties::decode(&bytes)
+                    .map_err(|damage| disk.corrupt(META_PROPERTIES, 0, damage))?,
+            ),
+            None => None,
+        };
+        let has_state = disk.read_state()?;
+        let is_marked = disk.state().has_all_copies;
+        let mut found = Found {
+            is_marked,
+            recovery_points: read_offsets(&disk, RECOVERY_POINTS)?,
+            log_starts: read_offsets(&disk, LOG_STARTS)?,
+            ..Found::default()
+        };
+        *disk.high_watermarks.offsets.lock() = read_offsets(&disk, HIGH_WATERMARKS)?;
+        *disk.cleaner_points.offsets.lock() = read_offsets(&disk, CLEANER)?;
+        // Names of former runs are not given twice.
+        let (mut last_number, mut has_marker) = (0, false);
+        for entry in disk.run(Operation::List, "", |dir| dir.list(""))? {
+            last_number = last_number.max(number_of(&entry.name).unwrap_or(0));
+            found.is_marked |= entry.name == MARKED;
+            has_marker |= entry.name == CLEAN_SHUTDOWN;
+            if entry.is_dir && is_log_name(&entry.name) {
+                found.names.push(entry.name);
+            } else if let Some(key) = moves::key_of(&entry.name).filter(|_| entry.is_dir) {
+                found.futures.insert(key.to_owned(), entry.name);
+            }
+        }
+        let moved = moves::read_moved(&disk, &found.names)?;
+        disk.recovery_points.offsets.lock().clone_from(&found.recovery_points);
+        disk.log_starts.offsets.lock().clone_from(&found.log_starts);
+        found.clean_epoch = read_clean_shutdown(&disk, has_marker, has_state)?;
+        let mut directory = Self {
+            disk,
+            lock: Mutex::new(Some(lock)),
+            meta: RwLock::new(meta),
+            logs: RwLock::default(),
+            futures: RwLock::default(),
+            moved: RwLock::new(moved),
+            broker_epoch: Mutex::new(found.clean_epoch),
+            found,
+            inventory: Inventory::default(),
+            deletions: Mutex::new(last_number),
+            unrenamed: Mutex::default(),
+            needs_sweep: AtomicBool::default(),
+            closed: RwLock::default(),
+        };
+        directory.replay_journal(has_state)?;
+        directory.read_inventory()?;
+        Ok(directory)
+    }
+
+    /// A directory that could not be opened, kept as one that is offline.
+    #[must_use]
+    pub fn failed(dir: Arc<dyn Dir>, error: LogError) -> Self {
+        Self {
+            disk: Arc::new(Disk::offline(dir, error)),
+            lock: Mutex::default(),
+            meta: RwLock::default(),
+            logs: RwLock::default(),
+            futures: RwLock::default(),
+            moved: RwLock::default(),
+            broker_epoch: Mutex::default(),
+            found: Found::default(),
+            inventory: Inventory::default(),
+            deletions: Mutex::default(),
+            unrenamed: Mutex::default(),
+            needs_sweep: AtomicBool::default(),
+            closed: RwLock::default(),
+        }
+    }
+
+    /// Calls `then` once, when the directory goes offline, or at once where it is.
+    pub fn on_offline(&self, then: impl Fn(&LogError) + Send + Sync + 'static) {
+        self.disk.on_offline(Box::new(then));
+    }
+
+    /// Why the directory is offline, if it is.
+    #[must_use]
+    pub fn failure(&self) -> Option<Arc<LogError>> {
+        self.disk.failure().cloned()
+    }
+
+    /// The absolute path.
+    #[must_use]
+    pub fn location(&self) -> String {
+        self.disk.location()
+    }
+
+    /// Room on the volume.
+    ///
+    /// # Errors
+    /// Where the disk fails.
+    pub fn space(&self) -> Result<Space, LogError> {
+        self.disk.run(Operation::Read, "", Dir::space)
+    }
+
+    /// Files that are open now.
+    #[must_use]
+    pub fn open_handles(&self) -> usize {
+        self.disk.open_handles()
+    }
+
+    /// Whether the directory was closed in order.
+    #[must_use]
+    pub fn was_clean(&self) -> bool {
+        self.clean_broker_epoch().is_some()
+    }
+
+    /// The broker epoch of the last shutdown, if that was clean. Earlier releases wrote -1.
+    pub(crate) fn clean_broker_epoch(&self) -> Option<BrokerEpoch> {
+        self.found.clean_epoch.filter(|_| !self.found.is_outdated.load(Ordering::Acquire))
+    }
+
+    /// Sets the epoch that [`Self::close`] writes to the clean shutdown marker. Does no I/O.
+    pub(crate) fn set_broker_epoch(&self, epoch: BrokerEpoch) {
+        *self.broker_epoch.lock() = Some(epoch);
+    }
+
+    /// Allows the files that need metadata level 4. Does no I/O.
+    #[doc(hidden)]
+    pub fn enable_repair(&self) {
+        self.disk.repairs.store(true, Ordering::Release);
+    }
+
+    /// Calls `notify` with a log's name whenever its damage changes. It runs on the thread that
+    /// found the damage, so it must neither block nor call the log.
+    pub(crate) fn on_damage(&self, notify: impl Fn(&str) + Send + Sync + 'static) {
+        self.disk.on_damage.lock().push(Arc::new(notify));
+    }
+
+    /// The number of files that were rebuilt since the directory was opened.
+    pub(crate) fn rebuilt_files(&self) -> u64 {
+        self.disk.rebuilt_files.load(Ordering::Relaxed)
+    }
+
+    /// Whose directory it is; none where it was never used.
+    #[must_use]
+    pub fn meta(&self) -> Option<MetaProperties> {
+        *self.meta.read()
+    }
+
+    /// Notes whose directory it is.
+    ///
+    /// # Errors
+    /// Where the disk fails.
+    pub fn set_meta(&self, meta: MetaProperties) -> Result<(), LogError> {
+        let mut held = self.meta.write();
+        self.disk.write_root(META_PROPERTIES, meta.encode().into_bytes())?;
+        *held = Some(meta);
+        Ok(())
+    }
+
+    /// The logs that were found, each to be loaded with [`Self::load`].
+    #[must_use]
+    pub fn found(&self) -> Vec<String> {
+        let moved = self.moved.read();
+        self.found.names.iter().filter(|name| !moved.contains_key(*name)).cloned().collect()
+    }
+
+    /// The high watermark that was last checkpointed for a log.
+    #[must_use]
+    pub fn high_watermark(&self, name: &str) -> Option<Offset> {
+        self.disk.high_watermarks.offsets.lock().get(name).copied()
+    }
+
+    /// Opens a log that was found. May run for several logs at once.
+    ///
+    /// # Errors
+    /// Where the disk fails or what was flushed is damaged; the directory is offline then.
+    pub fn load(
+        &self,
+        name: &str,
+        config: Arc<LogConfig>,
+        now_ms: i64,
+    ) -> Result<(Arc<Log>, Recovery), LogError> {
+        self.load_without_expiry(name, config, now_ms)
+            .inspect(|(log, _)| log.expire_producers(now_ms))
+    }
+
+    /// Like [`Self::load`], but expires no producers, because a node that starts has not checked its
+    /// clock yet.
+    pub(crate) fn load_without_expiry(
+        &self,
+        name: &str,
+        config: Arc<LogConfig>,
+        now_ms: i64,
+    ) -> Result<(Arc<Log>, Recovery), LogError> {
+        let _critical = self.disk.critical()?;
+        let mut checkpointed = self.checkpointed(name);
+        if self.found.is_outdated.load(Ordering::Acquire)
+            && let Some(expected) = self.expected_topic(name)
+            && !self.is_same_log(name, expected)?
+        {
+            // The checkpoints are those of an earlier topic with this name.
+            self.forget(name)?;
+            checkpointed = Checkpointed::NEW;
+        }
+        let (log, recovery) = Log::open(&self.disk, name, config, checkpointed, now_ms)
+            .map_err(|error| self.disk.fail(error))?;
+        self.handle_opened(&log)?;
+        let end = log.log_end_offset();
+        if let Some(high_watermark) = self.high_watermark(name).filter(|offset| *offset > end) {
+            tracing::warn!(
+                log = name, %end, %high_watermark,
+                "the log ends below its last high watermark; the committed records in between are \
+                 lost unless another replica has them"
+            );
+        }
+        // Neither may cover the records that replace a lost tail. `create` writes them.
+        self.disk.high_watermarks.lower_in_memory(name, end);
+        self.disk.cleaner_points.lower_in_memory(name, end);
+        let log = Arc::new(log);
+        self.insert_log(&log);
+        Ok((log, recovery))
+    }
+
+    /// What was known of a log when the directory was opened.
+    pub(super) fn checkpointed(&self, name: &str) -> Checkpointed {
+        let offset = |offsets: &Offsets| offsets.get(name).copied().unwrap_or_default();
+        Checkpointed {
+            clean: self.was_clean(),
+            recovery_point: offset(&self.found.recovery_points),
+            log_start_offset: offset(&self.found.log_starts),
+        }
+    }
+
+    pub(super) fn insert_log(&self, log: &Arc<Log>) {
+        self.disk.keep_log_directory(&log.name, log.topic_id());
+        self.logs.write().insert(Arc::clone(&log.name), Arc::clone(log));
+    }
+
+    /// A log that is open.
+    #[must_use]
+    pub fn log(&self, topic: &str, partition: PartitionIndex) -> Option<Arc<Log>> {
+        self.logs.read().get(&*log_name(topic, partition)).cloned()
+    }
+
+    pub(crate) fn disk_id(&self) -> DiskId {
+        self.disk.id()
+    }
+
+    /// Whether `log` is or was stored in this directory.
+    pub(crate) fn stores(&self, log: &Log) -> bool {
+        Arc::ptr_eq(&self.disk, &log.disk)
+    }
+
+    /// All logs that are open, by name.
+    #[must_use]
+    pub fn logs(&self) -> Vec<Arc<Log>> {
+        self.logs.read().values().cloned().collect()
+    }
+
+    /// The number of open logs and futures.
+    pub(crate) fn log_count(&self) -> usize {
+        let logs = self.logs.read().len();
+        logs + self.futures.read().len()
+    }
+
+    /// Creates a log, or returns the open one. It survives a power cut once it was flushed. A log that
+    /// this directory should hold already is created with a lost tail.
+    ///
+    /// # Errors
+    /// Where a log of another topic has the name, or the disk fails.
+    pub fn create(
+        &self,
+        topic: &str,
+        partition: PartitionIndex,
+        topic_id: TopicId,
+        config: Arc<LogConfig>,
+        now_ms: i64,
+    ) -> Result<Arc<Log>, CreateError> {
+        let name = log_name(topic, partition);
+        if let Some(log) = self.log(topic, partition) {
+            if log.topic_id() == TopicId::NONE {
+                let _critical = self.disk.critical()?;
+                // The log may hold flushed records already, so this cannot wait for a flush.
+                let text = encode_partition_metadata(topic_id);
+                self.disk.replace(&format!("{name}/{PARTITION_METADATA}"), text.as_bytes())?;
+                self.write_marker(&name, &name, topic_id)?;
+                *log.topic_id.write() = topic_id;
+            }
+            if log.topic_id() == topic_id {
+                self.disk.lower(&self.disk.high_watermarks, &name, log.log_end_offset())?;
+                self.disk.lower(&self.disk.cleaner_points, &name, log.log_end_offset())?;
+                return Ok(log);
+            }
+            return Err(CreateError::Inconsistent { name, found: log.topic_id() });
+        }
+        let _open = self.stay_open(&name)?;
+        let _critical = self.disk.critical()?;
+        self.disk.begin()?;
+        self.finish_deletions()?;
+        // What is left of one that has moved away would be taken for this one.
+        self.delete_moved(&name)?;
+        self.record_if_lost(&name, topic_id)?;
+        self.forget(&name)?;
+        self.end_release(&name)?;
+        let is_empty = self.create_log_directory(&name, &name, topic_id)?;
+        self.write_metadata(&name, topic_id)?;
+        let log = Arc::new(if is_empty {
+            Log::create(&self.disk, &name, config, topic_id, now_ms)?
+        } else {
+            Log::open(&self.disk, &name, config, Checkpointed::NEW, now_ms)?.0
+        });
+        self.handle_opened(&log)?;
+        self.insert_log(&log);
+        Ok(log)
+    }
+
+    /// Keeps the directory from being closed while a log is begun or deleted, which the mark of a clean
+    /// stop would not fit.
+    pub(super) fn stay_open(&self, name: &str) -> Result<impl Drop, LogError> {
+        let closed = self.closed.read();
+        if *closed { Err(LogError::Closed(name.into())) } else { Ok(closed) }
+    }
+
+    /// A former log of that name must lend nothing to the one that is begun.
+    pub(super) fn forget(&self, name: &str) -> Result<(), LogError> {
+        let disk = &*self.disk;
+        disk.discard_journaled(name, ALL_SEGMENTS, || Ok(()))?;
+        disk.checkpoints().iter().try_for_each(|one| disk.lower(one, name, Offset::ZERO))
+    }
+
+    pub(super) fn write_metadata(&self, name: &str, topic_id: TopicId) -> Result<(), LogError> {
+        let metadata = format!("{name}/{PARTITION_METADATA}");
+        self.disk.run(Operation::Write, &metadata, |dir| {
+            let file = dir.open(&metadata, super::fs::dir::Open::Truncated)?;
+            let text = encode_partition_metadata(topic_id);
+            file.write_at(0, &mut [io::IoSlice::new(text.as_bytes())])
+        })
+    }
+
+    /// Takes a log out of use and renames its directory; [`Self::sweep`] removes the files.
+    ///
+    /// # Errors
+    /// Where the disk fails.
+    pub fn delete(&self, topic: &str, partition: PartitionIndex) -> Result<(), LogError> {
+        self.delete_all(&[(topic, partition)])
+    }
+
+    /// The same for several, which is quicker than one after the other.
+    ///
+    /// # Errors
+    /// Where the disk fails, or the directory closes; the next start finds those that are left.
+    pub fn delete_all(&self, logs: &[(&str, PartitionIndex)]) -> Result<(), LogError> {
+        let names = logs.iter().map(|(topic, partition)| log_name(topic, *partition));
+        let names: Vec<_> = names.filter(|name| self.logs.read().contains_key(&**name)).collect();
+        let Some(first) = names.first() else { return Ok(()) };
+        let _released = {
+            let _open = self.stay_open(first)?;
+            self.release(names.clone())?
+        };
+        for name in &names {
+            let _open = self.stay_open(name)?;
+            let Some(log) = self.logs.write().remove(&**name) else { continue };
+            self.delete_log(&log)?;
+        }
+        self.sync_names()?;
+        for checkpoint in self.disk.checkpoints() {
+            names.iter().for_each(|name| checkpoint.lower_in_memory(name, Offset::ZERO));
+        }
+        Ok(())
+    }
+
+    /// Closes a log and renames its directory for [`Self::sweep`]. Works on a full disk.
+    pub(super) fn delete_log(&self, log: &Log) -> Result<(), LogError> {
+        let mut unrenamed = self.unrenamed.lock();
+        match self.put_away(log, DELETED) {
+            Err(error) if error.is_no_space() => {
+                unrenamed.insert(Arc::clone(&log.name), log.topic_id());
+                self.needs_sweep.store(true, Ordering::Release);
+                // Below metadata level 4, missing segments would fail the next start.
+                let segments = log.state.read().segments.clone();
+                let mut removable = segments.iter().filter(|_| self.disk.repairs());
+                removable.try_for_each(|segment| segment.remove(&self.disk))
+            }
+            renamed => renamed,
+        }
+    }
+
+    /// Renames the directories that [`Self::delete_log`] could not, which frees their names.
+    pub(super) fn finish_deletions(&self) -> Result<(), LogError> {
+        let mut unrenamed = self.unrenamed.lock();
+        while let Some(entry) = unrenamed.first_entry() {
+            self.rename_away(entry.key(), *entry.get(), DELETED)?;
+            entry.remove();
+            self.sync_names()?;
+        }
+        Ok(())
+    }
+
+    /// Whether [`Self::sweep`] has deleted logs to remove. Does no I/O.
+    pub(crate) fn needs_sweep(&self) -> bool {
+        self.needs_sweep.load(Ordering::Acquire)
+    }
+
+    /// Makes the names of the logs' directories survive a power cut.
+    pub(super) fn sync_names(&self) -> Result<(), LogError> {
+        self.disk.run(Operation::Sync, "", |dir| dir.sync_dir(""))
+    }
+
+    /// Takes a log out of use and gives its directory another name, until [`Self::sync_names`] not for
+    /// good.
+    pub(super) fn put_away(&self, log: &Log, suffix: &str) -> Result<(), LogError> {
+        // Both go by the names of files, which are about to be free.
+        let _halted = log.halt();
+        log.discard();
+        self.rename_away(&log.name, log.topic_id(), suffix).map(drop)
+    }
+
+    /// Gives a directory a unique name that ends in `suffix`, and returns that name.
+    pub(super) fn rename_away(
+        &self,
+        name: &str,
+        topic_id: TopicId,
+        suffix: &str,
+    ) -> Result<String, LogError> {
+        let number = {
+            let mut deletions = self.deletions.lock();
+            *deletions += 1;
+            *deletions
+        };
+        // The id keeps it apart from a later log of that name, the number from its other deletions. Of a
+        // long name the end goes.
+        let end = format!(".{}{number}{suffix}", topic_id.0.simple());
+        let to = format!("{}{end}", name.get(..NAME_MAX - end.len()).unwrap_or(name));
+        self.disk.run(Operation::Rename, name, |dir| dir.rename(name, &to))?;
+        self.needs_sweep.fetch_or(suffix == DELETED, Ordering::AcqRel);
+        Ok(to)
+    }
+
+    /// Writes recovery points and log start offsets, so that a restart has less to recover and
+    /// deleted records stay deleted.
+    ///
+    /// # Errors
+    /// Where the disk fails.
+    pub fn checkpoint(&self) -> Result<(), LogError> {
+        self.disk.measure_quarantine()?;
+        self.upgrade_root_files()?;
+        self.write_inventory()?;
+        let of = |offset: fn(&Log) -> Offset| {
+            let logs = self.logs().into_iter().chain(self.futures());
+            logs.map(|log| (log.key.to_string(), offset(&log))).collect::<Offsets>()
+        };
+        self.disk
+            .write_checkpoint(&self.disk.recovery_points, || of(Log::recovery_point_of_start))?;
+        self.disk.write_checkpoint(&self.disk.log_starts, || {
+            let mut starts = of(Log::log_start_offset);
+            starts.retain(|_, start| *start > Offset::ZERO);
+            starts
+        })
+    }
+
+    /// [`Self::checkpoint`], unless the directory is closed.
+    pub(crate) fn checkpoint_if_open(&self) -> Result<(), LogError> {
+        let _open = self.stay_open("the directory")?;
+        self.checkpoint()
+    }
+
+    /// Rebuilds the checkpoints and other root files that were damaged since they were written. Blocks.
+    pub(crate) fn scrub_files(&self) -> Result<(), LogError> {
+        let _open = self.stay_open("the directory")?;
+        self.disk.scrub_root_files()
+    }
+
+    /// Writes the high watermarks that the caller keeps, by log name.
+    ///
+    /// # Errors
+    /// Where the disk fails.
+    pub fn checkpoint_high_watermarks(
+        &self,
+        now: impl FnOnce() -> BTreeMap<String, Offset>,
+    ) -> Result<(), LogError> {
+        self.disk.write_checkpoint(&self.disk.high_watermarks, now)
+    }
+
+    /// Up to where a log is compacted.
+    #[must_use]
+    pub fn cleaner_point(&self, name: &str) -> Option<Offset> {
+        self.disk.cleaner_points.offsets.lock().get(name).copied()
+    }
+
+    /// Closes all logs in order, so that the next start has nothing to recover.
+    ///
+    /// # Errors
+    /// Where the disk fails; the next start recovers then.
+    pub fn close(&self) -> Result<(), LogError> {
+        *self.closed.write() = true;
+        let logs: Vec<_> = self.logs().into_iter().chain(self.futures()).collect();
+        let closed = self.close_logs(&logs);
+        if closed.as_ref().is_err_and(LogError::is_no_space) {
+            // The directory is online, so only this keeps queued jobs from writing to it.
+            for log in &logs {
+                let _halted = log.halt();
+                log.discard();
+            }
+        } else {
+            closed.clone()?;
+        }
+        // A queued job may keep the directory for a moment, which must not fail the next start.
+        self.lock.lock().take();
+        closed
+    }
+
+    fn close_logs(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
+        let each = logs.iter().filter(|log| log.is_changed()).count() <= SYNCED_EACH;
+        let mut written = false;
+        for log in logs {
+            written |= log.finish(each)?;
+        }
+        if written {
+            if !each {
+                self.disk.sync_volume()?;
+            }
+            logs.iter().for_each(|log| log.finished());
+        }
+        // Without any log, the previous marker is still there.
+        self.disk.begin()?;
+        self.remove_journal()?;
+        self.checkpoint()?;
+        // The marker must not vouch for a checkpoint that was replaced while the node ran.
+        self.disk.scrub_root_files()?;
+        let epoch = self.broker_epoch.lock().unwrap_or(BrokerEpoch(-1));
+        self.disk.update_state(|state| state.clean_epoch = Some(epoch.0))?;
+        self.disk.replace(CLEAN_SHUTDOWN, encode_clean_shutdown(epoch).as_bytes())
+    }
+}
+
+pub(super) fn read_offsets(disk: &Disk, path: &'static str) -> Result<Offsets, LogError> {
+    match disk.read_root(path)? {
+        Some(bytes) => decode_offsets(&bytes).map_err(|damage| disk.corrupt(path, 0, damage)),
+        None => Ok(Offsets::new()),
+    }
+}
+
+/// The number of a directory that was taken out of use.
+pub(super) fn number_of(name: &str) -> Option<u64> {
+    let of = name.strip_suffix(DELETED).or_else(|| name.strip_suffix(moves::STRAY))?;
+    of.rsplit_once('.')?.1.get(32..)?.parse().ok()
+}
+
+/// Whether a directory is named as a log that is kept.
+pub fn is_log_name(name: &str) -> bool {
+    !name.ends_with(DELETED)
+        && name
+            .rsplit_once('-')
+            .is_some_and(|(topic, partition)| !topic.is_empty() && partition.parse::<u32>().is_ok())
+}

@@ -1,0 +1,373 @@
+//! Tells the logs and files that this node created from all others, which it never deletes.
+//!
+//! Kafka and Ottla write the same format, so a log's contents do not show who wrote it. Each log
+//! directory therefore contains an empty *owner marker*, whose name binds the cluster, the node, the
+//! topic ID and the log's name. A log that was copied from elsewhere, renamed or overwritten has no
+//! marker that matches. The marker becomes durable with the directory sync of the log's first flush.
+//!
+//! Invariants:
+//! - A foreign log is not opened, because recovery would truncate it. It is renamed to `-stray`.
+//! - Only files with names that Ottla writes are removed.
+//! - A lost marker is harmless: the next start restores it for a current replica, and sets any other
+//!   log aside instead of deleting it.
+//!
+//! Releases without markers wrote no [`MARKED`] file. In such a directory, the recovery point
+//! checkpoint lists the node's logs.
+
+use std::sync::atomic::Ordering;
+
+use tracing::warn;
+
+use super::{
+    DELETED, LogDirectory,
+    checkpoint::{
+        LEADER_EPOCHS, MIRROR, PARTITION_METADATA, decode_partition_metadata,
+        encode_partition_metadata,
+    },
+    moves::{FUTURE, STRAY},
+    number_of,
+    space::unless_no_space,
+};
+use crate::{
+    base::{Offset, TopicId},
+    log::{
+        error::{LogError, Operation},
+        fs::{
+            dir::{Entry, Open},
+            disk::Disk,
+        },
+        integrity::manifest::{MANIFEST, Stamp},
+        producers::producer_owners::PRODUCER_OWNERS,
+        segment::Kind,
+    },
+};
+
+/// An empty file in the root of a log directory: all of the node's logs there have owner markers.
+pub(crate) const MARKED: &str = "ottla-log-directory";
+const MARKER_PREFIX: &str = "ottla-owner.";
+
+/// What the cluster's metadata has under a log's name.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KnownTopic {
+    pub(crate) id: TopicId,
+    /// Whether this node is a replica of the log's partition.
+    pub(crate) is_replica: bool,
+}
+
+/// The parts of `ottla-owner.<cluster ID>.<node ID>.<topic ID>.<CRC of the log's name>`.
+struct Marker<'a> {
+    owner: &'a str,
+    topic_id: TopicId,
+    name_crc: &'a str,
+}
+
+impl<'a> Marker<'a> {
+    fn parse(file: &'a str) -> Option<Self> {
+        let (rest, name_crc) = file.strip_prefix(MARKER_PREFIX)?.rsplit_once('.')?;
+        let (owner, topic_id) = rest.rsplit_once('.')?;
+        Some(Self { owner, topic_id: topic_id.parse().ok()?, name_crc })
+    }
+}
+
+/// A log's name can be as long as a file name, so the marker holds only its checksum.
+fn name_crc(log: &str) -> String {
+    format!("{:08x}", crc32c::crc32c(log.as_bytes()))
+}
+
+/// The number of characters in which two topic IDs differ.
+fn distance(a: TopicId, b: TopicId) -> usize {
+    a.to_string().bytes().zip(b.to_string().bytes()).filter(|(a, b)| a != b).count()
+}
+
+/// What a log's directory contains, read without changing it.
+struct Contents {
+    entries: Vec<Entry>,
+    /// From `partition.metadata`, if that exists and is intact.
+    topic_id: Option<TopicId>,
+}
+
+impl Contents {
+    fn markers(&self) -> impl Iterator<Item = Marker<'_>> {
+        self.entries.iter().filter_map(|entry| Marker::parse(&entry.name))
+    }
+
+    /// The markers of `owner` that `partition.metadata` does not contradict.
+    fn markers_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = Marker<'a>> {
+        self.markers().filter(move |marker| {
+            marker.owner == owner && self.topic_id.is_none_or(|id| id == marker.topic_id)
+        })
+    }
+
+    fn is_unmarked(&self) -> bool {
+        self.markers().next().is_none()
+    }
+
+    fn has_damaged_metadata(&self) -> bool {
+        self.topic_id.is_none() && self.entries.iter().any(|entry| entry.name == PARTITION_METADATA)
+    }
+}
+
+/// Whether a file in a log's directory has a name that Ottla writes.
+pub(crate) fn is_log_file(name: &str) -> bool {
+    let small = name.strip_suffix(".tmp").unwrap_or(name);
+    if [PARTITION_METADATA, LEADER_EPOCHS, MIRROR, MANIFEST, PRODUCER_OWNERS].contains(&small)
+        || Stamp::parse(name).is_some()
+        || Marker::parse(name).is_some()
+    {
+        return true;
+    }
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let Some((_, suffix)) = name.split_at_checked(20).filter(|(base, _)| is_number(base)) else {
+        return false;
+    };
+    if let Some(log) = suffix.strip_suffix(".torn") {
+        return log == ".log" || log.strip_prefix(".log.").is_some_and(is_number);
+    }
+    let kind = [".cleaned", ".patch", ".swap"].iter().find_map(|end| suffix.strip_suffix(end));
+    let kind = kind.unwrap_or(suffix);
+    [".snapshot", ".snapshot.tmp"].contains(&suffix)
+        || Kind::ALL.iter().any(|one| one.suffix() == kind)
+}
+
+fn is_log_entry(entry: &Entry) -> bool {
+    !entry.is_dir && is_log_file(&entry.name)
+}
+
+/// The entries of a log's directory that recovery may change or remove.
+pub(in crate::log) fn list_log_files(disk: &Disk, path: &str) -> Result<Vec<Entry>, LogError> {
+    let mut entries = disk.run(Operation::List, path, |dir| dir.list(path))?;
+    entries.retain(is_log_entry);
+    Ok(entries)
+}
+
+impl LogDirectory {
+    /// Decides whether a log that was found belongs to this node and may be loaded. A foreign log is
+    /// set aside, and a directory without any log files is left alone.
+    pub(crate) fn claim(&self, name: &str, known: Option<KnownTopic>) -> Result<bool, LogError> {
+        let contents = self.contents(name)?;
+        // Before the first flush, a power cut can tear the metadata or drop the marker.
+        let was_flushed = self.checkpointed(name).recovery_point > Offset::ZERO;
+        if let Some(topic_id) = self.marked_topic(&contents, name) {
+            if contents.topic_id.is_none() {
+                let path = format!("{name}/{PARTITION_METADATA}");
+                self.disk.replace(&path, encode_partition_metadata(topic_id).as_bytes())?;
+                if was_flushed {
+                    self.disk.note_rebuilt(&path, "it did not match the log's owner marker");
+                }
+            }
+            return Ok(true);
+        }
+        let is_listed = contents.is_unmarked() && self.found.recovery_points.contains_key(name);
+        if let Some(topic_id) = contents.topic_id {
+            let is_replica = known.is_some_and(|known| known.id == topic_id && known.is_replica);
+            // If the name now stands for another topic, the log may be a copy from another cluster
+            // that an operator put in place of the listed one.
+            let is_legacy = is_listed
+                && !self.found.is_marked
+                && known.is_none_or(|known| known.id == topic_id);
+            if is_replica || is_legacy {
+                self.write_marker(name, name, topic_id)?;
+                if was_flushed && self.expected_topic(name) == Some(topic_id) {
+                    self.disk.note_rebuilt(name, "the log's owner marker was missing");
+                }
+                return Ok(true);
+            }
+        } else if is_listed
+            && self.expected_topic(name).is_none()
+            && (contents.has_damaged_metadata() || contents.entries.is_empty())
+        {
+            // Recovery reports the damage. Setting it aside would silently empty the replica.
+            return Ok(true);
+        }
+        if contents.entries.iter().any(is_log_entry) {
+            self.set_foreign_aside(name, &contents)?;
+        }
+        Ok(false)
+    }
+
+    /// Records that [`Self::claim`] has seen every log that was found.
+    pub(crate) fn finish_claims(&self) -> Result<(), LogError> {
+        self.disk.run(Operation::Create, MARKED, |dir| dir.open(MARKED, Open::OrCreate).map(drop))
+    }
+
+    /// Creates and marks the directory `path` for the log `name`. If a directory that is not this log
+    /// has appeared under that path, it is set aside first. Returns false if it already has files
+    /// of this log.
+    pub(in crate::log) fn create_log_directory(
+        &self,
+        path: &str,
+        name: &str,
+        topic_id: TopicId,
+    ) -> Result<bool, LogError> {
+        let contents = self.contents(path)?;
+        let is_same_log = contents.topic_id == Some(topic_id);
+        if !contents.entries.is_empty() && !is_same_log {
+            self.set_foreign_aside(path, &contents)?;
+        }
+        self.disk.run(Operation::Create, path, |dir| dir.create_dir(path))?;
+        self.write_marker(path, name, topic_id)?;
+        Ok(!is_same_log)
+    }
+
+    /// Decides whether the directory `path` is a future of the log `name` of `topic_id`, or one that
+    /// this node created for an earlier topic. Any other is set aside.
+    pub(in crate::log) fn claim_future(
+        &self,
+        path: &str,
+        name: &str,
+        topic_id: TopicId,
+    ) -> Result<bool, LogError> {
+        let contents = self.contents(path)?;
+        let is_blank = contents.entries.is_empty() && path == future_name(name, topic_id);
+        if contents.topic_id == Some(topic_id) {
+            self.write_marker(path, name, topic_id)?;
+        } else if is_blank || self.marked_topic(&contents, name) == Some(topic_id) {
+            // A power cut before the first flush has torn or removed the files.
+            self.write_marker(path, name, topic_id)?;
+            let text = encode_partition_metadata(topic_id);
+            self.disk.replace(&format!("{path}/{PARTITION_METADATA}"), text.as_bytes())?;
+        } else if !self.is_own(&contents, path, name) {
+            self.set_foreign_aside(path, &contents)?;
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Deletes the unopened directory `path` of the log `name` if this node created it, and otherwise
+    /// sets it aside.
+    pub(in crate::log) fn delete_unopened(&self, path: &str, name: &str) -> Result<(), LogError> {
+        let contents = self.contents(path)?;
+        if !self.is_own(&contents, path, name) {
+            return self.set_foreign_aside(path, &contents);
+        }
+        self.rename_away(path, TopicId::NONE, DELETED)?;
+        self.sync_names()
+    }
+
+    /// Removes the files of deleted logs, including logs deleted before a restart, and returns the
+    /// number of logs. Files that Ottla did not write stay, in a directory that ends in `-stray`.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn sweep(&self) -> Result<usize, LogError> {
+        self.needs_sweep.store(false, Ordering::Release);
+        let renamed = self.finish_deletions();
+        self.needs_sweep.fetch_or(renamed.is_err(), Ordering::AcqRel);
+        unless_no_space(renamed)?;
+        let mut removed = 0;
+        for entry in self.disk.run(Operation::List, "", |dir| dir.list(""))? {
+            let path = &entry.name;
+            // Kafka's `-delete` directories have no number after their unique ID.
+            if entry.is_dir && path.ends_with(DELETED) && number_of(path).is_some() {
+                removed += usize::from(self.remove_deleted(path)?);
+            }
+        }
+        Ok(removed)
+    }
+
+    fn remove_deleted(&self, path: &str) -> Result<bool, LogError> {
+        let contents = self.contents(path)?;
+        if !contents.is_unmarked() && contents.markers_of(&self.owner()).next().is_none() {
+            self.set_foreign_aside(path, &contents)?;
+            return Ok(false);
+        }
+        let Some(unknown) = contents.entries.iter().find(|entry| !is_log_entry(entry)) else {
+            self.disk.run(Operation::Remove, path, |dir| dir.remove_dir(path))?;
+            return Ok(true);
+        };
+        for entry in contents.entries.iter().filter(|entry| is_log_entry(entry)) {
+            let file = format!("{path}/{}", entry.name);
+            self.disk.run(Operation::Remove, &file, |dir| dir.remove_file(&file))?;
+        }
+        let to = self.rename_away(path, TopicId::NONE, STRAY)?;
+        warn!(
+            directory = self.disk.absolute(&to),
+            file = unknown.name,
+            "kept files that Ottla did not create in the directory of a deleted log; remove the \
+             directory when you no longer need them"
+        );
+        Ok(true)
+    }
+
+    fn set_foreign_aside(&self, path: &str, contents: &Contents) -> Result<(), LogError> {
+        let to = self.rename_away(path, contents.topic_id.unwrap_or(TopicId::NONE), STRAY)?;
+        warn!(
+            log = path,
+            directory = self.disk.absolute(&to),
+            "set aside a directory that this node did not create; its files are unchanged and \
+             not served. To import records, produce them to a topic"
+        );
+        self.sync_names()
+    }
+
+    /// Whether the directory `name` still holds the log of `topic_id` that this node wrote. An operator
+    /// may have replaced it while the node was down.
+    pub(in crate::log) fn is_same_log(
+        &self,
+        name: &str,
+        topic_id: TopicId,
+    ) -> Result<bool, LogError> {
+        let contents = self.contents(name)?;
+        let marked = self.marked_topic(&contents, name);
+        let is_own = contents.is_unmarked() || marked.is_some();
+        // A log has no topic ID if a power cut tore `partition.metadata` before its first flush.
+        Ok(is_own && (topic_id == TopicId::NONE || contents.topic_id.or(marked) == Some(topic_id)))
+    }
+
+    fn is_own(&self, contents: &Contents, path: &str, name: &str) -> bool {
+        // Kafka names a future after a random ID, and Ottla after the topic ID.
+        let is_own_name = path == name
+            || contents.topic_id.is_some_and(|topic_id| path == future_name(name, topic_id));
+        let is_legacy = !self.found.is_marked && contents.is_unmarked() && is_own_name;
+        contents.entries.is_empty() || is_legacy || self.marked_topic(contents, name).is_some()
+    }
+
+    /// The topic ID in this node's marker for the log `name`.
+    fn marked_topic(&self, contents: &Contents, name: &str) -> Option<TopicId> {
+        let (owner, crc) = (self.owner(), name_crc(name));
+        let marker = contents.markers_of(&owner).find(|marker| marker.name_crc == crc)?;
+        Some(marker.topic_id)
+    }
+
+    pub(in crate::log) fn write_marker(
+        &self,
+        path: &str,
+        name: &str,
+        topic_id: TopicId,
+    ) -> Result<(), LogError> {
+        let file = format!("{path}/{MARKER_PREFIX}{}.{topic_id}.{}", self.owner(), name_crc(name));
+        self.disk.run(Operation::Create, &file, |dir| dir.open(&file, Open::OrCreate).map(drop))
+    }
+
+    /// The cluster and the node. It omits the directory ID, so that an operator can move a log between
+    /// the directories of a stopped node.
+    fn owner(&self) -> String {
+        match self.meta().and_then(|meta| Some((meta.cluster_id?, meta.node_id))) {
+            Some((cluster, node)) => format!("{cluster}.{node}"),
+            None => "none".to_owned(),
+        }
+    }
+
+    /// A directory that does not exist has no entries.
+    fn contents(&self, path: &str) -> Result<Contents, LogError> {
+        let entries = self.disk.run_optional(Operation::List, path, |dir| dir.list(path))?;
+        let entries = entries.unwrap_or_default();
+        let mut topic_id = None;
+        if entries.iter().any(|entry| !entry.is_dir && entry.name == PARTITION_METADATA) {
+            let bytes = self.disk.read_if_readable(&format!("{path}/{PARTITION_METADATA}"))?;
+            topic_id = bytes.and_then(|bytes| decode_partition_metadata(&bytes).ok());
+        }
+        let mut contents = Contents { entries, topic_id };
+        // Topic IDs are random, so one that almost matches a marker is damaged, not foreign.
+        let distance = |id| contents.markers().map(|marker| distance(id, marker.topic_id)).min();
+        if topic_id.and_then(distance) == Some(1) {
+            contents.topic_id = None;
+        }
+        Ok(contents)
+    }
+}
+
+/// The directory of the future of the log `name`.
+pub(in crate::log) fn future_name(name: &str, topic_id: TopicId) -> String {
+    format!("{name}.{}{FUTURE}", topic_id.0.simple())
+}

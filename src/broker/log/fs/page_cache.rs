@@ -1,0 +1,46 @@
+//! Releases the page cache of logs that no consumer reads.
+//!
+//! A follower's records are rarely read. Dropping their pages once they are synced leaves the cache to
+//! the leaders, and lets the next appends reuse those pages, which costs less than fresh ones.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use crate::log::{
+    integrity::fresh::RecentAppends,
+    partition::Log,
+    segment::{Kind, Segment},
+};
+
+impl Log {
+    /// Sets whether synced pages are dropped from the page cache. The next read turns that off.
+    pub(crate) fn set_unread(&self, is_unread: bool) {
+        self.is_unread.store(is_unread, Ordering::Relaxed);
+    }
+
+    pub(in crate::log) fn note_read(&self) {
+        if self.is_unread.load(Ordering::Relaxed) {
+            self.set_unread(false);
+        }
+    }
+
+    /// Drops the pages of `closed` segments, and of the first `active_bytes` of `active`, which are all
+    /// synced. Compacted logs keep theirs for the cleaner and for a coordinator that may load them.
+    pub(in crate::log) fn release_pages(
+        &self,
+        closed: &[Arc<Segment>],
+        active: &Segment,
+        active_bytes: u32,
+    ) {
+        if !self.is_unread.load(Ordering::Relaxed) || self.config().compact {
+            return;
+        }
+        let closed = closed.iter().map(|segment| (&**segment, segment.size_bytes()));
+        for (segment, bytes) in closed.chain([(active, active_bytes)]) {
+            segment.state.lock().recent = RecentAppends::default();
+            // A segment that was removed meanwhile has no pages to drop.
+            if let Ok(file) = segment.file(&self.disk, Kind::Log) {
+                file.release_cache(u64::from(bytes));
+            }
+        }
+    }
+}

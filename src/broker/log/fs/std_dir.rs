@@ -1,0 +1,364 @@
+//! The machine's file system behind the [`Dir`] seam.
+
+use std::{
+    fs, io,
+    io::IoSlice,
+    os::{
+        fd::{AsFd, BorrowedFd},
+        unix::fs::{FileExt, OpenOptionsExt as _},
+    },
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+};
+
+use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rustix::fs::{FallocateFlags, FlockOperation};
+
+use super::dir::{Capacity, Dir, Entry, File, Lock, Open, Space};
+use crate::base::descriptors;
+
+/// The most parts that one vectored write takes on Linux.
+const MAX_PARTS: usize = 1024;
+/// As far as it matters here: with larger ones a page is looked up twice.
+const PAGE_BYTES: u64 = 4096;
+/// The distance of pages that are looked up in the page cache for a larger range.
+const PROBE_STEP_BYTES: usize = 128 << 10;
+
+/// A directory of the machine's file system.
+#[derive(Debug)]
+pub struct StdDir {
+    root: PathBuf,
+    is_writable: bool,
+    /// The root, open since the directory was locked, if `syncfs` is reliable on it. `syncfs` reports
+    /// the write errors since its descriptor was opened.
+    volume: OnceLock<fs::File>,
+}
+
+impl StdDir {
+    /// The directory at `root`, made with its parents where it is missing.
+    ///
+    /// # Errors
+    /// Where it cannot be made or resolved.
+    pub fn create(root: &Path) -> io::Result<Self> {
+        fs::create_dir_all(root)?;
+        Ok(Self::at(&root.canonicalize()?))
+    }
+
+    /// The directory at `root`, whether it is there or not.
+    #[must_use]
+    pub fn at(root: &Path) -> Self {
+        Self { root: root.to_owned(), is_writable: true, volume: OnceLock::new() }
+    }
+
+    /// Like [`Self::at`], but opens files without write access.
+    pub(in crate::log) fn read_only(root: &Path) -> Self {
+        Self { is_writable: false, ..Self::at(root) }
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        if path.is_empty() { self.root.clone() } else { self.root.join(path) }
+    }
+}
+
+impl Dir for StdDir {
+    fn open(&self, path: &str, open: Open) -> io::Result<Arc<dyn File>> {
+        let (mut options, path) = (fs::OpenOptions::new(), self.path(path));
+        options.read(true).write(self.is_writable);
+        options.create(open != Open::Existing).truncate(open == Open::Truncated);
+        // Even with `relatime`, each read after an append would update the inode. Only a file's owner
+        // may turn that off.
+        let no_atime = rustix::fs::OFlags::NOATIME.bits().cast_signed();
+        let file = match options.clone().custom_flags(no_atime).open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => options.open(&path),
+            opened => opened,
+        };
+        Ok(Arc::new(StdFile(file?)))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn open_direct(&self, path: &str) -> io::Result<Arc<dyn File>> {
+        use rustix::fs::{Mode, OFlags};
+        let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
+        // Elsewhere the open may succeed although writes then fail or are not faster.
+        match self.volume.get().map(|_| rustix::fs::open(self.path(path), flags, Mode::empty())) {
+            Some(Ok(file)) => Ok(Arc::new(StdFile(file.into()))),
+            Some(Err(_)) | None => self.open(path, Open::Existing),
+        }
+    }
+
+    fn create_dir(&self, path: &str) -> io::Result<()> {
+        match fs::create_dir(self.path(path)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            result => result,
+        }
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.path(from), self.path(to))
+    }
+
+    fn remove_file(&self, path: &str) -> io::Result<()> {
+        match fs::remove_file(self.path(path)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+
+    fn remove_dir(&self, path: &str) -> io::Result<()> {
+        fs::remove_dir_all(self.path(path))
+    }
+
+    fn list(&self, path: &str) -> io::Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        for entry in fs::read_dir(self.path(path))? {
+            let entry = entry?;
+            // A name that is not UTF-8 is listed too, so that its directory does not look empty.
+            let name = entry.file_name().to_string_lossy().into_owned();
+            // The type comes with the name, so only files need another system call.
+            let length = entry
+                .file_type()
+                .and_then(|kind| (!kind.is_dir()).then(|| Ok(entry.metadata()?.len())).transpose());
+            let length = match length {
+                Ok(length) => length,
+                // Replaced or removed meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                Err(error) => return Err(error),
+            };
+            entries.push(Entry { name, is_dir: length.is_none(), len_bytes: length.unwrap_or(0) });
+        }
+        entries.sort_unstable();
+        Ok(entries)
+    }
+
+    fn sync_dir(&self, path: &str) -> io::Result<()> {
+        fs::File::open(self.path(path))?.sync_all()
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        let Some(volume) = self.volume.get() else {
+            return Ok(rustix::fs::syncfs(fs::File::open(&self.root)?)?);
+        };
+        rustix::fs::syncfs(volume)?;
+        // Without a file system journal, `syncfs` writes metadata after it has flushed the disk's cache.
+        volume.sync_all()
+    }
+
+    fn has_reliable_sync_all(&self) -> bool {
+        self.volume.get().is_some()
+    }
+
+    /// Combines the IDs of the boot and the mount.
+    #[cfg(target_os = "linux")]
+    fn cache_id(&self) -> Option<u128> {
+        use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+        // `STATX_MNT_ID_UNIQUE`. Before Linux 6.8, a later mount can get the same ID.
+        let wanted = StatxFlags::from_bits_retain(0x4000) | StatxFlags::MNT_ID;
+        let mount = statx(CWD, &self.root, AtFlags::empty(), wanted).ok()?;
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot = uuid::Uuid::try_parse(boot.trim()).ok()?.as_u128();
+        (mount.stx_mask & wanted.bits() != 0).then(|| boot ^ u128::from(mount.stx_mnt_id))
+    }
+
+    fn lock(&self) -> io::Result<Box<dyn Lock>> {
+        let path = self.root.join(".lock");
+        let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        let root = fs::File::open(&self.root)?;
+        if is_reliable_volume(&root) {
+            self.volume.get_or_init(|| root);
+        }
+        Ok(Box::new(StdLock { _file: file }))
+    }
+
+    fn space(&self) -> io::Result<Space> {
+        let Capacity { total_bytes, free_bytes, .. } = self.capacity()?;
+        Ok(Space { total_bytes, usable_bytes: free_bytes })
+    }
+
+    fn capacity(&self) -> io::Result<Capacity> {
+        let volume = rustix::fs::statvfs(&self.root)?;
+        Ok(Capacity {
+            total_bytes: volume.f_blocks.saturating_mul(volume.f_frsize),
+            free_bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
+            inodes: (volume.f_files > 0).then_some((volume.f_files, volume.f_favail)),
+        })
+    }
+
+    fn can_allocate(&self) -> bool {
+        self.is_writable
+    }
+
+    fn allocate(&self, path: &str, len_bytes: u64) -> io::Result<()> {
+        let mut options = fs::OpenOptions::new();
+        let file = options.write(true).create(true).truncate(false).open(self.path(path))?;
+        // The length stays 0, so backups do not copy the blocks.
+        match rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, len_bytes) {
+            Err(rustix::io::Errno::OPNOTSUPP) if file.metadata()?.len() >= len_bytes => Ok(()),
+            Err(rustix::io::Errno::OPNOTSUPP) => {
+                // A file system that compresses would not store zeros.
+                let mut content = vec![0; len_bytes as usize];
+                SmallRng::seed_from_u64(crc32c::crc32c(path.as_bytes()).into())
+                    .fill_bytes(&mut content);
+                file.write_all_at(&content, 0)
+            }
+            allocated => Ok(allocated?),
+        }
+    }
+
+    fn open_files_max(&self) -> Option<u64> {
+        descriptors::limit()
+    }
+
+    fn location(&self) -> String {
+        self.root.display().to_string()
+    }
+}
+
+/// Whether `root` is on ext4 or XFS, and the kernel reports write errors from `syncfs` (Linux 5.8).
+/// On FUSE, for example, `syncfs` does not reach the file system.
+fn is_reliable_volume(root: &fs::File) -> bool {
+    const EXT4: u32 = 0xEF53;
+    const XFS: u32 = 0x5846_5342;
+    let system = rustix::system::uname();
+    let release = system.release().to_string_lossy();
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().ok());
+    let version = [numbers.next(), numbers.next()].map(|number| number.flatten().unwrap_or(0u32));
+    let kind = rustix::fs::fstatfs(root).map(|volume| u32::try_from(volume.f_type));
+    version >= [5, 8] && matches!(kind, Ok(Ok(EXT4 | XFS)))
+}
+
+#[derive(Debug)]
+struct StdLock {
+    _file: fs::File,
+}
+
+impl Lock for StdLock {}
+
+#[derive(Debug)]
+struct StdFile(fs::File);
+
+impl File for StdFile {
+    fn write_at(&self, mut position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        let mut rest = parts;
+        IoSlice::advance_slices(&mut rest, 0);
+        while !rest.is_empty() {
+            let some = &rest[..rest.len().min(MAX_PARTS)];
+            match rustix::io::pwritev(&self.0, some, position) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    position += written as u64;
+                    IoSlice::advance_slices(&mut rest, written);
+                }
+                Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    fn read_at(&self, mut position: u64, mut buffer: &mut [u8]) -> io::Result<usize> {
+        let mut total = 0;
+        while !buffer.is_empty() {
+            match self.0.read_at(buffer, position) {
+                Ok(0) => break,
+                Ok(read) => {
+                    total += read;
+                    position += read as u64;
+                    buffer = &mut buffer[read..];
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(total)
+    }
+
+    fn len_bytes(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.len())
+    }
+
+    fn modified_ms(&self) -> Option<i64> {
+        let modified = self.0.metadata().ok()?.modified().ok()?;
+        i64::try_from(modified.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok()
+    }
+
+    fn set_len(&self, len_bytes: u64) -> io::Result<()> {
+        self.0.set_len(len_bytes)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn is_cached(&self, position: u64, length: usize) -> bool {
+        let end = position + length as u64;
+        let page = |position: u64| position / PAGE_BYTES;
+        let last = end.checked_sub(1).filter(|last| page(*last) != page(position));
+        let probes = (position..end).step_by(PROBE_STEP_BYTES).chain(last);
+        probes.into_iter().all(|position| is_cached(&self.0, position))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+        let (length, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
+        match rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(buffer)], position, flags) {
+            // Such a file system cannot tell, and `is_cached` also assumes the best.
+            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
+                self.read_at(position, buffer).is_ok_and(|read| read == length)
+            }
+            read => read == Ok(length),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn release_cache(&self, len_bytes: u64) {
+        // A partial last page stays, or the next append would have to read it back.
+        if let Some(len) = std::num::NonZeroU64::new(len_bytes - len_bytes % PAGE_BYTES) {
+            // Only advice: a failure leaves the pages cached.
+            let _ = rustix::fs::fadvise(&self.0, 0, Some(len), rustix::fs::Advice::DontNeed);
+        }
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.0.as_fd())
+    }
+}
+
+/// Whether the page at `position` is in the page cache. Yes where the system cannot tell.
+#[cfg(target_os = "linux")]
+fn is_cached(file: &fs::File, position: u64) -> bool {
+    let mut byte = [0];
+    let buffers = &mut [io::IoSliceMut::new(&mut byte)];
+    let read = rustix::io::preadv2(file, buffers, position, rustix::io::ReadWriteFlags::NOWAIT);
+    read != Err(rustix::io::Errno::AGAIN)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_cached(_: &fs::File, _: u64) -> bool {
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    use super::*;
+    use crate::log::fs::dir::replace;
+
+    #[test]
+    fn files_may_be_replaced_while_they_are_listed() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = StdDir::create(root.path()).unwrap();
+        let is_over = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_over.load(Relaxed) {
+                    replace(&dir, "checkpoint", b"1").unwrap();
+                }
+            });
+            let listed = (0..20_000).try_for_each(|_| dir.list("").map(drop));
+            is_over.store(true, Relaxed);
+            listed.unwrap();
+        });
+    }
+}

@@ -1,0 +1,176 @@
+//! What a log knows that it lacks: damaged ranges below its end, and a lost tail beyond it.
+
+use std::{ops::Range, sync::Arc};
+
+use crate::{
+    base::{LeaderEpoch, Offset},
+    log::{
+        error::{LogError, Operation},
+        fs::disk::Disk,
+        partition::{Log, State},
+        segment::{Kind, Segment},
+        write::journal::{Bug, is_planted},
+    },
+};
+
+/// The offsets of a segment that cannot be read completely.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DamagedRange {
+    /// Never empty, and never below the log start offset.
+    pub offsets: Range<Offset>,
+    /// Names the file and what is wrong with it.
+    pub cause: String,
+}
+
+/// Evidence that a log once reached further than it did when it was opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LostTail {
+    /// The log end offset was at least this.
+    pub reached: Offset,
+    /// Whether it was no higher.
+    pub is_exact: bool,
+}
+
+impl LostTail {
+    /// See the fields.
+    #[must_use]
+    pub const fn new(reached: Offset, is_exact: bool) -> Self {
+        Self { reached, is_exact }
+    }
+
+    pub(in crate::log) fn merge(self, earlier: Option<Self>) -> Self {
+        let earlier = earlier.unwrap_or(self);
+        Self::new(self.reached.max(earlier.reached), self.is_exact && earlier.is_exact)
+    }
+}
+
+impl State {
+    /// Each segment with its end offset.
+    pub(in crate::log) fn spans(&self) -> impl Iterator<Item = (&Arc<Segment>, Offset)> {
+        let ends = self.segments.iter().skip(1).map(|segment| segment.base);
+        self.segments.iter().zip(ends.chain([self.log_end_offset]))
+    }
+}
+
+impl Log {
+    /// The damaged ranges, oldest first. Does no I/O.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
+        let state = self.state.read();
+        let ranges = state.spans().filter_map(|(segment, end)| {
+            let cause = segment.damage()?.cause.clone();
+            Some(DamagedRange { offsets: segment.base.max(state.log_start_offset)..end, cause })
+        });
+        ranges.filter(|range| !range.offsets.is_empty()).collect()
+    }
+
+    /// Whether the log has a damaged range. Does no I/O, but visits every segment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        !self.damaged_ranges().is_empty()
+    }
+
+    /// The error for a read of `offset`, if that is in a damaged range.
+    pub(crate) fn damage_at(&self, offset: Offset) -> Option<LogError> {
+        let state = self.state.read();
+        let error = state.segments[state.segment_at(offset)].check_intact().err();
+        error.filter(|_| (state.local_start()..state.log_end_offset).contains(&offset))
+    }
+
+    /// Fails with the error of the oldest damaged range.
+    pub(in crate::log) fn check_undamaged(&self) -> Result<(), LogError> {
+        let ranges = self.damaged_ranges();
+        ranges.iter().find_map(|range| self.damage_at(range.offsets.start)).map_or(Ok(()), Err)
+    }
+
+    /// The leader epoch of the record at `offset`. It is known in damaged ranges too.
+    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let state = self.state.read();
+        state.epochs.of(offset).filter(|_| offset < state.log_end_offset)
+    }
+
+    /// Stays set across restarts, until [`Self::clear_lost_tail`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_tail(&self) -> Option<LostTail> {
+        self.state.read().lost_tail
+    }
+
+    /// Adds evidence of a lost tail. Durable from metadata level 4. Blocks.
+    ///
+    /// # Errors
+    /// If the disk fails or the log is closed.
+    #[doc(hidden)]
+    pub fn mark_lost_tail(&self, lost: LostTail) -> Result<(), LogError> {
+        self.change_lost_tail(|earlier| Some(lost.merge(earlier)))
+    }
+
+    /// Durably records that the replica is complete again, after flushing the log. Blocks.
+    ///
+    /// # Errors
+    /// If the disk fails or the log is closed.
+    #[doc(hidden)]
+    pub fn clear_lost_tail(&self) -> Result<(), LogError> {
+        if self.lost_tail().is_some() {
+            self.flush()?;
+        }
+        self.change_lost_tail(|_| None)
+    }
+
+    fn change_lost_tail(
+        &self,
+        change: impl FnOnce(Option<LostTail>) -> Option<LostTail>,
+    ) -> Result<(), LogError> {
+        let _flushing = self.flushing.lock();
+        self.check_open()?;
+        let lost_tail = change(self.lost_tail());
+        let _critical =
+            (lost_tail != self.lost_tail()).then(|| self.disk.critical()).transpose()?;
+        if std::mem::replace(&mut self.state.write().lost_tail, lost_tail) == lost_tail {
+            return Ok(());
+        }
+        self.write_manifest()?;
+        // Without its directory, a new log would be created again and count as complete.
+        self.disk.run(Operation::Sync, "", |dir| dir.sync_dir(""))?;
+        self.disk.report_damage(&self.name);
+        Ok(())
+    }
+}
+
+impl Segment {
+    /// Stands for a damaged segment of unknown content. Retention counts from `newest_ms`.
+    pub(in crate::log) fn unknown(
+        disk: &Disk,
+        log: &Arc<str>,
+        base: Offset,
+        newest_ms: i64,
+    ) -> Self {
+        let segment = Self::empty(disk, log, base);
+        segment.forget_aborts();
+        segment.state.lock().max_timestamp = Some((newest_ms, base));
+        segment
+    }
+
+    /// Syncs the `.log` file, unless it is missing and the segment is therefore damaged.
+    pub(in crate::log) fn sync_batches(&self, disk: &Disk) -> Result<(), LogError> {
+        if !is_planted(Bug::SyncWithoutBuffer) {
+            self.write_buffer(disk)?;
+        }
+        unless_corrupt(disk, self.sync(disk, &[Kind::Log])).map(drop)
+    }
+}
+
+/// `None` if a single file is damaged and the directory is still online.
+pub(in crate::log) fn unless_corrupt<T>(
+    disk: &Disk,
+    result: Result<T, LogError>,
+) -> Result<Option<T>, LogError> {
+    match result {
+        Err(LogError::Corrupt { .. }) if disk.failure().is_none() => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,94 @@
+//! Reads the intact parts of a damaged segment, once a patch has found them.
+//!
+//! Invariant: only certainly unchanged batches are served. The file may decay further, so each read
+//! checks their CRCs, and compares their headers with the digests from the patch's survey.
+
+use std::sync::Arc;
+
+use super::{
+    summary::{Digest, batch_hash},
+    verify::Verified,
+};
+use crate::{
+    base::Offset,
+    log::{
+        error::LogError,
+        partition::{FileSlice, Log},
+        segment::{
+            Kind, Segment,
+            lookup::{Located, ReadLimits},
+            positions::BatchPosition,
+            scan::{Found, Scan},
+        },
+    },
+};
+
+/// A boundary between batches in an intact part of a damaged segment.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::log) struct Mark {
+    pub(in crate::log) position: u64,
+    /// The batches before it end here.
+    pub(in crate::log) offset: Offset,
+    /// The digest of the part's batches before it.
+    pub(in crate::log) digest: Digest,
+}
+
+impl Log {
+    /// The batches from `from` on that fit `limits`, and the first of them. Fails with `damage` if
+    /// `from` is not in an intact part.
+    pub(in crate::log) fn read_intact(
+        &self,
+        segment: &Arc<Segment>,
+        from: Offset,
+        limits: ReadLimits,
+        damage: LogError,
+    ) -> Result<Option<(FileSlice, Located, Verified)>, LogError> {
+        let parts = segment.state.lock().intact_parts.clone();
+        let marks = parts.iter().find_map(|marks| {
+            let after = marks.partition_point(|mark| mark.offset <= from);
+            marks.get(after.checked_sub(1)?..).filter(|rest| rest.len() > 1)
+        });
+        let Some(marks) = marks else { return Err(damage) };
+        let file = segment.file(&self.disk, Kind::Log)?;
+        let mut scan =
+            Scan::new(Arc::clone(&file), marks[0].position, marks[marks.len() - 1].position);
+        let (mut digest, mut verified) = (marks[0].digest, Verified::default());
+        let (mut first, mut len_bytes, mut is_full) = (None::<Found>, 0_u32, false);
+        for mark in &marks[1..] {
+            while scan.position() < mark.position {
+                let found = scan.next_checked().map_err(|e| segment.scan_failed(&self.disk, e))?;
+                let Some(found) = found else { break };
+                digest += batch_hash(found.position, &found.header);
+                let end = found.header.next_offset();
+                if is_full || end <= from {
+                    continue;
+                }
+                let total_bytes = len_bytes.saturating_add(found.header.size_bytes() as u32);
+                let fits =
+                    total_bytes <= limits.max_bytes || first.is_none() && limits.at_least_one;
+                is_full = !fits || end > limits.upper_bound;
+                if !is_full {
+                    (first, len_bytes, verified.end) = (first.or(Some(found)), total_bytes, end);
+                    verified.has_transactions |= found.header.is_transactional();
+                }
+            }
+            if digest != mark.digest {
+                return Err(damage);
+            }
+            if is_full || len_bytes >= limits.max_bytes {
+                break;
+            }
+        }
+        let Some(Found { position, header }) = first else { return Ok(None) };
+        let slice = FileSlice {
+            file,
+            position,
+            len_bytes,
+            is_cut: verified.end < limits.upper_bound,
+            disk: Arc::clone(&self.disk),
+            segment: Arc::clone(segment),
+        };
+        let batch = BatchPosition::new(&header, position as u32);
+        Ok(Some((slice, Located { batch, has_records: header.count > 0 }, verified)))
+    }
+}

@@ -1,0 +1,306 @@
+//! A log's manifest: the durable record of what the log must hold, which tells a missing segment from
+//! a deleted one. It needs metadata level 4.
+//!
+//! Invariants:
+//! - The manifest lists records only after they are synced, and stops listing them before they are
+//!   removed. No crash leaves less than it lists.
+//! - A log without a usable manifest opens from its other files, and writes a new one.
+
+mod format;
+
+use std::{
+    collections::BTreeMap,
+    io::{self, IoSlice},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use parking_lot::Mutex;
+
+pub(in crate::log) use self::format::{Listed, Manifest, Stamp};
+use super::summary::SegmentSummary;
+use crate::{
+    base::Offset,
+    log::{
+        error::{LogError, Operation},
+        fs::{
+            dir::{Dir, Entry, Open, read_all},
+            disk::Disk,
+        },
+        partition::Log,
+        segment::Kind,
+    },
+};
+
+pub(in crate::log) const MANIFEST: &str = "ottla-manifest";
+
+/// The manifest as it was found in a log's directory.
+#[derive(Debug, Default)]
+pub(in crate::log) struct Loaded {
+    pub(in crate::log) manifest: Option<Manifest>,
+    /// Why the log has no manifest although it once had one.
+    pub(in crate::log) problem: Option<String>,
+    /// Of the latest write.
+    pub(in crate::log) stamp: Option<Stamp>,
+    /// The end offset in the manifest, if that is an older copy.
+    pub(in crate::log) restored_end: Option<Offset>,
+}
+
+impl Loaded {
+    /// Changes nothing. `entries` are those of the log's directory.
+    pub(in crate::log) fn read(dir: &dyn Dir, log: &str, entries: &[Entry]) -> Self {
+        let stamp = stamps(entries).max();
+        let unusable = |problem: String| Self { problem: Some(problem), stamp, ..Self::default() };
+        if !entries.iter().any(|entry| entry.name == MANIFEST) {
+            return stamp.map_or_else(Self::default, |_| unusable("it is missing".into()));
+        }
+        match read_all(dir, &format!("{log}/{MANIFEST}")).map(|bytes| Manifest::decode(&bytes)) {
+            Err(error) => unusable(format!("it cannot be read: {error}")),
+            Ok(None) => unusable("its checksum is wrong".into()),
+            Ok(Some((older, generation))) if stamp.is_some_and(|it| it.generation > generation) => {
+                Self { restored_end: Some(older.end), ..unusable("it is an older copy".into()) }
+            }
+            Ok(Some((manifest, generation))) => {
+                let stamp = Some(manifest.stamp(generation));
+                Self { manifest: Some(manifest), stamp, ..Self::default() }
+            }
+        }
+    }
+}
+
+fn stamps(entries: &[Entry]) -> impl Iterator<Item = Stamp> {
+    entries.iter().filter_map(|entry| Stamp::parse(&entry.name))
+}
+
+/// Writes a log's manifest.
+#[derive(Debug, Default)]
+pub(in crate::log) struct ManifestFile {
+    /// Held over each write. Taken after the log's other mutexes and before its `state`.
+    stamps: Mutex<Stamps>,
+    exists: AtomicBool,
+    /// Whether the next flush must write it.
+    is_stale: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Stamps {
+    written: Option<Stamp>,
+    /// Of a temporary file that waits for a sync of the volume.
+    staged: Option<Stamp>,
+}
+
+impl Stamps {
+    fn next(&self, manifest: &Manifest) -> Stamp {
+        manifest.stamp(self.written.map_or(1, |stamp| stamp.generation.saturating_add(1)))
+    }
+
+    /// Needs no sync: a stamp that is older than the manifest is ignored.
+    fn advance(&mut self, disk: &Disk, log: &str, stamp: Stamp) -> Result<(), LogError> {
+        let (former, path) = (self.written.replace(stamp), stamp.path(log));
+        disk.run(Operation::Create, &path, |dir| {
+            let missing = Err(io::ErrorKind::NotFound.into());
+            match former.map_or(missing, |former| dir.rename(&former.path(log), &path)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    dir.open(&path, Open::OrCreate).map(drop)
+                }
+                renamed => renamed,
+            }
+        })
+    }
+}
+
+impl ManifestFile {
+    /// Leaves exactly the stamp of the latest write in the directory.
+    pub(in crate::log) fn open(
+        disk: &Disk,
+        log: &str,
+        entries: &[Entry],
+        loaded: &Loaded,
+    ) -> Result<Self, LogError> {
+        if let Some(stamp) = loaded.stamp.filter(|it| stamps(entries).all(|found| found != *it)) {
+            // After a kill, the manifest's rename may not be durable yet.
+            disk.run(Operation::Sync, log, |dir| dir.sync_dir(log))?;
+            Stamps::default().advance(disk, log, stamp)?;
+        }
+        for older in stamps(entries).filter(|found| Some(*found) != loaded.stamp) {
+            let path = older.path(log);
+            disk.run(Operation::Remove, &path, |dir| dir.remove_file(&path))?;
+        }
+        Ok(Self {
+            stamps: Mutex::new(Stamps { written: loaded.stamp, staged: None }),
+            exists: AtomicBool::new(loaded.stamp.is_some() || loaded.problem.is_some()),
+            is_stale: AtomicBool::new(false),
+        })
+    }
+
+    pub(in crate::log) fn exists(&self) -> bool {
+        self.exists.load(Ordering::Acquire)
+    }
+
+    /// An existing manifest proves the metadata level, also to a node that has lost its metadata.
+    pub(in crate::log) fn is_enabled(&self, disk: &Disk) -> bool {
+        disk.repairs() || self.exists()
+    }
+
+    /// Durably replaces the manifest. `build` runs under the lock, so no older state overwrites it.
+    pub(in crate::log) fn write(
+        &self,
+        disk: &Disk,
+        log: &str,
+        build: impl FnOnce() -> Manifest,
+    ) -> Result<(), LogError> {
+        let mut stamps = self.stamps.lock();
+        self.is_stale.store(false, Ordering::Release);
+        let manifest = build();
+        let stamp = stamps.next(&manifest);
+        let written =
+            disk.replace(&format!("{log}/{MANIFEST}"), &manifest.encode(stamp.generation));
+        let written = written.and_then(|()| {
+            self.exists.store(true, Ordering::Release);
+            stamps.advance(disk, log, stamp)
+        });
+        written.inspect_err(|_| self.is_stale.store(true, Ordering::Release))
+    }
+}
+
+impl Log {
+    pub(in crate::log) fn keeps_manifest(&self) -> bool {
+        self.manifest.is_enabled(&self.disk)
+    }
+
+    /// Makes the next flush or clean shutdown write the manifest. Does no I/O.
+    pub(in crate::log) fn note_summaries_changed(&self) {
+        self.manifest.is_stale.store(true, Ordering::Release);
+    }
+
+    /// A log with a single segment needs no manifest before its first clean shutdown.
+    pub(in crate::log) fn is_manifest_stale(&self, segments: usize) -> bool {
+        if self.manifest.exists() {
+            self.manifest.is_stale.load(Ordering::Acquire)
+        } else {
+            self.disk.repairs() && segments > 1
+        }
+    }
+
+    /// Describes what is synced. If `is_closing`, that is the whole log.
+    pub(in crate::log) fn describe(&self, is_closing: bool) -> Manifest {
+        let (topic_id, state) = (self.topic_id(), self.state.read());
+        let empty =
+            Manifest { lost_tail: state.lost_tail, ..Manifest::empty(topic_id, state.mirror) };
+        if state.is_starting_over {
+            return empty;
+        }
+        let end = if is_closing { state.log_end_offset } else { state.recovery_point };
+        let final_end = if is_closing { end } else { end.min(state.active().base) };
+        let segments = state.spans().take_while(|(segment, _)| segment.base < end);
+        let segments = segments.map(|(segment, next)| Listed {
+            base: segment.base,
+            summary: segment.summary().filter(|it| it.end == next && next <= final_end),
+            is_damaged: segment.damage().is_some(),
+        });
+        let mut epochs = state.epochs.clone();
+        epochs.truncate_from_end(end);
+        Manifest {
+            start: state.log_start_offset,
+            evicted_to: state.evicted_to,
+            evicted_below: state.evicted().map_or(Offset::ZERO, |evicted| evicted.end),
+            end,
+            epochs,
+            segments: segments.collect(),
+            ..empty
+        }
+    }
+
+    /// Does nothing below metadata level 4. The caller holds one of the locks of [`Self::halt`].
+    pub(in crate::log) fn write_manifest(&self) -> Result<(), LogError> {
+        if !self.keeps_manifest() {
+            return Ok(());
+        }
+        // The next clean shutdown must add the active segment's summary again.
+        self.state.write().opened_clean_at = None;
+        self.manifest.write(&self.disk, &self.name, || self.describe(false))
+    }
+
+    /// Writes the manifest if it lists offsets from `end` on, which the log's state no longer has.
+    pub(in crate::log) fn lower_manifest(&self, end: Offset) -> Result<(), LogError> {
+        let written = self.manifest.stamps.lock().written;
+        if written.is_some_and(|stamp| stamp.end > end) { self.write_manifest() } else { Ok(()) }
+    }
+
+    /// Writes the manifest of a closed log to a temporary file, without a sync.
+    pub(in crate::log) fn stage_manifest(&self) -> Result<(), LogError> {
+        let (manifest, mut stamps) = (self.describe(true), self.manifest.stamps.lock());
+        let (stamp, path) = (stamps.next(&manifest), format!("{}/{MANIFEST}.tmp", self.name));
+        let bytes = manifest.encode(stamp.generation);
+        stamps.staged = Some(stamp);
+        self.disk.run(Operation::Write, &path, |dir| {
+            dir.open(&path, Open::Truncated)?.write_at(0, &mut [IoSlice::new(&bytes)])
+        })
+    }
+
+    /// Renames the staged manifest once the volume is synced. If a power cut undoes the rename, the
+    /// previous manifest is still true.
+    pub(in crate::log) fn commit_manifest(&self) -> Result<(), LogError> {
+        let mut stamps = self.manifest.stamps.lock();
+        let Some(stamp) = stamps.staged.take() else { return Ok(()) };
+        let path = format!("{}/{MANIFEST}", self.name);
+        self.disk.run(Operation::Rename, &path, |dir| dir.rename(&format!("{path}.tmp"), &path))?;
+        stamps.advance(&self.disk, &self.name, stamp)
+    }
+
+    /// Rewrites the manifest if it is stale or not the one that was last written. The caller holds
+    /// `cutting` and `flushing`.
+    pub(in crate::log) fn scrub_manifest(&self, entries: &[Entry]) -> Result<(), LogError> {
+        let (name, written) = (&*self.name, self.manifest.stamps.lock().written);
+        let loaded =
+            self.disk.run(Operation::Read, name, |dir| Ok(Loaded::read(dir, name, entries)))?;
+        let is_replaced = loaded.stamp != written || stamps(entries).max() != written;
+        let problem = loaded.problem.or_else(|| is_replaced.then(|| "its stamp is wrong".into()));
+        if problem.is_some() || self.is_manifest_stale(self.segment_count()) {
+            self.write_manifest()?;
+        }
+        if let Some(problem) = problem {
+            self.disk.note_rebuilt(&format!("{name}/{MANIFEST}"), problem);
+        }
+        Ok(())
+    }
+}
+
+/// Checks the manifest of a log that is not open, and changes nothing. Returns the summaries that the
+/// segments must match, by base offset, and a description of each problem.
+pub(in crate::log) fn inspect(
+    dir: &dyn Dir,
+    log: &str,
+    is_clean: bool,
+) -> (BTreeMap<Offset, SegmentSummary>, Vec<String>) {
+    let (mut summaries, mut problems) = (BTreeMap::new(), Vec::new());
+    let entries = match dir.list(log) {
+        Ok(entries) => entries,
+        Err(error) => return (summaries, vec![format!("cannot list the directory: {error}")]),
+    };
+    let loaded = Loaded::read(dir, log, &entries);
+    problems.extend(loaded.problem.map(|problem| format!("{MANIFEST} is unusable: {problem}")));
+    let Some(manifest) = loaded.manifest else { return (summaries, problems) };
+    if let Some(lost) = manifest.lost_tail {
+        problems.push(format!("the log lost its tail, which reached offset {}", lost.reached));
+    }
+    let file = |base: Offset| format!("{:020}{}", base.0, Kind::Log.suffix());
+    let exists = |name: &str| entries.binary_search_by(|entry| (*entry.name).cmp(name)).is_ok();
+    for (at, listed) in manifest.segments.iter().enumerate() {
+        let (name, next) = (file(listed.base), manifest.segments.get(at + 1));
+        let end = next.map_or(manifest.end, |next| next.base);
+        // The next start completes an interrupted swap.
+        if end <= manifest.start || exists(&format!("{name}.swap")) {
+            continue;
+        }
+        let offsets = format!("offsets {} to {}", listed.base, end.plus(-1));
+        if !exists(&name) {
+            problems.push(format!("{name} is missing, with {offsets}"));
+        } else if listed.is_damaged {
+            problems.push(format!("{name} is recorded as damaged, with {offsets}"));
+        }
+        if is_clean || next.is_some() || exists(&file(end)) {
+            summaries.extend(listed.summary.map(|summary| (listed.base, summary)));
+        }
+    }
+    (summaries, problems)
+}

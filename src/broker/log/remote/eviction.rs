@@ -1,0 +1,218 @@
+//! Removes segments whose records are stored elsewhere, without deleting their offsets.
+//!
+//! Invariants:
+//! - The offsets from the log start to the local start are evicted. The manifest records that before
+//!   a file is removed, so a missing file is never taken for an evicted one.
+//! - While any are evicted, the first segment starts at the local start and has a producer snapshot.
+//! - The leader epochs cover the evicted offsets.
+
+use std::{io, ops::Range, sync::Arc};
+
+use crate::{
+    base::{LeaderEpoch, Offset},
+    log::{
+        error::{LogError, Operation, StorageError},
+        partition::{Log, State},
+        segment::path,
+    },
+};
+
+/// The cause of a failed read between the log start offset and the local start offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("offset {offset} is only in tiered storage; the local records start at {local_start}")]
+pub(crate) struct Evicted {
+    pub(crate) offset: Offset,
+    pub(crate) local_start: Offset,
+}
+
+/// A copy of a log in tiered storage, which has every offset from the log start on.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoredCopy {
+    /// It has at least the offsets below this one.
+    pub end: Offset,
+    /// Its leader epoch at offset `end - 1`. A log with another epoch there has other records.
+    pub last_epoch: LeaderEpoch,
+    /// Rises whenever tiering is turned off, which deletes the earlier copy.
+    pub incarnation: u64,
+}
+
+/// A segment, as retention and eviction see it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LocalSegment {
+    /// The first segment may start below the log start offset. The last one is active.
+    pub(crate) offsets: Range<Offset>,
+    pub(crate) size_bytes: u64,
+    /// The time from which its age counts. `None` if it has no records.
+    pub(crate) newest_ms: Option<i64>,
+    pub(crate) is_damaged: bool,
+}
+
+impl LogError {
+    /// Set if a read failed only because its offset is evicted. The directory stays online, and a
+    /// caller that does not check this reports a retriable storage error.
+    pub(crate) fn evicted(&self) -> Option<Evicted> {
+        let Self::Storage(error) = self else { return None };
+        error.source.get_ref()?.downcast_ref().copied()
+    }
+}
+
+impl State {
+    pub(in crate::log) fn local_start(&self) -> Offset {
+        self.log_start_offset.max(self.evicted_below)
+    }
+
+    pub(in crate::log) fn evicted(&self) -> Option<Range<Offset>> {
+        Some(self.log_start_offset..self.evicted_below).filter(|offsets| !offsets.is_empty())
+    }
+}
+
+impl Log {
+    /// The first offset that can be read from this disk. It is at least the log start offset.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_start_offset(&self) -> Offset {
+        self.state.read().local_start()
+    }
+
+    /// The log start offset and the local start offset at one moment.
+    pub(crate) fn start_offsets(&self) -> (Offset, Offset) {
+        let state = self.state.read();
+        (state.log_start_offset, state.local_start())
+    }
+
+    /// The offsets from the log start to the local start, if there are any.
+    pub(crate) fn evicted_offsets(&self) -> Option<Range<Offset>> {
+        self.state.read().evicted()
+    }
+
+    /// Where to truncate instead of `to`. The log does not know the producer state at an evicted
+    /// offset, so it drops its whole history, and gets it again from the log that it copies.
+    pub(crate) fn before_evicted(&self, to: Offset) -> Offset {
+        self.evicted_offsets().filter(|evicted| evicted.contains(&to)).map_or(to, |it| it.start)
+    }
+
+    /// The [`StoredCopy::incarnation`] that has the evicted offsets, if there are any.
+    pub(crate) fn evicted_incarnation(&self) -> Option<u64> {
+        let state = self.state.read();
+        state.evicted().map(|_| state.evicted_to)
+    }
+
+    /// Raises the log start offset to the local one if the evicted records were in a copy before
+    /// `incarnation`, and returns whether it did. Does no I/O: until a checkpoint has the new offset,
+    /// a restart repeats this.
+    pub(crate) fn forget_copies_before(&self, incarnation: u64) -> bool {
+        let is_deleted =
+            |state: &State| state.evicted().is_some() && state.evicted_to < incarnation;
+        let is_news = |state: &State| is_deleted(state) || state.newest_copy < incarnation;
+        if !is_news(&self.state.read()) {
+            return false;
+        }
+        let mut state = self.state.write();
+        state.newest_copy = state.newest_copy.max(incarnation);
+        let is_raised = is_deleted(&state);
+        state.log_start_offset =
+            if is_raised { state.evicted_below } else { state.log_start_offset };
+        is_raised
+    }
+
+    /// The segments, oldest first. Does no I/O; see [`Self::confirm_timestamps`].
+    pub(crate) fn local_segments(&self, now_ms: i64) -> Vec<LocalSegment> {
+        let state = self.state.read();
+        let segments = state.spans().map(|(segment, end)| LocalSegment {
+            offsets: segment.base..end,
+            size_bytes: segment.size_bytes().into(),
+            newest_ms: segment.age_ms(now_ms).map(|age_ms| now_ms.saturating_sub(age_ms)),
+            is_damaged: segment.damage().is_some(),
+        });
+        segments.collect()
+    }
+
+    /// Evicts the whole segments below `high_watermark` that `copy` covers, damaged ones included, and
+    /// returns the bytes that this frees. Rolls the active segment if it qualifies. Evicts nothing
+    /// from a compacted log, or if the copy is outdated or ends beyond the log. Blocks.
+    ///
+    /// # Errors
+    /// If the disk fails, the log is closed, or the metadata level is below 4.
+    #[doc(hidden)]
+    pub fn evict(
+        &self,
+        copy: StoredCopy,
+        high_watermark: Offset,
+        now_ms: i64,
+    ) -> Result<u64, LogError> {
+        let _cutting = self.cutting.lock();
+        self.check_open()?;
+        self.check_can_evict()?;
+        if self.epoch_at(copy.end.plus(-1)) != Some(copy.last_epoch)
+            || self.evicted_incarnation() > Some(copy.incarnation)
+            || self.state.read().newest_copy > copy.incarnation
+            || self.config().compact
+        {
+            return Ok(0);
+        }
+        self.forget_copies_before(copy.incarnation);
+        let below = copy.end.min(high_watermark);
+        let covers_active = || {
+            let state = self.state.read();
+            state.log_end_offset == below && state.active().base.max(state.local_start()) < below
+        };
+        if covers_active() {
+            let _writer = self.writer.lock();
+            if covers_active() {
+                self.roll(below, now_ms)?;
+            }
+        }
+        let (base, bytes) = {
+            let state = self.state.read();
+            let kept_from = state.segment_at(below);
+            let sizes = state.segments[..kept_from].iter().map(|it| u64::from(it.size_bytes()));
+            (state.segments[kept_from].base, sizes.sum())
+        };
+        if base <= self.local_start_offset() {
+            return Ok(0);
+        }
+        // The manifest lists only synced offsets and their epochs, and must reach the local start.
+        if self.recovery_point() <= base {
+            self.flush()?;
+        }
+        self.ensure_snapshot(base)?;
+        self.state.write().evicted_to = copy.incarnation;
+        self.remove_below(base)?;
+        // Tiering may have been turned off meanwhile.
+        let newest_copy = self.state.read().newest_copy;
+        self.forget_copies_before(newest_copy);
+        Ok(bytes)
+    }
+
+    /// Writes the producer snapshot at a segment's base if it is unusable and the earlier segments
+    /// still allow a replay. The caller holds `cutting`.
+    fn ensure_snapshot(&self, base: Offset) -> Result<(), LogError> {
+        if self.snapshot_at(base).is_some() {
+            return self.sync_snapshot(base);
+        }
+        let mut replay = self.replay(self.snapshots()?);
+        replay.advance_to(base)?;
+        let Some(bytes) = replay.producers.snapshot() else { return Ok(()) };
+        self.disk.replace(&path(&self.name, base, ".snapshot"), &bytes)
+    }
+
+    /// Without a manifest, recovery would take evicted records for deleted ones.
+    pub(in crate::log) fn check_can_evict(&self) -> Result<(), LogError> {
+        if self.keeps_manifest() {
+            return Ok(());
+        }
+        let cause = "tiered storage needs metadata level 4; finalize the upgrade first";
+        Err(self.rejection(Operation::Write, io::Error::other(cause)))
+    }
+
+    pub(in crate::log) fn evicted_error(&self, offset: Offset, local_start: Offset) -> LogError {
+        self.rejection(Operation::Read, io::Error::other(Evicted { offset, local_start }))
+    }
+
+    /// An error that does not take the directory offline.
+    fn rejection(&self, operation: Operation, cause: io::Error) -> LogError {
+        let path = self.disk.absolute(&self.name);
+        StorageError { operation, path, source: Arc::new(cause) }.into()
+    }
+}

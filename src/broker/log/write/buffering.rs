@@ -1,0 +1,152 @@
+//! Decides when appends go to write buffers (`write_buffer`), and when those are written.
+//!
+//! Only a busy directory buffers, so the segment files of a quiet one are always complete.
+//!
+//! Invariant: while any buffer has bytes, the directory's state records that. Replay otherwise
+//! relies on the page cache for the frames that a damaged journal has lost.
+
+use std::{
+    io::IoSlice,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+
+use super::write_buffer::BufferBudget;
+use crate::log::{
+    directory::LogDirectory,
+    error::{LogError, Operation},
+    fs::disk::Disk,
+    integrity::damage::unless_corrupt,
+    partition::Log,
+    segment::{Kind, Segment},
+};
+
+/// For a larger append, the copy costs more than the write that it saves.
+const APPEND_MAX_BYTES: u64 = 16 << 10;
+/// A buffer is written once it has this size.
+const BUFFER_MAX_BYTES: u64 = 64 << 10;
+/// The buffers take this fraction of the journal's size, up to [`BUDGET_MAX_BYTES`].
+const JOURNAL_DIVISOR: u64 = 16;
+const BUDGET_MAX_BYTES: u64 = 16 << 20;
+/// A directory is busy with this many small appends between two calls of `adapt_buffering`.
+const BUSY_APPENDS: u64 = 100;
+
+/// The buffering of one log directory.
+#[derive(Debug, Default)]
+pub(in crate::log) struct Buffering {
+    pub(in crate::log) budget: Arc<BufferBudget>,
+    /// The appends since the last call of `adapt_buffering` that a buffer could have taken.
+    small_appends: AtomicU64,
+    switching: Mutex<()>,
+}
+
+impl Buffering {
+    pub(in crate::log) fn set_journal_bytes(&self, bytes: u64) {
+        let max_bytes = (bytes / JOURNAL_DIVISOR).min(BUDGET_MAX_BYTES);
+        self.budget.max_bytes.store(max_bytes as usize, Ordering::SeqCst);
+    }
+}
+
+impl Segment {
+    /// Writes the buffered bytes to the file, unless that is missing and the segment therefore damaged.
+    pub(in crate::log) fn write_buffer(&self, disk: &Disk) -> Result<(), LogError> {
+        if self.buffer.start().is_none() {
+            return Ok(());
+        }
+        let Some(file) = unless_corrupt(disk, self.unbuffered_file(disk, Kind::Log))? else {
+            self.buffer.clear();
+            return Ok(());
+        };
+        let written = self.buffer.write_to(&*file);
+        written.map_err(|error| disk.failed(Operation::Write, &self.path(Kind::Log), error))
+    }
+}
+
+impl Log {
+    /// Sets whether a flush follows every append and precedes its acknowledgement. Otherwise the
+    /// append has to reach the page cache, so that it survives the process.
+    #[doc(hidden)]
+    pub fn set_flushes_each_append(&self, flushes: bool) {
+        self.flushes_each_append.store(flushes, Ordering::Relaxed);
+    }
+
+    /// Adds `size` bytes to the end of the active segment, in its buffer or its file.
+    pub(in crate::log) fn write_active(
+        &self,
+        segment: &Segment,
+        parts: &mut [IoSlice<'_>],
+        size: u64,
+    ) -> Result<(), LogError> {
+        let (buffer, position) = (&segment.buffer, u64::from(segment.size_bytes()));
+        if size <= APPEND_MAX_BYTES && self.flushes_each_append.load(Ordering::Relaxed) {
+            self.disk.buffering.small_appends.fetch_add(1, Ordering::Relaxed);
+            let is_full = buffer.start().is_some_and(|start| position - start >= BUFFER_MAX_BYTES);
+            if !is_full && buffer.push(position, parts) {
+                return Ok(());
+            }
+            // The commit copies this append next, so it is the older bytes that leave the buffer.
+            segment.write_buffer(&self.disk)?;
+            if buffer.push(position, parts) {
+                return Ok(());
+            }
+        }
+        segment.write_buffer(&self.disk)?;
+        segment.write(&self.disk, parts)
+    }
+
+    /// Writes the buffered appends to the active segment's file.
+    pub(in crate::log) fn write_buffer(&self) -> Result<(), LogError> {
+        let active = Arc::clone(self.state.read().active());
+        match active.write_buffer(&self.disk) {
+            // The segment or the log was removed meanwhile.
+            Err(LogError::Closed(_)) => Ok(()),
+            written => written,
+        }
+    }
+}
+
+impl LogDirectory {
+    /// Whether appends are buffered, which also means that the directory is busy. Does no I/O.
+    pub(crate) fn is_buffering(&self) -> bool {
+        self.disk.buffering.budget.is_open.load(Ordering::SeqCst)
+    }
+
+    /// Called every second. Returns the value for [`Self::set_buffering`], if that is due. Does no I/O.
+    pub(crate) fn adapt_buffering(&self) -> Option<bool> {
+        let Buffering { budget, small_appends, .. } = &self.disk.buffering;
+        let buffers = small_appends.swap(0, Ordering::Relaxed) >= BUSY_APPENDS
+            && budget.max_bytes.load(Ordering::SeqCst) > 0
+            // Below level 4, replay does not notice a missing journal.
+            && self.disk.repairs()
+            // A buffered append is acknowledged before its segment has allocated the space.
+            && !self.disk.volume.reserve.lock().is_nearly_full();
+        let is_recorded = self.disk.state().may_buffer;
+        (buffers != self.is_buffering() || buffers != is_recorded).then_some(buffers)
+    }
+
+    /// Starts to buffer small appends, or stops that and writes all buffers.
+    ///
+    /// # Errors
+    /// If the disk fails or the directory is closed.
+    #[doc(hidden)]
+    pub fn set_buffering(&self, buffers: bool) -> Result<(), LogError> {
+        let Buffering { budget, switching, .. } = &self.disk.buffering;
+        let (_open, _switching) = (self.stay_open("the directory")?, switching.lock());
+        if buffers {
+            self.disk.update_state(|state| state.may_buffer = true)?;
+        }
+        budget.is_open.store(buffers, Ordering::SeqCst);
+        if !buffers {
+            self.logs().iter().try_for_each(|log| log.write_buffer())?;
+            // Otherwise an append was in flight, and the next call finishes this.
+            if budget.used_bytes() == 0 {
+                self.disk.update_state(|state| state.may_buffer = false)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,307 @@
+//! Syncs the files of logs: flushes that bypass the journal, and the clean shutdown.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use parking_lot::MutexGuard;
+
+use super::durable::LogEnd;
+use crate::{
+    base::Offset,
+    log::{
+        checkpoint::{LEADER_EPOCHS, PARTITION_METADATA},
+        directory::{LogDirectory, space::unless_no_space},
+        epochs::Epochs,
+        error::{LogError, Operation},
+        fs::dir::Open,
+        partition::Log,
+        segment::{Kind, Segment, path},
+    },
+};
+
+impl Log {
+    /// Makes everything that is in the log now survive a power cut; returns up to where.
+    ///
+    /// Goes on beside appends and reads. A failure takes the directory offline: what a failed sync
+    /// left behind is unknown.
+    ///
+    /// # Errors
+    /// Where the disk fails.
+    pub fn flush(&self) -> Result<Offset, LogError> {
+        let _flushing = self.flushing.lock();
+        self.check_open()?;
+        self.flush_locked()
+    }
+
+    /// Whether segments were closed since the last flush, or the manifest is outdated.
+    pub(crate) fn has_unflushed_segments(&self) -> bool {
+        let state = self.state.read();
+        state.recovery_point < state.active().base || self.is_manifest_stale(state.segments.len())
+    }
+
+    /// [`Self::flush`] for one who holds its lock.
+    pub(in crate::log) fn flush_locked(&self) -> Result<Offset, LogError> {
+        let (unsynced, end, generation) = {
+            let state = self.state.read();
+            if state.recovery_point == state.log_end_offset
+                && !self.epochs_dirty.load(Ordering::Acquire)
+                && self.dir_changes.unsynced().is_none()
+                && !self.is_manifest_stale(state.segments.len())
+            {
+                return Ok(state.log_end_offset);
+            }
+            // The segment that ends at the recovery point was closed after it was flushed.
+            let from = state.segment_at(state.recovery_point.plus(-1));
+            let unsynced = state.segments[from..].to_vec();
+            (unsynced, state.end(), state.generation)
+        };
+        // After a crash the active segment is read whole, and its batches say their epochs. So a new
+        // leader's first writes wait for one sync, as all others do, and not for three.
+        if unsynced.len() > 1 || self.epochs_dirty.load(Ordering::Acquire) {
+            self.write_epochs()?;
+        }
+        for (at, segment) in unsynced.iter().enumerate() {
+            let synced = if at + 1 == unsynced.len() {
+                segment.sync_batches(&self.disk)
+            } else {
+                self.sync_closed(segment, unsynced[at + 1].base)
+            };
+            if let Err(error) = synced {
+                // One that was cut off, deleted or replaced meanwhile need not be on disk.
+                if self.has_segment(segment) || self.disk.failure().is_some() {
+                    return Err(error);
+                }
+            }
+        }
+        if let Some(changes) = self.dir_changes.unsynced() {
+            self.sync_entries()?;
+            self.dir_changes.synced(changes);
+        }
+        if let Some((active, closed)) = unsynced.split_last() {
+            self.release_pages(closed, active, end.position);
+        }
+        let flushed = self.advance_recovery_point(&end, generation);
+        if unsynced.len() > 1 || self.is_manifest_stale(self.segment_count()) {
+            // It stays stale, and listing less than the log has is safe.
+            unless_no_space(self.write_manifest())?;
+        }
+        Ok(flushed)
+    }
+
+    /// Syncs `partition.metadata` and the names of the log and its files.
+    pub(in crate::log) fn sync_entries(&self) -> Result<(), LogError> {
+        let name = &self.name;
+        let metadata = format!("{name}/{PARTITION_METADATA}");
+        self.disk.run_optional(Operation::Sync, &metadata, |dir| {
+            dir.open(&metadata, Open::Existing)?.sync_data()
+        })?;
+        self.disk.run(Operation::Sync, name, |dir| {
+            dir.sync_dir(name)?;
+            dir.sync_dir("")
+        })
+    }
+
+    /// Records that the log's files are synced up to `end`, and returns the recovery point.
+    fn advance_recovery_point(&self, end: &LogEnd, generation: u64) -> Offset {
+        let mut state = self.state.write();
+        // Records that have replaced truncated ones since then are not synced.
+        if state.generation == generation {
+            state.recovery_point = state.recovery_point.max(end.offset);
+            state.durable.advance_synced(end);
+        }
+        state.recovery_point
+    }
+
+    /// Prepares a sync of the whole volume, and returns the state that it makes durable. `None` if the
+    /// log needs a flush of its own.
+    fn before_volume_sync(&self) -> Option<(LogEnd, u64, Option<u64>)> {
+        let _flushing = self.flushing.lock();
+        let (before, active) = {
+            let state = self.state.read();
+            let is_simple = !state.closed
+                && state.segment_at(state.recovery_point.plus(-1)) + 1 == state.segments.len()
+                && !self.epochs_dirty.load(Ordering::Acquire);
+            let before = (state.end(), state.generation, self.dir_changes.unsynced());
+            (is_simple.then_some(before)?, Arc::clone(state.active()))
+        };
+        active.write_buffer(&self.disk).ok().map(|()| before)
+    }
+
+    /// Whether leader epochs have begun since [`Self::checkpoint_epochs`].
+    pub(crate) fn has_new_epochs(&self) -> bool {
+        self.epochs_behind.load(Ordering::Acquire)
+    }
+
+    /// Brings `leader-epoch-checkpoint` up to date, which a flush does only where a start needs it.
+    ///
+    /// # Errors
+    /// Where the disk fails.
+    pub fn checkpoint_epochs(&self) -> Result<(), LogError> {
+        // What a cut under way has dropped may be back after a crash.
+        let (_cutting, _flushing) = (self.cutting.lock(), self.flushing.lock());
+        self.check_open()?;
+        self.write_epochs()
+    }
+
+    /// Writes the leader epochs, if they have changed. For one who holds `flushing`.
+    fn write_epochs(&self) -> Result<(), LogError> {
+        let [dirty, behind] =
+            [&self.epochs_dirty, &self.epochs_behind].map(|is| is.swap(false, Ordering::AcqRel));
+        if !dirty && !behind {
+            return Ok(());
+        }
+        let epochs = self.epochs_with_records();
+        let path = format!("{}/{LEADER_EPOCHS}", self.name);
+        self.disk.replace(&path, epochs.encode().as_bytes()).inspect_err(|_| {
+            self.epochs_dirty.fetch_or(dirty, Ordering::AcqRel);
+            self.epochs_behind.fetch_or(behind, Ordering::AcqRel);
+        })
+    }
+
+    /// An epoch without records is not stored, because records of the previous one may still follow.
+    pub(in crate::log) fn epochs_with_records(&self) -> Epochs {
+        let state = self.state.read();
+        let mut epochs = state.epochs.clone();
+        epochs.truncate_from_end(state.log_end_offset);
+        epochs
+    }
+
+    fn has_segment(&self, segment: &Arc<Segment>) -> bool {
+        self.state.read().segments.iter().any(|one| Arc::ptr_eq(one, segment))
+    }
+
+    pub(in crate::log) fn sync_closed(
+        &self,
+        segment: &Segment,
+        next_base: Offset,
+    ) -> Result<(), LogError> {
+        segment.sync_batches(&self.disk)?;
+        self.sync_beside(segment, next_base)
+    }
+
+    /// Makes what lies beside the records of a segment survive a power cut.
+    fn sync_beside(&self, segment: &Segment, next_base: Offset) -> Result<(), LogError> {
+        segment.sync(&self.disk, &[Kind::Index, Kind::TimeIndex])?;
+        if segment.has_aborted() {
+            segment.sync(&self.disk, &[Kind::TxnIndex])?;
+        }
+        self.sync_snapshot(next_base)
+    }
+
+    /// Syncs the producer snapshot at `offset`, if there is one.
+    pub(in crate::log) fn sync_snapshot(&self, offset: Offset) -> Result<(), LogError> {
+        let snapshot = path(&self.name, offset, ".snapshot");
+        let synced = self.disk.run_optional(Operation::Sync, &snapshot, |dir| {
+            dir.open(&snapshot, Open::Existing)?.sync_data()
+        });
+        synced.map(|_| ())
+    }
+
+    /// Whether the log has changed since it was opened after it had been closed in order.
+    pub(in crate::log) fn is_changed(&self) -> bool {
+        let state = self.state.read();
+        // One that was cut may have grown back to where it ended.
+        state.generation > 0
+            || state.opened_clean_at != Some(state.log_end_offset)
+            || self.epochs_dirty.load(Ordering::Acquire)
+            || self.dir_changes.unsynced().is_some()
+            || self.is_manifest_stale(state.segments.len())
+            || state.segments.iter().any(|segment| segment.damage().is_some())
+    }
+
+    /// Writes what the next start needs in order to recover nothing, and refuses everything from
+    /// then on. Unless it is to `sync`, the caller makes it durable. Returns whether there was
+    /// anything to write.
+    ///
+    /// # Errors
+    /// Where the disk fails; the next start recovers then.
+    pub(in crate::log) fn finish(&self, sync: bool) -> Result<bool, LogError> {
+        let _halted = self.halt();
+        self.check_open()?;
+        self.save_producer_owners()?;
+        if !self.is_changed() {
+            self.discard();
+            return Ok(false);
+        }
+        let (active, end) = {
+            let state = self.state.read();
+            (Arc::clone(state.active()), state.log_end_offset)
+        };
+        active.finish(&self.disk)?;
+        let producers = self.state.read().producers.snapshot();
+        self.write_snapshot(end, producers)?;
+        let has_manifest = self.manifest.exists() || (self.disk.repairs() && end > Offset::ZERO);
+        self.write_epochs()?;
+        if sync {
+            // Each one makes others wait who write to the same disk: the records are mostly there.
+            self.flush_locked()?;
+            self.sync_beside(&active, end)?;
+            if has_manifest {
+                self.manifest.write(&self.disk, &self.name, || self.describe(true))?;
+            } else {
+                self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
+            }
+        } else if !self.disk.syncs_together(usize::MAX) {
+            // The journal is about to be removed, and a volume sync is not trusted with its records.
+            self.flush_locked()?;
+        }
+        if has_manifest && !sync {
+            self.stage_manifest()?;
+        }
+        self.discard();
+        Ok(true)
+    }
+
+    /// What [`Self::finish`] wrote is durable, and all records are.
+    pub(in crate::log) fn finished(&self) {
+        // A failure takes the directory offline, which fails the rest of the shutdown.
+        drop(self.commit_manifest());
+        let mut state = self.state.write();
+        state.recovery_point = state.log_end_offset;
+    }
+
+    /// Keeps out all who change the log or go by the names of its files.
+    pub(in crate::log) fn halt(&self) -> [MutexGuard<'_, ()>; 3] {
+        [self.cutting.lock(), self.writer.lock(), self.flushing.lock()]
+    }
+
+    /// Refuses everything from now on and lets go of the files: what is under way finds none by its
+    /// name any more, as that may be another log's by then.
+    pub(in crate::log) fn discard(&self) {
+        let segments = {
+            let mut state = self.state.write();
+            state.closed = true;
+            state.segments.clone()
+        };
+        *self.producer_charges.lock() = Default::default();
+        for segment in &segments {
+            segment.retire(&self.disk);
+        }
+    }
+}
+
+impl LogDirectory {
+    /// Whether [`Self::flush_all`] flushes this many logs with one sync of the volume.
+    pub(crate) fn flushes_together(&self, logs: usize) -> bool {
+        self.disk.syncs_together(logs)
+    }
+
+    /// [`Log::flush`] for each of `logs`, with one sync of the volume if there are many.
+    pub(crate) fn flush_all(&self, logs: &[Arc<Log>]) -> Vec<Result<(), LogError>> {
+        if !self.flushes_together(logs.len()) {
+            return logs.iter().map(|log| log.flush().map(drop)).collect();
+        }
+        let before = logs.iter().map(|log| log.before_volume_sync().filter(|_| self.stores(log)));
+        let before: Vec<_> = before.collect();
+        let synced = self.disk.sync_together(logs.len());
+        let flush = |(log, before): (&Arc<Log>, Option<_>)| {
+            let Some((end, generation, changes)) = before else { return log.flush().map(drop) };
+            synced.clone()?;
+            log.dir_changes.synced(Option::unwrap_or(changes, 0));
+            log.advance_recovery_point(&end, generation);
+            let active = Arc::clone(log.state.read().active());
+            log.release_pages(&[], &active, end.position);
+            Ok(())
+        };
+        logs.iter().zip(before).map(flush).collect()
+    }
+}

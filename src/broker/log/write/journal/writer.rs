@@ -1,0 +1,215 @@
+//! Writes frames to the journal's two files, and tracks which logs have entries in each.
+
+use std::{
+    collections::BTreeMap,
+    io::IoSlice,
+    sync::{Arc, Weak},
+};
+
+use rand::{RngExt as _, rngs::SmallRng};
+
+use super::{
+    Anchor, Bug, FILES,
+    format::{BLOCK_BYTES, FrameBuilder, Header, Place},
+    is_planted,
+};
+use crate::{
+    base::Offset,
+    log::{
+        directory::space::unless_no_space,
+        error::{LogError, Operation},
+        fs::{
+            dir::{Dir, File},
+            disk::Disk,
+        },
+        partition::Log,
+        segment::Kind,
+        write::durable::Unflushed,
+    },
+};
+
+/// A file is extended with zeros by up to this much, so that most syncs change no file metadata.
+const PREALLOCATE_MAX_BYTES: u64 = 1 << 20;
+
+/// The open files and their generations.
+#[derive(Debug, Default)]
+pub(super) struct Writer {
+    /// The size at which a file is retired.
+    pub(super) file_bytes: u64,
+    pub(super) salts: Option<SmallRng>,
+    pub(super) next_generation: u64,
+    /// The open files and their lengths.
+    pub(super) files: [Option<(Arc<dyn File>, u64)>; 2],
+    pub(super) active: Option<Generation>,
+    pub(super) retired: Option<Generation>,
+    pub(super) frame: FrameBuilder,
+}
+
+/// One use of a file.
+#[derive(Debug)]
+pub(super) struct Generation {
+    pub(super) slot: usize,
+    salt: u64,
+    pub(super) end: u64,
+    pub(super) logs: BTreeMap<Arc<str>, JournaledLog>,
+    /// Whether its [`Anchor`] is durable.
+    is_anchored: bool,
+}
+
+/// A log that has entries in a generation.
+#[derive(Debug)]
+pub(super) struct JournaledLog {
+    pub(super) log: Weak<Log>,
+    /// The base offset of its oldest segment that has an entry.
+    pub(super) oldest: Offset,
+    /// The offset after its last entry.
+    pub(super) reached: Offset,
+}
+
+impl Generation {
+    /// The logs that have not synced all of their entries' bytes.
+    pub(super) fn unsynced_logs(&self) -> impl Iterator<Item = Arc<Log>> {
+        self.logs.values().filter_map(|entries| {
+            entries.log.upgrade().filter(|log| log.recovery_point() < entries.reached)
+        })
+    }
+}
+
+impl Writer {
+    pub(super) fn retire(&mut self) {
+        if self.retired.is_none() {
+            self.retired = self.active.take();
+        }
+    }
+
+    /// Retires a full file. Returns false if both files are full.
+    pub(super) fn make_space(&mut self) -> bool {
+        let is_full = |this: &Self| this.active.as_ref().is_some_and(|a| a.end >= this.file_bytes);
+        if is_full(self) {
+            self.retire();
+        }
+        !is_full(self)
+    }
+
+    /// Starts a generation unless one is active. Its header is synced with its first frame.
+    fn activate(&mut self, disk: &Disk) -> Result<(), LogError> {
+        if self.active.is_some() {
+            return Ok(());
+        }
+        let generation = self.next_generation;
+        let slot = usize::from(generation % 2 == 1);
+        let path = FILES[slot];
+        // The file may have been removed or replaced since its last use.
+        let open = |dir: &dyn Dir| {
+            let file = dir.open_direct(path)?;
+            file.len_bytes().map(|len_bytes| (file, len_bytes))
+        };
+        if self.files[slot].take().is_some() {
+            self.files[slot] = disk.run_optional(Operation::Open, path, open)?;
+        }
+        if self.files[slot].is_none() {
+            disk.replace(path, &[0; BLOCK_BYTES])?;
+            self.files[slot] = Some(disk.run(Operation::Open, path, open)?);
+        }
+        let salt = self.salts.as_mut().expect("the journal is enabled").random();
+        let previous_bytes = self.retired.as_ref().map_or(0, |retired| retired.end);
+        let header = Header { generation, salt, previous_bytes }.encode();
+        let (file, _) = self.files[slot].as_ref().expect("the file is open");
+        write(disk, slot, &**file, 0, FrameBuilder::default().padded(&header, BLOCK_BYTES))?;
+        let (end, logs) = (BLOCK_BYTES as u64, BTreeMap::new());
+        self.active = Some(Generation { slot, salt, end, logs, is_anchored: false });
+        self.next_generation += 1;
+        Ok(())
+    }
+
+    /// Writes and syncs the frame that was built. If that lacks space, the next frame takes its place.
+    pub(super) fn write_frame(&mut self, disk: &Disk) -> Result<&mut Generation, LogError> {
+        self.activate(disk).inspect_err(|_| self.frame.truncate(0))?;
+        let active = self.active.as_mut().expect("a generation is active");
+        let (file, len_bytes) = self.files[active.slot].as_mut().expect("the file is open");
+        let skips_sync = is_planted(Bug::AcknowledgeBeforeSync);
+        if skips_sync {
+            sync(disk, active.slot, &**file)?;
+        }
+        let frame = self.frame.finish(active.salt);
+        let frame_bytes = frame.len() as u64;
+        write(disk, active.slot, &**file, active.end, frame)?;
+        active.end += frame_bytes;
+        if active.end > *len_bytes {
+            let step = active.end.min(PREALLOCATE_MAX_BYTES);
+            // Zeros would only double the writes of frames that are about as large as a step.
+            let step = if frame_bytes * 4 <= step { step } else { 0 };
+            let zeros = self.frame.padded(&[], step as usize);
+            unless_no_space(write(disk, active.slot, &**file, active.end, zeros))?;
+            *len_bytes = active.end + step;
+        }
+        if !skips_sync {
+            sync(disk, active.slot, &**file)?;
+        }
+        Ok(active)
+    }
+
+    /// Makes replay use the active generation. Its frames count as durable only after this.
+    pub(super) fn anchor(&mut self, disk: &Disk) -> Result<(), LogError> {
+        let Some(active) = self.active.as_mut().filter(|active| !active.is_anchored) else {
+            return Ok(());
+        };
+        let cache_id = disk.run(Operation::Read, "", |dir| Ok(dir.cache_id()))?;
+        disk.update_state(|state| {
+            let anchor = Anchor::new(state.journal_generations, active.salt);
+            state.journal_generations += 1;
+            state.journal[active.slot] = Some(Anchor { end: active.end, cache_id, ..anchor });
+            if let Some(retired) = &self.retired
+                && let Some(anchor) = &mut state.journal[retired.slot]
+            {
+                anchor.end = retired.end;
+            }
+        })?;
+        active.is_anchored = true;
+        Ok(())
+    }
+
+    /// Adds a log's unflushed bytes to the frame. Returns false if they cannot be read.
+    pub(super) fn add(&mut self, log: &Log, unflushed: &Unflushed) -> bool {
+        let Unflushed { segment, bytes, .. } = unflushed;
+        let place = Place {
+            log: &log.name,
+            topic_id: log.topic_id(),
+            base: segment.base,
+            position: bytes.start,
+        };
+        let before = self.frame.entries_bytes();
+        let data = self.frame.append(place, bytes.end - bytes.start);
+        if segment.buffer.read_at(bytes.start.into(), data) == (0, data.len()) {
+            return true;
+        }
+        let is_read = segment.file(&log.disk, Kind::Log).is_ok_and(|file| {
+            segment.read_batches(&log.disk, &*file, u64::from(bytes.start), data).is_ok()
+        });
+        if !is_read {
+            self.frame.truncate(before);
+        }
+        is_read
+    }
+
+    pub(super) fn generations(&mut self) -> impl Iterator<Item = &mut Generation> {
+        self.active.iter_mut().chain(&mut self.retired)
+    }
+}
+
+pub(super) fn write(
+    disk: &Disk,
+    slot: usize,
+    file: &dyn File,
+    at: u64,
+    data: &[u8],
+) -> Result<(), LogError> {
+    if data.is_empty() {
+        return Ok(());
+    }
+    disk.run(Operation::Write, FILES[slot], |_| file.write_at(at, &mut [IoSlice::new(data)]))
+}
+
+pub(super) fn sync(disk: &Disk, slot: usize, file: &dyn File) -> Result<(), LogError> {
+    disk.run(Operation::Sync, FILES[slot], |_| file.sync_data())
+}
