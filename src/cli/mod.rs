@@ -4,82 +4,18 @@
 //! JSON for scripts. What goes wrong goes to standard error with a next step, and decides the exit
 //! code. Progress goes to standard error, and only to a terminal.
 
-mod acl;
-mod admin_error;
-mod assign;
-mod audit;
-mod balance;
-mod bench;
-mod can_stop;
-mod cert;
 mod cluster;
-mod config;
-mod config_check;
+mod common;
 mod connect;
 mod console;
-mod consume;
-mod control;
-mod damage;
-mod dead_letters;
-mod delete_records;
-mod describe;
-mod dev;
-mod dev_secure;
-mod dev_worker;
-mod directories;
-mod doctor;
-mod elect;
-mod failure;
-mod feature;
-mod group;
-mod help;
-mod hold_ups;
-mod kafka_json;
-mod lines;
 mod link;
-mod log;
-mod man;
-mod node;
-mod operator;
-mod output;
-mod partitions;
-mod password;
-mod pins;
-mod printer;
-mod private_file;
-mod produce;
-mod produce_report;
-mod produce_transaction;
-mod profile;
-mod profile_store;
-mod quota;
-mod reassign;
-mod record_format;
-mod recover;
-#[cfg(test)]
-mod reference;
-mod remote;
-mod replicas;
-mod restore;
+mod placement;
+mod records;
 mod schema;
-mod serve;
-mod service_url;
-mod services;
-mod settings;
-mod signals;
+mod security;
+mod server;
 mod sql;
-mod storage_advice;
-mod tail;
-mod target;
-mod tenant;
-mod throttle;
-mod times;
-mod token;
 mod topic;
-mod txn;
-mod units;
-mod unregister;
-mod user;
 
 use std::{
     io::Write as _,
@@ -90,11 +26,20 @@ use std::{
 
 use clap::{ArgMatches, Args, FromArgMatches as _, Parser, Subcommand};
 
-pub use self::serve::{DevArgs, ServerArgs};
+pub use self::server::serve::{DevArgs, ServerArgs};
 use self::{
-    failure::{Failure, next_step, with_causes},
-    output::{Format, Out},
-    settings::{Origins, Settings, SettingsArgs},
+    cluster::{config, doctor, feature, node},
+    common::{
+        failure::{self, Failure, next_step, with_causes},
+        help, man,
+        output::{self, Format, Out},
+        profile,
+        settings::{Origins, Settings, SettingsArgs},
+        target, times,
+    },
+    records::{bench, consume, group, produce, txn},
+    security::{acl, audit, quota, tenant, token, user},
+    server::{cert, log, serve},
 };
 use crate::{
     base::log_targets,

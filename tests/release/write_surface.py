@@ -132,7 +132,7 @@ def unlisted_keys(src: Path) -> Iterator[str]:
         yield from re.findall(r'"([\w.*]+)"', names)
     clients = sources(src / "client" / "auth", src / "core" / "tls", src / "cli")
     yield from re.findall(r'"((?:sasl|ssl|enable\.ssl|basic\.auth|bearer\.auth)\.[a-z.]*[a-z])"', clients)
-    yield from re.findall(r'_KEY: &str = "(.*)"', (src / "cli" / "settings.rs").read_text())
+    yield from re.findall(r'_KEY: &str = "(.*)"', (src / "cli" / "common" / "settings.rs").read_text())
     yield from re.findall(r'"(OTTLA_[A-Z_]+)"', clients)
 
 

@@ -14,9 +14,11 @@ use super::{
     print_result, printable, printable_lines,
 };
 use crate::cli::{
-    failure::Failure,
-    output::{Out, warn},
-    serve::setting,
+    common::{
+        failure::Failure,
+        output::{Out, warn},
+    },
+    server::serve::setting,
 };
 
 #[derive(Debug, Args)]

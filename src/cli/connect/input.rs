@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::{client::Name, printable};
 use crate::{
     base::text::decode_file,
-    cli::{failure::Failure, serve::setting},
+    cli::{common::failure::Failure, server::serve::setting},
     config::properties::{self, MAX_BYTES},
 };
 

@@ -21,9 +21,11 @@ use self::{
 };
 use super::{
     Shared,
-    failure::Failure,
-    output::{Out, printable, printable_lines},
-    service_url::CONNECT,
+    common::{
+        failure::Failure,
+        output::{Out, printable, printable_lines},
+        service_url::CONNECT,
+    },
 };
 
 #[derive(Debug, Args)]

@@ -7,12 +7,12 @@ use ottla_console::tools::{Doctor, HealthReport, ReplicaProblem, TopicDamage};
 
 use crate::{
     cli::{
-        admin_error::AdminError,
-        damage::{
+        cluster::doctor,
+        common::admin_error::AdminError,
+        topic::damage::{
             problem::{self, Problem},
             request,
         },
-        doctor,
     },
     client::{Client, ClientError, Connect},
 };

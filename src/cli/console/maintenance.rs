@@ -14,12 +14,13 @@ use ottla_console::{
 use super::placement::api_error;
 use crate::{
     cli::{
-        admin_error::AdminError,
-        balance::BalanceError,
-        damage::{evidence, problem},
-        delete_records, elect,
-        failure::Failure,
-        unregister,
+        cluster::unregister,
+        common::{admin_error::AdminError, failure::Failure},
+        placement::balance::BalanceError,
+        topic::{
+            damage::{evidence, problem},
+            delete_records, elect,
+        },
     },
     client::{Client, Partition},
     cluster::damage::ReplicaReport,

@@ -11,7 +11,10 @@ use super::{
     Alter, Broker, Create, LinkError, Resume, can_confirm, confirm, milliseconds, rejection,
     report, source,
 };
-use crate::cli::{Shared, failure::Failure, output::Out};
+use crate::cli::{
+    Shared,
+    common::{failure::Failure, output::Out},
+};
 
 pub(super) async fn create(
     args: Create,

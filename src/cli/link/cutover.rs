@@ -11,8 +11,10 @@ use super::{
 };
 use crate::cli::{
     Shared,
-    failure::Failure,
-    output::{self, Format, Out},
+    common::{
+        failure::Failure,
+        output::{self, Format, Out},
+    },
 };
 
 /// How long after the quiet period a promotion runs before its blockers are shown.

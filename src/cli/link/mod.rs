@@ -17,7 +17,10 @@ use clap::{Args, Subcommand};
 use ottla_core::link::admin::{AdminError, Command, ErrorKind, LinkStatus, Reply};
 
 use self::source::SourceProperties;
-use super::{Shared, failure::Failure, output::Out, times, units};
+use super::{
+    Shared,
+    common::{failure::Failure, output::Out, times, units},
+};
 use crate::client::Client;
 
 #[derive(Debug, Subcommand)]
@@ -304,7 +307,7 @@ fn confirm(consequences: &str, question: &str) -> Result<(), Failure> {
 
 /// Escapes control characters, because the source and its users choose much of the text.
 fn printable(text: &str) -> String {
-    super::acl::cells([text]).concat()
+    super::security::acl::cells([text]).concat()
 }
 
 fn printable_lines(text: &str) -> String {

@@ -11,10 +11,12 @@ use ottla_core::link::{
 
 use super::printable;
 use crate::cli::{
-    acl::cells,
-    failure::Failure,
-    output::{Out, or_dash, warn},
-    times::utc,
+    common::{
+        failure::Failure,
+        output::{Out, or_dash, warn},
+        times::utc,
+    },
+    security::acl::cells,
 };
 
 /// The most items in a list of groups or of partitions' reasons. JSON output has all.

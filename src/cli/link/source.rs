@@ -6,7 +6,10 @@ use clap::Args;
 use ottla_link::source::{Classified, classify, inline_stores};
 
 use crate::{
-    cli::{Shared, failure::Failure, output::warn, settings},
+    cli::{
+        Shared,
+        common::{failure::Failure, output::warn, settings},
+    },
     security::{Properties, Secret},
 };
 

@@ -3,7 +3,10 @@
 use clap::Args;
 use ottla_registry::client::RegistryClient;
 
-use crate::cli::{Shared, failure::Failure, service_url::REGISTRY};
+use crate::cli::{
+    Shared,
+    common::{failure::Failure, service_url::REGISTRY},
+};
 
 #[derive(Debug, Args)]
 pub(super) struct RegistryArgs {

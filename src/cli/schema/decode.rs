@@ -16,9 +16,8 @@ use super::{SchemaFailure, connection::RegistryArgs, printable};
 use crate::{
     cli::{
         Shared,
-        failure::Failure,
-        output::warn,
-        record_format::{Decoded, DecodedFields},
+        common::{failure::Failure, output::warn},
+        records::record_format::{Decoded, DecodedFields},
     },
     client::Partition,
     protocol::batch::Record,

@@ -15,7 +15,11 @@ use uuid::Uuid;
 
 use super::{connection::RegistryArgs, printable, source::version};
 use crate::{
-    cli::{Shared, failure::Failure, lines::LineError, output::warn},
+    cli::{
+        Shared,
+        common::{failure::Failure, output::warn},
+        records::lines::LineError,
+    },
     client::{Header, Record},
 };
 

@@ -3,7 +3,7 @@
 use ottla_registry::{catalog::code, client::RegistryError};
 
 use super::printable;
-use crate::{cli::failure::Failure, client::AuthenticationError};
+use crate::{cli::common::failure::Failure, client::AuthenticationError};
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli) enum SchemaFailure {

@@ -24,8 +24,10 @@ pub(super) use self::{
 };
 use super::{
     Shared,
-    failure::Failure,
-    output::{Out, join, or_dash, warn},
+    common::{
+        failure::Failure,
+        output::{Out, join, or_dash, warn},
+    },
 };
 use connection::RegistryArgs;
 use source::Source;

@@ -13,7 +13,7 @@ use ottla_registry::{
     state::{Reference, context_of, qualify},
 };
 
-use crate::{base::text::decode_file, cli::failure::Failure};
+use crate::{base::text::decode_file, cli::common::failure::Failure};
 
 /// Holds the largest schema in UTF-16.
 const FILE_BYTES: usize = 2 * limits::SCHEMA_BYTES + 2;

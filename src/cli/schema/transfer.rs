@@ -7,7 +7,7 @@ use ottla_registry::client::{Archive, Import, RegistryClient};
 use serde_json::json;
 
 use super::{SchemaFailure, printable, source::read_text};
-use crate::cli::{
+use crate::cli::common::{
     failure::Failure,
     output::{Out, progress, warn},
     private_file,

@@ -6,7 +6,7 @@ use ottla_console::ksql::{Position, ReadError, Rejection};
 
 use super::session::Script;
 use crate::{
-    cli::output::{printable, printable_lines},
+    cli::common::output::{printable, printable_lines},
     client::AuthenticationError,
 };
 

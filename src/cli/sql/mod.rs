@@ -21,7 +21,11 @@ use self::{
     client::SqlClient,
     session::{Script, Session},
 };
-use super::{Shared, failure::Failure, output::Out, serve::setting, service_url::SQL};
+use super::{
+    Shared,
+    common::{failure::Failure, output::Out, service_url::SQL},
+    server::serve::setting,
+};
 
 #[derive(Debug, Args)]
 pub(super) struct SqlArgs {

@@ -25,9 +25,11 @@ use super::{
     session::{Script, Session},
 };
 use crate::cli::{
-    failure::Failure,
-    output::{Out, warn},
-    profile_store::user_directory,
+    common::{
+        failure::Failure,
+        output::{Out, warn},
+        profile_store::user_directory,
+    },
     report,
 };
 

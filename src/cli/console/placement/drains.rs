@@ -30,9 +30,9 @@ use super::{
 };
 use crate::{
     cli::{
-        balance::{BalanceError, Cluster},
-        failure::Failure,
-        node::{CONCURRENT_MOVES, next_moves, set_drain, start_moves},
+        cluster::node::{CONCURRENT_MOVES, next_moves, set_drain, start_moves},
+        common::failure::Failure,
+        placement::balance::{BalanceError, Cluster},
     },
     client::Client,
 };

@@ -19,9 +19,11 @@ use ottla_console::{
 use self::{drains::Drains, throttles::Throttles};
 use crate::{
     cli::{
-        balance::{BalanceError, Cluster, MoveRow},
-        failure::{Failure, next_step, with_causes},
-        reassign,
+        common::failure::{Failure, next_step, with_causes},
+        placement::{
+            balance::{BalanceError, Cluster, MoveRow},
+            reassign,
+        },
     },
     client::{Client, Reassignment},
 };

@@ -10,10 +10,12 @@ use ottla_console::{
 use super::{api_error, check_drainable, check_registered, explain};
 use crate::{
     cli::{
-        assign::{self, Assignments},
-        balance::{Cluster, MoveRow, rows},
-        kafka_json::Assignment,
-        reassign::is_named,
+        common::kafka_json::Assignment,
+        placement::{
+            assign::{self, Assignments},
+            balance::{Cluster, MoveRow, rows},
+            reassign::is_named,
+        },
     },
     client::Partition,
 };

@@ -17,7 +17,7 @@ use super::{
     background::{Background, is_denied},
 };
 use crate::{
-    cli::{
+    cli::placement::{
         balance::Cluster,
         throttle::{self, Throttled},
     },

@@ -1,0 +1,125 @@
+//! The route that `cluster` and `quorum` commands take: a node's operator HTTP endpoint, or the
+//! Kafka protocol if the user named only bootstrap servers. Both routes return the same results.
+
+use std::time::Duration;
+
+use serde::{Deserialize, de::DeserializeOwned};
+
+use crate::{
+    base::DirectoryId,
+    cli::{
+        DEFAULT_BOOTSTRAP, Shared,
+        common::{
+            admin_error::AdminError,
+            failure::Failure,
+            operator::{Endpoint, OperatorArgs, OperatorError},
+            output::warn,
+            target::{self, TargetCheck},
+        },
+    },
+    client::{Client, ClientError, VoterAction, WireError, retrying},
+    cluster::{ClusterStatus, QuorumSummary},
+    node::{VotersChangeRequest, VotersRequest},
+    protocol::operator::Report,
+};
+
+/// How much longer than the node's own timeout the command waits, so that the node's error arrives.
+const MARGIN: Duration = Duration::from_secs(1);
+/// How long a status report waits for other nodes. It lists slower ones as unresponsive.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A connection to one node.
+#[derive(Debug)]
+pub(in crate::cli) enum Control {
+    Http(Box<Endpoint>),
+    Kafka(Client),
+}
+
+impl Control {
+    pub(in crate::cli) async fn connect(
+        args: &OperatorArgs,
+        shared: &Shared,
+    ) -> Result<Self, Failure> {
+        let settings = shared.settings()?;
+        if target::names_only_brokers(settings) {
+            let client = shared.client()?;
+            let probe = || client.operator_report(Report::Probe, shared.timeout);
+            if settings.bootstrap == [DEFAULT_BOOTSTRAP] {
+                // The local HTTP endpoint also responds while the node's Kafka listeners are closed.
+                if matches!(probe().await, Ok(Some(_))) {
+                    return Ok(Self::Kafka(client));
+                }
+                // The Kafka port may be a tunnel to another cluster.
+                TargetCheck::of_default_http(false).run(shared).await?;
+            } else if retrying!(client, client.deadline(), probe())?.is_some() {
+                return Ok(Self::Kafka(client));
+            } else {
+                warn("the broker serves this command only over HTTP; it may run an older release");
+                TargetCheck::of_default_http(true).run(shared).await?;
+            }
+        }
+        Ok(Self::Http(Box::new(args.endpoint(shared)?)))
+    }
+
+    pub(in crate::cli) async fn status(&self, timeout: Duration) -> Result<ClusterStatus, Failure> {
+        let peers = timeout.min(PEER_TIMEOUT);
+        match self {
+            Self::Http(endpoint) => {
+                let path = format!("/cluster/status?timeout_ms={}", peers.as_millis());
+                endpoint.get(&path, timeout + peers).await
+            }
+            Self::Kafka(client) => report(client, Report::Status, peers).await,
+        }
+    }
+
+    pub(in crate::cli) async fn quorum(&self, timeout: Duration) -> Result<QuorumSummary, Failure> {
+        match self {
+            Self::Http(endpoint) => {
+                let path = format!("/quorum?timeout_ms={}", timeout.as_millis());
+                endpoint.get(&path, timeout + MARGIN).await
+            }
+            Self::Kafka(client) => report(client, Report::Quorum, timeout).await,
+        }
+    }
+
+    pub(in crate::cli) async fn change_voters(
+        &self,
+        request: &VotersRequest,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
+        #[derive(Deserialize)]
+        struct Done {}
+        let client = match self {
+            Self::Http(endpoint) => {
+                endpoint.post::<Done>("/quorum/voters", request, timeout + MARGIN).await?;
+                return Ok(());
+            }
+            Self::Kafka(client) => client,
+        };
+        let directory = request.directory.as_deref().map(str::parse::<DirectoryId>).transpose();
+        let directory =
+            directory.map_err(|error| Failure::usage(format!("--directory: {error}")))?;
+        let action = match request.change {
+            VotersChangeRequest::Add => VoterAction::Add,
+            VotersChangeRequest::Remove => VoterAction::Remove,
+            VotersChangeRequest::Lead => VoterAction::TransferLeader,
+        };
+        client.change_voter(action, request.node, directory).await.map_err(|error| match error {
+            // The leader's message has the cause and the next step.
+            ClientError::Refused {
+                error: WireError::InvalidRequest, message: Some(text), ..
+            } => OperatorError::Refused(Box::from(&*text)).into(),
+            other => other.into(),
+        })
+    }
+}
+
+async fn report<T: DeserializeOwned>(
+    client: &Client,
+    report: Report,
+    timeout: Duration,
+) -> Result<T, Failure> {
+    let json = retrying!(client, client.deadline(), client.operator_report(report, timeout))?;
+    let parsed = json.and_then(|json| serde_json::from_slice(&json).ok());
+    Ok(parsed.ok_or(AdminError::NoReport)?)
+}

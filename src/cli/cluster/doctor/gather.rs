@@ -1,0 +1,296 @@
+//! Collects the facts. Sends only read-only requests, to the bootstrap servers and to the addresses
+//! that the cluster advertises.
+//!
+//! Cluster-wide facts come from the bootstrap servers, so a wrong advertised address cannot hide them.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use ottla_core::link::admin::{Command, ErrorKind, LinkStatus, Reply};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    facts::{ClockSample, Contact, Fact, Facts, Gap, Node, Quorum, Topic},
+    settings::TOPIC_KEYS,
+};
+use crate::{
+    base::{Clock as _, SystemClock},
+    cli::topic::{damage::request, remote},
+    client::{
+        BrokerDescription, Client, ClientConfig, ClientError, ClientSecurity, Connect, Directory,
+        Lane, Resource, Target, WireError,
+        inspect::{self, Inspection, Settings},
+    },
+    cluster::{ClusterStatus, damage::Report, tiering},
+    protocol::{
+        messages::{ApiKey, DescribeLogDirsRequest},
+        node_report::{self, Health, NodeReport},
+        operator,
+    },
+};
+
+/// The number of nodes that are inspected concurrently.
+const CONCURRENT_NODES: usize = 64;
+/// A report is requested again while its clock sample has a larger error than this.
+const GOOD_CLOCK_ERROR_MS: u64 = 100;
+const REPORT_ATTEMPTS: usize = 3;
+
+/// Fails only if no bootstrap server lists the nodes.
+pub(super) async fn facts(
+    client: &Client,
+    security: &ClientSecurity,
+    connect: Arc<dyn Connect>,
+    limit: Duration,
+) -> Result<Facts, ClientError> {
+    let brokers = client.describe_brokers().await?;
+    let cluster_id = inspect::cluster_id(client).await?;
+    // A node is inspected in three steps.
+    let step = limit / 3;
+    let inspector =
+        Inspector { config: client.config(), security, connect, cluster_id: &cluster_id, step };
+    let nodes = stream::iter(brokers).map(|broker| inspector.node(broker));
+    let (nodes, quorum, topics, adding, links, damage) = tokio::join!(
+        nodes.buffer_unordered(CONCURRENT_NODES).collect::<Vec<_>>(),
+        quorum(client, step),
+        within(limit, topics(client)),
+        within(limit, inspect::adding_replicas(client)),
+        links(client, step),
+        damage(client, limit),
+    );
+    let mut facts = Facts { nodes, quorum, topics, adding, links, damage };
+    let unlisted: BTreeSet<i32> =
+        facts.reports().flat_map(|report| &report.nodes_without_listener).copied().collect();
+    for id in unlisted {
+        if facts.nodes.iter().all(|node| node.id != id) {
+            facts.nodes.push(Node::unchecked(id, String::new(), false, Contact::NotAdvertised));
+        }
+    }
+    facts.nodes.sort_by_key(|node| node.id);
+    Ok(facts)
+}
+
+async fn within<T>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, ClientError>>,
+) -> Fact<T> {
+    match timeout(limit, request).await {
+        Ok(result) => result.map_err(Gap::from),
+        Err(_) => Err(Gap::new(
+            format!("no response within {limit:.1?}"),
+            "check the node's load and its log, or raise --timeout",
+        )),
+    }
+}
+
+async fn quorum(client: &Client, limit: Duration) -> Quorum {
+    let is_without_leader = |error: &ClientError| {
+        matches!(error.wire(), Some(WireError::NotController | WireError::RequestTimedOut))
+    };
+    match timeout(limit, inspect::voters(client)).await {
+        Ok(Ok(voters)) => Quorum::Voters(voters),
+        Ok(Err(error)) if !is_without_leader(&error) => Quorum::Unknown(error.into()),
+        _ => Quorum::NoResponse,
+    }
+}
+
+async fn topics(client: &Client) -> Result<Vec<Topic>, ClientError> {
+    let descriptions = client.describe_topics(&[]).await?;
+    let resources: Vec<_> =
+        descriptions.iter().map(|topic| Resource::Topic(topic.name.to_string())).collect();
+    let settings = inspect::settings(client, &resources, TOPIC_KEYS).await?;
+    let topics = descriptions.into_iter().zip(settings).filter_map(|(description, settings)| {
+        let error = settings.as_ref().err().and_then(ClientError::wire);
+        let was_deleted = error == Some(WireError::UnknownTopicOrPartition);
+        (!was_deleted).then(|| Topic { description, settings: settings.map_err(Gap::from) })
+    });
+    Ok(topics.collect())
+}
+
+async fn links(client: &Client, limit: Duration) -> Fact<Vec<LinkStatus>> {
+    // The broker needs time to report which nodes did not respond.
+    match within(limit, client.link_command(Command::List, limit / 2)).await? {
+        Ok(Reply::Links(links)) => Ok(links),
+        Ok(_) => Err(Gap::new("the broker sent no list of links", "use the cluster's release")),
+        Err(error) if error.kind == ErrorKind::Unsupported => Ok(Vec::new()),
+        Err(error) if error.kind == ErrorKind::Denied => {
+            Err(Gap::new(error.message, "grant DESCRIBE on the cluster"))
+        }
+        Err(error) => Err(Gap::new(error.message, "check the node's log, then try again")),
+    }
+}
+
+async fn damage(client: &Client, limit: Duration) -> Fact<Report> {
+    let report = within(limit, request::problems(client, None, limit)).await?;
+    report.ok_or_else(|| Gap::new("the node's release does not report damage", "upgrade the node"))
+}
+
+struct Inspector<'a> {
+    config: &'a ClientConfig,
+    security: &'a ClientSecurity,
+    connect: Arc<dyn Connect>,
+    cluster_id: &'a str,
+    step: Duration,
+}
+
+impl Inspector<'_> {
+    async fn node(&self, broker: BrokerDescription) -> Node {
+        let BrokerDescription { node: id, address, fenced, .. } = broker;
+        let unchecked = |contact| Node::unchecked(id, address.clone(), fenced, contact);
+        let client = match self.connect(&address).await {
+            Ok(client) => client,
+            Err(contact) => return unchecked(contact),
+        };
+        let (features, settings) = tokio::join!(
+            within(self.step, inspect::features(&client)),
+            within(self.step, node_settings(&client, id)),
+        );
+        let sample = self.inspection(&client).await;
+        let health = sample.as_ref().map(|sample| sample.health.clone()).unwrap_or_default();
+        let tiering = sample.as_ref().map_err(Gap::clone).and_then(|it| it.tiering.clone());
+        let (directories, report, clock) = match sample {
+            Ok(Sample {
+                inspection: Inspection { directories, report },
+                sent_ms,
+                received_ms,
+                ..
+            }) => {
+                let report = match report {
+                    Some(report) => report.map_err(Gap::from),
+                    None => Err(Gap::new(
+                        "the node's release does not report facts about its host",
+                        "upgrade the node",
+                    )),
+                };
+                let clock = match &report {
+                    Ok(report) => Ok(ClockSample::new(sent_ms, report.wall_ms, received_ms)),
+                    Err(gap) => Err(gap.clone()),
+                };
+                (Ok(directories), report, clock)
+            }
+            Err(gap) => (Err(gap.clone()), Err(gap.clone()), Err(gap)),
+        };
+        if let Ok(report) = &report
+            && report.node != id
+        {
+            return unchecked(Contact::Misdirected(format!("node {}", report.node)));
+        }
+        let quorum_problem = match &report {
+            Ok(report) if !report.has_quorum_leader => quorum_problem(&client).await,
+            _ => None,
+        };
+        let contact = Contact::Reached;
+        Node {
+            id,
+            address,
+            fenced,
+            contact,
+            directories,
+            report,
+            clock,
+            health,
+            tiering,
+            settings,
+            features,
+            quorum_problem,
+        }
+    }
+
+    /// Returns a client that talks only to `address`, if a node of this cluster responds there.
+    async fn connect(&self, address: &str) -> Result<Client, Contact> {
+        let config = ClientConfig { bootstrap: vec![address.to_owned()], ..self.config.clone() };
+        let client =
+            Client::with_security(config, self.security.clone(), Arc::clone(&self.connect))
+                .map_err(|error| Contact::Unreachable(error.to_string()))?;
+        let cluster_id = within(self.step, inspect::cluster_id(&client)).await;
+        match cluster_id {
+            Ok(id) if id == self.cluster_id => Ok(client),
+            Ok(id) => Err(Contact::Misdirected(format!("a node of another cluster, {id}"))),
+            Err(gap) => Err(Contact::Unreachable(gap.reason)),
+        }
+    }
+
+    /// Requests the node's report, and repeats a slow request for a better clock sample.
+    async fn inspection(&self, client: &Client) -> Fact<Sample> {
+        let started = Instant::now();
+        let mut best = within(self.step, Sample::take(client)).await?;
+        for _ in 1..REPORT_ATTEMPTS {
+            if best.round_trip_ms() <= 2 * GOOD_CLOCK_ERROR_MS {
+                break;
+            }
+            let left = self.step.saturating_sub(started.elapsed());
+            let Ok(next) = within(left, Sample::take(client)).await else { break };
+            if next.round_trip_ms() < best.round_trip_ms() {
+                best = next;
+            }
+        }
+        Ok(best)
+    }
+}
+
+/// Only refines the next step of a finding, so a failure is not a skip.
+async fn quorum_problem(client: &Client) -> Option<String> {
+    let json = client.operator_report(operator::Report::Status, Duration::ZERO).await.ok()??;
+    let status: ClusterStatus = serde_json::from_slice(&json).ok()?;
+    status.problem
+}
+
+async fn node_settings(client: &Client, node: i32) -> Result<Settings, ClientError> {
+    // An empty list selects all keys, including those with a listener's prefix.
+    let mut results = inspect::settings(client, &[Resource::Broker(node)], &[]).await?;
+    results.pop().unwrap_or(Err(ClientError::UnknownBroker { node }))
+}
+
+/// A response, with this machine's wall clock before and after the request.
+struct Sample {
+    inspection: Inspection,
+    health: Health,
+    tiering: Fact<Option<tiering::Report>>,
+    sent_ms: i64,
+    received_ms: i64,
+}
+
+impl Sample {
+    /// One request gets both reports, so a cluster without an object store needs no other.
+    async fn take(client: &Client) -> Result<Self, ClientError> {
+        let api = ApiKey::DescribeLogDirs;
+        let request = DescribeLogDirsRequest::default()
+            .with_topics(Some(Vec::new()))
+            .with_unknown_tagged_field(node_report::TAG, Bytes::new())
+            .with_unknown_tagged_field(tiering::TAG, Bytes::from_static(tiering::HEALTH));
+        let sent_ms = SystemClock.wall_ms();
+        let response = client.call(Target::Any, Lane::GENERAL, &request).await?;
+        let received_ms = SystemClock.wall_ms();
+        if let Some(error) = WireError::try_from_code(response.error_code) {
+            return Err(ClientError::Refused {
+                api,
+                subject: "the cluster".into(),
+                error,
+                message: None,
+            });
+        }
+        let directories = response.results.iter().map(|result| Directory {
+            path: result.log_dir.to_string(),
+            is_offline: result.error_code != 0,
+            usable_bytes: result.usable_bytes,
+            total_bytes: result.total_bytes,
+            replicas: Vec::new(),
+        });
+        let value = response.unknown_tagged_fields.get(&node_report::TAG);
+        let report = value.map(|value| {
+            NodeReport::decode(value)
+                .ok_or_else(|| ClientError::Missing { api, subject: "the node's report".into() })
+        });
+        Ok(Self {
+            inspection: Inspection { directories: directories.collect(), report },
+            health: value.map(|value| Health::decode(value)).unwrap_or_default(),
+            tiering: remote::decode(&response).map_err(Gap::from),
+            sent_ms,
+            received_ms,
+        })
+    }
+
+    const fn round_trip_ms(&self) -> u64 {
+        self.received_ms.abs_diff(self.sent_ms)
+    }
+}

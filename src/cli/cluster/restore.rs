@@ -1,0 +1,198 @@
+//! `cluster restore` and `topic restore`: bring back a cluster or a topic from the object store.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use indicatif::HumanBytes;
+
+use crate::{
+    cli::common::{
+        admin_error::AdminError,
+        failure::Failure,
+        output::{Out, or_dash, printable, progress, warn},
+        times::utc,
+    },
+    client::{Client, Target, WireError},
+    node::{
+        self,
+        restore_report::{ClusterReport, Records, TAG, TopicReport, TopicRequest},
+    },
+    protocol::messages::DescribeQuorumRequest,
+};
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct RestoreCluster {
+    /// Configuration file of one node, which must be stopped and have empty directories
+    #[arg(short, long, value_name = "FILE")]
+    config: PathBuf,
+    /// Metadata backup to restore (default: the newest)
+    #[arg(long, value_name = "NAME")]
+    backup: Option<String>,
+    /// Show what the object store holds and how recent it is, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct RestoreTopic {
+    /// The topic's former name; omit it in a dry run to list all topics that can be restored
+    #[arg(required_unless_present = "dry_run")]
+    topic: Option<String>,
+    /// Topic ID, if several topics have had this name
+    #[arg(long, value_name = "ID", requires = "topic", allow_hyphen_values = true)]
+    id: Option<String>,
+    /// Restore the topic under this name
+    #[arg(long = "as", value_name = "NAME", requires = "topic")]
+    new_name: Option<String>,
+    /// Replicas per partition (default: as before)
+    #[arg(short, long, requires = "topic", value_parser = clap::value_parser!(u32).range(1..))]
+    replication_factor: Option<u32>,
+    /// Let this topic's running restore skip the damaged or missing objects that block it, and lose their records
+    #[arg(long, requires = "topic", conflicts_with_all = ["id", "new_name", "replication_factor"])]
+    accept_loss: bool,
+    /// Show what the object store holds and validate the request, but change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(in crate::cli) async fn cluster(args: &RestoreCluster, out: &mut Out) -> Result<(), Failure> {
+    let spinner = progress(None, "reading the object store");
+    let report = node::restore_cluster(&args.config, args.backup.as_deref(), args.dry_run).await;
+    spinner.finish_and_clear();
+    let report = report?;
+    report.warnings.iter().for_each(|warning| warn(&printable(warning)));
+    if out.is_json() {
+        return out.json(&report);
+    }
+    print_metadata(&report, out)?;
+    print_topics(&report.topics, out)?;
+    let ClusterReport { cluster_id, node, nodes_needed, .. } = &report;
+    out.note(&if report.dry_run {
+        "\nThis was a dry run. Without --dry-run, the command fences the former cluster: if that is \
+         still running, it can no longer write to the object store."
+            .to_owned()
+    } else {
+        format!(
+            "\nRestored the metadata of cluster {cluster_id} on node {node}, and fenced the former \
+             cluster.\nStart this node, and then the others with empty directories. The replication \
+             factors need {nodes_needed} node(s). Then restart the clients."
+        )
+    })
+}
+
+fn print_metadata(report: &ClusterReport, out: &mut Out) -> Result<(), Failure> {
+    out.note(&format!("cluster {}, generation {}\n", report.cluster_id, report.generation))?;
+    let Some(metadata) = &report.metadata else { return Ok(()) };
+    let columns = [
+        "backup",
+        "taken",
+        "encrypted",
+        "credentials",
+        "tokens",
+        "acls",
+        "quotas",
+        "configs",
+        "links",
+    ];
+    out.rows(&[metadata], &columns, |it| {
+        let encrypted = if it.encrypted { "yes" } else { "no" }.to_owned();
+        let counts =
+            [it.credentials, it.delegation_tokens, it.acls, it.quotas, it.broker_configs, it.links];
+        let cells = [it.backup.clone(), utc(it.taken_ms), encrypted].into_iter();
+        cells.chain(counts.map(|count| count.to_string())).collect()
+    })?;
+    out.note(&format!("backups, newest first: {}\n", report.backups.join(", ")))
+}
+
+fn print_topics(topics: &[TopicReport], out: &mut Out) -> Result<(), Failure> {
+    let columns =
+        ["topic", "id", "records", "partitions", "replicas", "offsets", "size", "recovery point"];
+    out.rows(topics, &columns, |topic| {
+        let partitions = || topic.partitions.iter();
+        let offsets: i64 = partitions().map(|it| it.end_offset - it.start_offset).sum();
+        // One partition without a recovery point leaves the topic without one.
+        let oldest_ms = partitions().map(|it| it.recovery_point_ms).min().flatten();
+        let records = match topic.records {
+            Records::Tiered => "tiered",
+            Records::Downloaded => "downloaded",
+            Records::Empty => "empty",
+            _ => "skipped",
+        };
+        vec![
+            printable(&topic.topic),
+            topic.id.clone(),
+            records.to_owned(),
+            topic.partition_count.to_string(),
+            topic.replication_factor.to_string(),
+            offsets.to_string(),
+            HumanBytes(partitions().map(|it| it.bytes).sum()).to_string(),
+            or_dash(oldest_ms.map(utc)),
+        ]
+    })?;
+    let empty = topics.iter().filter(|topic| topic.records == Records::Empty).count();
+    if empty > 0 {
+        out.note(&format!(
+            "\n{empty} topic(s) come back empty: they were not tiered, or the bucket has no \
+             records of them that are still retained."
+        ))?;
+    }
+    for topic in topics {
+        for note in &topic.notes {
+            out.note(&printable(&format!("{} ({}): {note}", topic.topic, topic.id)))?;
+        }
+    }
+    Ok(())
+}
+
+pub(in crate::cli) async fn topic(
+    args: RestoreTopic,
+    client: &Client,
+    out: &mut Out,
+) -> Result<(), Failure> {
+    let RestoreTopic { topic, id, new_name, replication_factor, accept_loss, dry_run } = args;
+    let request = TopicRequest { topic, id, new_name, replication_factor, dry_run, accept_loss };
+    let topics = send(client, &request).await?;
+    if out.is_json() {
+        return out.json(&topics);
+    }
+    let Some(TopicReport { topic, partition_count, .. }) = topics.first() else {
+        return out.note("The object store has no topic that the cluster lacks.");
+    };
+    if accept_loss {
+        let verb = if dry_run { "would" } else { "will" };
+        return out.note(&format!(
+            "{partition_count} partition(s) of {topic} {verb} skip the damaged or missing objects \
+             that block their restore. Their nodes log the lost offsets. Delete a damaged manifest \
+             afterwards, so that uploads resume. A lost object in restores/ cannot be skipped: put it \
+             back, or restore the cluster again."
+        ));
+    }
+    print_topics(&topics, out)?;
+    out.note(&if dry_run {
+        "\nThis was a dry run.".to_owned()
+    } else {
+        format!("\nRestoring {topic}. Each partition gets a leader once its history is installed.")
+    })
+}
+
+/// Sends the request once, on a lane of its own, because the broker reads the object store for it.
+async fn send(client: &Client, request: &TopicRequest) -> Result<Vec<TopicReport>, Failure> {
+    let json = serde_json::to_vec(request)?;
+    let carrier = DescribeQuorumRequest::default().with_unknown_tagged_field(TAG, json.into());
+    let response = client.call(Target::Any, client.lane(), &carrier).await?;
+    let (error, message) = match WireError::try_from_code(response.error_code) {
+        _ if !response.unknown_tagged_fields.contains_key(&TAG) => (
+            WireError::UnsupportedVersion,
+            Some("the broker's release cannot restore topics".into()),
+        ),
+        Some(error) => (error, response.error_message.map(|message| message.as_str().into())),
+        None => return Ok(serde_json::from_slice(&response.unknown_tagged_fields[&TAG])?),
+    };
+    let action = match &request.topic {
+        Some(topic) => format!("restore topic {topic}"),
+        None => "list the topics in the object store".to_owned(),
+    };
+    let reason = message.filter(|text: &String| !text.is_empty());
+    let reason = printable(&reason.unwrap_or_else(|| format!("{error:?}")));
+    Err(AdminError::RestoreRejected { action, error, reason }.into())
+}

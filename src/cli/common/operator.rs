@@ -1,0 +1,243 @@
+//! Requests to a node's operator HTTP endpoint, with the identity of the client settings.
+
+use std::{io, time::Duration};
+
+use clap::Args;
+use reqwest::{Method, StatusCode, Url};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::timeout;
+
+use super::failure::Failure;
+use crate::{
+    cli::Shared,
+    client::{
+        AuthenticationError, ClientSecurity,
+        http::{RequestError, ServiceClient},
+    },
+};
+
+/// Larger than any valid response.
+const RESPONSE_MAX_BYTES: usize = 16 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(in crate::cli) const DEFAULT_HTTP: &str = "127.0.0.1:9644";
+pub(in crate::cli) const HTTP_VARIABLE: &str = "OTTLA_HTTP";
+
+/// The node that receives the request.
+#[derive(Debug, Clone, Args)]
+pub(in crate::cli) struct OperatorArgs {
+    #[arg(
+        short = 'H',
+        long = "http",
+        env = HTTP_VARIABLE,
+        default_value = DEFAULT_HTTP,
+        value_name = "HOST:PORT",
+        help = "HTTP endpoint (ottla.http.listener) of any node; write https://HOST:PORT for TLS. \
+                Only 'cluster bootstrap' needs it if --bootstrap-server is given"
+    )]
+    address: String,
+}
+
+impl OperatorArgs {
+    pub(in crate::cli) fn endpoint(&self, shared: &Shared) -> Result<Endpoint, Failure> {
+        let settings = shared.settings()?;
+        Endpoint::new(settings.http(&self.address), &settings.security)
+    }
+}
+
+/// Why a request to the operator endpoint failed.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cli) enum OperatorError {
+    /// The connection failed.
+    #[error("cannot reach a node at {address}: {reason}")]
+    Unreachable { address: String, reason: Box<str> },
+    /// No response arrived in time.
+    #[error("request to {address} timed out")]
+    TimedOut { address: String },
+    /// The TLS handshake failed.
+    #[error("cannot connect to {address}: {source}")]
+    Tls { address: String, source: AuthenticationError },
+    /// No OAuth token is available.
+    #[error(transparent)]
+    Token(io::Error),
+    /// HTTP 401.
+    #[error("authentication at {address} failed: {reason}")]
+    Unauthenticated { address: String, reason: Box<str> },
+    /// HTTP 403.
+    #[error("{address} denied the request: {reason}")]
+    Forbidden { address: String, reason: Box<str> },
+    /// The node rejected the request.
+    #[error("{0}")]
+    Refused(Box<str>),
+    /// The same request may succeed later.
+    #[error("{0}")]
+    Unavailable(Box<str>),
+    /// The node belongs to no cluster, or its quorum has no leader.
+    #[error("{0}")]
+    NoQuorum(Box<str>),
+    /// Another server listens at the address.
+    #[error(
+        "unexpected response from {address}: not the HTTP endpoint of a node of this Ottla version"
+    )]
+    UnexpectedResponse { address: String },
+}
+
+impl OperatorError {
+    pub(in crate::cli) fn is_unreachable(&self) -> bool {
+        match self {
+            Self::Unreachable { .. }
+            | Self::TimedOut { .. }
+            | Self::Unavailable(_)
+            | Self::NoQuorum(_) => true,
+            Self::Token(error) => error.kind() != io::ErrorKind::PermissionDenied,
+            _ => false,
+        }
+    }
+
+    /// Whether TLS, the credentials or the ACLs caused the failure.
+    pub(in crate::cli) const fn concerns_security(&self) -> bool {
+        matches!(
+            self,
+            Self::Tls { .. }
+                | Self::Token(_)
+                | Self::Unauthenticated { .. }
+                | Self::Forbidden { .. }
+        )
+    }
+}
+
+#[derive(serde::Deserialize)]
+struct Problem {
+    error: Box<str>,
+}
+
+/// The operator endpoint of one node.
+#[derive(Debug)]
+pub(in crate::cli) struct Endpoint {
+    address: String,
+    client: ServiceClient,
+}
+
+impl Endpoint {
+    /// `address` is `HOST:PORT`, or a URL without a path.
+    pub(in crate::cli) fn new(address: &str, security: &ClientSecurity) -> Result<Self, Failure> {
+        if address.contains('@') {
+            return Err(Failure::usage(
+                "the HTTP address cannot contain credentials; use --command-config or --profile",
+            ));
+        }
+        // A URL cannot hold the zone of a link-local address, so a name stands for that address.
+        let scoped = scoped_address(address);
+        let named = scoped.map(|scoped| format!("link-local.invalid:{}", scoped.port()));
+        let url = parse(named.as_deref().unwrap_or(address)).ok_or_else(|| {
+            OperatorError::Unreachable {
+                address: address.to_owned(),
+                reason: "the address must be of the form HOST:PORT or https://HOST:PORT".into(),
+            }
+        })?;
+        let client = ServiceClient::at(url, scoped, security, CONNECT_TIMEOUT)?;
+        Ok(Self { address: address.to_owned(), client })
+    }
+
+    pub(in crate::cli) async fn get<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        within: Duration,
+    ) -> Result<T, Failure> {
+        Ok(self.request(Method::GET, path, Vec::new(), within).await?)
+    }
+
+    pub(in crate::cli) async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+        within: Duration,
+    ) -> Result<T, Failure> {
+        Ok(self.request(Method::POST, path, serde_json::to_vec(body)?, within).await?)
+    }
+
+    async fn request<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+        within: Duration,
+    ) -> Result<T, OperatorError> {
+        let address = self.address.clone();
+        self.client.resolve_ahead().await;
+        let sending = self.client.request(method, path, body, RESPONSE_MAX_BYTES);
+        let (status, body) = match timeout(within, sending).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(RequestError::Tls(source))) => {
+                return Err(OperatorError::Tls { address, source });
+            }
+            Ok(Err(RequestError::Token(error))) => return Err(OperatorError::Token(error)),
+            Ok(Err(RequestError::TimedOut)) | Err(_) => {
+                return Err(OperatorError::TimedOut { address });
+            }
+            Ok(Err(error)) => {
+                return Err(OperatorError::Unreachable {
+                    address,
+                    reason: error.to_string().into(),
+                });
+            }
+        };
+        if status.is_success() {
+            let response = serde_json::from_slice(&body);
+            return response.map_err(|_| OperatorError::UnexpectedResponse { address });
+        }
+        let problem = serde_json::from_slice::<Problem>(&body).ok().map(|problem| problem.error);
+        // A reverse proxy may reject the credentials with a page of its own.
+        let reason = problem.clone().unwrap_or_else(|| format!("HTTP {status}").into());
+        Err(match (status, problem) {
+            (StatusCode::UNAUTHORIZED, _) => OperatorError::Unauthenticated { address, reason },
+            (StatusCode::FORBIDDEN, _) => OperatorError::Forbidden { address, reason },
+            (_, None) => OperatorError::UnexpectedResponse { address },
+            (StatusCode::SERVICE_UNAVAILABLE, _) => OperatorError::Unavailable(reason),
+            _ => OperatorError::Refused(reason),
+        })
+    }
+}
+
+fn parse(address: &str) -> Option<Url> {
+    let url = if address.contains("://") {
+        Url::parse(address)
+    } else {
+        let (host, port) = address.rsplit_once(':')?;
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        Url::parse(&format!("http://{}", crate::base::host_port(host, port.parse::<u16>().ok()?)))
+    };
+    url.ok().filter(|url| {
+        ["http", "https"].contains(&url.scheme()) && url.path() == "/" && url.query().is_none()
+    })
+}
+
+/// Parses an IPv6 address that has a zone, such as `[fe80::1%eth0]:9644`.
+fn scoped_address(address: &str) -> Option<std::net::SocketAddr> {
+    let (host, port) = address.rsplit_once(':')?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host.split_once('%')?.0.parse::<std::net::Ipv6Addr>().ok()?;
+    std::net::ToSocketAddrs::to_socket_addrs(&(host, port.parse::<u16>().ok()?)).ok()?.next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_a_host_and_port_or_a_url_without_a_path() {
+        for (address, url) in [
+            ("node:9644", "http://node:9644/"),
+            ("[::1]:9644", "http://[::1]:9644/"),
+            ("::1:9644", "http://[::1]:9644/"),
+            ("HTTPS://node:9644/", "https://node:9644/"),
+            ("https://node", "https://node/"),
+        ] {
+            assert_eq!(parse(address).unwrap().as_str(), url);
+        }
+        assert_eq!(scoped_address("[fe80::1%1]:9644"), "[fe80::1%1]:9644".parse().ok());
+        for address in ["", "node", "node:http", "[::1]", "ftp://node:1", "https://node:1/path"] {
+            assert_eq!(parse(address), None, "{address}");
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Prints results to standard output, and warnings and progress to standard error.
+//!
+//! A failed write fails the command. A closed pipe does not: further output is discarded, so that
+//! the command still finishes its work and exits with its own status.
+
+use std::{
+    io::{self, BufWriter, Write},
+    os::fd::AsFd,
+    time::Duration,
+};
+
+use clap::ValueEnum;
+use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+use rustix::io::Errno;
+use serde::Serialize;
+
+use super::failure::Failure;
+
+/// How often it is said how far something is, where no bar shows it.
+pub(in crate::cli) const EVERY: Duration = Duration::from_secs(10);
+
+/// How results are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(in crate::cli) enum Format {
+    /// Human-readable text and tables
+    Table,
+    /// JSON for scripts
+    Json,
+}
+
+/// Writes at least one byte of `bytes`, which must not be empty, and returns the count.
+///
+/// Unlike `io::Stdout`, this has no buffer and does not hide `EBADF`.
+pub(in crate::cli) fn write_some(output: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
+    loop {
+        match rustix::io::write(&output, bytes) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Err(Errno::INTR) => {}
+            // The parent process made the descriptor non-blocking, and the reader is behind.
+            Err(Errno::AGAIN) => std::thread::sleep(Duration::from_millis(1)),
+            written => return Ok(written?),
+        }
+    }
+}
+
+/// Unbuffered standard output that discards everything once its reader has exited.
+#[derive(Debug, Default)]
+struct Stdout {
+    closed: bool,
+}
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.closed && !bytes.is_empty() {
+            match write_some(io::stdout(), bytes) {
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => self.closed = true,
+                written => return written,
+            }
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Standard output.
+#[derive(Debug)]
+pub(in crate::cli) struct Out {
+    writer: BufWriter<Stdout>,
+    pub(in crate::cli) format: Format,
+}
+
+impl Out {
+    pub(in crate::cli) fn new(format: Format) -> Self {
+        Self { writer: BufWriter::with_capacity(64 << 10, Stdout::default()), format }
+    }
+
+    pub(in crate::cli) fn is_json(&self) -> bool {
+        self.format == Format::Json
+    }
+
+    /// Whether the reader has exited. A command that only prints can then stop early.
+    pub(in crate::cli) fn is_closed(&self) -> bool {
+        self.writer.get_ref().closed
+    }
+
+    /// Runs `print` and flushes what it wrote.
+    pub(in crate::cli) fn write(
+        &mut self,
+        print: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), Failure> {
+        print(&mut self.writer).and_then(|()| self.writer.flush()).map_err(Failure::Output)
+    }
+
+    /// Prints a line, unless the format is JSON.
+    pub(in crate::cli) fn note(&mut self, text: &str) -> Result<(), Failure> {
+        if self.is_json() { Ok(()) } else { self.write(|writer| writeln!(writer, "{text}")) }
+    }
+
+    pub(in crate::cli) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
+        let text = serde_json::to_vec_pretty(value)?;
+        self.write(|writer| writer.write_all(&text).and_then(|()| writeln!(writer)))
+    }
+
+    /// `rows` as JSON, or as a table by `cells`.
+    pub(in crate::cli) fn rows<T: Serialize>(
+        &mut self,
+        rows: &[T],
+        columns: &[&str],
+        cells: impl Fn(&T) -> Vec<String>,
+    ) -> Result<(), Failure> {
+        if self.is_json() {
+            return self.json(&rows);
+        }
+        let cells: Vec<_> = rows.iter().map(cells).collect();
+        let mut table = Table::new();
+        table.load_style(presets::NOTHING);
+        table.set_content_arrangement(ContentArrangement::Disabled);
+        table.set_header(columns.iter().map(|column| column.to_uppercase()));
+        let numeric = |text: &String| text == "-" || text.parse::<f64>().is_ok();
+        for row in &cells {
+            table.add_row(row);
+        }
+        for column in 0..columns.len() {
+            if !cells.is_empty()
+                && cells.iter().all(|row| row.get(column).is_some_and(numeric))
+                && let Some(column) = table.column_mut(column)
+            {
+                column.set_cell_alignment(CellAlignment::Right);
+            }
+        }
+        self.write(|writer| {
+            table.lines().try_for_each(|line| writeln!(writer, "{}", line.trim_end()))
+        })
+    }
+}
+
+/// A bar, or a spinner where the end is unknown, on standard error where that is a terminal.
+pub(in crate::cli) fn progress(total: Option<u64>, what: &str) -> indicatif::ProgressBar {
+    let bar = indicatif::ProgressBar::with_draw_target(
+        total,
+        indicatif::ProgressDrawTarget::stderr_with_hz(5),
+    );
+    let template = if total.is_some() {
+        "{msg} {wide_bar} {human_pos}/{human_len} {eta}"
+    } else {
+        "{spinner} {msg} {human_pos} {elapsed}"
+    };
+    if let Ok(style) = indicatif::ProgressStyle::with_template(template) {
+        bar.set_style(style);
+    }
+    bar.set_message(what.to_owned());
+    bar
+}
+
+/// A line on standard error, beside the bar if there is one.
+pub(in crate::cli) fn tell(bar: &indicatif::ProgressBar, line: &str) -> io::Result<()> {
+    ignore_closed_pipe(bar.suspend(|| writeln!(io::stderr(), "{line}")))
+}
+
+/// Prints a warning to standard error, in every output format.
+pub(in crate::cli) fn warn(text: &str) {
+    // There is nowhere to report a failure to write to standard error.
+    drop(writeln!(io::stderr(), "warning: {text}"));
+}
+
+/// Treats a write to a pipe whose reader has exited as a success.
+pub(in crate::cli) fn ignore_closed_pipe(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(
+        |error| if error.kind() == io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error) },
+    )
+}
+
+/// The table text for a state or result. JSON output keeps the value that scripts match on.
+pub(in crate::cli) fn label(value: &str) -> &str {
+    match value {
+        "there" => "online",
+        "away" => "fenced",
+        "silent" => "unresponsive",
+        "begun" | "moves" => "started",
+        "absent" => "not found",
+        other => other,
+    }
+}
+
+/// The items, separated by commas.
+pub(in crate::cli) fn join<T: ToString>(items: &[T]) -> String {
+    items.iter().map(T::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// The value, or a dash.
+pub(in crate::cli) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Text from a server as one line, with the control characters that a terminal acts on escaped.
+pub(in crate::cli) fn printable(text: &str) -> String {
+    if !text.contains(char::is_control) {
+        return text.to_owned();
+    }
+    crate::cli::security::acl::cells([text]).concat()
+}
+
+/// The same, but it keeps line breaks and indents each further line.
+pub(in crate::cli) fn printable_lines(text: &str) -> String {
+    let lines = text.trim_end().lines().map(|line| printable(&line.replace('\t', "  ")));
+    lines.collect::<Vec<_>>().join("\n  ")
+}

@@ -1,0 +1,8 @@
+//! The commands that move replicas between nodes, and their plans.
+
+pub(super) mod assign;
+pub(super) mod balance;
+pub(super) mod hold_ups;
+pub(super) mod pins;
+pub(super) mod reassign;
+pub(super) mod throttle;

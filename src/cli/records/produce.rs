@@ -1,0 +1,420 @@
+//! `produce`: writes one record per input line.
+//!
+//! At the first failure the command stops reading, waits for the records in flight, and reports the
+//! outcome of every line.
+
+use std::{collections::VecDeque, fs::File, io, path::PathBuf, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use clap::{Args, ValueEnum, builder::NonEmptyStringValueParser};
+use futures::FutureExt as _;
+
+use super::{
+    lines::{LineError, Lines},
+    produce_report::Report,
+    produce_transaction,
+};
+use crate::{
+    base::{Clock as _, SystemClock},
+    cli::{
+        Shared,
+        common::{
+            failure::Failure,
+            output::{Out, progress, warn},
+            partitions,
+            signals::StopSignals,
+            times, units,
+        },
+        schema::{EncodeArgs, Encoders},
+        topic::key_value,
+    },
+    client::{
+        Acks, ClientError, Compression, Header, Producer, ProducerConfig, Receipt, Record,
+        TransactionConfig, retrying,
+    },
+};
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ProduceArgs {
+    /// Topic to produce to
+    topic: String,
+    /// Partition to produce to (default: chosen by key, or per batch for records without a key)
+    #[arg(short, long)]
+    partition: Option<i32>,
+    /// Separator between the key and the value in each line; escapes: \t, \0, \xNN and \\ (default:
+    /// records have no key)
+    #[arg(short, long, value_name = "TEXT", value_parser = Separator::parse)]
+    key_separator: Option<Separator>,
+    /// Key for every record
+    #[arg(long, conflicts_with = "key_separator")]
+    key: Option<String>,
+    /// Header for every record (repeatable)
+    #[arg(short = 'H', long, value_name = "NAME=VALUE", value_parser = key_value)]
+    header: Vec<(String, String)>,
+    /// Send empty values as null (tombstones)
+    #[arg(long)]
+    empty_is_null: bool,
+    /// Compression codec
+    #[arg(short, long, value_enum, default_value_t = Codec::None)]
+    compression: Codec,
+    /// Acknowledgements required for each write
+    #[arg(long, value_enum, default_value_t = AcksArg::All)]
+    acks: AcksArg,
+    /// Time to wait for more records before sending a batch
+    #[arg(long, default_value = "5ms", value_parser = times::duration)]
+    linger: Duration,
+    /// Batch size limit in bytes, such as 65536 or 64KiB
+    #[arg(long, default_value_t = 64 << 10, value_parser = units::size::<usize>)]
+    batch_bytes: usize,
+    /// Read this file instead of standard input
+    #[arg(short, long)]
+    file: Option<PathBuf>,
+    /// Keep every byte except line feeds: do not drop a BOM or the CR of CRLF, or decode UTF-16
+    #[arg(long)]
+    raw: bool,
+    /// Size limit of one record in bytes, at most 1 GiB; the topic's max.message.bytes also applies
+    #[arg(
+        long,
+        default_value_t = 1 << 20,
+        value_name = "BYTES",
+        value_parser = record_limit
+    )]
+    max_record_bytes: u32,
+    /// Write the whole input in one transaction, and fence other producers with this ID
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    transactional_id: Option<String>,
+    /// Time after which the coordinator aborts the transaction; at most transaction.max.timeout.ms
+    #[arg(
+        long,
+        default_value = "60s",
+        value_name = "DURATION",
+        value_parser = times::duration,
+        requires = "transactional_id"
+    )]
+    transaction_timeout: Duration,
+    #[command(flatten)]
+    schemas: EncodeArgs,
+}
+
+/// The bytes between a key and its value. Never empty.
+#[derive(Debug, Clone)]
+struct Separator(Vec<u8>);
+
+impl Separator {
+    /// A backslash that starts no escape stands for itself.
+    fn parse(text: &str) -> Result<Self, String> {
+        let hex = |digit: &u8| char::from(*digit).to_digit(16).map(|value| value as u8);
+        let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
+        while let Some(first) = rest.first() {
+            let (byte, length) = match rest {
+                [b'\\', b't', ..] => (b'\t', 2),
+                [b'\\', b'n', ..] => (b'\n', 2),
+                [b'\\', b'0', ..] => (0, 2),
+                [b'\\', b'\\', ..] => (b'\\', 2),
+                [b'\\', b'x', high, low, ..] => {
+                    hex(high).zip(hex(low)).map_or((*first, 1), |(high, low)| (high << 4 | low, 4))
+                }
+                _ => (*first, 1),
+            };
+            bytes.push(byte);
+            rest = &rest[length..];
+        }
+        if bytes.is_empty() || bytes.contains(&b'\n') {
+            return Err("the separator must not be empty or contain a line feed".to_owned());
+        }
+        Ok(Self(bytes))
+    }
+
+    /// Splits `line` into key and value at the first separator.
+    fn split(&self, line: &Bytes) -> Result<(Bytes, Bytes), LineError> {
+        match line.windows(self.0.len()).position(|window| window == self.0) {
+            Some(at) => Ok((line.slice(..at), line.slice(at + self.0.len()..))),
+            None => Err(self.missing_from(line)),
+        }
+    }
+
+    fn missing_from(&self, line: &[u8]) -> LineError {
+        let separator = String::from_utf8_lossy(&self.0).escape_debug().to_string();
+        if line.is_empty() {
+            return LineError::Empty { separator };
+        }
+        let start = String::from_utf8_lossy(&line[..line.len().min(60)]).into_owned();
+        LineError::NoSeparator { separator, start }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(in crate::cli) enum Codec {
+    None,
+    Gzip,
+    Snappy,
+    Lz4,
+    Zstd,
+}
+
+impl From<Codec> for Compression {
+    fn from(codec: Codec) -> Self {
+        match codec {
+            Codec::None => Self::None,
+            Codec::Gzip => Self::Gzip,
+            Codec::Snappy => Self::Snappy,
+            Codec::Lz4 => Self::Lz4,
+            Codec::Zstd => Self::Zstd,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(in crate::cli) enum AcksArg {
+    /// Wait for all in-sync replicas
+    All,
+    /// Wait for the leader only
+    #[value(name = "1", alias = "leader")]
+    Leader,
+    /// Do not wait for an acknowledgement
+    #[value(name = "0", alias = "none")]
+    None,
+}
+
+impl From<AcksArg> for Acks {
+    fn from(acks: AcksArg) -> Self {
+        match acks {
+            AcksArg::All => Self::All,
+            AcksArg::Leader => Self::Leader,
+            AcksArg::None => Self::None,
+        }
+    }
+}
+
+/// How far the input may run ahead of the oldest unacknowledged line.
+const MAX_IN_FLIGHT: usize = 10_000;
+
+/// The receipts of the lines that were sent, in input order, each with the size of its line.
+#[derive(Default)]
+struct InFlight(VecDeque<(Receipt, usize)>);
+
+impl InFlight {
+    /// Waits for the outcome of the oldest line and adds it to `report`. Cancel-safe.
+    async fn settle_oldest(&mut self, report: &mut Report) {
+        let Some((receipt, bytes)) = self.0.front_mut() else { return };
+        match receipt.outcome().await {
+            Ok(_) => report.written(*bytes),
+            Err(error) => report.failed(error),
+        }
+        self.0.pop_front();
+    }
+
+    /// Settles all lines without waiting. Those without an outcome count as unknown.
+    fn abandon(&mut self, signal: &'static str, report: &mut Report) {
+        while !self.0.is_empty() {
+            // The task's cooperative budget would hide outcomes that are ready.
+            if tokio::task::unconstrained(self.settle_oldest(report)).now_or_never().is_none() {
+                report.abandoned(signal);
+                self.0.pop_front();
+            }
+        }
+    }
+}
+
+fn record_limit(text: &str) -> Result<u32, String> {
+    let bytes = units::size::<u64>(text)?;
+    let bytes = u32::try_from(bytes).ok().filter(|bytes| (1..=1 << 30).contains(bytes));
+    bytes.ok_or_else(|| "expected a size between 1 byte and 1GiB".to_owned())
+}
+
+pub(in crate::cli) async fn run(
+    args: ProduceArgs,
+    shared: &Shared,
+    out: &mut Out,
+) -> Result<(), Failure> {
+    let client = &shared.client()?;
+    if args.transactional_id.is_some() && args.acks != AcksArg::All {
+        return Err(Failure::usage("--transactional-id requires --acks all"));
+    }
+    let limit_bytes = args.max_record_bytes as usize;
+    let defaults = ProducerConfig::default();
+    let config = ProducerConfig {
+        acks: args.acks.into(),
+        compression: args.compression.into(),
+        linger: args.linger,
+        batch_bytes: args.batch_bytes,
+        request_bytes: limit_bytes,
+        buffer_bytes: defaults.buffer_bytes.max(limit_bytes),
+        delivery_timeout: client.config().operation_timeout,
+        ..defaults
+    };
+    // The producer would wait for a missing topic or partition until the delivery timeout.
+    let topic = retrying!(client, client.deadline(), async { client.topic(&args.topic).await })?;
+    partitions::select(&topic, args.partition.as_slice())?;
+    let has_keys = args.key.is_some() || args.key_separator.is_some();
+    let encoders = args.schemas.load(shared, &args.topic, has_keys, &args.header).await?;
+    let lines = match &args.file {
+        None => Lines::spawn(io::stdin(), args.raw, limit_bytes)?,
+        Some(path) => {
+            let file = File::open(path);
+            let file = file.map_err(|source| Failure::File { path: path.clone(), source })?;
+            Lines::spawn(file, args.raw, limit_bytes)?
+        }
+    };
+    let mut input = Input::new(&args, lines, encoders);
+    if let Some(id) = &args.transactional_id {
+        let mut transaction = TransactionConfig::new(id);
+        (transaction.timeout, transaction.producer) = (args.transaction_timeout, config);
+        let to = (args.topic.as_str(), args.partition);
+        return produce_transaction::run(transaction, to, &mut input, client, out).await;
+    }
+    let producer = Producer::new(client.clone(), config);
+    let mut signals = StopSignals::install()?;
+    let (mut in_flight, mut report) = (InFlight::default(), Report::default());
+
+    let bar = progress(None, "records");
+    let send_all = async {
+        while !report.has_failed() {
+            let next = tokio::select! {
+                biased;
+                () = in_flight.settle_oldest(&mut report), if !in_flight.0.is_empty() => continue,
+                next = input.next(), if in_flight.0.len() < MAX_IN_FLIGHT => next,
+            };
+            let Some((record, bytes)) = next.map_err(|error| Some(error.into()))? else {
+                return Ok(());
+            };
+            let receipt = producer.send(&args.topic, args.partition, record).await;
+            in_flight.0.push_back((receipt.map_err(|error| Some(send_failure(error)))?, bytes));
+            bar.inc(1);
+        }
+        Err(None)
+    };
+    let read: Result<(), Option<Failure>> = tokio::select! {
+        biased;
+        signal = signals.next() => Err(Some(Failure::Interrupted(signal))),
+        read = send_all => read,
+    };
+    let settle_all = async {
+        producer.flush().await;
+        while !in_flight.0.is_empty() {
+            in_flight.settle_oldest(&mut report).await;
+        }
+    };
+    tokio::select! {
+        () = settle_all => {}
+        signal = signals.next() => in_flight.abandon(signal, &mut report),
+    }
+    bar.finish_and_clear();
+    if let Err(cause) = read {
+        report.stopped_reading(cause);
+    }
+    input.print_warnings();
+    report.finish(&args.topic, args.acks.into(), out)
+}
+
+pub(in crate::cli) fn send_failure(error: ClientError) -> Failure {
+    match error {
+        ClientError::RecordTooLarge { limit_bytes, .. } => {
+            LineError::TooLong { limit_bytes }.into()
+        }
+        other => other.into(),
+    }
+}
+
+type Check = fn(&[u8]) -> bool;
+
+/// Signs that a text file is not what the user thinks. The bytes are still sent unchanged.
+const SUSPICIOUS: [(Check, &str); 3] = [
+    (|line| str::from_utf8(line).is_err(), "is not valid UTF-8"),
+    (|line| line.contains(&b'\r'), "contains a CR, which does not end a line without an LF"),
+    (|line| line.starts_with(b"\xef\xbb\xbf"), "starts with a byte order mark"),
+];
+
+/// Turns lines into records.
+pub(in crate::cli) struct Input<'a> {
+    args: &'a ProduceArgs,
+    lines: Lines,
+    encoders: Encoders,
+    headers: Vec<Header>,
+    line_number: u64,
+    /// Whether a keyed or JSON input had an empty line. That is an error unless only empty lines
+    /// follow.
+    after_empty_line: bool,
+    /// For each entry of [`SUSPICIOUS`], a warning about the first line that matches.
+    warnings: [Option<String>; SUSPICIOUS.len()],
+}
+
+impl<'a> Input<'a> {
+    fn new(args: &'a ProduceArgs, lines: Lines, encoders: Encoders) -> Self {
+        let header = |(name, value): &(String, String)| Header {
+            name: Arc::from(name.as_str()),
+            value: Some(value.clone().into()),
+        };
+        let (headers, warnings) = (args.header.iter().map(header).collect(), Default::default());
+        Self { args, lines, encoders, headers, line_number: 0, after_empty_line: false, warnings }
+    }
+
+    /// The next record and the size of its line, or `None` at the end of the input. Cancel-safe.
+    pub(in crate::cli) async fn next(&mut self) -> Result<Option<(Record, usize)>, LineError> {
+        let args = self.args;
+        loop {
+            let line = self.lines.next().await;
+            let has_content = !line.as_ref().is_ok_and(|l| l.as_ref().is_none_or(Bytes::is_empty));
+            if self.after_empty_line && has_content {
+                return Err(match &args.key_separator {
+                    Some(separator) => separator.missing_from(b""),
+                    None => LineError::Invalid { part: "value", cause: "is empty".to_owned() },
+                });
+            }
+            let Some(line) = line? else { return Ok(None) };
+            self.line_number += 1;
+            let needs_json = self.encoders.encodes_values() && !args.empty_is_null;
+            if line.is_empty() && (needs_json || args.key_separator.is_some()) {
+                self.after_empty_line = true;
+                continue;
+            }
+            let (key, value) = match &args.key_separator {
+                None => (args.key.clone().map(Bytes::from), line.clone()),
+                Some(separator) => separator.split(&line).map(|(key, value)| (Some(key), value))?,
+            };
+            if !args.raw {
+                self.inspect(&line);
+            }
+            let value = if args.empty_is_null && value.is_empty() { None } else { Some(value) };
+            let (headers, timestamp_ms) = (self.headers.clone(), SystemClock.wall_ms());
+            let record = Record { key, value, headers, timestamp_ms };
+            return Ok(Some((self.encoders.encode(record, self.line_number)?, line.len())));
+        }
+    }
+
+    pub(in crate::cli) fn print_warnings(&self) {
+        self.warnings.iter().flatten().for_each(|warning| warn(warning));
+    }
+
+    fn inspect(&mut self, line: &[u8]) {
+        for ((matches, problem), warning) in SUSPICIOUS.iter().zip(&mut self.warnings) {
+            if warning.is_none() && matches(line) {
+                *warning = Some(format!(
+                    "line {} {problem}; such lines are sent unchanged (--raw hides this warning)",
+                    self.line_number
+                ));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_separator_may_contain_escapes() {
+        for (text, bytes) in [
+            (r"\t", &b"\t"[..]),
+            ("\t", b"\t"),
+            (r"\0\x1f\xFF", b"\0\x1f\xff"),
+            (r"\\t", br"\t"),
+            (r"\", br"\"),
+            (r"\|\xzz", br"\|\xzz"),
+            ("\u{a7}:", b"\xc2\xa7:"),
+        ] {
+            assert_eq!(Separator::parse(text).unwrap().0, bytes, "{text}");
+        }
+        assert!(Separator::parse("").is_err() && Separator::parse(r"\n").is_err());
+    }
+}

@@ -1,0 +1,227 @@
+//! `server` and `dev`: hands over to the node.
+
+use std::{cell::Cell, io::Write as _, path::PathBuf, sync::Arc};
+
+use clap::Args;
+use rustix::process::{Signal, getpid, kill_process};
+
+use super::{
+    dev,
+    dev_secure::Secure,
+    dev_worker::{Worker, WorkerArgs},
+    services::{Addresses, REGISTRY_LISTENER, RegistryPort, launchers},
+};
+use crate::{
+    cli::common::{failure::Failure, output::warn},
+    config::{ConsoleMode, Sources, is_node_variable},
+    node::{self, ProcessError},
+};
+
+/// Arguments that start a node from a file.
+#[derive(Debug, Clone, Args)]
+pub struct ServerArgs {
+    /// Node configuration file (TOML)
+    #[arg(short, long, value_name = "FILE")]
+    pub config: PathBuf,
+    /// Exit when the parent process exits
+    #[arg(long, hide = true)]
+    pub end_with_parent: bool,
+}
+
+/// The arguments of `server`, which the public [`ServerArgs`] cannot gain.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ServerCommand {
+    /// Configuration file, Java properties or TOML; OTTLA_* variables override both, KAFKA_* only properties
+    #[arg(short, long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Same as --config
+    #[arg(conflicts_with = "config")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    overrides: Overrides,
+    /// Exit when the parent process exits
+    #[arg(long, hide = true)]
+    end_with_parent: bool,
+    /// Use a free port for a service whose port is taken
+    #[arg(long, hide = true)]
+    any_service_port: bool,
+}
+
+/// The `--override` options of a command.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Overrides {
+    /// Set a node config, overriding every other source; may be repeated
+    #[arg(long = "override", value_name = "KEY=VALUE", value_parser = setting)]
+    pub(in crate::cli) overrides: Vec<(String, String)>,
+}
+
+pub(in crate::cli) fn setting(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.trim().to_owned(), value.to_owned()))
+}
+
+/// Arguments of `dev`.
+#[derive(Debug, Clone, Args)]
+pub struct DevArgs {
+    /// Number of nodes, each in its own process; up to five are voters
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=99))]
+    pub nodes: u16,
+    /// Data directory, reused on the next start
+    #[arg(long, default_value = ".ottla", value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Kafka port of the first node; further nodes use consecutive ports
+    #[arg(long, default_value_t = 9092, value_name = "PORT")]
+    pub kafka_port: u16,
+    /// Inter-node port of the first node; further nodes use consecutive ports
+    #[arg(long, default_value_t = 9192, value_name = "PORT")]
+    pub cluster_port: u16,
+    /// HTTP port of the first node; further nodes use consecutive ports
+    #[arg(long, default_value_t = 9644, value_name = "PORT")]
+    pub http_port: u16,
+}
+
+/// The options of `dev`, including those that the public [`DevArgs`] cannot gain.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct DevCommand {
+    #[command(flatten)]
+    args: DevArgs,
+    /// Schema Registry port of the first node; further nodes use consecutive ports [default: 8081, or a free port if that is taken]
+    #[arg(long, value_name = "PORT")]
+    registry_port: Option<u16>,
+    /// Require TLS, SASL and ACLs; creates a CA, a superuser and client settings in the data directory
+    #[arg(long)]
+    secure: bool,
+    /// Use tiered storage, with the object store in DIR/bucket; later starts in DIR keep it
+    #[arg(long)]
+    tiered: bool,
+    #[command(flatten)]
+    worker: WorkerArgs,
+    #[command(flatten)]
+    overrides: Overrides,
+}
+
+pub(in crate::cli) fn server(args: ServerCommand, log_level: Option<&str>) -> Result<(), Failure> {
+    if args.end_with_parent {
+        let term = Some(Signal::TERM);
+        rustix::process::set_parent_process_death_signal(term).map_err(std::io::Error::from)?;
+    }
+    let mut sources = Sources::of_process(args.config.or(args.file).as_deref());
+    sources.overrides = args.overrides.overrides;
+    let loaded = sources.load().map_err(ProcessError::from)?;
+    let announce = |node: &node::Ready| print(&Addresses::from(node).announcement());
+    node::restart_for_repairs();
+    let launchers = launchers(&loaded.config, args.any_service_port);
+    Ok(node::run_node_with(loaded, log_level, launchers, announce)?)
+}
+
+pub(in crate::cli) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), Failure> {
+    let args = &command.args;
+    let overrides = &command.overrides.overrides;
+    check_dev_overrides(overrides, args.nodes > 1 || command.secure)?;
+    // Certificates and config files are written here before any node starts.
+    node::check_directory(&args.dir)?;
+    let _lock = dev::lock_directory(&args.dir)?;
+    let node = |number| node::DevNode {
+        directory: args.dir.clone(),
+        number,
+        of: args.nodes,
+        kafka_port: args.kafka_port,
+        cluster_port: args.cluster_port,
+        http_port: args.http_port,
+    };
+    if command.tiered {
+        dev::create_bucket(&args.dir)?;
+    }
+    let secure = command.secure.then(|| Secure::prepare(&args.dir)).transpose()?;
+    let registry_port = RegistryPort(command.registry_port);
+    let workers = Worker::prepare(&command.worker, args, registry_port, secure.as_ref())?;
+    let workers: Arc<[Worker]> = workers.into();
+    let worker_failure = Cell::new(None);
+    let ready = |addresses: &Addresses| {
+        if let Err(failure) = workers.iter().try_for_each(|it| it.start(addresses, log_level)) {
+            worker_failure.set(Some(failure));
+            // Shuts the nodes down. A process may always signal itself.
+            let _ = kill_process(getpid(), Signal::TERM);
+            return;
+        }
+        // A script may use the files as soon as it reads the announcement.
+        let http = node(1).http_address();
+        let written =
+            secure.as_ref().map(|secure| secure.write_client_files(addresses, &http, &workers));
+        for worker in workers.iter() {
+            print(&worker.announcement());
+        }
+        print(&addresses.dev_announcement());
+        match written {
+            Some(Ok(instructions)) => print(&instructions),
+            Some(Err(error)) => warn(&format!("cannot write the client settings: {error}")),
+            None => {}
+        }
+    };
+    let mut sources = Sources::of_process(None);
+    // Variables such as KAFKA_NODE_ID are meant for some other node.
+    sources.variables.retain(|name, _| !is_node_variable(name));
+    sources.generated = dev::settings(&node(1), secure.as_ref(), registry_port, &workers)?;
+    sources.overrides.clone_from(overrides);
+    // With several nodes, this reports an invalid override before any of them starts.
+    let mut loaded = sources.load().map_err(ProcessError::from)?;
+    let registry = loaded.config.registry_listener().map(|address| address.to_string());
+    let has_default_port =
+        command.registry_port.is_none() && registry == Some(registry_port.listener(1));
+    if args.nodes == 1 {
+        loaded.is_standalone = true;
+        let ready = |node: &node::Ready| ready(&node.into());
+        let mut launchers = launchers(&loaded.config, has_default_port);
+        if !workers.is_empty() {
+            let workers = Arc::clone(&workers);
+            launchers.before_stop = Some(Box::new(move || workers.iter().for_each(Worker::stop)));
+        }
+        node::run_node_with(loaded, log_level, launchers, ready)?;
+        return worker_failure.take().map_or(Ok(()), Err);
+    }
+    let nodes = (1..=args.nodes).map(node).collect();
+    let overrides = overrides.iter().map(|(key, value)| format!("--override={key}={value}"));
+    let log_level = log_level.map(|level| format!("--log-level={level}"));
+    let any_port = has_default_port.then(|| "--any-service-port".to_owned());
+    let options = dev::Options {
+        secure: secure.as_ref(),
+        registry_port,
+        workers: &workers,
+        has_registry: registry.is_some(),
+        has_console: loaded.config.console_mode() != ConsoleMode::Disabled,
+        arguments: overrides.chain(log_level).chain(any_port).collect(),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(dev::run(nodes, &options, ready))?;
+    worker_failure.take().map_or(Ok(()), Err)
+}
+
+/// Rejects overrides of the keys that `dev` must control. `is_managed` is whether it runs several
+/// nodes or secures them.
+fn check_dev_overrides(overrides: &[(String, String)], is_managed: bool) -> Result<(), Failure> {
+    for (key, _) in overrides {
+        let advice = match key.as_str() {
+            "node.id" | "broker.id" => "nodes are numbered from 1",
+            "listeners" | "advertised.listeners" if is_managed => "use --kafka-port",
+            "log.dirs" | "metadata.log.dir" if is_managed => "use --dir",
+            "ottla.cluster.listener" | "ottla.cluster.advertised.listener" | "ottla.seeds"
+                if is_managed =>
+            {
+                "use --cluster-port"
+            }
+            "ottla.http.listener" if is_managed => "use --http-port",
+            REGISTRY_LISTENER if is_managed => "use --registry-port",
+            _ => continue,
+        };
+        return Err(Failure::usage(format!(
+            "--override: 'dev' sets {key} for each node; {advice}"
+        )));
+    }
+    Ok(())
+}
+
+/// A closed pipe is no reason to stop serving.
+fn print(text: &str) {
+    let mut out = std::io::stdout().lock();
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}

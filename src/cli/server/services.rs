@@ -1,0 +1,120 @@
+//! The services in the `ottla` binary, and the lines that announce a started node.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use ottla_console::Console;
+use ottla_link::LinkService;
+use ottla_registry::service::Registry;
+
+use crate::{
+    cli::console::{LocalRegistry, extra_tools, tools},
+    client::TcpConnect,
+    config::NodeConfig,
+    node::{ConsoleParts, Launcher, Launchers, Ready},
+    service::{ConsoleSettings, ServiceName},
+};
+
+pub(in crate::cli) const READY_PREFIX: &str = "ready: bootstrap servers ";
+pub(in crate::cli) const REGISTRY_PREFIX: &str = "schema registry: ";
+const CONSOLE_PREFIX: &str = "console: ";
+pub(in crate::cli) const REGISTRY_LISTENER: &str = "ottla.registry.listener";
+const REGISTRY_DEFAULT_PORT: u16 = 8081;
+
+/// With `accepts_any_port`, a service whose port is taken uses a free one.
+pub(in crate::cli) fn launchers(config: &NodeConfig, accepts_any_port: bool) -> Launchers {
+    let counts_map_entries = config.registry_counts_map_entries();
+    let local = Arc::new(LocalRegistry::default());
+    let for_console = Arc::clone(&local);
+    let registry = Launcher {
+        name: ServiceName::Registry,
+        start: Box::new(move |host, listener, tls| {
+            let registry = Registry::start_with_indexes(host, listener, tls, counts_map_entries);
+            local.set(Arc::clone(&registry));
+            registry
+        }),
+        accepts_any_port,
+    };
+    Launchers {
+        services: vec![registry],
+        console: Some(Box::new(move |settings| create_console(settings, for_console))),
+        links: Some(Box::new(|host, node| LinkService::start(host, node, Arc::new(TcpConnect)))),
+        before_stop: None,
+    }
+}
+
+fn create_console(settings: ConsoleSettings, registry: Arc<LocalRegistry>) -> ConsoleParts {
+    let console = Console::with_extra_tools(settings, tools(registry), extra_tools());
+    ConsoleParts {
+        router: console.router(),
+        attach: Box::new(move |host| {
+            console.attach(host);
+            console
+        }),
+    }
+}
+
+/// The addresses of one or more nodes.
+#[derive(Debug, Default)]
+pub(in crate::cli) struct Addresses {
+    pub(in crate::cli) servers: Vec<String>,
+    pub(in crate::cli) registry_urls: Vec<String>,
+    pub(in crate::cli) console_urls: Vec<String>,
+}
+
+impl From<&Ready> for Addresses {
+    fn from(node: &Ready) -> Self {
+        let urls = |service| node.services.get(&service).cloned().into_iter().collect();
+        Self {
+            servers: vec![node.servers.clone()],
+            registry_urls: urls(ServiceName::Registry),
+            console_urls: urls(ServiceName::Console),
+        }
+    }
+}
+
+impl Addresses {
+    /// The lines for standard output. Scripts rely on the first.
+    pub(in crate::cli) fn announcement(&self) -> String {
+        let mut text = format!("{READY_PREFIX}{}\n", self.servers.join(","));
+        if !self.registry_urls.is_empty() {
+            text += &format!("{REGISTRY_PREFIX}{}\n", self.registry_urls.join(","));
+        }
+        text
+    }
+
+    /// The same, followed by the console's URLs. `server` only logs its URL.
+    pub(in crate::cli) fn dev_announcement(&self) -> String {
+        let mut text = self.announcement();
+        if !self.console_urls.is_empty() {
+            text += &format!("{CONSOLE_PREFIX}{}\n", self.console_urls.join(","));
+        }
+        text
+    }
+}
+
+/// The value of `dev --registry-port`.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::cli) struct RegistryPort(pub(in crate::cli) Option<u16>);
+
+impl RegistryPort {
+    /// The listener of the node with this number, which counts from 1.
+    pub(in crate::cli) fn listener(self, number: u16) -> String {
+        let port = match self.0.unwrap_or(REGISTRY_DEFAULT_PORT) {
+            0 => 0,
+            first => first.saturating_add(number - 1),
+        };
+        format!("127.0.0.1:{port}")
+    }
+
+    /// Whether the option reserves `port` for one of this many nodes.
+    pub(in crate::cli) fn reserves(self, port: u16, nodes: u16) -> bool {
+        self.0
+            .is_some_and(|first| first > 0 && (first..first.saturating_add(nodes)).contains(&port))
+    }
+
+    /// Enables the registry in the settings of a node.
+    pub(in crate::cli) fn apply(self, number: u16, settings: &mut BTreeMap<String, String>) {
+        settings.insert("ottla.registry.enabled".to_owned(), "true".to_owned());
+        settings.insert(REGISTRY_LISTENER.to_owned(), self.listener(number));
+    }
+}

@@ -1,0 +1,156 @@
+//! Sends the requests of [`crate::cluster::damage`].
+//!
+//! A request can wait for other nodes, so each command uses its own lane. The lane's connections stay
+//! open until the client is dropped.
+
+use std::{ops::Range, time::Duration};
+
+use futures::future::join_all;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use crate::{
+    cli::common::{admin_error::AdminError, failure::Failure},
+    client::{Client, ClientError, Lane, Partition, Target, WireError, retrying},
+    cluster::damage::{PARTITIONS_MAX, PartitionReport, Report, Request, TAG},
+    protocol::messages::{ApiKey, DescribeQuorumRequest},
+};
+
+/// The longest that a report waits for a node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The partitions with a problem, of one topic or of all. Returns `None` if the broker's release has
+/// no such report. Other nodes get at most half of `limit` to respond.
+pub(in crate::cli) async fn problems(
+    client: &Client,
+    topic: Option<&str>,
+    limit: Duration,
+) -> Result<Option<Report>, ClientError> {
+    let wait = NODE_TIMEOUT.min(limit / 2);
+    let request = Request::Problems { topic: topic.map(str::to_owned), timeout_ms: millis(wait) };
+    report(client, client.lane(), &request, wait).await
+}
+
+/// All replicas of these partitions, or `None` if the broker's release has no such report.
+pub(in crate::cli) async fn describe(
+    client: &Client,
+    partitions: &[Partition],
+) -> Result<Option<Report>, ClientError> {
+    let wait = NODE_TIMEOUT.min(client.config().request_timeout) / 2;
+    let (lane, mut all) = (client.lane(), Report::default());
+    for chunk in partitions.chunks(PARTITIONS_MAX) {
+        let partitions = chunk.iter().map(|it| (it.topic.to_string(), it.partition)).collect();
+        let request = Request::Describe { partitions, timeout_ms: millis(wait) };
+        let Some(part) = report(client, lane, &request, wait).await? else { return Ok(None) };
+        all.partitions.extend(part.partitions);
+        all.unchecked_nodes.extend(part.unchecked_nodes);
+        all.repair_enabled = part.repair_enabled;
+        all.elections_compare_logs = part.elections_compare_logs;
+    }
+    all.unchecked_nodes.sort_by_key(|it| it.node);
+    all.unchecked_nodes.dedup_by_key(|it| it.node);
+    Ok(Some(all))
+}
+
+/// Gives up `ranges` of the replica on `node`, without a retry. Returns the offsets that were lost.
+pub(super) async fn accept_loss(
+    client: &Client,
+    via: Target,
+    partition: &Partition,
+    node: u32,
+    ranges: Vec<Range<i64>>,
+) -> Result<Vec<Range<i64>>, Failure> {
+    // The broker's own error must arrive before the client gives up.
+    let timeout_ms = millis(client.config().request_timeout / 10 * 9);
+    let (topic, partition) = (partition.topic.to_string(), partition.partition);
+    let request = Request::AcceptLoss { topic, partition, node, ranges, timeout_ms };
+    let error = match send(client, via, client.lane(), &request).await {
+        Ok(Some(lost)) => return Ok(lost),
+        Ok(None) => AdminError::NoDamageReport,
+        Err(ClientError::Refused { error: WireError::ClusterAuthorizationFailed, .. }) => {
+            AdminError::LossDenied
+        }
+        Err(ClientError::Refused {
+            error: WireError::InvalidRequest,
+            message: Some(reason),
+            ..
+        }) => AdminError::LossRejected(reason),
+        Err(cause) => AdminError::LossUnknown { node, cause },
+    };
+    Err(error.into())
+}
+
+async fn report(
+    client: &Client,
+    lane: Lane,
+    request: &Request,
+    wait: Duration,
+) -> Result<Option<Report>, ClientError> {
+    let sent =
+        retrying!(client, client.deadline(), send::<Report>(client, Target::Any, lane, request));
+    let Some(mut report) = sent? else { return Ok(None) };
+    if report.repair_enabled {
+        return Ok(Some(report));
+    }
+    // The nodes cannot query each other yet, so each is requested directly.
+    let calls = std::mem::take(&mut report.unchecked_nodes).into_iter().map(|node| async move {
+        let target = Target::Node(node.node.cast_signed());
+        (node, timeout(wait, send::<Report>(client, target, lane, request)).await)
+    });
+    for (mut node, result) in join_all(calls).await {
+        node.reason = match result {
+            Ok(Ok(Some(own))) if own.unchecked_nodes.iter().all(|it| it.node != node.node) => {
+                merge(&mut report, own);
+                continue;
+            }
+            Ok(Ok(Some(_))) => "it did not report its replicas".to_owned(),
+            Ok(Ok(None)) => "its release does not report damage".to_owned(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no response within {wait:.1?}"),
+        };
+        report.unchecked_nodes.push(node);
+    }
+    Ok(Some(report))
+}
+
+/// Adds the logs that another node reported. Both reports are sorted.
+fn merge(report: &mut Report, other: Report) {
+    report.truncated |= other.truncated;
+    report.hidden_partitions = report.hidden_partitions.max(other.hidden_partitions);
+    for mut new in other.partitions {
+        let order =
+            |it: &PartitionReport| (&it.topic, it.partition).cmp(&(&new.topic, new.partition));
+        match report.partitions.binary_search_by(order) {
+            Err(index) => report.partitions.insert(index, new),
+            Ok(index) => {
+                let replicas = report.partitions[index].replicas.iter_mut();
+                for replica in replicas.filter(|replica| replica.log.is_none()) {
+                    let same = new.replicas.iter_mut().find(|it| it.node == replica.node);
+                    replica.log = same.and_then(|same| same.log.take());
+                }
+            }
+        }
+    }
+}
+
+async fn send<T: DeserializeOwned>(
+    client: &Client,
+    target: Target,
+    lane: Lane,
+    request: &Request,
+) -> Result<Option<T>, ClientError> {
+    let json = serde_json::to_vec(request).expect("a request has only text keys");
+    let request = DescribeQuorumRequest::default().with_unknown_tagged_field(TAG, json.into());
+    let response = client.call(target, lane, &request).await?;
+    let Some(field) = response.unknown_tagged_fields.get(&TAG) else { return Ok(None) };
+    let Some(error) = WireError::try_from_code(response.error_code) else {
+        return Ok(serde_json::from_slice(field).ok());
+    };
+    let (api, subject) = (ApiKey::DescribeQuorum, "the replicas".into());
+    let message = response.error_message.map(|message| message.as_str().into());
+    Err(ClientError::Refused { api, subject, error, message })
+}
+
+fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
