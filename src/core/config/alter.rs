@@ -6,13 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::error::ResponseError;
 
-use super::definition::{Definition, Scope, UpdateMode};
-use super::keys::{definition, nearest};
-use super::layers::{BrokerLayers, Layer, TopicLayers};
-use super::rules::{Violation, check_change};
-use super::topic::TopicConfig;
-use super::value::{InvalidReason, Value};
-use super::{REMOTE_STORAGE_ENABLE, REMOTE_URL, group_rules, telemetry};
+use super::{
+    REMOTE_STORAGE_ENABLE, REMOTE_URL,
+    checks::{
+        group_rules,
+        rules::{Violation, check_change},
+    },
+    definition::{Definition, Scope, UpdateMode},
+    keys::{definition, nearest},
+    layers::{BrokerLayers, Layer, TopicLayers},
+    subsystems::telemetry,
+    topic::TopicConfig,
+    value::{InvalidReason, Value},
+};
 
 /// What is done with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::definition::{Definition, Scope};
-use super::keys::{broker_fallbacks, broker_synonyms, definition, listener_of};
-use super::value::Value;
-use super::{group_rules, rules};
+use super::{
+    checks::{group_rules, rules},
+    definition::{Definition, Scope},
+    keys::{broker_fallbacks, broker_synonyms, definition, listener_of},
+    value::Value,
+};
 
 /// The place a value was found in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,10 +2,7 @@
 
 use std::fmt;
 
-use super::host_name::canonical_host_name;
-use super::layers::BrokerLayers;
-use super::rules;
-use super::value::Value;
+use super::{checks::rules, host_name::canonical_host_name, layers::BrokerLayers, value::Value};
 use crate::base::host_port;
 
 /// How a listener is secured.

@@ -18,54 +18,25 @@
 //! References: KIP-226 (dynamic broker configuration), KIP-339 (incremental changes).
 
 mod alter;
-mod audit;
-mod audit_log;
-mod authentication;
-mod authorizer;
-mod balancer;
 mod broker;
-mod budget;
-mod cluster_secret;
-mod console;
-mod consumer_group;
+mod checks;
 mod defaults;
 mod definition;
 mod describe;
 mod fields;
-mod formation;
-mod group_rules;
 mod host_name;
-mod http;
-#[doc(hidden)]
-pub mod jaas_file;
 mod jvm;
-#[doc(hidden)]
-pub mod jvm_stores;
 mod keys;
 mod layers;
-mod link;
 mod listener;
-mod metrics;
 mod node;
 #[doc(hidden)]
 pub mod properties;
-mod ranges;
-mod remote;
-mod repair;
-mod rules;
-mod schema_validation;
-mod security;
-mod self_check;
-mod share;
 mod sources;
-mod space;
-mod streams;
-mod telemetry;
+mod subsystems;
 #[cfg(test)]
 mod tests;
-mod tls;
 mod topic;
-mod transaction;
 mod units;
 mod validator;
 mod value;
@@ -73,30 +44,22 @@ mod value;
 pub use alter::{
     AlterError, Alteration, Change, Operation, Target, incremental, new_topic, replace,
 };
-#[doc(hidden)]
-pub use audit::{Finding, Ignored, RACK_AWARE_SELECTOR, audit_broker, audit_setting};
-#[doc(hidden)]
-pub use audit_log::{AuditConfig, AuditDestination};
-#[doc(hidden)]
-pub use authentication::{Superuser, SuperuserError, read_password};
-#[doc(hidden)]
-pub use balancer::BalancerConfig;
 pub use broker::BrokerConfig;
 #[doc(hidden)]
-pub use budget::BudgetConfig;
+pub use checks::audit::{Finding, Ignored, RACK_AWARE_SELECTOR, audit_broker, audit_setting};
 #[doc(hidden)]
-pub use cluster_secret::{ClusterSecret, ClusterSecretError, ClusterSecrets};
+pub use checks::ranges::check_ranges;
 #[doc(hidden)]
-pub use console::ConsoleMode;
-#[doc(hidden)]
-pub use consumer_group::ConsumerGroupConfig;
+pub use checks::rules::{Violation, check_change, check_startup};
 pub use definition::{Definition, Importance, Scope, UpdateMode, ValueType};
 pub use describe::{
     Entry, Synonym, describe_broker, describe_client_metrics, describe_cluster_default,
     describe_group, describe_topic,
 };
 #[doc(hidden)]
-pub use http::{HTTP_LISTENER, HttpListener, HttpTlsDisabled};
+pub use jvm::jaas_file;
+#[doc(hidden)]
+pub use jvm::jvm_stores;
 pub use keys::{broker_synonyms, canonical_name, definition, definitions, nearest};
 #[doc(hidden)]
 pub use layers::GroupLayers;
@@ -104,46 +67,58 @@ pub use layers::{BrokerLayers, Found, Layer, Source, TopicLayers};
 #[doc(hidden)]
 pub use listener::ListenerSet;
 pub use listener::{CLUSTER_LISTENER, Listener, ListenerError, SecurityProtocol};
-#[doc(hidden)]
-pub use metrics::MetricsConfig;
 pub use node::{
     Address, ClusterTls, LoadError, LogFormat, NodeConfig, Problem, ProblemReason, Warning,
 };
 #[doc(hidden)]
-pub use ranges::check_ranges;
+pub use sources::{Loaded, Origin, Rejected, SettingError, Sources, is_node_variable};
 #[doc(hidden)]
-pub use remote::{
+pub use subsystems::audit_log::{AuditConfig, AuditDestination};
+#[doc(hidden)]
+pub use subsystems::authentication::{Superuser, SuperuserError, read_password};
+#[doc(hidden)]
+pub use subsystems::balancer::BalancerConfig;
+#[doc(hidden)]
+pub use subsystems::budget::BudgetConfig;
+#[doc(hidden)]
+pub use subsystems::cluster_secret::{ClusterSecret, ClusterSecretError, ClusterSecrets};
+#[doc(hidden)]
+pub use subsystems::console::ConsoleMode;
+#[doc(hidden)]
+pub use subsystems::consumer_group::ConsumerGroupConfig;
+#[doc(hidden)]
+pub use subsystems::http::{HTTP_LISTENER, HttpListener, HttpTlsDisabled};
+#[doc(hidden)]
+pub use subsystems::metrics::MetricsConfig;
+#[doc(hidden)]
+pub use subsystems::remote::{
     REMOTE_STORAGE_ENABLE, REMOTE_URL, RemoteConfig, RemoteCredentials, RemoteSecret,
     RemoteStoreConfig, RemoteTopicConfig,
 };
 #[doc(hidden)]
-pub use repair::RepairConfig;
+pub use subsystems::repair::RepairConfig;
 #[doc(hidden)]
-pub use rules::{Violation, check_change, check_startup};
+pub use subsystems::schema_validation::schema_validation_rules;
 #[doc(hidden)]
-pub use schema_validation::schema_validation_rules;
+pub use subsystems::self_check::SelfCheckConfig;
 #[doc(hidden)]
-pub use self_check::SelfCheckConfig;
-#[doc(hidden)]
-pub use share::{
+pub use subsystems::share::{
     DEAD_LETTER_TOPIC_ENABLE, ShareConfig, ShareCoordinatorConfig, ShareGroupConfig,
     ShareOffsetReset,
 };
 #[doc(hidden)]
-pub use sources::{Loaded, Origin, Rejected, SettingError, Sources, is_node_variable};
+pub use subsystems::space::SpaceConfig;
 #[doc(hidden)]
-pub use space::SpaceConfig;
+pub use subsystems::streams::{StreamsConfig, StreamsGroupConfig};
 #[doc(hidden)]
-pub use streams::{StreamsConfig, StreamsGroupConfig};
+pub use subsystems::telemetry::{ClientField, Subscription, TelemetryConfig};
 #[doc(hidden)]
-pub use telemetry::{ClientField, Subscription, TelemetryConfig};
+pub use subsystems::tls::is_tls_key;
 #[doc(hidden)]
-pub use tls::is_tls_key;
+pub use subsystems::transaction::TransactionConfig;
 #[doc(hidden)]
 pub use topic::ProduceConfig;
 pub use topic::{CleanupPolicy, CompressionType, ThrottledReplicas, TimestampType, TopicConfig};
-#[doc(hidden)]
-pub use transaction::TransactionConfig;
 #[doc(hidden)]
 pub use units::{UnitError, convert_units};
 pub use validator::Validator;

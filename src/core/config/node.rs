@@ -13,19 +13,21 @@ use std::time::Duration;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::alter::{AlterError, check_topic_lags};
-use super::audit::is_unused_in_file;
-use super::broker::BrokerConfig;
-use super::definition::Scope;
-use super::host_name::canonical_host_name;
-use super::http::{HttpListener, is_enabled};
-use super::keys::{canonical_name, definition, nearest};
-use super::layers::{BrokerLayers, Layer, TopicLayers};
-use super::listener::{Listener, ListenerError, ListenerSet, split_address};
-use super::sources::SettingError;
-use super::topic::TopicConfig;
-use super::units::{UnitError, convert_units};
-use super::value::{InvalidReason, Value};
+use super::{
+    alter::{AlterError, check_topic_lags},
+    broker::BrokerConfig,
+    checks::audit::is_unused_in_file,
+    definition::Scope,
+    host_name::canonical_host_name,
+    keys::{canonical_name, definition, nearest},
+    layers::{BrokerLayers, Layer, TopicLayers},
+    listener::{Listener, ListenerError, ListenerSet, split_address},
+    sources::SettingError,
+    subsystems::http::{HttpListener, is_enabled},
+    topic::TopicConfig,
+    units::{UnitError, convert_units},
+    value::{InvalidReason, Value},
+};
 use crate::base::{NodeId, host_port};
 
 const ELECTION_TIMEOUT: &str = "ottla.quorum.election.timeout.ms";

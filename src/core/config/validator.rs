@@ -1,9 +1,9 @@
 //! What a value must satisfy beyond its type.
 
-use super::cluster_secret::ClusterSecrets;
-use super::formation::node_id;
-use super::link;
-use super::value::{InvalidReason, Value};
+use super::{
+    subsystems::{cluster_secret::ClusterSecrets, formation::node_id, link},
+    value::{InvalidReason, Value},
+};
 
 /// A condition on the values of a key.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -3,10 +3,12 @@
 
 use std::fmt;
 
-use super::definition::ValueType;
 use super::{
-    cluster_secret::ClusterSecretError,
-    link::{KEY_MIN_BYTES, KEYS_MAX},
+    definition::ValueType,
+    subsystems::{
+        cluster_secret::ClusterSecretError,
+        link::{KEY_MIN_BYTES, KEYS_MAX},
+    },
 };
 
 /// A value of a key, of the type that its definition names.

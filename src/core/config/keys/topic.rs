@@ -1,11 +1,15 @@
 //! Keys of topics.
 
-use crate::config::definition::definitions;
-use crate::config::schema_validation::{STRATEGIES, TOPIC_NAME_STRATEGY};
-use crate::config::validator::Validator::{
-    Any, Between, BetweenOr, Fraction, ListOf, NonEmpty, OneOf, ThrottledReplicas,
+use crate::config::{
+    definition::definitions,
+    subsystems::schema_validation::{STRATEGIES, TOPIC_NAME_STRATEGY},
+    validator::{
+        Validator::{
+            Any, Between, BetweenOr, Fraction, ListOf, NonEmpty, OneOf, ThrottledReplicas,
+        },
+        at_least,
+    },
 };
-use crate::config::validator::at_least;
 
 definitions! {
     TOPIC:

@@ -12,10 +12,10 @@ use super::{
 use crate::{
     config::{
         Listener,
-        authentication::SCRAM_USERS,
         jaas_file::{PLAIN_MODULE, PROPERTY},
         jvm::{SystemProperties, SystemProperty},
         properties,
+        subsystems::authentication::SCRAM_USERS,
     },
     security::{jaas::format_entry, scram::ScramHash},
 };

@@ -10,8 +10,8 @@ use crate::{
     base::host_port,
     config::{
         Listener, ListenerSet,
-        formation::{SECRET, VOTERS as BOOTSTRAP_VOTERS},
         listener::split_address,
+        subsystems::formation::{SECRET, VOTERS as BOOTSTRAP_VOTERS},
     },
 };
 

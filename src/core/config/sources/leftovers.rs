@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     base::host_port,
-    config::authorizer::{CLASS as AUTHORIZER, STANDARD_AUTHORIZER},
+    config::subsystems::authorizer::{CLASS as AUTHORIZER, STANDARD_AUTHORIZER},
 };
 
 const ON_TOPICS: &str = "configure the topics themselves";

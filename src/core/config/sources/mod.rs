@@ -309,7 +309,7 @@ impl Draft {
     }
 
     fn add_unknown(&mut self, name: &str, origin: &Origin) {
-        if name.starts_with(super::cluster_secret::PREFIX) {
+        if name.starts_with(super::subsystems::cluster_secret::PREFIX) {
             return self.errors.push(SettingError::new(origin, None, Reason::SecretAsKey));
         }
         let reason = unknown_key(name);

@@ -1,0 +1,101 @@
+//! Security settings that this release cannot enforce.
+//!
+//! Security fails closed: a node does not start with such a setting, and a dynamic change to one is
+//! rejected.
+
+use super::rules::Violation;
+use crate::config::{
+    definition::Scope,
+    keys::{definition, unprefixed},
+    subsystems::{
+        audit_log, authentication,
+        authorizer::{self, STANDARD_AUTHORIZER},
+    },
+};
+
+/// The authentication and quota keys that have an effect.
+pub(in crate::config) const KEYS_IN_EFFECT: &[&str] = &[
+    authentication::FAILED_LOGIN_DELAY,
+    authentication::LOGIN_TIMEOUT,
+    authentication::SCRAM_USERS,
+    authentication::SUPERUSER_NAME,
+    authentication::SUPERUSER_PASSWORD_FILE,
+    crate::config::subsystems::http::ANONYMOUS_METRICS,
+    crate::config::HttpListener::OPERATOR.tls_key,
+    crate::config::HttpListener::REGISTRY.tls_key,
+    "connections.max.reauth.ms",
+    "delegation.token.expiry.check.interval.ms",
+    "delegation.token.expiry.time.ms",
+    "delegation.token.max.lifetime.ms",
+    "delegation.token.secret.key",
+    "controller.quota.window.num",
+    "controller.quota.window.size.seconds",
+    "quota.window.num",
+    "quota.window.size.seconds",
+    "sasl.enabled.mechanisms",
+    "sasl.jaas.config",
+    "sasl.kerberos.principal.to.local.rules",
+    "sasl.oauthbearer.allow.unverified.audience",
+    "sasl.oauthbearer.allow.unverified.issuer",
+    "sasl.oauthbearer.clock.skew.seconds",
+    "sasl.oauthbearer.expected.audience",
+    "sasl.oauthbearer.expected.issuer",
+    "sasl.oauthbearer.jwks.endpoint.refresh.ms",
+    "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
+    "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
+    "sasl.oauthbearer.jwks.endpoint.url",
+    "sasl.oauthbearer.jwt.validator.class",
+    "sasl.oauthbearer.sub.claim.name",
+    "ottla.sasl.oauthbearer.allowed.algorithms",
+    "sasl.server.callback.handler.class",
+];
+
+/// The keys that request a protection unless they are empty or have their default value, each with
+/// the consequence of ignoring it.
+const KEYS: [(&str, &str); 4] = [
+    ("alter.config.policy.class.name", "Ottla cannot load Java classes, so no policy would apply"),
+    ("create.topic.policy.class.name", "Ottla cannot load Java classes, so no policy would apply"),
+    (
+        "principal.builder.class",
+        "Ottla cannot load Java classes, so ACLs would see other principals",
+    ),
+    ("security.providers", "Ottla cannot load Java classes, so their checks would not apply"),
+];
+
+/// What to do after removing a key that cannot be enforced.
+pub(in crate::config) fn remedy(name: &str) -> &'static str {
+    match unprefixed(name) {
+        "principal.builder.class" => {
+            "derive the names with ssl.principal.mapping.rules or \
+             sasl.kerberos.principal.to.local.rules, or change the ACLs and super.users to the \
+             default names"
+        }
+        _ => "run Ottla only on a trusted network",
+    }
+}
+
+/// Rejects a broker setting that requests a protection which is not implemented. `name` may have a
+/// listener prefix.
+pub(in crate::config) fn check_setting(name: &str, text: &str) -> Result<(), Violation> {
+    let Some(key) = definition(Scope::Broker, name) else { return Ok(()) };
+    match key.name {
+        audit_log::EXCLUDED_PRINCIPALS => audit_log::check_excluded_principals(text)
+            .map_err(|error| Violation::AuditExclusion(error.to_string()))?,
+        authentication::SCRAM_USERS if authentication::parse_users(text).is_none() => {
+            return Err(Violation::ScramUsers);
+        }
+        authorizer::CLASS if !["", STANDARD_AUTHORIZER].contains(&text.trim()) => {
+            return Err(Violation::UnknownAuthorizer);
+        }
+        authorizer::SUPER_USERS => authorizer::check_super_users(text)
+            .map_err(|error| Violation::SuperUser(error.to_string()))?,
+        _ => {}
+    }
+    let is_off = text.trim().is_empty() || Some(text.trim()) == key.default;
+    match KEYS.iter().find(|(listed, _)| *listed == key.name) {
+        Some((_, consequence)) if !is_off => {
+            Err(Violation::Unenforced { key: name.to_owned(), consequence })
+        }
+        _ => Ok(()),
+    }
+}

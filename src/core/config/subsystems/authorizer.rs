@@ -1,0 +1,38 @@
+//! The keys that enable and tune the authorizer.
+
+use crate::{
+    config::NodeConfig,
+    security::{Principal, PrincipalError, acl::Authorizer},
+};
+
+pub(in crate::config) const CLASS: &str = "authorizer.class.name";
+pub(in crate::config) const SUPER_USERS: &str = "super.users";
+pub(in crate::config) const ALLOW_IF_NO_ACL: &str = "allow.everyone.if.no.acl.found";
+
+/// The keys that this module reads.
+pub(in crate::config) const KEYS: [&str; 3] = [CLASS, SUPER_USERS, ALLOW_IF_NO_ACL];
+
+/// The only authorizer that Ottla implements.
+pub(in crate::config) const STANDARD_AUTHORIZER: &str =
+    "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+
+/// Checks a value of `super.users`.
+pub(in crate::config) fn check_super_users(text: &str) -> Result<(), PrincipalError> {
+    Authorizer::new(text, false).map(drop)
+}
+
+impl NodeConfig {
+    /// The authorizer, or `None` if every operation is allowed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn authorizer(&self) -> Option<Authorizer> {
+        let value = |key| self.settings.get(key).map_or("", |text: &String| text.trim());
+        let allow_if_no_acl = value(ALLOW_IF_NO_ACL).eq_ignore_ascii_case("true");
+        // Startup rejects an invalid list. If that check was bypassed, only ACLs grant rights.
+        let authorizer = || {
+            let listed = Authorizer::new(value(SUPER_USERS), allow_if_no_acl).unwrap_or_default();
+            listed.with_super_users(self.bootstrap_superuser_name().map(Principal::user))
+        };
+        (!value(CLASS).is_empty()).then(authorizer)
+    }
+}

@@ -1,0 +1,20 @@
+//! The memory budgets for the state that clients create.
+
+use crate::config::{fields::config_struct, layers::BrokerLayers};
+
+config_struct! {
+    /// The `ottla.budget.*` settings. A budget that is not set is a share of the memory limit.
+    #[non_exhaustive]
+    BudgetConfig from BrokerLayers<'_> {
+        memory_limit_bytes: Option<i64> = "ottla.memory.limit.bytes",
+        groups_bytes: Option<i64> = "ottla.budget.groups.bytes",
+        metadata_bytes: Option<i64> = "ottla.budget.metadata.bytes",
+        offsets_bytes: Option<i64> = "ottla.budget.offsets.bytes",
+        open_transactions_bytes: Option<i64> = "ottla.budget.open.transactions.bytes",
+        partitions_bytes: Option<i64> = "ottla.budget.partitions.bytes",
+        producers_bytes: Option<i64> = "ottla.budget.producers.bytes",
+        share_bytes: Option<i64> = "ottla.budget.share.bytes",
+        telemetry_bytes: Option<i64> = "ottla.budget.telemetry.bytes",
+        transactional_ids_bytes: Option<i64> = "ottla.budget.transactional.ids.bytes",
+    }
+}

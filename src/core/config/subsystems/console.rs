@@ -1,0 +1,288 @@
+//! The settings of the web console. They come from the node's file only, so that no client can
+//! enable the console or change where its users log in.
+
+use std::{collections::BTreeSet, net::Ipv6Addr, time::Duration};
+
+use axum::http::Uri;
+
+use super::http::is_enabled;
+use crate::{
+    config::{
+        HttpListener, Layer, NodeConfig, Value, Violation, host_name::canonical_host_name,
+        listener::split_address,
+    },
+    security::Secret,
+    service::{ConsoleSettings, OidcSettings, UpstreamSettings},
+};
+
+const PREFIX: &str = "ottla.console.";
+const ENABLED: &str = "ottla.console.enabled";
+const ALLOWED_HOSTS: &str = "ottla.console.allowed.hosts";
+const IDLE_TIMEOUT: &str = "ottla.console.session.idle.timeout.ms";
+const LIFETIME: &str = "ottla.console.session.lifetime.ms";
+const ISSUER: &str = "ottla.console.oidc.issuer";
+const CLIENT_ID: &str = "ottla.console.oidc.client.id";
+const CLIENT_SECRET: &str = "ottla.console.oidc.client.secret";
+const SCOPE: &str = "ottla.console.oidc.scope";
+const CA_FILE: &str = "ottla.console.oidc.ca.file";
+const CONNECT_URLS: &str = "ottla.console.connect.urls";
+const CONNECT_CA_FILE: &str = "ottla.console.connect.ca.file";
+const SQL_URLS: &str = "ottla.console.sql.urls";
+const SQL_CA_FILE: &str = "ottla.console.sql.ca.file";
+
+const OIDC_KEYS: [&str; 5] = [ISSUER, CLIENT_ID, CLIENT_SECRET, SCOPE, CA_FILE];
+const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
+
+/// The value of `ottla.console.enabled`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConsoleMode {
+    /// Enabled on a loopback listener and on a secured node.
+    Auto,
+    Enabled,
+    Disabled,
+}
+
+impl NodeConfig {
+    /// `ottla.console.enabled`. Without an operator listener the console is disabled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn console_mode(&self) -> ConsoleMode {
+        match self.console_text(ENABLED).as_deref() {
+            _ if self.http_listener.is_none() => ConsoleMode::Disabled,
+            Some("auto") => ConsoleMode::Auto,
+            Some("true") => ConsoleMode::Enabled,
+            _ => ConsoleMode::Disabled,
+        }
+    }
+
+    /// The other `ottla.console.*` keys. With a wildcard listener, this may block on DNS.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn console_settings(&self) -> ConsoleSettings {
+        let duration = |key| {
+            let millis = self.console_value(key).as_ref().and_then(Value::as_integer);
+            Duration::from_millis(millis.unwrap_or(0).unsigned_abs())
+        };
+        ConsoleSettings {
+            allowed_hosts: self.console_hosts(),
+            is_encrypted: is_enabled(&self.settings, HttpListener::OPERATOR.tls_key),
+            session_idle_timeout: duration(IDLE_TIMEOUT),
+            session_lifetime: duration(LIFETIME),
+            oidc: self.console_oidc(),
+            connect: self.console_upstream(CONNECT_URLS, CONNECT_CA_FILE),
+            sql: self.console_upstream(SQL_URLS, SQL_CA_FILE),
+        }
+    }
+
+    /// The node's own names, and the configured ones.
+    fn console_hosts(&self) -> Vec<String> {
+        let mut hosts = Vec::from(LOOPBACK_HOSTS.map(str::to_owned));
+        hosts.push(rustix::system::uname().nodename().to_string_lossy().into_owned());
+        hosts.extend(self.http_listener.iter().map(|address| match address.host.as_str() {
+            "" | "0.0.0.0" | "::" => canonical_host_name(),
+            host => host.to_owned(),
+        }));
+        hosts.extend(self.advertised_listeners.iter().map(|listener| listener.host.clone()));
+        hosts.push(self.cluster_advertised_listener.host.clone());
+        hosts.extend(self.configured_console_hosts());
+        let unique: BTreeSet<_> = hosts.iter().filter_map(|host| normalize_host(host)).collect();
+        unique.into_iter().collect()
+    }
+
+    fn configured_console_hosts(&self) -> Vec<String> {
+        self.console_value(ALLOWED_HOSTS).map(|value| value.as_list().to_vec()).unwrap_or_default()
+    }
+
+    fn console_oidc(&self) -> Option<OidcSettings> {
+        Some(OidcSettings {
+            issuer: self.console_text(ISSUER)?,
+            client_id: self.console_text(CLIENT_ID)?,
+            client_secret: self.console_text(CLIENT_SECRET).map(|text| Secret::new(text.as_str())),
+            scope: self.console_text(SCOPE).unwrap_or_else(|| "openid".to_owned()),
+            ca_file: self.console_text(CA_FILE),
+        })
+    }
+
+    fn console_upstream(&self, urls_key: &str, ca_key: &str) -> UpstreamSettings {
+        let urls = self.console_value(urls_key);
+        let urls = urls.iter().flat_map(Value::as_list);
+        UpstreamSettings {
+            urls: urls.map(|url| url.trim_end_matches('/').to_owned()).collect(),
+            ca_file: self.console_text(ca_key),
+        }
+    }
+
+    fn console_value(&self, key: &str) -> Option<Value> {
+        self.layers(&(), &()).find(key).value
+    }
+
+    /// An empty value counts as unset.
+    fn console_text(&self, key: &str) -> Option<String> {
+        self.console_value(key).map(|value| value.to_property()).filter(|text| !text.is_empty())
+    }
+}
+
+/// The form of `host` in a Host header, in lower case and without a port. `None` if it is malformed.
+fn normalize_host(host: &str) -> Option<String> {
+    let host = host.to_ascii_lowercase();
+    let as_ipv6 = |text: &str| {
+        let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+        bare.parse::<Ipv6Addr>().ok().map(|address| format!("[{address}]"))
+    };
+    as_ipv6(&host).or_else(|| {
+        let name = split_address(&host).map_or_else(|| host.clone(), |(name, _)| name);
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        let is_name = !name.is_empty() && name.bytes().all(is_valid);
+        if is_name || name == "*" { Some(name) } else { as_ipv6(&name) }
+    })
+}
+
+/// Whether `text` is an HTTP or HTTPS URL without credentials, a query or a fragment.
+fn is_upstream_url(text: &str) -> bool {
+    let is_http = |url: Uri| {
+        matches!(url.scheme_str(), Some("http" | "https"))
+            && url.host().is_some_and(|host| !host.is_empty())
+    };
+    !text.contains(['@', '?', '#']) && text.parse().is_ok_and(is_http)
+}
+
+/// Whether `name` is one of the console's keys.
+pub(in crate::config) fn is_console_key(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
+
+/// Whether `name` is a key of the console that has no effect, because the file disables the console.
+pub(in crate::config) fn is_unused(file: &dyn Layer, name: &str) -> bool {
+    let is = |key, expected: &str| file.value(key).is_some_and(|text| text.trim() == expected);
+    let is_disabled = is(ENABLED, "false");
+    let has_no_listener = is(HttpListener::OPERATOR.address_key, "");
+    match name {
+        ENABLED => has_no_listener && !is_disabled,
+        _ => is_console_key(name) && (is_disabled || has_no_listener),
+    }
+}
+
+/// Rejects malformed host names and URLs, and incomplete OIDC settings.
+pub(in crate::config) fn check(config: &NodeConfig) -> Result<(), Violation> {
+    let violation = |key, problem| Err(Violation::Console { key, problem });
+    let hosts = config.configured_console_hosts();
+    if let Some(host) = hosts.iter().find(|host| normalize_host(host).is_none()) {
+        let problem = format!("{host:?} is not a host name, an IP address or *; correct it");
+        return violation(ALLOWED_HOSTS, problem);
+    }
+    // The URL is not quoted, because it may contain a password.
+    for (key, ca_key, example) in
+        [(CONNECT_URLS, CONNECT_CA_FILE, "worker1:8083"), (SQL_URLS, SQL_CA_FILE, "sql1:8088")]
+    {
+        let urls = config.console_upstream(key, ca_key).urls;
+        if let Some(index) = urls.iter().position(|url| !is_upstream_url(url)) {
+            let problem = format!(
+                "entry {} must be a URL such as https://{example}, without credentials or a query",
+                index + 1
+            );
+            return violation(key, problem);
+        }
+    }
+    let is_set = |key: &&str| config.settings.get(*key).is_some_and(|text| !text.trim().is_empty());
+    let Some(present) = OIDC_KEYS.into_iter().find(is_set) else { return Ok(()) };
+    if let Some(missing) = [ISSUER, CLIENT_ID].into_iter().find(|key| !is_set(key)) {
+        return violation(missing, format!("must be set because {present} is set"));
+    }
+    let issuer = config.console_text(ISSUER).unwrap_or_default();
+    let location = ["https://", "http://"].iter().find_map(|scheme| issuer.strip_prefix(scheme));
+    if location.is_none_or(str::is_empty) {
+        let problem = "must be the provider's URL, such as https://login.example.com/realms/main";
+        return violation(ISSUER, problem.to_owned());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::check_startup;
+
+    fn config(lines: &str) -> NodeConfig {
+        NodeConfig::from_toml(&format!("node.id = 1\n{lines}")).unwrap()
+    }
+
+    #[test]
+    fn the_mode_is_auto_by_default_and_needs_a_listener() {
+        for (lines, mode) in [
+            ("", ConsoleMode::Auto),
+            ("ottla.console.enabled = true", ConsoleMode::Enabled),
+            ("ottla.console.enabled = false", ConsoleMode::Disabled),
+            ("ottla.console.enabled = true\nottla.http.listener = ''", ConsoleMode::Disabled),
+        ] {
+            assert_eq!(config(lines).console_mode(), mode, "{lines}");
+        }
+        assert!(NodeConfig::from_toml("node.id = 1\nottla.console.enabled = 'on'").is_err());
+    }
+
+    #[test]
+    fn configured_hosts_add_to_the_names_of_the_node() {
+        let settings = config(
+            "listeners = 'PLAINTEXT://Kafka.example.com:9092'\n\
+             ottla.http.listener = '10.0.0.7:9644'\n\
+             ottla.console.allowed.hosts = ['Proxy.example.com:443', 'fd00::1', '[fd00::2]:80']",
+        )
+        .console_settings();
+        let own = ["kafka.example.com", "10.0.0.7"];
+        let configured = ["proxy.example.com", "[fd00::1]", "[fd00::2]"];
+        for host in LOOPBACK_HOSTS.into_iter().chain(own).chain(configured) {
+            assert!(settings.allowed_hosts.contains(&host.to_owned()), "{host}: {settings:?}");
+        }
+        assert!(!settings.allowed_hosts.contains(&"*".to_owned()));
+        assert_eq!(settings.session_idle_timeout.as_secs(), 30 * 60);
+        assert_eq!(settings.session_lifetime.as_secs(), 12 * 60 * 60);
+        assert!(settings.oidc.is_none() && !settings.is_encrypted);
+    }
+
+    #[test]
+    fn malformed_hosts_and_incomplete_oidc_settings_stop_the_start() {
+        for (lines, key) in [
+            ("ottla.console.allowed.hosts = 'https://example.com'", ALLOWED_HOSTS),
+            ("ottla.console.allowed.hosts = '*.example.com'", ALLOWED_HOSTS),
+            ("ottla.console.connect.urls = 'worker:8083'", CONNECT_URLS),
+            ("ottla.console.sql.urls = 'http://sql:8088/?a'", SQL_URLS),
+            ("ottla.console.connect.urls = 'http://a:1,https://user:pass@b'", CONNECT_URLS),
+            ("ottla.console.oidc.issuer = 'https://example.com'", CLIENT_ID),
+            ("ottla.console.oidc.client.secret = 'hunter2'", ISSUER),
+            ("[ottla.console.oidc]\nissuer = 'example.com'\nclient.id = 'a'", ISSUER),
+        ] {
+            let violations = check_startup(&config(lines));
+            assert_eq!(violations.len(), 1, "{lines}");
+            assert!(violations[0].to_string().starts_with(key), "{violations:?}");
+        }
+    }
+
+    #[test]
+    fn worker_urls_keep_their_order_and_path() {
+        assert!(config("").console_settings().connect.urls.is_empty());
+        let config = config("ottla.console.connect.urls = 'https://b:8083/, http://[::1]/connect'");
+        assert_eq!(check_startup(&config), []);
+        let urls = config.console_settings().connect.urls;
+        assert_eq!(urls, ["https://b:8083", "http://[::1]/connect"]);
+    }
+
+    #[test]
+    fn the_client_secret_is_resolved_and_never_printed() {
+        let config = config(
+            "[ottla.console.oidc]\nissuer = 'https://example.com'\nclient.id = 'ottla'\n\
+             client.secret = 'hunter2'",
+        );
+        assert_eq!(check_startup(&config), []);
+        let settings = config.console_settings();
+        assert!(!format!("{config:?} {settings:?}").contains("hunter2"));
+        assert_eq!(settings.oidc.unwrap().client_secret.unwrap().expose(), "hunter2");
+    }
+
+    #[test]
+    fn the_keys_of_a_disabled_console_are_reported() {
+        let lifetime = "ottla.console.session.lifetime.ms = 60000";
+        assert_eq!(config(lifetime).warnings, []);
+        let warnings = config(&format!("{lifetime}\nottla.console.enabled = false")).warnings;
+        assert_eq!(warnings.iter().map(|one| &one.name).collect::<Vec<_>>(), [LIFETIME]);
+    }
+}

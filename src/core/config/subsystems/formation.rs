@@ -1,0 +1,92 @@
+//! The settings with which nodes form a cluster automatically: the secret and the initial voters.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    base::NodeId,
+    config::{ClusterSecrets, NodeConfig, Value, Violation},
+};
+
+pub(in crate::config) const SECRET: &str = "ottla.cluster.secret";
+pub(in crate::config) const VOTERS: &str = "ottla.bootstrap.voters";
+
+/// Parses an element of `ottla.bootstrap.voters`.
+pub(in crate::config) fn node_id(text: &str) -> Option<NodeId> {
+    u32::try_from(text.parse::<i32>().ok()?).ok().map(NodeId)
+}
+
+impl NodeConfig {
+    /// `ottla.cluster.secret`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_secrets(&self) -> Option<ClusterSecrets> {
+        // The key's validator has rejected a value that does not parse.
+        self.settings.get(SECRET)?.parse().ok()
+    }
+
+    /// `ottla.bootstrap.voters`; empty if the cluster is bootstrapped by a command.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bootstrap_voters(&self) -> BTreeSet<NodeId> {
+        let value = self.layers(&(), &()).find(VOTERS).value;
+        value.iter().flat_map(Value::as_list).filter_map(|text| node_id(text)).collect()
+    }
+}
+
+/// Rejects combinations with which the node could never form its cluster.
+pub(in crate::config) fn check(config: &NodeConfig) -> Result<(), Violation> {
+    let (has_secret, has_files) =
+        (config.settings.contains_key(SECRET), config.cluster_tls.is_some());
+    if has_secret && has_files {
+        return Err(Violation::SecretAndCertificate);
+    }
+    let needs_peers = config.bootstrap_voters().iter().any(|voter| *voter != config.node_id);
+    if needs_peers && !has_secret && !has_files {
+        return Err(Violation::VotersWithoutCredentials);
+    }
+    if needs_peers && config.seeds.is_empty() {
+        return Err(Violation::VotersWithoutSeeds);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{LoadError, check_startup};
+
+    const GOOD: &str = "ottla1.AAAAAAAAAAAAAAAAAAAAAQ.BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc";
+
+    fn load(settings: &[(&str, &str)]) -> Result<NodeConfig, LoadError> {
+        let settings = [("node.id", "1")].into_iter().chain(settings.iter().copied());
+        let settings = settings.map(|(name, text)| (name.to_owned(), text.to_owned()));
+        NodeConfig::from_settings(settings.collect())
+    }
+
+    #[test]
+    fn invalid_values_are_rejected_without_showing_the_secret() {
+        let error = load(&[(SECRET, &GOOD[..60])]).unwrap_err().to_string();
+        assert!(error.contains("ottla cert secret") && !error.contains("Bwc"), "{error}");
+        for voters in ["1,two", "-1", "1,,2", "1,1", "1@host:9192", "2147483648"] {
+            assert!(load(&[(VOTERS, voters)]).is_err(), "{voters}");
+        }
+    }
+
+    #[test]
+    fn voters_need_credentials_and_seeds_unless_the_node_is_alone() {
+        let violations = |settings: &[(&str, &str)]| check_startup(&load(settings).unwrap());
+        let (secret, voters, seeds) = ((SECRET, GOOD), (VOTERS, "3, 1,2"), ("ottla.seeds", "a:1"));
+        assert_eq!(violations(&[(VOTERS, "1")]), []);
+        assert_eq!(violations(&[secret, voters, seeds]), []);
+        assert_eq!(violations(&[voters, seeds]), [Violation::VotersWithoutCredentials]);
+        assert_eq!(violations(&[secret, voters]), [Violation::VotersWithoutSeeds]);
+        let both = [
+            secret,
+            ("ottla.cluster.tls.ca", "a"),
+            ("ottla.cluster.tls.cert", "b"),
+            ("ottla.cluster.tls.key", "c"),
+        ];
+        assert_eq!(violations(&both), [Violation::SecretAndCertificate]);
+        assert_eq!(load(&[voters]).unwrap().bootstrap_voters(), [1, 2, 3].map(NodeId).into());
+    }
+}

@@ -1,0 +1,95 @@
+//! The settings of a node's HTTP listeners. They come from the node's file only, because the
+//! listeners are bound before the metadata is read.
+
+use crate::{
+    config::{Layer, Listener, NodeConfig, SecurityProtocol, keys::listener_of},
+    security::Properties,
+};
+
+/// The operator endpoint's name in `listener.name.NAME.` prefixes, metrics and audit events.
+pub const HTTP_LISTENER: &str = "OTTLA_HTTP";
+
+pub(in crate::config) const ANONYMOUS_METRICS: &str = "ottla.http.metrics.anonymous";
+
+/// The name and the keys of an HTTP listener.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HttpListener {
+    /// Its name in `listener.name.NAME.` prefixes, metrics and audit events.
+    pub name: &'static str,
+    pub address_key: &'static str,
+    pub tls_key: &'static str,
+}
+
+impl HttpListener {
+    pub const OPERATOR: Self = Self {
+        name: HTTP_LISTENER,
+        address_key: "ottla.http.listener",
+        tls_key: "ottla.http.tls.enable",
+    };
+    pub const REGISTRY: Self = Self {
+        name: "OTTLA_REGISTRY",
+        address_key: "ottla.registry.listener",
+        tls_key: "ottla.registry.tls.enable",
+    };
+
+    /// It takes its TLS settings as a `SASL_SSL` listener does. Only a prefixed `ssl.client.auth`
+    /// applies, so the setting of an SSL listener does not break health checks.
+    fn as_listener(self) -> Listener {
+        let (name, protocol) = (self.name.to_owned(), SecurityProtocol::SaslSsl);
+        Listener { name, host: String::new(), port: 0, protocol }
+    }
+
+    fn is_prefix_of(self, key: &str) -> bool {
+        listener_of(key).is_some_and(|listener| listener.eq_ignore_ascii_case(self.name))
+    }
+}
+
+/// The file requests client certificates for a listener without TLS.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{key} needs {tls_key}=true; set that key, or remove this one")]
+pub struct HttpTlsDisabled {
+    key: String,
+    tls_key: &'static str,
+}
+
+impl NodeConfig {
+    /// The listener's `ssl.*` settings, if it uses TLS.
+    ///
+    /// # Errors
+    /// If it does not, but is configured to verify client certificates.
+    #[doc(hidden)]
+    pub fn http_tls_properties(
+        &self,
+        listener: HttpListener,
+    ) -> Result<Option<Properties>, HttpTlsDisabled> {
+        let tls_key = listener.tls_key;
+        if is_enabled(&self.settings, tls_key) {
+            return Ok(self.layers(&(), &()).listener_tls_properties(&listener.as_listener()));
+        }
+        let client_auth = self.settings.iter().find(|(name, text)| {
+            listener.is_prefix_of(name)
+                && name.ends_with(".ssl.client.auth")
+                && !text.trim().eq_ignore_ascii_case("none")
+        });
+        client_auth.map_or(Ok(None), |(key, _)| Err(HttpTlsDisabled { key: key.clone(), tls_key }))
+    }
+
+    /// Whether `/metrics` needs no credentials on a secured node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn http_allows_anonymous_metrics(&self) -> bool {
+        is_enabled(&self.settings, ANONYMOUS_METRICS)
+    }
+}
+
+/// Whether the TLS of an HTTP listener uses the key `name` of the file.
+pub(in crate::config) fn uses_tls_key(file: &dyn Layer, name: &str) -> bool {
+    [HttpListener::OPERATOR, HttpListener::REGISTRY].into_iter().any(|listener| {
+        is_enabled(file, listener.tls_key) && listener.as_listener().uses_tls_key(name)
+    })
+}
+
+pub(in crate::config) fn is_enabled(file: &dyn Layer, key: &str) -> bool {
+    file.value(key).is_some_and(|text| text.trim().eq_ignore_ascii_case("true"))
+}

@@ -1,0 +1,12 @@
+//! The limits on the number of metric series.
+
+use crate::config::{fields::config_struct, layers::BrokerLayers};
+
+config_struct! {
+    /// How many series a node exports for topics and groups.
+    #[non_exhaustive]
+    MetricsConfig from BrokerLayers<'_> {
+        max_group_lag_series: i32 = "ottla.metrics.max.group.lag.series",
+        max_topics: i32 = "ottla.metrics.max.topics",
+    }
+}

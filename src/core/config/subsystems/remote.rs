@@ -1,0 +1,127 @@
+//! The settings of tiered storage.
+
+use std::fmt;
+
+use crate::config::{
+    fields::{FromValue, config_struct, text_enum},
+    keys::broker_synonyms,
+    layers::{BrokerLayers, TopicLayers},
+    value::Value,
+};
+
+/// The broker key that names the object store.
+pub const REMOTE_URL: &str = "ottla.remote.url";
+/// The topic key that turns tiering on.
+pub const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
+
+text_enum! {
+    /// Where a node gets its credentials for the object store.
+    #[non_exhaustive]
+    RemoteCredentials {
+        Config = "config",
+        Environment = "environment",
+        Instance = "instance",
+        None = "none",
+    }
+}
+
+/// A password that `Debug` does not show.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RemoteSecret(String);
+
+impl RemoteSecret {
+    #[must_use]
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for RemoteSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("[hidden]")
+    }
+}
+
+impl FromValue for RemoteSecret {
+    fn from_value(value: Option<Value>) -> Option<Self> {
+        match value? {
+            Value::Password(text) => Some(Self(text)),
+            _ => None,
+        }
+    }
+}
+
+config_struct! {
+    /// The object store of a node. It does not change while the node runs.
+    #[non_exhaustive]
+    RemoteStoreConfig from BrokerLayers<'_> {
+        url: Option<String> = "ottla.remote.url",
+        credentials: RemoteCredentials = "ottla.remote.credentials",
+        access_key_id: Option<String> = "ottla.remote.access.key.id",
+        access_key: Option<RemoteSecret> = "ottla.remote.access.key",
+        encryption_key: Option<RemoteSecret> = "ottla.remote.encryption.key",
+        cache_bytes: Option<i64> = "ottla.remote.cache.bytes",
+        max_pending_reads: i32 = "remote.log.reader.max.pending.tasks",
+        task_interval_ms: i64 = "remote.log.manager.task.interval.ms",
+    }
+}
+
+config_struct! {
+    /// The broker's settings for all tiered topics.
+    #[non_exhaustive]
+    RemoteConfig from BrokerLayers<'_> {
+        upload_bytes: i32 = "ottla.remote.upload.bytes",
+        upload_interval_ms: i64 = "ottla.remote.upload.interval.ms",
+        delete_delay_ms: i64 = "ottla.remote.delete.delay.ms",
+        backup_interval_ms: i64 = "ottla.remote.backup.interval.ms",
+        max_uploads: i32 = "remote.log.manager.copier.thread.pool.size",
+        max_downloads: i32 = "remote.log.reader.threads",
+        copy_bytes_per_second: i64 = "remote.log.manager.copy.max.bytes.per.second",
+        fetch_bytes_per_second: i64 = "remote.log.manager.fetch.max.bytes.per.second",
+        fetch_wait_max_ms: i32 = "remote.fetch.max.wait.ms",
+        list_offsets_timeout_ms: i64 = "remote.list.offsets.request.timeout.ms",
+    }
+}
+
+config_struct! {
+    /// A topic's settings for tiered storage, with Kafka's special values.
+    #[non_exhaustive]
+    RemoteTopicConfig from TopicLayers<'_> {
+        is_enabled: bool = "remote.storage.enable",
+        is_copy_disabled: bool = "remote.log.copy.disable",
+        deletes_on_disable: bool = "remote.log.delete.on.disable",
+        /// -2 for `retention.ms`.
+        local_retention_ms: i64 = "local.retention.ms",
+        /// -2 for `retention.bytes`.
+        local_retention_bytes: i64 = "local.retention.bytes",
+        /// -1 for the local retention time.
+        copy_lag_ms: i64 = "remote.copy.lag.ms",
+        /// -1 for the local retention size.
+        copy_lag_bytes: i64 = "remote.copy.lag.bytes",
+    }
+}
+
+pub(in crate::config) fn has_effect(name: &str) -> bool {
+    let keys = [RemoteStoreConfig::KEYS, RemoteConfig::KEYS, RemoteTopicConfig::KEYS];
+    let mut synonyms = RemoteTopicConfig::KEYS.iter().flat_map(|key| broker_synonyms(key));
+    keys.iter().any(|keys| keys.contains(&name)) || synonyms.any(|(synonym, _)| *synonym == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn the_defaults_resolve_and_secrets_are_not_shown() {
+        let file = BTreeMap::from([("ottla.remote.access.key".to_owned(), "hunter2".to_owned())]);
+        let broker = BrokerLayers { file: &file, ..BrokerLayers::DEFAULTS };
+        let store = RemoteStoreConfig::resolve(broker);
+        assert!(!format!("{store:?}").contains("hunter2"));
+        assert_eq!(store.access_key.as_ref().map(RemoteSecret::expose), Some("hunter2"));
+        assert_eq!(RemoteConfig::resolve(broker).fetch_wait_max_ms, 500);
+        assert!(!RemoteTopicConfig::resolve(TopicLayers { topic: &(), broker }).is_enabled);
+        assert!(has_effect("log.local.retention.ms"));
+    }
+}

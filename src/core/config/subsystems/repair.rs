@@ -1,0 +1,13 @@
+//! The settings for finding and repairing damaged logs.
+
+use crate::config::{fields::config_struct, layers::BrokerLayers};
+
+config_struct! {
+    /// The limits of the scrub and of the files that a repair keeps.
+    #[non_exhaustive]
+    RepairConfig from BrokerLayers<'_> {
+        quarantine_bytes: i64 = "ottla.log.quarantine.bytes",
+        scrub_bytes_per_second: i64 = "ottla.log.scrub.bytes.per.second",
+        scrub_interval_ms: i64 = "ottla.log.scrub.interval.ms",
+    }
+}

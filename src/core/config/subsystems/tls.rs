@@ -1,0 +1,83 @@
+//! The `ssl.*` settings of client listeners.
+
+use crate::{
+    config::{
+        BrokerLayers, Listener, ListenerSet, Scope, SecurityProtocol,
+        keys::{definition, listener_of},
+    },
+    security::Properties,
+};
+
+const CLIENT_AUTH: &str = "ssl.client.auth";
+
+/// The keys that a TLS listener reads.
+pub(in crate::config) const KEYS: &[&str] = &[
+    "ssl.allow.dn.changes",
+    "ssl.allow.san.changes",
+    "ssl.cipher.suites",
+    CLIENT_AUTH,
+    "ssl.enabled.protocols",
+    "ssl.key.password",
+    "ssl.keystore.certificate.chain",
+    "ssl.keystore.key",
+    "ssl.keystore.location",
+    "ssl.keystore.password",
+    "ssl.principal.mapping.rules",
+    "ssl.truststore.certificates",
+    "ssl.truststore.location",
+    "ssl.truststore.password",
+];
+
+/// Whether a broker key, with or without a listener prefix, is a TLS setting.
+#[must_use]
+pub fn is_tls_key(name: &str) -> bool {
+    definition(Scope::Broker, name).is_some_and(|key| key.name.starts_with("ssl."))
+}
+
+impl Listener {
+    /// Whether a broker key is one of this listener's TLS settings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uses_tls_key(&self, name: &str) -> bool {
+        let applies = match listener_of(name) {
+            Some(listener) => listener.eq_ignore_ascii_case(&self.name),
+            // Existing SASL clients have no certificate, so a SASL listener must opt in (KIP-684).
+            None => name != CLIENT_AUTH || self.protocol == SecurityProtocol::Ssl,
+        };
+        applies && self.protocol.has_tls() && is_tls_key(name)
+    }
+}
+
+impl BrokerLayers<'_> {
+    /// The `ssl.*` settings of a listener, or `None` if it does not use TLS.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn listener_tls_properties(&self, listener: &Listener) -> Option<Properties> {
+        let mut names = [self.broker, self.cluster_default, self.file]
+            .into_iter()
+            .flat_map(|layer| layer.names());
+        let has_client_auth =
+            names.any(|name| name.ends_with(CLIENT_AUTH) && listener.uses_tls_key(name));
+        let all = self.listener_properties(&listener.name, None);
+        let own = all.iter().filter(|(key, _)| match *key {
+            CLIENT_AUTH => has_client_auth,
+            _ => key.starts_with("ssl."),
+        });
+        listener.protocol.has_tls().then(|| own.collect())
+    }
+}
+
+/// Why a TLS setting has no effect, if no client listener uses it.
+pub(in crate::config) fn unused(layers: BrokerLayers<'_>, name: &str) -> Option<&'static str> {
+    if !is_tls_key(name) {
+        return None;
+    }
+    let set = ListenerSet::resolve(layers).ok()?;
+    let is_used = set.listeners.iter().any(|listener| listener.uses_tls_key(name));
+    (!is_used).then_some(match name {
+        CLIENT_AUTH => {
+            "this node has no SSL listener, and a SASL_SSL listener needs the key with its prefix"
+        }
+        _ => "it applies to no listener that uses TLS",
+    })
+}
