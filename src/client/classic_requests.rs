@@ -18,8 +18,8 @@ use kafka_protocol::{
 use super::{
     classic_member::{JoinOutcome, Joined, Protocol},
     cluster::{Client, Lane, Target},
-    codec::{millis, text},
     error::ClientError,
+    network::codec::{millis, text},
     wire::Error as WireError,
 };
 

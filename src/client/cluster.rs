@@ -22,15 +22,17 @@ use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::time::{Instant, sleep};
 
-use super::wire::{self, Error as WireError};
 use super::{
     auth::ClientSecurity,
-    codec,
-    connect::Connect,
-    connection::{Connection, wait_for},
     error::ClientError,
-    handshake::Handshake,
     metadata::{ClusterView, PartitionView, TopicView},
+    network::{
+        codec,
+        connect::Connect,
+        connection::{Connection, wait_for},
+        handshake::Handshake,
+    },
+    wire::{self, Error as WireError},
 };
 use crate::protocol::Key;
 

@@ -8,8 +8,8 @@ use kafka_protocol::{
 use super::{
     admin::words,
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     retrying,
     wire::Error as WireError,
 };
@@ -98,7 +98,7 @@ impl Coordinator {
         let called =
             self.client.call_versioned::<R, &R>(target, self.lane, versions, |_| Ok(request));
         let result = called.await.and_then(|response| {
-            let api = super::codec::api_of::<R>();
+            let api = super::network::codec::api_of::<R>();
             ClientError::check(api, error_code(&response), None, || self.key.clone())?;
             Ok(response)
         });

@@ -206,7 +206,7 @@ pub enum Malformed {
 pub(crate) const STREAMS_GROUP: &str = "Streams group ";
 
 /// The released variants cannot hold StreamsGroupDescribe, so only a subject tells it from its
-/// [relative](super::codec::nearest).
+/// [relative](super::network::codec::nearest).
 fn name(api: ApiKey, subject: Option<&Arc<str>>) -> String {
     match (api, subject.map(|subject| subject.starts_with(STREAMS_GROUP))) {
         (ApiKey::ConsumerGroupDescribe, Some(true)) => "StreamsGroupDescribe".to_owned(),

@@ -9,67 +9,51 @@
 //! It must not import `config`, or read a clock besides tokio's except to check when a certificate or
 //! an OAuth token expires.
 
-mod acls;
 mod admin;
 mod assignment;
 mod auth;
-#[doc(hidden)]
-pub mod bulk;
 #[doc(hidden)]
 pub mod classic_member;
 #[doc(hidden)]
 pub mod classic_requests;
 mod cluster;
-mod codec;
-mod connect;
-mod connection;
 mod consumer;
-mod consumer_groups;
 mod coordinator;
-mod dedicated;
-mod describe;
 mod error;
-mod features;
 mod fetched;
-#[doc(hidden)]
-pub mod group_offsets;
-#[doc(hidden)]
-pub mod group_types;
 mod groups;
-mod handshake;
-#[doc(hidden)]
-pub mod inspect;
-mod links;
-mod maintenance;
 mod membership;
 mod metadata;
+mod network;
 mod offsets;
-mod operator;
 mod produce;
 mod producer;
-mod quotas;
 #[doc(hidden)]
 pub mod raw;
-mod reassign;
 mod records;
 mod rights;
 #[doc(hidden)]
 pub mod share_consumer;
-#[doc(hidden)]
-pub mod share_groups;
-#[doc(hidden)]
-pub mod streams_groups;
-mod throttle;
-mod tokens;
 mod transaction;
-mod users;
-mod versions;
 mod wire;
 
 #[cfg(feature = "gssapi")]
 use ottla_core::kerberos;
 use ottla_core::{base, protocol, security, tls};
 
+#[doc(hidden)]
+pub use admin::bulk;
+pub use admin::describe::{LeaderWord, PartitionDescription, TopicDescription};
+pub use admin::features::Feature;
+#[doc(hidden)]
+pub use admin::inspect;
+#[doc(hidden)]
+pub use admin::operator::VoterAction;
+pub use admin::reassign::{BrokerDescription, Directory, DiskUse, Reassignment, ReplicaPlace};
+#[doc(hidden)]
+pub use admin::tokens::DelegationToken;
+#[doc(hidden)]
+pub use admin::users::ScramUser;
 pub use admin::{
     ConfigChange, ConfigEntry, ConfigSource, CreatedTopic, NewTopic, PerElement, Resource,
 };
@@ -83,36 +67,35 @@ pub use auth::{SharedToken, files, http};
 pub use cluster::Retry;
 pub use cluster::{Client, ClientConfig, Lane, Target};
 #[doc(hidden)]
-pub use connect::HostConnect;
-pub use connect::{Connect, Stream, TcpConnect};
-#[doc(hidden)]
 pub use consumer::fetch;
 pub use consumer::{Consumer, ConsumerConfig, ConsumerEvent, Subscription};
-pub use consumer_groups::{ConsumerGroupDescription, ConsumerGroupMember};
-#[doc(hidden)]
-pub use dedicated::DedicatedConnection;
-pub use describe::{LeaderWord, PartitionDescription, TopicDescription};
 pub use error::{ClientError, Malformed};
-pub use features::Feature;
 pub use fetched::{BatchError, ConsumedRecord, Fetched, RawBatch, batches};
+pub use groups::consumer_groups::{ConsumerGroupDescription, ConsumerGroupMember};
+#[doc(hidden)]
+pub use groups::group_offsets;
+#[doc(hidden)]
+pub use groups::group_types;
+#[doc(hidden)]
+pub use groups::share_groups;
+#[doc(hidden)]
+pub use groups::streams_groups;
 pub use groups::{AvailableGroups, GroupDescription, GroupListing, GroupMember};
 pub use membership::GroupConfig;
 pub use metadata::{BrokerView, ClusterView, PartitionView, TopicView};
-pub use offsets::{Committed, GroupMetadata, OffsetSpec, Partition};
 #[doc(hidden)]
-pub use operator::VoterAction;
+pub use network::connect::HostConnect;
+pub use network::connect::{Connect, Stream, TcpConnect};
+#[doc(hidden)]
+pub use network::dedicated::DedicatedConnection;
+pub use offsets::{Committed, GroupMetadata, OffsetSpec, Partition};
 pub use produce::Acks;
 pub use producer::{Delivery, Producer, ProducerConfig, Receipt, SendError};
-pub use reassign::{BrokerDescription, Directory, DiskUse, Reassignment, ReplicaPlace};
 #[doc(hidden)]
 pub use records::BatchEncoder;
 pub use records::{Header, Record, partition_for_key};
-#[doc(hidden)]
-pub use tokens::DelegationToken;
 pub use transaction::{
     ProducerState, TransactionConfig, TransactionDescription, TransactionError, TransactionFilter,
     TransactionListing, TransactionalProducer,
 };
-#[doc(hidden)]
-pub use users::ScramUser;
 pub use wire::{Compression, Error as WireError, FollowerLag};

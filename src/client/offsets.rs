@@ -16,12 +16,12 @@ use kafka_protocol::{
     protocol::{Message, StrBytes, VersionRange},
 };
 
-use super::wire::Error as WireError;
 use super::{
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     retrying,
+    wire::Error as WireError,
 };
 
 /// Something for each partition, by topic.

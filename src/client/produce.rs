@@ -9,9 +9,8 @@ use kafka_protocol::{
 };
 
 use super::{
-    codec,
-    connection::Frame,
     error::ClientError,
+    network::{codec, connection::Frame},
     records::{Body, HEADER_BYTES, Writer},
 };
 use crate::{base::TopicId, protocol::frame::put_uvarint};

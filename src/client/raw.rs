@@ -8,12 +8,12 @@ use kafka_protocol::messages::{ApiKey, ProduceRequest};
 use super::{
     Client, ClientError, Lane, Target, TopicView,
     cluster::{choose, decode},
-    connection::wait_for,
+    network::connection::wait_for,
     produce,
     wire::Error as WireError,
 };
 pub use super::{
-    connection::{Connection, Pending},
+    network::connection::{Connection, Pending},
     produce::{Addressed, encode},
     producer::identify,
     records::{Body, Writer, compress, put_record},

@@ -8,8 +8,8 @@ use arc_swap::ArcSwap;
 use super::gssapi::Kerberos;
 use super::{error::SettingsError, oauth::OAuth};
 use crate::{
+    admin::tokens::DelegationToken,
     security::{Mechanism, Properties, Secret, jaas::JaasEntry, scram::ScramHash},
-    tokens::DelegationToken,
 };
 
 const MECHANISM: &str = "sasl.mechanism";

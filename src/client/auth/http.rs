@@ -13,7 +13,7 @@ use super::{
     error::{AuthenticationError, SettingsError},
     settings::ClientSecurity,
 };
-use crate::connect::{CachedDns, Connect as _, TcpConnect};
+use crate::network::connect::{CachedDns, Connect as _, TcpConnect};
 
 /// Why an HTTP request has no response.
 #[derive(Debug, thiserror::Error)]

@@ -17,14 +17,12 @@ use super::{
     oauth::OAuth,
 };
 use crate::{
-    codec,
-    connection::Frame,
     error::{ClientError, Malformed},
+    network::{codec, connection::Frame, versions::Versions},
     security::{
         Secret,
         scram::{ClientExchange, ScramHash},
     },
-    versions::Versions,
     wire::Error as WireError,
 };
 

@@ -12,8 +12,8 @@ use super::ConsumerConfig;
 use crate::{
     base::TopicId,
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     offsets::Partition,
 };
 

@@ -19,8 +19,8 @@ use crate::{
     Client, ClientError, Lane, Retry, Target, WireError,
     admin::words,
     base::TopicId,
-    codec::text,
     coordinator::{Coordinator, KeyType},
+    network::codec::text,
     retrying,
     share_groups::disabled,
 };

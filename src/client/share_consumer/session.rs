@@ -28,7 +28,7 @@ use crate::{
     ClientError, DedicatedConnection, Partition, WireError,
     admin::words,
     base::TopicId,
-    codec::millis,
+    network::codec::millis,
     protocol::generated::{ShareAcknowledgeRequest, ShareFetchRequest, ShareFetchResponse},
     share_groups::disabled,
 };

@@ -20,9 +20,9 @@ use super::requests::{Requests, first_error, writer};
 use crate::{
     admin::words,
     cluster::{Client, Lane, Target},
-    codec::text,
     coordinator::{Coordinator, KeyType},
     error::ClientError,
+    network::codec::text,
     offsets::{Partition, by_topic},
     retrying,
     wire::Error as WireError,

@@ -15,9 +15,9 @@ use kafka_protocol::{
 use crate::{
     base::{ProducerEpoch, ProducerId},
     cluster::{Client, Lane},
-    codec::{millis, text},
     coordinator::{Coordinator, KeyType},
     error::ClientError,
+    network::codec::{millis, text},
     offsets::{GroupMetadata, Partition, by_topic},
     records::Writer,
     wire::Error as WireError,

@@ -18,12 +18,12 @@ use kafka_protocol::{
 };
 use tokio::time::Instant;
 
-use super::{
+use super::{entry, words};
+use crate::{
     Client, ClientError, ClusterView, Committed, ConfigEntry, Lane, OffsetSpec, Partition,
     Resource, Retry, Target, WireError,
-    admin::{entry, words},
-    codec::text,
     group_offsets::{Offsets, offsets_at},
+    network::codec::text,
     offsets::{by_topic, offset_fetch},
     retrying,
 };

@@ -8,12 +8,12 @@ use kafka_protocol::{
     protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes},
 };
 
-use super::wire;
-use super::{
-    connection::Frame,
+use super::connection::Frame;
+use crate::{
     error::{ClientError, Malformed},
+    protocol::{Key, generated},
+    wire,
 };
-use crate::protocol::{Key, generated};
 
 /// Text as the codec takes it.
 pub(crate) fn text(text: &str) -> StrBytes {

@@ -6,16 +6,16 @@ use kafka_protocol::messages::{
     describe_client_quotas_response,
 };
 
-use super::{
-    admin::words,
+use super::words;
+use crate::{
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     retrying,
-};
-use crate::security::{
-    quota::{Entity, QuotaError, QuotaKind, Quotas},
-    tenant,
+    security::{
+        quota::{Entity, QuotaError, QuotaKind, Quotas},
+        tenant,
+    },
 };
 
 /// Fails rather than skip a quota that this client does not understand, such as one for a host name.
@@ -48,7 +48,7 @@ impl Client {
             ClientError::check(api, response.error_code, message, || "quotas".to_owned())?;
             parse(response.entries.as_deref().unwrap_or_default()).map_err(|error| {
                 let message = format!("this client cannot read a quota: {error}");
-                let code = super::WireError::UnsupportedVersion;
+                let code = crate::WireError::UnsupportedVersion;
                 ClientError::refused(api, "quotas", code, Some(&message))
             })
         })

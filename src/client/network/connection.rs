@@ -28,12 +28,10 @@ use tokio::{
     time::Instant,
 };
 
-use super::{
+use super::{connect::Stream, throttle::Throttle, versions::Versions};
+use crate::{
     auth::{Channel, Login},
-    connect::Stream,
     error::{ClientError, Malformed},
-    throttle::Throttle,
-    versions::Versions,
 };
 
 /// How many requests may wait to be written.

@@ -19,15 +19,17 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::{
-    auth::{AuthenticationError, Channel, ClientSecurity, Login, enabled_mechanisms},
-    cluster::ClientConfig,
     codec,
     connect::{Connect, Stream},
     connection::{Connection, Frame},
-    error::{ClientError, Malformed},
     versions::Versions,
 };
-use crate::base::host_port;
+use crate::{
+    auth::{AuthenticationError, Channel, ClientSecurity, Login, enabled_mechanisms},
+    base::host_port,
+    cluster::ClientConfig,
+    error::{ClientError, Malformed},
+};
 
 /// A TLS record with an empty ClientHello, to which every TLS server responds with an alert.
 const TLS_PROBE: [u8; 9] = [22, 3, 1, 0, 4, 1, 0, 0, 0];

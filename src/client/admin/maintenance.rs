@@ -10,11 +10,11 @@ use kafka_protocol::messages::{
     elect_leaders_request::TopicPartitions,
 };
 
-use super::{
-    admin::{PerElement, words},
+use super::{PerElement, words};
+use crate::{
     cluster::{Client, Lane, Retry, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     offsets::{Partition, by_topic},
     retrying,
     wire::Error as WireError,

@@ -5,9 +5,11 @@ use std::time::Duration;
 use kafka_protocol::protocol::{Request, VersionRange};
 
 use super::{
-    cluster::{Client, choose, decode},
     codec,
     connection::{Connection, wait_for},
+};
+use crate::{
+    cluster::{Client, choose, decode},
     error::ClientError,
 };
 

@@ -13,9 +13,10 @@ use kafka_protocol::{
     protocol::VersionRange,
 };
 
-use super::{
-    Client, ClientError, Committed, GroupMember, Lane, OffsetSpec, Partition, Target, codec::text,
-    consumer_groups, groups,
+use super::consumer_groups;
+use crate::{
+    Client, ClientError, Committed, GroupMember, Lane, OffsetSpec, Partition, Target, groups,
+    network::codec::text,
 };
 
 /// An offset for each partition.

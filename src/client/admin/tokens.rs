@@ -11,13 +11,13 @@ use kafka_protocol::messages::{
     describe_delegation_token_request::DescribeDelegationTokenOwner,
 };
 
-use super::{
+use crate::{
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     retrying,
+    security::{Principal, Secret},
 };
-use crate::security::{Principal, Secret};
 
 /// A delegation token. Times are milliseconds since the Unix epoch.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kafka_protocol::{messages::DescribeQuorumRequest, protocol::Message as _};
 use ottla_core::link::admin::{AdminError, Command, ErrorKind, Reply, Request, TAG};
 
-use super::{
+use crate::{
     cluster::{Client, Lane, Target},
     error::ClientError,
     wire::Error as WireError,

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Client, ClientError, ConsumerGroupDescription, GroupDescription, GroupListing, GroupMember,
-    WireError,
-    bulk::Each,
     group_offsets::{classic_members_at, consumer_members_at},
     share_groups::{self, ShareGroup},
     streams_groups::{self, StreamsGroup},
+};
+use crate::{
+    Client, ClientError, ConsumerGroupDescription, GroupDescription, GroupListing, GroupMember,
+    WireError, bulk::Each,
 };
 
 /// The protocol that a group's members use with their coordinator.

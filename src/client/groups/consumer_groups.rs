@@ -8,12 +8,12 @@ use kafka_protocol::{
     protocol::StrBytes,
 };
 
-use super::{
+use super::{GroupDescription, GroupMember};
+use crate::{
     admin::words,
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
-    groups::{GroupDescription, GroupMember},
+    network::codec::text,
     offsets::Partition,
     retrying,
 };

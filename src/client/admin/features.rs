@@ -5,11 +5,11 @@ use kafka_protocol::messages::{
     update_features_request::FeatureUpdateKey,
 };
 
-use super::{
-    admin::words,
+use super::words;
+use crate::{
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     retrying,
 };
 

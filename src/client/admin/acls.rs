@@ -5,16 +5,16 @@ use kafka_protocol::messages::{
     create_acls_request::AclCreation, delete_acls_request::DeleteAclsFilter,
 };
 
-use super::{
-    admin::words,
+use super::words;
+use crate::{
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     retrying,
-};
-use crate::security::{
-    ResourceType,
-    acl::{Acl, AclFilter, WireAcl},
+    security::{
+        ResourceType,
+        acl::{Acl, AclFilter, WireAcl},
+    },
 };
 
 /// Fails rather than skip an ACL that this client does not understand, which could be a denial.
@@ -24,7 +24,7 @@ fn parse(api: ApiKey, wire: WireAcl<'_>) -> Result<Acl, ClientError> {
         ClientError::refused(
             api,
             wire.resource_name,
-            super::WireError::UnsupportedVersion,
+            crate::WireError::UnsupportedVersion,
             Some(&message),
         )
     })
@@ -70,7 +70,7 @@ impl Client {
             let subjects = AclFilter { resource_type: Some(ResourceType::Subject), ..filter };
             match self.describe_matching(subjects).await {
                 // Kafka has no such type.
-                Err(error) if error.wire() == Some(super::WireError::InvalidRequest) => {}
+                Err(error) if error.wire() == Some(crate::WireError::InvalidRequest) => {}
                 subjects => acls.extend(subjects?),
             }
         }

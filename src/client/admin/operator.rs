@@ -11,17 +11,15 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Message as _;
 
-use super::{
-    admin::words,
-    cluster::{Client, Lane, Target},
-    codec::text,
-    error::ClientError,
-    retrying,
-    wire::Error as WireError,
-};
+use super::words;
 use crate::{
     base::DirectoryId,
+    cluster::{Client, Lane, Target},
+    error::ClientError,
+    network::codec::text,
     protocol::operator::{Query, Report, TAG, encode_transfer},
+    retrying,
+    wire::Error as WireError,
 };
 
 /// How much longer than the broker's own timeout the client waits for a report.

@@ -18,18 +18,18 @@ use kafka_protocol::messages::{
 };
 use tokio::time::Instant;
 
-use super::{
+use super::group_offsets::{Offsets, group_ids};
+use crate::{
     Client, ClientError, GroupDescription, GroupMember, Lane, Partition, Target,
     admin::words,
     bulk::{Each, GROUPS_PER_REQUEST, Groups, at_coordinator, at_coordinators, match_results},
-    codec::text,
-    group_offsets::{Offsets, group_ids},
+    network::codec::text,
     offsets::by_topic,
+    protocol::generated::{
+        DescribeShareGroupOffsetsRequest,
+        describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup,
+    },
     retrying,
-};
-use crate::protocol::generated::{
-    DescribeShareGroupOffsetsRequest,
-    describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup,
 };
 
 /// The feature that enables share groups.

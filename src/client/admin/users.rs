@@ -7,17 +7,17 @@ use kafka_protocol::messages::{
     describe_user_scram_credentials_request::UserName,
 };
 
-use super::{
+use super::words;
+use crate::{
     WireError,
-    admin::words,
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     retrying,
-};
-use crate::security::{
-    Secret,
-    scram::{ScramHash, random_salt},
+    security::{
+        Secret,
+        scram::{ScramHash, random_salt},
+    },
 };
 
 /// A user with at least one SCRAM credential.

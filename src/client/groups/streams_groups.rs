@@ -7,16 +7,14 @@ use std::collections::BTreeMap;
 
 use kafka_protocol::{messages::TopicName, protocol::StrBytes};
 
-use super::{
+use super::group_offsets::group_ids;
+use crate::{
     Client, ClientError, GroupDescription, GroupMember, Lane, Partition, Target,
     admin::words,
     bulk::{Each, at_coordinator, match_results},
-    codec::api_of,
     error::STREAMS_GROUP,
-    group_offsets::group_ids,
-};
-use crate::protocol::generated::{
-    StreamsGroupDescribeRequest, streams_group_describe_response as wire,
+    network::codec::api_of,
+    protocol::generated::{StreamsGroupDescribeRequest, streams_group_describe_response as wire},
 };
 
 /// The feature that enables Streams groups.
@@ -260,7 +258,7 @@ fn pairs(found: &[wire::KeyValue]) -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::text;
+    use crate::network::codec::text;
 
     #[test]
     fn a_member_consumes_the_sources_of_its_active_tasks() {

@@ -16,15 +16,15 @@ use kafka_protocol::{
 };
 use tokio::time::{Duration, timeout};
 
-use super::{
+use crate::{
+    base::TopicId,
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     offsets::{OffsetSpec, Partition},
     retrying,
     wire::{FOLLOWER_LAGS, FollowerLag, follower_lags},
 };
-use crate::base::TopicId;
 
 /// The most partitions that are asked for at a time.
 const PAGE: i32 = 2_000;
@@ -154,7 +154,7 @@ impl Client {
         Ok(words)
     }
 
-    pub(super) async fn leader_logs(
+    pub(crate) async fn leader_logs(
         &self,
         node: i32,
         partitions: &[Partition],

@@ -14,11 +14,12 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Message as _, VersionRange};
 
-use super::{
-    Client, ClientError, Directory, Feature, Lane, Partition, Resource, Target, admin::words,
-    codec::text,
+use super::words;
+use crate::{
+    Client, ClientError, Directory, Feature, Lane, Partition, Resource, Target,
+    network::codec::text,
+    protocol::node_report::{self, NodeReport},
 };
-use crate::protocol::node_report::{self, NodeReport};
 
 /// The most resources in one DescribeConfigs request.
 const RESOURCES_MAX: usize = 1_000;

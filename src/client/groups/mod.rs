@@ -1,5 +1,15 @@
 //! Administration of consumer groups.
 
+pub(crate) mod consumer_groups;
+#[doc(hidden)]
+pub mod group_offsets;
+#[doc(hidden)]
+pub mod group_types;
+#[doc(hidden)]
+pub mod share_groups;
+#[doc(hidden)]
+pub mod streams_groups;
+
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
@@ -8,13 +18,13 @@ use kafka_protocol::messages::{
     describe_groups_response::DescribedGroup,
 };
 
+use self::consumer_groups::ConsumerGroupDescription;
 use super::{
     admin::{PerElement, words},
     assignment::decode_assignment,
     cluster::{Client, Lane, Target},
-    codec::text,
-    consumer_groups::ConsumerGroupDescription,
     error::ClientError,
+    network::codec::text,
     offsets::Partition,
     retrying,
     wire::Error as WireError,

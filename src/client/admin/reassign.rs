@@ -15,15 +15,15 @@ use kafka_protocol::{
     protocol::Message,
 };
 
-use super::{
-    admin::{PerElement, words},
+use super::{PerElement, words};
+use crate::{
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     offsets::Partition,
+    protocol::pins::{self, Action},
     retrying,
 };
-use crate::protocol::pins::{self, Action};
 
 /// A broker that is registered, whether it is there or not.
 #[derive(Debug, Clone, PartialEq, Eq)]

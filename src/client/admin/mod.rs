@@ -3,6 +3,21 @@
 //! Each call retries what is worth retrying until the operation's deadline, and returns the error
 //! of each element apart where the protocol does.
 
+pub(crate) mod acls;
+#[doc(hidden)]
+pub mod bulk;
+pub(crate) mod describe;
+pub(crate) mod features;
+#[doc(hidden)]
+pub mod inspect;
+pub(crate) mod links;
+pub(crate) mod maintenance;
+pub(crate) mod operator;
+pub(crate) mod quotas;
+pub(crate) mod reassign;
+pub(crate) mod tokens;
+pub(crate) mod users;
+
 use std::{sync::Arc, time::Duration};
 
 use kafka_protocol::{
@@ -21,8 +36,8 @@ use kafka_protocol::{
 
 use super::{
     cluster::{Client, Lane, Target},
-    codec::text,
     error::ClientError,
+    network::codec::text,
     retrying,
 };
 use crate::base::TopicId;
