@@ -34,41 +34,19 @@
 
 mod audit;
 mod book;
-mod bootstrap;
-#[doc(hidden)]
-pub mod can_stop;
 pub(crate) mod clock;
 mod controllers;
-#[doc(hidden)]
-pub mod damage;
-mod damage_survey;
-mod description;
-mod diagnosis;
-mod figures;
-mod formation;
 mod leader;
-mod leaderless;
-mod log_offsets;
-mod loopback;
+mod membership;
 mod partition_message;
 mod peers;
-mod rejoin;
 mod replicas;
-mod restored;
-mod self_bootstrap;
+pub(crate) mod reports;
 mod service;
 mod snapshots;
-mod stage;
-mod status;
-pub(crate) mod storage_usage;
-mod successors;
-mod summary;
 mod suspicion;
-#[doc(hidden)]
-pub mod tiering;
 mod transactions;
 pub(crate) mod view;
-mod voters;
 mod wire;
 
 use std::{
@@ -89,27 +67,34 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 pub(crate) use self::audit::AuditAppendError;
-pub(crate) use self::damage_survey::DamageSurvey;
-use self::formation::Formation;
-pub(crate) use self::loopback::loopback_warnings;
-pub(crate) use self::rejoin::RESTORE_ADVICE;
+pub(crate) use self::membership::rejoin::RESTORE_ADVICE;
 pub(crate) use self::replicas::{
     CompactionQuery, REPLICA_STATES_MAX, ReplicaCallError, ReplicaRequest, ReplicaResponse,
     ReplicaState, WantedRange,
 };
+pub(crate) use self::reports::damage_survey::DamageSurvey;
+pub(crate) use self::reports::loopback::loopback_warnings;
 pub use self::{
-    bootstrap::{BootstrapError, Founded},
     controllers::Controllers,
-    description::{Description, Replica},
-    figures::{
-        BrokerState, BrokerSummary, ClusterSummary, LagFigures, MovesSummary, NodeFigures,
-        SayFigures,
-    },
     leader::LeaderError,
+    membership::{
+        bootstrap::{BootstrapError, Founded},
+        voters::{VotersChange, VotersError},
+    },
+    reports::{
+        description::{Description, Replica},
+        figures::{
+            BrokerState, BrokerSummary, ClusterSummary, LagFigures, MovesSummary, NodeFigures,
+            SayFigures,
+        },
+        status::ClusterStatus,
+        summary::{FoundingSummary, MemberRole, MemberSummary, NodeSummary, QuorumSummary},
+    },
     service::Plane,
-    status::ClusterStatus,
-    summary::{FoundingSummary, MemberRole, MemberSummary, NodeSummary, QuorumSummary},
-    voters::{VotersChange, VotersError},
+};
+use self::{
+    membership::formation::Formation,
+    reports::{log_offsets, storage_usage},
 };
 use crate::{
     base::{ClusterId, NodeId, Runtimes},
@@ -118,6 +103,12 @@ use crate::{
     quorum::{Handle, Member, Peers},
     transport::{Stream, StreamClass, Transport},
 };
+#[doc(hidden)]
+pub use reports::can_stop;
+#[doc(hidden)]
+pub use reports::damage;
+#[doc(hidden)]
+pub use reports::tiering;
 
 /// Who this node is, and where it looks for others.
 #[derive(Debug, Clone)]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::self_bootstrap::Unused;
+use super::membership::self_bootstrap::Unused;
 use crate::{
     base::{ClusterId, DirectoryId, NodeId},
     config::Address,
@@ -50,7 +50,7 @@ pub(super) enum Ask {
     Audit(Bytes),
     /// The offsets of some of the node's replicas. Older nodes reject it as unknown.
     #[prost(message, tag = "15")]
-    LogOffsets(super::log_offsets::LogOffsets),
+    LogOffsets(super::reports::log_offsets::LogOffsets),
     /// The node's health, for a stop check. Older nodes reject it as unknown.
     #[prost(message, tag = "13")]
     Health(Inquire),
@@ -85,13 +85,13 @@ pub(super) enum Answer {
     Unknown(Done),
     /// To [`Ask::StorageUsage`].
     #[prost(message, tag = "19")]
-    StorageUsage(super::storage_usage::StorageUsage),
+    StorageUsage(super::reports::storage_usage::StorageUsage),
     /// To [`Ask::Figures`].
     #[prost(message, tag = "9")]
     Figures(super::NodeFigures),
     /// To [`Ask::LogOffsets`].
     #[prost(message, tag = "15")]
-    LogOffsets(super::log_offsets::LogOffsets),
+    LogOffsets(super::reports::log_offsets::LogOffsets),
     // Tag 10 is reserved: older nodes decode it as the response to `Ask::Produce`.
     /// To [`Ask::Health`].
     #[prost(message, tag = "13")]

@@ -13,7 +13,7 @@ use tokio::{
 
 use crate::{
     base::{NodeId, TopicPartition},
-    cluster::{Cluster, storage_usage::StorageUsage, view::Published},
+    cluster::{Cluster, reports::storage_usage::StorageUsage, view::Published},
     metadata::MetadataImage,
     replication::Partitions,
     security::tenant,

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::{
-    Cluster,
-    wire::{Answer, Ask, Done},
+use crate::{
+    base::NodeId,
+    cluster::{
+        Cluster,
+        wire::{Answer, Ask, Done},
+    },
 };
-use crate::base::NodeId;
 
 /// The storage of the partitions that one node leads.
 #[derive(Clone, PartialEq, Eq, prost::Message)]

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 use crate::quorum::Bootstrap;
 
 /// How long a reservation holds. Longer than a bootstrap waits for all reservations.
-pub(super) const RESERVATION: Duration = Duration::from_secs(10);
+pub(in crate::cluster) const RESERVATION: Duration = Duration::from_secs(10);
 
 const NOT_WAITING: &str = "it already belongs to a cluster, or is joining one";
 
 /// The bootstrap that a node is reserved for.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Reservation {
+pub(in crate::cluster) struct Reservation {
     id: Vec<u8>,
     /// Its outcome. Only an automatic bootstrap announces that in advance.
     proposal: Option<Bootstrap>,
@@ -28,7 +28,7 @@ pub(super) struct Reservation {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Stage {
+pub(in crate::cluster) enum Stage {
     Waiting(Option<Reservation>),
     /// The node is an initial voter and is writing that to its store.
     Named(Bootstrap),
@@ -40,7 +40,7 @@ pub(super) enum Stage {
 impl Stage {
     /// Reserves the node for the bootstrap `id`. A retry of the same proposal need not wait for the
     /// earlier reservation to expire.
-    pub(super) fn reserve(
+    pub(in crate::cluster) fn reserve(
         &mut self,
         id: Vec<u8>,
         proposal: Option<Bootstrap>,
@@ -59,7 +59,7 @@ impl Stage {
     }
 
     /// Makes the node an initial voter, if it is still reserved for the bootstrap `id`.
-    pub(super) fn name(
+    pub(in crate::cluster) fn name(
         &mut self,
         id: &[u8],
         bootstrap: Bootstrap,
@@ -78,7 +78,7 @@ impl Stage {
 
     /// Makes the node an initial voter because a member reported it as one. Returns false if the
     /// node is reserved for another proposal: the member may have been wiped since its report.
-    pub(super) fn learn(&mut self, bootstrap: &Bootstrap, now: Instant) -> bool {
+    pub(in crate::cluster) fn learn(&mut self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let Self::Waiting(reservation) = self else { return false };
         let held = reservation.as_ref().filter(|held| held.until > now);
         if held.and_then(|held| held.proposal.as_ref()).is_some_and(|other| other != bootstrap) {
@@ -89,14 +89,14 @@ impl Stage {
     }
 
     /// Starts an attempt to join. Returns false if the node is no longer waiting.
-    pub(super) fn begin_joining(&mut self) -> bool {
+    pub(in crate::cluster) fn begin_joining(&mut self) -> bool {
         let Self::Waiting(reservation) = self else { return false };
         *self = Self::Joining(reservation.take());
         true
     }
 
     /// Ends a failed attempt to join.
-    pub(super) fn end_joining(&mut self) {
+    pub(in crate::cluster) fn end_joining(&mut self) {
         if let Self::Joining(reservation) = self {
             *self = Self::Waiting(reservation.take());
         }

@@ -10,13 +10,18 @@ use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
 use super::{
-    Cluster,
-    diagnosis::{Cause, Diagnosis, Unreachable},
     formation::{Seed, diagnose},
     rejoin::{diverged_store, rolled_back_store},
-    wire::{Answer, Ask, Inquire, Joined},
 };
-use crate::{base::NodeId, quorum::Handle};
+use crate::{
+    base::NodeId,
+    cluster::{
+        Cluster,
+        reports::diagnosis::{Cause, Diagnosis, Unreachable},
+        wire::{Answer, Ask, Inquire, Joined},
+    },
+    quorum::Handle,
+};
 
 /// The pause before each attempt to find the leader.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,7 +31,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Qualifies every mention of quorum recovery: a node cannot tell lost voters from unreachable ones.
-pub(super) const RECOVERY_ADVICE: &str = "Only if a majority of the voters has permanently lost \
+pub(in crate::cluster) const RECOVERY_ADVICE: &str = "Only if a majority of the voters has permanently lost \
      its disks or metadata stores, use `ottla quorum recover` (see docs/disaster-recovery.md); \
      if those voters still run, it splits the cluster. If every node has lost its disks, see \
      docs/restore.md instead";

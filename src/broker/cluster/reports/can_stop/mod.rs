@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::survey::Reporter;
+pub(in crate::cluster) use self::survey::Reporter;
 pub(crate) use self::survey::{FAULTS_MAX, Fault, NodeHealth, ReplicaFault, UnknownNode};
 
 /// The tag of the field, far above those that Kafka assigns.

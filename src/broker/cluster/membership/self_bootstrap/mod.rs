@@ -14,21 +14,21 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::attempt::{Attempt, Survey, Wait, list};
-pub(super) use self::attempt::{Unused, check_proposal};
-use super::{
-    Cluster,
-    formation::{Blocker, RESPONSE_TIMEOUT, Seed},
-    wire::{Answer, Ask, Found, Inquire, Promise, Standing},
-};
+pub(in crate::cluster) use self::attempt::{Unused, check_proposal};
+use super::formation::{Blocker, RESPONSE_TIMEOUT, Seed};
 use crate::{
     base::{ClusterId, NodeId},
+    cluster::{
+        Cluster,
+        wire::{Answer, Ask, Found, Inquire, Promise, Standing},
+    },
     config::Address,
     quorum::{Bootstrap, Origin},
 };
 
 impl Cluster {
     /// This node's statement that it is unused. `None` until it has found its store empty.
-    pub(super) fn unused(&self) -> Option<Unused> {
+    pub(in crate::cluster) fn unused(&self) -> Option<Unused> {
         let voters = self.0.bootstrap_voters.get()?.clone();
         let is_unused = self.0.used_directory.get().is_none() && self.quorum().is_none();
         is_unused.then(|| Unused { directory_id: self.member().directory_id, voters })
@@ -37,7 +37,7 @@ impl Cluster {
     /// Makes one attempt, given the responses of the seeds and of the nodes that connect to this one.
     /// Returns `None` if the setting is absent, or if the blocker also rules out a manual bootstrap:
     /// a used directory or a silent seed.
-    pub(super) async fn try_self_bootstrap(
+    pub(in crate::cluster) async fn try_self_bootstrap(
         &self,
         seeds: &[(Address, Seed)],
         callers: &[Seed],

@@ -8,8 +8,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
 
-use super::Cluster;
-use crate::{base::NodeId, quorum::Handle};
+use crate::{base::NodeId, cluster::Cluster, quorum::Handle};
 
 /// How long the intact node may take to open its logs and register.
 const WAIT_MAX: Duration = Duration::from_secs(600);

@@ -9,14 +9,14 @@ use tokio::{
 use tracing::{info, warn};
 use uuid::Uuid;
 
-pub use super::wire::VotersChange;
-use super::{
-    Cluster, LeaderError,
-    rejoin::{self, RejoinError},
-    wire::{Answer, Ask, Done, Join, Joined, Voters},
-};
+use super::rejoin::{self, RejoinError};
+pub use crate::cluster::wire::VotersChange;
 use crate::{
     base::{DirectoryId, NodeId},
+    cluster::{
+        Cluster, LeaderError,
+        wire::{Answer, Ask, Done, Join, Joined, Voters},
+    },
     controller::{ExcludeVoterRequest, Request, driver::RequestError},
     metadata::{ConfigResource, MetadataImage},
     quorum::{
@@ -65,7 +65,7 @@ impl From<Outcome> for Answer {
         match outcome {
             Outcome::Done => Self::Done(Done {}),
             // The asker asks the next leader.
-            Outcome::NotLeader => Self::NotLeader(super::wire::NotLeader { leader: None }),
+            Outcome::NotLeader => Self::NotLeader(crate::cluster::wire::NotLeader { leader: None }),
             Outcome::Unknown => Self::Unknown(Done {}),
             Outcome::Refused(text) => Self::refused(text),
         }
@@ -98,7 +98,11 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn change_voters_here(&self, asked: Voters, deadline: Instant) -> Answer {
+    pub(in crate::cluster) async fn change_voters_here(
+        &self,
+        asked: Voters,
+        deadline: Instant,
+    ) -> Answer {
         let Some(quorum) = self.quorum() else { return self.not_leader() };
         let node = NodeId(asked.node_id);
         let directory = asked.directory_id.as_deref().and_then(|id| Uuid::from_slice(id).ok());
@@ -156,7 +160,12 @@ impl Cluster {
     }
 
     /// Takes a node in as a learner, or finds that it is one.
-    pub(super) async fn take_in(&self, from: &PeerInfo, join: &Join, deadline: Instant) -> Answer {
+    pub(in crate::cluster) async fn take_in(
+        &self,
+        from: &PeerInfo,
+        join: &Join,
+        deadline: Instant,
+    ) -> Answer {
         let Some(quorum) = self.quorum() else { return self.not_leader() };
         let who = Member { node_id: from.node_id, directory_id: from.directory_id };
         if join.who.member() != Some(who) {
@@ -189,7 +198,7 @@ impl Cluster {
 
     /// Takes a node whose broker was unregistered out of the quorum: its learner, once it is silent.
     /// One that runs would only join again, and a voter is removed first, as with Kafka.
-    pub(super) async fn dismiss(&self, node: NodeId, deadline: Instant) {
+    pub(in crate::cluster) async fn dismiss(&self, node: NodeId, deadline: Instant) {
         let Some(quorum) = self.quorum() else { return };
         let until = deadline.min(Instant::now() + FAREWELL);
         // What is not done by then is when the broker is unregistered again.

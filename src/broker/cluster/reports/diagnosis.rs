@@ -3,12 +3,14 @@
 //! An unreachable node may be running and may belong to a cluster. No text here may therefore
 //! suggest dropping a seed or bootstrapping without it: that could create a second cluster.
 
-use super::leader::AskError;
-use crate::transport::{CallError, ConnectError};
+use crate::{
+    cluster::leader::AskError,
+    transport::{CallError, ConnectError},
+};
 
 /// Why a node cannot be reached, the most specific cause first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Cause {
+pub(in crate::cluster) enum Cause {
     DuplicateNodeId,
     WrongSecret,
     Certificate,
@@ -21,7 +23,7 @@ pub(super) enum Cause {
 
 impl Cause {
     /// Whether a process responded at the address.
-    pub(super) const fn is_rejection(self) -> bool {
+    pub(in crate::cluster) const fn is_rejection(self) -> bool {
         matches!(
             self,
             Self::DuplicateNodeId | Self::WrongSecret | Self::Certificate | Self::Rejected
@@ -71,9 +73,9 @@ impl Cause {
 
 /// A failed attempt to reach a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Unreachable {
-    pub(super) cause: Cause,
-    pub(super) detail: String,
+pub(in crate::cluster) struct Unreachable {
+    pub(in crate::cluster) cause: Cause,
+    pub(in crate::cluster) detail: String,
 }
 
 impl From<&ConnectError> for Unreachable {
@@ -104,20 +106,20 @@ impl From<&AskError> for Unreachable {
 
 /// The failed attempts of one round, each with its target, such as `seed host:9192`.
 #[derive(Debug, Default)]
-pub(super) struct Diagnosis(Vec<(String, Unreachable)>);
+pub(in crate::cluster) struct Diagnosis(Vec<(String, Unreachable)>);
 
 impl Diagnosis {
-    pub(super) fn add(&mut self, target: String, failure: Unreachable) {
+    pub(in crate::cluster) fn add(&mut self, target: String, failure: Unreachable) {
         self.0.push((target, failure));
     }
 
     /// The most specific cause.
-    pub(super) fn cause(&self) -> Option<Cause> {
+    pub(in crate::cluster) fn cause(&self) -> Option<Cause> {
         self.0.iter().map(|(_, failure)| failure.cause).min()
     }
 
     /// That cause, every failure and the remedy.
-    pub(super) fn explain(&self) -> Option<String> {
+    pub(in crate::cluster) fn explain(&self) -> Option<String> {
         let (summary, remedy) = self.cause()?.summary_and_remedy();
         let mut failures: Vec<_> = self.0.iter().collect();
         failures.sort_by_key(|(_, failure)| failure.cause);
@@ -126,7 +128,7 @@ impl Diagnosis {
     }
 
     /// Like [`Self::explain`], but only if some node rejected a connection.
-    pub(super) fn explain_rejection(&self) -> Option<String> {
+    pub(in crate::cluster) fn explain_rejection(&self) -> Option<String> {
         self.cause().filter(|cause| cause.is_rejection()).and_then(|_| self.explain())
     }
 }

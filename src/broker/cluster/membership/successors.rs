@@ -8,8 +8,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::{debug, info};
 
-use super::Cluster;
-use crate::quorum::{Change, Handle, Status};
+use crate::{
+    cluster::Cluster,
+    quorum::{Change, Handle, Status},
+};
 
 /// How often the leader checks a successor's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

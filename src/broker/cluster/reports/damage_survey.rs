@@ -10,15 +10,12 @@ use std::{
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::{
-    Cluster, REPLICA_STATES_MAX, ReplicaState,
-    damage::{
-        DamageReport, LogReport, PARTITIONS_MAX, PartitionReport, ReplicaReport, Report,
-        UncheckedNode,
-    },
+use super::damage::{
+    DamageReport, LogReport, PARTITIONS_MAX, PartitionReport, ReplicaReport, Report, UncheckedNode,
 };
 use crate::{
     base::{NodeId, Offset, TopicPartition},
+    cluster::{Cluster, REPLICA_STATES_MAX, ReplicaState},
     metadata::{MetadataImage, Topic},
 };
 

@@ -3,8 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Description, Founded, MovesSummary, Replica};
-use crate::{base::NodeId, metadata::MetadataImage, quorum::Handle};
+use crate::{
+    base::NodeId,
+    cluster::{Cluster, Description, Founded, MovesSummary, Replica},
+    metadata::MetadataImage,
+    quorum::Handle,
+};
 
 /// How a node stands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,8 +3,11 @@
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{BrokerState, Cluster, ClusterSummary, leaderless::RECOVERY_ADVICE};
-use crate::{metadata::MetadataImage, quorum::Handle};
+use crate::{
+    cluster::{BrokerState, Cluster, ClusterSummary, membership::leaderless::RECOVERY_ADVICE},
+    metadata::MetadataImage,
+    quorum::Handle,
+};
 
 /// The state of the cluster as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

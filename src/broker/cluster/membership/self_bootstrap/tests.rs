@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::attempt::{Attempt, Survey, Unused, Wait, check_proposal};
 use crate::{
     base::{ClusterId, DirectoryId, NodeId},
-    cluster::stage::{RESERVATION, Stage},
+    cluster::membership::stage::{RESERVATION, Stage},
     quorum::{Bootstrap, Member},
 };
 

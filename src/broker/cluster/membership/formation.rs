@@ -14,20 +14,22 @@ use tokio::{
 use tracing::{info, warn};
 
 use super::{
-    Cluster,
-    diagnosis::{Cause, Diagnosis, Unreachable},
-    leader::AskError,
     leaderless::RECOVERY_ADVICE,
     rejoin::{RESTORE_ADVICE, damaged_store},
     self_bootstrap::check_proposal,
     stage::Stage,
-    wire::{
-        Answer, Ask, Found, Inquire, Join, Joined, Leader, Participant, Promise, Standing,
-        UnusedNode,
-    },
 };
 use crate::{
     base::NodeId,
+    cluster::{
+        Cluster,
+        leader::AskError,
+        reports::diagnosis::{Cause, Diagnosis, Unreachable},
+        wire::{
+            Answer, Ask, Found, Inquire, Join, Joined, Leader, Participant, Promise, Standing,
+            UnusedNode,
+        },
+    },
     config::Address,
     quorum::{Bootstrap, Configuration, Member, Origin},
     transport::{ConnectError, PeerInfo, RefuseError, Transport},
@@ -36,7 +38,7 @@ use crate::{
 /// The pause between two looks around.
 const ROUND: Duration = Duration::from_millis(500);
 /// How long one node may take to respond.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(in crate::cluster) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after a node began whoever keeps a connection to it has dialed it again: the longest
 /// pause between two attempts, one that fails, and some more.
 const DIALED: Duration = Duration::from_millis(2500);
@@ -45,7 +47,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node's [`Stage`], shared between the tasks that advance it.
 #[derive(Debug)]
-pub(super) struct Formation(watch::Sender<Stage>);
+pub(in crate::cluster) struct Formation(watch::Sender<Stage>);
 
 impl Default for Formation {
     fn default() -> Self {
@@ -54,11 +56,11 @@ impl Default for Formation {
 }
 
 impl Formation {
-    pub(super) fn belongs(&self) {
+    pub(in crate::cluster) fn belongs(&self) {
         self.0.send_replace(Stage::Member);
     }
 
-    pub(super) fn is_member(&self) -> bool {
+    pub(in crate::cluster) fn is_member(&self) -> bool {
         *self.0.borrow() == Stage::Member
     }
 
@@ -73,12 +75,16 @@ impl Formation {
         self.update(|stage| stage.reserve(id, proposal, Instant::now()))
     }
 
-    pub(super) fn name(&self, id: &[u8], bootstrap: Bootstrap) -> Result<(), &'static str> {
+    pub(in crate::cluster) fn name(
+        &self,
+        id: &[u8],
+        bootstrap: Bootstrap,
+    ) -> Result<(), &'static str> {
         self.update(|stage| stage.name(id, bootstrap, Instant::now()))
     }
 
     /// Waits until the node takes part.
-    pub(super) async fn wait_member(&self) {
+    pub(in crate::cluster) async fn wait_member(&self) {
         // The sender lives in `self`, so this cannot fail.
         let _ = self.0.subscribe().wait_for(|stage| *stage == Stage::Member).await;
     }
@@ -108,7 +114,7 @@ impl Formation {
 }
 
 /// What was found at a seed.
-pub(super) enum Seed {
+pub(in crate::cluster) enum Seed {
     /// This node itself.
     Oneself,
     /// A node, and how it stands.
@@ -173,7 +179,7 @@ impl Cluster {
     }
 
     /// How this node stands, for others that look around.
-    pub(super) fn standing(&self) -> Standing {
+    pub(in crate::cluster) fn standing(&self) -> Standing {
         let is_starting = self.0.figures.get().is_none();
         let clock = Some(self.clock_vote());
         let Some(quorum) = self.quorum() else {
@@ -198,7 +204,7 @@ impl Cluster {
     }
 
     /// Asks every seed how it stands.
-    pub(super) async fn ask_seeds(&self) -> Vec<(Address, Seed)> {
+    pub(in crate::cluster) async fn ask_seeds(&self) -> Vec<(Address, Seed)> {
         let seeds = self.0.config.seeds.iter();
         join_all(seeds.map(async |seed| (seed.clone(), self.ask_seed(seed).await))).await
     }
@@ -223,7 +229,7 @@ impl Cluster {
 
     /// Asks whoever keeps a connection to this node how it stands. Members of a cluster do so where
     /// this node was one before its disk was replaced, whatever its seeds are.
-    pub(super) async fn ask_callers(&self, deadline: Instant) -> Vec<Seed> {
+    pub(in crate::cluster) async fn ask_callers(&self, deadline: Instant) -> Vec<Seed> {
         let callers = self.transport().map(Transport::inbound_peers).unwrap_or_default();
         join_all(callers.into_iter().map(|peer| self.ask_standing(peer, deadline))).await
     }
@@ -238,7 +244,7 @@ impl Cluster {
 
     /// Reserves this node for one bootstrap, unless it has evidence that the cluster exists or
     /// cannot rule that out.
-    pub(super) async fn promise(&self, promise: Promise) -> Result<(), String> {
+    pub(in crate::cluster) async fn promise(&self, promise: Promise) -> Result<(), String> {
         if self.transport().is_some() {
             // Members need time to reconnect: all seeds may have lost their disks.
             sleep_until(self.0.began + DIALED).await;
@@ -335,7 +341,7 @@ impl Cluster {
     }
 
     /// Sends a join request to the leader that `peer` knows.
-    pub(super) async fn join_through(
+    pub(in crate::cluster) async fn join_through(
         &self,
         peer: &PeerInfo,
         standing: &Standing,
@@ -365,7 +371,7 @@ impl Cluster {
     }
 
     /// Learns where the leader is that `peer` knows. Where it is not there, a call says why.
-    pub(super) async fn find_leader(
+    pub(in crate::cluster) async fn find_leader(
         &self,
         peer: NodeId,
         leader: &Leader,
@@ -390,14 +396,14 @@ fn first_voters(now: &Configuration) -> Option<BTreeMap<u64, Member>> {
 
 /// Why a node has not joined a cluster yet.
 #[derive(Debug)]
-pub(super) struct Blocker {
-    pub(super) text: String,
+pub(in crate::cluster) struct Blocker {
+    pub(in crate::cluster) text: String,
     /// False for the normal steps of setting up a cluster.
-    pub(super) needs_repair: bool,
+    pub(in crate::cluster) needs_repair: bool,
 }
 
 /// The seeds that could not be reached.
-pub(super) fn diagnose(seeds: &[(Address, Seed)]) -> Diagnosis {
+pub(in crate::cluster) fn diagnose(seeds: &[(Address, Seed)]) -> Diagnosis {
     let mut diagnosis = Diagnosis::default();
     for (address, seed) in seeds {
         if let Seed::Silent(failure) = seed {
@@ -459,7 +465,7 @@ mod tests {
     use super::*;
     use crate::{
         base::{ClusterId, DirectoryId},
-        cluster::{ClusterConfig, stage::RESERVATION},
+        cluster::{ClusterConfig, membership::stage::RESERVATION},
     };
 
     fn waiting() -> (Cluster, Bootstrap) {

@@ -10,14 +10,14 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::{
-    Cluster,
-    diagnosis::Cause,
-    formation::{Seed, diagnose},
-    wire::{Answer, Ask, Found, Inquire, Promise},
-};
+use super::formation::{Seed, diagnose};
 use crate::{
     base::{ClusterId, NodeId},
+    cluster::{
+        Cluster,
+        reports::diagnosis::Cause,
+        wire::{Answer, Ask, Found, Inquire, Promise},
+    },
     quorum::{Bootstrap, Member},
 };
 
@@ -209,7 +209,11 @@ impl Cluster {
     }
 
     /// Asks another node, or this one.
-    pub(super) async fn ask_to_found(&self, node: NodeId, ask: Ask) -> Result<(), String> {
+    pub(in crate::cluster) async fn ask_to_found(
+        &self,
+        node: NodeId,
+        ask: Ask,
+    ) -> Result<(), String> {
         let deadline = Instant::now() + PATIENCE;
         let answer = match (node == self.node_id(), ask) {
             (true, Ask::Promise(promise)) => return self.promise(promise).await,

@@ -12,13 +12,13 @@
 
 use uuid::Uuid;
 
-use super::{
-    Cluster,
-    leaderless::RECOVERY_ADVICE,
-    wire::{Join, Participant},
-};
+use super::leaderless::RECOVERY_ADVICE;
 use crate::{
     base::TopicId,
+    cluster::{
+        Cluster,
+        wire::{Join, Participant},
+    },
     metadata::MetadataImage,
     quorum::{Configuration, Handle, Member, life_of},
 };
@@ -37,7 +37,7 @@ pub(crate) const RESTORE_ADVICE: &str = "If no other node has the metadata, copy
      the metadata store: the node would delete the logs of newer topics";
 
 /// The blocker of a node whose store cannot be read, given why no leader has readmitted it.
-pub(super) fn damaged_store(cause: &str, reason: Option<String>) -> String {
+pub(in crate::cluster) fn damaged_store(cause: &str, reason: Option<String>) -> String {
     let reason = reason.unwrap_or_else(|| {
         format!("no other member responds: start the other voters. {RESTORE_ADVICE}")
     });
@@ -48,7 +48,7 @@ pub(super) fn damaged_store(cause: &str, reason: Option<String>) -> String {
 }
 
 /// The blocker of a node whose store went back in time, given why no leader has readmitted it.
-pub(super) fn rolled_back_store(reason: Option<String>) -> String {
+pub(in crate::cluster) fn rolled_back_store(reason: Option<String>) -> String {
     let reason = reason.unwrap_or_else(|| {
         format!("the quorum has no leader: start all other voters. {RECOVERY_ADVICE}")
     });
@@ -59,7 +59,7 @@ pub(super) fn rolled_back_store(reason: Option<String>) -> String {
 }
 
 /// The blocker of a node whose committed log contradicts that of its peers.
-pub(super) fn diverged_store() -> String {
+pub(in crate::cluster) fn diverged_store() -> String {
     format!(
         "the metadata store has committed changes that the other voters lack: they went back in \
          time, as after a restore from backups, and continued without this node. Its metadata and \
@@ -72,7 +72,7 @@ pub(super) fn diverged_store() -> String {
 
 /// Why the leader does not readmit a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum RejoinError {
+pub(in crate::cluster) enum RejoinError {
     #[error(
         "it ran with a different disk, or the quorum was recovered from another node. Restart it: \
          it rejoins as a learner and keeps its partition logs"
@@ -96,7 +96,7 @@ pub(super) enum RejoinError {
 
 impl Cluster {
     /// The request with which a member announces itself to the leader.
-    pub(super) fn rejoin_request(&self, quorum: &Handle, may_rejoin: bool) -> Join {
+    pub(in crate::cluster) fn rejoin_request(&self, quorum: &Handle, may_rejoin: bool) -> Join {
         let image = quorum.image();
         let topics = image.topics().take(SAMPLED_TOPICS);
         let integrity = quorum.integrity();
@@ -115,14 +115,14 @@ impl Cluster {
 
 /// Whether the joining node's committed log contradicts the leader's. A quorum recovery gives up
 /// entries deliberately, and [`check`] decides about the nodes from before it.
-pub(super) fn has_diverged(quorum: &Handle, join: &Join) -> bool {
+pub(in crate::cluster) fn has_diverged(quorum: &Handle, join: &Join) -> bool {
     let histories = quorum.integrity().history.zip(join.history.as_ref());
     life_of(join.who.peer_id) == life_of(quorum.status().identity.peer_id)
         && histories.is_some_and(|(ours, theirs)| ours.contradicts(theirs))
 }
 
 /// Decides on the leader whether `who`, whose peer id is not a member, may get a new one.
-pub(super) fn check(
+pub(in crate::cluster) fn check(
     configuration: &Configuration,
     image: &MetadataImage,
     who: Member,

@@ -3,13 +3,13 @@
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
-use super::{
-    Cluster, LeaderError,
-    formation::{Seed, diagnose},
-    wire::{Answer, Ask, Describe},
-};
 use crate::{
     base::{DirectoryId, NodeId},
+    cluster::{
+        Cluster, LeaderError,
+        membership::formation::{Seed, diagnose},
+        wire::{Answer, Ask, Describe},
+    },
     quorum::{Member, Status},
 };
 
@@ -149,7 +149,7 @@ impl Cluster {
         diagnose(&seeds).explain_rejection().map_or_else(|| Ok(members.collect()), Err)
     }
 
-    pub(super) async fn describe_here(&self, deadline: Instant) -> Answer {
+    pub(in crate::cluster) async fn describe_here(&self, deadline: Instant) -> Answer {
         let Some(quorum) = self.quorum() else { return self.not_leader() };
         // One that was deposed and does not know would say how things were.
         let mut deposed = quorum.watch_status();

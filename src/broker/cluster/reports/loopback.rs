@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use super::Cluster;
 use crate::{
     base::NodeId,
+    cluster::Cluster,
     config::{Address, NodeConfig},
     metadata::{CLUSTER_LISTENER, MetadataImage},
     transport::Transport,
@@ -23,7 +23,7 @@ pub(crate) fn loopback_warnings(config: &NodeConfig) -> Vec<String> {
 
 impl Cluster {
     /// The warnings for all registered brokers and connected peers.
-    pub(super) fn loopback_warnings(&self, image: &MetadataImage) -> Vec<String> {
+    pub(in crate::cluster) fn loopback_warnings(&self, image: &MetadataImage) -> Vec<String> {
         let peers = self.transport().map(Transport::inbound_peers).unwrap_or_default();
         let own = image.broker(self.node_id()).and_then(|own| own.endpoint(CLUSTER_LISTENER));
         let has_remote_peer = peers.iter().any(|peer| !is_loopback_ip(peer.remote.ip()));

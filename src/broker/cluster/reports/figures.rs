@@ -7,12 +7,12 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{
-    Cluster, NodeSummary,
-    wire::{Answer, Ask, Figures},
-};
 use crate::{
     base::NodeId,
+    cluster::{
+        Cluster, NodeSummary,
+        wire::{Answer, Ask, Figures},
+    },
     metadata::{MetadataImage, Partition},
     quorum::Handle,
 };
@@ -204,7 +204,7 @@ impl Cluster {
     }
 
     /// What this node says, while it has its logs.
-    pub(super) fn figures_here(&self) -> Option<NodeFigures> {
+    pub(in crate::cluster) fn figures_here(&self) -> Option<NodeFigures> {
         self.0.figures.get().and_then(|say| say())
     }
 }

@@ -8,12 +8,14 @@ use std::ops::Range;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::{
-    Cluster,
-    partition_message::partition_message,
-    wire::{Answer, Ask},
+use crate::{
+    base::{NodeId, Offset, TopicPartition},
+    cluster::{
+        Cluster,
+        partition_message::partition_message,
+        wire::{Answer, Ask},
+    },
 };
-use crate::base::{NodeId, Offset, TopicPartition};
 
 /// The most partitions in one request: about 250 KiB.
 const PARTITIONS_MAX: usize = 10_000;
@@ -24,7 +26,7 @@ pub(crate) type ServeLogOffsets =
 
 /// A request, or a response that lists only the partitions whose offsets are known.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct LogOffsets {
+pub(in crate::cluster) struct LogOffsets {
     #[prost(message, repeated, tag = "1")]
     partitions: Vec<Entry>,
 }
@@ -68,7 +70,7 @@ impl Cluster {
         Some(found)
     }
 
-    pub(super) fn log_offsets_here(&self, mut request: LogOffsets) -> Answer {
+    pub(in crate::cluster) fn log_offsets_here(&self, mut request: LogOffsets) -> Answer {
         let Some(serve) = self.0.log_offsets.get() else {
             return Answer::refused("it is starting");
         };

@@ -1,0 +1,11 @@
+//! How a cluster is bootstrapped, how nodes join or rejoin it, and how its voters change.
+
+pub(super) mod bootstrap;
+pub(super) mod formation;
+pub(super) mod leaderless;
+pub(super) mod rejoin;
+pub(super) mod restored;
+pub(super) mod self_bootstrap;
+pub(super) mod stage;
+pub(super) mod successors;
+pub(super) mod voters;

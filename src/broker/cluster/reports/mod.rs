@@ -1,0 +1,17 @@
+//! What nodes report to each other and to operators about the cluster's state.
+
+#[doc(hidden)]
+pub mod can_stop;
+#[doc(hidden)]
+pub mod damage;
+pub(super) mod damage_survey;
+pub(super) mod description;
+pub(super) mod diagnosis;
+pub(super) mod figures;
+pub(super) mod log_offsets;
+pub(super) mod loopback;
+pub(super) mod status;
+pub(crate) mod storage_usage;
+pub(super) mod summary;
+#[doc(hidden)]
+pub mod tiering;
