@@ -18,28 +18,19 @@
 mod alter;
 mod bug;
 mod deadlines;
-mod directories;
 pub mod follower;
 mod internal_log;
 pub(crate) mod io;
 pub mod isr_request;
 pub mod leader;
-mod log_reports;
 mod manager;
 mod metrics;
-mod moves;
 mod partition;
-mod reconcile;
-#[cfg(test)]
-mod reconcile_tests;
 mod rejections;
 pub(crate) mod repair;
-mod replacement;
-mod replicas;
 mod space;
 mod stages;
 mod stall;
-mod strays;
 mod streams;
 pub mod subscription;
 mod tail;
@@ -47,28 +38,27 @@ mod tail_cache;
 #[cfg(test)]
 pub(crate) mod tests;
 mod throttle;
-mod topic_configs;
 mod topic_traffic;
 mod waiting;
 pub mod wire;
 
 pub use alter::AskController;
 pub use bug::Bug;
-pub use directories::Misplaced;
 pub use internal_log::InternalLog;
 pub(crate) use io::{DirectoryIo, HANG_TIMEOUT};
+pub use manager::directories::Misplaced;
 #[doc(hidden)]
-pub use log_reports::log_report;
+pub use manager::log_reports::log_report;
+pub(crate) use manager::moves::split as split_log_name;
+pub use manager::moves::{Move, MoveError, Stepped};
+pub use manager::replacement::Lost;
 pub use manager::{OpenError, Partitions, PartitionsConfig};
 pub use metrics::Metrics;
-pub(crate) use moves::split as split_log_name;
-pub use moves::{Move, MoveError, Stepped};
 pub use partition::{
     Acks, AppendError, Appended, Carrier, FetchError, Fetched, Isolation, Lag, Partition, Source,
 };
 pub(crate) use partition::{Offsets, PartitionRead, ReadRequest, Records, TxnGuard, TxnProtocol};
 pub(crate) use rejections::Destination;
-pub use replacement::Lost;
 pub(crate) use space::{SPACE_RETRY, with_space};
 pub(crate) use stall::StallDetector;
 pub use streams::Opener;

@@ -1,5 +1,5 @@
 //! Has the replicas of a log directory that failed begin anew in another one of the node, once it
-//! has been offline for `ottla.log.dir.replacement.grace.ms` (see `replication::replacement`).
+//! has been offline for `ottla.log.dir.replacement.grace.ms` (see `replication::manager::replacement`).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -54,10 +54,14 @@ const MOVED: &[(&str, &str)] = &[
     ("log::replay", "log::producers::replay"),
     ("log::history", "log::remote::history"),
     ("log::journal", "log::write::journal"),
+    ("replication::log_reports", "replication::manager::log_reports"),
+    ("replication::moves", "replication::manager::moves"),
+    ("replication::reconcile", "replication::manager::reconcile"),
+    ("replication::strays", "replication::manager::strays"),
 ];
 
 /// Released loggers that other modules have moved into. They do not select those modules.
-const PARENTS_OF_MOVED: &[&str] = &["log::directory"];
+const PARENTS_OF_MOVED: &[&str] = &["log::directory", "replication::manager"];
 
 /// Names of release 0.1.0, and the names that later releases use.
 const ALIASES: [(&str, &str); 7] = [

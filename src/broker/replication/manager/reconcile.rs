@@ -14,12 +14,8 @@ use tokio::task::coop::consume_budget;
 use tracing::{error, warn};
 
 use super::{
-    OpenError, Partition, Partitions,
     directories::{PendingLogs, PlaceError},
-    leader::Registration,
-    partition::{Assignment, Standing},
     topic_configs::TopicConfigs,
-    with_space,
 };
 use crate::{
     base::{HashSet, NodeId, Offset, PartitionIndex, TopicPartition},
@@ -29,6 +25,12 @@ use crate::{
         directory::ownership::KnownTopic,
     },
     metadata::{self, ConfigResourceType, MetadataDelta, MetadataImage},
+    replication::{
+        OpenError, Partition, Partitions,
+        leader::Registration,
+        partition::{Assignment, Standing},
+        with_space,
+    },
 };
 
 /// The logs that one job opens or creates.

@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use super::Partition;
-use crate::base::{HashMap, Sharded, TopicPartition};
+use crate::{
+    base::{HashMap, Sharded, TopicPartition},
+    replication::Partition,
+};
 
 const SHARDS: usize = 64;
 
 type Shard = RwLock<HashMap<TopicPartition, Arc<Partition>>>;
 
 /// See the module.
-pub(super) struct Replicas(Sharded<Shard>);
+pub(in crate::replication) struct Replicas(Sharded<Shard>);
 
 impl Default for Replicas {
     fn default() -> Self {
@@ -22,24 +24,27 @@ impl Default for Replicas {
 }
 
 impl Replicas {
-    pub(super) fn get(&self, id: TopicPartition) -> Option<Arc<Partition>> {
+    pub(in crate::replication) fn get(&self, id: TopicPartition) -> Option<Arc<Partition>> {
         self.shard(id).read().get(&id).cloned()
     }
 
-    pub(super) fn contains(&self, id: TopicPartition) -> bool {
+    pub(in crate::replication) fn contains(&self, id: TopicPartition) -> bool {
         self.shard(id).read().contains_key(&id)
     }
 
-    pub(super) fn insert(&self, partition: Arc<Partition>) {
+    pub(in crate::replication) fn insert(&self, partition: Arc<Partition>) {
         self.shard(partition.id()).write().insert(partition.id(), partition);
     }
 
-    pub(super) fn remove(&self, id: TopicPartition) {
+    pub(in crate::replication) fn remove(&self, id: TopicPartition) {
         self.shard(id).write().remove(&id);
     }
 
     /// Removes and returns the replicas whose id matches.
-    pub(super) fn extract(&self, matches: impl Fn(&TopicPartition) -> bool) -> Vec<Arc<Partition>> {
+    pub(in crate::replication) fn extract(
+        &self,
+        matches: impl Fn(&TopicPartition) -> bool,
+    ) -> Vec<Arc<Partition>> {
         let mut removed = Vec::new();
         for shard in self.0.shards() {
             removed.extend(shard.write().extract_if(|id, _| matches(id)).map(|(_, one)| one));
@@ -48,7 +53,10 @@ impl Replicas {
     }
 
     /// The replicas whose id matches. The others are not touched.
-    pub(super) fn select(&self, matches: impl Fn(&TopicPartition) -> bool) -> Vec<Arc<Partition>> {
+    pub(in crate::replication) fn select(
+        &self,
+        matches: impl Fn(&TopicPartition) -> bool,
+    ) -> Vec<Arc<Partition>> {
         let mut selected = Vec::new();
         for shard in self.0.shards() {
             let shard = shard.read();

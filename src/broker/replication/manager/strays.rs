@@ -8,11 +8,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tracing::{info, warn};
 
-use super::{Partitions, moves::split, with_space};
+use super::moves::split;
 use crate::{
     base::{BlockingStopped, PartitionIndex, TopicId, TopicPartition},
     log::{Log, LogDirectory, directory::ownership::KnownTopic},
     metadata::MetadataImage,
+    replication::{Partitions, with_space},
 };
 
 const NOT_OURS: &str = "this node did not create the log";
@@ -25,7 +26,11 @@ const OLD_METADATA: &str = "the cluster's metadata is older than the log directo
 
 impl Partitions {
     /// What the image has under the name of a log.
-    pub(super) fn known_topic(&self, image: &MetadataImage, log: &str) -> Option<KnownTopic> {
+    pub(in crate::replication) fn known_topic(
+        &self,
+        image: &MetadataImage,
+        log: &str,
+    ) -> Option<KnownTopic> {
         let (topic, index) = split(log)?;
         let topic = image.topic_by_name(topic)?;
         let node = self.config.node.node_id;
@@ -35,7 +40,7 @@ impl Partitions {
 
     /// Deletes the loaded logs whose topic was deleted, or whose replica was reassigned, while the node
     /// was down. A log is set aside instead if the image does not prove that its records are obsolete.
-    pub(super) async fn delete_strays(
+    pub(in crate::replication) async fn delete_strays(
         &self,
         directory: &Arc<LogDirectory>,
         image: &MetadataImage,
@@ -103,7 +108,7 @@ impl Partitions {
 
     /// Of several logs of one replica the one counts that lies where the image says: another was
     /// begun there while the directory of this one was offline. The others are kept aside.
-    pub(super) async fn set_doubles_aside(
+    pub(in crate::replication) async fn set_doubles_aside(
         &self,
         image: &MetadataImage,
     ) -> Result<(), BlockingStopped> {

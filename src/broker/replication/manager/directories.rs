@@ -11,16 +11,16 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{Partition, Partitions};
 use crate::{
     base::{DirectoryId, TopicPartition},
     log::{CreateError, LogDirectory, LogError},
     metadata::{MetadataImage, directory},
+    replication::{Partition, Partitions},
 };
 
 /// Why a replica is offline.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum PlaceError {
+pub(in crate::replication) enum PlaceError {
     /// Its log cannot be had.
     #[error(transparent)]
     Create(#[from] CreateError),
@@ -34,7 +34,7 @@ pub type Misplaced = BTreeMap<TopicPartition, DirectoryId>;
 
 /// How many logs were placed in each directory but are not created yet.
 #[derive(Default)]
-pub(super) struct PendingLogs(Vec<(Arc<LogDirectory>, usize)>);
+pub(in crate::replication) struct PendingLogs(Vec<(Arc<LogDirectory>, usize)>);
 
 impl PendingLogs {
     /// The number of logs that `directory` will have.
@@ -88,7 +88,11 @@ impl Partitions {
 
     /// Whether the disk is gone that had a replica which the image has in `registered`. Where that names
     /// none, the node had one disk, by which it is known since it registered last.
-    pub(super) fn has_lost(&self, image: &MetadataImage, registered: DirectoryId) -> bool {
+    pub(in crate::replication) fn has_lost(
+        &self,
+        image: &MetadataImage,
+        registered: DirectoryId,
+    ) -> bool {
         let own: Vec<_> = self.config.directories.iter().filter_map(|one| one.meta()).collect();
         let is_own = |id: &DirectoryId| own.iter().any(|meta| meta.directory_id == *id);
         if registered != directory::UNASSIGNED {
@@ -100,7 +104,7 @@ impl Partitions {
 
     /// The directory that has a replica's log, or that gets it: the one that the image names, or else
     /// the one with the fewest logs. A log that does not exist yet is added to `pending`.
-    pub(super) fn place(
+    pub(in crate::replication) fn place(
         &self,
         id: TopicPartition,
         topic: &str,
@@ -160,7 +164,11 @@ impl Partitions {
     }
 
     /// Notes which of these replicas the image has in another directory than they are in.
-    pub(super) fn compare_places(&self, image: &MetadataImage, ids: &[TopicPartition]) {
+    pub(in crate::replication) fn compare_places(
+        &self,
+        image: &MetadataImage,
+        ids: &[TopicPartition],
+    ) {
         let is_only_one = self.config.directories.len() == 1;
         let node = self.config.node.node_id;
         self.misplaced.send_if_modified(|misplaced| {
@@ -202,13 +210,16 @@ impl Partitions {
     }
 
     /// The directory of that id, unless it has failed.
-    pub(super) fn working_directory(&self, id: Option<DirectoryId>) -> Option<&Arc<LogDirectory>> {
+    pub(in crate::replication) fn working_directory(
+        &self,
+        id: Option<DirectoryId>,
+    ) -> Option<&Arc<LogDirectory>> {
         let id = id?;
         self.working_directories().find(|one| one.meta().is_some_and(|it| it.directory_id == id))
     }
 
     /// The directory that holds the replica.
-    pub(super) fn holder(&self, partition: &Partition) -> Option<DirectoryId> {
+    pub(in crate::replication) fn holder(&self, partition: &Partition) -> Option<DirectoryId> {
         let (topic, index) = (partition.topic(), partition.id().partition);
         let mut directories = self.config.directories.iter();
         let holds = |directory: &&Arc<LogDirectory>| {

@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::info;
 
-use super::{Partition, Partitions};
 use crate::{
     base::{LeaderEpoch, Offset, TopicPartition},
     log::Log,
     metadata::{LogReport, ReportedEpoch},
+    replication::{Partition, Partitions},
 };
 
 /// The epochs in a report. Logs that acknowledged the same records differ only in their last few.
@@ -19,14 +19,14 @@ const REPORTED_EPOCHS: usize = 16;
 
 /// The replicas with something to report.
 #[derive(Debug, Default)]
-pub(super) struct Pending {
+pub(in crate::replication) struct Pending {
     leaderless: Mutex<BTreeSet<TopicPartition>>,
     resigning: Mutex<BTreeSet<TopicPartition>>,
     added: Notify,
 }
 
 impl Pending {
-    pub(super) fn set_leaderless(&self, id: TopicPartition, is_leaderless: bool) {
+    pub(in crate::replication) fn set_leaderless(&self, id: TopicPartition, is_leaderless: bool) {
         self.set(&self.leaderless, id, is_leaderless);
     }
 
@@ -87,7 +87,7 @@ impl Partitions {
 
 impl Partition {
     /// A replica that is in the ISR again has every committed record.
-    pub(super) fn forget_lost_tail(&self) {
+    pub(in crate::replication) fn forget_lost_tail(&self) {
         let log = self.log();
         if log.lost_tail().is_none() {
             return;

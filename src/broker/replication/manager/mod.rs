@@ -1,5 +1,16 @@
 //! The replica manager: all replicas of this node. `reconcile` keeps them in line with the metadata.
 
+pub(super) mod directories;
+pub(super) mod log_reports;
+pub(super) mod moves;
+pub(super) mod reconcile;
+#[cfg(test)]
+mod reconcile_tests;
+pub(super) mod replacement;
+pub(super) mod replicas;
+pub(super) mod strays;
+pub(super) mod topic_configs;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -13,15 +24,13 @@ use tokio::{sync::watch, time::Instant};
 use tracing::{error, warn};
 use uuid::Uuid;
 
+use self::{log_reports::Pending, moves::Moves, replicas::Replicas};
 use super::{
     Metrics, Misplaced, Opener, Partition,
     alter::IsrQuestions,
     deadlines::Deadlines,
     io::DirectoryIo,
-    log_reports::Pending,
-    moves::Moves,
     partition::Shared,
-    replicas::Replicas,
     streams::{self, Upstreams},
     tail::TailMemory,
     throttle::Throttles,

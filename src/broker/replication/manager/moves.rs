@@ -9,11 +9,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use parking_lot::{Mutex, RwLock};
 use tracing::{error, info, warn};
 
-use super::{OpenError, Partition, Partitions};
 use crate::{
     base::{BlockingStopped, PartitionIndex, TopicPartition},
     log::{self, CopyError, CopyTurn, Log, LogConfig, LogDirectory, SwapError},
     metadata::MetadataImage,
+    replication::{OpenError, Partition, Partitions},
 };
 
 /// What one step copies.
@@ -80,7 +80,7 @@ pub enum Stepped {
 
 /// The replicas that move, and those that are to be begun in a directory of somebody's choice.
 #[derive(Debug, Default)]
-pub(super) struct Moves {
+pub(in crate::replication) struct Moves {
     under_way: RwLock<BTreeMap<TopicPartition, Arc<Move>>>,
     chosen: Mutex<BTreeMap<(String, PartitionIndex), String>>,
 }
@@ -114,7 +114,11 @@ impl Move {
 
 impl Moves {
     /// The directory that was chosen for a replica that is to be begun.
-    pub(super) fn choice(&self, topic: &str, partition: PartitionIndex) -> Option<String> {
+    pub(in crate::replication) fn choice(
+        &self,
+        topic: &str,
+        partition: PartitionIndex,
+    ) -> Option<String> {
         self.chosen.lock().get(&(topic.to_owned(), partition)).cloned()
     }
 
@@ -245,7 +249,7 @@ impl Partitions {
     }
 
     /// Gives up the moves of replicas that are not this node's any more.
-    pub(super) async fn give_up_moves(
+    pub(in crate::replication) async fn give_up_moves(
         &self,
         is_gone: impl Fn(&TopicPartition) -> bool,
     ) -> Result<(), BlockingStopped> {
@@ -378,7 +382,7 @@ impl Partitions {
     }
 
     /// Opens the copies that are there, and goes on with them.
-    pub(super) async fn resume_moves(
+    pub(in crate::replication) async fn resume_moves(
         &self,
         image: &MetadataImage,
         config: impl Fn(&str) -> Arc<LogConfig>,
@@ -406,7 +410,10 @@ impl Partitions {
                 let source = wanted.as_ref().map(|partition| partition.log());
                 let load = move || load(&open, &name, config, now_ms, source.as_deref());
                 let pool = &self.io_of(to).background;
-                match (super::with_space(pool, std::slice::from_ref(to), load).await?, wanted) {
+                match (
+                    crate::replication::with_space(pool, std::slice::from_ref(to), load).await?,
+                    wanted,
+                ) {
                     (Ok(Some(future)), Some(partition)) => {
                         self.take_up_move(partition, future, Arc::clone(to));
                     }
@@ -420,7 +427,7 @@ impl Partitions {
 
     /// Lets go of what lies in directories that these replicas have left, once the image knows where
     /// they are.
-    pub(super) async fn delete_moved(
+    pub(in crate::replication) async fn delete_moved(
         &self,
         image: &MetadataImage,
         ids: &[TopicPartition],
@@ -452,7 +459,7 @@ impl Partitions {
 
     /// Lets go of what lies in directories that replicas have left which are not this node's any
     /// more.
-    pub(super) async fn delete_stray_moved(
+    pub(in crate::replication) async fn delete_stray_moved(
         &self,
         image: &MetadataImage,
     ) -> Result<(), BlockingStopped> {
@@ -474,7 +481,7 @@ impl Partitions {
     }
 
     /// Deletes the files that moves have left of these logs, one job per directory.
-    pub(super) async fn remove_moved(
+    pub(in crate::replication) async fn remove_moved(
         &self,
         gone: Vec<(Arc<LogDirectory>, String)>,
     ) -> Result<(), BlockingStopped> {
@@ -492,7 +499,7 @@ impl Partitions {
 }
 
 /// Removes what a move has left of a log in that directory, if anything. Blocks.
-pub(super) fn remove_left(directory: &LogDirectory, name: &str) {
+pub(in crate::replication) fn remove_left(directory: &LogDirectory, name: &str) {
     if let Err(error) = directory.delete_moved(name) {
         warn!(log = name, %error, "cannot remove the files left by a log directory move");
     }

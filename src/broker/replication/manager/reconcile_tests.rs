@@ -2,16 +2,16 @@
 
 use uuid::Uuid;
 
-use super::{
-    Partitions,
-    tests::{image, opened},
-};
 use crate::{
     base::TopicId,
     log::{SimDir, SimOperation},
     metadata::{
         Batch, ConfigResourceType, MetadataImage, Record,
         records::{ConfigRecord, RemoveTopicRecord},
+    },
+    replication::{
+        Partitions,
+        tests::{image, opened},
     },
 };
 

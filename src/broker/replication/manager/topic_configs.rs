@@ -7,17 +7,17 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::throttle::Rates;
 use crate::{
     base::HashMap,
     config::{BrokerConfig, NodeConfig, RemoteTopicConfig, TopicConfig, TopicLayers},
     log::LogConfig,
     metadata::{ConfigResource, MetadataImage},
+    replication::throttle::Rates,
 };
 
 /// Resolves the settings of topics against one image, each once. Topics without settings of their own
 /// share one resolved value.
-pub(super) struct TopicConfigs<'a> {
+pub(in crate::replication) struct TopicConfigs<'a> {
     node: &'a NodeConfig,
     image: &'a MetadataImage,
     broker: BTreeMap<String, String>,
@@ -30,7 +30,7 @@ pub(super) struct TopicConfigs<'a> {
 type Resolved = (Arc<TopicConfig>, Arc<LogConfig>);
 
 impl<'a> TopicConfigs<'a> {
-    pub(super) fn new(node: &'a NodeConfig, image: &'a MetadataImage) -> Self {
+    pub(in crate::replication) fn new(node: &'a NodeConfig, image: &'a MetadataImage) -> Self {
         let broker = image.config_map(&ConfigResource::broker(node.node_id));
         let cluster_default = image.config_map(&ConfigResource::all_brokers());
         Self {
@@ -43,15 +43,15 @@ impl<'a> TopicConfigs<'a> {
         }
     }
 
-    pub(super) fn rates(&self) -> Rates {
+    pub(in crate::replication) fn rates(&self) -> Rates {
         Rates::of(&self.broker_config())
     }
 
-    pub(super) fn broker_config(&self) -> BrokerConfig {
+    pub(in crate::replication) fn broker_config(&self) -> BrokerConfig {
         BrokerConfig::resolve(self.node.layers(&self.broker, &self.cluster_default))
     }
 
-    pub(super) fn both(&self, topic: &str) -> Resolved {
+    pub(in crate::replication) fn both(&self, topic: &str) -> Resolved {
         if let Some(known) = self.by_topic.lock().get(topic) {
             return known.clone();
         }
@@ -63,11 +63,11 @@ impl<'a> TopicConfigs<'a> {
         both
     }
 
-    pub(super) fn topic(&self, topic: &str) -> Arc<TopicConfig> {
+    pub(in crate::replication) fn topic(&self, topic: &str) -> Arc<TopicConfig> {
         self.both(topic).0
     }
 
-    pub(super) fn log(&self, topic: &str) -> Arc<LogConfig> {
+    pub(in crate::replication) fn log(&self, topic: &str) -> Arc<LogConfig> {
         self.both(topic).1
     }
 }

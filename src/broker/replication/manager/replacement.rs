@@ -24,11 +24,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Partitions, moves::remove_left};
+use super::moves::remove_left;
 use crate::{
     base::{BlockingStopped, DirectoryId, TopicPartition},
     log::{LogDirectory, Space},
     metadata::MetadataImage,
+    replication::Partitions,
 };
 
 /// A replica whose log directory has failed.
@@ -44,11 +45,11 @@ pub struct Lost {
 
 /// A working directory that may take replicas.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Room {
-    pub(super) directory: DirectoryId,
-    pub(super) bytes: u64,
+pub(in crate::replication) struct Room {
+    pub(in crate::replication) directory: DirectoryId,
+    pub(in crate::replication) bytes: u64,
     /// The volume, which several directories may share.
-    pub(super) volume: Space,
+    pub(in crate::replication) volume: Space,
 }
 
 /// Takes the room away that replicas need which are placed already, and have yet to arrive.
@@ -62,7 +63,7 @@ fn reserve(rooms: &mut [Room], coming: impl Iterator<Item = (DirectoryId, u64)>)
 }
 
 /// Which replica goes where; those for which there is no room are left out.
-pub(super) fn plan(
+pub(in crate::replication) fn plan(
     mut lost: Vec<Lost>,
     mut rooms: Vec<Room>,
 ) -> Vec<(TopicPartition, DirectoryId)> {
@@ -112,11 +113,12 @@ impl Partitions {
             let holds = |one: &&Arc<LogDirectory>| one.stores(log);
             directories.find(holds).map(|one| one.location())
         };
-        let describe = |(id, partition): (TopicPartition, Option<Arc<super::Partition>>)| {
-            let log = partition.map(|partition| partition.log());
-            let bytes = log.as_ref().map_or(0, |log| log.size_bytes());
-            Lost { id, bytes, directory: log.as_ref().and_then(directory_of) }
-        };
+        let describe =
+            |(id, partition): (TopicPartition, Option<Arc<crate::replication::Partition>>)| {
+                let log = partition.map(|partition| partition.log());
+                let bytes = log.as_ref().map_or(0, |log| log.size_bytes());
+                Lost { id, bytes, directory: log.as_ref().and_then(directory_of) }
+            };
         lost.map(describe).collect()
     }
 
@@ -196,7 +198,7 @@ impl Partitions {
 
     /// Lets go of replicas in failed directories that the image has in a working one: they begin
     /// anew there. Not of those that have only just moved from there, which the image is yet to say.
-    pub(super) fn make_way(&self, image: &MetadataImage, ids: &[TopicPartition]) {
+    pub(in crate::replication) fn make_way(&self, image: &MetadataImage, ids: &[TopicPartition]) {
         let node = self.config.node.node_id;
         for id in ids {
             let Some(partition) = self.lookup(*id).filter(|partition| partition.is_offline())
