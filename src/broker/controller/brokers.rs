@@ -43,9 +43,9 @@ use crate::{
     controller::{
         Controller, Decision, View,
         configs::{MIN_ISR, has_elr},
-        directories::{handle_replaced_disks, tie_to_disk},
         draft::Draft,
-        election::{self, Change, Rules},
+        leadership::election::{self, Change, Rules},
+        placement::directories::{handle_replaced_disks, tie_to_disk},
     },
     metadata::{
         Broker, ConfigResource, MetadataImage, Partition, features,

@@ -20,9 +20,9 @@ use crate::{
         Decision, View,
         draft::{Draft, Refusal, wire},
         links,
+        principals::tenants::{self, Author},
         remote::{self, is_followed_config},
         share_topic,
-        tenants::{self, Author},
     },
     metadata::{
         ConfigResource, ConfigResourceType, MetadataImage, Record,

@@ -4,7 +4,7 @@
 use kafka_protocol::{ResponseError, protocol::StrBytes};
 
 use crate::{
-    controller::{Decision, View, budget::Limits, tenants::Author},
+    controller::{Decision, View, budget::Limits, principals::tenants::Author},
     metadata::{Batch, MetadataDelta, MetadataImage, Record},
 };
 

@@ -21,37 +21,23 @@
 //! References: KIP-631, KIP-841 (fencing and ISR), KIP-858 (directories), KIP-966 (eligible leader
 //! replicas).
 
-mod acls;
-pub mod balance;
-mod balancer;
 mod brokers;
 mod budget;
 mod configs;
 mod damping;
-mod directories;
 mod draft;
 pub mod driver;
-mod election;
-mod evidence;
 mod features;
-mod isr;
+mod leadership;
 mod links;
-mod log_reports;
-mod pins;
 mod placement;
+mod principals;
 mod producer_ids;
-mod quotas;
-mod reassign;
 mod remote;
 mod request;
 mod restore;
 mod share_topic;
-mod sizes;
-mod tenants;
-mod tokens;
 mod topics;
-mod upkeep;
-mod users;
 mod voters;
 pub mod wire;
 
@@ -65,6 +51,11 @@ use std::{
 
 use rand::Rng;
 
+use self::{
+    leadership::{election, isr},
+    placement::{directories, reassign},
+    principals::{acls, quotas, tokens, users},
+};
 use crate::{
     base::{ClusterId, NodeId},
     budget::Budgets,
@@ -76,26 +67,27 @@ use crate::{
     quota::{Buckets, MutationQuota},
 };
 
-pub(crate) use acls::require_acl_records;
 use brokers::Lease;
 use damping::Damping;
 use draft::Draft;
 pub use draft::{ENTRY_MAX_BYTES, Refusal};
+use leadership::log_reports::Reports;
+use leadership::upkeep::Upkeep;
+pub(crate) use leadership::upkeep::is_drained;
 pub use links::{LinkChangeRequest, LinkChangeResponse};
-use log_reports::Reports;
-pub(crate) use quotas::require_quota_records;
+pub use placement::balance;
+use placement::sizes::Sizes;
+pub use placement::sizes::{DirectoryRoom, ReplicaSizesRequest, ReplicaSizesResponse, TopicSizes};
+pub(crate) use principals::acls::require_acl_records;
+pub(crate) use principals::quotas::require_quota_records;
+use principals::tenants::Author;
+pub use principals::tokens::{DelegationTokenRequest, DelegationTokenResponse};
+pub(crate) use principals::tokens::{TokenChange, TokenExpiry};
+pub(crate) use principals::users::require_user_records;
+pub use principals::users::{BootstrapSuperuserRequest, BootstrapSuperuserResponse};
 pub(crate) use request::{ControllerRequest, Requester};
 pub use request::{Forwarded, Request, Response};
-use sizes::Sizes;
-pub use sizes::{DirectoryRoom, ReplicaSizesRequest, ReplicaSizesResponse, TopicSizes};
-use tenants::Author;
-pub use tokens::{DelegationTokenRequest, DelegationTokenResponse};
-pub(crate) use tokens::{TokenChange, TokenExpiry};
 pub(crate) use topics::illegal as illegal_topic_name;
-use upkeep::Upkeep;
-pub(crate) use upkeep::is_drained;
-pub(crate) use users::require_user_records;
-pub use users::{BootstrapSuperuserRequest, BootstrapSuperuserResponse};
 pub use voters::{ExcludeVoterRequest, ExcludeVoterResponse};
 
 /// What to propose, and what to answer once all of it is applied (at once where it is nothing).

@@ -21,9 +21,9 @@ use super::{
     Decision, Refusal, View,
     brokers::{may_lead, registered},
     draft::Draft,
-    tenants::{Author, PartitionUsage},
+    leadership::upkeep::is_drained,
+    principals::tenants::{Author, PartitionUsage},
     topics::plan_topic,
-    upkeep::is_drained,
 };
 use crate::{
     base::{LeaderEpoch, NodeId, TopicId, TopicPartition},

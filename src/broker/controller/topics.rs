@@ -23,10 +23,13 @@ use crate::{
     controller::{
         Decision, View, configs,
         draft::{Draft, Refusal, wire},
-        links, pins,
-        placement::Placer,
-        quotas, share_topic,
-        tenants::{self, Author, PartitionUsage},
+        links,
+        placement::{Placer, pins},
+        principals::{
+            quotas,
+            tenants::{self, Author, PartitionUsage},
+        },
+        share_topic,
     },
     metadata::{
         ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition, Record, SHARE_STATE_TOPIC,

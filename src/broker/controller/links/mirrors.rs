@@ -21,10 +21,10 @@ use crate::{
     controller::{
         Refusal, View, configs,
         draft::Draft,
+        leadership::upkeep::STATE_TOPIC_REPLICAS,
+        principals::tenants::{Author, PartitionUsage},
         remote::is_followed_config,
-        tenants::{Author, PartitionUsage},
         topics,
-        upkeep::STATE_TOPIC_REPLICAS,
     },
     link::{Link, MirrorPartition, MirrorState, MirrorTopic, NewMirror, Phase, Truncation},
     metadata::{

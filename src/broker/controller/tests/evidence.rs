@@ -5,7 +5,7 @@ use kafka_protocol::messages::ElectLeadersRequest;
 use super::*;
 use crate::{
     base::{BrokerEpoch, LeaderEpoch},
-    controller::log_reports::GRACE_MS,
+    controller::leadership::log_reports::GRACE_MS,
     metadata::{LogReport, LogReports, ReportedEpoch},
 };
 

@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     controller::{
         BootstrapSuperuserRequest, DelegationTokenRequest, TokenChange, TokenExpiry,
-        tokens::TOKENS_PER_REQUESTER_MAX,
+        principals::tokens::TOKENS_PER_REQUESTER_MAX,
     },
     metadata::{
         features,

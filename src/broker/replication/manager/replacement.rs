@@ -9,7 +9,7 @@
 //! - The node and with it the racks stay as they are: only the directory changes.
 //! - A directory is not filled: 5 % of its volume stay free ([`Space::room_bytes`]).
 //! - The controller knows before the empty log exists, so that it is never taken for the one that
-//!   was lost (`controller::directories`).
+//!   was lost (`controller::placement::directories`).
 //!
 //! # Algorithm
 //! The largest replica first, each goes to the working directory whose volume has the most room left,

@@ -29,8 +29,8 @@ use crate::{
         Decision, View,
         brokers::may_lead,
         draft::{Draft, Refusal, wire},
-        election::{Change, Rules},
-        pins::{self, Cause},
+        leadership::election::{Change, Rules},
+        placement::pins::{self, Cause},
         topics::named_replicas,
     },
     metadata::{Partition, Pin, Record},
@@ -39,20 +39,20 @@ use crate::{
 
 /// Who holds a partition, and how that is being changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Assignment {
+pub(in crate::controller) struct Assignment {
     /// All that hold it: those that stay, in their order, then those that go.
-    pub(super) replicas: Vec<NodeId>,
+    pub(in crate::controller) replicas: Vec<NodeId>,
     /// Of those that stay, the new ones.
-    pub(super) adding: Vec<NodeId>,
+    pub(in crate::controller) adding: Vec<NodeId>,
     /// Those that go.
-    pub(super) removing: Vec<NodeId>,
+    pub(in crate::controller) removing: Vec<NodeId>,
     /// The balancer began it.
-    pub(super) is_balancing: bool,
+    pub(in crate::controller) is_balancing: bool,
 }
 
 impl Assignment {
     /// As it is.
-    pub(super) fn of(partition: &Partition) -> Self {
+    pub(in crate::controller) fn of(partition: &Partition) -> Self {
         Self {
             replicas: partition.replicas.to_vec(),
             adding: partition.adding_replicas.to_vec(),
@@ -93,12 +93,12 @@ impl Assignment {
     }
 
     /// Those of `nodes` that are replicas.
-    pub(super) fn keeping(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+    pub(in crate::controller) fn keeping(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         nodes.iter().copied().filter(|node| self.replicas.contains(node)).collect()
     }
 
     /// Ends the reassignment if all that stay are in `isr`, which those that go then leave as well.
-    pub(super) fn complete(&mut self, isr: &mut Vec<NodeId>) {
+    pub(in crate::controller) fn complete(&mut self, isr: &mut Vec<NodeId>) {
         let stays = |node: &NodeId| !self.removing.contains(node);
         let is_over = self.replicas.iter().filter(|node| stays(node)).all(|n| isr.contains(n));
         if (self.adding.is_empty() && self.removing.is_empty()) || !is_over {
@@ -112,7 +112,7 @@ impl Assignment {
     }
 }
 
-pub(super) fn alter(
+pub(in crate::controller) fn alter(
     view: &View<'_>,
     request: &AlterPartitionReassignmentsRequest,
 ) -> Decision<AlterPartitionReassignmentsResponse> {
@@ -232,7 +232,7 @@ fn alter_one(
 }
 
 /// Has the balancer begin to move a partition to `target`, whose brokers are known.
-pub(super) fn begin(
+pub(in crate::controller) fn begin(
     view: &View<'_>,
     draft: &mut Draft,
     at: TopicPartition,
@@ -249,7 +249,7 @@ pub(super) fn begin(
 }
 
 /// Cancels a move of the balancer, unless that would remove the leader's replica.
-pub(super) fn cancel(
+pub(in crate::controller) fn cancel(
     view: &View<'_>,
     draft: &mut Draft,
     at: TopicPartition,

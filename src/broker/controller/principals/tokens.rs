@@ -9,12 +9,14 @@
 use kafka_protocol::ResponseError;
 use prost::Message as _;
 
-use super::{Decision, View, draft::Draft};
-use crate::metadata::{MetadataImage, features, records::DelegationTokenRecord};
+use crate::{
+    controller::{Decision, View, draft::Draft},
+    metadata::{MetadataImage, features, records::DelegationTokenRecord},
+};
 
 // Differs from Kafka: it has no limits, although a client needs no ACL to create a token.
 const TOKENS_MAX: usize = 100_000;
-pub(super) const TOKENS_PER_REQUESTER_MAX: usize = 10_000;
+pub(in crate::controller) const TOKENS_PER_REQUESTER_MAX: usize = 10_000;
 const TOKEN_MAX_BYTES: usize = 2 << 10;
 /// Each renewer takes far more memory than its encoding.
 const RENEWERS_MAX: usize = 16;
@@ -70,7 +72,7 @@ pub struct DelegationTokenResponse {
     pub(crate) is_over_budget: bool,
 }
 
-pub(super) fn change(
+pub(in crate::controller) fn change(
     view: &View<'_>,
     request: DelegationTokenRequest,
 ) -> Decision<DelegationTokenResponse> {

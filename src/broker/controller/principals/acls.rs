@@ -13,11 +13,11 @@ use kafka_protocol::{
     },
 };
 
-use super::{
-    Decision, Refusal, View,
-    draft::{Draft, wire},
-};
 use crate::{
+    controller::{
+        Decision, Refusal, View,
+        draft::{Draft, wire},
+    },
     metadata::{MetadataImage, features, records::AccessControlEntryRecord},
     security::acl::{Acl, AclError, AclFilter, WireAcl},
 };
@@ -43,7 +43,10 @@ pub(crate) fn require_acl_records(image: &MetadataImage) -> Result<(), Refusal> 
     Err(Refusal::new(ResponseError::UnsupportedVersion, message))
 }
 
-pub(super) fn create(view: &View<'_>, request: &CreateAclsRequest) -> Decision<CreateAclsResponse> {
+pub(in crate::controller) fn create(
+    view: &View<'_>,
+    request: &CreateAclsRequest,
+) -> Decision<CreateAclsResponse> {
     let mut draft = Draft::within_budgets(view);
     let results = request.creations.iter().map(|creation| {
         let created =
@@ -72,7 +75,10 @@ fn create_one(draft: &mut Draft, creation: &AclCreation) -> Result<(), Refusal> 
     draft.add(vec![AccessControlEntryRecord::new(&acl, false).into()])
 }
 
-pub(super) fn delete(view: &View<'_>, request: &DeleteAclsRequest) -> Decision<DeleteAclsResponse> {
+pub(in crate::controller) fn delete(
+    view: &View<'_>,
+    request: &DeleteAclsRequest,
+) -> Decision<DeleteAclsResponse> {
     let mut draft = Draft::new(view.image);
     let mut budget = Budget { matches: MATCHES_MAX, scans: SCANS_MAX };
     let results = request.filters.iter().map(|filter| {

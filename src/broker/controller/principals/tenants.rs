@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use kafka_protocol::ResponseError;
 
-use super::{Refusal, View};
 use crate::{
     budget::Owner,
     config::{Scope, Value, definition},
+    controller::{Refusal, View},
     metadata::{ConfigResource, MetadataImage, features, records::ClientQuotaRecord},
     security::{Principal, quota::Entity, tenant},
 };
@@ -47,16 +47,16 @@ const VALUE_MAX_BYTES: usize = 256;
 
 /// Who sent a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Author {
+pub(in crate::controller) struct Author {
     is_tenant: bool,
     /// Whose memory budget its new topics and group configs are charged to.
-    pub(super) owner: Option<Owner>,
+    pub(in crate::controller) owner: Option<Owner>,
 }
 
 impl Author {
-    pub(super) const NODE: Self = Self { is_tenant: false, owner: None };
+    pub(in crate::controller) const NODE: Self = Self { is_tenant: false, owner: None };
 
-    pub(super) fn of(image: &MetadataImage, principal: &Principal) -> Self {
+    pub(in crate::controller) fn of(image: &MetadataImage, principal: &Principal) -> Self {
         Self {
             is_tenant: image.quotas().partition_limit(principal.name()).is_some(),
             owner: Some(Owner::named(principal.as_str())),
@@ -73,11 +73,11 @@ fn violation(message: impl Into<String>) -> Result<(), Refusal> {
 /// A tenant's topics are counted once per request. The mutation quota does not charge rejected
 /// topics, so a count for each of them would let a tenant at its limit stall the controller.
 #[derive(Debug, Default)]
-pub(super) struct PartitionUsage(BTreeMap<String, usize>);
+pub(in crate::controller) struct PartitionUsage(BTreeMap<String, usize>);
 
 impl PartitionUsage {
     /// Checks that `topic` may get `additional` partitions.
-    pub(super) fn check(
+    pub(in crate::controller) fn check(
         &mut self,
         image: &MetadataImage,
         topic: &str,
@@ -97,7 +97,7 @@ impl PartitionUsage {
     }
 
     /// Records the partitions that the request added to `topic` after a successful check.
-    pub(super) fn record(&mut self, topic: &str, added: usize) {
+    pub(in crate::controller) fn record(&mut self, topic: &str, added: usize) {
         let Some(name) = tenant::owner(topic) else { return };
         if let Some(used) = self.0.get_mut(name) {
             *used += added;
@@ -113,7 +113,7 @@ fn partition_count(image: &MetadataImage, name: &str) -> usize {
 
 /// The record that sets or removes a storage limit, unless that changes nothing. The brokers enforce
 /// the limit (`tasks::storage_limits`).
-pub(super) fn change_storage_limit(
+pub(in crate::controller) fn change_storage_limit(
     image: &MetadataImage,
     entity: &Entity,
     value: Option<f64>,
@@ -143,7 +143,7 @@ pub(super) fn change_storage_limit(
 
 /// Checks a manual replica assignment. It pins the partitions, so a tenant could concentrate its
 /// load on one broker and keep the balancer from spreading it.
-pub(super) fn check_assignment(author: Author) -> Result<(), Refusal> {
+pub(in crate::controller) fn check_assignment(author: Author) -> Result<(), Refusal> {
     if !author.is_tenant {
         return Ok(());
     }
@@ -151,7 +151,7 @@ pub(super) fn check_assignment(author: Author) -> Result<(), Refusal> {
 }
 
 /// Checks the change of a topic config to a valid `value`, or its removal.
-pub(super) fn check_config(
+pub(in crate::controller) fn check_config(
     view: &View<'_>,
     author: Author,
     topic: &str,

@@ -18,13 +18,13 @@ use kafka_protocol::{
 };
 use rand::Rng;
 
-use super::{
-    Controller, Decision, Refusal, Request, Requester, Response, View, configs,
-    draft::{Draft, wire},
-    tenants::{Author, change_storage_limit},
-    topics,
-};
+use super::tenants::{Author, change_storage_limit};
 use crate::{
+    controller::{
+        Controller, Decision, Refusal, Request, Requester, Response, View, configs,
+        draft::{Draft, wire},
+        topics,
+    },
     metadata::{MetadataImage, features, records::ClientQuotaRecord},
     quota::{Client, Limit, MutationQuota, Windows, throttle_time_ms},
     security::{
@@ -49,7 +49,7 @@ pub(crate) fn require_quota_records(image: &MetadataImage) -> Result<(), Refusal
     Err(Refusal::new(ResponseError::UnsupportedVersion, message))
 }
 
-pub(super) fn alter(
+pub(in crate::controller) fn alter(
     view: &View<'_>,
     request: &AlterClientQuotasRequest,
 ) -> Decision<AlterClientQuotasResponse> {
@@ -124,7 +124,7 @@ fn alter_entity(draft: &mut Draft, entity: &Entity, ops: &[OpData]) -> Result<()
 
 impl Controller {
     /// Decides a client's request within its mutation quota and, for a tenant, its restrictions.
-    pub(super) fn decide_within_quota(
+    pub(in crate::controller) fn decide_within_quota(
         &mut self,
         image: &MetadataImage,
         requester: &Requester,
@@ -179,7 +179,7 @@ impl Controller {
 }
 
 /// Rejects a mutation if the client has used up its quota and can handle the error.
-pub(super) fn admit(quota: &mut MutationQuota<'_>) -> Result<(), Refusal> {
+pub(in crate::controller) fn admit(quota: &mut MutationQuota<'_>) -> Result<(), Refusal> {
     if quota.admits() {
         return Ok(());
     }

@@ -17,12 +17,12 @@ use crate::{
         Decision, View,
         brokers::{RulesByTopic, registered},
         draft::Draft,
-        election::Change,
+        leadership::election::Change,
     },
     metadata::{MetadataImage, Partition, records::PartitionChangeRecord},
 };
 
-pub(super) fn alter(
+pub(in crate::controller) fn alter(
     view: &View<'_>,
     request: &AlterPartitionRequest,
 ) -> Decision<AlterPartitionResponse> {

@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Urgency, scan::missing_replicas, topic_name, windows::Limits};
 use crate::{
     base::{NodeId, TopicPartition},
-    controller::{View, balance::Rooms, brokers::may_lead, sizes::Sizes, upkeep::partitions},
+    controller::{
+        View, balance::Rooms, brokers::may_lead, leadership::upkeep::partitions,
+        placement::sizes::Sizes,
+    },
     metadata::{MetadataImage, Partition},
 };
 

@@ -27,12 +27,19 @@
 //!
 //! Racks of unequal size keep the first goal only for as long as the second allows it.
 
+pub mod balance;
+pub(super) mod balancer;
+pub(super) mod directories;
+pub(super) mod pins;
+pub(super) mod reassign;
+pub(super) mod sizes;
+
 use kafka_protocol::ResponseError;
 use rand::{Rng, RngExt, seq::SliceRandom};
 
 use crate::{
     base::NodeId,
-    controller::{draft::Refusal, upkeep::is_drained},
+    controller::{draft::Refusal, leadership::upkeep::is_drained},
     metadata::{Broker, MetadataImage},
 };
 

@@ -37,9 +37,8 @@ use crate::{
         balance::{Move, Rooms, Shortage},
         brokers::may_lead,
         draft::Draft,
-        reassign,
-        sizes::Sizes,
-        upkeep::{interval_ms, is_drained},
+        leadership::upkeep::{interval_ms, is_drained},
+        placement::{reassign, sizes::Sizes},
     },
     metadata::{Batch, Broker, MetadataImage, Partition, Record},
 };
@@ -137,7 +136,7 @@ struct ScanInputs {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Balancer {
+pub(in crate::controller) struct Balancer {
     queue: Vec<Queued>,
     in_flight: InFlight,
     away: Away,
@@ -160,7 +159,7 @@ pub(super) struct Balancer {
 }
 
 impl Balancer {
-    pub(super) fn new(view: &View<'_>, now_ms: u64) -> Self {
+    pub(in crate::controller) fn new(view: &View<'_>, now_ms: u64) -> Self {
         view.config.planned_moves.store(0, Relaxed);
         Self {
             premises: Premises::of(view, &Sizes::default()),
@@ -170,17 +169,17 @@ impl Balancer {
     }
 
     /// When [`Self::tick`] has something to do.
-    pub(super) fn due_ms(&self) -> u64 {
+    pub(in crate::controller) fn due_ms(&self) -> u64 {
         if self.wants_pass { self.scan_due_ms.min(self.pass_allowed_ms) } else { self.scan_due_ms }
     }
 
     /// A broker was unfenced.
-    pub(super) fn handle_return(&mut self, node: NodeId) {
+    pub(in crate::controller) fn handle_return(&mut self, node: NodeId) {
         self.away.forget(node);
     }
 
     /// The controller has decided a request, with these entries.
-    pub(super) fn handle_decision(&mut self, batches: &[Batch]) {
+    pub(in crate::controller) fn handle_decision(&mut self, batches: &[Batch]) {
         // Heartbeats and size reports have no entries, but can unblock a move.
         self.wants_pass |= self.has_work;
         for record in batches.iter().flat_map(|batch| &batch.records) {
@@ -204,7 +203,7 @@ impl Balancer {
     }
 
     /// Runs the scan and the pass, if they are due.
-    pub(super) fn tick(
+    pub(in crate::controller) fn tick(
         &mut self,
         config: &Config,
         sizes: &mut Sizes,

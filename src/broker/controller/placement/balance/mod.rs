@@ -205,15 +205,15 @@ pub fn plan_with_pins<K: Clone>(
 }
 
 /// The result of [`plan_next`].
-pub(super) struct NextMoves<K> {
-    pub(super) plan: Plan<K>,
+pub(in crate::controller) struct NextMoves<K> {
+    pub(in crate::controller) plan: Plan<K>,
     /// Whether more free space could have made the plan longer.
-    pub(super) is_short_of_space: bool,
+    pub(in crate::controller) is_short_of_space: bool,
 }
 
 /// Like [`plan_with_pins`], but stops early if further moves would take long to find. Its time is
 /// then about linear in the number of partitions, as the controller needs.
-pub(super) fn plan_next<K: Clone>(
+pub(in crate::controller) fn plan_next<K: Clone>(
     nodes: &BTreeMap<NodeId, Node>,
     partitions: &[Replicas<K>],
     is_pinned: impl Fn(&K) -> bool,

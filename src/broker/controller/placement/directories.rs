@@ -20,7 +20,7 @@ use crate::{
         Decision, View,
         brokers::{RulesByTopic, registered},
         draft::Draft,
-        election::Change,
+        leadership::election::Change,
     },
     metadata::{
         Broker, Partition, directory,
@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-pub(super) fn assign(
+pub(in crate::controller) fn assign(
     view: &View<'_>,
     request: &AssignReplicasToDirsRequest,
 ) -> Decision<AssignReplicasToDirsResponse> {
@@ -128,13 +128,17 @@ fn awaited(partition: &Partition) -> Option<NodeId> {
 }
 
 /// The partition as if the replica that it waits for were on its broker's current disks.
-pub(super) fn without_awaited_disk(partition: &Partition) -> Option<Partition> {
+pub(in crate::controller) fn without_awaited_disk(partition: &Partition) -> Option<Partition> {
     Some(with_directory(partition, awaited(partition)?, directory::UNASSIGNED))
 }
 
 /// `broker` is registering again with none of its directories. Its replica may lead for what it
 /// had only if the partition has no other candidate, and only from the disk that it was on.
-pub(super) fn handle_replaced_disks(draft: &mut Draft, at: TopicPartition, broker: &Broker) {
+pub(in crate::controller) fn handle_replaced_disks(
+    draft: &mut Draft,
+    at: TopicPartition,
+    broker: &Broker,
+) {
     if draft.image().partition(at).and_then(|partition| awaited(partition)) == Some(broker.id) {
         tie_to_disk(draft, at, broker);
     } else {
@@ -149,7 +153,7 @@ fn is_named(directory: DirectoryId) -> bool {
 
 /// Names the directory of a replica whose broker is about to be forgotten: who registers under the
 /// same id later may have other disks. Where it is not known, nor is the replica any more.
-pub(super) fn tie_to_disk(draft: &mut Draft, at: TopicPartition, broker: &Broker) {
+pub(in crate::controller) fn tie_to_disk(draft: &mut Draft, at: TopicPartition, broker: &Broker) {
     let Some(partition) = draft.image().partition(at).cloned() else { return };
     if partition.directory(broker.id).is_none_or(is_named) {
         return;

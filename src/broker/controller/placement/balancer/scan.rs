@@ -12,8 +12,8 @@ use crate::{
     controller::{
         View,
         balance::{self, Move, Node, Replicas, Rooms, Shortage, Stance},
-        sizes::Sizes,
-        upkeep::{STATE_TOPIC_REPLICAS, partitions},
+        leadership::upkeep::{STATE_TOPIC_REPLICAS, partitions},
+        placement::sizes::Sizes,
     },
     metadata::{
         AUDIT_TOPIC, Broker, MetadataImage, OFFSETS_TOPIC, Partition, SHARE_STATE_TOPIC,

@@ -13,14 +13,16 @@ use kafka_protocol::{
 use tracing::warn;
 
 use super::{
-    Decision, View,
-    brokers::{RulesByTopic, may_lead, registered},
-    draft::Draft,
     election::{Change, Rules},
     evidence::{Evidence, Replica},
 };
 use crate::{
     base::{BrokerEpoch, LeaderEpoch, NodeId, TopicPartition},
+    controller::{
+        Decision, View,
+        brokers::{RulesByTopic, may_lead, registered},
+        draft::Draft,
+    },
     metadata::{
         Broker, LogReport, LogReports, MetadataImage, Partition, Takeover,
         records::{LeaderChange, PartitionChangeRecord},
@@ -28,13 +30,13 @@ use crate::{
 };
 
 /// How long an election waits for replicas that it can do without.
-pub(super) const GRACE_MS: u64 = 3_000;
+pub(in crate::controller) const GRACE_MS: u64 = 3_000;
 /// How long a partition may wait for evidence before the controller warns.
 const WARN_AFTER_MS: u64 = 10_000;
 
 /// The reports for leaderless partitions.
 #[derive(Debug, Default)]
-pub(super) struct Reports(BTreeMap<TopicPartition, Round>);
+pub(in crate::controller) struct Reports(BTreeMap<TopicPartition, Round>);
 
 /// The reports of one leader epoch.
 #[derive(Debug)]
@@ -46,7 +48,7 @@ struct Round {
 }
 
 impl Reports {
-    pub(super) fn handle(
+    pub(in crate::controller) fn handle(
         &mut self,
         view: &View<'_>,
         request: &AlterPartitionRequest,
@@ -94,7 +96,7 @@ impl Reports {
     }
 
     /// What is known about the replicas of a leaderless partition.
-    pub(super) fn evidence(
+    pub(in crate::controller) fn evidence(
         &mut self,
         image: &MetadataImage,
         at: TopicPartition,
@@ -125,7 +127,7 @@ impl Reports {
     }
 
     /// Drops the reports for partitions that have a leader again or were deleted.
-    pub(super) fn retain_leaderless(&mut self, image: &MetadataImage) {
+    pub(in crate::controller) fn retain_leaderless(&mut self, image: &MetadataImage) {
         self.0.retain(|at, _| image.partition(*at).is_some_and(|one| one.leader.is_none()));
     }
 

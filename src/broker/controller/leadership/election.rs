@@ -30,11 +30,9 @@ use crate::{
     controller::{
         Decision, View,
         brokers::{RulesByTopic, may_lead},
-        directories::without_awaited_disk,
         draft::{Draft, Refusal, wire},
-        evidence::Choice,
-        log_reports::Reports,
-        reassign::Assignment,
+        leadership::{evidence::Choice, log_reports::Reports},
+        placement::{directories::without_awaited_disk, reassign::Assignment},
     },
     metadata::{
         Broker, MetadataImage, Partition, Topic, directory,
@@ -43,40 +41,40 @@ use crate::{
 };
 
 /// What is known and wanted of a partition.
-pub(super) struct Change<'a> {
-    pub(super) at: TopicPartition,
-    pub(super) partition: &'a Partition,
+pub(in crate::controller) struct Change<'a> {
+    pub(in crate::controller) at: TopicPartition,
+    pub(in crate::controller) partition: &'a Partition,
     /// Who shall be in sync.
-    pub(super) isr: Vec<NodeId>,
+    pub(in crate::controller) isr: Vec<NodeId>,
     /// Who shall hold the partition, unless that stays as it is.
-    pub(super) assignment: Option<Assignment>,
+    pub(in crate::controller) assignment: Option<Assignment>,
     /// A replica that may have lost its tail: out of the ISR and of the eligible leader replicas.
-    pub(super) unclean_shutdown: Option<NodeId>,
+    pub(in crate::controller) unclean_shutdown: Option<NodeId>,
     /// What is known of the brokers.
-    pub(super) image: &'a MetadataImage,
+    pub(in crate::controller) image: &'a MetadataImage,
     /// A replica that may not lead, whatever is known of its broker.
-    pub(super) barred: Option<NodeId>,
+    pub(in crate::controller) barred: Option<NodeId>,
     /// The preferred replica takes over where it may.
-    pub(super) prefer: bool,
+    pub(in crate::controller) prefer: bool,
     /// What the topic is set to.
-    pub(super) rules: Rules,
+    pub(in crate::controller) rules: Rules,
     /// The leader says that it has recovered.
-    pub(super) recovered: bool,
+    pub(in crate::controller) recovered: bool,
     /// The leader if the ISR and the ELR have none.
-    pub(super) chosen: Option<Choice>,
+    pub(in crate::controller) chosen: Option<Choice>,
 }
 
 /// What elections of a topic go by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Rules {
+pub(in crate::controller) struct Rules {
     /// Whether any replica may lead while none is in sync.
-    pub(super) unclean: bool,
+    pub(in crate::controller) unclean: bool,
     /// `min.insync.replicas`.
-    pub(super) min_isr: usize,
+    pub(in crate::controller) min_isr: usize,
     /// Whether eligible leader replicas are kept.
-    pub(super) elr: bool,
+    pub(in crate::controller) elr: bool,
     /// Whether replicas outside the ISR and the ELR are elected only by comparing their logs.
-    pub(super) compares_logs: bool,
+    pub(in crate::controller) compares_logs: bool,
 }
 
 impl Rules {
@@ -88,7 +86,7 @@ impl Rules {
 
 impl<'a> Change<'a> {
     /// A look at who should lead, with nothing else wanted.
-    pub(super) fn of(
+    pub(in crate::controller) fn of(
         at: TopicPartition,
         partition: &'a Partition,
         image: &'a MetadataImage,
@@ -110,7 +108,7 @@ impl<'a> Change<'a> {
     }
 
     /// The record, or `None` where nothing changes.
-    pub(super) fn build(self) -> Option<PartitionChangeRecord> {
+    pub(in crate::controller) fn build(self) -> Option<PartitionChangeRecord> {
         let before = self.partition;
         let mut target = self.assignment.clone().unwrap_or_else(|| Assignment::of(before));
         let mut isr = self.isr.clone();
@@ -273,7 +271,7 @@ enum Wanted {
 
 /// Elects leaders as an operator asks, each partition by itself. Where none are named, all of the
 /// cluster, and those are left out of the answer that need no other leader.
-pub(super) fn elect(
+pub(in crate::controller) fn elect(
     view: &View<'_>,
     request: ElectLeadersRequest,
     reports: &mut Reports,
@@ -337,7 +335,11 @@ fn election_result(index: PartitionIndex, result: &Result<(), Refusal>) -> Parti
 }
 
 /// Elects the preferred leaders of these partitions, as far as they can lead.
-pub(super) fn prefer(view: &View<'_>, draft: &mut Draft, partitions: &[TopicPartition]) {
+pub(in crate::controller) fn prefer(
+    view: &View<'_>,
+    draft: &mut Draft,
+    partitions: &[TopicPartition],
+) {
     let rules = RulesByTopic::default();
     let mut election = Election { view, wanted: Wanted::Preferred, draft, rules, reports: None };
     for at in partitions {
@@ -349,7 +351,7 @@ pub(super) fn prefer(view: &View<'_>, draft: &mut Draft, partitions: &[TopicPart
 
 /// Elects leaders for those of `partitions` that have none and may have one, and up to `max`. Returns
 /// how many.
-pub(super) fn lead_again(
+pub(in crate::controller) fn lead_again(
     view: &View<'_>,
     draft: &mut Draft,
     partitions: impl Iterator<Item = TopicPartition>,

@@ -94,7 +94,7 @@ impl SpaceReport {
 
 /// What is known.
 #[derive(Debug, Default)]
-pub(super) struct Sizes {
+pub(in crate::controller) struct Sizes {
     partitions: BTreeMap<TopicPartition, u64>,
     reports: BTreeMap<NodeId, SpaceReport>,
     /// Counts the changes of a size, and the first reports of brokers.
@@ -102,27 +102,31 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
-    pub(super) const fn changes(&self) -> u64 {
+    pub(in crate::controller) const fn changes(&self) -> u64 {
         self.changes
     }
 
-    pub(super) fn bytes(&self, at: TopicPartition) -> Option<u64> {
+    pub(in crate::controller) fn bytes(&self, at: TopicPartition) -> Option<u64> {
         self.partitions.get(&at).copied()
     }
 
     /// What the broker can still store; none where it has not said so since it registered.
-    pub(super) fn rooms(&self, broker: &Broker) -> Option<Rooms> {
+    pub(in crate::controller) fn rooms(&self, broker: &Broker) -> Option<Rooms> {
         let report = self.reports.get(&broker.id)?;
         (report.epoch == broker.epoch).then(|| report.rooms.clone())
     }
 
     /// Which of the broker's [`Self::rooms`] that directory is.
-    pub(super) fn place(&self, node: NodeId, directory: DirectoryId) -> Option<usize> {
+    pub(in crate::controller) fn place(
+        &self,
+        node: NodeId,
+        directory: DirectoryId,
+    ) -> Option<usize> {
         self.reports.get(&node)?.directories.iter().position(|id| *id == directory)
     }
 
     /// Charges a replica that has caught up to its broker's free space, until the next report.
-    pub(super) fn add_replica(
+    pub(in crate::controller) fn add_replica(
         &mut self,
         at: TopicPartition,
         node: NodeId,
@@ -135,12 +139,12 @@ impl Sizes {
     }
 
     /// Forgets what is no more.
-    pub(super) fn keep_known(&mut self, image: &MetadataImage) {
+    pub(in crate::controller) fn keep_known(&mut self, image: &MetadataImage) {
         self.partitions.retain(|at, _| image.partition(*at).is_some());
         self.reports.retain(|node, _| image.broker(*node).is_some());
     }
 
-    pub(super) fn report(
+    pub(in crate::controller) fn report(
         &mut self,
         image: &MetadataImage,
         request: &ReplicaSizesRequest,

@@ -16,23 +16,23 @@ use crate::{
 
 /// The leader of a partition whose ISR and ELR have no available replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Choice {
-    pub(super) leader: NodeId,
+pub(in crate::controller) struct Choice {
+    pub(in crate::controller) leader: NodeId,
     /// Whether it may lack committed records.
-    pub(super) is_unclean: bool,
+    pub(in crate::controller) is_unclean: bool,
 }
 
 /// What the controller knows of one replica.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Replica<'a> {
-    pub(super) node: NodeId,
-    pub(super) is_candidate: bool,
+pub(in crate::controller) struct Replica<'a> {
+    pub(in crate::controller) node: NodeId,
+    pub(in crate::controller) is_candidate: bool,
     /// Whether a reassignment is adding it.
-    pub(super) is_adding: bool,
+    pub(in crate::controller) is_adding: bool,
     /// Whether its broker is unregistered or its disk is offline, so that it cannot report.
-    pub(super) is_gone: bool,
-    pub(super) may_lead: bool,
-    pub(super) log: Option<&'a LogReport>,
+    pub(in crate::controller) is_gone: bool,
+    pub(in crate::controller) may_lead: bool,
+    pub(in crate::controller) log: Option<&'a LogReport>,
 }
 
 impl Replica<'_> {
@@ -40,24 +40,24 @@ impl Replica<'_> {
         self.is_candidate && self.log.is_some_and(|log| !log.has_lost_tail)
     }
 
-    pub(super) const fn is_awaited(&self) -> bool {
+    pub(in crate::controller) const fn is_awaited(&self) -> bool {
         self.log.is_none() && !self.is_gone
     }
 }
 
 /// The replicas of a leaderless partition, in assignment order.
 #[derive(Debug)]
-pub(super) struct Evidence<'a> {
-    pub(super) replicas: Vec<Replica<'a>>,
+pub(in crate::controller) struct Evidence<'a> {
+    pub(in crate::controller) replicas: Vec<Replica<'a>>,
     /// The epoch of the last unclean election. Older logs may belong to an abandoned history.
-    pub(super) unclean_epoch: i32,
+    pub(in crate::controller) unclean_epoch: i32,
     /// Whether replicas that are starting have had time to report.
-    pub(super) has_waited: bool,
+    pub(in crate::controller) has_waited: bool,
 }
 
 impl<'a> Evidence<'a> {
     /// The replica that has every committed record, if the evidence shows one.
-    pub(super) fn complete(&self) -> Option<Choice> {
+    pub(in crate::controller) fn complete(&self) -> Option<Choice> {
         let flushes = self.logs().all(|(one, log)| log.flushes || !one.is_candidate);
         let leader = if DamageBug::ElectFirstReport.is_planted() {
             self.best(|one, _| one.may_lead)
@@ -71,7 +71,7 @@ impl<'a> Evidence<'a> {
     }
 
     /// Whether an unclean election would ignore an available replica that is about to report.
-    pub(super) fn is_collecting(&self) -> bool {
+    pub(in crate::controller) fn is_collecting(&self) -> bool {
         let available = || self.replicas.iter().filter(|one| one.may_lead);
         self.expects_more_witnesses()
             || !self.has_waited && available().count() > 1 && available().any(Replica::is_awaited)
@@ -87,7 +87,7 @@ impl<'a> Evidence<'a> {
     }
 
     /// The available replica that an unclean election loses least with.
-    pub(super) fn most_complete(&self) -> Option<Choice> {
+    pub(in crate::controller) fn most_complete(&self) -> Option<Choice> {
         let available = self.replicas.iter().filter(|one| one.may_lead);
         let best = available.min_by_key(|one| {
             let rank = one.log.map(|log| (self.has_known_commits(log), rank(one, log)));

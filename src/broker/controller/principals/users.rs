@@ -15,11 +15,11 @@ use kafka_protocol::{
     },
 };
 
-use super::{
-    Decision, Refusal, View,
-    draft::{Draft, wire},
-};
 use crate::{
+    controller::{
+        Decision, Refusal, View,
+        draft::{Draft, wire},
+    },
     metadata::{
         MetadataImage, features,
         records::{BootstrapSuperuserRecord, UserScramCredentialRecord},
@@ -44,7 +44,7 @@ pub(crate) fn require_user_records(image: &MetadataImage) -> Result<(), Refusal>
 }
 
 /// As in Kafka, a request may name a user only once, even for different mechanisms.
-pub(super) fn alter(
+pub(in crate::controller) fn alter(
     view: &View<'_>,
     request: &AlterUserScramCredentialsRequest,
 ) -> Decision<AlterUserScramCredentialsResponse> {
@@ -144,7 +144,7 @@ pub struct BootstrapSuperuserResponse {
     pub(crate) error_code: i32,
 }
 
-pub(super) fn bootstrap(
+pub(in crate::controller) fn bootstrap(
     view: &View<'_>,
     request: BootstrapSuperuserRequest,
 ) -> Decision<BootstrapSuperuserResponse> {

@@ -5,14 +5,18 @@
 use crate::{
     base::{NodeId, TopicPartition},
     controller::{
-        Config, View, balancer::Balancer, brokers::may_lead, draft::Draft, election,
-        restore::Substitutes, sizes::Sizes,
+        Config, View,
+        brokers::may_lead,
+        draft::Draft,
+        leadership::election,
+        placement::{balancer::Balancer, sizes::Sizes},
+        restore::Substitutes,
     },
     metadata::{Batch, ConfigResource, MetadataImage, Partition},
 };
 
 /// The replication factor that the state topic of a service grows to.
-pub(super) const STATE_TOPIC_REPLICAS: usize = 3;
+pub(in crate::controller) const STATE_TOPIC_REPLICAS: usize = 3;
 /// The most partitions that get their preferred leader in one go, as in Kafka.
 const ELECTED_MAX: usize = 1_000;
 /// The pause before the next go, where there were more.
@@ -21,7 +25,7 @@ const DRAIN: &str = "ottla.broker.drain";
 
 /// The schedule of the periodic work.
 #[derive(Debug)]
-pub(super) struct Upkeep {
+pub(in crate::controller) struct Upkeep {
     leaderless_ms: u64,
     leaders_ms: u64,
     balancer: Balancer,
@@ -29,7 +33,7 @@ pub(super) struct Upkeep {
 }
 
 impl Upkeep {
-    pub(super) fn begin(view: &View<'_>, now_ms: u64) -> Self {
+    pub(in crate::controller) fn begin(view: &View<'_>, now_ms: u64) -> Self {
         Self {
             // The controller before may have been lost between a broker's return and its elections.
             leaderless_ms: now_ms,
@@ -40,7 +44,7 @@ impl Upkeep {
     }
 
     /// When the next of it is due.
-    pub(super) fn due_ms(&self) -> u64 {
+    pub(in crate::controller) fn due_ms(&self) -> u64 {
         self.leaderless_ms
             .min(self.leaders_ms)
             .min(self.balancer.due_ms())
@@ -48,22 +52,22 @@ impl Upkeep {
     }
 
     /// A broker was unfenced.
-    pub(super) fn handle_return(&mut self, node: NodeId) {
+    pub(in crate::controller) fn handle_return(&mut self, node: NodeId) {
         self.balancer.handle_return(node);
     }
 
     /// A broker that was not registered has registered.
-    pub(super) fn handle_join(&mut self, now_ms: u64) {
+    pub(in crate::controller) fn handle_join(&mut self, now_ms: u64) {
         self.substitutes.handle_join(now_ms);
     }
 
     /// The controller has decided a request, with these entries.
-    pub(super) fn handle_decision(&mut self, batches: &[Batch]) {
+    pub(in crate::controller) fn handle_decision(&mut self, batches: &[Batch]) {
         self.balancer.handle_decision(batches);
     }
 
     /// Does what is due.
-    pub(super) fn tick(
+    pub(in crate::controller) fn tick(
         &mut self,
         config: &Config,
         sizes: &mut Sizes,
@@ -94,11 +98,11 @@ fn leaders_interval_ms(view: &View<'_>) -> u64 {
     interval_ms(view.broker_number("leader.imbalance.check.interval.seconds"))
 }
 
-pub(super) fn interval_ms(seconds: i64) -> u64 {
+pub(in crate::controller) fn interval_ms(seconds: i64) -> u64 {
     u64::try_from(seconds).unwrap_or(1).max(1).saturating_mul(1_000)
 }
 
-pub(super) fn partitions(
+pub(in crate::controller) fn partitions(
     image: &MetadataImage,
 ) -> impl Iterator<Item = (TopicPartition, &Partition)> {
     image.topics().flat_map(|topic| {

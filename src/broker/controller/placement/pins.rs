@@ -21,7 +21,7 @@ use crate::{
 
 /// Why the replicas of a partition change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(in crate::controller) enum Cause {
     /// A user named the replicas.
     Explicit,
     /// The planner chose them, in the controller or in the CLI.
@@ -31,7 +31,7 @@ pub(super) enum Cause {
 }
 
 /// Pins partitions that are created with explicit replicas.
-pub(super) fn pin_new(
+pub(in crate::controller) fn pin_new(
     image: &MetadataImage,
     topic: TopicId,
     partitions: Range<i32>,
@@ -46,7 +46,7 @@ pub(super) fn pin_new(
 }
 
 /// The record that must follow the change of a partition from its state in `image` to `after`.
-pub(super) fn after_change(
+pub(in crate::controller) fn after_change(
     image: &MetadataImage,
     at: TopicPartition,
     after: &Partition,
@@ -67,7 +67,11 @@ pub(super) fn after_change(
 
 /// Pins or unpins a partition at a user's request. The result outlasts a running reassignment,
 /// whether that completes or is cancelled.
-pub(super) fn set(draft: &mut Draft, at: TopicPartition, pinned: bool) -> Result<(), Refusal> {
+pub(in crate::controller) fn set(
+    draft: &mut Draft,
+    at: TopicPartition,
+    pinned: bool,
+) -> Result<(), Refusal> {
     let image = draft.image();
     if !image.supports_pins() {
         let (feature, level) = (features::METADATA_VERSION, features::PINS);
