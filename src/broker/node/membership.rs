@@ -322,9 +322,9 @@ fn connect(
         info!(fingerprints, "issued this node's certificate from the cluster secret");
     }
     let shown = transport.clone();
-    seams
-        .registry
-        .on_render(Box::new(move |render| crate::tasks::collector::transport(&shown, render)));
+    seams.registry.on_render(Box::new(move |render| {
+        crate::tasks::monitoring::collector::transport(&shown, render);
+    }));
     if let Some(watch) = watch {
         let renewed = transport.clone();
         // Ends with the runtime: it holds nothing but the transport.

@@ -30,8 +30,11 @@ use crate::{
     replication::{self, Partitions, PartitionsConfig},
     share_channel::ShareChannel,
     tasks::{
-        cleaner, full_leaders::FullLeaders, maintenance, moves, repair, replacement,
-        scrub::Scrubber, storage_limits, tombstones::Tombstones,
+        storage::{
+            cleaner, full_leaders::FullLeaders, maintenance, moves, repair, replacement,
+            scrub::Scrubber, tombstones::Tombstones,
+        },
+        storage_limits,
     },
     tier::Key,
 };

@@ -61,6 +61,13 @@ const MOVED: &[(&str, &str)] = &[
     ("replication::moves", "replication::manager::moves"),
     ("replication::reconcile", "replication::manager::reconcile"),
     ("replication::strays", "replication::manager::strays"),
+    ("tasks::cleaner", "tasks::storage::cleaner"),
+    ("tasks::full_leaders", "tasks::storage::full_leaders"),
+    ("tasks::maintenance", "tasks::storage::maintenance"),
+    ("tasks::repair", "tasks::storage::repair"),
+    ("tasks::replacement", "tasks::storage::replacement"),
+    ("tasks::scrub", "tasks::storage::scrub"),
+    ("tasks::tombstones", "tasks::storage::tombstones"),
 ];
 
 /// Released loggers that other modules have moved into. They do not select those modules.

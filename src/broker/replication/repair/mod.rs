@@ -1,5 +1,5 @@
 //! The decisions of log repair, without I/O: when a damaged replica tries ([`Schedule`]) and which
-//! peer serves which offsets ([`Offers`]). `tasks::repair` carries them out.
+//! peer serves which offsets ([`Offers`]). `tasks::storage::repair` carries them out.
 //!
 //! Reference: Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
 

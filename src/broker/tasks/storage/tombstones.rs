@@ -27,11 +27,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a log is compacted whatever its dirty ratio.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Forced {
+pub(in crate::tasks) struct Forced {
     /// A peer waits for it to be compacted up to here.
-    pub(super) target: Offset,
+    pub(in crate::tasks) target: Offset,
     /// It was held, and its peers have caught up.
-    pub(super) is_released: bool,
+    pub(in crate::tasks) is_released: bool,
 }
 
 /// Shared by the cleaner and the handler of the peers' calls.
@@ -56,12 +56,12 @@ impl Tombstones {
         Arc::new(Self { node, cluster, published, partitions, held, forced })
     }
 
-    pub(super) fn held_logs(&self) -> usize {
+    pub(in crate::tasks) fn held_logs(&self) -> usize {
         self.held.lock().len()
     }
 
     /// Records whether a compaction kept expired tombstones or markers.
-    pub(super) fn set_held(&self, partition: &Partition, is_held: bool) {
+    pub(in crate::tasks) fn set_held(&self, partition: &Partition, is_held: bool) {
         let retention_ms = partition.log().config().delete_retention_ms;
         let wait = Duration::from_millis(u32::try_from(retention_ms).unwrap_or(u32::MAX).into());
         if is_held {
@@ -72,12 +72,12 @@ impl Tombstones {
     }
 
     /// The next forced compaction. If the cleaner skips it, a later poll requests it again.
-    pub(super) fn take_forced(&self) -> Option<(TopicPartition, Forced)> {
+    pub(in crate::tasks) fn take_forced(&self) -> Option<(TopicPartition, Forced)> {
         self.forced.lock().pop_first()
     }
 
     /// Polls the peers of the held logs that are due, and next after `interval`.
-    pub(super) async fn poll_held(&self, interval: Duration) {
+    pub(in crate::tasks) async fn poll_held(&self, interval: Duration) {
         let (now, mut targets) = (Instant::now(), BTreeMap::new());
         self.held.lock().retain(|id, due| {
             let Some(partition) = self.compacted(*id) else { return false };
@@ -103,12 +103,12 @@ impl Tombstones {
     }
 
     /// The offset up to which all other replicas are known to have compacted.
-    pub(super) async fn floor(&self, id: TopicPartition) -> Offset {
+    pub(in crate::tasks) async fn floor(&self, id: TopicPartition) -> Offset {
         self.floors(&BTreeMap::from([(id, Offset::ZERO)])).await.remove(&id).unwrap_or_default()
     }
 
     /// Serves a peer's query.
-    pub(super) async fn report(&self, query: CompactionQuery) -> Offset {
+    pub(in crate::tasks) async fn report(&self, query: CompactionQuery) -> Offset {
         // A log that the leader has not confirmed may still be truncated below its cleaner point.
         let is_confirmed = |it: &Arc<Partition>| it.confirmed_epoch() == Some(query.leader_epoch);
         let Some(partition) = self.compacted(query.id).filter(is_confirmed) else {

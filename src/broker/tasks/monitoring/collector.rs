@@ -315,7 +315,7 @@ impl Collector {
 }
 
 /// The current limits on the number of series.
-pub(super) fn limits(node: &NodeConfig, image: &MetadataImage) -> MetricsConfig {
+pub(in crate::tasks) fn limits(node: &NodeConfig, image: &MetadataImage) -> MetricsConfig {
     let broker = image.config_map(&ConfigResource::broker(node.node_id));
     let cluster_default = image.config_map(&ConfigResource::all_brokers());
     MetricsConfig::resolve(node.layers(&broker, &cluster_default))

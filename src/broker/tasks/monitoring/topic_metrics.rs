@@ -77,7 +77,7 @@ pub(crate) struct TopicSeries {
 
 impl TopicSeries {
     /// Renders the series of `samples`, which must be newer than those of the last call.
-    pub(super) fn render(
+    pub(in crate::tasks) fn render(
         &mut self,
         mut samples: Vec<TopicSample>,
         limit: usize,

@@ -1,0 +1,5 @@
+//! The tasks that compute metrics.
+
+pub(crate) mod collector;
+pub(crate) mod lag;
+pub(crate) mod topic_metrics;
