@@ -10,8 +10,7 @@ use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
 
 use super::{
     Request, Str,
-    classic::Group,
-    join::Join,
+    classic::{Group, join::Join},
     offsets::Committer,
     shard::{Cx, GroupShard},
     size,

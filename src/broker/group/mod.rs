@@ -22,31 +22,19 @@ mod assignor;
 mod budget;
 mod calls;
 mod classic;
-mod committed;
 mod consumer;
 mod describe;
-mod expiry;
 mod handle;
-mod heartbeat;
 mod inspect;
-mod join;
-mod leave;
-mod member;
-mod mirrors;
 mod offsets;
-mod pending;
 mod records;
-mod restore;
 mod shard;
 mod share;
 mod size;
 mod state;
 pub(crate) mod streams;
 mod subscription;
-mod sync;
 mod timers;
-mod topics;
-mod transactions;
 mod types;
 
 #[cfg(test)]
@@ -66,21 +54,21 @@ use kafka_protocol::protocol::StrBytes;
 
 #[doc(hidden)]
 pub use calls::ConsumerHeartbeat;
-pub use committed::{CommittedOffsets, GroupOffset};
 pub(crate) use consumer::{Rejection, Settings as ConsumerSettings, TopicFilter};
 pub use handle::Groups;
 #[doc(hidden)]
 pub use inspect::{InspectError, inspect_key, inspect_value};
-pub(crate) use mirrors::set_from_link;
-pub(crate) use restore::clamp_offset;
+pub use offsets::committed::{CommittedOffsets, GroupOffset};
+pub(crate) use offsets::mirrors::set_from_link;
+pub(crate) use offsets::restore::clamp_offset;
+#[doc(hidden)]
+pub use offsets::transactions::{Ticket, TransactionalCommit};
 pub use shard::GroupShard;
 pub(crate) use share::{
     Call as ShareCall, Heartbeat as ShareHeartbeat, StartOffset, StateAction, StateFailure,
     StateWork, Unfinished,
 };
 pub(crate) use share::{KEPT_OFFSET, recheck_share_state};
-#[doc(hidden)]
-pub use transactions::{Ticket, TransactionalCommit};
 
 /// The topic that the coordinator keeps its records in.
 pub use crate::metadata::OFFSETS_TOPIC;

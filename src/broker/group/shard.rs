@@ -8,18 +8,15 @@ use rand::{Rng, rngs::StdRng};
 use super::{
     Config, Request, Response, Str,
     budget::Accounts,
-    classic::Group,
-    committed::CommittedOffsets,
+    classic::{Group, join, sync},
     consumer::{Environment, Settings},
-    join,
-    offsets::Committer,
+    offsets::{
+        Committer, committed::CommittedOffsets, topics::TopicIds, transactions::RecentMarkers,
+    },
     share::Jobs,
     state::{Change, State},
     streams::Transients,
-    sync,
     timers::{Kind, Timer, Timers},
-    topics::TopicIds,
-    transactions::RecentMarkers,
     types::GroupType,
 };
 use crate::{

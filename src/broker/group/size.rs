@@ -4,9 +4,11 @@
 //! continue when a budget is used up.
 
 use super::{
-    classic::Group,
-    join::Join,
-    member::{Member, Protocol},
+    classic::{
+        Group,
+        join::Join,
+        member::{Member, Protocol},
+    },
     state::GroupMetadata,
     subscription,
 };

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 
 use super::{
-    Str, consumer::ConsumerGroups, pending::PendingOffsets, share::ShareGroups, size,
+    Str, consumer::ConsumerGroups, offsets::pending::PendingOffsets, share::ShareGroups, size,
     streams::StreamsGroups,
 };
 use crate::{

@@ -24,8 +24,10 @@ use crate::{
     coordinator::{Effects, Now},
     group::{
         GroupShard, Str,
-        join::{Join, MAX_NAME_BYTES, REQUIRES_KNOWN_MEMBER_ID, error_response},
-        leave,
+        classic::{
+            join::{Join, MAX_NAME_BYTES, REQUIRES_KNOWN_MEMBER_ID, error_response},
+            leave,
+        },
         subscription::CONSUMER,
         wire, wire_opt,
     },

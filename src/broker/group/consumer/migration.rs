@@ -21,8 +21,7 @@ use crate::{
     coordinator::{Effects, Now},
     group::{
         GroupShard, Str,
-        classic::{Group, GroupState},
-        member,
+        classic::{Group, GroupState, member},
         shard::{Continuation, Step},
         state,
         subscription::CONSUMER,

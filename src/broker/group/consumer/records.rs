@@ -17,7 +17,7 @@ use crate::{
     group::{
         Str,
         assignor::Assignment,
-        member::Protocol,
+        classic::member::Protocol,
         records::{OWNER_TAG, Reader, put_string, put_tagged_field, put_varint},
     },
 };

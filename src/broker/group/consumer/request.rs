@@ -10,7 +10,7 @@ use kafka_protocol::{
 use super::state::STATIC_LEAVE_EPOCH;
 use crate::{
     budget::Exceeded,
-    group::{Client, ConsumerHeartbeat, calls::Call, join::MAX_NAME_BYTES, wire},
+    group::{Client, ConsumerHeartbeat, calls::Call, classic::join::MAX_NAME_BYTES, wire},
 };
 
 /// The member epoch with which a member leaves.

@@ -15,7 +15,7 @@ use crate::{
     base::TopicId,
     budget::Owner,
     coordinator::Now,
-    group::{Str, assignor::Assignment, member::Protocol},
+    group::{Str, assignor::Assignment, classic::member::Protocol},
 };
 
 /// The member epoch of a static member that has left and will return.

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     base::{PartitionIndex, TopicId},
     coordinator::{Effects, Now},
-    group::{GroupShard, Rejection, Str, join::MAX_NAME_BYTES, types::ManagedGroup},
+    group::{GroupShard, Rejection, Str, classic::join::MAX_NAME_BYTES, types::ManagedGroup},
 };
 
 impl Rejection {

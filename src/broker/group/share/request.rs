@@ -16,8 +16,8 @@ use crate::{
         Client, GroupShard, Rejection,
         assignor::Assignment,
         calls::{self, Slot},
+        classic::join::MAX_NAME_BYTES,
         consumer::{LEAVE_EPOCH, MAX_SUBSCRIBED_TOPICS, is_blank},
-        join::MAX_NAME_BYTES,
         own, wire,
     },
 };

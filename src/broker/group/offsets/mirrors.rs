@@ -7,8 +7,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::state::{CommittedOffset, MirrorCommit, OffsetTopic};
-use crate::{base::PartitionIndex, link::MirrorPartition, metadata::MetadataImage};
+use crate::{
+    base::PartitionIndex,
+    group::state::{CommittedOffset, MirrorCommit, OffsetTopic},
+    link::MirrorPartition,
+    metadata::MetadataImage,
+};
 
 /// Marks a request of the link service between the handler and the shard. It is never encoded.
 const FROM_LINK: i32 = -1;
@@ -18,14 +22,14 @@ pub(crate) fn set_from_link(tags: &mut BTreeMap<i32, Bytes>, is_link: bool) {
     *tags = is_link.then(|| (FROM_LINK, Bytes::new())).into_iter().collect();
 }
 
-pub(super) fn is_from_link(tags: &BTreeMap<i32, Bytes>) -> bool {
+pub(in crate::group) fn is_from_link(tags: &BTreeMap<i32, Bytes>) -> bool {
     tags.contains_key(&FROM_LINK)
 }
 
 impl CommittedOffset {
     /// The leader epoch that the link receives. It recognizes a local commit by having one, so the
     /// epoch at the time of the commit replaces one that the client omitted.
-    pub(super) fn leader_epoch_for_link(&self) -> i32 {
+    pub(in crate::group) fn leader_epoch_for_link(&self) -> i32 {
         let local = self.mirror.filter(|it| it.copied_offset != self.offset);
         local.filter(|_| self.leader_epoch < 0).map_or(self.leader_epoch, |it| it.leader_epoch)
     }
@@ -33,14 +37,18 @@ impl CommittedOffset {
 
 /// A read-only mirror partition.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Mirror {
+pub(in crate::group) struct Mirror {
     state: MirrorPartition,
     leader_epoch: i32,
 }
 
 impl Mirror {
     /// `None` also at metadata levels whose records have no tagged fields.
-    pub(super) fn find(image: &MetadataImage, topic: OffsetTopic, index: i32) -> Option<Self> {
+    pub(in crate::group) fn find(
+        image: &MetadataImage,
+        topic: OffsetTopic,
+        index: i32,
+    ) -> Option<Self> {
         let OffsetTopic::Stored(id) = topic else { return None };
         let (mirror, _) = image.read_only_mirror(id, PartitionIndex(index))?;
         Some(Self {
@@ -50,7 +58,7 @@ impl Mirror {
     }
 
     /// The offset to store for a commit of the link. A repeated copy does not undo a local rewind.
-    pub(super) fn copy(
+    pub(in crate::group) fn copy(
         self,
         previous: Option<&CommittedOffset>,
         new: CommittedOffset,
@@ -67,7 +75,7 @@ impl Mirror {
     }
 
     /// The offset to store for a commit of a client.
-    pub(super) fn commit(
+    pub(in crate::group) fn commit(
         self,
         previous: Option<&CommittedOffset>,
         new: CommittedOffset,

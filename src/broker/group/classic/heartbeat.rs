@@ -5,16 +5,17 @@ use kafka_protocol::{
     messages::{HeartbeatRequest, HeartbeatResponse},
 };
 
-use super::{
-    Response, Str,
-    classic::{Group, GroupState},
-    own,
-    shard::{Cx, GroupShard},
+use super::{Group, GroupState};
+use crate::{
+    coordinator::{Effects, Now, Token},
+    group::{
+        Response, Str, own,
+        shard::{Cx, GroupShard},
+    },
 };
-use crate::coordinator::{Effects, Now, Token};
 
 impl GroupShard {
-    pub(super) fn heartbeat(
+    pub(in crate::group) fn heartbeat(
         &mut self,
         token: Token,
         request: &HeartbeatRequest,
@@ -56,7 +57,7 @@ impl Group {
     }
 
     /// Nothing was heard of a member, or of an id that was handed out, in time.
-    pub(super) fn session_expired(&mut self, id: &Str, cx: &mut Cx<'_>) {
+    pub(in crate::group) fn session_expired(&mut self, id: &Str, cx: &mut Cx<'_>) {
         if self.pending_joins.contains(id) {
             self.remove(id, cx);
             self.maybe_complete_join(cx);

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::{Str, size, state::CommittedOffset};
 use crate::{
     base::{ProducerEpoch, ProducerId},
     budget::{Owner, Usage},
+    group::{Str, size, state::CommittedOffset},
 };
 
 /// A group, a topic and a partition.
-pub(super) type OffsetKey = (Str, Str, i32);
+pub(in crate::group) type OffsetKey = (Str, Str, i32);
 
 /// One transaction's latest commit of a partition.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,22 +37,22 @@ type Commits = OrdMap<i32, Vec<PendingCommit>>;
 
 /// Pending offsets, indexed by partition and by producer. A clone shares its structure.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct PendingOffsets {
+pub(in crate::group) struct PendingOffsets {
     /// By group and topic. Holds no empty map or list.
     commits: OrdMap<Str, OrdMap<Str, Commits>>,
     /// The producers that have written offsets since their last marker.
     transactions: OrdMap<ProducerId, Transaction>,
-    pub(super) usage: Usage,
+    pub(in crate::group) usage: Usage,
 }
 
 impl PendingOffsets {
-    pub(super) fn contains(&self, group: &str, topic: &str, partition: i32) -> bool {
+    pub(in crate::group) fn contains(&self, group: &str, topic: &str, partition: i32) -> bool {
         let partitions = self.commits.get(group).and_then(|topics| topics.get(topic));
         partitions.is_some_and(|partitions| partitions.contains_key(&partition))
     }
 
     /// The partition's offsets that take effect if their transactions commit.
-    pub(super) fn offsets(
+    pub(in crate::group) fn offsets(
         &self,
         group: &str,
         topic: &str,
@@ -62,26 +62,26 @@ impl PendingOffsets {
         commits.into_iter().flatten().filter_map(|commit| commit.offset.as_deref())
     }
 
-    pub(super) fn has_group(&self, group: &str) -> bool {
+    pub(in crate::group) fn has_group(&self, group: &str) -> bool {
         self.commits.contains_key(group)
     }
 
-    pub(super) fn groups(&self) -> impl Iterator<Item = &Str> {
+    pub(in crate::group) fn groups(&self) -> impl Iterator<Item = &Str> {
         self.commits.keys()
     }
 
     /// The topics and partitions that are pending for `group`.
-    pub(super) fn partitions(&self, group: &str) -> impl Iterator<Item = (&Str, i32)> {
+    pub(in crate::group) fn partitions(&self, group: &str) -> impl Iterator<Item = (&Str, i32)> {
         let topics = self.commits.get(group).into_iter().flatten();
         topics.flat_map(|(topic, partitions)| partitions.keys().map(move |index| (topic, *index)))
     }
 
     /// The epoch of the producer's open transaction, if it has one.
-    pub(super) fn open_epoch(&self, producer: ProducerId) -> Option<ProducerEpoch> {
+    pub(in crate::group) fn open_epoch(&self, producer: ProducerId) -> Option<ProducerEpoch> {
         self.transactions.get(&producer).map(|transaction| transaction.epoch)
     }
 
-    pub(super) fn add(
+    pub(in crate::group) fn add(
         &mut self,
         (producer, epoch): (ProducerId, ProducerEpoch),
         key: OffsetKey,
@@ -99,17 +99,17 @@ impl PendingOffsets {
     }
 
     /// Records that a commit outside any transaction has overtaken the partition's pending ones.
-    pub(super) fn supersede(&mut self, group: &str, topic: &str, partition: i32) {
+    pub(in crate::group) fn supersede(&mut self, group: &str, topic: &str, partition: i32) {
         self.update(group, topic, partition, |commits| supersede(commits));
     }
 
-    pub(super) fn remove(&mut self, group: &str, topic: &str, partition: i32) {
+    pub(in crate::group) fn remove(&mut self, group: &str, topic: &str, partition: i32) {
         self.update(group, topic, partition, Vec::clear);
     }
 
     /// Closes the producer's transaction. Returns each key that it had pending, with the offset that
     /// takes effect, if any.
-    pub(super) fn end(
+    pub(in crate::group) fn end(
         &mut self,
         producer: ProducerId,
         committed: bool,

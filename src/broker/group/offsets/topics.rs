@@ -12,15 +12,15 @@ use kafka_protocol::{
     messages::{TopicName, offset_commit_request::OffsetCommitRequestTopic},
 };
 
-use super::{
-    Response, Str,
-    offsets::tombstone,
-    shard::GroupShard,
-    state::{Change, CommittedOffset, OffsetTopic, State},
-};
+use super::tombstone;
 use crate::{
     base::TopicId,
     coordinator::{Effects, Now, Token},
+    group::{
+        Response, Str,
+        shard::GroupShard,
+        state::{Change, CommittedOffset, OffsetTopic, State},
+    },
     metadata::MetadataImage,
 };
 
@@ -30,8 +30,8 @@ const BACKFILL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Resolves the topics of a shard's offsets. A clone shares its structure.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct TopicIds {
-    pub(super) image: Arc<MetadataImage>,
+pub(in crate::group) struct TopicIds {
+    pub(in crate::group) image: Arc<MetadataImage>,
     /// For offsets that were loaded without an ID: the first topic that the shard saw with the name.
     assumed: OrdMap<Str, TopicId>,
     /// The names of such offsets that no image has had yet.
@@ -39,7 +39,7 @@ pub(super) struct TopicIds {
 }
 
 impl TopicIds {
-    pub(super) fn handle_loaded(&mut self, state: &State) {
+    pub(in crate::group) fn handle_loaded(&mut self, state: &State) {
         for (group, topic, index) in state.offset_keys() {
             if state.offsets_at(group, topic, index).any(|it| it.topic == OffsetTopic::Unknown) {
                 self.unseen.insert(topic.clone());
@@ -58,7 +58,7 @@ impl TopicIds {
     }
 
     /// The topic of a new commit. Fails if it was deleted after the handler had resolved its ID.
-    pub(super) fn of_commit(
+    pub(in crate::group) fn of_commit(
         &self,
         topic: &OffsetCommitRequestTopic,
     ) -> Result<OffsetTopic, ResponseError> {
@@ -80,11 +80,11 @@ impl TopicIds {
         }
     }
 
-    pub(super) fn is_stale(&self, topic: &str, offset: &CommittedOffset) -> bool {
+    pub(in crate::group) fn is_stale(&self, topic: &str, offset: &CommittedOffset) -> bool {
         self.is_stale_in(&self.image, topic, offset)
     }
 
-    pub(super) fn is_stale_in(
+    pub(in crate::group) fn is_stale_in(
         &self,
         image: &MetadataImage,
         topic: &str,
@@ -96,7 +96,7 @@ impl TopicIds {
     /// The groups, topics and partitions whose offsets all belong to deleted topics.
     ///
     /// A tombstone also removes pending offsets, so one of the current topic protects its key.
-    pub(super) fn deletable<'a>(
+    pub(in crate::group) fn deletable<'a>(
         &'a self,
         state: &'a State,
     ) -> impl Iterator<Item = (&'a Str, &'a Str, i32)> {
@@ -108,7 +108,7 @@ impl TopicIds {
 }
 
 impl GroupShard {
-    pub(super) fn topics_changed(
+    pub(in crate::group) fn topics_changed(
         &mut self,
         image: &Arc<MetadataImage>,
         now: Now,
@@ -122,7 +122,7 @@ impl GroupShard {
     }
 
     /// Deletes the offsets of deleted topics with these names, but not those of their successors.
-    pub(super) fn topics_deleted(
+    pub(in crate::group) fn topics_deleted(
         &mut self,
         token: Token,
         names: &[TopicName],
@@ -146,7 +146,7 @@ impl GroupShard {
     }
 
     /// Adds the topic ID to records that lack it, because an idle group never replaces them.
-    pub(super) fn backfill_topic_ids(&mut self, now: Now, out: &mut Effects<Self>) {
+    pub(in crate::group) fn backfill_topic_ids(&mut self, now: Now, out: &mut Effects<Self>) {
         if !self.topics.image.supports_repair() {
             return;
         }

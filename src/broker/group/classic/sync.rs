@@ -6,32 +6,31 @@ use kafka_protocol::{
     messages::{SyncGroupRequest, SyncGroupResponse},
 };
 
-use super::{
-    Response, Str,
-    classic::{Group, GroupState},
-    own,
-    shard::{Continuation, Cx, GroupShard, Step},
-    state::Change,
-};
+use super::{Group, GroupState};
 use crate::{
     base::HashMap,
     coordinator::{Effects, Failure, Now, Token},
+    group::{
+        Response, Str, own,
+        shard::{Continuation, Cx, GroupShard, Step},
+        state::Change,
+    },
 };
 
 /// A generation's assignment, until it is committed.
 #[derive(Debug)]
-pub(super) struct Assignment {
-    pub(super) group: Str,
+pub(in crate::group) struct Assignment {
+    pub(in crate::group) group: Str,
     generation: i32,
     by_member: HashMap<Str, Bytes>,
 }
 
-pub(super) fn error_response(error: ResponseError) -> SyncGroupResponse {
+pub(in crate::group) fn error_response(error: ResponseError) -> SyncGroupResponse {
     SyncGroupResponse::default().with_error_code(error.code())
 }
 
 impl GroupShard {
-    pub(super) fn sync(
+    pub(in crate::group) fn sync(
         &mut self,
         token: Token,
         request: &SyncGroupRequest,
@@ -54,7 +53,7 @@ impl GroupShard {
     }
 
     /// An assignment is committed, or refused.
-    pub(super) fn assigned(
+    pub(in crate::group) fn assigned(
         &mut self,
         assignment: Assignment,
         result: Result<(), Failure>,
@@ -165,7 +164,7 @@ impl Group {
     }
 
     /// Members that have not asked for their assignment in time go; the others begin anew.
-    pub(super) fn sync_phase_expired(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::group) fn sync_phase_expired(&mut self, cx: &mut Cx<'_>) {
         let is_due = matches!(self.state, GroupState::CompletingRebalance | GroupState::Stable);
         if !is_due || self.pending_syncs.is_empty() {
             return;

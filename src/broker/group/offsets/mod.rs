@@ -1,5 +1,13 @@
 //! OffsetCommit (also within a transaction), OffsetFetch and OffsetDelete.
 
+pub(super) mod committed;
+pub(super) mod expiry;
+pub(super) mod mirrors;
+pub(super) mod pending;
+pub(super) mod restore;
+pub(super) mod topics;
+pub(super) mod transactions;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -17,16 +25,17 @@ use kafka_protocol::{
     },
 };
 
+use self::{
+    mirrors::{Mirror, is_from_link},
+    topics::TopicIds,
+};
 use super::{
     Response, Str,
-    classic::{Group, GroupState},
-    join::MAX_NAME_BYTES,
-    mirrors::{Mirror, is_from_link},
+    classic::{Group, GroupState, join::MAX_NAME_BYTES},
     own,
     shard::{Checkpoint, Cx, GroupShard},
     size,
     state::{Change, CommittedOffset, OffsetTopic, State},
-    topics::TopicIds,
     types::GroupType,
     wire,
 };

@@ -8,6 +8,12 @@
 //!                     └────────── join, leave, session lost ──── Stable ◀─────────┘ committed
 //! ```
 
+pub(super) mod heartbeat;
+pub(super) mod join;
+pub(super) mod leave;
+pub(super) mod member;
+pub(super) mod sync;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -21,10 +27,9 @@ use kafka_protocol::{
     },
 };
 
+use self::member::{Member, Protocol};
 use super::{
-    Response, Str,
-    member::{Member, Protocol},
-    millis,
+    Response, Str, millis,
     shard::Cx,
     state::{Change, GroupMetadata},
     subscription,

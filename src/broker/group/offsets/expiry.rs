@@ -1,17 +1,19 @@
 //! Removes offsets when they expire (KIP-211).
 
-use super::{
-    Str,
-    classic::{Group, GroupState},
-    offsets::tombstone,
-    shard::GroupShard,
-    state::{Change, CommittedOffset},
+use super::tombstone;
+use crate::{
+    coordinator::{Effects, Now},
+    group::{
+        Str,
+        classic::{Group, GroupState},
+        shard::GroupShard,
+        state::{Change, CommittedOffset},
+    },
 };
-use crate::coordinator::{Effects, Now};
 
 impl GroupShard {
     /// Deletes the offsets whose time is up, and empty groups that have none left.
-    pub(super) fn expire_offsets(&mut self, now: Now, out: &mut Effects<Self>) {
+    pub(in crate::group) fn expire_offsets(&mut self, now: Now, out: &mut Effects<Self>) {
         let is_idle =
             |group: &Group| group.state == GroupState::Empty && group.pending_joins.is_empty();
         let classic = self.groups.iter().map(|(id, group)| (id.clone(), is_idle(group)));

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::{state::State, topics::TopicIds};
-use crate::metadata::MetadataImage;
+use super::topics::TopicIds;
+use crate::{group::state::State, metadata::MetadataImage};
 
 /// The committed offsets of one shard at a moment. Shares its structure with the shard's own
 /// state, so that taking it costs next to nothing.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CommittedOffsets {
-    pub(super) state: State,
-    pub(super) topics: TopicIds,
+    pub(in crate::group) state: State,
+    pub(in crate::group) topics: TopicIds,
 }
 
 /// One of them.
@@ -28,13 +28,13 @@ pub struct GroupOffset<'a> {
 
 impl CommittedOffsets {
     /// The topics that have a committed or a pending offset, or a share partition.
-    pub(super) fn topics(&self) -> BTreeSet<&str> {
+    pub(in crate::group) fn topics(&self) -> BTreeSet<&str> {
         let shared = self.state.shares.topics().map(|(_, name)| name);
         self.state.offset_keys().map(|(_, topic, _)| &**topic).chain(shared).collect()
     }
 
     /// The names under which the shard has offsets or share partitions of topics that its image lacks.
-    pub(super) fn stale_topics(&self) -> BTreeSet<&str> {
+    pub(in crate::group) fn stale_topics(&self) -> BTreeSet<&str> {
         let shared =
             self.state.shares.topics().filter(|(id, _)| self.topics.image.topic(*id).is_none());
         let offsets = self.topics.deletable(&self.state).map(|(_, topic, _)| &**topic);

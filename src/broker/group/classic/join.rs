@@ -9,44 +9,47 @@ use kafka_protocol::{
 };
 
 use super::{
-    Client, Response, Str,
-    classic::{Group, GroupState, Update},
+    Group, GroupState, Update,
     member::{Member, Protocol},
-    own, own_opt,
-    shard::{Continuation, Cx, GroupShard, Step},
-    timers::Kind,
-    types::GroupType,
-    wire,
 };
-use crate::coordinator::{Effects, Failure, Now, Token};
+use crate::{
+    coordinator::{Effects, Failure, Now, Token},
+    group::{
+        Client, Response, Str, own, own_opt,
+        shard::{Continuation, Cx, GroupShard, Step},
+        timers::Kind,
+        types::GroupType,
+        wire,
+    },
+};
 
 /// The first version that makes a new dynamic member come back with the id it was given.
-pub(super) const REQUIRES_KNOWN_MEMBER_ID: i16 = 4;
+pub(in crate::group) const REQUIRES_KNOWN_MEMBER_ID: i16 = 4;
 /// The first version that can tell a returning static leader not to assign.
 const CAN_SKIP_ASSIGNMENT: i16 = 9;
 /// Ids and names are written with lengths of 16 bits, with a UUID appended to some.
-pub(super) const MAX_NAME_BYTES: usize = 32_000;
+pub(in crate::group) const MAX_NAME_BYTES: usize = 32_000;
 /// What one member may tell the leader of its group. The largest that are known of take a megabyte.
 const MAX_METADATA_BYTES: usize = 8 << 20;
 
 /// A JoinGroup, copied out of its request.
-pub(super) struct Join {
-    pub(super) token: Token,
-    pub(super) version: i16,
-    pub(super) member: Str,
-    pub(super) instance: Option<Str>,
-    pub(super) client: Client,
-    pub(super) protocol_type: Str,
-    pub(super) protocols: Vec<Protocol>,
-    pub(super) rebalance_timeout_ms: i32,
-    pub(super) session_timeout_ms: i32,
+pub(in crate::group) struct Join {
+    pub(in crate::group) token: Token,
+    pub(in crate::group) version: i16,
+    pub(in crate::group) member: Str,
+    pub(in crate::group) instance: Option<Str>,
+    pub(in crate::group) client: Client,
+    pub(in crate::group) protocol_type: Str,
+    pub(in crate::group) protocols: Vec<Protocol>,
+    pub(in crate::group) rebalance_timeout_ms: i32,
+    pub(in crate::group) session_timeout_ms: i32,
 }
 
 /// A static member that took another's place in a stable group, until that is committed.
 #[derive(Debug)]
-pub(super) struct Replacement {
+pub(in crate::group) struct Replacement {
     token: Token,
-    pub(super) group: Str,
+    pub(in crate::group) group: Str,
     version: i16,
     old: Str,
     new: Str,
@@ -105,7 +108,7 @@ impl Join {
 }
 
 /// The response to a failed JoinGroup.
-pub(super) fn error_response(member: &str, error: ResponseError) -> JoinGroupResponse {
+pub(in crate::group) fn error_response(member: &str, error: ResponseError) -> JoinGroupResponse {
     JoinGroupResponse::default()
         .with_error_code(error.code())
         .with_generation_id(-1)
@@ -114,7 +117,7 @@ pub(super) fn error_response(member: &str, error: ResponseError) -> JoinGroupRes
 }
 
 impl GroupShard {
-    pub(super) fn join(
+    pub(in crate::group) fn join(
         &mut self,
         token: Token,
         request: &JoinGroupRequest,
@@ -192,7 +195,7 @@ impl GroupShard {
     }
 
     /// A static member's replacement is committed, or refused.
-    pub(super) fn replaced(
+    pub(in crate::group) fn replaced(
         &mut self,
         replacement: Replacement,
         result: Result<(), Failure>,
@@ -264,7 +267,7 @@ impl Group {
             }
         } else if join.version >= REQUIRES_KNOWN_MEMBER_ID {
             self.pending_joins.insert(id.clone());
-            let timeout = super::millis(join.session_timeout_ms);
+            let timeout = crate::group::millis(join.session_timeout_ms);
             self.set_timer(Kind::Heartbeat(id.clone()), timeout, cx);
             cx.join_error(join.token, &id, ResponseError::MemberIdRequired);
         } else {

@@ -8,16 +8,18 @@ use kafka_protocol::{
     },
 };
 
-use super::{
-    Response,
-    classic::{Group, GroupState},
-    shard::{Cx, GroupShard},
+use super::{Group, GroupState};
+use crate::{
+    coordinator::{Effects, Now, Token},
+    group::{
+        Response,
+        shard::{Cx, GroupShard},
+    },
 };
-use crate::coordinator::{Effects, Now, Token};
 
 impl GroupShard {
     /// `request` names its members in the form of version 3 and later.
-    pub(super) fn leave(
+    pub(in crate::group) fn leave(
         &mut self,
         token: Token,
         request: &LeaveGroupRequest,
@@ -68,7 +70,7 @@ impl Group {
             let known = instance.and_then(|instance| self.static_members.get(instance));
             known.cloned().ok_or(ResponseError::UnknownMemberId)?
         } else {
-            let id = super::own(&member.member_id);
+            let id = crate::group::own(&member.member_id);
             if !self.pending_joins.contains(&id) {
                 self.validate_member(&id, instance)?;
             }
@@ -79,7 +81,10 @@ impl Group {
     }
 }
 
-pub(super) fn answer(member: &MemberIdentity, result: Result<(), ResponseError>) -> MemberResponse {
+pub(in crate::group) fn answer(
+    member: &MemberIdentity,
+    result: Result<(), ResponseError>,
+) -> MemberResponse {
     MemberResponse::default()
         .with_member_id(member.member_id.clone())
         .with_group_instance_id(member.group_instance_id.clone())

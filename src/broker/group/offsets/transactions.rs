@@ -9,14 +9,14 @@ use std::{cmp::Ordering, collections::VecDeque, sync::Arc};
 
 use kafka_protocol::{error::ResponseError, messages::OffsetCommitRequest};
 
-use super::{
-    Response,
-    offsets::Committer,
-    shard::{Checkpoint, GroupShard},
-};
+use super::Committer;
 use crate::{
     base::{CoordinationBug, ProducerEpoch, ProducerId},
     coordinator::{Effects, Now, Token},
+    group::{
+        Response,
+        shard::{Checkpoint, GroupShard},
+    },
     protocol::batch::Marker,
 };
 
@@ -44,7 +44,7 @@ pub struct Ticket {
 
 /// The latest markers, including any that were rolled back: their transactions are over as well.
 #[derive(Debug, Default)]
-pub(super) struct RecentMarkers {
+pub(in crate::group) struct RecentMarkers {
     end: Ticket,
     markers: VecDeque<Marker>,
 }
@@ -92,7 +92,7 @@ fn ends_epoch(marker: &Marker, epoch: ProducerEpoch) -> bool {
 }
 
 impl GroupShard {
-    pub(super) fn commit_in_transaction(
+    pub(in crate::group) fn commit_in_transaction(
         &mut self,
         token: Token,
         commit: &TransactionalCommit,
@@ -127,7 +127,7 @@ impl GroupShard {
     ///
     /// The log fences earlier coordinators, and earlier epochs of a producer without an open
     /// transaction. The shard then rolls back.
-    pub(super) fn end_transaction(
+    pub(in crate::group) fn end_transaction(
         &mut self,
         token: Token,
         marker: Marker,

@@ -1,9 +1,9 @@
 //! Fits committed offsets to the logs of a restored cluster.
 
-use super::state::{Change, OffsetTopic};
 use crate::{
     base::{Offset, PartitionIndex, TopicPartition},
     coordinator::Record,
+    group::state::{Change, OffsetTopic},
     metadata::MetadataImage,
 };
 

@@ -4,41 +4,43 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{
-    Str,
-    state::{GroupMetadata, MemberMetadata},
+use crate::{
+    coordinator::Token,
+    group::{
+        Str,
+        state::{GroupMetadata, MemberMetadata},
+    },
 };
-use crate::coordinator::Token;
 
 /// A protocol that a member supports, with what it tells the group's leader under it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Protocol {
-    pub(super) name: Str,
-    pub(super) metadata: Bytes,
+pub(in crate::group) struct Protocol {
+    pub(in crate::group) name: Str,
+    pub(in crate::group) metadata: Bytes,
 }
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Member {
-    pub(super) id: Str,
+pub(in crate::group) struct Member {
+    pub(in crate::group) id: Str,
     /// `group.instance.id` of a static member.
-    pub(super) instance: Option<Str>,
-    pub(super) client_id: Str,
-    pub(super) client_host: Str,
-    pub(super) rebalance_timeout_ms: i32,
-    pub(super) session_timeout_ms: i32,
+    pub(in crate::group) instance: Option<Str>,
+    pub(in crate::group) client_id: Str,
+    pub(in crate::group) client_host: Str,
+    pub(in crate::group) rebalance_timeout_ms: i32,
+    pub(in crate::group) session_timeout_ms: i32,
     /// In the member's order of preference; names are distinct.
-    pub(super) protocols: Vec<Protocol>,
-    pub(super) assignment: Bytes,
+    pub(in crate::group) protocols: Vec<Protocol>,
+    pub(in crate::group) assignment: Bytes,
     /// Joined in a rebalance that has not ended: it cannot send heartbeats yet.
-    pub(super) is_new: bool,
-    pub(super) awaiting_join: Option<Token>,
-    pub(super) awaiting_sync: Option<Token>,
+    pub(in crate::group) is_new: bool,
+    pub(in crate::group) awaiting_join: Option<Token>,
+    pub(in crate::group) awaiting_sync: Option<Token>,
 }
 
 impl Member {
     /// A member as the log has it.
-    pub(super) fn restore(member: &MemberMetadata, group: &GroupMetadata) -> Self {
+    pub(in crate::group) fn restore(member: &MemberMetadata, group: &GroupMetadata) -> Self {
         let protocol = group
             .protocol
             .iter()
@@ -59,7 +61,11 @@ impl Member {
     }
 
     /// The member as the log is to have it, with the assignment it is to get.
-    pub(super) fn record(&self, protocol: Option<&Str>, assignment: Bytes) -> MemberMetadata {
+    pub(in crate::group) fn record(
+        &self,
+        protocol: Option<&Str>,
+        assignment: Bytes,
+    ) -> MemberMetadata {
         MemberMetadata {
             id: self.id.clone(),
             instance: self.instance.clone(),
@@ -73,19 +79,23 @@ impl Member {
     }
 
     /// What it says under `protocol`; empty where it does not support that.
-    pub(super) fn metadata(&self, protocol: Option<&Str>) -> Bytes {
+    pub(in crate::group) fn metadata(&self, protocol: Option<&Str>) -> Bytes {
         let of = self.protocols.iter().find(|of| Some(&of.name) == protocol);
         of.map(|of| of.metadata.clone()).unwrap_or_default()
     }
 
     /// The protocol it likes best among those that every member supports.
-    pub(super) fn vote(&self, support: &BTreeMap<Str, usize>, members: usize) -> Option<&Str> {
+    pub(in crate::group) fn vote(
+        &self,
+        support: &BTreeMap<Str, usize>,
+        members: usize,
+    ) -> Option<&Str> {
         let names = self.protocols.iter().map(|protocol| &protocol.name);
         names.into_iter().find(|name| support.get(*name) == Some(&members))
     }
 
     /// Whether its session goes on although nothing was heard: it waits for an answer of ours.
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(in crate::group) fn is_waiting(&self) -> bool {
         !self.is_new && (self.awaiting_join.is_some() || self.awaiting_sync.is_some())
     }
 }
