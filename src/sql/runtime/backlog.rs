@@ -18,7 +18,8 @@ use tokio::{
 };
 
 use super::{
-    active::Environment, compute::Background, errors::During as _, fetcher::Arrivals, metadata,
+    compute::Background, errors::During as _, fetcher::Arrivals, metadata,
+    tasks::active::Environment,
 };
 use crate::model::{Result, plan::Input};
 

@@ -8,7 +8,7 @@ use ring::digest;
 use super::{
     Incarnation, PersistentQuery, Start, TaskId,
     metadata::{self, Right, Topic},
-    shuffle,
+    tasks::shuffle,
 };
 use crate::{
     model::{

@@ -4,42 +4,31 @@
 //! steps. Every kind of query reads through `fetcher`, and processes records in `task` on the
 //! threads of `compute`. `docs/internals/sql.md` describes the design.
 
-mod active;
 mod assignor;
 mod backlog;
-mod causes;
 mod compute;
 mod database;
-mod early_rows;
 mod errors;
-mod events;
 mod fetcher;
-mod input;
 mod layout;
 mod leftovers;
 mod membership;
 mod metadata;
-mod output;
 mod placement;
 mod processing_log;
 mod protocol;
 mod provision;
-mod pull;
-mod push;
 mod query;
-mod restore;
 mod run;
 #[cfg(test)]
 mod servers;
-mod shuffle;
 #[cfg(test)]
 mod simulation;
 mod statistics;
 mod status;
-mod store;
 mod supervisor;
-mod table_copy;
-mod task;
+mod tasks;
+mod transient;
 mod writer;
 
 use std::{
@@ -58,7 +47,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub(crate) use self::causes::ErrorReport;
+pub(crate) use self::transient::causes::ErrorReport;
 use self::{
     compute::{Background, Compute},
     database::Database,
@@ -66,16 +55,19 @@ use self::{
     layout::Names,
     processing_log::ProcessingLog,
     supervisor::{Definition, Supervisor},
-    table_copy::TableCopies,
+    transient::{
+        pull, push,
+        table_copy::{self, TableCopies},
+    },
 };
 pub use self::{
-    events::Events,
     leftovers::Replayed,
     processing_log::PROCESSING_LOG_COLUMNS,
     query::{
         Counters, Failure, Incarnation, OffsetReset, Owner, PartitionProgress, PersistentQuery,
         PullQuery, PushQuery, QuerySettings, QueryState, QueryStatus, Start, StartOffsets, TaskId,
     },
+    transient::events::Events,
 };
 pub(crate) use self::{
     query::StageProgress,

@@ -2,7 +2,7 @@
 
 use ottla_client::partition_for_key;
 
-use super::{compute::Worker, processing_log::Logger, shuffle::Partitioner};
+use super::{compute::Worker, processing_log::Logger, tasks::shuffle::Partitioner};
 use crate::{
     format::{Encoder, Registry},
     model::{

@@ -11,17 +11,19 @@ use tokio::{
 
 use super::{
     QueryState, TaskId,
-    active::{ActiveTasks, Environment, Sealed},
     compute::Background,
     database::Lease,
     errors::{self, During as _},
     layout::Layout,
     membership::{Liveness, Membership},
-    output::SinkLimits,
     protocol::{Member, Step, Wanted},
     provision,
-    restore::{self, Listed},
     supervisor::{Command, Context, Definition},
+    tasks::{
+        active::{ActiveTasks, Environment, Sealed},
+        output::SinkLimits,
+        restore::{self, Listed},
+    },
     writer::{self, EndOffsets, MAX_COMMIT_INTERVAL, Writer},
 };
 use crate::model::{Error, Result};

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-use super::{active::Sealed, causes::Causes};
+use super::{tasks::active::Sealed, transient::causes::Causes};
 
 /// The weight of a record in a rate falls to 1/e in this time.
 const RATE_SECONDS: f64 = 30.0;

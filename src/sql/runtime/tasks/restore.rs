@@ -4,25 +4,27 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_client::{Client, OffsetSpec};
 
-use super::{
-    Shared, TaskId,
-    compute::Worker,
-    database::{Keyspace, Lease},
-    fetcher::{self, Arrivals, Assignment, Reader},
-    layout::Layout,
-    metadata::{self, Topic},
-    protocol::{Changelog, Checkpoint},
-    status::Reporter,
+use crate::{
+    model::Result,
+    runtime::{
+        Shared, TaskId,
+        compute::Worker,
+        database::{Keyspace, Lease},
+        fetcher::{self, Arrivals, Assignment, Reader},
+        layout::Layout,
+        metadata::{self, Topic},
+        protocol::{Changelog, Checkpoint},
+        status::Reporter,
+    },
 };
-use crate::model::Result;
 
 /// The records of one write to RocksDB.
 const RECORDS_PER_WRITE: usize = 4096;
 
 /// A stateful task with its changelog partition.
-pub(super) type Listed = (TaskId, Topic, Changelog);
+pub(in crate::runtime) type Listed = (TaskId, Topic, Changelog);
 
-pub(super) async fn list_changelogs(
+pub(in crate::runtime) async fn list_changelogs(
     server: &Client,
     layout: &Layout,
     tasks: &[TaskId],
@@ -68,7 +70,7 @@ impl Replay {
 }
 
 /// Waits while a former owner's transaction is open. If it is cancelled, its progress is kept.
-pub(super) async fn restore(
+pub(in crate::runtime) async fn restore(
     shared: &Shared,
     server: Client,
     lease: &Arc<Lease>,

@@ -15,24 +15,24 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{
-    Owner, Shared,
-    compute::{Background, Worker},
-    database::Keyspace,
-    errors,
-    fetcher::{self, Arrivals, Assignment, Reader},
-    metadata::{self, Right},
-    processing_log::Logger,
-    status::Counted,
-};
 use crate::{
     encoding,
     format::{Decoder, RecordedNeeds},
     model::{Direction, Error, Event, Result, Source, Value, Window, WindowKind, Windowing},
+    runtime::{
+        Owner, Shared,
+        compute::{Background, Worker},
+        database::Keyspace,
+        errors,
+        fetcher::{self, Arrivals, Assignment, Reader},
+        metadata::{self, Right},
+        processing_log::Logger,
+        status::Counted,
+    },
 };
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+pub(in crate::runtime) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The records of one write, and the rows of one page.
 const PAGE: usize = 1024;
 const PAGE_BYTES: usize = 1 << 20;
@@ -42,7 +42,7 @@ const ROWS: u8 = 1;
 
 /// The copies of one server.
 #[derive(Default)]
-pub(super) struct TableCopies(Mutex<BTreeMap<CopyId, TableCopy>>);
+pub(in crate::runtime) struct TableCopies(Mutex<BTreeMap<CopyId, TableCopy>>);
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct CopyId {
@@ -63,7 +63,7 @@ struct TableCopy {
 impl TableCopies {
     /// Waits until the copy has caught up. A new copy reads its topic with the rights of `owner`.
     /// Fails unless `owner` may still read every schema that the copy has used.
-    pub(super) async fn open(
+    pub(in crate::runtime) async fn open(
         &self,
         shared: &Arc<Shared>,
         source: &Arc<Source>,
@@ -98,12 +98,12 @@ impl TableCopies {
         rows.needs.check(&*owner.subject_rights()).await.map(|()| rows)
     }
 
-    pub(super) fn remove(&self, name: &str) {
+    pub(in crate::runtime) fn remove(&self, name: &str) {
         self.0.lock().retain(|id, _| id.table != name);
     }
 
     /// Drops the copies that were last used at least `idle` ago.
-    pub(super) fn remove_idle(&self, idle: Duration) {
+    pub(in crate::runtime) fn remove_idle(&self, idle: Duration) {
         self.0.lock().retain(|_, copy| copy.used_at.elapsed() < idle);
     }
 }
@@ -150,22 +150,22 @@ fn retention_ms(window: &Windowing) -> i64 {
 }
 
 /// A range of keys that is read in pages.
-pub(super) struct KeyRange(Range<Vec<u8>>);
+pub(in crate::runtime) struct KeyRange(Range<Vec<u8>>);
 
 impl KeyRange {
-    pub(super) fn all() -> Self {
+    pub(in crate::runtime) fn all() -> Self {
         Self(vec![ROWS]..vec![ROWS + 1])
     }
 
     /// The windows of one key that start in `start_ms`.
-    pub(super) fn windows(key: &[Value], start_ms: &RangeInclusive<i64>) -> Self {
+    pub(in crate::runtime) fn windows(key: &[Value], start_ms: &RangeInclusive<i64>) -> Self {
         let window = |start_ms, end_ms| row_key(key, Some(Window { start_ms, end_ms }));
         let mut end = window(*start_ms.end(), i64::MAX);
         end.push(0);
         Self(window(*start_ms.start(), i64::MIN)..end)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::runtime) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
@@ -181,7 +181,7 @@ fn row_key(key: &[Value], window: Option<Window>) -> Vec<u8> {
 }
 
 /// A value is the record's partition and its event. Its format does not outlive the process.
-pub(super) struct Rows {
+pub(in crate::runtime) struct Rows {
     keyspace: Keyspace,
     /// `None` for a table without windows.
     retention_ms: Option<i64>,
@@ -190,16 +190,16 @@ pub(super) struct Rows {
     /// The rights on subjects that decoding the rows has needed.
     needs: Arc<RecordedNeeds>,
     /// Receives the records that the copy skips or alters.
-    pub(super) log: Arc<Logger>,
+    pub(in crate::runtime) log: Arc<Logger>,
 }
 
 impl Rows {
-    pub(super) fn get(&self, key: &[Value]) -> Result<Option<Event>> {
+    pub(in crate::runtime) fn get(&self, key: &[Value]) -> Result<Option<Event>> {
         self.keyspace.get(&row_key(key, None))?.map_or(Ok(None), |value| self.decode(&value))
     }
 
     /// Returns the next rows of `range`, and removes them from it.
-    pub(super) fn next_page(&self, range: &mut KeyRange) -> Result<Vec<Event>> {
+    pub(in crate::runtime) fn next_page(&self, range: &mut KeyRange) -> Result<Vec<Event>> {
         let mut events = Vec::new();
         self.visit_page(range, |_, event| events.extend(event))?;
         Ok(events)
@@ -317,7 +317,7 @@ impl Follower {
         report: &watch::Sender<Option<Result<()>>>,
     ) -> Result<()> {
         let (clients, client) =
-            super::connect(owner, &format!("table-{}", self.source.name)).await?;
+            crate::runtime::connect(owner, &format!("table-{}", self.source.name)).await?;
         tokio::select! {
             result = self.follow(client, report) => result,
             error = clients.revoked() => Err(Error::retriable(errors::owner(&error).message)),

@@ -6,14 +6,7 @@ use ottla_client::Partition;
 use tokio::time::Instant;
 
 use super::{
-    QuerySettings,
-    backlog::Gate,
-    compute::Worker,
-    fetcher::Reader,
     input::{Head, Input, Origin},
-    placement::Placement,
-    processing_log::Logger,
-    statistics::Traffic,
     store::TaskStore,
 };
 use crate::{
@@ -22,6 +15,10 @@ use crate::{
         plan::{Aggregation, Node, Stage},
     },
     operators::{self, Batch, MemoryStore, Sink},
+    runtime::{
+        QuerySettings, backlog::Gate, compute::Worker, fetcher::Reader, placement::Placement,
+        processing_log::Logger, statistics::Traffic,
+    },
 };
 
 /// The range of the number of events that the operators receive at a time.
@@ -33,7 +30,7 @@ const TIME_SLICE: Duration = Duration::from_millis(10);
 const LIVE_STATE_BYTES: usize = 8 << 20;
 
 /// Where a task's results go.
-pub(super) trait Destination: Send + 'static {
+pub(in crate::runtime) trait Destination: Send + 'static {
     /// May block for back-pressure. It reports the events that it cannot deliver to `log`.
     fn send(&mut self, events: Batch, log: &Logger, worker: &mut Worker) -> Result<()>;
 }
@@ -87,29 +84,29 @@ fn is_table(node: &Node, index: usize) -> bool {
 
 /// Whether the stage's tasks wait for repartitioned inputs, because the final results depend on the
 /// order in which they read their inputs.
-pub(super) fn awaits_shuffles(stage: &Stage, settings: &QuerySettings) -> bool {
+pub(in crate::runtime) fn awaits_shuffles(stage: &Stage, settings: &QuerySettings) -> bool {
     settings.max_task_idle.is_some()
         && stage.inputs.len() > 1
         && (0..stage.inputs.len()).any(|index| !is_table(&stage.root, index))
 }
 
 /// How long each of `ready` tasks runs, so that one round does not delay a commit much.
-pub(super) fn time_slice(ready: usize) -> Duration {
+pub(in crate::runtime) fn time_slice(ready: usize) -> Duration {
     TIME_SLICE * 8 / u32::try_from(ready).unwrap_or(u32::MAX).max(8)
 }
 
-pub(super) struct Parts<D> {
+pub(in crate::runtime) struct Parts<D> {
     /// One for each input of the stage.
-    pub(super) origins: Vec<Origin>,
+    pub(in crate::runtime) origins: Vec<Origin>,
     /// Each with the index of its repartitioned input.
-    pub(super) gates: Vec<(usize, Gate)>,
-    pub(super) placement: Option<Placement>,
-    pub(super) store: Option<TaskStore>,
-    pub(super) destination: D,
-    pub(super) log: Arc<Logger>,
+    pub(in crate::runtime) gates: Vec<(usize, Gate)>,
+    pub(in crate::runtime) placement: Option<Placement>,
+    pub(in crate::runtime) store: Option<TaskStore>,
+    pub(in crate::runtime) destination: D,
+    pub(in crate::runtime) log: Arc<Logger>,
 }
 
-pub(super) struct Runner<D> {
+pub(in crate::runtime) struct Runner<D> {
     operators: operators::Task,
     inputs: Vec<Input>,
     merge: Merge,
@@ -120,15 +117,15 @@ pub(super) struct Runner<D> {
     chunk: usize,
     log: Arc<Logger>,
     /// `None` for a stateless stage.
-    pub(super) store: Option<TaskStore>,
-    pub(super) destination: D,
+    pub(in crate::runtime) store: Option<TaskStore>,
+    pub(in crate::runtime) destination: D,
     /// Whether it has run since it was last flushed.
-    pub(super) is_dirty: bool,
+    pub(in crate::runtime) is_dirty: bool,
 }
 
 impl<D: Destination> Runner<D> {
     /// `stateful_tasks` is the number of the query's local tasks that share its cache.
-    pub(super) fn new(
+    pub(in crate::runtime) fn new(
         stage: &Arc<Stage>,
         parts: Parts<D>,
         settings: &QuerySettings,
@@ -160,42 +157,44 @@ impl<D: Destination> Runner<D> {
     }
 
     /// Whether [`step`](Self::step) would advance.
-    pub(super) fn is_ready(&mut self, now: Instant) -> bool {
+    pub(in crate::runtime) fn is_ready(&mut self, now: Instant) -> bool {
         self.inputs.iter().any(|input| input.needs_records() && input.has_undecoded())
             || self.choose(&self.heads(), now).is_some()
     }
 
     /// When it stops waiting for an idle input.
-    pub(super) fn wake_at(&self) -> Option<Instant> {
+    pub(in crate::runtime) fn wake_at(&self) -> Option<Instant> {
         Some(self.merge.idle_since.filter(|_| !self.is_gated)? + self.merge.max_idle?)
     }
 
     /// Whether any input has or may have unprocessed records.
-    pub(super) fn is_lagging(&self) -> bool {
+    pub(in crate::runtime) fn is_lagging(&self) -> bool {
         self.inputs.iter().any(|input| input.head() != Head::CaughtUp)
     }
 
     /// Whether every input has reached its end offset.
-    pub(super) fn is_finished(&self) -> bool {
+    pub(in crate::runtime) fn is_finished(&self) -> bool {
         let is_read = |input: &Input| input.reader().is_some_and(Reader::is_finished);
         self.inputs.iter().all(|input| input.next_offset().is_none() && is_read(input))
     }
 
-    pub(super) fn lag(&self) -> u64 {
+    pub(in crate::runtime) fn lag(&self) -> u64 {
         self.inputs.iter().map(Input::lag).sum()
     }
 
     /// What it has read from each source's topic since the last call.
-    pub(super) fn take_consumed(&mut self) -> impl Iterator<Item = (Arc<str>, Traffic)> {
+    pub(in crate::runtime) fn take_consumed(
+        &mut self,
+    ) -> impl Iterator<Item = (Arc<str>, Traffic)> {
         self.inputs.iter_mut().filter_map(Input::take_consumed)
     }
 
-    pub(super) fn uncommitted_bytes(&self) -> usize {
+    pub(in crate::runtime) fn uncommitted_bytes(&self) -> usize {
         self.store.as_ref().map_or(0, TaskStore::open_bytes)
     }
 
     /// The offset of each input's first unprocessed record.
-    pub(super) fn positions(&self) -> impl Iterator<Item = (Partition, i64)> {
+    pub(in crate::runtime) fn positions(&self) -> impl Iterator<Item = (Partition, i64)> {
         self.inputs.iter().filter_map(|input| {
             let reader = input.reader()?;
             let offset = input.next_offset().unwrap_or(reader.position());
@@ -204,7 +203,7 @@ impl<D: Destination> Runner<D> {
     }
 
     /// Processes records for about `slice`, or until its uncommitted state reaches `state_limit`.
-    pub(super) fn step(
+    pub(in crate::runtime) fn step(
         &mut self,
         slice: Duration,
         state_limit: usize,
@@ -233,7 +232,7 @@ impl<D: Destination> Runner<D> {
     }
 
     /// Emits the operators' coalesced updates, and writes their cached state to the store.
-    pub(super) fn flush(&mut self, worker: &mut Worker) -> Result<()> {
+    pub(in crate::runtime) fn flush(&mut self, worker: &mut Worker) -> Result<()> {
         self.is_dirty = false;
         self.call(worker, operators::Task::flush_into)
     }
@@ -298,10 +297,10 @@ impl<D: Destination> Runner<D> {
 }
 
 /// Connects operators to a destination.
-pub(super) struct Output<'a, D> {
-    pub(super) destination: &'a mut D,
-    pub(super) log: &'a Logger,
-    pub(super) worker: &'a mut Worker,
+pub(in crate::runtime) struct Output<'a, D> {
+    pub(in crate::runtime) destination: &'a mut D,
+    pub(in crate::runtime) log: &'a Logger,
+    pub(in crate::runtime) worker: &'a mut Worker,
 }
 
 impl<D: Destination> Sink for Output<'_, D> {

@@ -11,12 +11,13 @@ use std::{
 
 use tokio::sync::mpsc;
 
-use super::{
-    ErrorReport, SharedStatistics, compute::Worker, processing_log::Logger, task::Destination,
-};
 use crate::{
     model::{Error, Event, Result},
     operators::Batch,
+    runtime::{
+        ErrorReport, SharedStatistics, compute::Worker, processing_log::Logger,
+        tasks::task::Destination,
+    },
 };
 
 const QUEUE_BATCHES: usize = 2;
@@ -28,7 +29,7 @@ pub struct Events {
     receiver: Option<mpsc::Receiver<Result<Vec<Event>>>>,
     pub(crate) statistics: SharedStatistics,
     /// Of the table copy that a pull query reads.
-    pub(super) copy_statistics: Option<SharedStatistics>,
+    pub(in crate::runtime) copy_statistics: Option<SharedStatistics>,
 }
 
 impl Events {
@@ -52,7 +53,7 @@ impl futures::Stream for Events {
 
 /// The query's end of the channel. The stream ends when all clones are dropped.
 #[derive(Clone)]
-pub(super) struct ClientOutput {
+pub(in crate::runtime) struct ClientOutput {
     sender: mpsc::Sender<Result<Vec<Event>>>,
     /// What remains of the `LIMIT`.
     remaining: Arc<AtomicU64>,
@@ -60,7 +61,11 @@ pub(super) struct ClientOutput {
 }
 
 impl ClientOutput {
-    pub(super) fn new(limit: Option<u64>, keeps_tombstones: bool, log: &Logger) -> (Self, Events) {
+    pub(in crate::runtime) fn new(
+        limit: Option<u64>,
+        keeps_tombstones: bool,
+        log: &Logger,
+    ) -> (Self, Events) {
         let (sender, receiver) = mpsc::channel(QUEUE_BATCHES);
         let remaining = Arc::new(AtomicU64::new(limit.unwrap_or(u64::MAX)));
         let statistics = log.statistics.clone();
@@ -69,12 +74,15 @@ impl ClientOutput {
     }
 
     /// Whether the limit is reached or the client is gone.
-    pub(super) fn is_done(&self) -> bool {
+    pub(in crate::runtime) fn is_done(&self) -> bool {
         self.remaining.load(Ordering::Acquire) == 0 || self.sender.is_closed()
     }
 
     /// Runs a query in the background, until it ends or the client is gone.
-    pub(super) fn supervise(self, query: impl Future<Output = Result<()>> + Send + 'static) {
+    pub(in crate::runtime) fn supervise(
+        self,
+        query: impl Future<Output = Result<()>> + Send + 'static,
+    ) {
         tokio::spawn(async move {
             let result = tokio::select! {
                 result = query => result,

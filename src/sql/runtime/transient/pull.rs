@@ -3,22 +3,23 @@
 use std::sync::Arc;
 
 use super::{
-    PullQuery, Shared,
-    compute::Worker,
     events::{ClientOutput, Events},
-    processing_log::Logger,
     table_copy::{KeyRange, Rows},
-    task,
 };
 use crate::{
     model::{Error, Event, Headers, Result},
     operators::{self, MemoryStore},
+    runtime::{PullQuery, Shared, compute::Worker, processing_log::Logger, tasks::task},
 };
 
 /// The keys that are looked up at a time. A query with more waits for a core, like a scan.
 const KEYS_PER_PAGE: usize = 256;
 
-pub(super) fn start(shared: &Shared, query: PullQuery, rows: Arc<Rows>) -> Result<Events> {
+pub(in crate::runtime) fn start(
+    shared: &Shared,
+    query: PullQuery,
+    rows: Arc<Rows>,
+) -> Result<Events> {
     let [stage] = &query.topology.stages[..] else {
         return Err(Error::fatal("the plan of a pull query must have one stage"));
     };

@@ -2,7 +2,6 @@
 
 use ottla_client::partition_for_key;
 
-use super::{compute::Worker, processing_log::Logger};
 use crate::{
     encoding,
     format::{Encoder, Registry},
@@ -10,10 +9,14 @@ use crate::{
         ErrorKind, Event, Rejected, RejectedAt, Result, Value,
         plan::{Input, Partitioning, Topology},
     },
+    runtime::{compute::Worker, processing_log::Logger},
 };
 
 /// The stage and the input that read the results of `stage`. `None` for the last stage.
-pub(super) fn consumer(topology: &Topology, stage: usize) -> Option<(usize, usize, &Partitioning)> {
+pub(in crate::runtime) fn consumer(
+    topology: &Topology,
+    stage: usize,
+) -> Option<(usize, usize, &Partitioning)> {
     topology.stages.iter().enumerate().find_map(|(consumer, candidate)| {
         candidate.inputs.iter().enumerate().find_map(|(index, input)| match input {
             Input::Shuffle { stage: from, partitioning } if *from == stage => {
@@ -24,7 +27,7 @@ pub(super) fn consumer(topology: &Topology, stage: usize) -> Option<(usize, usiz
     })
 }
 
-pub(super) struct Partitioner {
+pub(in crate::runtime) struct Partitioner {
     /// Encodes keys as a source's producers do. Without it, the internal encoding applies.
     encoder: Option<Box<Encoder>>,
     partitions: i32,
@@ -32,7 +35,7 @@ pub(super) struct Partitioner {
 }
 
 impl Partitioner {
-    pub(super) fn new(
+    pub(in crate::runtime) fn new(
         partitioning: &Partitioning,
         partitions: i32,
 
@@ -46,7 +49,7 @@ impl Partitioner {
     }
 
     /// `None` if the key cannot be encoded, which is logged.
-    pub(super) fn partition(
+    pub(in crate::runtime) fn partition(
         &mut self,
         event: &Event,
         log: &Logger,

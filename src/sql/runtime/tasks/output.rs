@@ -5,29 +5,28 @@ use std::sync::Arc;
 use ottla_client::{Client, Record, Resource, WireError};
 use ottla_core::base::Clock;
 
-use super::{
-    compute::Worker,
-    errors::During as _,
-    metadata::Topic,
-    processing_log::Logger,
-    provision::INTERNAL_BATCH_BYTES,
-    shuffle::Partitioner,
-    statistics::Traffic,
-    task::Destination,
-    writer::{Outbox, RECORD_OVERHEAD_BYTES},
-};
+use super::{shuffle::Partitioner, task::Destination};
 use crate::{
     encoding,
     format::Encoder,
     model::{Error, Rejected, RejectedAt, Result, headers_size},
     operators::Batch,
+    runtime::{
+        compute::Worker,
+        errors::During as _,
+        metadata::Topic,
+        processing_log::Logger,
+        provision::INTERNAL_BATCH_BYTES,
+        statistics::Traffic,
+        writer::{Outbox, RECORD_OVERHEAD_BYTES},
+    },
 };
 
 /// What the sink's topic accepts. The broker would fail the whole transaction for one other record,
 /// again after every restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct SinkLimits {
-    pub(super) max_batch_bytes: usize,
+pub(in crate::runtime) struct SinkLimits {
+    pub(in crate::runtime) max_batch_bytes: usize,
     is_compacted: bool,
     before_max_ms: i64,
     after_max_ms: i64,
@@ -35,7 +34,7 @@ pub(super) struct SinkLimits {
 
 impl SinkLimits {
     /// Assumes Kafka's defaults if the server may not describe the topic's configs.
-    pub(super) async fn describe(server: &Client, topic: &str) -> Result<Self> {
+    pub(in crate::runtime) async fn describe(server: &Client, topic: &str) -> Result<Self> {
         let configs = match server
             .describe_configs(&Resource::Topic(topic.to_owned()), None, false)
             .await
@@ -72,7 +71,7 @@ impl SinkLimits {
     }
 }
 
-pub(super) enum Route {
+pub(in crate::runtime) enum Route {
     Sink {
         encoder: Box<Encoder>,
         limits: SinkLimits,
@@ -82,13 +81,13 @@ pub(super) enum Route {
     Repartition(Partitioner),
 }
 
-pub(super) struct TopicOutput {
-    pub(super) route: Route,
-    pub(super) topic: Topic,
-    pub(super) outbox: Arc<Outbox>,
-    pub(super) clock: Arc<dyn Clock>,
+pub(in crate::runtime) struct TopicOutput {
+    pub(in crate::runtime) route: Route,
+    pub(in crate::runtime) topic: Topic,
+    pub(in crate::runtime) outbox: Arc<Outbox>,
+    pub(in crate::runtime) clock: Arc<dyn Clock>,
     /// The records written to the sink. The owner resets it.
-    pub(super) produced: Traffic,
+    pub(in crate::runtime) produced: Traffic,
 }
 
 impl Destination for TopicOutput {

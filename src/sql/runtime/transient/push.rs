@@ -10,27 +10,29 @@ use ottla_client::OffsetSpec;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::{
-    PushQuery, Shared,
-    compute::{Compute, Worker},
-    errors,
-    events::{ClientOutput, Events},
-    fetcher::{self, Arrivals, Assignment, Reader},
-    input::{Mailbox, Origin},
-    layout,
-    metadata::{self, Right},
-    placement::Placement,
-    processing_log::Logger,
-    provision,
-    shuffle::{self, Partitioner},
-    status::Counted,
-    store::TaskStore,
-    task::{self, Destination, Runner},
-};
+use super::events::{ClientOutput, Events};
 use crate::{
     format::Decoder,
     model::{Error, Result, plan::Input},
     operators::{Batch, is_stateful},
+    runtime::{
+        PushQuery, Shared,
+        compute::{Compute, Worker},
+        errors,
+        fetcher::{self, Arrivals, Assignment, Reader},
+        layout,
+        metadata::{self, Right},
+        placement::Placement,
+        processing_log::Logger,
+        provision,
+        status::Counted,
+        tasks::{
+            input::{Mailbox, Origin},
+            shuffle::{self, Partitioner},
+            store::TaskStore,
+            task::{self, Destination, Runner},
+        },
+    },
 };
 
 /// The size of the events in one shuffle at which the stage before it waits.
@@ -85,8 +87,12 @@ fn has_cached(task: &Runner<Results>) -> bool {
 }
 
 /// With `is_scan`, the query reads from the earliest offsets to the current ends, and then ends.
-pub(super) async fn start(shared: &Shared, query: PushQuery, is_scan: bool) -> Result<Events> {
-    let (clients, client) = super::connect(&*query.owner, &query.id).await?;
+pub(in crate::runtime) async fn start(
+    shared: &Shared,
+    query: PushQuery,
+    is_scan: bool,
+) -> Result<Events> {
+    let (clients, client) = crate::runtime::connect(&*query.owner, &query.id).await?;
     let mut partitions: Vec<i32> = query.topology.stages.iter().map(|it| it.partitions).collect();
     let sources = layout::sources(&query.topology)?;
     let topics = if let ([(source, _)], [partitions]) = (&sources[..], &mut partitions[..]) {
@@ -127,7 +133,10 @@ pub(super) async fn start(shared: &Shared, query: PushQuery, is_scan: bool) -> R
         compute: shared.compute.clone(),
         arrivals,
         output: output.clone(),
-        flush_interval: query.settings.commit_interval.min(super::writer::MAX_COMMIT_INTERVAL),
+        flush_interval: query
+            .settings
+            .commit_interval
+            .min(crate::runtime::writer::MAX_COMMIT_INTERVAL),
     };
     output.supervise(async move {
         let _held = (fetcher, Counted::new(gauge!("ottla_sql_transient_queries")));

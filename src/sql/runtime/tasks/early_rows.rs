@@ -15,7 +15,7 @@ const MAX_ROWS: usize = 1 << 16;
 
 /// The rows of one table that were applied before the stream reached their timestamps.
 #[derive(Default)]
-pub(super) struct EarlyRows {
+pub(in crate::runtime) struct EarlyRows {
     /// By the hash of their key.
     timestamps_ms: BTreeMap<u64, i64>,
     by_time: BTreeSet<(i64, u64)>,
@@ -25,7 +25,7 @@ pub(super) struct EarlyRows {
 impl EarlyRows {
     /// Notes a row that is applied while the stream's next record has the timestamp `stream_ms`.
     /// Returns true if the row is early but cannot be remembered.
-    pub(super) fn apply(&mut self, row: &Event, stream_ms: Option<i64>) -> bool {
+    pub(in crate::runtime) fn apply(&mut self, row: &Event, stream_ms: Option<i64>) -> bool {
         let is_early = stream_ms.is_some_and(|stream_ms| row.timestamp_ms > stream_ms);
         if !is_early && self.by_time.is_empty() {
             return false;
@@ -43,7 +43,7 @@ impl EarlyRows {
     }
 
     /// Whether a stream's record meets an early row.
-    pub(super) fn meets(&mut self, record: &Event) -> bool {
+    pub(in crate::runtime) fn meets(&mut self, record: &Event) -> bool {
         while let Some(&(timestamp_ms, hash)) = self.by_time.first()
             && timestamp_ms <= record.timestamp_ms
         {

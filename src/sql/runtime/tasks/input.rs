@@ -4,14 +4,15 @@ use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::Mutex;
 
-use super::{
-    compute::Worker, early_rows::EarlyRows, fetcher::Reader, placement::Placement,
-    processing_log::Logger, statistics::Traffic,
-};
+use super::early_rows::EarlyRows;
 use crate::{
     encoding,
     format::Decoder,
     model::{Event, Headers, Result, Value, event_size},
+    runtime::{
+        compute::Worker, fetcher::Reader, placement::Placement, processing_log::Logger,
+        statistics::Traffic,
+    },
 };
 
 /// The size of an input's decoded events at which it decodes no more.
@@ -21,19 +22,19 @@ const LOOKAHEAD_EVENTS: usize = 8192;
 
 /// The events of an in-memory shuffle that wait for one task.
 #[derive(Default)]
-pub(super) struct Mailbox {
+pub(in crate::runtime) struct Mailbox {
     events: VecDeque<Event>,
     bytes: usize,
     /// Whether the upstream stage has input that it has not processed.
-    pub(super) is_lagging: bool,
+    pub(in crate::runtime) is_lagging: bool,
 }
 
 impl Mailbox {
-    pub(super) const fn bytes(&self) -> usize {
+    pub(in crate::runtime) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn push(&mut self, event: Event) {
+    pub(in crate::runtime) fn push(&mut self, event: Event) {
         self.bytes += event_size(&event);
         self.events.push_back(event);
     }
@@ -51,14 +52,14 @@ impl Mailbox {
     }
 }
 
-pub(super) enum Origin {
+pub(in crate::runtime) enum Origin {
     Source(Reader, Box<Decoder>),
     Repartition(Reader),
     Memory(Arc<Mutex<Mailbox>>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Head {
+pub(in crate::runtime) enum Head {
     Event {
         timestamp_ms: i64,
         is_table: bool,
@@ -70,7 +71,7 @@ pub(super) enum Head {
 
 impl Head {
     /// The timestamp of a stream's next record.
-    pub(super) const fn stream_ms(&self) -> Option<i64> {
+    pub(in crate::runtime) const fn stream_ms(&self) -> Option<i64> {
         match self {
             Self::Event { timestamp_ms, is_table: false } => Some(*timestamp_ms),
             _ => None,
@@ -111,7 +112,7 @@ impl Decoded {
     }
 }
 
-pub(super) struct Input {
+pub(in crate::runtime) struct Input {
     origin: Origin,
     /// A table's record precedes a stream's record with the same timestamp.
     is_table: bool,
@@ -123,13 +124,13 @@ pub(super) struct Input {
 
 impl Input {
     /// `is_awaited` is whether the task waits for inputs that lag, to join a stream.
-    pub(super) fn new(origin: Origin, is_table: bool, is_awaited: bool) -> Self {
+    pub(in crate::runtime) fn new(origin: Origin, is_table: bool, is_awaited: bool) -> Self {
         let looks_ahead = is_table && is_awaited && !matches!(origin, Origin::Source(..));
         let lookahead = looks_ahead.then(Lookahead::default);
         Self { origin, is_table, decoded: VecDeque::new(), lookahead, consumed: Traffic::default() }
     }
 
-    pub(super) const fn reader(&self) -> Option<&Reader> {
+    pub(in crate::runtime) const fn reader(&self) -> Option<&Reader> {
         match &self.origin {
             Origin::Source(reader, _) | Origin::Repartition(reader) => Some(reader),
             Origin::Memory(_) => None,
@@ -137,20 +138,20 @@ impl Input {
     }
 
     /// The offset of the first decoded event.
-    pub(super) fn next_offset(&self) -> Option<i64> {
+    pub(in crate::runtime) fn next_offset(&self) -> Option<i64> {
         self.decoded.front().map(|decoded| decoded.offset)
     }
 
     /// The offset after every record that is known to exist.
-    pub(super) fn known_end(&self) -> i64 {
+    pub(in crate::runtime) fn known_end(&self) -> i64 {
         self.reader().map_or(0, |reader| reader.position() + reader.lag().unwrap_or(0))
     }
 
-    pub(super) fn lag(&self) -> u64 {
+    pub(in crate::runtime) fn lag(&self) -> u64 {
         self.reader().and_then(Reader::lag).unwrap_or(0).unsigned_abs() + self.decoded.len() as u64
     }
 
-    pub(super) fn has_undecoded(&self) -> bool {
+    pub(in crate::runtime) fn has_undecoded(&self) -> bool {
         match &self.origin {
             Origin::Source(reader, _) | Origin::Repartition(reader) => reader.has_data(),
             Origin::Memory(mailbox) => !mailbox.lock().events.is_empty(),
@@ -158,7 +159,7 @@ impl Input {
     }
 
     /// Whether more records could change its [`head`](Self::head).
-    pub(super) fn needs_records(&self) -> bool {
+    pub(in crate::runtime) fn needs_records(&self) -> bool {
         self.lookahead.as_ref().map_or(self.decoded.is_empty(), |lookahead| {
             self.decoded.len() < LOOKAHEAD_EVENTS / 2 && lookahead.bytes < WAITING_BYTES / 2
         })
@@ -166,7 +167,7 @@ impl Input {
 
     /// How many records to decode to fill a chunk. One read has a bounded size, but the events of
     /// an input that waits for another would add up.
-    pub(super) fn wanted(&self, chunk: usize) -> usize {
+    pub(in crate::runtime) fn wanted(&self, chunk: usize) -> usize {
         let bytes = || match &self.lookahead {
             Some(lookahead) => lookahead.bytes,
             None => self.decoded.iter().map(Decoded::size).sum(),
@@ -178,14 +179,19 @@ impl Input {
 
     /// Notes that the task applies its `row` while the stream's next record has the timestamp
     /// `stream_ms`.
-    pub(super) fn note_row(&mut self, row: &Event, stream_ms: Option<i64>, log: &Logger) {
+    pub(in crate::runtime) fn note_row(
+        &mut self,
+        row: &Event,
+        stream_ms: Option<i64>,
+        log: &Logger,
+    ) {
         if self.lookahead.as_mut().is_some_and(|it| it.early_rows.apply(row, stream_ms)) {
             log.joined_later_row();
         }
     }
 
     /// Notes that the task joins a stream's `record` with this input.
-    pub(super) fn note_record(&mut self, record: &Event, log: &Logger) {
+    pub(in crate::runtime) fn note_record(&mut self, record: &Event, log: &Logger) {
         self.pass(record.timestamp_ms);
         if self.lookahead.as_mut().is_some_and(|it| it.early_rows.meets(record)) {
             log.joined_later_row();
@@ -212,7 +218,7 @@ impl Input {
         is_lagging || self.has_undecoded()
     }
 
-    pub(super) fn head(&self) -> Head {
+    pub(in crate::runtime) fn head(&self) -> Head {
         // A push query has no gate that would make the task wait for the rows to look at.
         let is_filled_here = self.lookahead.is_some() && matches!(self.origin, Origin::Memory(_));
         if is_filled_here && self.needs_records() && self.is_behind() {
@@ -226,7 +232,7 @@ impl Input {
         if self.is_behind() { Head::Lagging } else { Head::CaughtUp }
     }
 
-    pub(super) fn pop(&mut self) -> Option<(Headers, Event)> {
+    pub(in crate::runtime) fn pop(&mut self) -> Option<(Headers, Event)> {
         let decoded = self.decoded.pop_front()?;
         if let Some(lookahead) = &mut self.lookahead {
             lookahead.bytes -= decoded.size();
@@ -239,12 +245,12 @@ impl Input {
     }
 
     /// A source's topic, and what was consumed since the last call.
-    pub(super) fn take_consumed(&mut self) -> Option<(Arc<str>, Traffic)> {
+    pub(in crate::runtime) fn take_consumed(&mut self) -> Option<(Arc<str>, Traffic)> {
         let Origin::Source(reader, _) = &self.origin else { return None };
         Some((Arc::clone(&reader.partition.topic), std::mem::take(&mut self.consumed)))
     }
 
-    pub(super) fn decode(
+    pub(in crate::runtime) fn decode(
         &mut self,
         limit: usize,
         mut placement: Option<&mut Placement>,

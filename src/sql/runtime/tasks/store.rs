@@ -9,8 +9,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{database::Keyspace, protocol::Checkpoint};
-use crate::model::{Direction, Entry, Error, Result, Store};
+use crate::{
+    model::{Direction, Entry, Error, Result, Store},
+    runtime::{database::Keyspace, protocol::Checkpoint},
+};
 
 /// The memory of a buffered write besides its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
@@ -20,7 +22,7 @@ const EXCESS_BYTES: usize = 256 << 20;
 /// `None` is a deletion.
 type Writes = BTreeMap<Box<[u8]>, Option<Bytes>>;
 
-pub(super) struct TaskStore {
+pub(in crate::runtime) struct TaskStore {
     keyspace: Keyspace,
     /// The writes of the current transaction.
     open: Writes,
@@ -33,12 +35,12 @@ pub(super) struct TaskStore {
 
 impl TaskStore {
     /// `expected_bytes` is the query's limit on uncommitted state, plus its cache.
-    pub(super) fn durable(keyspace: Keyspace, expected_bytes: usize) -> Self {
+    pub(in crate::runtime) fn durable(keyspace: Keyspace, expected_bytes: usize) -> Self {
         assert!(!keyspace.is_temporary());
         Self::new(keyspace, expected_bytes.saturating_add(EXCESS_BYTES))
     }
 
-    pub(super) fn temporary(keyspace: Keyspace, spill_bytes: usize) -> Self {
+    pub(in crate::runtime) fn temporary(keyspace: Keyspace, spill_bytes: usize) -> Self {
         assert!(keyspace.is_temporary());
         Self::new(keyspace, spill_bytes)
     }
@@ -48,19 +50,19 @@ impl TaskStore {
     }
 
     /// The memory of the current transaction's writes.
-    pub(super) const fn open_bytes(&self) -> usize {
+    pub(in crate::runtime) const fn open_bytes(&self) -> usize {
         self.open_bytes
     }
 
     /// Ends the current transaction's writes, and returns them for the changelog.
-    pub(super) fn seal(&mut self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    pub(in crate::runtime) fn seal(&mut self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         assert!(self.sealed.is_empty(), "the previous commit was not applied");
         (self.sealed, self.open_bytes) = (std::mem::take(&mut self.open), 0);
         changes(&self.sealed)
     }
 
     /// Moves the sealed writes to RocksDB, after their transaction has committed.
-    pub(super) fn apply(&mut self, checkpoint: Option<&Checkpoint>) -> Result<()> {
+    pub(in crate::runtime) fn apply(&mut self, checkpoint: Option<&Checkpoint>) -> Result<()> {
         self.keyspace.write(changes(&std::mem::take(&mut self.sealed)), checkpoint)
     }
 

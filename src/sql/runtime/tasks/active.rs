@@ -9,28 +9,30 @@ use ottla_client::{Client, Partition};
 use tokio::time::Instant;
 
 use super::{
-    PersistentQuery, TaskId,
-    backlog::{Backlog, Gate},
-    compute::{Background, Compute, Worker},
-    database::Keyspace,
-    fetcher::{self, Arrivals, Assignment},
     input::Origin,
-    layout::Layout,
-    metadata::Topic,
     output::{Route, SinkLimits, TopicOutput},
-    placement::Placement,
-    protocol::Checkpoint,
-    provision::INTERNAL_BATCH_BYTES,
     shuffle::{self, Partitioner},
-    statistics::Traffic,
     store::TaskStore,
-    supervisor::Context,
     task::{self, Runner},
-    writer::{EndOffsets, Outbox},
 };
 use crate::{
     format::{Decoder, Encoder},
     model::{Error, Result, plan::Input},
+    runtime::{
+        PersistentQuery, TaskId,
+        backlog::{Backlog, Gate},
+        compute::{Background, Compute, Worker},
+        database::Keyspace,
+        fetcher::{self, Arrivals, Assignment},
+        layout::Layout,
+        metadata::Topic,
+        placement::Placement,
+        protocol::Checkpoint,
+        provision::INTERNAL_BATCH_BYTES,
+        statistics::Traffic,
+        supervisor::Context,
+        writer::{EndOffsets, Outbox},
+    },
 };
 
 struct Task {
@@ -69,22 +71,22 @@ impl Task {
 
 /// What a commit contains besides its records.
 #[derive(Default)]
-pub(super) struct Sealed {
-    pub(super) offsets: BTreeMap<Partition, i64>,
+pub(in crate::runtime) struct Sealed {
+    pub(in crate::runtime) offsets: BTreeMap<Partition, i64>,
     /// One entry for each source of each task, with its topic.
-    pub(super) consumed: Vec<(Arc<str>, Traffic)>,
-    pub(super) produced: Traffic,
-    pub(super) at_ms: i64,
+    pub(in crate::runtime) consumed: Vec<(Arc<str>, Traffic)>,
+    pub(in crate::runtime) produced: Traffic,
+    pub(in crate::runtime) at_ms: i64,
 }
 
 /// What a run of a query keeps across generations.
-pub(super) struct Environment<'a> {
-    pub(super) context: &'a Context,
-    pub(super) query: &'a PersistentQuery,
-    pub(super) layout: &'a Layout,
-    pub(super) limits: SinkLimits,
-    pub(super) owner: &'a Client,
-    pub(super) outbox: Arc<Outbox>,
+pub(in crate::runtime) struct Environment<'a> {
+    pub(in crate::runtime) context: &'a Context,
+    pub(in crate::runtime) query: &'a PersistentQuery,
+    pub(in crate::runtime) layout: &'a Layout,
+    pub(in crate::runtime) limits: SinkLimits,
+    pub(in crate::runtime) owner: &'a Client,
+    pub(in crate::runtime) outbox: Arc<Outbox>,
 }
 
 impl Environment<'_> {
@@ -111,17 +113,17 @@ impl Environment<'_> {
     }
 }
 
-pub(super) struct ActiveTasks {
+pub(in crate::runtime) struct ActiveTasks {
     compute: Compute,
     tasks: Vec<Task>,
-    pub(super) arrivals: Arc<Arrivals>,
+    pub(in crate::runtime) arrivals: Arc<Arrivals>,
     /// The fetchers, and the watchers of backlogs.
     _background: Vec<Background>,
 }
 
 impl ActiveTasks {
     /// `offsets` has an entry for every input partition of `ids`.
-    pub(super) fn start(
+    pub(in crate::runtime) fn start(
         environment: &Environment<'_>,
         ids: &[TaskId],
         offsets: &BTreeMap<Partition, i64>,
@@ -146,7 +148,7 @@ impl ActiveTasks {
         let arrivals = Arc::new(Arrivals::default());
         let group = &context.names.group;
         let (source_fetcher, sources) =
-            fetcher::spawn(super::fork(owner, group)?, sources, &arrivals);
+            fetcher::spawn(crate::runtime::fork(owner, group)?, sources, &arrivals);
         let (fetcher, repartitions) =
             fetcher::spawn(shared.client(group)?, repartitions, &arrivals);
         let (mut sources, mut repartitions) = (sources.into_iter(), repartitions.into_iter());
@@ -206,7 +208,7 @@ impl ActiveTasks {
     }
 
     /// Gives each ready task a time slice, and returns whether there was one.
-    pub(super) async fn process(&mut self, uncommitted_limit: usize) -> Result<bool> {
+    pub(in crate::runtime) async fn process(&mut self, uncommitted_limit: usize) -> Result<bool> {
         let now = Instant::now();
         let ready =
             self.tasks.iter_mut().map(|task| usize::from(task.runner.is_ready(now))).sum::<usize>();
@@ -220,7 +222,7 @@ impl ActiveTasks {
     }
 
     /// Hands all uncommitted results and state to the outbox.
-    pub(super) async fn seal(&mut self, now_ms: i64) -> Result<Sealed> {
+    pub(in crate::runtime) async fn seal(&mut self, now_ms: i64) -> Result<Sealed> {
         let seal = move |task: &mut Task, worker: &mut Worker| task.seal(now_ms, worker);
         self.compute.for_each(&mut self.tasks, |task| task.runner.is_dirty, seal).await?;
         let mut sealed = Sealed { at_ms: now_ms, ..Sealed::default() };
@@ -236,7 +238,11 @@ impl ActiveTasks {
     }
 
     /// Writes the state of a committed transaction to RocksDB.
-    pub(super) async fn apply(&mut self, sealed: &Sealed, end_offsets: EndOffsets) -> Result<()> {
+    pub(in crate::runtime) async fn apply(
+        &mut self,
+        sealed: &Sealed,
+        end_offsets: EndOffsets,
+    ) -> Result<()> {
         self.tasks.iter_mut().for_each(|task| task.is_sealed &= task.changelog.is_some());
         let (end_offsets, at_ms) = (Arc::new(end_offsets), sealed.at_ms);
         let apply = move |task: &mut Task, _: &mut Worker| task.apply(&end_offsets, at_ms);
@@ -244,7 +250,7 @@ impl ActiveTasks {
     }
 
     /// Renews the checkpoints of idle tasks, which this member owned at `confirmed_ms`.
-    pub(super) async fn close(mut self, confirmed_ms: i64) -> Result<()> {
+    pub(in crate::runtime) async fn close(mut self, confirmed_ms: i64) -> Result<()> {
         assert!(self.tasks.iter().all(|task| !task.is_sealed && !task.runner.is_dirty));
         let renew =
             move |task: &mut Task, _: &mut Worker| task.apply(&EndOffsets::new(), confirmed_ms);
@@ -254,15 +260,15 @@ impl ActiveTasks {
             .map(drop)
     }
 
-    pub(super) fn uncommitted_bytes(&self) -> usize {
+    pub(in crate::runtime) fn uncommitted_bytes(&self) -> usize {
         self.tasks.iter().map(|task| task.runner.uncommitted_bytes()).sum()
     }
 
-    pub(super) fn lag(&self) -> u64 {
+    pub(in crate::runtime) fn lag(&self) -> u64 {
         self.tasks.iter().map(|task| task.runner.lag()).sum()
     }
 
-    pub(super) fn wake_at(&self) -> Option<Instant> {
+    pub(in crate::runtime) fn wake_at(&self) -> Option<Instant> {
         self.tasks.iter().filter_map(|task| task.runner.wake_at()).min()
     }
 }

@@ -2,8 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::SharedStatistics;
-use crate::model::Rejected;
+use crate::{model::Rejected, runtime::SharedStatistics};
 
 /// The causes that a query keeps, and the length of each.
 const CAUSES: usize = 3;
@@ -26,7 +25,7 @@ struct Cause {
 }
 
 impl Causes {
-    pub(super) fn add(&mut self, rejected: &Rejected, count: u64, is_skipped: bool) {
+    pub(in crate::runtime) fn add(&mut self, rejected: &Rejected, count: u64, is_skipped: bool) {
         self.may_have_altered |= !is_skipped;
         // The place of a syntax error would make each record a cause of its own.
         let message = rejected.error.message.split(" at line ").next().unwrap_or_default();
@@ -43,7 +42,7 @@ impl Causes {
 
 /// The errors behind one result: the query's own, and those of the table copy that it reads.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ErrorReport(pub(super) Vec<SharedStatistics>);
+pub(crate) struct ErrorReport(pub(in crate::runtime) Vec<SharedStatistics>);
 
 impl From<SharedStatistics> for ErrorReport {
     fn from(statistics: SharedStatistics) -> Self {
