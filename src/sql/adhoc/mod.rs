@@ -20,22 +20,17 @@
 //! | `isolation` | runs all of this in a process of its own, under a memory limit |
 //! | `threads`, `batches` | its threads, and the sizes of its batches |
 
-mod arithmetic;
 mod attempts;
 mod batches;
 mod bounds;
 mod clauses;
 mod constructors;
 mod contain;
-mod doubles;
 mod errors;
-mod frames;
 mod isolation;
 mod ksql_function;
-mod literals;
-mod mean;
-mod median;
 mod names;
+mod numeric;
 mod parse;
 mod reader;
 mod rewrite;
@@ -47,15 +42,12 @@ mod session;
 mod skipped;
 #[cfg(test)]
 mod standard;
-mod sum;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod threads;
 mod topic;
 mod using;
-mod vectors;
-mod zeros;
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -15,7 +15,9 @@ use sqlparser::ast::{
     VisitMut as _, VisitorMut, WildcardAdditionalOptions,
 };
 
-use super::{errors::position, ksql_function, literals, names::Names, tables::Table, using};
+use super::{
+    errors::position, ksql_function, names::Names, numeric::literals, tables::Table, using,
+};
 use crate::{
     expression::text::parse_timestamp,
     functions,

@@ -20,8 +20,13 @@ use datafusion::{
 };
 
 use super::{
-    Limits, arithmetic::CheckOverflow, contain, doubles::MarkArguments, ksql_function,
-    literals::BesideDoubles, reader::BATCH_ROWS, scan::Provider, sum::ExactSum, tables::Table,
+    Limits, contain, ksql_function,
+    numeric::{
+        arithmetic::CheckOverflow, doubles::MarkArguments, literals::BesideDoubles, sum::ExactSum,
+    },
+    reader::BATCH_ROWS,
+    scan::Provider,
+    tables::Table,
     using::UsingPlanner,
 };
 

@@ -24,7 +24,7 @@ use datafusion::{
 
 use super::{median, vectors};
 
-pub(super) const WIDE: DataType = DataType::Decimal128(38, 0);
+pub(in crate::adhoc) const WIDE: DataType = DataType::Decimal128(38, 0);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Operation {
@@ -60,7 +60,7 @@ fn operation(name: &str) -> Option<(&'static str, Operation)> {
 /// A query's own cast to `DOUBLE` is repeated, or it would look like an implicit one. An integer literal
 /// gets a cast to its own type, or it would be replaced with a double. The optimizer removes both.
 #[derive(Debug)]
-pub(super) struct MarkArguments;
+pub(in crate::adhoc) struct MarkArguments;
 
 impl FunctionRewrite for MarkArguments {
     fn name(&self) -> &str {
@@ -115,7 +115,10 @@ fn cast_to_double(expr: &Expr) -> Option<&Expr> {
 }
 
 /// The integer, or the array of them, that type coercion has converted to this argument.
-pub(super) fn coerced_integer<'a>(argument: &'a Expr, schema: &DFSchema) -> Option<&'a Expr> {
+pub(in crate::adhoc) fn coerced_integer<'a>(
+    argument: &'a Expr,
+    schema: &DFSchema,
+) -> Option<&'a Expr> {
     let is_whole = |it: DataType| {
         element(&it).is_integer() || matches!(element(&it), DataType::Decimal128(_, 0))
     };
@@ -123,7 +126,10 @@ pub(super) fn coerced_integer<'a>(argument: &'a Expr, schema: &DFSchema) -> Opti
 }
 
 /// Replaces a call whose arguments were integers before type coercion.
-pub(super) fn make_exact(mut call: ScalarFunction, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(in crate::adhoc) fn make_exact(
+    mut call: ScalarFunction,
+    schema: &DFSchema,
+) -> Result<Transformed<Expr>> {
     if let Some(operation) = vectors::Operation::of(call.name()) {
         return Ok(vectors::guard(call, operation, schema));
     }
@@ -154,7 +160,7 @@ pub(super) fn make_exact(mut call: ScalarFunction, schema: &DFSchema) -> Result<
     exact(&Expr::ScalarFunction(call)).map(Transformed::yes)
 }
 
-pub(super) fn inexact(function: &str) -> ArrowError {
+pub(in crate::adhoc) fn inexact(function: &str) -> ArrowError {
     ArrowError::ComputeError(format!(
         "the result of {function} does not fit a DOUBLE exactly; to accept a rounded result, cast \
          its argument to DOUBLE"
@@ -162,7 +168,7 @@ pub(super) fn inexact(function: &str) -> ArrowError {
 }
 
 /// `None` if a double cannot hold the integer.
-pub(super) fn to_double(number: i128) -> Option<f64> {
+pub(in crate::adhoc) fn to_double(number: i128) -> Option<f64> {
     let magnitude = number.unsigned_abs();
     let zeros = magnitude.leading_zeros() + magnitude.trailing_zeros();
     (zeros >= u128::BITS - f64::MANTISSA_DIGITS).then_some(number as f64)

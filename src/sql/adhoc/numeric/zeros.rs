@@ -16,7 +16,7 @@ use datafusion::{
 };
 
 /// The operands that DataFusion compares by their bits.
-pub(super) fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
+pub(in crate::adhoc) fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
     match expr {
         Expr::ScalarFunction(call) if call.name() == "nullif" => call.args.iter_mut().collect(),
         Expr::AggregateFunction(call)
@@ -35,7 +35,7 @@ pub(super) fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
 }
 
 /// Removes the sign of zero from each operand that is a double. Returns whether there was one.
-pub(super) fn unsign(operands: Vec<&mut Expr>, schema: &DFSchema) -> bool {
+pub(in crate::adhoc) fn unsign(operands: Vec<&mut Expr>, schema: &DFSchema) -> bool {
     let mut has_changed = false;
     for operand in operands {
         if operand.get_type(schema).is_ok_and(|it| it == DataType::Float64) {

@@ -19,7 +19,7 @@ use datafusion::{
 };
 
 /// Returns the replacement for an aggregate of doubles, if it subtracts.
-pub(super) fn without_subtraction(function: &Arc<AggregateUDF>) -> Option<AggregateUDF> {
+pub(in crate::adhoc) fn without_subtraction(function: &Arc<AggregateUDF>) -> Option<AggregateUDF> {
     let subtracts = matches!(function.name(), "sum" | "avg" | "corr")
         || ["var", "stddev", "covar", "regr_"].iter().any(|it| function.name().starts_with(it));
     subtracts.then(|| Sliding(Arc::clone(function)).into())

@@ -31,7 +31,7 @@ use super::{doubles, frames, mean, median, zeros};
 
 /// Runs after type coercion, so both operands of an operator have its result's type.
 #[derive(Debug)]
-pub(super) struct CheckOverflow;
+pub(in crate::adhoc) struct CheckOverflow;
 
 impl AnalyzerRule for CheckOverflow {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {

@@ -22,7 +22,7 @@ use datafusion::{
 };
 
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct ExactSum(Sum);
+pub(in crate::adhoc) struct ExactSum(Sum);
 
 /// The field in which values are added.
 fn widened(result: &FieldRef) -> FieldRef {

@@ -20,7 +20,7 @@ fn is_large(digits: &str) -> bool {
 }
 
 /// Replaces a large integer with a cast of its digits to a `DECIMAL`.
-pub(super) fn make_exact(expr: &mut ast::Expr) {
+pub(in crate::adhoc) fn make_exact(expr: &mut ast::Expr) {
     let ast::Expr::Value(literal) = expr else { return };
     let Value::Number(digits, _) = &literal.value else { return };
     if is_large(digits) {
@@ -38,7 +38,7 @@ pub(super) fn make_exact(expr: &mut ast::Expr) {
 /// Makes such an integer a double again if another operand is one. Type coercion would convert that
 /// operand to a `DECIMAL`, which rounds it or overflows.
 #[derive(Debug)]
-pub(super) struct BesideDoubles;
+pub(in crate::adhoc) struct BesideDoubles;
 
 impl FunctionRewrite for BesideDoubles {
     fn name(&self) -> &str {

@@ -26,12 +26,12 @@ use super::{doubles, mean::mean};
 const OPERAND: DataType = DataType::Decimal128(38, 6);
 const UNIT: u64 = 1_000_000;
 
-pub(super) fn interpolates(function: &str) -> bool {
+pub(in crate::adhoc) fn interpolates(function: &str) -> bool {
     matches!(function, "median" | "percentile_cont")
 }
 
 /// Replaces such a function if its argument was an integer before type coercion. Returns whether it did.
-pub(super) fn make_exact(
+pub(in crate::adhoc) fn make_exact(
     function: &mut Arc<AggregateUDF>,
     arguments: &mut [Expr],
     schema: &DFSchema,

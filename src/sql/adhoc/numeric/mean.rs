@@ -24,7 +24,7 @@ use datafusion::{
 const ADDEND: DataType = DataType::Decimal128(20, 0);
 
 /// Replaces an `AVG` whose argument was an integer before type coercion. Returns whether it did.
-pub(super) fn make_exact(
+pub(in crate::adhoc) fn make_exact(
     function: &mut Arc<AggregateUDF>,
     arguments: &mut [Expr],
     schema: &DFSchema,
@@ -93,7 +93,7 @@ impl AggregateUDFImpl for IntegerMean {
     }
 }
 
-pub(super) fn mean(sum: i128, count: u64) -> Option<f64> {
+pub(in crate::adhoc) fn mean(sum: i128, count: u64) -> Option<f64> {
     let whole = sum.checked_div(count.into())?;
     Some(if sum.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS {
         sum as f64 / count as f64

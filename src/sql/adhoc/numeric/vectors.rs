@@ -20,7 +20,7 @@ use datafusion::{
 use super::doubles::{WIDE, coerced_integer, inexact, to_double};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Operation {
+pub(in crate::adhoc) enum Operation {
     Add,
     Subtract,
     Scale,
@@ -28,7 +28,7 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    pub(super) fn of(function: &str) -> Option<Self> {
+    pub(in crate::adhoc) fn of(function: &str) -> Option<Self> {
         let all = [Self::Add, Self::Subtract, Self::Scale, Self::InnerProduct];
         all.into_iter().find(|it| it.name().eq_ignore_ascii_case(function))
     }
@@ -64,7 +64,7 @@ impl Operation {
 }
 
 /// Guards a call whose arguments were integers before type coercion.
-pub(super) fn guard(
+pub(in crate::adhoc) fn guard(
     mut call: ScalarFunction,
     operation: Operation,
     schema: &DFSchema,
