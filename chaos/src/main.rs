@@ -1,12 +1,9 @@
 //! The command line of the chaos suite. Exit codes: 0 passed, 1 a check failed, 2 could not run.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "the output of a command")]
 
-mod bugs;
-mod children;
-mod damage_command;
-mod link_command;
-mod simulate;
-mod suite;
+mod commands;
+
+use self::commands::{bugs, children, damage_command, link_command, simulate, suite};
 
 use std::{
     fs, io,

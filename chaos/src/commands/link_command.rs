@@ -15,7 +15,11 @@ use chaos::{
 };
 use clap::Args;
 
-use crate::{Place, children, show, simulate::in_parallel, unless_ended, until_ended};
+use crate::{
+    Place,
+    commands::{children, simulate::in_parallel},
+    show, unless_ended, until_ended,
+};
 
 #[derive(Args, Clone)]
 pub(crate) struct LinkArgs {

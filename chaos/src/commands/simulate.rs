@@ -26,9 +26,12 @@ use clap::Args;
 use parking_lot::Mutex;
 
 use crate::{
-    COULD_NOT_RUN, Place, REPORTS, children, show,
-    suite::{fault, named_scenario, random_scenario, show_counts, validate},
-    unless_ended,
+    COULD_NOT_RUN, Place, REPORTS,
+    commands::{
+        children,
+        suite::{fault, named_scenario, random_scenario, show_counts, validate},
+    },
+    show, unless_ended,
 };
 
 #[derive(Args, Clone)]

@@ -16,7 +16,11 @@ use chaos::{
 use clap::{Args, ValueEnum};
 use tokio::time::Instant;
 
-use crate::{Place, children, simulate::in_parallel, unless_ended, until_ended};
+use crate::{
+    Place,
+    commands::{children, simulate::in_parallel},
+    unless_ended, until_ended,
+};
 
 #[derive(Args, Clone)]
 pub(crate) struct DamageArgs {

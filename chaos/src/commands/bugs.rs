@@ -13,7 +13,10 @@ use chaos::{
 };
 use clap::Args;
 
-use crate::{children, damage_command::ANOMALY_PREFIX, link_command, unless_ended};
+use crate::{
+    commands::{children, damage_command::ANOMALY_PREFIX, link_command},
+    unless_ended,
+};
 
 #[derive(Args)]
 pub(crate) struct BugsArgs {

@@ -1,0 +1,8 @@
+//! The subcommands of the `chaos` binary. The library does not contain them.
+
+pub(crate) mod bugs;
+pub(crate) mod children;
+pub(crate) mod damage_command;
+pub(crate) mod link_command;
+pub(crate) mod simulate;
+pub(crate) mod suite;
