@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::{Exited, Shell, send_signal};
-use crate::{common::LONG, operator_commands::process::Ports};
+use crate::{common::LONG, quorum::operator_commands::process::Ports};
 
 const DEV: &str = "dev --dir data --registry-port 0 --connect \
     --override offsets.topic.num.partitions=1 --override transaction.state.log.num.partitions=1";

@@ -13,8 +13,8 @@ use tokio::time::{Duration, Instant, sleep, timeout};
 use super::{Shell, node_with_topic};
 use crate::{
     common::{LONG, Machine, TestCluster, TestNode, call, eventually, record},
+    disks::returning_disk::{bootstrap, create_on, in_sync, partition, start},
     doctor::finds,
-    returning_disk::{bootstrap, create_on, in_sync, partition, start},
     topics::write,
 };
 

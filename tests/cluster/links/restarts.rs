@@ -3,7 +3,7 @@
 use ottla::client::Committed;
 
 use super::*;
-use crate::{common::eventually, delete_records::checkpointed};
+use crate::{common::eventually, protocol::delete_records::checkpointed};
 
 /// No periodic checkpoint stores the log start offset during a test.
 const NO_CHECKPOINTS: [(&str, &str); 2] = [

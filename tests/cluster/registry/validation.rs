@@ -13,7 +13,7 @@ use ottla_registry::wire;
 use super::{ENABLED, TestRegistry};
 use crate::{
     common::{serve, serve_with},
-    records::produce,
+    protocol::records::produce,
 };
 
 const BY_ID: &[(&str, &str)] = &[("confluent.value.schema.validation", "true")];

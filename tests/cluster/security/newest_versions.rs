@@ -5,7 +5,7 @@ use ottla::protocol::{ResponseError, generated::UnregisterControllerRequest};
 use super::requests::*;
 use crate::{
     common::{call, serve_with},
-    newest_versions::{await_coordinator, commit_by_id, fetch_by_id, topic_id},
+    protocol::newest_versions::{await_coordinator, commit_by_id, fetch_by_id, topic_id},
 };
 
 #[tokio::test]

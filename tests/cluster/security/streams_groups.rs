@@ -11,7 +11,7 @@ use ottla::protocol::{
 use super::requests::*;
 use crate::{
     common::{call, serve_with},
-    newest_versions::{await_coordinator, topic_id},
+    protocol::newest_versions::{await_coordinator, topic_id},
 };
 
 fn joining(source: &str) -> StreamsGroupHeartbeatRequest {

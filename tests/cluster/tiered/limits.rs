@@ -26,8 +26,8 @@ use super::{
 };
 use crate::{
     common::{Machine, TestCluster, TestNode, call, eventually, frame, record},
+    coordinators::transactional_records::retry,
     security::quotas,
-    transactional_records::retry,
 };
 
 const MIB: u64 = 1 << 20;

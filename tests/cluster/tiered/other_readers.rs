@@ -9,9 +9,9 @@ use super::{
 };
 use crate::{
     common::{Machine, TestCluster, TestNode, eventually},
+    coordinators::transactional_records::retry,
+    disks::returning_disk::create_on,
     links::Site,
-    returning_disk::create_on,
-    transactional_records::retry,
 };
 
 fn read_bytes(node: &TestNode) -> f64 {

@@ -24,9 +24,11 @@ use tempfile::TempDir;
 
 use crate::{
     common::{TestNode, call, record, serve_with},
-    delete_records::delete_before,
-    share_delivery::{Member, REJECT, SMALL_STATE_TOPIC, reset},
-    transactional_records::{self as transactions, aborted_before, retry},
+    coordinators::{
+        share_delivery::{Member, REJECT, SMALL_STATE_TOPIC, reset},
+        transactional_records::{self as transactions, aborted_before, retry},
+    },
+    protocol::delete_records::delete_before,
 };
 
 const EARLIEST: i64 = -2;

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use super::commands::User;
 use crate::{
     common::eventually,
-    operator_commands::process::{Cluster, Ports, current_binary},
+    quorum::operator_commands::process::{Cluster, Ports, current_binary},
 };
 
 fn start(user: &User, nodes: u16) -> Cluster {

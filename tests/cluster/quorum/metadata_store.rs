@@ -9,7 +9,7 @@ use ottla::{
 
 use crate::{
     common::{Machine, StartingNode, TestCluster, TestNode, eventually},
-    returning_disk::create_on,
+    disks::returning_disk::create_on,
 };
 
 const SETTINGS: &[(&str, &str)] = &[("ottla.balancer.enable", "false")];

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     common::{LONG, Machine, TestCluster, TestNode, eventually},
-    suspicion::replicated,
+    quorum::suspicion::replicated,
     topics::write,
 };
 

@@ -21,7 +21,7 @@ use ottla::{
 
 use crate::{
     common::{TestNode, call, serve},
-    delete_records::delete_before,
+    protocol::delete_records::delete_before,
 };
 
 const HOUR_MS: i64 = 3_600_000;

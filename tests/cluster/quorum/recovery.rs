@@ -8,7 +8,7 @@ use ottla::{
 
 use crate::{
     common::{Machine, TestCluster, voters},
-    returning_disk::create_on,
+    disks::returning_disk::create_on,
 };
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,7 @@ use ottla::{
 
 use crate::{
     common::{TestCluster, TestNode, call, serve, serve_with},
-    delete_records::delete_before,
+    protocol::delete_records::delete_before,
 };
 
 const LAG: &str = "ottla_last_stable_offset_lag_records";

@@ -19,8 +19,8 @@ use tokio::time::timeout;
 
 use crate::{
     common::{LONG, Machine, TestCluster, TestNode, eventually, record},
+    disks::returning_disk::{create_on, in_sync},
     doctor::{assert_mentions, finds},
-    returning_disk::{create_on, in_sync},
 };
 
 const MIB: u64 = 1 << 20;

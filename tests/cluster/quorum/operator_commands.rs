@@ -1,7 +1,7 @@
 //! The `cluster` and `quorum` commands against real processes.
 
 #[expect(dead_code, reason = "the release tests use the rest")]
-#[path = "../release/cluster.rs"]
+#[path = "../../release/cluster.rs"]
 pub(crate) mod process;
 
 use std::{io::ErrorKind, net::TcpListener, path::Path, process::Command, sync::Arc};

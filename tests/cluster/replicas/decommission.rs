@@ -8,7 +8,7 @@ use ottla::{
 
 use crate::{
     common::{Machine, TestCluster, TestNode, eventually},
-    returning_disk,
+    disks::returning_disk,
     topics::{begin_to_move, create, moving, replicas, write},
 };
 

@@ -11,7 +11,7 @@ use ottla::client::{Lane, Target};
 
 use crate::{
     common::{TestCluster, eventually},
-    suspicion::replicated,
+    quorum::suspicion::replicated,
 };
 
 #[tokio::test(flavor = "multi_thread")]

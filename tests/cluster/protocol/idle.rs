@@ -18,7 +18,7 @@ const EACH_BYTES: usize = 8 << 10;
 /// Tells the process that holds the clients' ends where the node is.
 const ADDRESS: &str = "OTTLA_TEST_ADDRESS";
 /// The test below, which the child process runs in order to hold the connections.
-const TEST: &str = "idle::ten_thousand_idle_connections_cost_little_and_keep_nobody_out";
+const TEST: &str = "protocol::idle::ten_thousand_idle_connections_cost_little_and_keep_nobody_out";
 /// What the child process prints once all are open.
 const OPEN: &str = "all connections are open";
 

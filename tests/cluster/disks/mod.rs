@@ -1,0 +1,7 @@
+//! Log directories that fail, fill up, stall or return.
+
+pub(crate) mod directories;
+pub(crate) mod full_disk;
+pub(crate) mod returning_disk;
+pub(crate) mod stalls;
+pub(crate) mod storage;

@@ -1,0 +1,11 @@
+//! Forming a cluster, changing its voters, and surviving lost nodes, networks and clocks.
+
+pub(crate) mod clocks;
+pub(crate) mod formation;
+pub(crate) mod members;
+pub(crate) mod metadata_store;
+pub(crate) mod network;
+pub(crate) mod operator_commands;
+pub(crate) mod recovery;
+pub(crate) mod self_bootstrap;
+pub(crate) mod suspicion;
