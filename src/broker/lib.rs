@@ -9,7 +9,6 @@ mod auth;
 mod backup;
 #[doc(hidden)]
 pub mod bucket;
-mod budget;
 #[cfg(test)]
 mod captured_logs;
 pub mod cert;
@@ -17,13 +16,13 @@ pub mod cluster;
 pub mod controller;
 pub mod coordinator;
 pub mod group;
+mod limits;
 pub mod log;
 pub mod metadata;
 pub mod net;
 pub mod node;
 pub mod observability;
 pub mod quorum;
-mod quota;
 pub mod replication;
 mod share;
 mod share_channel;
@@ -37,6 +36,8 @@ mod transaction;
 pub mod transport;
 mod txn_channel;
 
+use limits::budget;
+use limits::quota;
 #[cfg(feature = "gssapi")]
 use ottla_core::kerberos;
 use ottla_core::{base, config, http, link, protocol, security, service, tls};

@@ -42,6 +42,8 @@ const MOVED: &[(&str, &str)] = &[
     ("controller::log_reports", "controller::leadership::log_reports"),
     ("controller::upkeep", "controller::leadership::upkeep"),
     ("controller::balancer", "controller::placement::balancer"),
+    ("budget", "limits::budget"),
+    ("quota", "limits::quota"),
     ("log::incarnations", "log::directory::incarnations"),
     ("log::inventory", "log::directory::inventory"),
     ("log::ownership", "log::directory::ownership"),
