@@ -11,7 +11,6 @@ mod backup;
 pub mod bucket;
 #[cfg(test)]
 mod captured_logs;
-pub mod cert;
 pub mod cluster;
 pub mod controller;
 pub mod coordinator;
@@ -22,6 +21,7 @@ pub mod metadata;
 pub mod net;
 pub mod node;
 pub mod observability;
+mod peers;
 pub mod quorum;
 pub mod replication;
 mod share;
@@ -33,7 +33,6 @@ mod tier;
 mod tier_reader;
 mod tier_writer;
 mod transaction;
-pub mod transport;
 mod txn_channel;
 
 use limits::budget;
@@ -41,6 +40,8 @@ use limits::quota;
 #[cfg(feature = "gssapi")]
 use ottla_core::kerberos;
 use ottla_core::{base, config, http, link, protocol, security, service, tls};
+pub use peers::cert;
+pub use peers::transport;
 
 /// The validation of OAuth tokens, without I/O. Public for the fuzz targets.
 #[doc(hidden)]

@@ -59,6 +59,8 @@ const MOVED: &[(&str, &str)] = &[
     ("log::replay", "log::producers::replay"),
     ("log::history", "log::remote::history"),
     ("log::journal", "log::write::journal"),
+    ("cert", "peers::cert"),
+    ("transport", "peers::transport"),
     ("replication::log_reports", "replication::manager::log_reports"),
     ("replication::moves", "replication::manager::moves"),
     ("replication::reconcile", "replication::manager::reconcile"),
