@@ -11,18 +11,15 @@ mod backup;
 pub mod bucket;
 #[cfg(test)]
 mod captured_logs;
-pub mod cluster;
-pub mod controller;
+mod control;
 pub mod coordinator;
 pub mod group;
 mod limits;
 pub mod log;
-pub mod metadata;
 pub mod net;
 pub mod node;
 pub mod observability;
 mod peers;
-pub mod quorum;
 pub mod replication;
 mod share;
 mod share_channel;
@@ -35,6 +32,10 @@ mod tier_writer;
 mod transaction;
 mod txn_channel;
 
+pub use control::cluster;
+pub use control::controller;
+pub use control::metadata;
+pub use control::quorum;
 use limits::budget;
 use limits::quota;
 #[cfg(feature = "gssapi")]

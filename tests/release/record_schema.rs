@@ -13,7 +13,8 @@ const RELEASED_FIELDS: &str = include_str!("fixtures/metadata-records.txt");
 
 #[test]
 fn released_metadata_levels_are_closed() {
-    let fields = fields_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/broker/metadata"));
+    let fields =
+        fields_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/broker/control/metadata"));
     let current: BTreeSet<_> = fields.iter().map(String::as_str).collect();
     let released: BTreeSet<_> = RELEASED_FIELDS.lines().collect();
     let next_level = CLOSED_LEVEL + 1;

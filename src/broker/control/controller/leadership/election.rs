@@ -1,0 +1,437 @@
+//! Elects partition leaders, and turns a wanted ISR into a change record.
+//!
+//! The leader is the first of these that is available:
+//! 1. The current leader, or else the first ISR member in assignment order. A leader that is shutting
+//!    down stays if no other member can take over.
+//! 2. If the ISR is empty, an eligible leader replica (ELR).
+//! 3. From metadata level 4, the replica that a comparison of the logs chose (`evidence`).
+//! 4. Below that level, the last known leader, or any replica if the topic allows it. Both elections
+//!    are unclean: the new leader is the only ISR member, and starts in the recovering state.
+//!
+//! Nothing is committed while the ISR is below `min.insync.replicas`, so a replica that leaves it then
+//! joins the ELR (KIP-966). After an unclean shutdown it moves on to the last known ELR.
+//!
+//! Every change also ends the reassignment that is under way, if all replicas that stay are in sync
+//! with it. Where a replica leaves, the leader epoch rises, so that the leader of before stops
+//! counting on it.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        ElectLeadersRequest, ElectLeadersResponse, TopicName,
+        elect_leaders_response::{PartitionResult, ReplicaElectionResult},
+    },
+};
+
+use crate::{
+    base::{NodeId, PartitionIndex, TopicPartition},
+    controller::{
+        Decision, View,
+        brokers::{RulesByTopic, may_lead},
+        draft::{Draft, Refusal, wire},
+        leadership::{evidence::Choice, log_reports::Reports},
+        placement::{directories::without_awaited_disk, reassign::Assignment},
+    },
+    metadata::{
+        Broker, MetadataImage, Partition, Topic, directory,
+        records::{LeaderChange, NodeList, PartitionChangeRecord},
+    },
+};
+
+/// What is known and wanted of a partition.
+pub(in crate::control::controller) struct Change<'a> {
+    pub(in crate::control::controller) at: TopicPartition,
+    pub(in crate::control::controller) partition: &'a Partition,
+    /// Who shall be in sync.
+    pub(in crate::control::controller) isr: Vec<NodeId>,
+    /// Who shall hold the partition, unless that stays as it is.
+    pub(in crate::control::controller) assignment: Option<Assignment>,
+    /// A replica that may have lost its tail: out of the ISR and of the eligible leader replicas.
+    pub(in crate::control::controller) unclean_shutdown: Option<NodeId>,
+    /// What is known of the brokers.
+    pub(in crate::control::controller) image: &'a MetadataImage,
+    /// A replica that may not lead, whatever is known of its broker.
+    pub(in crate::control::controller) barred: Option<NodeId>,
+    /// The preferred replica takes over where it may.
+    pub(in crate::control::controller) prefer: bool,
+    /// What the topic is set to.
+    pub(in crate::control::controller) rules: Rules,
+    /// The leader says that it has recovered.
+    pub(in crate::control::controller) recovered: bool,
+    /// The leader if the ISR and the ELR have none.
+    pub(in crate::control::controller) chosen: Option<Choice>,
+}
+
+/// What elections of a topic go by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::control::controller) struct Rules {
+    /// Whether any replica may lead while none is in sync.
+    pub(in crate::control::controller) unclean: bool,
+    /// `min.insync.replicas`.
+    pub(in crate::control::controller) min_isr: usize,
+    /// Whether eligible leader replicas are kept.
+    pub(in crate::control::controller) elr: bool,
+    /// Whether replicas outside the ISR and the ELR are elected only by comparing their logs.
+    pub(in crate::control::controller) compares_logs: bool,
+}
+
+impl Rules {
+    /// Whether a leader may commit with these in sync, as [`Partition::min_isr`] has it.
+    fn suffices(&self, isr: &[NodeId], target: &Assignment) -> bool {
+        isr.len() >= self.min_isr.min(target.replicas.len().saturating_sub(target.adding.len()))
+    }
+}
+
+impl<'a> Change<'a> {
+    /// A look at who should lead, with nothing else wanted.
+    pub(in crate::control::controller) fn of(
+        at: TopicPartition,
+        partition: &'a Partition,
+        image: &'a MetadataImage,
+        rules: Rules,
+    ) -> Self {
+        Self {
+            at,
+            partition,
+            isr: partition.isr.to_vec(),
+            assignment: None,
+            unclean_shutdown: None,
+            image,
+            barred: None,
+            prefer: false,
+            rules,
+            recovered: false,
+            chosen: None,
+        }
+    }
+
+    /// The record, or `None` where nothing changes.
+    pub(in crate::control::controller) fn build(self) -> Option<PartitionChangeRecord> {
+        let before = self.partition;
+        let mut target = self.assignment.clone().unwrap_or_else(|| Assignment::of(before));
+        let mut isr = self.isr.clone();
+        target.complete(&mut isr);
+        if isr.is_empty() && !self.rules.elr {
+            // Without eligible leader replicas the last one in sync stays, to be known later, or those do
+            // that were eligible before this was turned off.
+            isr = target.keeping(&before.isr);
+            if isr.is_empty() {
+                isr = target.keeping(&before.eligible_leader_replicas);
+                isr.retain(|node| self.unclean_shutdown != Some(*node));
+            }
+        }
+        let mut elr = self.eligible(&target, &isr);
+        let mut last_known = target.keeping(&before.last_known_elr);
+        let (leader, unclean) = self.elect(&target, &isr, &elr);
+        if let Some(leader) = leader {
+            if unclean {
+                (isr, elr) = (vec![leader], Vec::new());
+            } else if isr.is_empty() {
+                isr = vec![leader];
+                elr.retain(|node| *node != leader);
+            }
+            target.complete(&mut isr);
+            elr = target.keeping(&elr);
+            if self.rules.suffices(&isr, &target) {
+                // The minimum was lowered meanwhile: this one commits without the others.
+                elr.clear();
+            }
+            last_known.clear();
+        } else if isr.is_empty() {
+            last_known = self.last_known(&target, last_known);
+        }
+        if self.rules.compares_logs {
+            // Differs from Kafka, which stores only the last leader here. This list is that of KIP-966.
+            let last_leader = std::mem::take(&mut last_known);
+            if !unclean && !self.rules.suffices(&isr, &target) {
+                last_known = target.keeping(&before.complete_replicas());
+                last_known.retain(|node| {
+                    !isr.contains(node) && (!elr.contains(node) || last_leader.contains(node))
+                });
+                last_known.sort_unstable();
+            }
+        }
+        let mut record = PartitionChangeRecord::new(self.at);
+        let list = |nodes: &[NodeId]| nodes.iter().copied().collect::<NodeList>();
+        record.isr = (*isr != *before.isr).then(|| list(&isr));
+        record.eligible_leader_replicas =
+            (*elr != *before.eligible_leader_replicas).then(|| list(&elr));
+        record.last_known_elr = (*last_known != *before.last_known_elr).then(|| list(&last_known));
+        let someone_leaves = before.replicas.iter().any(|node| !target.replicas.contains(node));
+        if leader != before.leader || someone_leaves {
+            record.leader = Some(LeaderChange { leader: leader.map(|leader| leader.0) });
+        }
+        if unclean {
+            record.leader_recovery_state = Some(1);
+        } else if self.recovered && before.recovering {
+            record.leader_recovery_state = Some(0);
+        }
+        reassigned(&mut record, before, &target);
+        (record != PartitionChangeRecord::new(self.at)).then_some(record)
+    }
+
+    /// Who is to lead once nobody is known to hold all that is committed: the leader that is lost.
+    /// Where it was lost earlier, as it was shutting down, or its replica was taken away since, that
+    /// is the last one that was known to.
+    fn last_known(&self, target: &Assignment, known: Vec<NodeId>) -> Vec<NodeId> {
+        let Partition { leader, isr, eligible_leader_replicas: elr, .. } = self.partition;
+        match (leader, &**isr, &**elr) {
+            (Some(leader), ..) => target.keeping(&[*leader]),
+            (None, [last], []) | (None, [], [last]) if known.is_empty() => target.keeping(&[*last]),
+            _ => known,
+        }
+    }
+
+    fn eligible(&self, target: &Assignment, isr: &[NodeId]) -> Vec<NodeId> {
+        if !self.rules.elr || self.rules.suffices(isr, target) {
+            return Vec::new();
+        }
+        let Partition { isr: was, eligible_leader_replicas: elr, .. } = self.partition;
+        let had = |node: &&NodeId| was.contains(node) || elr.contains(node);
+        let keeps = |node: &&NodeId| !isr.contains(node) && self.unclean_shutdown != Some(**node);
+        target.replicas.iter().filter(had).filter(keeps).copied().collect()
+    }
+
+    /// The leader, and whether its election is unclean.
+    fn elect(&self, target: &Assignment, isr: &[NodeId], elr: &[NodeId]) -> (Option<NodeId>, bool) {
+        // Its logs are incomplete, and a leader would remove the rest from the object store.
+        if self.image.is_restoring(self.at) {
+            return (None, false);
+        }
+        let acceptable = |node: &NodeId| {
+            self.barred != Some(*node) && may_lead(self.image, self.partition, *node)
+        };
+        let valid = |node: &NodeId| {
+            acceptable(node) && (isr.contains(node) || (isr.is_empty() && elr.contains(node)))
+        };
+        let replicas = || target.replicas.iter().copied();
+        let preferred = replicas().next().filter(|node| self.prefer && valid(node));
+        let clean = preferred
+            .or(self.partition.leader.filter(valid))
+            .or_else(|| replicas().find(|node| valid(node)))
+            .or(self.partition.leader.filter(|node| isr.contains(node) && self.may_stay(*node)));
+        if clean.is_some() {
+            return (clean, false);
+        }
+        if self.rules.compares_logs {
+            let chosen = self.chosen.filter(|choice| acceptable(&choice.leader));
+            return chosen.map_or((None, false), |choice| (Some(choice.leader), choice.is_unclean));
+        }
+        let last_known = match *target.keeping(&self.partition.last_known_elr) {
+            [leader] if self.rules.elr && isr.is_empty() && elr.is_empty() => Some(leader),
+            _ => None,
+        };
+        // A replica that is being added has the least to lose, and the least to give.
+        let settled = |node: &NodeId| acceptable(node) && !target.adding.contains(node);
+        let any = || replicas().find(settled).or_else(|| replicas().find(acceptable));
+        let unclean =
+            last_known.filter(acceptable).or_else(|| self.rules.unclean.then(any).flatten());
+        (unclean, unclean.is_some())
+    }
+
+    /// Whether a leader that is about to go may lead until it goes, as nobody else can.
+    fn may_stay(&self, leader: NodeId) -> bool {
+        let directory = self.partition.directory(leader);
+        let serves = |broker: &Arc<Broker>| {
+            !broker.fenced && directory.is_some_and(|directory| broker.has_online(directory))
+        };
+        self.barred != Some(leader) && self.image.broker(leader).is_some_and(serves)
+    }
+}
+
+/// What `record` must say where `target` is another assignment than that of before.
+fn reassigned(record: &mut PartitionChangeRecord, before: &Partition, target: &Assignment) {
+    let list = |nodes: &[NodeId]| nodes.iter().copied().collect::<NodeList>();
+    if *target.replicas != *before.replicas {
+        record.replicas = Some(list(&target.replicas));
+        let directory = |node: &NodeId| before.directory(*node).unwrap_or(directory::UNASSIGNED);
+        record.directories = Some(target.replicas.iter().map(directory).collect());
+    }
+    if *target.adding != *before.adding_replicas {
+        record.adding_replicas = Some(list(&target.adding));
+    }
+    if *target.removing != *before.removing_replicas {
+        record.removing_replicas = Some(list(&target.removing));
+    }
+    if target.is_balancing != before.is_balancing {
+        record.balancing = Some(target.is_balancing);
+    }
+}
+
+/// Which leader an operator asks for, with Kafka's numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    /// The first replica, where it is in sync.
+    Preferred,
+    /// Any replica, where there is no leader.
+    Unclean,
+}
+
+/// Elects leaders as an operator asks, each partition by itself. Where none are named, all of the
+/// cluster, and those are left out of the answer that need no other leader.
+pub(in crate::control::controller) fn elect(
+    view: &View<'_>,
+    request: ElectLeadersRequest,
+    reports: &mut Reports,
+    now_ms: u64,
+) -> Decision<ElectLeadersResponse> {
+    let wanted = match request.election_type {
+        0 => Wanted::Preferred,
+        1 => Wanted::Unclean,
+        _ => {
+            let code = ResponseError::InvalidRequest.code();
+            return Decision::answer(ElectLeadersResponse::default().with_error_code(code));
+        }
+    };
+    let mut draft = Draft::new(view.image);
+    let (rules, reports) = (RulesByTopic::default(), Some((reports, now_ms)));
+    let mut election = Election { view, wanted, draft: &mut draft, rules, reports };
+    let mut results = BTreeMap::<TopicName, Vec<PartitionResult>>::new();
+    match request.topic_partitions {
+        None => {
+            for topic in view.image.topics() {
+                for index in topic.partitions.keys() {
+                    let result = election_result(*index, &election.elect_one(Some(topic), *index));
+                    if result.error_code != ResponseError::ElectionNotNeeded.code() {
+                        let name = TopicName(topic.name.to_string().into());
+                        results.entry(name).or_default().push(result);
+                    }
+                }
+            }
+        }
+        Some(asked) => {
+            for topic in asked {
+                let found = view.image.topic_by_name(topic.topic.as_str());
+                let results = results.entry(topic.topic.clone()).or_default();
+                for index in topic.partitions.into_iter().map(PartitionIndex) {
+                    results.push(election_result(index, &election.elect_one(found, index)));
+                }
+            }
+        }
+    }
+    let mut response = ElectLeadersResponse::default();
+    let early = ResponseError::RequestTimedOut.code();
+    if results.values().flatten().any(|result| result.error_code == early) {
+        // Nothing is elected, so that the broker can repeat the whole request.
+        for result in results.values_mut().flatten().filter(|result| result.error_code == 0) {
+            result.error_code = early;
+        }
+        (draft, response.error_code) = (Draft::new(view.image), early);
+    }
+    let results = results.into_iter().map(|(topic, partitions)| {
+        ReplicaElectionResult::default().with_topic(topic).with_partition_result(partitions)
+    });
+    draft.decide(response.with_replica_election_results(results.collect()))
+}
+
+fn election_result(index: PartitionIndex, result: &Result<(), Refusal>) -> PartitionResult {
+    let (code, message) = wire(result);
+    PartitionResult::default()
+        .with_partition_id(index.0)
+        .with_error_code(code)
+        .with_error_message(message)
+}
+
+/// Elects the preferred leaders of these partitions, as far as they can lead.
+pub(in crate::control::controller) fn prefer(
+    view: &View<'_>,
+    draft: &mut Draft,
+    partitions: &[TopicPartition],
+) {
+    let rules = RulesByTopic::default();
+    let mut election = Election { view, wanted: Wanted::Preferred, draft, rules, reports: None };
+    for at in partitions {
+        let topic = view.image.topic(at.topic);
+        // Who cannot lead now is tried again the next time.
+        let _ = election.elect_one(topic, at.partition);
+    }
+}
+
+/// Elects leaders for those of `partitions` that have none and may have one, and up to `max`. Returns
+/// how many.
+pub(in crate::control::controller) fn lead_again(
+    view: &View<'_>,
+    draft: &mut Draft,
+    partitions: impl Iterator<Item = TopicPartition>,
+    max: usize,
+) -> usize {
+    let image = draft.image().clone();
+    let view = view.at(&image);
+    let mut rules = RulesByTopic::default();
+    let elected = partitions.filter_map(|at| {
+        let partition = image.partition(at).filter(|partition| partition.leader.is_none())?;
+        let record = Change::of(at, partition, &image, rules.of(&view, at.topic)).build()?;
+        record.leader.is_some_and(|change| change.leader.is_some()).then_some(record)
+    });
+    elected.take(max).map(|record| draft.add_alone(record)).count()
+}
+
+struct Election<'a> {
+    view: &'a View<'a>,
+    wanted: Wanted,
+    draft: &'a mut Draft,
+    rules: RulesByTopic,
+    /// The reported logs and the time, for unclean elections.
+    reports: Option<(&'a mut Reports, u64)>,
+}
+
+impl Election<'_> {
+    fn elect_one(&mut self, topic: Option<&Topic>, index: PartitionIndex) -> Result<(), Refusal> {
+        let unknown = ResponseError::UnknownTopicOrPartition;
+        let topic = topic.ok_or(unknown)?;
+        let at = TopicPartition { topic: topic.id, partition: index };
+        // As it is after the elections before it: a partition may be named twice.
+        let image = self.draft.image();
+        let partition = image.partition(at).ok_or(unknown)?;
+        let preferred = partition.preferred_replica();
+        let (needless, unavailable) = match self.wanted {
+            Wanted::Preferred => {
+                (partition.leader == preferred, ResponseError::PreferredLeaderNotAvailable)
+            }
+            Wanted::Unclean => {
+                (partition.leader.is_some(), ResponseError::EligibleLeadersNotAvailable)
+            }
+        };
+        if needless {
+            return Err(ResponseError::ElectionNotNeeded.into());
+        }
+        if image.is_restoring(at) {
+            let message = "The partition is being restored from the object store, and no election \
+                           can override that.";
+            return Err(Refusal::new(unavailable, message));
+        }
+        let mut rules = self.rules.of(self.view, at.topic);
+        rules.unclean |= self.wanted == Wanted::Unclean;
+        let compares_logs = rules.compares_logs && self.wanted == Wanted::Unclean;
+        let mut reports = self.reports.as_mut().filter(|_| compares_logs);
+        if let Some((reports, now_ms)) = &mut reports
+            && reports.evidence(image, at, partition, *now_ms).is_collecting()
+        {
+            return Err(ResponseError::RequestTimedOut.into());
+        }
+        let mut elect = |partition: &Partition| {
+            let chosen = reports.as_mut().and_then(|(reports, now_ms)| {
+                reports.evidence(image, at, partition, *now_ms).most_complete()
+            });
+            let change = Change { prefer: true, chosen, ..Change::of(at, partition, image, rules) };
+            change.build().filter(|record| {
+                let leader = record.leader.and_then(|change| change.leader.map(NodeId));
+                leader.is_some() && (self.wanted == Wanted::Unclean || leader == preferred)
+            })
+        };
+        // If no other replica is online, an unclean election stops waiting for a missing disk.
+        let elected = elect(partition).or_else(|| {
+            let released =
+                without_awaited_disk(partition).filter(|_| self.wanted == Wanted::Unclean)?;
+            let mut record = elect(&released)?;
+            record
+                .directories
+                .get_or_insert_with(|| released.directories.iter().copied().collect());
+            Some(record)
+        });
+        self.draft.add_alone(elected.ok_or(unavailable)?);
+        Ok(())
+    }
+}

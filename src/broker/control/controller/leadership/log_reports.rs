@@ -1,0 +1,214 @@
+//! Handles the brokers' reports about their logs: elects leaders on that [`Evidence`], lets
+//! damaged replicas resign, and lets a follower with the last copy of records take over.
+//!
+//! State: the reports for each leaderless partition. It is soft, because brokers repeat their reports
+//! until a leader is elected. A report counts only in its leader epoch and broker epoch.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::{
+    ResponseError,
+    messages::{AlterPartitionRequest, AlterPartitionResponse},
+};
+use tracing::warn;
+
+use super::{
+    election::{Change, Rules},
+    evidence::{Evidence, Replica},
+};
+use crate::{
+    base::{BrokerEpoch, LeaderEpoch, NodeId, TopicPartition},
+    controller::{
+        Decision, View,
+        brokers::{RulesByTopic, may_lead, registered},
+        draft::Draft,
+    },
+    metadata::{
+        Broker, LogReport, LogReports, MetadataImage, Partition, Takeover,
+        records::{LeaderChange, PartitionChangeRecord},
+    },
+};
+
+/// How long an election waits for replicas that it can do without.
+pub(in crate::control::controller) const GRACE_MS: u64 = 3_000;
+/// How long a partition may wait for evidence before the controller warns.
+const WARN_AFTER_MS: u64 = 10_000;
+
+/// The reports for leaderless partitions.
+#[derive(Debug, Default)]
+pub(in crate::control::controller) struct Reports(BTreeMap<TopicPartition, Round>);
+
+/// The reports of one leader epoch.
+#[derive(Debug)]
+struct Round {
+    leader_epoch: LeaderEpoch,
+    since_ms: u64,
+    has_warned: bool,
+    logs: Vec<(NodeId, BrokerEpoch, LogReport)>,
+}
+
+impl Reports {
+    pub(in crate::control::controller) fn handle(
+        &mut self,
+        view: &View<'_>,
+        request: &AlterPartitionRequest,
+        reports: Result<LogReports, prost::DecodeError>,
+        now_ms: u64,
+    ) -> Decision<AlterPartitionResponse> {
+        let response = AlterPartitionResponse::default();
+        let broker = registered(view.image, request.broker_id.0, request.broker_epoch);
+        let (broker, reports) = match (broker, reports.or(Err(ResponseError::InvalidRequest))) {
+            (Ok(broker), Ok(reports)) => (broker, reports),
+            (Err(error), _) | (_, Err(error)) => {
+                return Decision::answer(response.with_error_code(error.code()));
+            }
+        };
+        let (mut draft, mut rules) = (Draft::new(view.image), RulesByTopic::default());
+        for at in reports.resignations.into_iter().map(TopicPartition::from) {
+            if let Some(record) = resign(draft.image(), at, broker.id, rules.of(view, at.topic)) {
+                draft.add_alone(record);
+            }
+        }
+        for takeover in reports.takeovers {
+            if let Some(record) = take_over(draft.image(), takeover, broker.id) {
+                draft.add_alone(record);
+            }
+        }
+        let mut waiting = Vec::new();
+        for log in reports.logs {
+            let at = TopicPartition::from(log.partition);
+            match self.elect(draft.image(), broker, log, rules.of(view, at.topic), now_ms) {
+                Some(record) => draft.add_alone(record),
+                None if self.take_warning(at, now_ms) => waiting.push(at),
+                None => {}
+            }
+        }
+        if let Some(at) = waiting.first()
+            && let Some(topic) = view.image.topic(at.topic)
+        {
+            warn!(
+                topic = %topic.name, partition = %at.partition, more = waiting.len() - 1,
+                "a partition stays leaderless because no available replica is known to have all \
+                 committed records. Start its other replicas; `ottla topic damage` shows their logs"
+            );
+        }
+        draft.decide(response)
+    }
+
+    /// What is known about the replicas of a leaderless partition.
+    pub(in crate::control::controller) fn evidence(
+        &mut self,
+        image: &MetadataImage,
+        at: TopicPartition,
+        partition: &Partition,
+        now_ms: u64,
+    ) -> Evidence<'_> {
+        let round = &*self.round(at, partition, now_ms);
+        let candidates = partition.complete_replicas();
+        let replica = |(&node, &directory)| {
+            // A log on a replacement disk is not the replica that the metadata means.
+            let broker = image.broker(node).filter(|broker| broker.has_online(directory));
+            let is_current = |epoch| broker.is_some_and(|broker| broker.epoch == epoch);
+            let log = round.logs.iter().find(|(of, epoch, _)| *of == node && is_current(*epoch));
+            Replica {
+                node,
+                is_candidate: candidates.contains(&node),
+                is_adding: partition.adding_replicas.contains(&node),
+                is_gone: broker.is_none(),
+                may_lead: may_lead(image, partition, node),
+                log: log.map(|(.., log)| log),
+            }
+        };
+        Evidence {
+            replicas: partition.replicas.iter().zip(&partition.directories).map(replica).collect(),
+            unclean_epoch: image.unclean_epoch(at).unwrap_or(LeaderEpoch::NONE).0,
+            has_waited: now_ms >= round.since_ms + GRACE_MS,
+        }
+    }
+
+    /// Drops the reports for partitions that have a leader again or were deleted.
+    pub(in crate::control::controller) fn retain_leaderless(&mut self, image: &MetadataImage) {
+        self.0.retain(|at, _| image.partition(*at).is_some_and(|one| one.leader.is_none()));
+    }
+
+    /// Adds a report, and returns the election that it allows.
+    fn elect(
+        &mut self,
+        image: &MetadataImage,
+        broker: &Broker,
+        log: LogReport,
+        rules: Rules,
+        now_ms: u64,
+    ) -> Option<PartitionChangeRecord> {
+        let at = log.partition.into();
+        let partition = image.partition(at).filter(|partition| {
+            rules.compares_logs
+                && partition.leader.is_none()
+                && partition.leader_epoch.0 == log.leader_epoch
+        })?;
+        let logs = &mut self.round(at, partition, now_ms).logs;
+        logs.retain(|(node, ..)| *node != broker.id);
+        logs.push((broker.id, broker.epoch, log));
+        let evidence = self.evidence(image, at, partition, now_ms);
+        let allows_unclean = rules.unclean && !evidence.is_collecting();
+        let unclean = || evidence.most_complete().filter(|_| allows_unclean);
+        let chosen = Some(evidence.complete().or_else(unclean)?);
+        self.0.remove(&at);
+        Change { isr: Vec::new(), chosen, ..Change::of(at, partition, image, rules) }.build()
+    }
+
+    fn round(&mut self, at: TopicPartition, partition: &Partition, now_ms: u64) -> &mut Round {
+        let leader_epoch = partition.leader_epoch;
+        let new = || Round { leader_epoch, since_ms: now_ms, has_warned: false, logs: Vec::new() };
+        let round = self.0.entry(at).or_insert_with(new);
+        if round.leader_epoch != leader_epoch {
+            *round = new();
+        }
+        round
+    }
+
+    /// True once for each partition that has waited too long.
+    fn take_warning(&mut self, at: TopicPartition, now_ms: u64) -> bool {
+        let overdue = self.0.get_mut(&at).filter(|round| now_ms >= round.since_ms + WARN_AFTER_MS);
+        overdue.is_some_and(|round| !std::mem::replace(&mut round.has_warned, true))
+    }
+}
+
+/// Moves the leadership off a damaged or full replica, and removes it from the ISR unless writes need
+/// it. Its acknowledgements stay valid, because any damage is below its log end.
+fn resign(
+    image: &MetadataImage,
+    at: TopicPartition,
+    node: NodeId,
+    rules: Rules,
+) -> Option<PartitionChangeRecord> {
+    let partition = image.partition(at).filter(|partition| partition.isr.contains(&node))?;
+    let others: Vec<_> = partition.isr.iter().copied().filter(|other| *other != node).collect();
+    let available = others.iter().filter(|other| may_lead(image, partition, **other)).count();
+    if available == 0 {
+        return None;
+    }
+    let isr =
+        if available >= partition.min_isr(rules.min_isr) { others } else { partition.isr.to_vec() };
+    let change = Change { isr, barred: Some(node), ..Change::of(at, partition, image, rules) };
+    let mut record = change.build()?;
+    // A new epoch ends the replica's subscription, so that the leader does not add it back.
+    record.leader.get_or_insert(LeaderChange { leader: partition.leader.map(|leader| leader.0) });
+    Some(record)
+}
+
+/// Elects an in-sync follower. Of several requests in one leader epoch, only the first succeeds.
+fn take_over(
+    image: &MetadataImage,
+    takeover: Takeover,
+    node: NodeId,
+) -> Option<PartitionChangeRecord> {
+    let at = takeover.partition.into();
+    let partition = image.partition(at)?;
+    let is_allowed = partition.leader_epoch.0 == takeover.leader_epoch
+        && partition.leader.is_some_and(|leader| leader != node)
+        && partition.isr.contains(&node)
+        && may_lead(image, partition, node);
+    let leader = Some(LeaderChange { leader: Some(node.0) });
+    is_allowed.then(|| PartitionChangeRecord { leader, ..PartitionChangeRecord::new(at) })
+}

@@ -1,0 +1,148 @@
+//! Creates, renews, expires and removes delegation tokens.
+//!
+//! These requests are Ottla's own, because Kafka's identify a token by its HMAC. The broker that
+//! serves the client translates them, so the controller and its stored responses never hold an HMAC.
+//! The broker also supplies the time, because the controller reads no clock.
+//!
+//! References: KIP-48, KIP-373.
+
+use kafka_protocol::ResponseError;
+use prost::Message as _;
+
+use crate::{
+    controller::{Decision, View, draft::Draft},
+    metadata::{MetadataImage, features, records::DelegationTokenRecord},
+};
+
+// Differs from Kafka: it has no limits, although a client needs no ACL to create a token.
+const TOKENS_MAX: usize = 100_000;
+pub(in crate::control::controller) const TOKENS_PER_REQUESTER_MAX: usize = 10_000;
+const TOKEN_MAX_BYTES: usize = 2 << 10;
+/// Each renewer takes far more memory than its encoding.
+const RENEWERS_MAX: usize = 16;
+
+/// A change to the delegation tokens.
+#[derive(Clone, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct DelegationTokenRequest {
+    /// The sender's wall clock.
+    #[prost(int64, tag = "1")]
+    pub(crate) now_ms: i64,
+    #[prost(oneof = "TokenChange", tags = "2, 3, 4")]
+    pub(crate) change: Option<TokenChange>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub(crate) enum TokenChange {
+    #[prost(message, tag = "2")]
+    Create(DelegationTokenRecord),
+    #[prost(message, tag = "3")]
+    SetExpiry(TokenExpiry),
+    /// Removes every expired token.
+    #[prost(message, tag = "4")]
+    RemoveExpired(()),
+}
+
+/// Renews or expires a token.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct TokenExpiry {
+    #[prost(string, tag = "1")]
+    pub(crate) token_id: String,
+    /// The client, which must be the token's owner or a renewer.
+    #[prost(string, tag = "2")]
+    pub(crate) principal: String,
+    /// The time from now until the token expires. A negative period removes it.
+    #[prost(int64, tag = "3")]
+    pub(crate) period_ms: i64,
+    /// Whether the client sent RenewDelegationToken, which reports expiry before a wrong principal.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_renewal: bool,
+}
+
+/// The response to a [`DelegationTokenRequest`].
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[non_exhaustive]
+pub struct DelegationTokenResponse {
+    #[prost(int32, tag = "1")]
+    pub(crate) error_code: i32,
+    #[prost(int64, tag = "2")]
+    pub(crate) expiry_timestamp_ms: i64,
+    /// Whether the error comes from the memory budget.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_over_budget: bool,
+}
+
+pub(in crate::control::controller) fn change(
+    view: &View<'_>,
+    request: DelegationTokenRequest,
+) -> Decision<DelegationTokenResponse> {
+    let DelegationTokenRequest { now_ms, change } = request;
+    let mut draft = Draft::within_budgets(view);
+    let mut is_over_budget = false;
+    let expiry = match change {
+        _ if view.image.metadata_version() < features::SECURITY => {
+            Err(ResponseError::UnsupportedVersion)
+        }
+        Some(TokenChange::Create(token)) => check_new(view.image, &token).and_then(|()| {
+            let expiry_ms = token.expiry_timestamp_ms;
+            let added = draft.add(vec![token.into()]);
+            is_over_budget = added.is_err();
+            added.map(|()| expiry_ms).map_err(|refusal| refusal.error)
+        }),
+        Some(TokenChange::SetExpiry(change)) => set_expiry(view.image, &mut draft, &change, now_ms),
+        Some(TokenChange::RemoveExpired(())) => {
+            let tokens = view.image.delegation_tokens().values();
+            for token in tokens.filter(|token| token.is_expired(now_ms)) {
+                draft.add_alone(DelegationTokenRecord::removal(&token.token_id));
+            }
+            Ok(now_ms)
+        }
+        None => Err(ResponseError::InvalidRequest),
+    };
+    draft.decide(DelegationTokenResponse {
+        error_code: expiry.err().map_or(0, |error| error.code().into()),
+        expiry_timestamp_ms: expiry.unwrap_or(0),
+        is_over_budget,
+    })
+}
+
+fn check_new(image: &MetadataImage, token: &DelegationTokenRecord) -> Result<(), ResponseError> {
+    let tokens = image.delegation_tokens();
+    if tokens.contains_key(token.token_id.as_str()) {
+        return Err(ResponseError::DuplicateResource);
+    }
+    let of_requester = || tokens.values().filter(|one| one.requester == token.requester).count();
+    let is_full = tokens.len() >= TOKENS_MAX
+        || (tokens.len() >= TOKENS_PER_REQUESTER_MAX && of_requester() >= TOKENS_PER_REQUESTER_MAX);
+    if is_full || token.renewers.len() > RENEWERS_MAX || token.encoded_len() > TOKEN_MAX_BYTES {
+        return Err(ResponseError::PolicyViolation);
+    }
+    Ok(())
+}
+
+fn set_expiry(
+    image: &MetadataImage,
+    draft: &mut Draft,
+    change: &TokenExpiry,
+    now_ms: i64,
+) -> Result<i64, ResponseError> {
+    let token = image.delegation_tokens().get(change.token_id.as_str());
+    let token = token.ok_or(ResponseError::DelegationTokenNotFound)?;
+    if change.is_renewal && token.is_expired(now_ms) {
+        return Err(ResponseError::DelegationTokenExpired);
+    }
+    if !token.is_renewable_by(&change.principal) {
+        return Err(ResponseError::DelegationTokenOwnerMismatch);
+    }
+    if change.period_ms < 0 {
+        draft.add_alone(DelegationTokenRecord::removal(&token.token_id));
+        return Ok(now_ms);
+    }
+    if token.is_expired(now_ms) {
+        return Err(ResponseError::DelegationTokenExpired);
+    }
+    let expiry_timestamp_ms = token.max_timestamp_ms.min(now_ms.saturating_add(change.period_ms));
+    let token = DelegationTokenRecord::clone(token);
+    draft.add_alone(DelegationTokenRecord { expiry_timestamp_ms, ..token });
+    Ok(expiry_timestamp_ms)
+}
