@@ -3,9 +3,8 @@
 //! `ARCHITECTURE.md` has the module map, and `tests/architecture.rs` checks its import rules. Items
 //! marked `#[doc(hidden)]` are public only for the `ottla` command line and may change.
 
+mod access;
 pub mod api;
-mod audit;
-mod auth;
 mod backup;
 #[doc(hidden)]
 pub mod bucket;
@@ -16,7 +15,6 @@ pub mod coordinator;
 pub mod group;
 mod limits;
 pub mod log;
-pub mod net;
 pub mod node;
 pub mod observability;
 mod peers;
@@ -32,6 +30,9 @@ mod tier_writer;
 mod transaction;
 mod txn_channel;
 
+use access::audit;
+use access::auth;
+pub use access::net;
 pub use control::cluster;
 pub use control::controller;
 pub use control::metadata;

@@ -26,6 +26,8 @@ const CRATES: [(&str, &str); 7] = [
 /// The released name and the current path of each broker module that logs and has moved, sorted by
 /// path.
 const MOVED: &[(&str, &str)] = &[
+    ("auth", "access::auth"),
+    ("net", "access::net"),
     ("api::log_dirs", "api::admin::log_dirs"),
     ("api::loggers", "api::admin::loggers"),
     ("api::handler", "api::pipeline::handler"),

@@ -8,11 +8,11 @@ use std::sync::LazyLock;
 
 use ottla_core::security;
 
-#[path = "../../../src/broker/auth/oauth/keys.rs"]
+#[path = "../../../src/broker/access/auth/oauth/keys.rs"]
 mod keys;
-#[path = "../../../src/broker/auth/oauth/provider.rs"]
+#[path = "../../../src/broker/access/auth/oauth/provider.rs"]
 mod provider;
-#[path = "../../../src/broker/auth/oauth/token.rs"]
+#[path = "../../../src/broker/access/auth/oauth/token.rs"]
 mod token;
 
 use keys::KeySet;

@@ -173,7 +173,7 @@ async fn refresh<F: Future<Output = Result<KeySet, FetchError>>>(
 
 /// Counts the requests of all listeners.
 #[derive(Debug, Clone)]
-pub(in crate::auth) struct JwksMetrics {
+pub(in crate::access::auth) struct JwksMetrics {
     successes: Counter,
     failures: Counter,
 }
