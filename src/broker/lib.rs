@@ -11,15 +11,13 @@ pub mod bucket;
 #[cfg(test)]
 mod captured_logs;
 mod control;
-pub mod coordinator;
-pub mod group;
+mod coordinators;
 mod limits;
 pub mod log;
 pub mod node;
 pub mod observability;
 mod peers;
 pub mod replication;
-mod share;
 mod share_channel;
 mod share_leader;
 mod tasks;
@@ -27,7 +25,6 @@ mod telemetry;
 mod tier;
 mod tier_reader;
 mod tier_writer;
-mod transaction;
 mod txn_channel;
 
 use access::audit;
@@ -37,6 +34,10 @@ pub use control::cluster;
 pub use control::controller;
 pub use control::metadata;
 pub use control::quorum;
+pub use coordinators::coordinator;
+pub use coordinators::group;
+use coordinators::share;
+use coordinators::transaction;
 use limits::budget;
 use limits::quota;
 #[cfg(feature = "gssapi")]
