@@ -21,7 +21,6 @@ pub mod replication;
 mod share_channel;
 mod share_leader;
 mod tasks;
-mod telemetry;
 mod tier;
 mod tier_reader;
 mod tier_writer;
@@ -40,6 +39,7 @@ use coordinators::share;
 use coordinators::transaction;
 use limits::budget;
 use limits::quota;
+use observability::telemetry;
 #[cfg(feature = "gssapi")]
 use ottla_core::kerberos;
 use ottla_core::{base, config, http, link, protocol, security, service, tls};

@@ -19,6 +19,7 @@ mod process;
 mod readiness;
 mod registry;
 mod render;
+pub(crate) mod telemetry;
 #[cfg(test)]
 mod tests;
 

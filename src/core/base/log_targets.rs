@@ -69,6 +69,7 @@ const MOVED: &[(&str, &str)] = &[
     ("log::replay", "log::producers::replay"),
     ("log::history", "log::remote::history"),
     ("log::journal", "log::write::journal"),
+    ("telemetry", "observability::telemetry"),
     ("cert", "peers::cert"),
     ("transport", "peers::transport"),
     ("replication::log_reports", "replication::manager::log_reports"),
@@ -85,7 +86,7 @@ const MOVED: &[(&str, &str)] = &[
 ];
 
 /// Released loggers that other modules have moved into. They do not select those modules.
-const PARENTS_OF_MOVED: &[&str] = &["log::directory", "replication::manager"];
+const PARENTS_OF_MOVED: &[&str] = &["log::directory", "observability", "replication::manager"];
 
 /// Names of release 0.1.0, and the names that later releases use.
 const ALIASES: [(&str, &str); 7] = [
