@@ -5,9 +5,6 @@
 
 mod access;
 pub mod api;
-mod backup;
-#[doc(hidden)]
-pub mod bucket;
 #[cfg(test)]
 mod captured_logs;
 mod control;
@@ -21,9 +18,8 @@ pub mod replication;
 mod share_channel;
 mod share_leader;
 mod tasks;
-mod tier;
-mod tier_reader;
 mod tier_writer;
+mod tiering;
 mod txn_channel;
 
 use access::audit;
@@ -45,6 +41,11 @@ use ottla_core::kerberos;
 use ottla_core::{base, config, http, link, protocol, security, service, tls};
 pub use peers::cert;
 pub use peers::transport;
+use tiering::backup;
+#[doc(hidden)]
+pub use tiering::bucket;
+use tiering::tier;
+use tiering::tier_reader;
 
 /// The validation of OAuth tokens, without I/O. Public for the fuzz targets.
 #[doc(hidden)]

@@ -83,6 +83,10 @@ const MOVED: &[(&str, &str)] = &[
     ("tasks::replacement", "tasks::storage::replacement"),
     ("tasks::scrub", "tasks::storage::scrub"),
     ("tasks::tombstones", "tasks::storage::tombstones"),
+    ("backup", "tiering::backup"),
+    ("bucket", "tiering::bucket"),
+    ("tier", "tiering::tier"),
+    ("tier_reader", "tiering::tier_reader"),
 ];
 
 /// Released loggers that other modules have moved into. They do not select those modules.
