@@ -7,6 +7,7 @@ mod access;
 pub mod api;
 #[cfg(test)]
 mod captured_logs;
+mod channels;
 mod control;
 mod coordinators;
 mod limits;
@@ -15,16 +16,16 @@ pub mod node;
 pub mod observability;
 mod peers;
 pub mod replication;
-mod share_channel;
-mod share_leader;
 mod tasks;
 mod tier_writer;
 mod tiering;
-mod txn_channel;
 
 use access::audit;
 use access::auth;
 pub use access::net;
+use channels::share_channel;
+use channels::share_leader;
+use channels::txn_channel;
 pub use control::cluster;
 pub use control::controller;
 pub use control::metadata;
