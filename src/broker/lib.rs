@@ -17,7 +17,6 @@ pub mod observability;
 mod peers;
 pub mod replication;
 mod tasks;
-mod tier_writer;
 mod tiering;
 
 use access::audit;
@@ -42,6 +41,7 @@ use ottla_core::kerberos;
 use ottla_core::{base, config, http, link, protocol, security, service, tls};
 pub use peers::cert;
 pub use peers::transport;
+use tasks::tier_writer;
 use tiering::backup;
 #[doc(hidden)]
 pub use tiering::bucket;

@@ -21,6 +21,7 @@ mod shards;
 pub(crate) mod sizes;
 pub(crate) mod storage;
 pub(crate) mod storage_limits;
+pub(crate) mod tier_writer;
 pub(crate) mod tls;
 pub(crate) mod token_expiry;
 pub(crate) mod watchdog;

@@ -86,6 +86,7 @@ const MOVED: &[(&str, &str)] = &[
     ("tasks::replacement", "tasks::storage::replacement"),
     ("tasks::scrub", "tasks::storage::scrub"),
     ("tasks::tombstones", "tasks::storage::tombstones"),
+    ("tier_writer", "tasks::tier_writer"),
     ("backup", "tiering::backup"),
     ("bucket", "tiering::bucket"),
     ("tier", "tiering::tier"),
@@ -93,7 +94,8 @@ const MOVED: &[(&str, &str)] = &[
 ];
 
 /// Released loggers that other modules have moved into. They do not select those modules.
-const PARENTS_OF_MOVED: &[&str] = &["log::directory", "observability", "replication::manager"];
+const PARENTS_OF_MOVED: &[&str] =
+    &["log::directory", "observability", "replication::manager", "tasks"];
 
 /// Names of release 0.1.0, and the names that later releases use.
 const ALIASES: [(&str, &str); 7] = [
