@@ -1,5 +1,5 @@
 //! The group coordinator: classic groups, consumer groups (`consumer`), share groups (`share`),
-//! Streams groups (`streams`) and committed offsets.
+//! Streams groups (`streams`) and committed offsets. `managed` is the base of those three types.
 //!
 //! [`GroupShard`] is the state machine of one partition of `__consumer_offsets`: it takes requests
 //! and the time and returns records, answers and deadlines. It opens nothing, waits for nothing
@@ -26,6 +26,7 @@ mod consumer;
 mod describe;
 mod handle;
 mod inspect;
+mod managed;
 mod offsets;
 mod records;
 mod shard;
@@ -54,10 +55,11 @@ use kafka_protocol::protocol::StrBytes;
 
 #[doc(hidden)]
 pub use calls::ConsumerHeartbeat;
-pub(crate) use consumer::{Rejection, Settings as ConsumerSettings, TopicFilter};
+pub(crate) use consumer::{Settings as ConsumerSettings, TopicFilter};
 pub use handle::Groups;
 #[doc(hidden)]
 pub use inspect::{InspectError, inspect_key, inspect_value};
+pub(crate) use managed::Rejection;
 pub use offsets::committed::{CommittedOffsets, GroupOffset};
 pub(crate) use offsets::mirrors::set_from_link;
 pub(crate) use offsets::restore::clamp_offset;

@@ -15,8 +15,7 @@ use kafka_protocol::{
 
 use super::{
     embedded::Subscription,
-    request::MAX_SUBSCRIBED_TOPICS,
-    state::{ClassicMember, ConsumerGroup, Member, Progress, flatten},
+    state::{ClassicMember, ConsumerGroup, Member, flatten},
     timeouts::Timeout,
     update::Update,
 };
@@ -28,6 +27,7 @@ use crate::{
             join::{Join, MAX_NAME_BYTES, REQUIRES_KNOWN_MEMBER_ID, error_response},
             leave,
         },
+        managed::{MAX_SUBSCRIBED_TOPICS, Progress},
         subscription::CONSUMER,
         wire, wire_opt,
     },
@@ -51,7 +51,8 @@ impl GroupShard {
         now: Now,
         out: &mut Effects<Self>,
     ) -> Result<JoinGroupResponse, ResponseError> {
-        let mut update = self.begin_update(group).ok_or(ResponseError::UnknownMemberId)?;
+        let mut update =
+            self.decided.consumers.begin_update(group).ok_or(ResponseError::UnknownMemberId)?;
         self.check_classic_join(&update, &join)?;
         let is_new = join.member.is_empty();
         let id = if is_new { self.random_member_id() } else { join.member.clone() };
@@ -127,12 +128,13 @@ impl GroupShard {
         if join.member.len() > MAX_NAME_BYTES {
             return Err(ResponseError::UnknownMemberId);
         }
-        let capacity = update.check_capacity(&join.member, join.instance.as_deref(), settings);
+        let (instance, max_size) = (join.instance.as_deref(), settings.config.max_size);
+        let capacity = update.check_capacity(&join.member, instance, max_size);
         capacity.map_err(|rejection| rejection.code)?;
         // A downgrade needs a protocol that all classic members support.
         let has_common_protocol = join.protocols.iter().any(|protocol| {
-            let supporters = group.classic_protocols.get(&protocol.name);
-            supporters.copied().unwrap_or(0) == group.classic_members
+            let supporters = group.details.classic_protocols.get(&protocol.name);
+            supporters.copied().unwrap_or(0) == group.details.classic_members
         });
         if *join.protocol_type == *CONSUMER && has_common_protocol {
             Ok(())
@@ -180,7 +182,8 @@ impl GroupShard {
         self.set_timeout(&group_id, &id, Timeout::Session, classic.session_timeout_ms, now);
         let current = group.current(&id);
         let is_held_by_other = |partition| {
-            !current.assigned.contains_key(&partition) && group.owned.contains_key(&partition)
+            !current.assigned.contains_key(&partition)
+                && group.details.owned.contains_key(&partition)
         };
         let can_advance = match current.progress {
             Progress::Stable => false,
@@ -189,7 +192,7 @@ impl GroupShard {
         };
         // Differs from Kafka: only a join or a consumer's heartbeat computes a target, so a group of
         // classic members alone would otherwise never reassign the partitions of one that left.
-        let needs_target = group.classic_members == group.members.len()
+        let needs_target = group.details.classic_members == group.members.len()
             && group.assignment_epoch() < group.epoch();
         if can_advance || needs_target || current.epoch < group.assignment_epoch() {
             self.start_timeout(&group_id, &id, Timeout::Join, rebalance_timeout_ms, now);
@@ -206,7 +209,7 @@ impl GroupShard {
         now: Now,
         out: &mut Effects<Self>,
     ) -> Option<Vec<MemberResponse>> {
-        let update = self.begin_update(group)?;
+        let update = self.decided.consumers.begin_update(group)?;
         let mut leaving = BTreeSet::new();
         let responses = members.iter().map(|member| {
             let instance = member.group_instance_id.as_deref();
@@ -216,7 +219,7 @@ impl GroupShard {
                 _ => member.member_id.as_str(),
             };
             let found = update.find_member(id, instance).map_err(|rejection| rejection.code);
-            let result = found.map(|(id, _)| {
+            let result = found.map(|id| {
                 leaving.insert(id);
             });
             leave::answer(member, result)
@@ -233,8 +236,10 @@ impl GroupShard {
         instance: Option<&str>,
         generation: i32,
     ) -> Result<Identified, ResponseError> {
-        let update = self.begin_update(group).ok_or(ResponseError::UnknownMemberId)?;
-        let (id, member) = update.find_member(member, instance).map_err(|error| error.code)?;
+        let update =
+            self.decided.consumers.begin_update(group).ok_or(ResponseError::UnknownMemberId)?;
+        let id = update.find_member(member, instance).map_err(|error| error.code)?;
+        let member = Arc::clone(&update.group.members[&id]);
         let classic = member.classic.clone().ok_or(ResponseError::UnknownMemberId)?;
         if update.group.current(&id).epoch != generation {
             return Err(ResponseError::IllegalGeneration);

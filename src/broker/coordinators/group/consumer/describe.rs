@@ -1,25 +1,17 @@
-//! ConsumerGroupDescribe, and consumer groups in ListGroups.
+//! ConsumerGroupDescribe.
 
 use kafka_protocol::messages::{
     GroupId,
     consumer_group_describe_response::{self as described, DescribedGroup},
-    list_groups_response::ListedGroup,
 };
 
 use super::{
     environment::Environment,
-    state::{ConsumerGroup, by_topic},
+    state::{Consumer, ConsumerGroup, by_topic},
 };
 use crate::{
-    budget::Owner,
     coordinator::{Effects, Token},
-    group::{
-        GroupShard, Response,
-        assignor::Assignment,
-        subscription::CONSUMER,
-        types::{GroupType, ManagedGroup},
-        wire, wire_opt,
-    },
+    group::{GroupShard, Response, assignor::Assignment, wire, wire_opt},
     metadata::MetadataImage,
 };
 
@@ -32,7 +24,7 @@ impl GroupShard {
         out: &mut Effects<Self>,
     ) {
         let group = self.check_enabled().and_then(|()| {
-            self.committed.consumers.get(&id).ok_or_else(|| self.not_a_consumer_group(&id))
+            self.committed.consumers.get(&id).ok_or_else(|| self.no_such_group::<Consumer>(&id))
         });
         let described = match group {
             Ok(group) => group.describe(&self.environment),
@@ -41,36 +33,6 @@ impl GroupShard {
                 .with_error_message(Some(wire(&rejection.message))),
         };
         out.reply_now(token, Response::ConsumerDescribe(described.with_group_id(id)));
-    }
-}
-
-impl ManagedGroup for ConsumerGroup {
-    fn group_type(&self) -> GroupType {
-        GroupType::Consumer
-    }
-
-    fn is_empty(&self) -> bool {
-        Self::is_empty(self)
-    }
-
-    fn is_subscribed_to(&self, topic: &str) -> bool {
-        self.topics.contains_key(topic)
-    }
-
-    fn owner(&self) -> Owner {
-        Self::owner(self)
-    }
-
-    fn bytes(&self) -> u64 {
-        Self::bytes(self)
-    }
-
-    fn list(&self, id: &str) -> ListedGroup {
-        ListedGroup::default()
-            .with_group_id(wire(id).into())
-            .with_protocol_type(wire(CONSUMER))
-            .with_group_state(wire(self.state()))
-            .with_group_type(wire(CONSUMER))
     }
 }
 

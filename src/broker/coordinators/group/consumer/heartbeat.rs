@@ -14,16 +14,19 @@ use kafka_protocol::{
 
 use super::{
     embedded::Partitions,
-    membership,
-    request::{Heartbeat, LEAVE_EPOCH, Rejection},
-    state::{Change, ConsumerGroup, Current, Held, Member, STATIC_LEAVE_EPOCH, by_topic},
+    request::Heartbeat,
+    state::{Consumer, ConsumerGroup, Held, Member, by_topic},
     timeouts::Timeout,
     update::Update,
 };
 use crate::{
     base::TopicId,
     coordinator::{Effects, Now, Token},
-    group::{Client, GroupShard, Response, Str, own, own_opt, types::GroupType, wire},
+    group::{
+        Client, GroupShard, Rejection, Response,
+        managed::{LEAVE_EPOCH, STATIC_LEAVE_EPOCH},
+        own, own_opt, wire,
+    },
 };
 
 type Outcome = Result<ConsumerGroupHeartbeatResponse, Rejection>;
@@ -41,25 +44,15 @@ impl GroupShard {
             LEAVE_EPOCH | STATIC_LEAVE_EPOCH => self.consumer_leave(request, now, out),
             _ => self.join_or_stay(heartbeat, now, out),
         });
-        // A member whose state is committed need not wait for the records of others.
         let is_settled = outcome.is_ok()
             && !out.has_records()
-            && self.is_member_committed(&request.group_id, &request.member_id);
+            && self.is_member_committed::<Consumer>(&request.group_id, &request.member_id);
         let response = outcome.unwrap_or_else(Rejection::into_response);
         if is_settled {
             out.reply_now(token, Response::ConsumerHeartbeat(response));
         } else {
             out.reply(token, Response::ConsumerHeartbeat(response));
         }
-    }
-
-    fn is_member_committed(&self, group: &str, member: &str) -> bool {
-        let groups = self.decided.consumers.get(group).zip(self.committed.consumers.get(group));
-        groups.is_some_and(|(decided, committed)| {
-            Arc::ptr_eq(decided, committed)
-                || (decided.members.get(member) == committed.members.get(member)
-                    && decided.currents.get(member) == committed.currents.get(member))
-        })
     }
 
     fn check_settings(&self, request: &ConsumerGroupHeartbeatRequest) -> Result<(), Rejection> {
@@ -97,7 +90,8 @@ impl GroupShard {
         let is_joining = request.member_epoch == 0;
         let (mut update, replaces_classic) = self.open_group(&request.group_id, is_joining)?;
         let instance = request.instance_id.as_deref();
-        update.check_capacity(&request.member_id, instance, &self.environment.settings)?;
+        let max_size = self.environment.settings.config.max_size;
+        update.check_capacity(&request.member_id, instance, max_size)?;
         let owned: Option<Partitions> = request.topic_partitions.as_ref().map(|topics| {
             let partitions = topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|index| (TopicId(topic.topic_id), *index))
@@ -107,11 +101,14 @@ impl GroupShard {
         let (id, replaced) = if is_joining {
             let is_unnamed = request.member_id.is_empty();
             let id = if is_unnamed { self.random_member_id() } else { own(&request.member_id) };
-            let replaced = take_over_instance(&mut update, &id, instance)?;
+            // A classic static member never announces that it leaves.
+            let replaced = update.take_over_instance(&id, instance, |old| old.classic.is_some())?;
             (id, replaced)
         } else {
-            let (id, _) = update.find_member(&request.member_id, instance)?;
-            check_epoch(update.group.current(&id), request.member_epoch, owned.as_ref())?;
+            let id = update.find_member(&request.member_id, instance)?;
+            update.group.check_epoch(&id, request.member_epoch, |assigned| {
+                owned.as_ref().is_some_and(|owned| owned.iter().all(|it| assigned.contains_key(it)))
+            })?;
             (id, None)
         };
 
@@ -126,15 +123,7 @@ impl GroupShard {
         }
         update.update_epoch(impact.needs_epoch, environment);
         update.update_target(environment, now);
-        if !update.records.is_empty()
-            && let Err(error) = self.accounts.admit_managed_group(&update.id, update.group.bytes())
-        {
-            if is_joining || before.members.get(&id) != update.group.members.get(&id) {
-                return Err(error.into());
-            }
-            // The topics have grown. The member keeps its place and its current target.
-            update = Update::new(update.id, Arc::clone(&before));
-        }
+        self.admit_heartbeat(&mut update, &before, &id, is_joining, 0)?;
         let has_moved =
             update.reconcile(&id, owned.as_ref(), impact.has_new_subscription, &environment.image);
 
@@ -175,22 +164,16 @@ impl GroupShard {
     /// Starts an update, and reports whether it replaces a classic group. Only a joining member
     /// creates or converts a group.
     fn open_group(&self, id: &str, is_joining: bool) -> Result<(Update, bool), Rejection> {
-        if let Some(update) = self.begin_update(id) {
+        if let Some(update) = self.decided.consumers.begin_update(id) {
             return Ok((update, false));
         }
         match (self.groups.get(id), is_joining) {
             (Some(classic), true) => Ok((self.begin_upgrade(classic)?, true)),
-            (None, _) if self.decided.names(id) => Err(self.not_a_consumer_group(id)),
+            (None, _) if self.decided.names(id) => Err(self.no_such_group::<Consumer>(id)),
             (None, true) => Ok((Update::new(id.into(), Arc::default()), false)),
-            (Some(_), false) => Err(self.not_a_consumer_group(id)),
+            (Some(_), false) => Err(self.no_such_group::<Consumer>(id)),
             (None, false) => Err(Rejection::no_group(format!("Consumer group {id} not found."))),
         }
-    }
-
-    pub(super) fn not_a_consumer_group(&self, id: &str) -> Rejection {
-        let is_other = self.decided.group_type(id).is_some_and(|it| it != GroupType::Consumer);
-        let problem = if is_other { "is not a consumer group" } else { "not found" };
-        Rejection::no_group(format!("Group {id} {problem}."))
     }
 
     fn consumer_leave(
@@ -199,9 +182,9 @@ impl GroupShard {
         now: Now,
         out: &mut Effects<Self>,
     ) -> Outcome {
-        let update = self.begin_update(&request.group_id);
-        let mut update = update.ok_or_else(|| self.not_a_consumer_group(&request.group_id))?;
-        let (id, _) = update.find_member(&request.member_id, request.instance_id.as_deref())?;
+        let update = self.decided.consumers.begin_update(&request.group_id);
+        let mut update = update.ok_or_else(|| self.no_such_group::<Consumer>(&request.group_id))?;
+        let id = update.find_member(&request.member_id, request.instance_id.as_deref())?;
         let response = ConsumerGroupHeartbeatResponse::default()
             .with_member_id(Some(wire(&id)))
             .with_member_epoch(request.member_epoch);
@@ -209,53 +192,11 @@ impl GroupShard {
             self.remove_members(update, &BTreeSet::from([id]), now, out);
             return Ok(response);
         }
-        // The partitions stay reserved until the session expires. Assignment epoch 0 lets the
-        // successor commit with any epoch that it is given.
-        let mut current = update.group.current(&id).clone();
-        current.epoch = STATIC_LEAVE_EPOCH;
-        current.revoking.clear();
-        current.assigned.values_mut().for_each(|epoch| *epoch = 0);
         self.cancel_timeout(&update.id, &id, Timeout::Revocation);
-        update.push(Change::Current(id, Some(current)));
+        update.reserve_for_successor(&id);
         self.write_update(update, out);
         Ok(response)
     }
-}
-
-/// Gives a joining static member the place of its predecessor, and returns the predecessor's id.
-fn take_over_instance(
-    update: &mut Update,
-    id: &Str,
-    instance: Option<&str>,
-) -> Result<Option<Str>, Rejection> {
-    let group = &update.group;
-    let Some((instance, old)) = instance.and_then(|name| group.instances.get_key_value(name))
-    else {
-        return Ok(None);
-    };
-    // A classic static member never announces that it leaves.
-    let is_classic = group.members.get(old).is_some_and(|member| member.classic.is_some());
-    if !is_classic && group.current(old).epoch != STATIC_LEAVE_EPOCH {
-        // Differs from Kafka, which rejects a member that repeats its own join or was fenced.
-        if old == id {
-            return Ok(None);
-        }
-        return Err(membership::unreleased_instance(id, instance, old));
-    }
-    let old = old.clone();
-    update.replace_member(&old, id);
-    Ok(Some(old))
-}
-
-/// Accepts the member's epoch, or its previous one if the response with the new one was lost.
-fn check_epoch(current: &Current, epoch: i32, owned: Option<&Partitions>) -> Result<(), Rejection> {
-    let owns_nothing_else =
-        |owned: &Partitions| owned.iter().all(|partition| current.assigned.contains_key(partition));
-    let missed_response = epoch < current.epoch && epoch == current.previous_epoch;
-    if epoch == current.epoch || (missed_response && owned.is_some_and(owns_nothing_else)) {
-        return Ok(());
-    }
-    Err(membership::fenced_epoch("consumer", epoch, current.epoch))
 }
 
 /// The member's metadata with the fields that the request sets.

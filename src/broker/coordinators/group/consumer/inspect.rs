@@ -2,12 +2,13 @@
 
 use serde::Serialize;
 
-use super::state::{Change, Current, Held, Member, Progress, by_topic};
+use super::state::{Change, Current, Held, Member, by_topic};
 use crate::{
     coordinator::{Record, ReplayError},
     group::{
         assignor::Assignment,
         inspect::{Embedded, Key, Text, to_json},
+        managed::Progress,
     },
 };
 
@@ -20,7 +21,7 @@ pub(in crate::coordinators::group) fn key(record: &Record) -> Result<Option<Key>
         Change::Member(id, _) => ("consumer_group_member_metadata", Some(id), None),
         Change::Target(id, _) => ("consumer_group_target_assignment_member", Some(id), None),
         Change::Current(id, _) => ("consumer_group_current_member_assignment", Some(id), None),
-        Change::Regex(regex, _) => ("consumer_group_regular_expression", None, Some(regex)),
+        Change::Detail((regex, _)) => ("consumer_group_regular_expression", None, Some(regex)),
     };
     Ok(Some(Key {
         member_id: member_id.map(Text),
@@ -37,7 +38,7 @@ pub(in crate::coordinators::group) fn value(
     let Some((_, change)) = Change::decode(record)? else { return Ok(None) };
     let value = match change {
         Change::GroupEpoch(group) => {
-            group.map(|it| Value::GroupEpoch { epoch: it.epoch, metadata_hash: it.metadata_hash })
+            group.map(|it| Value::GroupEpoch { epoch: it.epoch, metadata_hash: it.inputs })
         }
         Change::TargetEpoch(target) => target.map(|it| Value::TargetEpoch {
             assignment_epoch: it.epoch,
@@ -46,7 +47,7 @@ pub(in crate::coordinators::group) fn value(
         Change::Member(_, metadata) => metadata.map(member),
         Change::Target(_, assignment) => assignment.map(target),
         Change::Current(_, assignment) => assignment.as_ref().map(current),
-        Change::Regex(_, resolved) => resolved.map(|it| Value::Regex {
+        Change::Detail((_, resolved)) => resolved.map(|it| Value::Regex {
             topics: it.topics.into_iter().map(Text).collect(),
             metadata_version: it.version,
             timestamp_ms: it.timestamp_ms,
@@ -180,8 +181,9 @@ mod tests {
         budget::Owner,
         group::{
             Str,
-            consumer::state::{GroupEpoch, Resolved, TargetEpoch},
+            consumer::state::Resolved,
             inspect_key, inspect_value,
+            managed::{GroupEpoch, TargetEpoch},
         },
     };
 
@@ -201,7 +203,7 @@ mod tests {
             (
                 Change::GroupEpoch(Some(GroupEpoch {
                     epoch: 2,
-                    metadata_hash: i64::MIN,
+                    inputs: i64::MIN,
                     owner: Owner(7),
                 })),
                 "metadata",
@@ -233,10 +235,10 @@ mod tests {
                 json!([{"topic_id": id, "partitions": [1], "assignment_epochs": [3]}]),
             ),
             (
-                Change::Regex(
+                Change::Detail((
                     "t.*".into(),
                     Some(Resolved { topics: names, version: 1, timestamp_ms: 2 }),
-                ),
+                )),
                 "regular_expression",
                 "topics",
                 json!(["t"]),

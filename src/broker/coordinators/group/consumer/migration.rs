@@ -10,18 +10,15 @@ use kafka_protocol::error::ResponseError;
 
 use super::{
     embedded::{self, Subscription},
-    request::Rejection,
-    state::{
-        Change, ClassicMember, ConsumerGroup, Current, GroupEpoch, Held, INITIAL_EPOCH, Member,
-        Progress, TargetEpoch, by_topic,
-    },
+    state::{Change, ClassicMember, ConsumerGroup, Current, Held, Member, by_topic},
     update::Update,
 };
 use crate::{
     coordinator::{Effects, Now},
     group::{
-        GroupShard, Str,
+        GroupShard, Rejection, Str,
         classic::{Group, GroupState, member},
+        managed::{GroupEpoch, INITIAL_EPOCH, Progress, TargetEpoch},
         shard::{Continuation, Step},
         state,
         subscription::CONSUMER,
@@ -71,9 +68,9 @@ impl GroupShard {
             update.push(Change::Current(id.clone(), Some(current)));
         }
         // A rebalance leaves an incomplete assignment. A hash that does not match has it recomputed.
-        let metadata_hash = if is_stable { update.group.metadata_hash(image) } else { 0 };
+        let inputs = if is_stable { update.group.metadata_hash(image) } else { 0 };
         let owner = update.group.owner();
-        update.push(Change::GroupEpoch(Some(GroupEpoch { epoch, metadata_hash, owner })));
+        update.push(Change::GroupEpoch(Some(GroupEpoch { epoch, inputs, owner })));
         update.push(Change::TargetEpoch(Some(TargetEpoch { epoch, timestamp_ms: 0 })));
         Ok(())
     }
@@ -91,7 +88,7 @@ impl GroupShard {
     pub(super) fn can_downgrade(&self, group: &ConsumerGroup) -> bool {
         let size = group.members.len();
         self.environment.settings.allows_downgrade
-            && group.classic_members == size
+            && group.details.classic_members == size
             && (1..=usize::try_from(self.config.max_size).unwrap_or(0)).contains(&size)
     }
 

@@ -9,10 +9,11 @@
 
 use super::{
     embedded::Partitions,
-    state::{ConsumerGroup, Current, Held, Member, Progress, flatten},
+    state::{ConsumerGroup, Current, Held, Member, flatten},
 };
 use crate::{
     base::{CoordinationBug, TopicId},
+    group::managed::Progress,
     metadata::MetadataImage,
 };
 
@@ -64,7 +65,7 @@ impl Reconciliation<'_> {
                 continue;
             }
             // A partition that the member itself has just revoked is free.
-            let owners = self.group.owned.get(&partition).copied().unwrap_or(0);
+            let owners = self.group.details.owned.get(&partition).copied().unwrap_or(0);
             let is_held = owners > usize::from(current.revoking.contains_key(&partition));
             if is_held && !CoordinationBug::AssignBeforeRevocation.is_planted() {
                 progress = Progress::Unreleased;

@@ -7,10 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::state::{
-    Change, ClassicMember, ConsumerGroups, Current, GroupEpoch, Held, Member, Progress, Resolved,
-    TargetEpoch, by_topic,
-};
+use super::state::{Change, ClassicMember, Current, Held, Member, Resolved, by_topic};
 use crate::{
     budget::Owner,
     coordinator::{Record, ReplayError},
@@ -18,6 +15,7 @@ use crate::{
         Str,
         assignor::Assignment,
         classic::member::Protocol,
+        managed::{GroupEpoch, MetadataHash, Progress, TargetEpoch},
         records::{OWNER_TAG, Reader, put_string, put_tagged_field, put_varint},
     },
 };
@@ -41,7 +39,7 @@ impl Change {
             Self::Member(id, member) => (MEMBER, Some(id), value(member, Writer::member)),
             Self::Target(id, target) => (TARGET, Some(id), value(target, Writer::target)),
             Self::Current(id, current) => (CURRENT, Some(id), value(current, Writer::current)),
-            Self::Regex(regex, topics) => (REGEX, Some(regex), value(topics, Writer::resolved)),
+            Self::Detail((regex, topics)) => (REGEX, Some(regex), value(topics, Writer::resolved)),
         };
         let mut key = BytesMut::with_capacity(6 + group.len() + name.map_or(0, |name| name.len()));
         key.put_i16(kind);
@@ -66,19 +64,9 @@ impl Change {
             MEMBER => Self::Member(key.string()?, read(record, member)?),
             TARGET => Self::Target(key.string()?, read(record, target)?),
             CURRENT => Self::Current(key.string()?, read(record, current)?),
-            _ => Self::Regex(key.string()?, read(record, resolved)?),
+            _ => Self::Detail((key.string()?, read(record, resolved)?)),
         };
         Ok(Some((group, change)))
-    }
-}
-
-impl ConsumerGroups {
-    /// Applies a record of the log. Ignores other types of records.
-    pub(in crate::coordinators::group) fn replay(&mut self, record: &Record) -> Decoded<()> {
-        if let Some((group, change)) = Change::decode(record)? {
-            self.apply(&group, change);
-        }
-        Ok(())
     }
 }
 
@@ -94,11 +82,11 @@ fn value<T>(value: &Option<T>, write: fn(&mut Writer, &T)) -> Option<Bytes> {
 struct Writer(Vec<u8>);
 
 impl Writer {
-    fn group_epoch(&mut self, group: &GroupEpoch) {
+    fn group_epoch(&mut self, group: &GroupEpoch<MetadataHash>) {
         self.0.put_i32(group.epoch);
-        let Some(owner) = group.owner.stored() else { return self.tagged_i64(group.metadata_hash) };
+        let Some(owner) = group.owner.stored() else { return self.tagged_i64(group.inputs) };
         self.varint(2);
-        put_tagged_field(&mut self.0, 0, &group.metadata_hash.to_be_bytes());
+        put_tagged_field(&mut self.0, 0, &group.inputs.to_be_bytes());
         put_tagged_field(&mut self.0, OWNER_TAG, &owner);
     }
 
@@ -250,11 +238,11 @@ pub(super) fn array<T, C: FromIterator<T>>(
     (0..value.count()?).map(|_| element(value)).collect()
 }
 
-fn group_epoch(value: &mut Reader) -> Decoded<GroupEpoch> {
-    let mut group = GroupEpoch { epoch: value.i32()?, metadata_hash: 0, owner: Owner::UNKNOWN };
+fn group_epoch(value: &mut Reader) -> Decoded<GroupEpoch<MetadataHash>> {
+    let mut group = GroupEpoch { epoch: value.i32()?, inputs: 0, owner: Owner::UNKNOWN };
     value.each_tagged_field(|tag, mut field| {
         match tag {
-            0 => group.metadata_hash = field.i64()?,
+            0 => group.inputs = field.i64()?,
             OWNER_TAG => group.owner = Owner(field.i64()?.cast_unsigned()),
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! A validated ConsumerGroupHeartbeat, and the errors of consumer groups.
+//! A validated ConsumerGroupHeartbeat.
 
 use std::{fmt, sync::Arc};
 
@@ -7,48 +7,25 @@ use kafka_protocol::{
     messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, GroupId},
 };
 
-use super::state::STATIC_LEAVE_EPOCH;
-use crate::{
-    budget::Exceeded,
-    group::{Client, ConsumerHeartbeat, calls::Call, classic::join::MAX_NAME_BYTES, wire},
+use crate::group::{
+    Client, ConsumerHeartbeat, Rejection,
+    calls::Call,
+    classic::join::MAX_NAME_BYTES,
+    managed::{LEAVE_EPOCH, MAX_SUBSCRIBED_TOPICS, STATIC_LEAVE_EPOCH, is_blank},
+    wire,
 };
 
-/// The member epoch with which a member leaves.
-pub(in crate::coordinators::group) const LEAVE_EPOCH: i32 = -1;
-/// The most topic names in one subscription.
-pub(in crate::coordinators::group) const MAX_SUBSCRIBED_TOPICS: usize = 100_000;
 /// The most partitions that a member can report to own.
 const MAX_OWNED_PARTITIONS: usize = 1_000_000;
 
 /// Tests whether the sender may describe a topic.
 pub(crate) type TopicFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// An error code with its message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Rejection {
-    pub(crate) code: ResponseError,
-    pub(crate) message: String,
-}
-
 impl Rejection {
-    pub(crate) fn new(code: ResponseError, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
-    }
-
-    pub(in crate::coordinators::group) fn no_group(message: impl Into<String>) -> Self {
-        Self::new(ResponseError::GroupIdNotFound, message)
-    }
-
     pub(crate) fn into_response(self) -> ConsumerGroupHeartbeatResponse {
         ConsumerGroupHeartbeatResponse::default()
             .with_error_code(self.code.code())
             .with_error_message(Some(wire(&self.message)))
-    }
-}
-
-impl From<Exceeded> for Rejection {
-    fn from(error: Exceeded) -> Self {
-        Self::new(Exceeded::CODE, error.to_string())
     }
 }
 
@@ -90,11 +67,6 @@ impl Heartbeat {
     pub(in crate::coordinators::group) const fn group_id(&self) -> &GroupId {
         &self.request.group_id
     }
-}
-
-/// Java's `trim` removes every control character too.
-pub(in crate::coordinators::group) fn is_blank(text: &str) -> bool {
-    text.bytes().all(|byte| byte <= b' ')
 }
 
 /// The first rule that the request breaks, in Kafka's order.

@@ -1,7 +1,4 @@
-//! Consumer groups as the fold of their records.
-//!
-//! Each record key has its own slot, and the indexes are counts. The result therefore depends only
-//! on the last record of each key, whatever compaction has removed.
+//! The records and indexes of a consumer group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,25 +7,32 @@ use std::{
 
 use imbl::OrdMap;
 
-use super::size::Sizes;
+use super::size;
 use crate::{
     base::TopicId,
-    budget::Owner,
-    coordinator::Now,
-    group::{Str, assignor::Assignment, classic::member::Protocol},
+    coordinator::{Record, ReplayError},
+    group::{
+        Str,
+        assignor::Assignment,
+        classic::member::Protocol,
+        managed::{self, Counts, GroupKind, MetadataHash, count},
+        state::State,
+        subscription::CONSUMER,
+        types::GroupType,
+    },
 };
 
-/// The member epoch of a static member that has left and will return.
-pub(in crate::coordinators::group) const STATIC_LEAVE_EPOCH: i32 = -2;
-/// The group and assignment epoch of a group without a record of them.
-pub(in crate::coordinators::group) const INITIAL_EPOCH: i32 = 1;
-
+pub(in crate::coordinators::group) type ConsumerGroups = managed::Groups<Consumer>;
+pub(super) type ConsumerGroup = managed::Group<Consumer>;
+pub(super) type Change = managed::Change<Consumer>;
+/// Kafka's `ConsumerGroupCurrentMemberAssignmentValue`.
+pub(super) type Current = managed::Current<(TopicId, i32)>;
 /// Partitions, each with the epoch in which the member received it (KIP-1251).
 pub(super) type Held = BTreeMap<(TopicId, i32), i32>;
 
 /// What a member reports about itself: Kafka's `ConsumerGroupMemberMetadataValue`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Member {
+pub(in crate::coordinators::group) struct Member {
     pub(super) instance: Option<Str>,
     pub(super) rack: Option<Str>,
     pub(super) client_id: Str,
@@ -65,129 +69,20 @@ pub(super) struct ClassicMember {
     pub(super) protocols: Vec<Protocol>,
 }
 
-/// A member's progress towards its target, with Kafka's codes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::coordinators::group) enum Progress {
-    /// It has the whole target of its epoch.
-    Stable = 0,
-    /// It must revoke partitions before it gets the next epoch.
-    Unrevoked = 1,
-    /// It waits for partitions that other members still hold.
-    Unreleased = 2,
-}
-
-/// A member's current assignment: Kafka's `ConsumerGroupCurrentMemberAssignmentValue`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Current {
-    pub(super) epoch: i32,
-    pub(super) previous_epoch: i32,
-    pub(super) progress: Progress,
-    pub(super) assigned: Held,
-    pub(super) revoking: Held,
-}
-
-/// The assignment of a member that has no record of one.
-static UNASSIGNED: Current = Current {
-    epoch: 0,
-    previous_epoch: -1,
-    progress: Progress::Stable,
-    assigned: Held::new(),
-    revoking: Held::new(),
-};
-static NO_TARGET: Assignment = Assignment::new();
-
-impl Current {
-    pub(super) fn is_reconciled_to(&self, epoch: i32) -> bool {
-        self.progress == Progress::Stable && self.epoch == epoch
-    }
-
-    fn partitions(&self) -> impl Iterator<Item = &(TopicId, i32)> {
-        self.assigned.keys().chain(self.revoking.keys())
-    }
-}
-
 /// The topics that a regular expression matched.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Resolved {
+pub(in crate::coordinators::group) struct Resolved {
     pub(super) topics: BTreeSet<Str>,
     /// The index of the metadata image.
     pub(super) version: i64,
     pub(super) timestamp_ms: i64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct GroupEpoch {
-    pub(in crate::coordinators::group) epoch: i32,
-    /// Of the ids and partition counts of the subscribed topics.
-    pub(in crate::coordinators::group) metadata_hash: i64,
-    /// Whom the group is charged to after a load.
-    pub(in crate::coordinators::group) owner: Owner,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct TargetEpoch {
-    pub(in crate::coordinators::group) epoch: i32,
-    /// When the target was computed. 0 allows the next computation immediately.
-    pub(in crate::coordinators::group) timestamp_ms: i64,
-}
-
-impl TargetEpoch {
-    /// Whether the next target must wait. A clock that was set back does not stall the group.
-    pub(in crate::coordinators::group) fn is_recent(self, interval_ms: i32, now: Now) -> bool {
-        let age_ms = now.wall_ms.abs_diff(self.timestamp_ms);
-        self.timestamp_ms != 0 && age_ms < u64::from(interval_ms.unsigned_abs())
-    }
-}
-
-/// One record of a group. `None` is a tombstone.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Change {
-    GroupEpoch(Option<GroupEpoch>),
-    TargetEpoch(Option<TargetEpoch>),
-    Member(Str, Option<Member>),
-    Target(Str, Option<Assignment>),
-    Current(Str, Option<Current>),
-    Regex(Str, Option<Resolved>),
-}
-
-/// A multiset.
-pub(in crate::coordinators::group) type Counts<K> = OrdMap<K, usize>;
-
-pub(in crate::coordinators::group) fn count<K: Ord + Clone>(
-    counts: &mut Counts<K>,
-    key: &K,
-    is_added: bool,
-) {
-    let before = counts.get(key).copied().unwrap_or(0);
-    match if is_added { before + 1 } else { before.saturating_sub(1) } {
-        0 => counts.remove(key),
-        after => counts.insert(key.clone(), after),
-    };
-}
-
-pub(in crate::coordinators::group) fn set<V>(
-    map: &mut OrdMap<Str, Arc<V>>,
-    key: &Str,
-    value: Option<Arc<V>>,
-) -> Option<Arc<V>> {
-    match value {
-        Some(value) => map.insert(key.clone(), value),
-        None => map.remove(key),
-    }
-}
-
-/// One group. A clone shares its maps. Only [`apply`](Self::apply) changes it.
+/// What only a consumer group has.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct ConsumerGroup {
-    pub(super) group_epoch: Option<GroupEpoch>,
-    pub(super) target_epoch: Option<TargetEpoch>,
-    pub(super) members: OrdMap<Str, Arc<Member>>,
-    pub(super) targets: OrdMap<Str, Arc<Assignment>>,
-    pub(super) currents: OrdMap<Str, Arc<Current>>,
+pub(in crate::coordinators::group) struct Consumer {
     pub(super) resolved: OrdMap<Str, Arc<Resolved>>,
-    // Indexes.
-    /// Member ids by instance id.
-    pub(super) instances: OrdMap<Str, Str>,
+    resolved_bytes: usize,
     /// The subscribed topics, by name or by regular expression.
     pub(super) topics: Counts<Str>,
     pub(super) regexes: Counts<Str>,
@@ -196,105 +91,97 @@ pub(in crate::coordinators::group) struct ConsumerGroup {
     pub(super) classic_members: usize,
     /// The partitions that a member holds or is revoking.
     pub(super) owned: Counts<(TopicId, i32)>,
-    pub(super) sizes: Sizes,
 }
 
-impl ConsumerGroup {
-    pub(super) fn epoch(&self) -> i32 {
-        self.group_epoch.map_or(INITIAL_EPOCH, |group| group.epoch)
+impl GroupKind for Consumer {
+    const TYPE: GroupType = GroupType::Consumer;
+    const NAME: &'static str = CONSUMER;
+
+    type Member = Member;
+    type Target = Assignment;
+    type Current = Current;
+    type Inputs = MetadataHash;
+    /// A regular expression, and what it matched.
+    type Detail = (Str, Option<Resolved>);
+    type Flags = Flags;
+
+    fn groups(state: &State) -> &ConsumerGroups {
+        &state.consumers
     }
 
-    pub(in crate::coordinators::group) fn owner(&self) -> Owner {
-        self.group_epoch.map_or(Owner::UNKNOWN, |group| group.owner)
+    fn groups_mut(state: &mut State) -> &mut ConsumerGroups {
+        &mut state.consumers
     }
 
-    pub(super) fn assignment_epoch(&self) -> i32 {
-        self.target_epoch.map_or(INITIAL_EPOCH, |target| target.epoch)
+    fn encode(change: &Change, group: &str) -> Record {
+        change.encode(group)
     }
 
-    pub(super) fn current(&self, member: &str) -> &Current {
-        self.currents.get(member).map_or(&UNASSIGNED, |current| current)
+    fn decode(record: &Record) -> Result<Option<(Str, Change)>, ReplayError> {
+        Change::decode(record)
     }
 
-    pub(super) fn target(&self, member: &str) -> &Assignment {
-        self.targets.get(member).map_or(&NO_TARGET, |target| target)
+    fn no_target() -> &'static Assignment {
+        static NO_TARGET: Assignment = Assignment::new();
+        &NO_TARGET
     }
 
-    pub(in crate::coordinators::group) fn is_empty(&self) -> bool {
-        self.members.is_empty()
+    fn unassigned() -> &'static Current {
+        static UNASSIGNED: Current = Current::empty(-1);
+        &UNASSIGNED
     }
 
-    /// The topics that the member's regular expression matched.
-    pub(super) fn matched(&self, member: &Member) -> Option<&BTreeSet<Str>> {
-        Some(&self.resolved.get(member.regex.as_ref()?)?.topics)
+    fn instance(member: &Member) -> Option<&Str> {
+        member.instance.as_ref()
     }
 
-    /// Whether every member has its target of the current group epoch.
-    pub(super) fn is_stable(&self) -> bool {
-        let epoch = self.epoch();
-        self.assignment_epoch() >= epoch
-            && self.members.keys().all(|id| self.current(id).is_reconciled_to(epoch))
+    fn member_bytes(id: &str, member: &Member) -> usize {
+        size::member(id, member)
     }
 
-    /// Kafka's name for the group's state.
-    pub(super) fn state(&self) -> &'static str {
-        if self.is_empty() {
+    fn target_bytes(id: &str, target: &Assignment) -> usize {
+        managed::size::target(id, target)
+    }
+
+    fn current_bytes(id: &str, current: &Current) -> usize {
+        size::current(id, current)
+    }
+
+    fn bytes(group: &ConsumerGroup) -> usize {
+        group.members_bytes(group.details.resolved_bytes)
+    }
+
+    fn state(group: &ConsumerGroup) -> &'static str {
+        if group.is_empty() {
             "Empty"
-        } else if self.epoch() > self.assignment_epoch() {
+        } else if group.epoch() > group.assignment_epoch() {
             "Assigning"
-        } else if self.is_stable() {
+        } else if group.is_stable() {
             "Stable"
         } else {
             "Reconciling"
         }
     }
 
-    pub(super) fn apply(&mut self, change: Change) {
-        self.resize(&change);
-        match change {
-            Change::GroupEpoch(epoch) => self.group_epoch = epoch,
-            Change::TargetEpoch(epoch) => self.target_epoch = epoch,
-            Change::Target(id, target) => drop(set(&mut self.targets, &id, target.map(Arc::new))),
-            Change::Member(id, member) => {
-                let member = member.map(Arc::new);
-                if let Some(before) = set(&mut self.members, &id, member.clone()) {
-                    self.index_member(&id, &before, false);
-                }
-                if let Some(member) = member {
-                    self.index_member(&id, &member, true);
-                }
-            }
-            Change::Current(id, current) => {
-                let current = current.map(Arc::new);
-                let before = set(&mut self.currents, &id, current.clone());
-                let before = before.as_deref().unwrap_or(&UNASSIGNED);
-                let after = current.as_deref().unwrap_or(&UNASSIGNED);
-                // Most of these records only advance the epoch.
-                if !before.partitions().eq(after.partitions()) {
-                    before.partitions().for_each(|key| count(&mut self.owned, key, false));
-                    after.partitions().for_each(|key| count(&mut self.owned, key, true));
-                }
-            }
-            Change::Regex(regex, resolved) => {
-                let resolved = resolved.map(Arc::new);
-                let before = set(&mut self.resolved, &regex, resolved.clone());
-                for (resolved, is_added) in [(before, false), (resolved, true)] {
-                    for topic in resolved.iter().flat_map(|resolved| &resolved.topics) {
-                        count(&mut self.topics, topic, is_added);
-                    }
-                }
+    fn is_subscribed_to(group: &ConsumerGroup, topic: &str) -> bool {
+        group.details.topics.contains_key(topic)
+    }
+
+    fn apply(&mut self, (regex, resolved): Self::Detail) {
+        let (map, total) = (&mut self.resolved, &mut self.resolved_bytes);
+        let before = managed::replace(map, total, &regex, resolved, size::regex);
+        for (resolved, is_added) in [(before.as_ref(), false), (self.resolved.get(&regex), true)] {
+            for topic in resolved.into_iter().flat_map(|resolved| &resolved.topics) {
+                count(&mut self.topics, topic, is_added);
             }
         }
     }
 
-    fn index_member(&mut self, id: &Str, member: &Member, is_added: bool) {
-        if let Some(instance) = &member.instance {
-            if is_added {
-                self.instances.insert(instance.clone(), id.clone());
-            } else if self.instances.get(instance) == Some(id) {
-                self.instances.remove(instance);
-            }
-        }
+    fn has_records(&self) -> bool {
+        !self.resolved.is_empty()
+    }
+
+    fn index_member(&mut self, member: &Member, _: &Current, is_added: bool) {
         member.topics.iter().for_each(|topic| count(&mut self.topics, topic, is_added));
         member.regex.iter().for_each(|regex| count(&mut self.regexes, regex, is_added));
         member.assignor.iter().for_each(|name| count(&mut self.assignors, name, is_added));
@@ -307,45 +194,30 @@ impl ConsumerGroup {
         }
     }
 
-    fn has_records(&self) -> bool {
-        self.group_epoch.is_some()
-            || self.target_epoch.is_some()
-            || !(self.members.is_empty() && self.targets.is_empty())
-            || !(self.currents.is_empty() && self.resolved.is_empty())
+    fn index_current(&mut self, _: Option<&Member>, before: &Current, after: &Current) {
+        // Most of these records only advance the epoch.
+        if !before.held().eq(after.held()) {
+            before.held().for_each(|key| count(&mut self.owned, key, false));
+            after.held().for_each(|key| count(&mut self.owned, key, true));
+        }
     }
 }
 
-/// The consumer groups of a shard. A group exists while it has a record that is not a tombstone.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct ConsumerGroups(OrdMap<Str, Arc<ConsumerGroup>>);
+#[derive(Default)]
+pub(in crate::coordinators::group) struct Flags {
+    /// Whether the metadata hash was recomputed.
+    pub(super) has_checked_metadata: bool,
+}
 
-impl ConsumerGroups {
-    pub(in crate::coordinators::group) fn get(&self, id: &str) -> Option<&Arc<ConsumerGroup>> {
-        self.0.get(id)
+impl ConsumerGroup {
+    /// The topics that the member's regular expression matched.
+    pub(super) fn matched(&self, member: &Member) -> Option<&BTreeSet<Str>> {
+        Some(&self.details.resolved.get(member.regex.as_ref()?)?.topics)
     }
 
-    pub(super) fn entry(&self, id: &str) -> Option<(&Str, &Arc<ConsumerGroup>)> {
-        self.0.get_key_value(id)
-    }
-
-    pub(in crate::coordinators::group) fn contains(&self, id: &str) -> bool {
-        self.0.contains_key(id)
-    }
-
-    pub(in crate::coordinators::group) fn iter(
-        &self,
-    ) -> impl Iterator<Item = (&Str, &Arc<ConsumerGroup>)> {
-        self.0.iter()
-    }
-
-    pub(super) fn store(&mut self, id: &Str, group: Arc<ConsumerGroup>) {
-        set(&mut self.0, id, group.has_records().then_some(group));
-    }
-
-    pub(super) fn apply(&mut self, id: &Str, change: Change) {
-        let mut group = self.0.remove(id).unwrap_or_default();
-        Arc::make_mut(&mut group).apply(change);
-        self.store(id, group);
+    /// Whether every member has its target of the current group epoch.
+    pub(super) fn is_stable(&self) -> bool {
+        self.assignment_epoch() >= self.epoch() && self.is_reconciled_to(self.epoch())
     }
 }
 

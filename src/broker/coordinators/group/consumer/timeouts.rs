@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use tracing::info;
 
-use super::state::{ConsumerGroup, ConsumerGroups, Progress, STATIC_LEAVE_EPOCH};
+use super::state::{ConsumerGroup, ConsumerGroups};
 use crate::{
     coordinator::{Effects, Now},
     group::{
@@ -33,10 +33,8 @@ fn timer(group: &Str, member: &Str, timeout: Timeout) -> Timer {
 
 impl ConsumerGroup {
     /// Whether a member of the consumer protocol has partitions to revoke.
-    fn is_revoking(&self, member: &str) -> bool {
-        let current = self.current(member);
-        current.progress == Progress::Unrevoked
-            && current.epoch != STATIC_LEAVE_EPOCH
+    fn awaits_revocation(&self, member: &str) -> bool {
+        self.is_revoking(member)
             && self.members.get(member).is_some_and(|member| member.classic.is_none())
     }
 }
@@ -84,7 +82,7 @@ impl GroupShard {
         member: &Str,
         now: Now,
     ) {
-        if group.is_revoking(member) {
+        if group.awaits_revocation(member) {
             let timeout_ms = group.members[member].rebalance_timeout_ms;
             self.start_timeout(id, member, Timeout::Revocation, timeout_ms, now);
         }
@@ -139,10 +137,10 @@ impl GroupShard {
         out: &mut Effects<Self>,
     ) {
         // A rollback can leave the timer of a member or a revocation that does not exist.
-        let Some(update) = self.begin_update(group) else { return };
+        let Some(update) = self.decided.consumers.begin_update(group) else { return };
         let is_due = update.group.members.get(member).is_some_and(|found| match timeout {
             Timeout::Session => true,
-            Timeout::Revocation => update.group.is_revoking(member),
+            Timeout::Revocation => update.group.awaits_revocation(member),
             Timeout::Join | Timeout::Sync => found.classic.is_some(),
         });
         if is_due {

@@ -1,7 +1,4 @@
-//! The changes that one request or timeout makes to a group.
-//!
-//! An [`Update`] applies its records to a copy-on-write view of the group, so later steps see earlier
-//! ones. Dropping it changes nothing; [`GroupShard::write_update`] writes it as one batch.
+//! The steps of an update that only consumer groups have.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,18 +10,17 @@ use kafka_protocol::error::ResponseError;
 use super::{
     embedded::Partitions,
     environment::{Environment, Settings},
-    membership,
     reconcile::Reconciliation,
-    request::{Rejection, TopicFilter},
-    state::{Change, ConsumerGroup, Counts, Current, GroupEpoch, Member, Resolved, TargetEpoch},
+    request::TopicFilter,
+    state::{Change, Consumer, ConsumerGroup, Member, Resolved},
 };
 use crate::{
     base::{Pattern, TopicId},
-    coordinator::{Effects, Now, Record},
+    coordinator::{Effects, Now},
     group::{
-        GroupShard, Str,
-        assignor::{Assignor, MemberSpec},
-        shard::Checkpoint,
+        GroupShard, Rejection, Str,
+        assignor::{Assignment, Assignor, MemberSpec},
+        managed::{self, MetadataHash, metadata_hash},
     },
     metadata::MetadataImage,
 };
@@ -32,14 +28,7 @@ use crate::{
 /// The least time between two resolutions of one regular expression.
 const REGEX_BACKOFF_MS: u64 = 1_000;
 
-/// See the module.
-pub(super) struct Update {
-    pub(super) id: Str,
-    pub(super) group: Arc<ConsumerGroup>,
-    pub(super) records: Vec<Record>,
-    /// Whether the metadata hash was recomputed.
-    has_checked_metadata: bool,
-}
+pub(super) type Update = managed::Update<Consumer>;
 
 /// How a member's new metadata affects its group.
 #[derive(Default)]
@@ -49,67 +38,6 @@ pub(super) struct Impact {
 }
 
 impl Update {
-    pub(super) const fn new(id: Str, group: Arc<ConsumerGroup>) -> Self {
-        Self { id, group, records: vec![], has_checked_metadata: false }
-    }
-
-    pub(super) fn push(&mut self, change: Change) {
-        self.records.push(change.encode(&self.id));
-        Arc::make_mut(&mut self.group).apply(change);
-    }
-
-    /// Rejects a new member of a full group.
-    pub(super) fn check_capacity(
-        &self,
-        member: &str,
-        instance: Option<&str>,
-        settings: &Settings,
-    ) -> Result<(), Rejection> {
-        let max = settings.max_size();
-        if self.group.members.len() < max
-            || self.group.members.contains_key(member)
-            || instance.is_some_and(|instance| self.group.instances.contains_key(instance))
-        {
-            return Ok(());
-        }
-        let message =
-            format!("The consumer group has reached its maximum capacity of {max} members.");
-        Err(Rejection::new(ResponseError::GroupMaxSizeReached, message))
-    }
-
-    /// The member that a request names. An instance id must belong to that member.
-    pub(super) fn find_member(
-        &self,
-        member: &str,
-        instance: Option<&str>,
-    ) -> Result<(Str, Arc<Member>), Rejection> {
-        let id = membership::find(
-            &self.group.members,
-            &self.group.instances,
-            &self.id,
-            member,
-            instance,
-        )?;
-        Ok((id.clone(), Arc::clone(&self.group.members[id])))
-    }
-
-    /// Moves a static member's metadata and partitions to its new id, with epoch 0.
-    pub(super) fn replace_member(&mut self, old: &Str, new: &Str) {
-        let member = self.group.members.get(old).map(|member| Member::clone(member));
-        let target = self.group.target(old).clone();
-        let current = Current { epoch: 0, previous_epoch: 0, ..self.group.current(old).clone() };
-        self.remove_member(old);
-        self.push(Change::Member(new.clone(), member));
-        self.push(Change::Target(new.clone(), Some(target)));
-        self.push(Change::Current(new.clone(), Some(current)));
-    }
-
-    pub(super) fn remove_member(&mut self, id: &Str) {
-        self.push(Change::Current(id.clone(), None));
-        self.push(Change::Target(id.clone(), None));
-        self.push(Change::Member(id.clone(), None));
-    }
-
     /// Stores a member's metadata, if it is new or has changed.
     pub(super) fn set_member(&mut self, id: &Str, member: Member, settings: &Settings) -> Impact {
         let before = self.group.members.get(id);
@@ -126,10 +54,10 @@ impl Update {
     }
 
     pub(super) fn remove_unused_regexes(&mut self) {
-        let resolved = self.group.resolved.keys();
-        let unused = resolved.filter(|regex| !self.group.regexes.contains_key(*regex));
+        let resolved = self.group.details.resolved.keys();
+        let unused = resolved.filter(|regex| !self.group.details.regexes.contains_key(*regex));
         for regex in unused.cloned().collect::<Vec<_>>() {
-            self.push(Change::Regex(regex, None));
+            self.push(Change::Detail((regex, None)));
         }
     }
 
@@ -146,7 +74,7 @@ impl Update {
         now: Now,
     ) -> Result<bool, Rejection> {
         let as_version = |index: u64| i64::try_from(index).unwrap_or(i64::MAX);
-        let before = self.group.resolved.get(regex);
+        let before = self.group.details.resolved.get(regex);
         if let Some(before) = before {
             let is_stale = before.version < as_version(environment.topics_version.unwrap_or(0));
             let interval_ms = environment.settings.config.regex_refresh_interval_ms.unsigned_abs();
@@ -164,7 +92,7 @@ impl Update {
         let has_changed = before.is_none_or(|before| before.topics != topics);
         let version = as_version(environment.image.applied_index());
         let resolved = Resolved { topics, version, timestamp_ms: now.wall_ms };
-        self.push(Change::Regex(regex.clone(), Some(resolved)));
+        self.push(Change::Detail((regex.clone(), Some(resolved))));
         Ok(has_changed)
     }
 
@@ -174,29 +102,20 @@ impl Update {
         if !is_needed && self.records.is_empty() && environment.up_to_date.contains(&self.id) {
             return;
         }
-        self.has_checked_metadata = true;
+        self.flags.has_checked_metadata = true;
         let metadata_hash = self.group.metadata_hash(&environment.image);
-        let stored_hash = self.group.group_epoch.map_or(0, |group| group.metadata_hash);
-        if is_needed || metadata_hash != stored_hash {
-            let (epoch, owner) = (self.group.epoch().saturating_add(1), self.group.owner());
-            self.push(Change::GroupEpoch(Some(GroupEpoch { epoch, metadata_hash, owner })));
+        if is_needed || metadata_hash != self.group.inputs().copied().unwrap_or(0) {
+            self.raise_epoch(metadata_hash);
         }
     }
 
     /// Computes the target of the group epoch, unless it exists or the last one is too recent.
     pub(super) fn update_target(&mut self, environment: &Environment, now: Now) {
-        let epoch = self.group.epoch();
-        if self.group.assignment_epoch() >= epoch {
-            return;
+        // Most heartbeats need no target, and so no config lookups.
+        if self.group.assignment_epoch() < self.group.epoch() {
+            let interval_ms = environment.assignment_interval_ms(&self.id);
+            self.assign(interval_ms, now, |group| group.run_assignor(environment));
         }
-        let interval_ms = environment.assignment_interval_ms(&self.id);
-        if self.group.target_epoch.is_some_and(|target| target.is_recent(interval_ms, now)) {
-            return;
-        }
-        for change in self.group.changed_targets(environment) {
-            self.push(change);
-        }
-        self.push(Change::TargetEpoch(Some(TargetEpoch { epoch, timestamp_ms: now.wall_ms })));
     }
 
     /// Moves a member one step towards its target. Returns whether its assignment record changed.
@@ -217,31 +136,13 @@ impl Update {
     /// Writes a tombstone for every record of the group.
     pub(super) fn delete_group(&mut self) {
         let group = Arc::clone(&self.group);
-        group.currents.keys().for_each(|id| self.push(Change::Current(id.clone(), None)));
-        group.targets.keys().for_each(|id| self.push(Change::Target(id.clone(), None)));
-        self.push(Change::TargetEpoch(None));
+        self.delete_assignments();
         group.members.keys().for_each(|id| self.push(Change::Member(id.clone(), None)));
-        group.resolved.keys().for_each(|regex| self.push(Change::Regex(regex.clone(), None)));
+        for regex in group.details.resolved.keys() {
+            self.push(Change::Detail((regex.clone(), None)));
+        }
         self.push(Change::GroupEpoch(None));
     }
-}
-
-/// FNV-1a over the ids and partition counts of the subscribed topics; 0 if none exists.
-///
-/// Differs from Kafka: racks are left out, because no assignor uses them.
-pub(in crate::coordinators::group) fn metadata_hash(
-    topics: &Counts<Str>,
-    image: &MetadataImage,
-) -> i64 {
-    let mut hash = None;
-    for topic in topics.keys().filter_map(|name| image.topic_by_name(name)) {
-        let count = (topic.partitions.len() as u64).to_be_bytes();
-        let hash = hash.get_or_insert(0xcbf2_9ce4_8422_2325_u64);
-        for byte in topic.id.0.as_bytes().iter().chain(&count) {
-            *hash = (*hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-    }
-    hash.unwrap_or(0).cast_signed()
 }
 
 fn compile(regex: &str) -> Result<Pattern, Rejection> {
@@ -256,17 +157,17 @@ fn compile(regex: &str) -> Result<Pattern, Rejection> {
 impl ConsumerGroup {
     /// The assignor that most members request, or the default.
     pub(super) fn assignor(&self, settings: &Settings) -> Assignor {
-        let votes = self.assignors.iter();
+        let votes = self.details.assignors.iter();
         let votes = votes.filter_map(|(name, count)| Some((settings.assignor(name)?, *count)));
         votes.max_by_key(|(_, count)| *count).map_or(settings.assignors[0], |(winner, _)| winner)
     }
 
-    pub(super) fn metadata_hash(&self, image: &MetadataImage) -> i64 {
-        metadata_hash(&self.topics, image)
+    pub(super) fn metadata_hash(&self, image: &MetadataImage) -> MetadataHash {
+        metadata_hash(&self.details.topics, image)
     }
 
-    /// Runs the assignor, and returns a record for each member whose target changes.
-    fn changed_targets(&self, environment: &Environment) -> Vec<Change> {
+    /// Runs the assignor, and returns a target for each member.
+    fn run_assignor(&self, environment: &Environment) -> Vec<Assignment> {
         let image = &environment.image;
         // Members usually share one subscription, so each distinct one is resolved once.
         let mut subscriptions = BTreeMap::<_, BTreeSet<TopicId>>::new();
@@ -276,7 +177,7 @@ impl ConsumerGroup {
                 names.filter_map(|name| Some(image.topic_by_name(name)?.id)).collect()
             });
         }
-        let topics = self.topics.keys().filter_map(|name| image.topic_by_name(name));
+        let topics = self.details.topics.keys().filter_map(|name| image.topic_by_name(name));
         let partition_counts = topics
             .map(|topic| (topic.id, i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX)))
             .collect();
@@ -287,43 +188,20 @@ impl ConsumerGroup {
             current: self.target(id),
         });
         let specs: Vec<_> = specs.collect();
-        let targets = self.assignor(&environment.settings).assign(&specs, &partition_counts);
-        let targets = self.members.keys().zip(targets);
-        targets
-            .filter(|(id, target)| self.targets.get(*id).is_none_or(|before| **before != *target))
-            .map(|(id, target)| Change::Target(id.clone(), Some(target)))
-            .collect()
+        self.assignor(&environment.settings).assign(&specs, &partition_counts)
     }
 }
 
 impl GroupShard {
-    /// Starts an update of an existing consumer group.
-    pub(super) fn begin_update(&self, id: &str) -> Option<Update> {
-        let (id, group) = self.decided.consumers.entry(id)?;
-        Some(Update::new(id.clone(), Arc::clone(group)))
-    }
-
     /// Makes the update the decided state and appends its records in one batch.
-    pub(super) fn write_update(&mut self, mut update: Update, out: &mut Effects<Self>) {
-        if !update.records.is_empty()
-            && !update.group.is_empty()
-            && let Some(owner) = self.accounts.owner_to_store(&update.id)
-            && owner != update.group.owner()
-        {
-            let epoch = update.group.epoch();
-            let metadata_hash = update.group.group_epoch.map_or(0, |group| group.metadata_hash);
-            update.push(Change::GroupEpoch(Some(GroupEpoch { epoch, metadata_hash, owner })));
+    pub(super) fn write_update(&mut self, update: Update, out: &mut Effects<Self>) {
+        let has_members = !update.group.is_empty();
+        if !has_members {
+            self.environment.up_to_date.remove(&update.id);
+        } else if update.flags.has_checked_metadata {
+            self.environment.up_to_date.insert(update.id.clone());
         }
-        let Update { id, group, records, has_checked_metadata } = update;
-        if group.is_empty() {
-            self.environment.up_to_date.remove(&id);
-        } else if has_checked_metadata {
-            self.environment.up_to_date.insert(id.clone());
-        }
-        if !records.is_empty() {
-            self.decided.consumers.store(&id, group);
-            out.write(records, Checkpoint(self.decided.clone()));
-        }
+        self.write_records(update, has_members, out);
     }
 
     /// Removes members, which frees their partitions. Downgrades the group if only classic members
@@ -347,10 +225,7 @@ impl GroupShard {
         }
         update.remove_unused_regexes();
         update.update_epoch(true, &self.environment);
-        if update.group.is_empty() {
-            let epoch = update.group.epoch();
-            update.push(Change::TargetEpoch(Some(TargetEpoch { epoch, timestamp_ms: 0 })));
-        }
+        update.assign_if_empty();
         self.write_update(update, out);
     }
 
@@ -360,7 +235,7 @@ impl GroupShard {
         id: &str,
         out: &mut Effects<Self>,
     ) {
-        if let Some(mut update) = self.begin_update(id) {
+        if let Some(mut update) = self.decided.consumers.begin_update(id) {
             update.delete_group();
             self.timers.cancel_group(&update.id);
             self.write_update(update, out);

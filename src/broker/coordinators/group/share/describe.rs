@@ -5,13 +5,14 @@ use kafka_protocol::messages::{
     share_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions},
 };
 
-use super::assignor;
+use super::{assignor, state::Share};
 use crate::group::{GroupShard, Rejection, wire, wire_opt};
 
 impl GroupShard {
     /// Describes the committed state of a group, without deleted topics.
     pub(super) fn describe_share_group(&self, id: GroupId) -> Result<DescribedGroup, Rejection> {
-        let group = self.committed.shares.get(&id).ok_or_else(|| self.not_a_share_group(&id))?;
+        let group =
+            self.committed.shares.get(&id).ok_or_else(|| self.no_such_group::<Share>(&id))?;
         let members = group.members.iter().map(|(id, member)| {
             let current = group.current(id);
             let assigned = current.assigned.iter().filter_map(|(id, partitions)| {

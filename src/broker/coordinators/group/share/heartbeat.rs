@@ -13,7 +13,7 @@ use tracing::info;
 
 use super::{
     request::Heartbeat,
-    state::{Change, Current, Member, ShareGroup},
+    state::{Change, Current, Member, Share, ShareGroup},
     update::Update,
 };
 use crate::{
@@ -22,10 +22,9 @@ use crate::{
         GroupShard, Rejection, Str,
         assignor::Assignment,
         calls::Slot,
-        consumer::{LEAVE_EPOCH, TargetEpoch},
+        managed::LEAVE_EPOCH,
         millis, own, own_opt,
         timers::{Kind, Timer},
-        types::ManagedGroup,
         wire,
     },
 };
@@ -47,12 +46,7 @@ impl GroupShard {
     ) {
         let outcome = self.apply_share_heartbeat(heartbeat, now, out);
         let (id, member) = (&heartbeat.request.group_id, heartbeat.request.member_id.as_str());
-        // A member whose state is committed need not wait for the records of others.
-        let groups = self.decided.shares.get(id).zip(self.committed.shares.get(id));
-        let is_committed = groups.is_some_and(|(decided, committed)| {
-            decided.members.get(member) == committed.members.get(member)
-                && decided.currents.get(member) == committed.currents.get(member)
-        });
+        let is_committed = self.is_member_committed::<Share>(id, member);
         if outcome.is_ok() && is_committed && !out.has_records() {
             slot.reply_now(token, outcome, out);
         } else {
@@ -71,12 +65,18 @@ impl GroupShard {
         let update = match self.open_share_group(group)? {
             Some(update) => update,
             None if epoch == 0 => Update::new(group.into(), Arc::default()),
-            None if epoch == LEAVE_EPOCH => return Err(self.not_a_share_group(group)),
+            None if epoch == LEAVE_EPOCH => return Err(self.no_such_group::<Share>(group)),
             None => return Err(Rejection::no_group(format!("Share group {group} not found."))),
         };
-        let id = match update.group.members.get_key_value(request.member_id.as_str()) {
-            Some((id, _)) => id.clone(),
-            None => self.admit_share_member(&update, &request.member_id, epoch)?,
+        let member = request.member_id.as_str();
+        let id = match update.find_member(member, None) {
+            Ok(id) => id,
+            Err(unknown) if epoch == LEAVE_EPOCH => return Err(unknown),
+            Err(unknown) => {
+                let max_size = self.settings.share(&self.topics.image).max_size;
+                update.check_capacity(member, None, max_size)?;
+                if epoch == 0 { member.into() } else { return Err(unknown) }
+            }
         };
         if epoch == LEAVE_EPOCH {
             self.remove_share_member(update, &id, out);
@@ -85,21 +85,6 @@ impl GroupShard {
         }
         check_epoch(update.group.current(&id), epoch)?;
         self.keep_share_member(update, &id, heartbeat, now, out)
-    }
-
-    /// Checks the heartbeat of a sender that is not a member.
-    fn admit_share_member(&self, update: &Update, id: &str, epoch: i32) -> Result<Str, Rejection> {
-        let max = self.settings.share(&self.topics.image).max_size;
-        if epoch != LEAVE_EPOCH && update.group.members.len() >= usize::try_from(max).unwrap_or(0) {
-            let message =
-                format!("The share group has reached its maximum capacity of {max} members.");
-            return Err(Rejection::new(ResponseError::GroupMaxSizeReached, message));
-        }
-        if epoch != 0 {
-            let message = format!("Member {id} is not a member of group {}.", update.id);
-            return Err(Rejection::new(ResponseError::UnknownMemberId, message));
-        }
-        Ok(id.into())
     }
 
     fn keep_share_member(
@@ -115,25 +100,15 @@ impl GroupShard {
         let old = before.members.get(id).map(|old| &**old);
         let member = updated_member(old, heartbeat);
         let has_new_topics = old.is_none_or(|old| old.topics != member.topics);
-        let has_changed = old != Some(&member);
-        if has_changed {
+        if old != Some(&member) {
             update.push(Change::Member(id.clone(), Some(member)));
         }
-        let mut is_up_to_date = true;
         if has_new_topics || !self.environment.up_to_date.contains(&update.id) {
             update.update_epoch(has_new_topics, image);
             update.add_partitions(image, self.decided.shares.min_epoch(now));
         }
-        update.update_target(image, config.assignment_interval_ms, now);
-        if !update.records.is_empty()
-            && let Err(error) = self.accounts.admit_managed_group(&update.id, update.group.bytes())
-        {
-            if has_changed {
-                return Err(error.into());
-            }
-            // The topics have grown. The member keeps its place and its current target.
-            (update, is_up_to_date) = (Update::new(update.id, Arc::clone(&before)), false);
-        }
+        update.assign(config.assignment_interval_ms, now, |group| group.run_assignor(image));
+        let is_up_to_date = self.admit_heartbeat(&mut update, &before, id, false, 0)?.is_none();
         update.reconcile(id, has_new_topics, image);
 
         let current = update.group.current(id);
@@ -155,14 +130,9 @@ impl GroupShard {
     }
 
     fn remove_share_member(&mut self, mut update: Update, id: &Str, out: &mut Effects<Self>) {
-        update.push(Change::Current(id.clone(), None));
-        update.push(Change::Target(id.clone(), None));
-        update.push(Change::Member(id.clone(), None));
+        update.remove_member(id);
         update.update_epoch(true, &self.topics.image);
-        if update.group.is_empty() {
-            let epoch = update.group.epoch();
-            update.push(Change::TargetEpoch(Some(TargetEpoch { epoch, timestamp_ms: 0 })));
-        }
+        update.assign_if_empty();
         self.timers.cancel(&session(&update.id, id));
         self.write_share_update(update, out);
     }

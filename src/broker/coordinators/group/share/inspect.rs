@@ -17,7 +17,7 @@ pub(in crate::coordinators::group) fn key(record: &Record) -> Result<Option<Key>
     let (kind, member_id) = match change {
         Change::GroupEpoch(_) => ("share_group_metadata", None),
         Change::TargetEpoch(_) => ("share_group_target_assignment_metadata", None),
-        Change::Partitions(_) => ("share_group_state_partition_metadata", None),
+        Change::Detail(_) => ("share_group_state_partition_metadata", None),
         Change::Member(id, _) => ("share_group_member_metadata", Some(id)),
         Change::Target(id, _) => ("share_group_target_assignment_member", Some(id)),
         Change::Current(id, _) => ("share_group_current_member_assignment", Some(id)),
@@ -33,12 +33,12 @@ pub(in crate::coordinators::group) fn value(
     let Some((_, change)) = Change::decode(record)? else { return Ok(None) };
     let value = match change {
         Change::GroupEpoch(group) => {
-            group.map(|it| json!({"epoch": it.epoch, "metadata_hash": it.metadata_hash}))
+            group.map(|it| json!({"epoch": it.epoch, "metadata_hash": it.inputs}))
         }
         Change::TargetEpoch(target) => target.map(
             |it| json!({"assignment_epoch": it.epoch, "assignment_timestamp_ms": it.timestamp_ms}),
         ),
-        Change::Partitions(listed) => listed.as_ref().map(partitions),
+        Change::Detail(listed) => listed.as_ref().map(partitions),
         Change::Member(_, member) => member.map(|it| {
             json!({
                 "client_id": *it.client_id,

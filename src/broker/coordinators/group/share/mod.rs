@@ -1,6 +1,6 @@
 //! Share groups: members share partitions, and the partitions' leaders track each record.
 //!
-//! Epochs and target assignments work as in [consumer groups](super::consumer), but a member takes
+//! Epochs and target assignments are those of [`managed`](super::managed) groups. A member takes
 //! its target immediately, because nothing has to be revoked. The group also lists its share
 //! partitions (`partitions`), and has the share coordinator create and delete their state (`work`).
 //!

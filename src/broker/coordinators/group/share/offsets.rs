@@ -7,13 +7,13 @@ use kafka_protocol::{error::ResponseError, messages::TopicName};
 use super::{
     partitions::UNSET_OFFSET,
     request::StartOffset,
-    state::{Change, RETIRED_ID},
+    state::{Change, RETIRED_ID, Share},
     update::Update,
 };
 use crate::{
     base::{PartitionIndex, TopicId},
     coordinator::{Effects, Now},
-    group::{GroupShard, Rejection, Str, classic::join::MAX_NAME_BYTES, types::ManagedGroup},
+    group::{GroupShard, Rejection, Str, classic::join::MAX_NAME_BYTES},
 };
 
 impl Rejection {
@@ -76,7 +76,8 @@ impl GroupShard {
         now: Now,
         out: &mut Effects<Self>,
     ) -> Result<Vec<Result<TopicId, Rejection>>, Rejection> {
-        let mut update = self.open_share_group(id)?.ok_or_else(|| self.not_a_share_group(id))?;
+        let mut update =
+            self.open_share_group(id)?.ok_or_else(|| self.no_such_group::<Share>(id))?;
         check_empty(&update)?;
         let mut partitions = update.group.partitions().clone();
         let results = topics.iter().map(|name| {
@@ -108,14 +109,12 @@ impl GroupShard {
         let mut partitions = group.partitions().clone();
         let result = if partitions.is_empty() {
             if partitions.state_epoch > self.decided.shares.retired_epoch {
-                let (id, retired) = (Str::from(RETIRED_ID), Change::Partitions(Some(partitions)));
+                let (id, retired) = (Str::from(RETIRED_ID), Change::Detail(Some(partitions)));
                 update.records.push(retired.encode(&id));
                 self.decided.shares.apply(&id, retired);
             }
-            group.currents.keys().for_each(|id| update.push(Change::Current(id.clone(), None)));
-            group.targets.keys().for_each(|id| update.push(Change::Target(id.clone(), None)));
-            update.push(Change::TargetEpoch(None));
-            update.push(Change::Partitions(None));
+            update.delete_assignments();
+            update.push(Change::Detail(None));
             update.push(Change::GroupEpoch(None));
             Ok(())
         } else {
@@ -144,7 +143,7 @@ impl GroupShard {
                 let mut partitions = group.partitions().clone();
                 partitions.topics.retain(|id, topic| !is_gone(*id, &topic.name));
                 let mut update = Update::new(id.clone(), Arc::clone(group));
-                update.push(Change::Partitions(Some(partitions)));
+                update.push(Change::Detail(Some(partitions)));
                 self.write_share_update(update, out);
                 self.charge_group(id);
             }

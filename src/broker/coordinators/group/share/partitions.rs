@@ -20,7 +20,7 @@ const PARTITION_BYTES: usize = 48;
 
 /// See the module. A topic can be in both maps: its deletion then comes first.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Partitions {
+pub(in crate::coordinators::group) struct Partitions {
     /// The epoch of the operations that are sent to the share coordinator. Each new one raises it.
     pub(super) state_epoch: i32,
     pub(super) topics: BTreeMap<TopicId, Topic>,

@@ -14,7 +14,7 @@ use crate::{
     coordinator::{Record, ReplayError},
     group::{
         Str,
-        consumer::{GroupEpoch, TargetEpoch},
+        managed::{GroupEpoch, MetadataHash, TargetEpoch},
         own, own_opt,
         records::{OWNER_TAG, Reader, put_string},
         wire, wire_opt,
@@ -55,7 +55,7 @@ impl Change {
                 });
                 (TargetEpochKey::TYPE, None, value)
             }
-            Self::Partitions(it) => {
+            Self::Detail(it) => {
                 (PartitionsKey::TYPE, None, it.as_ref().map(|it| partitions_value(it).to_bytes()))
             }
             Self::Member(id, it) => {
@@ -113,7 +113,7 @@ impl Change {
             CurrentKey::TYPE => {
                 Self::Current(key.string()?, read(record, CurrentValue::from_bytes, current)?)
             }
-            _ => Self::Partitions(read(record, PartitionsValue::from_bytes, partitions)?),
+            _ => Self::Detail(read(record, PartitionsValue::from_bytes, partitions)?),
         };
         Ok(Some((group, change)))
     }
@@ -132,22 +132,21 @@ impl ShareGroups {
 /// The record to append after `record`, the latest of its key, in a restored cluster. The copy of
 /// `__share_group_state` may be older, so the group has to create the state that is missing.
 pub(crate) fn recheck_share_state(record: &Record) -> Option<Record> {
-    let Ok(Some((group, Change::Partitions(Some(mut partitions))))) = Change::decode(record) else {
+    let Ok(Some((group, Change::Detail(Some(mut partitions))))) = Change::decode(record) else {
         return None;
     };
     for Topic { initializing, initialized, .. } in partitions.topics.values_mut() {
         initializing.extend(std::mem::take(initialized).into_iter().map(|it| (it, KEPT_OFFSET)));
     }
-    partitions.has_work().then(|| Change::Partitions(Some(partitions)).encode(&group))
+    partitions.has_work().then(|| Change::Detail(Some(partitions)).encode(&group))
 }
 
 fn tag(tag: i32, bytes: &[u8]) -> Tags {
     Tags::from([(tag, Bytes::copy_from_slice(bytes))])
 }
 
-fn group_value(group: GroupEpoch) -> GroupValue {
-    let mut value =
-        GroupValue::default().with_epoch(group.epoch).with_metadata_hash(group.metadata_hash);
+fn group_value(group: GroupEpoch<MetadataHash>) -> GroupValue {
+    let mut value = GroupValue::default().with_epoch(group.epoch).with_metadata_hash(group.inputs);
     if let Some(owner) = group.owner.stored() {
         value.unknown_tagged_fields = tag(OWNER_TAG.cast_signed(), &owner);
     }
@@ -217,12 +216,12 @@ fn indexes<C: FromIterator<i32>>(partitions: &[i32]) -> C {
     partitions.iter().copied().collect()
 }
 
-fn group_epoch(value: &GroupValue) -> Decoded<GroupEpoch> {
+fn group_epoch(value: &GroupValue) -> Decoded<GroupEpoch<MetadataHash>> {
     let owner = match field(&value.unknown_tagged_fields, OWNER_TAG.cast_signed()) {
         Some(mut field) => Owner(field.i64()?.cast_unsigned()),
         None => Owner::UNKNOWN,
     };
-    Ok(GroupEpoch { epoch: value.epoch, metadata_hash: value.metadata_hash, owner })
+    Ok(GroupEpoch { epoch: value.epoch, inputs: value.metadata_hash, owner })
 }
 
 fn member(value: &MemberValue) -> Decoded<Member> {

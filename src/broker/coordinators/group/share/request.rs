@@ -17,7 +17,7 @@ use crate::{
         assignor::Assignment,
         calls::{self, Slot},
         classic::join::MAX_NAME_BYTES,
-        consumer::{LEAVE_EPOCH, MAX_SUBSCRIBED_TOPICS, is_blank},
+        managed::{LEAVE_EPOCH, MAX_SUBSCRIBED_TOPICS, is_blank},
         own, wire,
     },
 };

@@ -26,7 +26,7 @@ use crate::{
     group::{
         GroupShard, Request, Str,
         calls::{self, Slot},
-        consumer::TargetEpoch,
+        managed::TargetEpoch,
         millis,
         shard::{Continuation, Step},
         timers::{Kind, Timer},
@@ -205,7 +205,7 @@ impl GroupShard {
         if self.share_jobs.groups.get(id).is_some_and(|job| job.is_in_flight) {
             return;
         }
-        let listed = |groups: &ShareGroups| groups.get(id)?.partitions.clone();
+        let listed = |groups: &ShareGroups| groups.get(id)?.details.partitions.clone();
         let partitions = listed(&self.decided.shares);
         if partitions != listed(&self.committed.shares) {
             return out.then(Continuation(Step::ShareWork(id.clone())));
@@ -281,7 +281,7 @@ impl GroupShard {
             partitions.state_epoch = partitions.state_epoch.max(epoch.saturating_add(1));
         }
         if partitions != *update.group.partitions() {
-            update.push(Change::Partitions(Some(partitions)));
+            update.push(Change::Detail(Some(partitions)));
         }
         // Differs from Kafka, where new partitions wait for `share.assignment.interval.ms`.
         if is_assignable

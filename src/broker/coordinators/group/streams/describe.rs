@@ -1,7 +1,7 @@
-//! StreamsGroupDescribe, and Streams groups in ListGroups.
+//! StreamsGroupDescribe.
 
 use kafka_protocol::{
-    messages::{GroupId, TopicName, list_groups_response::ListedGroup},
+    messages::{GroupId, TopicName},
     protocol::StrBytes,
 };
 
@@ -9,26 +9,18 @@ use super::{
     Rejection,
     configure::Configured,
     description,
-    state::{Member, Role, StreamsGroup, TaskOffsets, Tasks, task_ids},
+    state::{Member, Role, Streams, StreamsGroup, TaskOffsets, Tasks, task_ids},
     topology::Topology,
     transient::ReportedOffsets,
 };
 use crate::{
-    budget::Owner,
-    group::{
-        GroupShard,
-        types::{GroupType, ManagedGroup},
-        wire, wire_opt,
-    },
+    group::{GroupShard, wire, wire_opt},
     metadata::MetadataImage,
     protocol::generated::{
         records::streams_group_topology_value::TopicInfo,
         streams_group_describe_response::{self as described, DescribedGroup},
     },
 };
-
-/// The name of the group type, and of the protocol type.
-const STREAMS: &str = "streams";
 
 // The values of `TopologyDescriptionStatus`.
 const NOT_STORED: i8 = 1;
@@ -43,7 +35,8 @@ impl GroupShard {
         with_description: bool,
     ) -> Result<DescribedGroup, Rejection> {
         self.check_streams_enabled()?;
-        let group = self.committed.streams.get(id).ok_or_else(|| self.not_a_streams_group(id))?;
+        let group =
+            self.committed.streams.get(id).ok_or_else(|| self.no_such_group::<Streams>(id))?;
         let members = group.members.iter().map(|(member_id, member)| {
             let offsets = self.streams.get(id).and_then(|it| it.offsets(member_id));
             group.describe_member(member_id, member, offsets)
@@ -65,36 +58,6 @@ impl GroupShard {
             described.topology_description = decoded.flatten();
         }
         Ok(described)
-    }
-}
-
-impl ManagedGroup for StreamsGroup {
-    fn group_type(&self) -> GroupType {
-        GroupType::Streams
-    }
-
-    fn is_empty(&self) -> bool {
-        Self::is_empty(self)
-    }
-
-    fn is_subscribed_to(&self, topic: &str) -> bool {
-        !self.is_empty() && self.topology().is_some_and(|it| it.readers.contains_key(topic))
-    }
-
-    fn owner(&self) -> Owner {
-        self.group_epoch.as_ref().map_or(Owner::UNKNOWN, |group| group.owner)
-    }
-
-    fn bytes(&self) -> u64 {
-        Self::bytes(self)
-    }
-
-    fn list(&self, id: &str) -> ListedGroup {
-        ListedGroup::default()
-            .with_group_id(wire(id).into())
-            .with_protocol_type(wire(STREAMS))
-            .with_group_state(wire(self.state()))
-            .with_group_type(wire(STREAMS))
     }
 }
 

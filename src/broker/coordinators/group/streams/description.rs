@@ -12,11 +12,11 @@ use kafka_protocol::{
 
 use super::{
     Rejection,
-    state::{Change, StoredTopology},
+    state::{Change, StoredTopology, Streams},
 };
 use crate::{
     coordinator::Effects,
-    group::{GroupShard, Str, consumer::is_blank, own},
+    group::{GroupShard, Str, managed::is_blank, own},
     protocol::generated::{
         StreamsGroupTopologyDescriptionUpdateRequest as Request,
         streams_group_describe_response as described,
@@ -125,8 +125,8 @@ impl GroupShard {
         out: &mut Effects<Self>,
     ) -> Result<(), Rejection> {
         self.check_streams_enabled()?;
-        let update = self.begin_streams_update(&request.group);
-        let mut update = update.ok_or_else(|| self.not_a_streams_group(&request.group))?;
+        let update = self.decided.streams.begin_update(&request.group);
+        let mut update = update.ok_or_else(|| self.no_such_group::<Streams>(&request.group))?;
         update.find_member(&request.member, None)?;
         let topology = update.topology()?;
         if request.topology_epoch != topology.epoch() {
@@ -141,7 +141,7 @@ impl GroupShard {
         let description = request.encoded?;
         if update.group.description() != Some(&description) {
             let stored = StoredTopology { topology, description: Some(description) };
-            update.push(Change::Topology(Some(stored)));
+            update.push(Change::Detail(Some(stored)));
             self.admit_streams_update(&update)
                 .map_err(|error| Rejection::new(UPDATE_FAILED, error.to_string()))?;
             self.write_streams_update(update, out);

@@ -10,7 +10,7 @@ use super::{
     Rejection, STATIC_LEAVE_EPOCH, reconcile,
     request::{Heartbeat, task_offsets},
     response::{Responder, leave_response},
-    state::{Change, Current, Member, Role, StreamsGroup, Tasks},
+    state::{Change, Held, Member, Role, Streams, StreamsGroup, Tasks},
     status::{Code, Status},
     timeouts::Timeout,
     transient::{ReportedOffsets, View},
@@ -19,10 +19,7 @@ use super::{
 use crate::{
     coordinator::{Effects, Now},
     group::{
-        GroupShard, Str,
-        classic::GroupState,
-        consumer::{LEAVE_EPOCH, membership::fenced_epoch},
-        millis, own, own_opt, state,
+        GroupShard, Str, classic::GroupState, managed::LEAVE_EPOCH, millis, own, own_opt, state,
     },
     protocol::generated::StreamsGroupHeartbeatResponse,
 };
@@ -52,16 +49,6 @@ impl GroupShard {
         }
     }
 
-    pub(super) fn is_sender_committed(&self, heartbeat: &Heartbeat) -> bool {
-        let (group, member) = (heartbeat.group_id(), heartbeat.request.member_id.as_str());
-        let groups = self.decided.streams.get(group).zip(self.committed.streams.get(group));
-        groups.is_some_and(|(decided, committed)| {
-            Arc::ptr_eq(decided, committed)
-                || (decided.members.get(member) == committed.members.get(member)
-                    && decided.currents.get(member) == committed.currents.get(member))
-        })
-    }
-
     fn join_or_stay_in_streams_group(
         &mut self,
         heartbeat: &Heartbeat,
@@ -86,14 +73,10 @@ impl GroupShard {
         } else {
             self.assign_if_due(&mut update, &view, (&id, offsets.as_ref()), now)
         };
-        if !update.records.is_empty()
-            && let Err(error) = self.admit_streams_update(&update)
+        let transient_bytes = self.streams.bytes(&update.id);
+        if let Some(error) =
+            self.admit_heartbeat(&mut update, &before, &id, is_joining, transient_bytes)?
         {
-            if is_joining || before.members.get(&id) != update.group.members.get(&id) {
-                return Err(error.into());
-            }
-            // The topics have grown. The member keeps its place and its current target.
-            update = Update::new(update.id, Arc::clone(&before));
             delay = Some(Status::new(Code::AssignmentDelayed, error.to_string()));
         }
         let next = reconcile::step(&update.group, &id, owned.as_ref());
@@ -146,7 +129,7 @@ impl GroupShard {
 
     /// Starts an update. Only a joining member creates a group, or replaces an empty classic one.
     fn open_streams_group(&self, id: &str, is_joining: bool) -> Result<Update, Rejection> {
-        if let Some(update) = self.begin_streams_update(id) {
+        if let Some(update) = self.decided.streams.begin_update(id) {
             return Ok(update);
         }
         let mut update = Update::new(id.into(), Arc::default());
@@ -154,7 +137,7 @@ impl GroupShard {
         if is_joining && is_empty_classic {
             update.records.push(classic_tombstone(&update.id).encode());
         } else if self.decided.names(id) {
-            return Err(self.not_a_streams_group(id));
+            return Err(self.no_such_group::<Streams>(id));
         } else if !is_joining {
             return Err(Rejection::no_group(format!("Streams group {id} not found.")));
         }
@@ -172,13 +155,15 @@ impl GroupShard {
         let instance = request.instance_id.as_deref();
         if request.member_epoch != 0 {
             let id = update.find_member(&request.member_id, instance)?;
-            check_epoch(update.group.current(&id), request.member_epoch, owned)?;
+            update.group.check_epoch(&id, request.member_epoch, |assigned| {
+                owned.is_some_and(|owned| is_within(owned, assigned))
+            })?;
             return Ok((id, None));
         }
         update.check_capacity(&request.member_id, instance, self.streams.config.max_size)?;
         let id = own(&request.member_id);
-        let replaced = instance.map(|name| update.take_over_instance(&id, name)).transpose()?;
-        Ok((id, replaced.flatten()))
+        let replaced = update.take_over_instance(&id, instance, |_| false)?;
+        Ok((id, replaced))
     }
 
     /// Computes a missing target, or returns why it must wait. `sender` has the offsets in the
@@ -242,8 +227,8 @@ impl GroupShard {
         out: &mut Effects<Self>,
     ) -> Result<HeartbeatResult, Rejection> {
         let request = &heartbeat.request;
-        let update = self.begin_streams_update(&request.group_id);
-        let mut update = update.ok_or_else(|| self.not_a_streams_group(&request.group_id))?;
+        let update = self.decided.streams.begin_update(&request.group_id);
+        let mut update = update.ok_or_else(|| self.no_such_group::<Streams>(&request.group_id))?;
         let id = update.find_member(&request.member_id, request.instance_id.as_deref())?;
         if request.shutdown_application {
             self.streams.entry(&update.id).shutdown_by.get_or_insert_with(|| id.clone());
@@ -252,13 +237,7 @@ impl GroupShard {
         if request.member_epoch == LEAVE_EPOCH {
             self.remove_streams_member(update, &id, out);
         } else {
-            // The tasks stay reserved until the session expires. Assignment epoch 0 lets the
-            // successor commit with any epoch that it is given.
-            let mut current = update.group.current(&id).clone();
-            current.epoch = STATIC_LEAVE_EPOCH;
-            current.revoking.clear();
-            current.assigned.values_mut().for_each(|epoch| *epoch = 0);
-            update.push(Change::Current(id.clone(), Some(current)));
+            update.reserve_for_successor(&id);
             let group = update.id.clone();
             self.reset_revocation_timeout(&group, &update.group, &id, now);
             self.write_streams_update(update, out);
@@ -288,21 +267,12 @@ fn initial_delay() -> Status {
     Status::new(Code::AssignmentDelayed, detail)
 }
 
-/// Accepts the member's epoch, or its previous one if the response with the new one was lost.
-fn check_epoch(current: &Current, epoch: i32, owned: Option<&Tasks>) -> Result<(), Rejection> {
+/// Whether a member that owns these tasks has no more than its assignment.
+fn is_within(owned: &Tasks, assigned: &Held) -> bool {
     // Differs from Kafka, which fences a member that missed the promotion of its standby.
-    let owns_nothing_else = |owned: &Tasks| {
-        owned.iter().all(|copy| {
-            current.assigned.contains_key(copy)
-                || current.assigned.contains_key(&(Role::Active, copy.1.clone()))
-        })
-    };
-    let missed_response = epoch < current.epoch && epoch == current.previous_epoch;
-    if epoch == current.epoch || (missed_response && owned.is_some_and(owns_nothing_else)) {
-        Ok(())
-    } else {
-        Err(fenced_epoch("streams", epoch, current.epoch))
-    }
+    owned.iter().all(|copy| {
+        assigned.contains_key(copy) || assigned.contains_key(&(Role::Active, copy.1.clone()))
+    })
 }
 
 /// Rejects tasks that a ready topology does not have.

@@ -18,7 +18,7 @@ pub(in crate::coordinators::group) fn key(record: &Record) -> Result<Option<Key>
     let (kind, member_id) = match change {
         Change::GroupEpoch(_) => ("streams_group_metadata", None),
         Change::TargetEpoch(_) => ("streams_group_target_assignment_metadata", None),
-        Change::Topology(_) => ("streams_group_topology", None),
+        Change::Detail(_) => ("streams_group_topology", None),
         Change::Member(id, _) => ("streams_group_member_metadata", Some(id)),
         Change::Target(id, _) => ("streams_group_target_assignment_member", Some(id)),
         Change::Current(id, _) => ("streams_group_current_member_assignment", Some(id)),
@@ -44,7 +44,7 @@ pub(in crate::coordinators::group) fn value(
         Change::TargetEpoch(target) => target.map(
             |it| json!({"assignment_epoch": it.epoch, "assignment_timestamp_ms": it.timestamp_ms}),
         ),
-        Change::Topology(stored) => stored.as_ref().map(topology),
+        Change::Detail(stored) => stored.as_ref().map(topology),
         Change::Member(_, metadata) => metadata.as_ref().map(member),
         Change::Target(_, target) => target.as_ref().map(tasks),
         Change::Current(_, assignment) => assignment.as_ref().map(current),

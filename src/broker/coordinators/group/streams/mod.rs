@@ -46,9 +46,9 @@ pub(crate) use self::{
 };
 pub(super) use self::{state::StreamsGroups, timeouts::Timeout, transient::Transients};
 use super::{
-    GroupShard,
+    GroupShard, Rejection,
     calls::{self, Slot},
-    consumer::{Progress, Rejection, STATIC_LEAVE_EPOCH, TargetEpoch},
+    managed::{Progress, STATIC_LEAVE_EPOCH, TargetEpoch},
 };
 use crate::{
     coordinator::{Effects, Now, Token},
@@ -95,8 +95,9 @@ impl GroupShard {
         match call {
             Call::Heartbeat(heartbeat, slot) => {
                 let result = self.streams_heartbeat(&heartbeat, now, out);
-                // A member whose state is committed need not wait for the records of others.
-                if result.is_ok() && !out.has_records() && self.is_sender_committed(&heartbeat) {
+                let (group, member) = (heartbeat.group_id(), &heartbeat.request.member_id);
+                let is_committed = self.is_member_committed::<state::Streams>(group, member);
+                if result.is_ok() && !out.has_records() && is_committed {
                     slot.reply_now(token, result, out);
                 } else {
                     slot.reply(token, result, out);

@@ -58,7 +58,7 @@ fn advance(
             continue;
         }
         // A task that the member itself has just revoked is free.
-        let runners = group.active.get(task).copied().unwrap_or(0);
+        let runners = group.details.active.get(task).copied().unwrap_or(0);
         let is_running = runners > usize::from(current.revoking.contains_key(copy));
         let on_process = on_process.get_or_insert_with(|| held_by_siblings(group, id));
         if (*role == Role::Active && is_running) || on_process.contains(task) {
@@ -82,5 +82,5 @@ fn held_by_siblings<'a>(group: &'a StreamsGroup, id: &str) -> BTreeSet<&'a Task>
     let process = group.members.get(id).map(|member| &member.process);
     let members = group.members.iter();
     let siblings = members.filter(|(other, it)| ***other != *id && Some(&it.process) == process);
-    siblings.flat_map(|(other, _)| group.current(other).copies()).map(|(_, task)| task).collect()
+    siblings.flat_map(|(other, _)| group.current(other).held()).map(|(_, task)| task).collect()
 }

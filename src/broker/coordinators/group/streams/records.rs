@@ -44,7 +44,7 @@ impl Change {
         let (kind, member, value) = match self {
             Self::GroupEpoch(it) => (GROUP_EPOCH, None, it.as_ref().map(|it| epoch(it).to_bytes())),
             Self::TargetEpoch(it) => (TARGET_EPOCH, None, it.map(|it| target_epoch(it).to_bytes())),
-            Self::Topology(it) => (TOPOLOGY, None, it.as_ref().map(|it| topology(it).to_bytes())),
+            Self::Detail(it) => (TOPOLOGY, None, it.as_ref().map(|it| topology(it).to_bytes())),
             Self::Member(id, it) => (MEMBER, Some(id), it.as_ref().map(|it| member(it).to_bytes())),
             Self::Target(id, it) => (TARGET, Some(id), it.as_ref().map(|it| target(it).to_bytes())),
             Self::Current(id, it) => {
@@ -70,7 +70,7 @@ impl Change {
         let change = match kind {
             GROUP_EPOCH => Self::GroupEpoch(value.map(read_epoch).transpose()?),
             TARGET_EPOCH => Self::TargetEpoch(value.map(read_target_epoch).transpose()?),
-            TOPOLOGY => Self::Topology(value.map(read_topology).transpose()?),
+            TOPOLOGY => Self::Detail(value.map(read_topology).transpose()?),
             MEMBER => Self::Member(key.string()?, value.map(read_member).transpose()?),
             TARGET => Self::Target(key.string()?, value.map(read_target).transpose()?),
             _ => Self::Current(key.string()?, value.map(read_current).transpose()?),

@@ -10,7 +10,7 @@ use super::{
     topology::{MAX_ID_BYTES, Topology},
 };
 use crate::{
-    group::{Client, classic::join::MAX_NAME_BYTES, consumer::is_blank, own},
+    group::{Client, classic::join::MAX_NAME_BYTES, managed::is_blank, own},
     protocol::generated::{
         StreamsGroupHeartbeatRequest as Request, streams_group_heartbeat_request::TaskOffset,
     },

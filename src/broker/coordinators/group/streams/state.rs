@@ -1,7 +1,4 @@
-//! Streams groups as the fold of their records.
-//!
-//! Each record key has its own slot, and the indexes are counts and sums. The result therefore
-//! depends only on the last record of each key, whatever compaction has removed.
+//! The records and indexes of a Streams group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,24 +7,32 @@ use std::{
 };
 
 use bytes::Bytes;
-use imbl::OrdMap;
 
-use super::{Progress, TargetEpoch, size::Sizes, topology::Topology};
+use super::{size, topology::Topology};
 use crate::{
-    budget::Owner,
     coordinator::{Record, ReplayError},
     group::{
         Str,
-        consumer::{Counts, INITIAL_EPOCH, count, set},
+        managed::{self, Counts, GroupKind, count},
+        state::State,
+        types::GroupType,
     },
 };
+
+pub(in crate::coordinators::group) type StreamsGroups = managed::Groups<Streams>;
+pub(super) type StreamsGroup = managed::Group<Streams>;
+pub(super) type Change = managed::Change<Streams>;
+/// Kafka's `StreamsGroupMetadataValue`.
+pub(super) type GroupEpoch = managed::GroupEpoch<Inputs>;
+/// Kafka's `StreamsGroupCurrentMemberAssignmentValue`.
+pub(super) type Current = managed::Current<(Role, Task)>;
 
 /// A subtopology's id and a partition.
 pub(super) type Task = (Str, i32);
 
 /// Like Kafka 4.4, the coordinator assigns no warm-up tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Role {
+pub(in crate::coordinators::group) enum Role {
     Active,
     Standby,
 }
@@ -40,7 +45,7 @@ pub(super) type TaskOffsets = BTreeMap<Task, i64>;
 
 /// What a member reports about itself: Kafka's `StreamsGroupMemberMetadataValue`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Member {
+pub(in crate::coordinators::group) struct Member {
     pub(super) instance: Option<Str>,
     pub(super) rack: Option<Str>,
     pub(super) client_id: Str,
@@ -54,49 +59,15 @@ pub(super) struct Member {
     pub(super) tags: Arc<BTreeMap<Str, Str>>,
 }
 
-/// A member's current assignment: Kafka's `StreamsGroupCurrentMemberAssignmentValue`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Current {
-    pub(super) epoch: i32,
-    pub(super) previous_epoch: i32,
-    pub(super) progress: Progress,
-    pub(super) assigned: Held,
-    pub(super) revoking: Held,
-}
-
-/// The assignment of a member that has no record of one.
-static UNASSIGNED: Current = Current {
-    epoch: 0,
-    previous_epoch: 0,
-    progress: Progress::Stable,
-    assigned: Held::new(),
-    revoking: Held::new(),
-};
-static NO_TARGET: Tasks = Tasks::new();
-
 impl Current {
-    /// The tasks that the member has or is revoking.
-    pub(super) fn copies(&self) -> impl Iterator<Item = &(Role, Task)> {
-        self.assigned.keys().chain(self.revoking.keys())
-    }
-
     fn active(&self) -> impl Iterator<Item = &Task> {
-        self.copies().filter(|(role, _)| *role == Role::Active).map(|(_, task)| task)
+        self.held().filter(|(role, _)| *role == Role::Active).map(|(_, task)| task)
     }
-}
-
-/// The group epoch, and the inputs whose change raises it: Kafka's `StreamsGroupMetadataValue`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct GroupEpoch {
-    pub(super) epoch: i32,
-    pub(super) inputs: Inputs,
-    /// Whom the group is charged to after a load.
-    pub(super) owner: Owner,
 }
 
 /// What an assignment depends on besides the members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Inputs {
+pub(in crate::coordinators::group) struct Inputs {
     /// Of the ids and partition counts of the topology's topics.
     pub(super) metadata_hash: i64,
     /// The topology's epoch if its topics are in order, and otherwise -1.
@@ -104,75 +75,151 @@ pub(super) struct Inputs {
     pub(super) configs: Vec<(Str, Str)>,
 }
 
+impl Default for Inputs {
+    fn default() -> Self {
+        Self { metadata_hash: 0, validated_topology_epoch: -1, configs: vec![] }
+    }
+}
+
 /// Kafka's `StreamsGroupTopologyValue`.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct StoredTopology {
+pub(in crate::coordinators::group) struct StoredTopology {
     pub(super) topology: Arc<Topology>,
     /// See `description`.
     pub(super) description: Option<Bytes>,
 }
 
-/// One record of a group. `None` is a tombstone.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum Change {
-    GroupEpoch(Option<GroupEpoch>),
-    TargetEpoch(Option<TargetEpoch>),
-    Topology(Option<StoredTopology>),
-    Member(Str, Option<Member>),
-    Target(Str, Option<Tasks>),
-    Current(Str, Option<Current>),
-}
-
-/// One group. A clone shares its maps. Only [`apply`](Self::apply) changes it.
+/// What only a Streams group has.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct StreamsGroup {
-    pub(super) group_epoch: Option<GroupEpoch>,
-    pub(super) target_epoch: Option<TargetEpoch>,
-    pub(super) stored: Option<StoredTopology>,
-    pub(super) members: OrdMap<Str, Arc<Member>>,
-    pub(super) targets: OrdMap<Str, Arc<Tasks>>,
-    pub(super) currents: OrdMap<Str, Arc<Current>>,
-    // Indexes.
-    /// Member ids by instance id.
-    pub(super) instances: OrdMap<Str, Str>,
+pub(in crate::coordinators::group) struct Streams {
+    stored: Option<StoredTopology>,
     /// The active tasks that a member has or is revoking.
     pub(super) active: Counts<Task>,
-    /// The sum of [`Self::endpoint_hash`] over the members.
+    /// The sum of [`endpoint_hash`] over the members.
     endpoints_hash: u64,
-    pub(super) sizes: Sizes,
+}
+
+impl GroupKind for Streams {
+    const TYPE: GroupType = GroupType::Streams;
+    const NAME: &'static str = "streams";
+
+    type Member = Member;
+    type Target = Tasks;
+    type Current = Current;
+    type Inputs = Inputs;
+    type Detail = Option<StoredTopology>;
+    type Flags = ();
+
+    fn groups(state: &State) -> &StreamsGroups {
+        &state.streams
+    }
+
+    fn groups_mut(state: &mut State) -> &mut StreamsGroups {
+        &mut state.streams
+    }
+
+    fn encode(change: &Change, group: &str) -> Record {
+        change.encode(group)
+    }
+
+    fn decode(record: &Record) -> Result<Option<(Str, Change)>, ReplayError> {
+        Change::decode(record)
+    }
+
+    fn no_target() -> &'static Tasks {
+        static NO_TARGET: Tasks = Tasks::new();
+        &NO_TARGET
+    }
+
+    fn unassigned() -> &'static Current {
+        static UNASSIGNED: Current = Current::empty(0);
+        &UNASSIGNED
+    }
+
+    fn instance(member: &Member) -> Option<&Str> {
+        member.instance.as_ref()
+    }
+
+    fn member_bytes(id: &str, member: &Member) -> usize {
+        size::member(id, member)
+    }
+
+    fn target_bytes(id: &str, target: &Tasks) -> usize {
+        size::assignment(id, target.len())
+    }
+
+    fn current_bytes(id: &str, current: &Current) -> usize {
+        size::assignment(id, current.assigned.len() + current.revoking.len())
+    }
+
+    fn bytes(group: &StreamsGroup) -> usize {
+        let topology = group.topology().map_or(0, |topology| topology.bytes);
+        group.members_bytes(0) + topology + group.description().map_or(0, Bytes::len)
+    }
+
+    fn state(group: &StreamsGroup) -> &'static str {
+        let epoch = group.assignment_epoch();
+        let validated = group.inputs().map(|inputs| inputs.validated_topology_epoch);
+        if group.is_empty() {
+            "Empty"
+        } else if group.topology().is_none_or(|topology| Some(topology.epoch()) != validated) {
+            "NotReady"
+        } else if group.epoch() > epoch {
+            "Assigning"
+        } else if group.is_reconciled_to(epoch) {
+            "Stable"
+        } else {
+            "Reconciling"
+        }
+    }
+
+    fn is_subscribed_to(group: &StreamsGroup, topic: &str) -> bool {
+        !group.is_empty() && group.topology().is_some_and(|it| it.readers.contains_key(topic))
+    }
+
+    fn apply(&mut self, stored: Option<StoredTopology>) {
+        self.stored = stored;
+    }
+
+    fn has_records(&self) -> bool {
+        self.stored.is_some()
+    }
+
+    fn index_member(&mut self, member: &Member, current: &Current, is_added: bool) {
+        let (sum, hash) = (self.endpoints_hash, endpoint_hash(member, current));
+        self.endpoints_hash =
+            if is_added { sum.wrapping_add(hash) } else { sum.wrapping_sub(hash) };
+    }
+
+    fn index_current(&mut self, member: Option<&Member>, before: &Current, after: &Current) {
+        if let Some(member) = member {
+            self.index_member(member, before, false);
+            self.index_member(member, after, true);
+        }
+        // Most of these records only advance the epoch.
+        if !before.active().eq(after.active()) {
+            before.active().for_each(|task| count(&mut self.active, task, false));
+            after.active().for_each(|task| count(&mut self.active, task, true));
+        }
+    }
+}
+
+fn endpoint_hash(member: &Member, current: &Current) -> u64 {
+    let Some(endpoint) = &member.endpoint else { return 0 };
+    // If another release hashes differently, each member receives the endpoints once more.
+    let mut hasher = DefaultHasher::new();
+    endpoint.hash(&mut hasher);
+    current.assigned.keys().for_each(|copy| copy.hash(&mut hasher));
+    hasher.finish()
 }
 
 impl StreamsGroup {
-    pub(super) fn epoch(&self) -> i32 {
-        self.group_epoch.as_ref().map_or(INITIAL_EPOCH, |group| group.epoch)
-    }
-
-    pub(super) fn inputs(&self) -> Option<&Inputs> {
-        self.group_epoch.as_ref().map(|group| &group.inputs)
-    }
-
-    pub(super) fn assignment_epoch(&self) -> i32 {
-        self.target_epoch.map_or(INITIAL_EPOCH, |target| target.epoch)
-    }
-
     pub(super) fn topology(&self) -> Option<&Arc<Topology>> {
-        self.stored.as_ref().map(|stored| &stored.topology)
+        self.details.stored.as_ref().map(|stored| &stored.topology)
     }
 
     pub(super) fn description(&self) -> Option<&Bytes> {
-        self.stored.as_ref()?.description.as_ref()
-    }
-
-    pub(super) fn current(&self, member: &str) -> &Current {
-        self.currents.get(member).map_or(&UNASSIGNED, |current| current)
-    }
-
-    pub(super) fn target(&self, member: &str) -> &Tasks {
-        self.targets.get(member).map_or(&NO_TARGET, |target| target)
-    }
-
-    pub(in crate::coordinators::group) fn is_empty(&self) -> bool {
-        self.members.is_empty()
+        self.details.stored.as_ref()?.description.as_ref()
     }
 
     /// Identifies which endpoint serves which partitions. It is 0 without endpoints, never negative,
@@ -180,127 +227,12 @@ impl StreamsGroup {
     ///
     /// Differs from Kafka, whose counter starts again after a failover and misses members that leave.
     pub(super) fn endpoint_epoch(&self) -> i32 {
-        if self.endpoints_hash == 0 {
+        let endpoints = self.details.endpoints_hash;
+        if endpoints == 0 {
             return 0;
         }
         let topics = self.inputs().map_or(0, |inputs| inputs.metadata_hash).cast_unsigned();
-        (((self.endpoints_hash ^ topics) >> 33) as i32).max(1)
-    }
-
-    fn endpoint_hash(&self, id: &str) -> u64 {
-        let Some(endpoint) = self.members.get(id).and_then(|it| it.endpoint.as_ref()) else {
-            return 0;
-        };
-        // If another release hashes differently, each member receives the endpoints once more.
-        let mut hasher = DefaultHasher::new();
-        endpoint.hash(&mut hasher);
-        self.current(id).assigned.keys().for_each(|copy| copy.hash(&mut hasher));
-        hasher.finish()
-    }
-
-    /// Kafka's name for the group's state.
-    pub(super) fn state(&self) -> &'static str {
-        let epoch = self.assignment_epoch();
-        let validated = self.inputs().map(|inputs| inputs.validated_topology_epoch);
-        let is_reconciled = |it: &Current| it.progress == Progress::Stable && it.epoch == epoch;
-        if self.is_empty() {
-            "Empty"
-        } else if self.topology().is_none_or(|topology| Some(topology.epoch()) != validated) {
-            "NotReady"
-        } else if self.epoch() > epoch {
-            "Assigning"
-        } else if self.members.keys().all(|id| is_reconciled(self.current(id))) {
-            "Stable"
-        } else {
-            "Reconciling"
-        }
-    }
-
-    pub(super) fn apply(&mut self, change: Change) {
-        self.resize(&change);
-        match change {
-            Change::GroupEpoch(epoch) => self.group_epoch = epoch,
-            Change::TargetEpoch(epoch) => self.target_epoch = epoch,
-            Change::Topology(stored) => self.stored = stored,
-            Change::Target(id, target) => drop(set(&mut self.targets, &id, target.map(Arc::new))),
-            Change::Member(id, member) => self.rehash(&id, |it| it.set_member(&id, member)),
-            Change::Current(id, current) => self.rehash(&id, |it| it.set_current(&id, current)),
-        }
-    }
-
-    fn rehash(&mut self, id: &str, change: impl FnOnce(&mut Self)) {
-        let others = self.endpoints_hash.wrapping_sub(self.endpoint_hash(id));
-        change(self);
-        self.endpoints_hash = others.wrapping_add(self.endpoint_hash(id));
-    }
-
-    fn set_member(&mut self, id: &Str, member: Option<Member>) {
-        let instance = member.as_ref().and_then(|member| member.instance.clone());
-        let before = set(&mut self.members, id, member.map(Arc::new));
-        if let Some(former) = before.as_ref().and_then(|before| before.instance.as_ref())
-            && self.instances.get(former) == Some(id)
-        {
-            self.instances.remove(former);
-        }
-        if let Some(instance) = instance {
-            self.instances.insert(instance, id.clone());
-        }
-    }
-
-    fn set_current(&mut self, id: &Str, current: Option<Current>) {
-        let current = current.map(Arc::new);
-        let before = set(&mut self.currents, id, current.clone());
-        let before = before.as_deref().unwrap_or(&UNASSIGNED);
-        let after = current.as_deref().unwrap_or(&UNASSIGNED);
-        // Most of these records only advance the epoch.
-        if !before.active().eq(after.active()) {
-            before.active().for_each(|task| count(&mut self.active, task, false));
-            after.active().for_each(|task| count(&mut self.active, task, true));
-        }
-    }
-
-    fn has_records(&self) -> bool {
-        self.group_epoch.is_some()
-            || self.target_epoch.is_some()
-            || self.stored.is_some()
-            || !(self.members.is_empty() && self.targets.is_empty() && self.currents.is_empty())
-    }
-}
-
-/// The Streams groups of a shard. A group exists while it has a record that is not a tombstone.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct StreamsGroups(OrdMap<Str, Arc<StreamsGroup>>);
-
-impl StreamsGroups {
-    pub(in crate::coordinators::group) fn get(&self, id: &str) -> Option<&Arc<StreamsGroup>> {
-        self.0.get(id)
-    }
-
-    pub(super) fn entry(&self, id: &str) -> Option<(&Str, &Arc<StreamsGroup>)> {
-        self.0.get_key_value(id)
-    }
-
-    pub(in crate::coordinators::group) fn iter(
-        &self,
-    ) -> impl Iterator<Item = (&Str, &Arc<StreamsGroup>)> {
-        self.0.iter()
-    }
-
-    pub(super) fn store(&mut self, id: &Str, group: Arc<StreamsGroup>) {
-        set(&mut self.0, id, group.has_records().then_some(group));
-    }
-
-    /// Applies a record if it belongs to a Streams group.
-    pub(in crate::coordinators::group) fn replay(
-        &mut self,
-        record: &Record,
-    ) -> Result<(), ReplayError> {
-        if let Some((id, change)) = Change::decode(record)? {
-            let mut group = self.0.remove(&id).unwrap_or_default();
-            Arc::make_mut(&mut group).apply(change);
-            self.store(&id, group);
-        }
-        Ok(())
+        (((endpoints ^ topics) >> 33) as i32).max(1)
     }
 }
 

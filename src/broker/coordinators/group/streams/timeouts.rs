@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tracing::info;
 
 use super::{
-    Progress, STATIC_LEAVE_EPOCH,
     state::{StreamsGroup, StreamsGroups},
     update::Update,
 };
@@ -31,13 +30,6 @@ pub(in crate::coordinators::group) enum Timeout {
 impl Timeout {
     pub(super) fn of(self, group: &Str) -> Timer {
         Timer { group: group.clone(), kind: Kind::Streams(self) }
-    }
-}
-
-impl StreamsGroup {
-    fn is_revoking(&self, member: &str) -> bool {
-        let current = self.current(member);
-        current.progress == Progress::Unrevoked && current.epoch != STATIC_LEAVE_EPOCH
     }
 }
 
@@ -105,7 +97,7 @@ impl GroupShard {
         out: &mut Effects<Self>,
     ) {
         // A rollback can leave the timer of a group, a member or a revocation that does not exist.
-        let Some(update) = self.begin_streams_update(group) else { return };
+        let Some(update) = self.decided.streams.begin_update(group) else { return };
         let member = match timeout {
             Timeout::InitialDelay => return self.assign_after_delay(update, now, out),
             Timeout::Revocation(member) if !update.group.is_revoking(member) => return,

@@ -6,7 +6,7 @@ use kafka_protocol::{error::ResponseError, protocol::StrBytes};
 
 use super::{Rejection, configure};
 use crate::{
-    group::{Str, consumer::Counts, own, wire},
+    group::{Str, managed::Counts, own, wire},
     metadata::is_internal,
     protocol::generated::{
         records::streams_group_topology_value::{

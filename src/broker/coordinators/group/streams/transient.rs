@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     config::{BrokerLayers, StreamsConfig, StreamsGroupConfig},
-    group::{Str, consumer::metadata_hash},
+    group::{Str, managed::metadata_hash},
     metadata::{GroupSettings, MetadataImage},
 };
 
