@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rand::Rng;
 use tracing::warn;
 
-use super::{Seams, StartError, new_directory_id, readiness::DIRECTORIES};
+use super::{NodeSeams, StartError, new_directory_id, readiness::DIRECTORIES};
 use crate::{
     base::{Blocking, BlockingStopped, DirectoryId},
     config::NodeConfig,
@@ -49,7 +49,7 @@ impl Directories {
 /// Opens the directories; one that was never used gets an id.
 pub(super) async fn open(
     config: &NodeConfig,
-    seams: &Seams,
+    seams: &NodeSeams,
     rng: &mut impl Rng,
 ) -> Result<Directories, StartError> {
     let (dirs, blocking) = (seams.metadata.iter().chain(&seams.directories), &seams.log_io);
@@ -88,7 +88,7 @@ pub(super) async fn open(
 /// Waits while the directory lacks the space to replay its journal.
 async fn open_one(
     dir: &Arc<dyn Dir>,
-    seams: &Seams,
+    seams: &NodeSeams,
 ) -> Result<Result<LogDirectory, OpenError>, BlockingStopped> {
     let mut is_logged = false;
     loop {

@@ -8,7 +8,7 @@ use tokio::{sync::watch, task::JoinSet};
 use tracing::{info, warn};
 
 use super::{
-    Seams, StartError,
+    NodeSeams, StartError,
     directories::{self, Directories, Directory},
     metadata_store::{Cause, Health},
     process::in_words,
@@ -56,7 +56,7 @@ pub struct ClusterSeams {
 pub(super) async fn begin(
     config: &NodeConfig,
     directories: &Directories,
-    seams: &mut Seams,
+    seams: &mut NodeSeams,
     runtimes: &Runtimes,
     rng: &mut StdRng,
 ) -> Result<(Cluster, Quorum), StartError> {
@@ -290,7 +290,7 @@ fn connect(
     config: &NodeConfig,
     member: Member,
     cluster_seams: ClusterSeams,
-    seams: &Seams,
+    seams: &NodeSeams,
     runtimes: &Runtimes,
     seed: u64,
 ) -> Result<(), StartError> {

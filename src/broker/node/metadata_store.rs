@@ -9,7 +9,7 @@ use metrics::{Gauge, counter, describe_counter, describe_gauge, gauge};
 use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 
-use super::{Seams, process::in_words};
+use super::{NodeSeams, process::in_words};
 use crate::{
     cluster::Cluster,
     config::{NodeConfig, RepairConfig},
@@ -92,7 +92,7 @@ impl Health {
 /// Verifies the store periodically. Calls the fatal hook if a restart would repair it.
 pub(super) fn scrub(
     config: &NodeConfig,
-    seams: &Seams,
+    seams: &NodeSeams,
     cluster: &Cluster,
     quorum: &Handle,
 ) -> impl Future<Output = ()> + use<> {

@@ -28,6 +28,7 @@ mod remote;
 mod restore;
 mod restorer;
 mod rollback;
+mod seams;
 mod security_warnings;
 mod services;
 mod share_work;
@@ -47,7 +48,7 @@ use crate::{
     api::{Api, Context, ContextParts, Host},
     audit::Audit,
     auth::Authenticator,
-    base::{Blocking, Clock, DirectoryId, Runtimes, Workload, host_port, random_uuid},
+    base::{DirectoryId, Runtimes, Workload, host_port, random_uuid},
     bucket::Remote,
     budget::{Budgets, Kind},
     cluster::{
@@ -57,11 +58,10 @@ use crate::{
     },
     config::NodeConfig,
     controller::{self, driver},
-    log::{Dir, LogDirectory, LogError},
-    metadata::Release,
+    log::{LogDirectory, LogError},
     net::{Listener, ListenerControl, Server},
-    observability::{Readiness, Registry},
-    quorum::{FatalHook, Quorum, Store},
+    observability::Readiness,
+    quorum::Quorum,
     replication::{self, PartitionsConfig},
     share_channel::{self, ShareChannel},
     tasks::{
@@ -90,6 +90,7 @@ use crate::{
 use check::{check_config, compare_min_isr};
 use parts::{activation, groups, open_partitions, spawn_log_tasks};
 use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING, SHUTTING_DOWN};
+use seams::NodeSeams;
 
 #[doc(hidden)]
 pub use check::check_settings;
@@ -112,43 +113,12 @@ pub use recover::{
 #[doc(hidden)]
 pub use recover_bucket::ShorterLog;
 #[doc(hidden)]
-pub use remote::ExtraSeams;
-#[doc(hidden)]
 pub use restore::{RestoreError, restore_cluster, restore_report};
 #[doc(hidden)]
+pub use seams::ExtraSeams;
+pub use seams::Seams;
+#[doc(hidden)]
 pub use services::{ConsoleParts, Launcher, Launchers, ServiceListener};
-
-/// Everything through which a node touches the world, its listeners apart.
-pub struct Seams {
-    /// Tells the time.
-    pub clock: Arc<dyn Clock>,
-    /// The log directories.
-    pub directories: Vec<Arc<dyn Dir>>,
-    /// The directory of [`Self::store`], unless that is the first log directory.
-    pub metadata: Option<Arc<dyn Dir>>,
-    /// The durable state of the metadata quorum.
-    pub store: Arc<dyn Store>,
-    /// Runs blocking work that belongs to no log directory. Each directory gets pools of the same kind.
-    pub log_io: Blocking,
-    /// Where the quorum's store is handled; a pool of its own, so that flushes do not delay it.
-    pub quorum_io: Blocking,
-    /// Everything random is drawn from generators with this seed.
-    pub seed: u64,
-    /// What to do when the quorum cannot go on.
-    pub fatal: FatalHook,
-    /// Where the node counts what it does.
-    pub registry: Registry,
-    /// Where the node says what it waits for.
-    pub readiness: Readiness,
-    /// What operators may ask of the node.
-    pub operator: Operator,
-    /// The way to other nodes; none for a node that stays alone.
-    pub cluster: Option<ClusterSeams>,
-    /// How a node that was never used comes into a cluster.
-    pub beginning: Beginning,
-    /// What it takes part as.
-    pub release: Release,
-}
 
 /// The conditions of [`Seams::readiness`].
 pub const READINESS: &[&str] = &[QUORUM, DIRECTORIES, RECOVERY, REGISTRATION, SERVING];
@@ -220,6 +190,15 @@ impl Node {
         listeners: Vec<(String, L)>,
         runtimes: &Runtimes,
     ) -> Result<Self, StartError> {
+        Self::launch(config, seams.into(), listeners, runtimes).await
+    }
+
+    async fn launch<L: Listener>(
+        config: Arc<NodeConfig>,
+        seams: NodeSeams,
+        listeners: Vec<(String, L)>,
+        runtimes: &Runtimes,
+    ) -> Result<Self, StartError> {
         let (mut tasks, mut deciding) = (JoinSet::new(), JoinSet::new());
         let started =
             Self::begin(config, seams, listeners, runtimes, &mut tasks, &mut deciding).await;
@@ -234,7 +213,7 @@ impl Node {
     /// Starts a node whose tasks run in `tasks`, and its controller in `deciding`.
     async fn begin<L: Listener>(
         config: Arc<NodeConfig>,
-        (mut seams, extra): (Seams, ExtraSeams),
+        mut seams: NodeSeams,
         listeners: Vec<(String, L)>,
         runtimes: &Runtimes,
         tasks: &mut JoinSet<()>,
@@ -297,8 +276,7 @@ impl Node {
             ClockMonitor::new(config, clock, cluster.clone(), handle.clone(), stored_ms)
         });
         runtimes.spawn(Workload::Control, tasks, clock_monitor.run());
-        let remote =
-            remote::start(&config, (&seams, extra), (&cluster, &handle), &mut rng, tasks).await?;
+        let remote = remote::start(&config, &seams, (&cluster, &handle), &mut rng, tasks).await?;
 
         let image = handle.image();
         let budget_limits = BudgetLimits::new(&config, &budgets, &seams.registry);
@@ -586,7 +564,7 @@ impl Node {
         let mut listening = JoinSet::new();
         listening.spawn(listeners.run(Arc::clone(&server), commands));
         seams.readiness.set(SERVING, Ok(()));
-        let Seams { readiness, .. } = seams;
+        let NodeSeams { readiness, .. } = seams;
         Ok(Self {
             context,
             audit_writer,

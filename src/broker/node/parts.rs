@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{sync::watch, task::JoinSet};
 use tracing::info;
 
-use super::{Seams, readiness::RECOVERY, share_work};
+use super::{NodeSeams, readiness::RECOVERY, share_work};
 use crate::{
     base::Clock,
     bucket::Remote,
@@ -46,7 +46,7 @@ pub(super) fn spawn_log_tasks(
     (cluster, remote): (&Cluster, Option<(Remote, Vec<Key>)>),
     config: &DynamicConfig,
     published: &Published,
-    seams: &Seams,
+    seams: &NodeSeams,
     stop: &watch::Receiver<bool>,
     tasks: &mut JoinSet<()>,
 ) {

@@ -17,7 +17,7 @@ use tokio::{
 use tracing::{error, info, warn};
 
 use super::{
-    Beginning, ClusterSeams, Node, NodeFailure, Operator, READINESS, Seams, StartError,
+    Beginning, ClusterSeams, Node, NodeFailure, NodeSeams, Operator, READINESS, StartError,
     credentials,
     endpoint::{Endpoint, PendingConsole},
     fatal,
@@ -241,7 +241,7 @@ async fn serve(
     let services = Reserved::all(launchers.services, &config, &registry)?;
     let mut seams = seams(&config, registry, readiness.clone(), operator, beginning)?;
     seams.cluster = cluster_seams(&config, &seams, hangup)?;
-    let start = Node::start_on(Arc::clone(&config), seams, listeners, runtimes);
+    let start = Node::launch(Arc::clone(&config), seams, listeners, runtimes);
     let signal = async {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -348,7 +348,7 @@ fn seams(
     readiness: Readiness,
     operator: Operator,
     beginning: Beginning,
-) -> Result<Seams, ProcessError> {
+) -> Result<NodeSeams, ProcessError> {
     let system = |what| move |source| ProcessError::System { what, source };
     let home = config.metadata_home();
     let path = home.join(QUORUM_DIRECTORY);
@@ -377,7 +377,7 @@ fn seams(
     let seed = SysRng
         .try_next_u64()
         .map_err(|error| system("generate a random seed")(io::Error::other(error)))?;
-    Ok(Seams {
+    Ok(NodeSeams {
         clock: Arc::new(SystemClock),
         directories: config.data_dirs.iter().map(open).collect(),
         metadata: config.metadata_dir.as_ref().map(open),
@@ -393,13 +393,14 @@ fn seams(
         cluster: None,
         beginning,
         release: Release::THIS,
+        bucket: None,
     })
 }
 
 /// Binds the cluster listener, unless the node has neither a cluster secret nor a certificate.
 fn cluster_seams(
     config: &NodeConfig,
-    seams: &Seams,
+    seams: &NodeSeams,
     hangup: Signal,
 ) -> Result<Option<ClusterSeams>, ProcessError> {
     let Some(credentials) = credentials::load(config, seams.clock.wall_ms())? else {
@@ -417,7 +418,7 @@ fn cluster_seams(
 fn watch_files(
     config: &NodeConfig,
     files: cert::Files,
-    seams: &Seams,
+    seams: &NodeSeams,
     mut hangup: Signal,
 ) -> cert::Watch {
     let watch_config =

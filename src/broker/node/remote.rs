@@ -9,9 +9,9 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use super::{Seams, StartError};
+use super::{NodeSeams, StartError};
 use crate::{
-    bucket::{CLAIM_LEASE, Expected, Keeper, Remote, SetupError, SharedBucket, Status, Store},
+    bucket::{CLAIM_LEASE, Expected, Keeper, Remote, SetupError, Status, Store},
     cluster::{Cluster, Controllers},
     config::{NodeConfig, REMOTE_URL, RemoteStoreConfig},
     controller::Request,
@@ -25,14 +25,6 @@ const FIRST_RETRY: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a start waits for a store that the cluster has never used, to report wrong settings.
 const FIRST_USE_WAIT: Duration = Duration::from_secs(5);
-
-/// The seams that the released [`Seams`] cannot gain.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct ExtraSeams {
-    /// Replaces the store that `ottla.remote.url` names. That key must still be set.
-    pub bucket: Option<SharedBucket>,
-}
 
 #[derive(Debug, thiserror::Error)]
 enum RemoteError {
@@ -64,7 +56,7 @@ pub(super) fn store(config: &NodeConfig) -> Result<Option<Store>, SetupError> {
 /// Once the cluster has used a store, no fault of that store fails or delays a start.
 pub(super) async fn start(
     config: &NodeConfig,
-    (seams, extra): (&Seams, ExtraSeams),
+    seams: &NodeSeams,
     (cluster, quorum): (&Cluster, &Handle),
     rng: &mut StdRng,
     tasks: &mut JoinSet<()>,
@@ -76,7 +68,8 @@ pub(super) async fn start(
             None => Ok(None),
         };
     };
-    let bucket = extra.bucket.map_or_else(|| store.open(), Ok).map_err(RemoteError::from)?;
+    let bucket =
+        seams.bucket.clone().map_or_else(|| store.open(), Ok).map_err(RemoteError::from)?;
     let keeper =
         metrics::with_local_recorder(&seams.registry, || Keeper::new(bucket, rng.random()));
     let remote = keeper.remote();

@@ -15,7 +15,7 @@ use tokio::{
 };
 use tracing::{debug, error, warn};
 
-use super::Seams;
+use super::NodeSeams;
 use crate::{
     api::{Context, Tiering},
     backup::{Error, Installation, Keys, LatestEnds, Leadership, Replica, Uploader},
@@ -47,7 +47,7 @@ pub(super) fn spawn(
     context: &Context,
     remote: Option<&Remote>,
     statuses: Arc<Statuses>,
-    seams: &Seams,
+    seams: &NodeSeams,
     tasks: &mut JoinSet<()>,
 ) {
     let Some(remote) = remote else { return };

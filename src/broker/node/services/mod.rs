@@ -26,7 +26,7 @@ use tokio::{task::JoinSet, time::timeout};
 use tracing::warn;
 
 use super::{
-    Node, Seams,
+    Node, NodeSeams,
     endpoint::{Availability, SecurityState},
 };
 use crate::{
@@ -99,7 +99,11 @@ impl Node {
 
 impl Services {
     /// Accepts the streams of other nodes' services from now on.
-    pub(super) fn new(context: &Context, server: &Arc<Server<Api>>, seams: &Seams) -> Arc<Self> {
+    pub(super) fn new(
+        context: &Context,
+        server: &Arc<Server<Api>>,
+        seams: &NodeSeams,
+    ) -> Arc<Self> {
         let services = Arc::new(Self {
             context: context.clone(),
             server: Arc::clone(server),
