@@ -23,7 +23,9 @@ pub(crate) use admin::{node_report::Host, tiering::Tiering};
 #[expect(deprecated)]
 pub use deprecated::serve_forwarded;
 pub use pipeline::context::{Context, ContextParts};
+pub(crate) use pipeline::context::{NodeParts, Parts};
 pub use pipeline::handler::Api;
+pub(crate) use share::delivery::share_leader;
 
 pub use crate::cluster::view::Published;
 

@@ -45,7 +45,7 @@ use tokio::{sync::watch, task::JoinSet, time};
 use tracing::{info, warn};
 
 use crate::{
-    api::{Api, Context, ContextParts, Host},
+    api::{self, Api, Context, ContextParts, Host, NodeParts},
     audit::Audit,
     auth::Authenticator,
     base::{DirectoryId, Runtimes, Workload, host_port, random_uuid},
@@ -521,22 +521,25 @@ impl Node {
             groups,
             seed: rng.random(),
         };
-        let context = metrics::with_local_recorder(&seams.registry, || {
-            let config = dynamic.clone();
-            Context::with_state(parts, config, recently_fenced, authenticator, audit, &budgets)
-        });
-        context.txn_channel.get_or_init(|| transactions);
-        context.start_delivery(shares.clone(), &budgets, &seams.registry);
+        let (control, commands) = ListenerControl::channel();
+        let share_leader = api::share_leader(&parts, shares.clone(), &budgets);
+        share_leader.register(&seams.registry);
+        let node = NodeParts {
+            listeners: control,
+            transactions,
+            shares: shares.clone(),
+            share_leader,
+            host: Host::new(seams.registry.clone(), &seams.directories, seams.metadata.clone()),
+            tiering: remote.as_ref().map(|it| restorer::spawn(&parts, it, statuses, &seams, tasks)),
+            log_level: seams.operator.log_level.clone(),
+        };
+        let (released, config, node) = (parts, dynamic.clone(), Some(node));
+        let parts =
+            api::Parts { released, config, recently_fenced, authenticator, audit, budgets, node };
+        let context = metrics::with_local_recorder(&seams.registry, || Context::from_parts(parts));
         context.append_dead_letters_of(&shares);
-        context.share_channel.get_or_init(|| shares);
-        let host = Host::new(seams.registry.clone(), &seams.directories, seams.metadata.clone());
-        context.host.get_or_init(|| host);
-        restorer::spawn(&context, remote.as_ref(), statuses, &seams, tasks);
         context.telemetry.register(&seams.registry);
         context.error_counts.register(&seams.registry);
-        if let Some(log_level) = &seams.operator.log_level {
-            context.log_level.get_or_init(|| log_level.clone());
-        }
         if let Some(tokens) = &context.tokens {
             tasks.spawn(token_expiry::run(
                 tokens.expiry_check_interval,
@@ -559,8 +562,6 @@ impl Node {
             seams.log_io.clone(),
         ));
         let services = services::Services::new(&context, &server, &seams);
-        let (control, commands) = ListenerControl::channel();
-        context.listeners.get_or_init(|| control);
         let mut listening = JoinSet::new();
         listening.spawn(listeners.run(Arc::clone(&server), commands));
         seams.readiness.set(SERVING, Ok(()));
@@ -632,11 +633,9 @@ impl Node {
         self.services.close_connections().await;
         self.audit_writer.flush().await;
         self.context.groups.shut_down();
-        if let Some(transactions) = self.context.txn_channel.get() {
-            transactions.runtime().shut_down();
-        }
-        if let Some(shares) = self.context.share_channel.get() {
-            shares.runtime().shut_down();
+        if let Some(node) = self.context.node_parts() {
+            node.transactions.runtime().shut_down();
+            node.shares.runtime().shut_down();
         }
         // Logs may take a while to close.
         self.quorum.hand_over().await;

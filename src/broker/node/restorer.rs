@@ -17,7 +17,7 @@ use tracing::{debug, error, warn};
 
 use super::NodeSeams;
 use crate::{
-    api::{Context, Tiering},
+    api::{ContextParts, Tiering},
     backup::{Error, Installation, Keys, LatestEnds, Leadership, Replica, Uploader},
     base::{Clock, LogLimit, NodeId, TopicId, TopicPartition},
     bucket::Remote,
@@ -42,15 +42,14 @@ pub(super) fn keys(config: &NodeConfig) -> Result<Keys, Error> {
     Keys::of(RemoteStoreConfig::resolve(config.layers(&(), &())).encryption_key.as_ref())
 }
 
-/// Starts both tasks, if the node has an object store.
+/// Starts both tasks, and returns what requests need of the object store.
 pub(super) fn spawn(
-    context: &Context,
-    remote: Option<&Remote>,
+    context: &ContextParts,
+    remote: &Remote,
     statuses: Arc<Statuses>,
     seams: &NodeSeams,
     tasks: &mut JoinSet<()>,
-) {
-    let Some(remote) = remote else { return };
+) -> Tiering {
     let keys = keys(&context.node).expect("the node has checked its config");
     let key_ids = keys.for_copies().iter().map(Key::id).collect();
     let (clock, blocking) = (Arc::clone(&seams.clock), seams.log_io.clone());
@@ -61,10 +60,10 @@ pub(super) fn spawn(
         )
     });
     let backups = uploader.progress();
-    context.tiering.get_or_init(|| Tiering { remote: remote.clone(), statuses, backups, key_ids });
     let (config, quorum) = (Arc::clone(&context.node), context.quorum.clone());
     tasks.spawn(uploader.run(move || leadership(&config, &quorum)));
     tasks.spawn(restorer.run());
+    Tiering { remote: remote.clone(), statuses, backups, key_ids }
 }
 
 fn leadership(config: &NodeConfig, quorum: &Handle) -> Option<Leadership> {
@@ -120,7 +119,7 @@ struct Restorer {
 }
 
 impl Restorer {
-    fn new(context: &Context, remote: Remote, keys: Keys) -> Self {
+    fn new(context: &ContextParts, remote: Remote, keys: Keys) -> Self {
         const PENDING: &str = "ottla_restore_pending_partitions";
         const FAILURES: &str = "ottla_restore_failures_total";
         describe_gauge!(

@@ -131,7 +131,7 @@ pub(in crate::api) async fn encoded(context: &RequestContext) -> Bytes {
 }
 
 async fn report(context: &RequestContext) -> Option<(NodeReport, Health)> {
-    let host = context.host.get()?.clone();
+    let host = context.node_parts()?.host.clone();
     // The job holds the lock, because it continues after a timeout.
     let in_progress = Arc::clone(&host.in_progress).lock_owned().await;
     let budgets = budget_config(context);

@@ -56,7 +56,7 @@ fn failed(error: impl std::error::Error) -> WireError {
 
 /// The topics that the bucket has and the cluster does not.
 async fn survey(context: &RequestContext) -> Result<(Survey, SharedBucket), WireError> {
-    let remote = context.tiering.get().map(|it| &it.remote);
+    let remote = context.tiering().map(|it| &it.remote);
     let remote = remote.ok_or_else(|| invalid("this broker has no ottla.remote.url"))?;
     let claimed = remote.claimed().map_err(failed)?;
     let image = context.image();
@@ -65,7 +65,7 @@ async fn survey(context: &RequestContext) -> Result<(Survey, SharedBucket), Wire
 }
 
 fn key_ids(context: &RequestContext) -> &[u64] {
-    context.tiering.get().map_or(&[], |tiering| &tiering.key_ids)
+    context.tiering().map_or(&[], |tiering| &tiering.key_ids)
 }
 
 async fn list(context: &RequestContext) -> Result<Vec<TopicReport>, WireError> {

@@ -41,7 +41,7 @@ pub(super) fn encoded(
     scope: &[u8],
     asked: Option<&BTreeSet<(TopicName, i32)>>,
 ) -> Option<Bytes> {
-    let (image, tiering) = (context.image(), context.tiering.get());
+    let (image, tiering) = (context.image(), context.tiering());
     if tiering.is_none() && image.brokers().all(|it| it.fenced || it.remote_location().is_none()) {
         return None;
     }

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     api::{
+        Tiering,
         admin::{links::LinkCommands, liveness::OutOfReach, node_report::Host, probes::Probes},
         records::{
             fetch_session::{FetchSessions, Limits},
@@ -70,7 +71,34 @@ pub struct ContextParts {
     pub seed: u64,
 }
 
-/// What every answer may look at. Cheap to clone.
+/// The private successor of [`ContextParts`], which is released and cannot gain a field.
+pub(crate) struct Parts {
+    pub(crate) released: ContextParts,
+    /// The metadata publisher keeps these two up to date.
+    pub(crate) config: DynamicConfig,
+    pub(crate) recently_fenced: RecentlyFenced,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) audit: Audit,
+    pub(crate) budgets: Budgets,
+    /// `None` for a context from [`Context::new`].
+    pub(crate) node: Option<NodeParts>,
+}
+
+/// What only the context of a `Node` has.
+#[derive(Debug)]
+pub(crate) struct NodeParts {
+    pub(crate) listeners: ListenerControl,
+    pub(crate) transactions: TxnChannel,
+    pub(crate) shares: ShareChannel,
+    pub(crate) share_leader: Arc<ShareLeader>,
+    pub(crate) host: Host,
+    /// `None` if the node has no object store.
+    pub(crate) tiering: Option<Tiering>,
+    /// `None` if the application that embeds the node owns the log.
+    pub(crate) log_level: Option<LogLevel>,
+}
+
+/// The state that request handlers share. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Context(Arc<Shared>);
 
@@ -79,20 +107,7 @@ pub struct Context(Arc<Shared>);
 pub struct Shared {
     parts: ContextParts,
     config: DynamicConfig,
-    /// Unset if the context does not belong to a `Node`.
-    pub(crate) listeners: OnceLock<ListenerControl>,
-    /// Unset if the context does not belong to a `Node`.
-    pub(crate) txn_channel: OnceLock<TxnChannel>,
-    /// Unset if the context does not belong to a `Node`.
-    pub(crate) share_channel: OnceLock<ShareChannel>,
-    /// Unset if the context does not belong to a `Node`.
-    pub(in crate::api) share_leader: OnceLock<Arc<ShareLeader>>,
-    /// Unset if the context does not belong to a `Node`.
-    pub(crate) host: OnceLock<Host>,
-    /// Unset if the node has no object store.
-    pub(crate) tiering: OnceLock<crate::api::Tiering>,
-    /// Unset if the application that embeds the node owns the log.
-    pub(crate) log_level: OnceLock<LogLevel>,
+    node_parts: Option<NodeParts>,
     /// Set once the Schema Registry runs on this node.
     pub(crate) record_validator: OnceLock<Arc<dyn RecordValidator>>,
     pub(crate) link_commands: LinkCommands,
@@ -139,21 +154,24 @@ impl Context {
     pub fn new(parts: ContextParts) -> Self {
         let config = DynamicConfig::new(Arc::clone(&parts.node), &parts.published.image());
         let (authenticator, audit) = Default::default();
-        let (fenced, budgets) = (RecentlyFenced::default(), Budgets::default());
+        let (recently_fenced, budgets) = (RecentlyFenced::default(), Budgets::default());
         let limits = BudgetConfig::resolve(parts.node.layers(&(), &()));
         budgets.of(Kind::Telemetry).set_limit(Kind::Telemetry.limit(&limits));
-        Self::with_state(parts, config, fenced, authenticator, audit, &budgets)
+        let (released, node) = (parts, None);
+        Self::from_parts(Parts {
+            released,
+            config,
+            recently_fenced,
+            authenticator,
+            audit,
+            budgets,
+            node,
+        })
     }
 
-    /// Creates a context that reads state which the metadata publisher keeps up to date.
-    pub(crate) fn with_state(
-        parts: ContextParts,
-        config: DynamicConfig,
-        recently_fenced: RecentlyFenced,
-        authenticator: Authenticator,
-        audit: Audit,
-        budgets: &Budgets,
-    ) -> Self {
+    pub(crate) fn from_parts(parts: Parts) -> Self {
+        let Parts { released: parts, config, recently_fenced, authenticator, audit, budgets, node } =
+            parts;
         let slots = config.current().max_incremental_fetch_session_cache_slots;
         let memory = budget::memory_limit(&BudgetConfig::resolve(parts.node.layers(&(), &())));
         // At about 150 bytes each, both limits together take at most a twentieth of the memory.
@@ -168,11 +186,10 @@ impl Context {
         let producer_ids = ProducerIds::default();
         let telemetry = TelemetryConfig::resolve(parts.node.layers(&(), &()));
         Self(Arc::new(Shared {
-            log_level: OnceLock::new(),
             record_validator: OnceLock::new(),
             link_commands: LinkCommands::default(),
             // Another seed, so that instance ids are independent of fetch session ids.
-            telemetry: Arc::new(Telemetry::new(&telemetry, budgets, !parts.seed)),
+            telemetry: Arc::new(Telemetry::new(&telemetry, &budgets, !parts.seed)),
             throttler: Throttler::new(&parts.node),
             commit_throttle: WriteThrottle::default(),
             traffic: Traffic::new(),
@@ -183,12 +200,7 @@ impl Context {
             tokens: Tokens::new(&parts.node),
             parts,
             config,
-            listeners: OnceLock::new(),
-            txn_channel: OnceLock::new(),
-            share_channel: OnceLock::new(),
-            share_leader: OnceLock::new(),
-            host: OnceLock::new(),
-            tiering: OnceLock::new(),
+            node_parts: node,
             fetch_sessions,
             producer_ids,
             recently_fenced,
@@ -198,6 +210,16 @@ impl Context {
             validation_slots: ValidationSlots::default(),
             default_produce_config: DefaultProduceConfig::default(),
         }))
+    }
+
+    /// `None` if the context does not belong to a `Node`.
+    pub(crate) fn node_parts(&self) -> Option<&NodeParts> {
+        self.0.node_parts.as_ref()
+    }
+
+    /// `None` if the node has no object store.
+    pub(in crate::api) fn tiering(&self) -> Option<&Tiering> {
+        self.node_parts()?.tiering.as_ref()
     }
 
     /// Returns a weak reference, as a function that upgrades it.

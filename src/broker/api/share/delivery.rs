@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::{
     api::{
-        Context,
+        Context, ContextParts,
         admin::discovery::port,
         pipeline::{
             error::WireError, meter::Meter, reject::Reject, reply::Outcome, request::RequestContext,
@@ -22,7 +22,6 @@ use crate::{
     base::{Blocking, NodeId, PartitionIndex, TopicId, TopicPartition},
     budget::{Budgets, Kind, Sender},
     net::RecordSource,
-    observability::Registry,
     protocol::{
         ResponseError, StrBytes, fetch_response,
         generated::{
@@ -87,27 +86,30 @@ impl From<SessionError> for WireError {
     }
 }
 
-impl Context {
-    /// Lets this node deliver records to share groups.
-    pub(crate) fn start_delivery(&self, channel: ShareChannel, budgets: &Budgets, to: &Registry) {
-        let leader = ShareLeader::new(Parts {
-            node: Arc::clone(&self.node),
-            clock: Arc::clone(&self.clock),
-            published: self.published.clone(),
-            channel,
-            budget: Arc::clone(budgets.of(Kind::Share)),
-            find_timestamp: |partition, timestamp_ms, end| {
-                Box::pin(async move {
-                    let found = timestamps::first_at_or_after(&partition, timestamp_ms, end).await;
-                    found.map(|found| found.map(|it| it.offset)).map_err(|error| error.code)
-                })
-            },
-        });
-        self.share_leader.get_or_init(|| leader).register(to);
-    }
+/// Creates the part of a node that delivers records to share groups.
+pub(crate) fn share_leader(
+    parts: &ContextParts,
+    channel: ShareChannel,
+    budgets: &Budgets,
+) -> Arc<ShareLeader> {
+    ShareLeader::new(Parts {
+        node: Arc::clone(&parts.node),
+        clock: Arc::clone(&parts.clock),
+        published: parts.published.clone(),
+        channel,
+        budget: Arc::clone(budgets.of(Kind::Share)),
+        find_timestamp: |partition, timestamp_ms, end| {
+            Box::pin(async move {
+                let found = timestamps::first_at_or_after(&partition, timestamp_ms, end).await;
+                found.map(|found| found.map(|it| it.offset)).map_err(|error| error.code)
+            })
+        },
+    })
+}
 
+impl Context {
     pub(crate) fn share_samples(&self, group: &str) -> Option<Vec<crate::service::ShareSample>> {
-        Some(self.share_leader.get()?.samples(group))
+        Some(self.node_parts()?.share_leader.samples(group))
     }
 }
 
@@ -184,7 +186,7 @@ fn identify<'a>(
     member: Option<&StrBytes>,
 ) -> Result<(&'a Arc<ShareLeader>, MemberKey), WireError> {
     context.shares()?;
-    let leader = context.share_leader.get().ok_or(ResponseError::UnsupportedVersion)?;
+    let leader = &context.node_parts().ok_or(ResponseError::UnsupportedVersion)?.share_leader;
     let group = group.ok_or_else(|| invalid("the request has no group id"))?;
     context.authorize(Operation::Read, Resource::group(group))?;
     let member = member.filter(|id| (1..=MEMBER_ID_MAX_CHARS).contains(&id.chars().count()));

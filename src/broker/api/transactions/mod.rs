@@ -34,7 +34,8 @@ use crate::{
 impl Context {
     /// The transaction coordinator, unless `transaction.version` is 0.
     pub(super) fn transactions(&self) -> Result<&TxnChannel, WireError> {
-        let channel = self.txn_channel.get().filter(|_| self.image().transaction_version() > 0);
+        let channel = self.node_parts().map(|node| &node.transactions);
+        let channel = channel.filter(|_| self.image().transaction_version() > 0);
         // The only code that both librdkafka and the Java client treat as final in FindCoordinator.
         channel.ok_or_else(|| {
             WireError::new(
