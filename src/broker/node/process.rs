@@ -241,7 +241,7 @@ async fn serve(
     let services = Reserved::all(launchers.services, &config, &registry)?;
     let mut seams = seams(&config, registry, readiness.clone(), operator, beginning)?;
     seams.cluster = cluster_seams(&config, &seams, hangup)?;
-    let start = Node::launch(Arc::clone(&config), seams, listeners, runtimes);
+    let start = super::start::run(Arc::clone(&config), seams, listeners, runtimes);
     let signal = async {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -72,6 +72,7 @@ const MOVED: &[(&str, &str)] = &[
     ("log::replay", "log::producers::replay"),
     ("log::history", "log::remote::history"),
     ("log::journal", "log::write::journal"),
+    ("node::parts", "node::start::logs"),
     ("telemetry", "observability::telemetry"),
     ("cert", "peers::cert"),
     ("transport", "peers::transport"),

@@ -1,0 +1,95 @@
+//! The last phase: creates the request context, and the server that uses it.
+
+use std::sync::Arc;
+
+use rand::RngExt;
+
+use super::{Handles, Startup, control::Security, coordinators::Coordinators};
+use crate::{
+    api::{self, Api, Context, ContextParts, Host, NodeParts},
+    bucket::Remote,
+    net::{ListenerControl, Server},
+    node::{restorer, services::Services},
+    tasks::{limits, token_expiry},
+    tier::Statuses,
+};
+
+impl Startup {
+    pub(super) fn create_context(
+        &mut self,
+        handles: &Handles,
+        Security { authenticator, audit }: Security,
+        Coordinators { groups, transactions, shares, recently_fenced }: Coordinators,
+        store: Option<(&Remote, Arc<Statuses>)>,
+        listeners: ListenerControl,
+    ) -> Context {
+        let Self { config, seams, budgets, rng, tasks, .. } = self;
+        let released = ContextParts {
+            node: Arc::clone(config),
+            clock: Arc::clone(&seams.clock),
+            published: handles.published.clone(),
+            quorum: handles.quorum.clone(),
+            controllers: handles.cluster.controllers(),
+            cluster: handles.cluster.clone(),
+            partitions: Arc::clone(&handles.partitions),
+            groups,
+            seed: rng.random(),
+        };
+        let share_leader = api::share_leader(&released, shares.clone(), budgets);
+        share_leader.register(&seams.registry);
+        let node = NodeParts {
+            listeners,
+            transactions,
+            shares: shares.clone(),
+            share_leader,
+            host: Host::new(seams.registry.clone(), &seams.directories, seams.metadata.clone()),
+            tiering: store.map(|(remote, statuses)| {
+                restorer::spawn(&released, remote, statuses, seams, tasks)
+            }),
+            log_level: seams.operator.log_level.clone(),
+        };
+        let parts = api::Parts {
+            released,
+            config: handles.dynamic.clone(),
+            recently_fenced,
+            authenticator,
+            audit,
+            budgets: budgets.clone(),
+            node: Some(node),
+        };
+        let context = metrics::with_local_recorder(&seams.registry, || Context::from_parts(parts));
+        context.append_dead_letters_of(&shares);
+        context.telemetry.register(&seams.registry);
+        context.error_counts.register(&seams.registry);
+        if let Some(tokens) = &context.tokens {
+            tasks.spawn(token_expiry::run(
+                tokens.expiry_check_interval,
+                handles.quorum.clone(),
+                handles.cluster.controllers(),
+                Arc::clone(&seams.clock),
+            ));
+        }
+        context
+    }
+
+    pub(super) async fn create_server(
+        &mut self,
+        handles: &Handles,
+        context: &Context,
+    ) -> (Arc<Server<Api>>, Arc<Services>) {
+        let (dynamic, published) = (handles.dynamic.clone(), handles.published.clone());
+        let (api, blocking) = (Arc::new(Api::new(context.clone())), self.seams.log_io.clone());
+        let changes = dynamic.subscribe();
+        let limits = limits::limits(&dynamic, &published.image(), &blocking).await;
+        let server = Arc::new(self.with_metrics(|| Server::new(api, limits, blocking.clone())));
+        self.tasks.spawn(limits::follow(
+            changes,
+            dynamic,
+            published,
+            Arc::clone(&server),
+            blocking,
+        ));
+        let services = Services::new(context, &server, &self.seams);
+        (server, services)
+    }
+}
