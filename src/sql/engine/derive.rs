@@ -16,7 +16,7 @@ use super::{
     session::Origin,
     state::{State, noun},
     topics::{self, Layout},
-    with::{With, column_list, plain, prefix},
+    with::{With, column_list, prefix},
 };
 use crate::{
     format::{Part, can_copy},
@@ -378,9 +378,10 @@ pub(super) fn check_kind(create: &Create, result: &ResultShape) -> Result<()> {
 
 /// The stated format, or else the source's, with its delimiter and its representation of nulls.
 fn sink_format(with: &With<'_>, part: Part, inherited: &Format) -> Result<Format> {
-    let unchanged = Format { delimiter: inherited.delimiter, ..plain(inherited.kind) };
     let stated = with.format(part)?.filter(|stated| stated.name() != inherited.name());
-    with.format_options(part, stated.map_or(unchanged, |it| it.with_nullable(inherited.nullable())))
+    let codec = inherited.codec();
+    let codec = stated.map_or(codec, |it| it.codec().with_nullable(codec.nullable()));
+    with.format_options(part, Format::of(codec))
 }
 
 /// Checks that the result's columns are the first fields of the schema that it is written with.

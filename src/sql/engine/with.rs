@@ -5,8 +5,8 @@ use std::{fmt::Display, ops::RangeInclusive, str::FromStr};
 use crate::{
     format::Part,
     model::{
-        Error, Format, FormatKind, NullableRepresentation, Position, Result, TimestampColumn,
-        WindowKind, Windowing, ast::Properties,
+        Codec, Error, Format, FormatKind, NullableRepresentation, Position, Result,
+        TimestampColumn, WindowKind, Windowing, ast::Properties,
     },
     syntax,
 };
@@ -48,7 +48,7 @@ pub fn format_name(kind: FormatKind) -> &'static str {
 /// The format with this name, and the default options.
 pub(super) fn named_format(name: &str) -> Result<Format> {
     let mut all = Vec::from(KINDS.map(plain));
-    all.push(plain(FormatKind::Protobuf).without_registry());
+    all.push(Format::of(Codec::ProtobufNosr(None)));
     all.iter().find(|format| format.name().eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
         let names = Vec::from_iter(all.iter().map(Format::name)).join(", ");
         Error::statement(format!("the format '{name}' is not supported; use one of {names}"))
@@ -183,19 +183,21 @@ impl<'a> With<'a> {
         }
         if let Some(text) = self.text(&delimiter) {
             let mut characters = text.chars();
-            format.delimiter = Some(match (text, characters.next(), characters.next()) {
+            let character = match (text, characters.next(), characters.next()) {
                 ("SPACE", ..) => ' ',
                 ("TAB", ..) => '\t',
                 (_, Some(only), None) if !only.is_whitespace() => only,
                 _ => return Err(self.invalid(&delimiter, "must be one character, SPACE or TAB")),
-            });
+            };
+            format = format.with_codec(Codec::Delimited(Some(character)));
         }
         if let Some(text) = self.text(&nullable) {
-            format = format.with_nullable(Some(match &*text.to_ascii_uppercase() {
+            let codec = format.codec().with_nullable(Some(match &*text.to_ascii_uppercase() {
                 "OPTIONAL" => NullableRepresentation::Optional,
                 "WRAPPER" => NullableRepresentation::Wrapper,
                 _ => return Err(self.invalid(&nullable, "must be OPTIONAL or WRAPPER")),
             }));
+            format = format.with_codec(codec);
         }
         format.schema_id = self.number(&id, 0..=i32::MAX)?;
         format.schema_name = match (self.text(&name), self.text(&avro_name)) {

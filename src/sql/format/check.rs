@@ -1,7 +1,9 @@
 //! Which columns each format can hold.
 
 use super::{Part, name_of, timestamp::TimestampReader};
-use crate::model::{Column, Error, Format, FormatKind, HeaderColumn, Result, Source, SqlType};
+use crate::model::{
+    Codec, Column, Error, Format, FormatKind, HeaderColumn, Result, Source, SqlType,
+};
 
 /// Checks that `format` can hold `columns`: their number, their types and the wrapping.
 pub fn check_columns(format: &Format, part: Part, columns: &[Column]) -> Result<()> {
@@ -20,10 +22,11 @@ pub fn check_columns(format: &Format, part: Part, columns: &[Column]) -> Result<
         }
         _ => {}
     }
-    match format.stated_delimiter() {
-        Some(_) if kind != FormatKind::Delimited => return fail("has no delimiter"),
-        Some('"' | '\r' | '\n') => return fail("cannot use a quote or a line break as delimiter"),
-        _ => {}
+    if format.stray_delimiter().is_some() {
+        return fail("has no delimiter");
+    }
+    if let Codec::Delimited(Some('"' | '\r' | '\n')) = format.codec() {
+        return fail("cannot use a quote or a line break as delimiter");
     }
     if !format.uses_registry() && (format.schema_id.is_some() || format.schema_name.is_some()) {
         return fail("has no schema ID or schema name; use AVRO, PROTOBUF or JSON_SR");
@@ -54,7 +57,10 @@ fn unsupported(format: &Format, part: Part, sql_type: &SqlType) -> Option<&'stat
             Integer | Bigint | Boolean if kind == FormatKind::Protobuf => inner(value),
             _ => Some("the keys of a map must be strings"),
         },
-        (_, Array(element)) if format.is_nosr() && matches!(**element, Array(_) | Map(..)) => {
+        (_, Array(element))
+            if matches!(format.codec(), Codec::ProtobufNosr(_))
+                && matches!(**element, Array(_) | Map(..)) =>
+        {
             Some("Protobuf has no arrays of arrays or of maps; put the inner one in a STRUCT")
         }
         (_, Array(element)) => inner(element),

@@ -10,8 +10,8 @@ use super::{
     timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original, Rejected,
-    RejectedAt, Result, Source, SourceKind, SqlType, THROW_ON_INVALID_TIMESTAMP, Value,
+    Codec, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
+    Rejected, RejectedAt, Result, Source, SourceKind, SqlType, THROW_ON_INVALID_TIMESTAMP, Value,
 };
 
 /// Reads a source's records.
@@ -51,16 +51,16 @@ enum Reader {
 impl Reader {
     fn new(source: &Source, part: Part, registry: &Registry) -> Result<Self> {
         let (format, columns) = part.of(source);
-        Ok(match format.kind {
+        Ok(match format.codec() {
             _ if columns.is_empty() => Self::Nothing,
-            FormatKind::None => Self::Nothing,
-            FormatKind::Kafka => Self::Kafka { has_replaced: false },
-            FormatKind::Protobuf if format.is_nosr() => Self::Protobuf(format.nullable(), None),
-            FormatKind::Delimited => {
-                Self::Delimited(format.delimiter.unwrap_or(delimited::COMMA), None)
+            Codec::None => Self::Nothing,
+            Codec::Kafka => Self::Kafka { has_replaced: false },
+            Codec::ProtobufNosr(nullable) => Self::Protobuf(nullable, None),
+            Codec::Delimited(delimiter) => {
+                Self::Delimited(delimiter.unwrap_or(delimited::COMMA), None)
             }
-            FormatKind::Json => Self::Json(json::Reader::of(format, columns)),
-            FormatKind::JsonSr | FormatKind::Avro | FormatKind::Protobuf => {
+            Codec::Json => Self::Json(json::Reader::of(format, columns)),
+            Codec::JsonSr | Codec::Avro | Codec::Protobuf(_) => {
                 Self::Registry(registry::Reader::new(registry, source, part)?.into())
             }
         })

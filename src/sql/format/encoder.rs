@@ -10,7 +10,7 @@ use super::{
     timestamp::TimestampReader, window,
 };
 use crate::model::{
-    Detail, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
+    Codec, Detail, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
     Rejected, RejectedAt, Result, Row, Source, Value,
 };
 
@@ -54,17 +54,17 @@ enum Writer {
 impl Writer {
     fn new(source: &Arc<Source>, part: Part, registry: &Registry) -> Result<Self> {
         let (format, columns) = part.of(source);
-        Ok(match format.kind {
+        Ok(match format.codec() {
             _ if columns.is_empty() && part == Part::Key => Self::Nothing,
-            FormatKind::None => Self::Nothing,
-            FormatKind::Kafka => Self::Kafka,
-            FormatKind::Protobuf if format.is_nosr() => Self::Protobuf(format.nullable()),
-            FormatKind::Delimited => Self::Delimited {
-                delimiter: format.delimiter.unwrap_or(delimited::COMMA),
+            Codec::None => Self::Nothing,
+            Codec::Kafka => Self::Kafka,
+            Codec::ProtobufNosr(nullable) => Self::Protobuf(nullable),
+            Codec::Delimited(delimiter) => Self::Delimited {
+                delimiter: delimiter.unwrap_or(delimited::COMMA),
                 matches_ksqldb: part == Part::Key && source.matches_ksqldb(),
             },
-            FormatKind::Json => Self::Json(json::Writer::of(format, columns)),
-            FormatKind::JsonSr | FormatKind::Avro | FormatKind::Protobuf => {
+            Codec::Json => Self::Json(json::Writer::of(format, columns)),
+            Codec::JsonSr | Codec::Avro | Codec::Protobuf(_) => {
                 Self::Registry(registry::Writer::new(registry, source, part)?.into())
             }
         })
@@ -136,7 +136,8 @@ impl Writer {
             Self::Registry(writer) if !writer.uses_plain_schema() => {
                 writer.has_zeroed(values, bytes).await
             }
-            _ => Ok(format.nullable().is_none() && protobuf::has_null_primitive(columns, values)),
+            _ => Ok(format.codec().nullable().is_none()
+                && protobuf::has_null_primitive(columns, values)),
         }
     }
 }

@@ -43,7 +43,7 @@ pub(crate) use self::{
     copying::can_copy,
     records::{RENAMED_HEADER, read_noting_renamed},
 };
-use crate::model::{Column, Error, Format, FormatKind, Result, Source, Value};
+use crate::model::{Codec, Column, Error, Format, FormatKind, Result, Source, Value};
 
 /// A record's key or its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,10 @@ impl fmt::Display for Part {
 impl Format {
     /// Its name in SQL.
     pub(crate) fn name(&self) -> &'static str {
-        if self.is_nosr() { "PROTOBUF_NOSR" } else { name_of(self.kind) }
+        match self.codec() {
+            Codec::ProtobufNosr(_) => "PROTOBUF_NOSR",
+            _ => name_of(self.kind),
+        }
     }
 }
 

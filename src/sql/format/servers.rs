@@ -319,7 +319,7 @@ async fn protobuf_has_the_same_message_with_and_without_a_registry() {
             (FormatKind::Kafka, Vec::new()),
             (FormatKind::Protobuf, all.clone()),
         ));
-        with.value_format = with.value_format.with_nullable(nullable);
+        with.value_format = with.value_format.with_codec(Codec::Protobuf(nullable));
         let without = tests::without_registry(with.clone());
         let mut text = String::new();
         for row in &rows {

@@ -462,7 +462,8 @@ proptest! {
 }
 
 pub(super) fn without_registry(source: Source) -> Source {
-    Source { value_format: source.value_format.without_registry(), ..source }
+    let codec = Codec::ProtobufNosr(source.value_format.codec().nullable());
+    Source { value_format: source.value_format.with_codec(codec), ..source }
 }
 
 #[test]

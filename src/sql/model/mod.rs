@@ -3,6 +3,7 @@
 //! It imports no other module of this crate, and nothing of DataFusion.
 
 pub mod ast;
+mod codec;
 mod copying;
 mod error;
 mod evaluate;
@@ -10,7 +11,6 @@ mod event;
 mod headers;
 pub mod limits;
 pub mod plan;
-mod protobuf;
 mod semantics;
 mod size;
 mod source;
@@ -18,12 +18,12 @@ mod store;
 mod types;
 mod value;
 
+pub(crate) use codec::{Codec, NullableRepresentation};
 pub(crate) use copying::{Copying, Detail, Original, Selected};
 pub use error::{Error, ErrorKind, Position, Result};
 pub use evaluate::{AggregateArguments, AggregateState, Aggregates, Projection, TableFunctions};
 pub use event::{Event, Rejected, RejectedAt, Window};
 pub(crate) use headers::{Headers, headers_size};
-pub(crate) use protobuf::NullableRepresentation;
 pub(crate) use semantics::{EXACT, MATCH_KSQLDB, Semantics, THROW_ON_INVALID_TIMESTAMP};
 pub(crate) use size::{event_size, row_size, value_size};
 pub use source::{

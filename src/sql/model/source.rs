@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Field, SqlType, protobuf::StoredFormat};
+use super::{Field, SqlType, codec::StoredFormat};
 
 pub type Column = Field;
 

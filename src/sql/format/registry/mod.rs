@@ -293,7 +293,7 @@ impl Connection {
         part: Part,
         more: &[(&str, &str)],
     ) -> Result<Box<dyn Converter>> {
-        let nullable = format.nullable().map(|nullable| match nullable {
+        let nullable = format.codec().nullable().map(|nullable| match nullable {
             NullableRepresentation::Optional => ("optional.for.nullables", "true"),
             NullableRepresentation::Wrapper => ("wrapper.for.nullables", "true"),
         });

@@ -120,7 +120,7 @@ pub(super) fn refine(format: &Format, own: &SqlType, derived: &Schema, other: &S
         (SqlType::Decimal { .. } | SqlType::Date | SqlType::Time | SqlType::Timestamp, _) => {}
         _ if format.kind == FormatKind::Protobuf => {
             let is_unsigned = *own == SqlType::Bigint && schema::is_unsigned(other);
-            let needs_presence = match format.nullable() {
+            let needs_presence = match format.codec().nullable() {
                 None => other.parameters.contains_key(PRESENCE),
                 Some(NullableRepresentation::Wrapper) => is_unsigned,
                 Some(NullableRepresentation::Optional) => false,
