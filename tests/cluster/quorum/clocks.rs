@@ -25,8 +25,6 @@ const SETTINGS: &[(&str, &str)] = &[
     ("transaction.remove.expired.transaction.cleanup.interval.ms", "20"),
     ("transaction.state.log.num.partitions", "1"),
 ];
-/// Long enough for two retention checks.
-const TWO_CHECKS: Duration = Duration::from_millis(2_500);
 const ID: StrBytes = StrBytes::from_static_str("payments");
 
 fn log(node: &TestNode, topic: &str) -> Arc<Log> {
@@ -215,6 +213,16 @@ async fn create_replicated(nodes: &[TestNode]) -> usize {
     usize::try_from(leader.unwrap().0).unwrap() - 1
 }
 
+/// Waits until each node has completed a retention check that started after this call.
+async fn await_retention_check(nodes: &[TestNode]) {
+    let checks = |node: &TestNode| node.metric("ottla_log_retention_checks_total").unwrap();
+    let before: Vec<_> = nodes.iter().map(checks).collect();
+    for (node, before) in nodes.iter().zip(before) {
+        // The first may have been in progress.
+        eventually("two retention checks", || (checks(node) >= before + 2.0).then_some(())).await;
+    }
+}
+
 fn assert_nothing_expired(nodes: &[TestNode]) {
     assert!(nodes.iter().all(|node| log(node, "t").log_start_offset().0 == 0));
 }
@@ -235,7 +243,7 @@ async fn an_outvoted_leader_expires_nothing_and_stamps_the_majoritys_time() {
         })
         .await;
         write(&nodes[leader], "t").await;
-        sleep(TWO_CHECKS).await;
+        await_retention_check(&nodes).await;
         assert_nothing_expired(&nodes);
     }
     let stamps = nodes[0].consume("t").await.into_iter().map(|record| record.timestamp_ms);
@@ -254,7 +262,7 @@ async fn nothing_expires_if_all_clocks_jump_together() {
     let nodes = cluster.all(&machines, SETTINGS).await;
     create_replicated(&nodes).await;
     machines.iter().for_each(|machine| machine.set_clock_ahead(JUMP_MS));
-    sleep(TWO_CHECKS).await;
+    await_retention_check(&nodes).await;
     for node in &nodes {
         wait_for_trust(node, false).await;
     }

@@ -70,7 +70,8 @@ impl Startup {
         let Self { seams, stop, tasks, .. } = self;
         let Handles { cluster, partitions, published, dynamic: config, .. } = handles;
         let (partitions, clock) = (|| Arc::clone(partitions), || Arc::clone(&seams.clock));
-        tasks.spawn(maintenance::run(partitions(), config.clone(), clock(), stop.clone()));
+        let checks = metrics::with_local_recorder(&seams.registry, maintenance::checks_counter);
+        tasks.spawn(maintenance::run(partitions(), config.clone(), clock(), checks, stop.clone()));
         let scrubbers = || Scrubber::all(&partitions(), config, published, &seams.clock, stop);
         for scrubber in metrics::with_local_recorder(&seams.registry, scrubbers) {
             tasks.spawn(scrubber.run());

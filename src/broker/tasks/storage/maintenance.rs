@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use metrics::{Counter, counter, describe_counter};
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -24,14 +25,23 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The retention check interval of a directory that rejects produce requests.
 const FULL_RETENTION_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Counts the completed retention checks of all directories.
+pub(crate) fn checks_counter() -> Counter {
+    const CHECKS: &str = "ottla_log_retention_checks_total";
+    describe_counter!(CHECKS, "Completed retention checks of all logs in a log directory");
+    counter!(CHECKS)
+}
+
 /// Runs until the node stops.
 pub(crate) async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     clock: Arc<dyn Clock>,
+    checks: Counter,
     stop: watch::Receiver<bool>,
 ) {
-    let maintain = |directory| maintain(&partitions, directory, &config, &*clock, stop.clone());
+    let maintain =
+        |directory| maintain(&partitions, directory, &config, &*clock, &checks, stop.clone());
     join_all(partitions.directories().iter().map(maintain)).await;
 }
 
@@ -41,6 +51,7 @@ async fn maintain(
     directory: &Arc<LogDirectory>,
     config: &DynamicConfig,
     clock: &dyn Clock,
+    checks: &Counter,
     mut stop: watch::Receiver<bool>,
 ) {
     let mut checkpoint_due = Instant::now();
@@ -72,10 +83,11 @@ async fn maintain(
         } else if now >= retention_due || (awaits_clock && by_time) {
             awaits_clock = !std::mem::take(&mut is_first_pass) && !by_time;
             retention_due = now + millis(config.log_retention_check_interval_ms);
-            let (partitions, directory) = handles();
+            let ((partitions, directory), checks) = (handles(), checks.clone());
             pool.run(move || {
                 let replicas = partitions.all().into_iter().map(|replica| (replica, by_time));
                 apply_retention(replicas.collect(), &directory, true, now_ms);
+                checks.increment(1);
             })
             .await
         } else if now >= poll_due {

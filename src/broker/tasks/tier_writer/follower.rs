@@ -81,6 +81,7 @@ impl Follower {
                         if self.rescue.is_due(leader_epoch, &log, policy)
                             && !accepts_writes(local).await
                         {
+                            local.shared.metrics.count_error("probe");
                             self.rescue.handle_store_failure();
                         }
                         false

@@ -11,7 +11,8 @@ use crate::{
 };
 
 const ERRORS: &str = "ottla_remote_archive_errors_total";
-const OPERATIONS: [&str; 7] = ["load", "upload", "commit", "delete", "verify", "evict", "purge"];
+const OPERATIONS: [&str; 8] =
+    ["load", "upload", "commit", "delete", "verify", "evict", "purge", "probe"];
 
 pub(super) struct Metrics {
     pub(super) uploaded_bytes: Counter,

@@ -1,7 +1,5 @@
 //! The bucket loses objects whose records the leader has evicted, and no scrub is due.
 
-use std::time::Duration;
-
 use super::*;
 
 const MISSING: &str = r#"ottla_remote_problem_partitions{problem="missing"}"#;
@@ -61,8 +59,12 @@ mod long {
 
         let machine = &machines[follower as usize - 1];
         let follower = cluster.start_with(follower, machine, &[1, 2, 3], &settings).serves().await;
-        // Time for the follower to read the older manifest.
-        tokio::time::sleep(Duration::from_secs(3)).await;
+        // After its check of the store, the follower reads only the manifest. A dozen reads outlast
+        // its wait for the leader's verification.
+        metric_is(&follower, r#"ottla_remote_store_state{state="ready"}"#, 1.0).await;
+        let reads = || follower.metric(r#"ottla_remote_store_requests_total{operation="get"}"#);
+        let wanted = reads().unwrap_or(0.0) + 12.0;
+        eventually("reads of the older manifest", || reads().filter(|it| *it >= wanted)).await;
         fs::write(&manifest, current).unwrap();
         evicts_everything(&follower).await;
         assert_serves(&nodes[0], 0..6).await;

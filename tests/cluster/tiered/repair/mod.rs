@@ -410,6 +410,7 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn no_follower_takes_over_while_the_store_rejects_writes() {
+        const PROBE_ERRORS: &str = r#"ottla_remote_archive_errors_total{operation="probe"}"#;
         let (store, cluster) = (Store::new(), TestCluster::new(3));
         let machines = [(); 3].map(|()| Machine::default());
         let nodes = cluster.all(&machines, &store.settings()).await;
@@ -425,11 +426,17 @@ mod long {
         create_replicated(&nodes[0]).await;
         fill(&nodes[0], 0..3).await;
         set(&nodes[0], "local.retention.ms", "1").await;
-        // Twice the followers' grace period.
-        tokio::time::sleep(std::time::Duration::from_secs(20)).await;
-        let image = nodes[0].node.context().image();
-        let partition = image.topic_by_name("t").unwrap().partition(PartitionIndex(0)).unwrap();
-        assert_eq!((partition.leader_epoch.0, log(&nodes[0]).local_start_offset().0), (0, 0));
+        let leader_epoch = || {
+            let image = nodes[0].node.context().image();
+            image.topic_by_name("t").unwrap().partition(PartitionIndex(0)).unwrap().leader_epoch.0
+        };
+        // A follower probes the store at the end of each grace period, where it could take over.
+        eventually("two grace periods", || {
+            let waited = nodes.iter().filter(|node| node.metric(PROBE_ERRORS) >= Some(2.0));
+            (waited.count() == 2 || leader_epoch() > 0).then_some(())
+        })
+        .await;
+        assert_eq!((leader_epoch(), log(&nodes[0]).local_start_offset().0), (0, 0));
 
         links.iter().for_each(|link| fs::remove_file(link).unwrap());
         eventually("the eviction", || (log(&nodes[0]).local_start_offset().0 == 3).then_some(()))
