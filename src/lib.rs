@@ -1,7 +1,7 @@
 //! Ottla, a Kafka-compatible, self-managed cluster node.
 //!
 //! This crate holds the command line and re-exports the core, client and broker crates under one
-//! root. `ARCHITECTURE.md` has the module map.
+//! root. `ARCHITECTURE.md` shows the folders.
 
 pub mod cli;
 

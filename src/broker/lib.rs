@@ -1,6 +1,6 @@
 //! The broker and the metadata quorum.
 //!
-//! `ARCHITECTURE.md` has the module map, and `tests/architecture.rs` checks its import rules. Items
+//! `ARCHITECTURE.md` shows the folders, and `tests/architecture` checks their import rules. Items
 //! marked `#[doc(hidden)]` are public only for the `ottla` command line and may change.
 
 mod access;

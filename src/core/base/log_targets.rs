@@ -233,6 +233,17 @@ mod tests {
         assert_eq!(to_targets("ottla::api::handler[{peer}]=debug"), fields);
     }
 
+    #[test]
+    fn a_name_selects_its_released_modules_and_no_others() {
+        let tier = "info,ottla_broker::tiering::tier=debug,ottla_broker::tasks::tier_writer=debug";
+        assert_eq!(to_targets("info,ottla::tier=debug"), tier);
+        let tasks = "info,ottla_broker::tasks=off,ottla_broker::tasks::tier_writer=info";
+        assert_eq!(to_targets("info,ottla::tasks=off"), tasks);
+        assert_eq!(to_targets("ottla::control=debug"), "ottla_broker::control=debug");
+        let cleaner = "ottla_broker::tasks::storage::cleaner=debug";
+        assert_eq!(to_targets("ottla::node::cleaner=debug"), cleaner);
+    }
+
     /// `to_targets` must decide a parent's level before those of the modules in it.
     #[test]
     fn moved_modules_are_sorted_by_path() {

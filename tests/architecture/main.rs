@@ -1,0 +1,11 @@
+//! Checks the structure of the source tree, and checks the documents against the code.
+//!
+//! `layers.rs` has the import rules, and `ARCHITECTURE.md` their reasons.
+
+mod crates;
+mod documents;
+mod imports;
+mod layers;
+mod settings;
+mod sizes;
+mod sources;
