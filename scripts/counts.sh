@@ -37,37 +37,59 @@ run_step() {
   if [ "$passed $failed $skipped" = "$before" ]; then fail "step $1 ran no test"; fi
 }
 
+# The process that runs each background step.
 declare -A background_steps=()
 
-# count_step NAME DIRECTORY: runs a step in that work directory, and writes its counts there.
+# count_step NAME: runs a step in a subshell with a work directory of its own, and then the function
+# end_step if it exists. Writes the step's counts, seconds and CPU seconds to a file for add_step.
 count_step() {
-  local work=$2 passed=0 failed=0 skipped=0
+  rm -f "$work/step-$1"
+  (measure_step "$1" "$work/step-$1") || true
+}
+
+measure_step() {
+  step_directory=$(mktemp -d) || return
+  trap 'if declare -F end_step >/dev/null; then end_step; fi; rm -rf "$step_directory"' EXIT
+  local work=$step_directory passed=0 failed=0 skipped=0 started=$SECONDS stat ticks
   run_step "$1"
-  echo "$passed $failed $skipped" >"$work/counts"
+  # The user and system time of this shell, and of the processes that it has waited for.
+  read -ra stat <"/proc/$BASHPID/stat"
+  ticks=$((stat[13] + stat[14] + stat[15] + stat[16]))
+  echo "$passed $failed $skipped $((SECONDS - started)) $((ticks / $(getconf CLK_TCK)))" >"$2"
 }
 
-# start_step NAME: runs a step in the background, with a work directory of its own.
-start_step() {
-  local dir=$work/step-$1
-  mkdir "$dir"
-  count_step "$1" "$dir" >"$dir/log" 2>&1 </dev/null &
-  background_steps[$1]=$!
-}
-
-# finish_step NAME: waits for a step that start_step started, prints its output and adds its counts.
-finish_step() {
-  local dir=$work/step-$1 counts
-  wait "${background_steps[$1]}" || true
-  unset "background_steps[$1]"
-  cat "$dir/log"
-  if [ ! -s "$dir/counts" ]; then
+# add_step NAME: adds the counts of a step that count_step has run, and prints its times.
+add_step() {
+  local result
+  if [ ! -s "$work/step-$1" ]; then
     fail "step $1 ended early"
     return
   fi
-  read -ra counts <"$dir/counts"
-  passed=$((passed + counts[0])) failed=$((failed + counts[1])) skipped=$((skipped + counts[2]))
+  read -ra result <"$work/step-$1"
+  passed=$((passed + result[0])) failed=$((failed + result[1])) skipped=$((skipped + result[2]))
+  printf '%-12s %5d s %5d s of CPU\n' "$1" "${result[3]}" "${result[4]}" | tee -a "$work/times"
+}
+
+# start_steps NAME…: runs steps in the background, one after another.
+start_steps() {
+  local name
+  for name in "$@"; do count_step "$name" >"$work/step-$name.log" 2>&1; done </dev/null &
+  for name in "$@"; do background_steps[$name]=$!; done
+}
+
+# finish_step NAME: waits for the steps that start_steps started with this one. Prints its output and
+# adds its counts.
+finish_step() {
+  wait "${background_steps[$1]}" 2>/dev/null || true
+  unset "background_steps[$1]"
+  cat "$work/step-$1.log"
+  add_step "$1"
 }
 
 stop_steps() {
-  if [ "${#background_steps[@]}" != 0 ]; then kill "${background_steps[@]}" 2>/dev/null || true; fi
+  local pid step
+  for pid in "${background_steps[@]}"; do
+    step=$(pgrep -P "$pid") || true
+    kill "$pid" ${step:+"$step"} 2>/dev/null || true
+  done
 }

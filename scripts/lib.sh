@@ -53,6 +53,18 @@ as_root() {
   fi
 }
 
+# exclusively NAME COMMAND…: runs a command while no other script runs one with that name. Steps of
+# scripts/test run concurrently, and may need the same tool.
+exclusively() {
+  local lock status=0
+  exec {lock}>>"$CACHE/$1.lock" && flock "$lock" || return 1
+  "${@:2}" || status=$?
+  # A process that the command left may have inherited the descriptor.
+  flock --unlock "$lock"
+  exec {lock}>&-
+  return "$status"
+}
+
 # apt_install PACKAGE…: installs those Debian packages that are missing.
 apt_install() {
   local package missing=()
@@ -66,16 +78,19 @@ apt_install() {
     return 1
   fi
   say "installing ${missing[*]}"
-  as_root env DEBIAN_FRONTEND=noninteractive apt-get update -q
-  as_root env DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends \
+  exclusively apt as_root env DEBIAN_FRONTEND=noninteractive apt-get update -q
+  exclusively apt as_root env DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends \
     "${missing[@]}"
 }
 
 # conda_install PREFIX PACKAGE…: installs conda-forge packages once. Fails without micromamba.
 conda_install() {
+  have micromamba && exclusively conda create_conda_environment "$@"
+}
+
+create_conda_environment() {
   local prefix=$1
   shift
-  have micromamba || return 1
   if [ "$(cat "$prefix/.packages" 2>/dev/null)" = "$*" ]; then return 0; fi
   say "installing $* from conda-forge"
   rm -rf "$prefix"
@@ -197,6 +212,10 @@ need_venv() {
 # pip_install DIRECTORY PACKAGE…: installs packages in a Python environment once, and sets PYTHON to
 # its interpreter.
 pip_install() {
+  exclusively "pip-${1##*/}" fill_venv "$@"
+}
+
+fill_venv() {
   local venv=$1
   shift
   need_venv "$venv" || return 1
@@ -452,11 +471,12 @@ configure_cluster() {
 }
 
 # free_port [COUNT]: the first of so many ports in a row that nothing listens on now, below the
-# range that the system hands out by itself.
+# ephemeral range. OTTLA_TEST_PORTS has the range to choose from.
 free_port() {
-  local port next
+  local port next range=${OTTLA_TEST_PORTS:-20000-31999}
+  local first=${range%-*} last=${range#*-}
   while :; do
-    port=$((20000 + (RANDOM * 32768 + RANDOM) % 12000))
+    port=$((first + (RANDOM * 32768 + RANDOM) % (last + 2 - first - ${1:-1})))
     for ((next = port; next < port + ${1:-1}; next++)); do
       if (: <"/dev/tcp/127.0.0.1/$next") 2>/dev/null; then continue 2; fi
     done

@@ -48,8 +48,9 @@ def expect_same(found: Sequence[Any], wanted: Sequence[Any], what: str) -> None:
 
 def free_port() -> int:
     """Returns an unused port below the ephemeral range, so that it stays free across a restart."""
+    first, last = map(int, os.environ.get("OTTLA_TEST_PORTS", "20000-31999").split("-"))
     while True:
-        port = random.randrange(20000, 32000)
+        port = random.randint(first, last)
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))

@@ -30,8 +30,10 @@ function isFree(port: number): Promise<boolean> {
 
 /** The first of `count` free ports, below the ephemeral range. */
 export async function freePorts(count: number): Promise<number> {
+  const [lowest = 20_000, highest = 31_999] =
+    process.env.OTTLA_TEST_PORTS?.split("-").map(Number) ?? [];
   for (;;) {
-    const first = 20_000 + Math.floor(Math.random() * 12_000);
+    const first = lowest + Math.floor(Math.random() * (highest + 2 - lowest - count));
     const free = await Promise.all(Array.from({ length: count }, (_, it) => isFree(first + it)));
     if (free.every(Boolean)) return first;
   }
