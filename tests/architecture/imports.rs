@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use crate::{
     layers::{BROKER, CLI, CORE, ONLY_IN, Rule, WITHOUT_IO},
-    sources::{Source, entries, root, sources},
+    sources::{Source, entries, is_part_of_name, root, sources, without_comments},
 };
 
 fn broker_rules() -> impl Iterator<Item = &'static Rule> {
@@ -12,9 +12,13 @@ fn broker_rules() -> impl Iterator<Item = &'static Rule> {
 }
 
 /// The modules that a path from the root of a crate leads into. The broker's root re-exports each
-/// module, so a path may omit the folder. A path that ends at a folder gives access to all of it.
+/// module, so a path may omit the folder. A path that ends at a folder or at the root gives access to
+/// all of it.
 fn modules_of(path: &[&str]) -> Vec<&'static str> {
-    let Some(first) = path.first() else { return vec![] };
+    let Some(first) = path.first() else { return broker_rules().map(|rule| rule.0).collect() };
+    if *first == "jwt" {
+        return vec!["auth"];
+    }
     let named = |name: &str, rules: &[&'static Rule]| -> Vec<_> {
         rules.iter().map(|rule| rule.0).filter(|module| *module == name).collect()
     };
@@ -42,7 +46,8 @@ fn rule_of(source: &Source) -> Option<(&'static Rule, &str)> {
 
 fn violations(source: &Source) -> BTreeSet<String> {
     let (path, paths) = (source.path.display(), source.crate_paths());
-    let imports = paths.iter().flat_map(|path| modules_of(path));
+    let imports =
+        paths.iter().flat_map(|path| modules_of(&Vec::from_iter(path.iter().map(String::as_str))));
     let Some((&(module, allowed), file)) = rule_of(source) else {
         // The root of a folder only declares its modules.
         let is_folder_root = source.path.starts_with("broker") && source.path.iter().count() > 2;
@@ -120,6 +125,14 @@ fn an_upward_import_is_found_in_every_form() {
         ("control/metadata/mod.rs", "use super::quorum::Handle;"),
         ("control/controller/topics.rs", "use crate::quorum::Handle;"),
         ("control/mod.rs", "use crate::api::Context;"),
+        ("log/mod.rs", "use crate::{\n    base::Clock, // a, b\n    node::Node,\n};"),
+        ("log/mod.rs", "use crate::*;"),
+        ("log/mod.rs", "use crate as root;"),
+        ("log/mod.rs", "use crate::jwt::Token;"),
+        ("log/mod.rs", "macro_rules! m { () => { $crate::node::dev() } }"),
+        ("peers/cert/mod.rs", "use ottla_core::link::LinkId;"),
+        ("observability/mod.rs", "use self::telemetry::Telemetry;"),
+        ("tasks/mod.rs", "use tier_writer::TierWriter;"),
         ("tasks/lifecycle.rs", "use super::tier_writer::TierWriter;"),
     ] {
         assert!(!is_allowed(path, text), "{path}: {text}");
@@ -128,22 +141,31 @@ fn an_upward_import_is_found_in_every_form() {
 
 #[test]
 fn state_machines_do_no_io() {
-    const IO: [&str; 7] =
-        ["tokio", "fs::", "thread::", "process::", "TcpStream", "UdpSocket", "rocksdb"];
+    const IO: &str = "tokio rocksdb fs process thread SystemTime TcpListener TcpStream UdpSocket";
     let mut seen = BTreeSet::new();
     for source in sources() {
-        let Some(((module, _), file)) = rule_of(&source) else { continue };
-        let Some((_, exceptions)) = WITHOUT_IO.iter().find(|it| it.0 == *module) else { continue };
-        seen.insert(*module);
-        let is_test = file.ends_with("tests.rs") || file.ends_with("simulation.rs");
-        if !is_test && !exceptions.iter().any(|it| file.starts_with(it)) {
-            let code =
-                source.product_code().lines().filter(|it| !it.trim_start().starts_with("//"));
-            let found: Vec<_> = code.filter(|line| IO.iter().any(|it| line.contains(it))).collect();
-            assert!(found.is_empty(), "src/{} may do no I/O: {found:?}", source.path.display());
+        let module = source.path.with_extension("");
+        let Some((path, exceptions)) = WITHOUT_IO.iter().find(|it| module.starts_with(it.0)) else {
+            continue;
+        };
+        seen.insert(path);
+        let file = module.strip_prefix(path).unwrap().to_str().unwrap();
+        let is_test = file.ends_with("tests") || file.ends_with("simulation");
+        if is_test || exceptions.iter().any(|it| file.starts_with(it)) {
+            continue;
         }
+        let code = without_comments(source.product_code());
+        // As a part of a path, because a field may have such a name.
+        let forms = |name| [format!("{name}::"), format!("std::{name}")];
+        let forms = IO.split(' ').flat_map(forms).chain(["Instant::now".to_owned()]);
+        let is_used = |form: &String| {
+            code.match_indices(form).any(|(at, _)| !code[..at].ends_with(is_part_of_name))
+        };
+        let found: Vec<_> = forms.filter(is_used).collect();
+        assert!(found.is_empty(), "src/{} may do no I/O: {found:?}", source.path.display());
     }
-    assert_eq!(seen.len(), WITHOUT_IO.len());
+    let missing: Vec<_> = WITHOUT_IO.iter().filter(|it| !seen.contains(&it.0)).collect();
+    assert!(missing.is_empty(), "these paths do not exist: {missing:?}");
 }
 
 #[test]
@@ -161,7 +183,7 @@ fn the_keyed_half_of_sql_does_not_use_datafusion() {
         let is_server_test = source.path.iter().any(|it| it == "servers" || it == "servers.rs");
         if !source.is_test() && !is_server_test {
             for import in source.crate_paths().iter().filter_map(|path| path.first()) {
-                assert!(KEYED.contains(import), "src/{path} imports {import}");
+                assert!(KEYED.contains(&import.as_str()), "src/{path} imports {import}");
             }
         }
     }

@@ -136,8 +136,8 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
     ]),
     ("node", &[
         // Composition root: starts and stops the parts and the services.
-        ("node", "base protocol security http service link config budget log cert \
-            transport metadata quorum controller cluster net audit auth \
+        ("node", "base protocol security tls kerberos http service link config budget log \
+            cert transport metadata quorum controller cluster net audit auth \
             coordinator share group observability bucket tier tier_reader backup \
             replication txn_channel share_channel api tasks tier_writer"),
     ]),
@@ -158,16 +158,27 @@ pub(crate) const ONLY_IN: &[(&str, &str, &str)] = &[
     ("controller", "quorum", "driver"),
 ];
 
-/// The modules that do no I/O, and how the paths of their exceptions start.
+/// The code that does no I/O and reads no clock, as a path in `src` and the exceptions below it.
 pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
-    ("security", &[]),
-    ("quota", &[]),
-    ("metadata", &[]),
-    ("controller", &["driver"]),
-    ("share", &[]),
-    ("group", &["handle"]),
-    ("transaction", &[]),
-    ("tier", &["load", "status"]),
+    ("core/security", &[]),
+    ("core/protocol/shape", &[]),
+    ("core/protocol/validate", &[]),
+    ("broker/limits/quota", &[]),
+    ("broker/control/metadata", &[]),
+    ("broker/control/quorum/core", &[]),
+    ("broker/control/controller", &["driver"]),
+    ("broker/control/cluster/clock/trust", &[]),
+    ("broker/coordinators/coordinator/pipeline", &[]),
+    ("broker/coordinators/share", &[]),
+    ("broker/coordinators/group", &["handle"]),
+    ("broker/coordinators/transaction", &[]),
+    ("broker/tiering/tier", &["load", "status"]),
+    ("broker/replication/leader", &[]),
+    ("broker/replication/follower", &[]),
+    ("broker/replication/repair", &[]),
+    ("broker/replication/throttle/limiter", &[]),
+    ("broker/tasks/watchdog/stalls", &[]),
+    ("link/mirror/machine", &[]),
 ];
 
 /// Each crate of `src/`, and the others that it may depend on, also in its tests. No service is in

@@ -26,14 +26,18 @@ impl Source {
         if self.is_test() { "" } else { &self.text[..tests.unwrap_or(self.text.len())] }
     }
 
-    /// Every path that starts with `crate` or `super`, as seen from the crate's root.
-    pub(crate) fn crate_paths(&self) -> Vec<Vec<&str>> {
+    /// Every path that may lead out of the file's module, as seen from the crate's root.
+    pub(crate) fn crate_paths(&self) -> Vec<Vec<String>> {
         // `src/cli` is a module of the root package. Every other directory is a crate.
         let parts = self.path.iter().skip(usize::from(!self.path.starts_with("cli")));
         let parts = parts.filter_map(|part| Some(part.to_str()?.trim_end_matches(".rs")));
         let mut module: Vec<_> = parts.filter(|part| !["mod", "lib"].contains(part)).collect();
         let (mut inline_indents, mut found, mut line_start) = (Vec::new(), Vec::new(), 0);
-        for line in self.text.split_inclusive('\n') {
+        let text = without_comments(&self.text);
+        // The broker's root imports the modules of core, so both spellings name the same.
+        let is_broker = self.path.starts_with("broker");
+        let text = if is_broker { text.replace("ottla_core::", "crate::") } else { text };
+        for line in text.split_inclusive('\n') {
             let (code, indent) = (line.trim(), line.len() - line.trim_start().len());
             let mut words = code.split(' ').rev();
             if let (Some("{"), Some(name), Some("mod")) = (words.next(), words.next(), words.next())
@@ -42,26 +46,35 @@ impl Source {
                 inline_indents.push(indent);
             } else if code == "}" && inline_indents.pop_if(|it| *it == indent).is_some() {
                 module.pop();
-            } else if !code.starts_with("//") {
-                let roots = line.match_indices("crate::").chain(line.match_indices("super::"));
-                for (at, _) in roots.filter(|(at, _)| starts_a_path(&line[..*at])) {
-                    expand(&mut &self.text[line_start + at..], module.clone(), &mut found);
+            } else {
+                let roots =
+                    ["crate::", "super::"].into_iter().flat_map(|it| line.match_indices(it));
+                let roots = roots.map(|(at, _)| at).filter(|at| starts_a_path(&line[..*at]));
+                // A `use` may also start at a child module. A dependency's name matches no rule.
+                let import = line.find("use ").filter(|_| code.starts_with("use "));
+                for at in import.map_or_else(|| roots.collect(), |at| vec![at + "use ".len()]) {
+                    expand(&mut &text[line_start + at..], module.clone(), &mut found);
                 }
             }
             line_start += line.len();
         }
-        found
+        found.iter().map(|path| path.iter().map(|&name| name.to_owned()).collect()).collect()
     }
 }
 
-fn is_part_of_name(c: char) -> bool {
+/// Also shortens a line whose string contains ` // `.
+pub(crate) fn without_comments(text: &str) -> String {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    lines.flat_map(|line| [line.split(" // ").next().unwrap_or(line), "\n"]).collect()
+}
+
+pub(crate) fn is_part_of_name(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
-/// A visibility such as `pub(in crate::log)` imports nothing, and `$crate` may be another crate's.
+/// A visibility such as `pub(in crate::log)` imports nothing.
 fn starts_a_path(before: &str) -> bool {
-    !before.ends_with(|c| is_part_of_name(c) || c == '$' || c == ':')
-        && !before.ends_with("pub(in ")
+    !(before.ends_with(is_part_of_name) || before.ends_with("::") || before.ends_with("pub(in "))
 }
 
 /// Consumes a path or a `use` tree that continues `path`, and adds each path in it to `found`.
@@ -131,7 +144,7 @@ use super::super::{
     cluster::*,
 };
 fn now() -> crate::config::Value {
-    $crate::node!(); other_crate::api::call(); pub(in crate::tasks) fn f() {}
+    other_crate::api::call(); pub(in crate::tasks) fn f() {}
 }
 mod tests {
     use super::{Image};
