@@ -118,6 +118,10 @@ impl Dir for Gated<dyn Dir> {
         self.1.has_reliable_sync_all()
     }
 
+    fn identify(&self, path: &str) -> io::Result<Option<(u128, u64)>> {
+        self.1.identify(path)
+    }
+
     fn lock(&self) -> io::Result<Box<dyn Lock>> {
         self.1.lock()
     }
@@ -183,6 +187,10 @@ impl File for Gated<dyn File> {
 
     fn modified_ms(&self) -> Option<i64> {
         self.1.modified_ms()
+    }
+
+    fn id(&self) -> Option<u128> {
+        self.1.id()
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

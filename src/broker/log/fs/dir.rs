@@ -104,6 +104,11 @@ pub trait Dir: fmt::Debug + Send + Sync + 'static {
     fn cache_id(&self) -> Option<u128> {
         None
     }
+    /// The [`File::id`] and the length of the file at `path`. `None` if files have no IDs.
+    #[doc(hidden)]
+    fn identify(&self, _path: &str) -> io::Result<Option<(u128, u64)>> {
+        Ok(None)
+    }
     /// Claims the directory for this process, until the returned value is dropped.
     fn lock(&self) -> io::Result<Box<dyn Lock>>;
     /// Room on the volume.
@@ -160,6 +165,11 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
     fn modified_ms(&self) -> Option<i64> {
         None
     }
+    /// Differs from the ID of every other file while this one is open.
+    #[doc(hidden)]
+    fn id(&self) -> Option<u128> {
+        None
+    }
     /// The descriptor, for `sendfile`; none in the simulation.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
@@ -176,6 +186,29 @@ pub(crate) fn read_exact_at(file: &dyn File, position: u64, buffer: &mut [u8]) -
     } else {
         Err(io::ErrorKind::UnexpectedEof.into())
     }
+}
+
+/// False if `path` is known not to lead to `file`, or the file is shorter than `len_bytes`.
+pub(in crate::log) fn is_attached(
+    dir: &dyn Dir,
+    path: &str,
+    file: &dyn File,
+    len_bytes: u64,
+) -> bool {
+    match dir.identify(path) {
+        Ok(Some((id, len))) => file.id().is_none_or(|open| open == id) && len >= len_bytes,
+        Ok(None) => true,
+        Err(error) => {
+            !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+        }
+    }
+}
+
+/// Whether an entry of the root is a symbolic link to a directory, or to nothing.
+pub(in crate::log) fn is_directory_link(dir: &dyn Dir, entry: &Entry) -> bool {
+    !entry.is_dir
+        && (dir.list(&entry.name).is_ok()
+            || dir.identify(&entry.name).is_err_and(|it| it.kind() == io::ErrorKind::NotFound))
 }
 
 /// Reads a whole small file.

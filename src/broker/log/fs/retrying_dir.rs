@@ -151,6 +151,10 @@ impl Dir for RetryingDir {
         self.retry(|dir| dir.sync_all().map_err(failed_sync))
     }
 
+    fn identify(&self, path: &str) -> io::Result<Option<(u128, u64)>> {
+        self.dir.identify(path)
+    }
+
     fn lock(&self) -> io::Result<Box<dyn Lock>> {
         self.retry(Dir::lock)
     }
@@ -224,6 +228,10 @@ impl File for RetryingFile {
 
     fn modified_ms(&self) -> Option<i64> {
         self.file.modified_ms()
+    }
+
+    fn id(&self) -> Option<u128> {
+        self.file.id()
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

@@ -114,11 +114,7 @@ impl Dir for StdDir {
             let entry = entry?;
             // A name that is not UTF-8 is listed too, so that its directory does not look empty.
             let name = entry.file_name().to_string_lossy().into_owned();
-            // The type comes with the name, so only files need another system call.
-            let length = entry
-                .file_type()
-                .and_then(|kind| (!kind.is_dir()).then(|| Ok(entry.metadata()?.len())).transpose());
-            let length = match length {
+            let length = match length_of(&entry) {
                 Ok(length) => length,
                 // Replaced or removed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -157,6 +153,11 @@ impl Dir for StdDir {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let boot = uuid::Uuid::try_parse(boot.trim()).ok()?.as_u128();
         (mount.stx_mask & wanted.bits() != 0).then(|| boot ^ u128::from(mount.stx_mnt_id))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn identify(&self, path: &str) -> io::Result<Option<(u128, u64)>> {
+        identify(rustix::fs::CWD, &self.path(path)).map(Some)
     }
 
     fn lock(&self) -> io::Result<Box<dyn Lock>> {
@@ -212,6 +213,27 @@ impl Dir for StdDir {
     fn location(&self) -> String {
         self.root.display().to_string()
     }
+}
+
+/// A file's device and inode, and its length. The times are not requested, because that can make the
+/// next write update the inode.
+#[cfg(target_os = "linux")]
+fn identify(at: BorrowedFd<'_>, path: &Path) -> io::Result<(u128, u64)> {
+    use rustix::fs::{AtFlags, StatxFlags, statx};
+    let file = statx(at, path, AtFlags::EMPTY_PATH, StatxFlags::INO | StatxFlags::SIZE)?;
+    let device = (u128::from(file.stx_dev_major) << 32) | u128::from(file.stx_dev_minor);
+    Ok(((device << 64) | u128::from(file.stx_ino), file.stx_size))
+}
+
+/// The length of an entry, or `None` for a directory. A symbolic link never counts as a directory, and
+/// has the length of its target.
+fn length_of(entry: &fs::DirEntry) -> io::Result<Option<u64>> {
+    // The type comes with the name, so only files need another system call.
+    let kind = entry.file_type()?;
+    if kind.is_symlink() {
+        return Ok(Some(fs::metadata(entry.path()).map_or(0, |target| target.len())));
+    }
+    (!kind.is_dir()).then(|| Ok(entry.metadata()?.len())).transpose()
 }
 
 /// Whether `root` is on ext4 or XFS, and the kernel reports write errors from `syncfs` (Linux 5.8).
@@ -317,6 +339,11 @@ impl File for StdFile {
             // Only advice: a failure leaves the pages cached.
             let _ = rustix::fs::fadvise(&self.0, 0, Some(len), rustix::fs::Advice::DontNeed);
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn id(&self) -> Option<u128> {
+        identify(self.0.as_fd(), Path::new("")).ok().map(|(id, _)| id)
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

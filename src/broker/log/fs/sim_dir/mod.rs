@@ -511,6 +511,12 @@ impl Dir for SimDir {
         Some(self.0.lock().power_cuts)
     }
 
+    fn identify(&self, path: &str) -> io::Result<Option<(u128, u64)>> {
+        let state = self.0.lock();
+        let Some(&Node::File(inode)) = state.live.get(path) else { return Err(not_found()) };
+        Ok(Some((inode as u128, state.inodes[inode].live.len() as u64)))
+    }
+
     fn lock(&self) -> io::Result<Box<dyn Lock>> {
         let mut state = self.0.lock();
         state.take_descriptor()?;
@@ -675,6 +681,10 @@ impl File for SimFile {
     fn is_cached(&self, position: u64, length: usize) -> bool {
         let start = position as usize;
         self.dir.0.lock().inodes[self.inode].is_readable(&(start..start.saturating_add(length)))
+    }
+
+    fn id(&self) -> Option<u128> {
+        Some(self.inode as u128)
     }
 
     fn sync_data(&self) -> io::Result<()> {
