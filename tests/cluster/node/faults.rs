@@ -262,7 +262,7 @@ async fn a_damaged_segment_fails_its_fetches_and_leaves_the_directory_online() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_scrub_follows_its_settings_and_finds_a_removed_segment() {
+async fn the_scrub_follows_its_settings_and_finds_a_truncated_segment() {
     let machine = Machine::with_two_directories();
     let served = served_with_records(&machine).await;
     served.set(Resource::BrokerDefaults, "ottla.log.scrub.interval.ms", "100").await;
@@ -274,6 +274,9 @@ async fn the_scrub_follows_its_settings_and_finds_a_removed_segment() {
         served.node.context().partitions.directories()[0].log("t", PartitionIndex(0)).unwrap();
     assert!(!log.is_damaged());
     machine.first().remove(SEGMENT);
+    eventually("the open file is restored", || machine.files("t-0", ".log").pop()).await;
+    assert_eq!(numbers(&served, "t").await, all(0..100));
+    machine.first().truncate(SEGMENT, 0);
     eventually("the next pass finds it", || log.is_damaged().then_some(())).await;
     served.stop().await;
 }

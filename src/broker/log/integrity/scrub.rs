@@ -170,6 +170,9 @@ impl Scrub {
         let segment = Arc::clone(&state.segments[at]);
         self.next = state.segments.get(at + 1).map_or(until, |next| next.base);
         drop(state);
+        if segment.is_detached(&log.disk) {
+            log.reattach(segment.base)?;
+        }
         segment.check_intact()?;
         self.walk = Some(match resumed_at.filter(|offset| *offset > segment.base) {
             Some(offset) => Walk::Rest(Box::new(open(log, &segment, Some(offset))?)),

@@ -11,6 +11,7 @@ pub(super) mod header;
 pub(super) mod index;
 pub(super) mod lookup;
 pub(super) mod positions;
+mod reattach;
 pub(super) mod response_slice;
 pub(super) mod scan;
 pub(super) mod txn_index;

@@ -475,6 +475,8 @@ fn a_directory_that_is_removed_from_an_open_log_affects_no_other_log() {
     replica.directory.set_meta(root_files::META).unwrap();
     replica.fill(0..30);
     replica.dir.remove("t-0");
+    // The segments that are still open are restored without a peer.
+    replica.log.disk.forget(replica.log.state.read().segments[0].id);
     replica.fill(30..END.0);
     let directory = &replica.directory;
     Scrub::begin(directory, NOW_MS).step(directory, u64::MAX, NOW_MS).unwrap();

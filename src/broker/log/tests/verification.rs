@@ -263,6 +263,10 @@ fn the_scrub_finds_damage_in_closed_and_active_segments() {
         let fixture = Fixture::new(1, history);
         fixture.damage(1, Kind::Log, fault);
         fixture.damage(3, Kind::Log, fault);
+        if matches!(fault, Fault::Remove) {
+            // A file that is still open would be restored.
+            fixture.log.state.read().segments.iter().for_each(|it| fixture.log.disk.forget(it.id));
+        }
         fixture.scrub();
         assert_eq!(fixture.damaged(), [1, 3], "{fault:?} {history:?}");
     }

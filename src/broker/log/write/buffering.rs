@@ -41,7 +41,7 @@ pub(in crate::log) struct Buffering {
     pub(in crate::log) budget: Arc<BufferBudget>,
     /// The appends since the last call of `adapt_buffering` that a buffer could have taken.
     small_appends: AtomicU64,
-    switching: Mutex<()>,
+    pub(in crate::log) switching: Mutex<()>,
 }
 
 impl Buffering {

@@ -27,6 +27,7 @@ impl Log {
     /// # Errors
     /// Where the disk fails.
     pub fn flush(&self) -> Result<Offset, LogError> {
+        self.reattach(self.recovery_point())?;
         let _flushing = self.flushing.lock();
         self.check_open()?;
         self.flush_locked()
@@ -114,6 +115,7 @@ impl Log {
     /// Prepares a sync of the whole volume, and returns the state that it makes durable. `None` if the
     /// log needs a flush of its own.
     fn before_volume_sync(&self) -> Option<(LogEnd, u64, Option<u64>)> {
+        self.reattach(self.recovery_point()).ok()?;
         let _flushing = self.flushing.lock();
         let (before, active) = {
             let state = self.state.read();
@@ -215,6 +217,7 @@ impl Log {
     /// # Errors
     /// Where the disk fails; the next start recovers then.
     pub(in crate::log) fn finish(&self, sync: bool) -> Result<bool, LogError> {
+        self.reattach(Offset::ZERO)?;
         let _halted = self.halt();
         self.check_open()?;
         self.save_producer_owners()?;
