@@ -90,6 +90,7 @@ pub(crate) struct Cluster {
     dir: PathBuf,
     process: Child,
     ports: Arc<Ports>,
+    is_killed: bool,
 }
 
 impl Cluster {
@@ -117,7 +118,8 @@ impl Cluster {
             .stderr(file("stderr.log"))
             .spawn()
             .expect("start the binary");
-        Self { binary: binary.to_owned(), dir: dir.to_owned(), process, ports: Arc::new(ports) }
+        let (binary, dir) = (binary.to_owned(), dir.to_owned());
+        Self { binary, dir, process, ports: Arc::new(ports), is_killed: false }
     }
 
     pub(crate) fn wait_until_ready(&mut self) {
@@ -138,6 +140,13 @@ impl Cluster {
     #[allow(dead_code, reason = "only the cluster tests use it")]
     pub(crate) fn ports(&self) -> &Ports {
         &self.ports
+    }
+
+    /// Sends SIGKILL to a single node.
+    #[allow(dead_code, reason = "only the cluster tests use it")]
+    pub(crate) fn kill(mut self) {
+        self.process.kill().expect("kill the process");
+        self.is_killed = true;
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -189,7 +198,8 @@ impl Drop for Cluster {
             let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
         }
         let status = self.process.wait().expect("wait for the process");
-        assert!(status.success() || thread::panicking(), "the shutdown failed with {status}");
+        let is_expected = status.success() || self.is_killed || thread::panicking();
+        assert!(is_expected, "the shutdown failed with {status}");
     }
 }
 

@@ -65,6 +65,7 @@ pub use producers::{ActiveProducer, Origin};
 pub use read::TimestampBatch;
 pub(crate) use read::{CachedRead, CachedSlice};
 pub use recovery::Recovery;
+pub(crate) use recovery::Redundancy;
 pub(crate) use remote::eviction::LocalSegment;
 #[doc(hidden)]
 pub use remote::eviction::StoredCopy;

@@ -7,9 +7,9 @@ use tracing::warn;
 
 use super::{NodeSeams, StartError, new_directory_id, readiness::DIRECTORIES};
 use crate::{
-    base::{Blocking, BlockingStopped, DirectoryId},
+    base::{Blocking, DirectoryId},
     config::NodeConfig,
-    log::{Dir, LogDirectory, MetaProperties, OpenError},
+    log::{Dir, LogDirectory, LogError, MetaProperties, OpenError},
     metadata::directory,
     quorum::Identity,
     replication::{SPACE_RETRY, with_space},
@@ -52,18 +52,18 @@ pub(super) async fn open(
     seams: &NodeSeams,
     rng: &mut impl Rng,
 ) -> Result<Directories, StartError> {
-    let (dirs, blocking) = (seams.metadata.iter().chain(&seams.directories), &seams.log_io);
-    let mut directories = Vec::new();
-    for dir in dirs {
-        let log = match open_one(dir, seams).await? {
+    let dirs: Vec<_> = seams.metadata.iter().chain(&seams.directories).cloned().collect();
+    let (mut directories, blocking) = (Vec::new(), &seams.log_io);
+    for (dir, opened) in dirs.iter().zip(open_all(&dirs, seams).await?) {
+        let log = match opened {
             Ok(log) => Arc::new(log),
-            // Without any but the first, which has the metadata, it goes on.
-            Err(OpenError::Log(error)) if !directories.is_empty() => {
+            // The node needs only the first directory, which has the metadata.
+            Err(error) if !directories.is_empty() => {
                 let log = Arc::new(LogDirectory::failed(Arc::clone(dir), error));
                 directories.push(Directory { id: directory::LOST, log });
                 continue;
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(OpenError::Log(error).into()),
         };
         let meta = log.meta();
         if let Some(meta) = meta.filter(|meta| meta.node_id != config.node_id) {
@@ -85,15 +85,15 @@ pub(super) async fn open(
     Ok(Directories { all: directories, is_apart: seams.metadata.is_some() })
 }
 
-/// Waits while the directory lacks the space to replay its journal.
-async fn open_one(
-    dir: &Arc<dyn Dir>,
+/// Waits while a directory lacks the space to replay its journal.
+async fn open_all(
+    dirs: &[Arc<dyn Dir>],
     seams: &NodeSeams,
-) -> Result<Result<LogDirectory, OpenError>, BlockingStopped> {
+) -> Result<Vec<Result<LogDirectory, LogError>>, StartError> {
     let mut is_logged = false;
     loop {
-        let opened = Arc::clone(dir);
-        match seams.log_io.run(move || LogDirectory::open(opened)).await? {
+        let dirs = dirs.to_vec();
+        match seams.log_io.run(move || LogDirectory::open_all(&dirs)).await? {
             Err(OpenError::Log(error)) if error.is_no_space() => {
                 if !std::mem::replace(&mut is_logged, true) {
                     warn!(%error, "the start waits for disk space");
@@ -103,7 +103,7 @@ async fn open_one(
                 }
                 tokio::time::sleep(SPACE_RETRY).await;
             }
-            opened => return Ok(opened),
+            opened => return Ok(opened?),
         }
     }
 }

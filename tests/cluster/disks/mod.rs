@@ -3,5 +3,6 @@
 pub(crate) mod directories;
 pub(crate) mod full_disk;
 pub(crate) mod returning_disk;
+mod sole_replica;
 pub(crate) mod stalls;
 pub(crate) mod storage;

@@ -18,9 +18,9 @@ use crate::metadata::{
 pub const METADATA_VERSION: &str = "ottla.metadata.version";
 /// The level that every release reads.
 pub const METADATA_VERSION_MIN: i32 = 1;
-/// The newest level that this release reads. Levels up to 3 are released and closed: a new record,
-/// field or file format needs level 4.
-pub const METADATA_VERSION_MAX: i32 = 4;
+/// The newest level that this release reads. Levels up to 4 are released and closed: a new record,
+/// field or file format needs level 5.
+pub const METADATA_VERSION_MAX: i32 = 5;
 /// The first level with ACLs, users, delegation tokens and quotas, and at which requests to the
 /// controller carry the client's principal.
 pub const SECURITY: i32 = 3;
@@ -51,6 +51,8 @@ const OWNERS: i32 = 4;
 pub(crate) const SHARE_AND_STREAMS: i32 = 4;
 /// The first level with tiered storage.
 pub(crate) const TIERING: i32 = 4;
+/// The first level at which journals have receipts.
+const RECEIPTS: i32 = 5;
 
 /// Kafka's feature for transactions. Level 2 is the protocol of KIP-890.
 // Differs from Kafka: level 0 means no transactions at all.
@@ -176,6 +178,10 @@ impl MetadataImage {
 
     pub(crate) fn supports_journal(&self) -> bool {
         self.metadata_version() >= JOURNAL
+    }
+
+    pub(crate) fn supports_receipts(&self) -> bool {
+        self.metadata_version() >= RECEIPTS
     }
 
     pub(crate) fn supports_repair(&self) -> bool {

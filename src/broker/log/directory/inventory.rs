@@ -15,7 +15,10 @@ use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{LogDirectory, log_name, root_files::INVENTORY, space::unless_no_space};
+use super::{
+    LogDirectory, is_log_name, log_name, relocation::Expected, root_files::INVENTORY,
+    space::unless_no_space,
+};
 use crate::{
     base::{Offset, TopicId, TopicPartition},
     log::{
@@ -43,10 +46,13 @@ impl ExpectedLog {
     }
 }
 
+/// The topic IDs by log name.
+pub(super) type Listed = BTreeMap<String, u128>;
+
 #[derive(Debug, Default)]
 pub(in crate::log) struct Inventory {
-    /// The topic IDs by log name, as last written. Held over the write.
-    listed: Mutex<BTreeMap<String, u128>>,
+    /// As last written. Held over the write.
+    listed: Mutex<Listed>,
     /// The expected logs that were neither opened nor released yet. Never held over I/O.
     unopened: Mutex<BTreeMap<String, ExpectedLog>>,
     /// Shared from the release of logs until they are removed.
@@ -54,30 +60,60 @@ pub(in crate::log) struct Inventory {
 }
 
 impl LogDirectory {
-    /// Reads the inventory while the directory opens, after the journal's replay.
-    pub(in crate::log) fn read_inventory(&self) -> Result<(), LogError> {
-        let stored = self.disk.read_root(INVENTORY)?;
-        let listed: BTreeMap<String, u128> = match &stored {
-            Some(bytes) => serde_json::from_slice(bytes)
-                .map_err(|_| self.disk.corrupt(INVENTORY, 0, Damage::Format))?,
-            None => self.missing_with_recovery_point(),
+    /// Reads the inventory while the directory opens.
+    pub(super) fn read_inventory(&self) -> Result<Listed, LogError> {
+        let Some(bytes) = self.disk.read_root(INVENTORY)? else {
+            return Ok(self.missing_with_recovery_point());
         };
+        let listed: Listed = serde_json::from_slice(&bytes)
+            .map_err(|_| self.disk.corrupt(INVENTORY, 0, Damage::Format))?;
+        self.inventory.listed.lock().clone_from(&listed);
+        Ok(listed)
+    }
+
+    /// The logs that the inventory, the state or the journal names, unless the node has removed them.
+    pub(super) fn expected_logs(&self, listed: &Listed, journaled: &Expected) -> Expected {
+        let (moved, state) = (self.moved.read(), self.disk.state());
+        let lost = state.lost.iter().map(|(name, log)| (name, log.topic_id()));
+        let listed = listed.iter().map(|(name, id)| (name, TopicId(Uuid::from_u128(*id))));
+        let mut expected = Expected::new();
+        for (name, id) in lost.chain(listed).chain(journaled.iter().map(|(name, id)| (name, *id))) {
+            let is_removed = state.released.contains(name) || moved.contains_key(name);
+            if !is_removed && is_log_name(name) && !name.contains('/') {
+                expected.insert(name.clone(), id);
+            }
+        }
+        expected
+    }
+
+    /// Starts to track which logs are opened. Runs after the journal's replay.
+    pub(super) fn expect_logs(&self, listed: Listed) {
         let mut unopened = self.disk.state().lost.clone();
-        for (name, &topic_id) in &listed {
-            let reached = self.checkpointed(name).recovery_point.0;
-            if !self.disk.state().released.contains(name) {
-                unopened.entry(name.clone()).or_insert(ExpectedLog { topic_id, reached });
+        for (name, topic_id) in listed {
+            let reached = self.checkpointed(&name).recovery_point.0;
+            if !self.disk.state().released.contains(&name) {
+                unopened.entry(name).or_insert(ExpectedLog { topic_id, reached });
             }
         }
         *self.inventory.unopened.lock() = unopened;
-        if stored.is_some() {
-            *self.inventory.listed.lock() = listed;
-        }
-        Ok(())
+    }
+
+    /// Durably gives the log `name` a lost tail of unknown length when it is opened.
+    pub(crate) fn suspect_lost_tail(&self, name: &str, topic_id: TopicId) -> Result<(), LogError> {
+        let lost = ExpectedLog::new(topic_id, Offset::ZERO);
+        self.disk.update_state(|state| _ = state.lost.entry(name.to_owned()).or_insert(lost))
+    }
+
+    /// Whether the directory lists its logs, but had no record of `name` when it was opened.
+    pub(crate) fn is_unexpected(&self, name: &str) -> bool {
+        let has_inventory = self.disk.state().has_all_copies;
+        has_inventory
+            && self.expected_topic(name).is_none()
+            && !self.found.recovery_points.contains_key(name)
     }
 
     /// Stands in for a lost inventory. The topic IDs are unknown.
-    fn missing_with_recovery_point(&self) -> BTreeMap<String, u128> {
+    fn missing_with_recovery_point(&self) -> Listed {
         // Below metadata level 4, deletions are not recorded.
         if !self.disk.state().has_all_copies {
             return BTreeMap::new();

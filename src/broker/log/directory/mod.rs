@@ -12,7 +12,9 @@ pub(super) mod incarnations;
 pub(super) mod inventory;
 pub(super) mod log_start;
 pub(super) mod moves;
+pub(super) mod opening;
 pub(crate) mod ownership;
+pub(super) mod relocation;
 pub(super) mod reserve;
 pub(crate) mod root_files;
 pub(super) mod space;
@@ -31,13 +33,10 @@ use parking_lot::{Mutex, RwLock};
 
 use self::{
     checkpoint::{
-        CLEAN_SHUTDOWN, CLEANER, HIGH_WATERMARKS, LOG_STARTS, META_PROPERTIES, MetaProperties,
-        Offsets, PARTITION_METADATA, RECOVERY_POINTS, decode_offsets, encode_clean_shutdown,
-        encode_partition_metadata,
+        CLEAN_SHUTDOWN, META_PROPERTIES, MetaProperties, Offsets, PARTITION_METADATA,
+        decode_offsets, encode_clean_shutdown, encode_partition_metadata,
     },
-    incarnations::read_clean_shutdown,
     inventory::Inventory,
-    ownership::MARKED,
 };
 use super::{
     config::LogConfig,
@@ -47,7 +46,7 @@ use super::{
         disk::{Disk, DiskId, SYNCED_EACH},
     },
     partition::Log,
-    recovery::{Checkpointed, Recovery},
+    recovery::{Checkpointed, Recovery, Redundancy},
     write::journal::ALL_SEGMENTS,
 };
 use crate::base::{BrokerEpoch, Offset, PartitionIndex, TopicId};
@@ -115,6 +114,8 @@ pub struct LogDirectory {
 #[derive(Debug, Default)]
 pub(super) struct Found {
     clean_epoch: Option<BrokerEpoch>,
+    /// False below metadata level 4, and if no copy of the state is intact.
+    pub(super) has_state: bool,
     /// Whether the root files are older than the broker's last registration.
     pub(super) is_outdated: AtomicBool,
     /// Whether the node's logs have owner markers, which earlier releases did not write.
@@ -133,74 +134,6 @@ pub(super) fn log_name(topic: &str, partition: PartitionIndex) -> String {
 }
 
 impl LogDirectory {
-    /// Locks a directory, reads its checkpoints and replays its journal. No log is loaded yet.
-    ///
-    /// # Errors
-    /// Where another process has it, or its files cannot be read.
-    pub fn open(dir: Arc<dyn Dir>) -> Result<Self, OpenError> {
-        let disk = Arc::new(Disk::new(dir));
-        let lock = disk.run(Operation::Lock, "", |dir| match dir.lock() {
-            Ok(lock) => Ok(Some(lock)),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-            Err(error) => Err(error),
-        })?;
-        let lock = lock.ok_or_else(|| OpenError::Locked { location: disk.location() })?;
-        // After a kill or a failed sync, a rename can be visible without being durable.
-        disk.run(Operation::Sync, "", |dir| dir.sync_dir(""))?;
-        // This comes first: if it is unreadable, the disk has failed and nothing is rebuilt.
-        let meta = match disk.read_root(META_PROPERTIES)? {
-            Some(bytes) => Some(
-                MetaProperties::decode(&bytes)
-                    .map_err(|damage| disk.corrupt(META_PROPERTIES, 0, damage))?,
-            ),
-            None => None,
-        };
-        let has_state = disk.read_state()?;
-        let is_marked = disk.state().has_all_copies;
-        let mut found = Found {
-            is_marked,
-            recovery_points: read_offsets(&disk, RECOVERY_POINTS)?,
-            log_starts: read_offsets(&disk, LOG_STARTS)?,
-            ..Found::default()
-        };
-        *disk.high_watermarks.offsets.lock() = read_offsets(&disk, HIGH_WATERMARKS)?;
-        *disk.cleaner_points.offsets.lock() = read_offsets(&disk, CLEANER)?;
-        // Names of former runs are not given twice.
-        let (mut last_number, mut has_marker) = (0, false);
-        for entry in disk.run(Operation::List, "", |dir| dir.list(""))? {
-            last_number = last_number.max(number_of(&entry.name).unwrap_or(0));
-            found.is_marked |= entry.name == MARKED;
-            has_marker |= entry.name == CLEAN_SHUTDOWN;
-            if entry.is_dir && is_log_name(&entry.name) {
-                found.names.push(entry.name);
-            } else if let Some(key) = moves::key_of(&entry.name).filter(|_| entry.is_dir) {
-                found.futures.insert(key.to_owned(), entry.name);
-            }
-        }
-        let moved = moves::read_moved(&disk, &found.names)?;
-        disk.recovery_points.offsets.lock().clone_from(&found.recovery_points);
-        disk.log_starts.offsets.lock().clone_from(&found.log_starts);
-        found.clean_epoch = read_clean_shutdown(&disk, has_marker, has_state)?;
-        let mut directory = Self {
-            disk,
-            lock: Mutex::new(Some(lock)),
-            meta: RwLock::new(meta),
-            logs: RwLock::default(),
-            futures: RwLock::default(),
-            moved: RwLock::new(moved),
-            broker_epoch: Mutex::new(found.clean_epoch),
-            found,
-            inventory: Inventory::default(),
-            deletions: Mutex::new(last_number),
-            unrenamed: Mutex::default(),
-            needs_sweep: AtomicBool::default(),
-            closed: RwLock::default(),
-        };
-        directory.replay_journal(has_state)?;
-        directory.read_inventory()?;
-        Ok(directory)
-    }
-
     /// A directory that could not be opened, kept as one that is offline.
     #[must_use]
     pub fn failed(dir: Arc<dyn Dir>, error: LogError) -> Self {
@@ -325,7 +258,7 @@ impl LogDirectory {
         config: Arc<LogConfig>,
         now_ms: i64,
     ) -> Result<(Arc<Log>, Recovery), LogError> {
-        self.load_without_expiry(name, config, now_ms)
+        self.load_without_expiry(name, config, Redundancy::Replicated, now_ms)
             .inspect(|(log, _)| log.expire_producers(now_ms))
     }
 
@@ -335,10 +268,16 @@ impl LogDirectory {
         &self,
         name: &str,
         config: Arc<LogConfig>,
+        redundancy: Redundancy,
         now_ms: i64,
     ) -> Result<(Arc<Log>, Recovery), LogError> {
         let _critical = self.disk.critical()?;
         let mut checkpointed = self.checkpointed(name);
+        if let (Redundancy::Sole { flushes_each_append }, true) = (redundancy, self.disk.repairs())
+        {
+            let committed = self.high_watermark(name).filter(|_| flushes_each_append);
+            (checkpointed.is_sole, checkpointed.committed) = (true, committed.unwrap_or_default());
+        }
         if self.found.is_outdated.load(Ordering::Acquire)
             && let Some(expected) = self.expected_topic(name)
             && !self.is_same_log(name, expected)?
@@ -373,6 +312,7 @@ impl LogDirectory {
             clean: self.was_clean(),
             recovery_point: offset(&self.found.recovery_points),
             log_start_offset: offset(&self.found.log_starts),
+            ..Checkpointed::NEW
         }
     }
 

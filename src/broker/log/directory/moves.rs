@@ -224,12 +224,7 @@ impl LogDirectory {
         let name = future_name(key, of.topic_id());
         self.create_log_directory(&name, key, of.topic_id())?;
         self.write_metadata(&name, of.topic_id())?;
-        let checkpointed = Checkpointed {
-            clean: false,
-            recovery_point: Offset::ZERO,
-            log_start_offset: Offset::ZERO,
-        };
-        let (future, _) = Log::open(&self.disk, &name, config, checkpointed, now_ms)?;
+        let (future, _) = Log::open(&self.disk, &name, config, Checkpointed::NEW, now_ms)?;
         let future = Arc::new(future);
         self.futures.write().insert(Arc::clone(&future.key), Arc::clone(&future));
         Ok(future)

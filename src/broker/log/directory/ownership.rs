@@ -123,7 +123,8 @@ pub(crate) fn is_log_file(name: &str) -> bool {
     if let Some(log) = suffix.strip_suffix(".torn") {
         return log == ".log" || log.strip_prefix(".log.").is_some_and(is_number);
     }
-    let kind = [".cleaned", ".patch", ".swap"].iter().find_map(|end| suffix.strip_suffix(end));
+    let kind =
+        [".cleaned", ".patch", ".swap", ".tmp"].iter().find_map(|end| suffix.strip_suffix(end));
     let kind = kind.unwrap_or(suffix);
     [".snapshot", ".snapshot.tmp"].contains(&suffix)
         || Kind::ALL.iter().any(|one| one.suffix() == kind)
@@ -314,6 +315,11 @@ impl LogDirectory {
         Ok(is_own && (topic_id == TopicId::NONE || contents.topic_id.or(marked) == Some(topic_id)))
     }
 
+    /// Whether the directory `name` has this node's marker for a log of that name.
+    pub(super) fn has_own_marker(&self, name: &str) -> Result<bool, LogError> {
+        Ok(self.marked_topic(&self.contents(name)?, name).is_some())
+    }
+
     fn is_own(&self, contents: &Contents, path: &str, name: &str) -> bool {
         // Kafka names a future after a random ID, and Ottla after the topic ID.
         let is_own_name = path == name
@@ -341,7 +347,7 @@ impl LogDirectory {
 
     /// The cluster and the node. It omits the directory ID, so that an operator can move a log between
     /// the directories of a stopped node.
-    fn owner(&self) -> String {
+    pub(super) fn owner(&self) -> String {
         match self.meta().and_then(|meta| Some((meta.cluster_id?, meta.node_id))) {
             Some((cluster, node)) => format!("{cluster}.{node}"),
             None => "none".to_owned(),

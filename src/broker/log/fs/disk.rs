@@ -391,6 +391,21 @@ impl Disk {
         self.write_offsets(checkpoint, &offsets)
     }
 
+    /// Durably raises offsets in a checkpoint, with at most one write.
+    pub(in crate::log) fn raise(
+        &self,
+        checkpoint: &Checkpoint,
+        mut to: Offsets,
+    ) -> Result<(), LogError> {
+        let mut offsets = checkpoint.offsets.lock();
+        to.retain(|log, offset| offsets.get(log) < Some(&*offset));
+        if to.is_empty() {
+            return Ok(());
+        }
+        offsets.extend(to);
+        self.write_offsets(checkpoint, &offsets)
+    }
+
     /// Notes up to where a log is compacted.
     pub(crate) fn raise_cleaner_point(&self, log: &str, to: Offset) -> Result<(), LogError> {
         let mut offsets = self.cleaner_points.offsets.lock();

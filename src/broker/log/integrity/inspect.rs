@@ -8,9 +8,10 @@ use crate::log::{
     },
     directory::{
         directory_state::DirectoryState,
+        opening::LINKED_LOG,
         root_files::{INVENTORY, NAMES, STATE, Stored, copies_of},
     },
-    fs::dir::{Dir, read_all},
+    fs::dir::{Dir, is_directory_link, read_all},
     write::journal,
 };
 
@@ -35,8 +36,12 @@ pub(in crate::log) fn inspect_directory(dir: &dyn Dir) -> Problems {
     let listed = newest(INVENTORY).and_then(|bytes| serde_json::from_slice(&bytes).ok());
     let listed: BTreeMap<String, u128> = listed.unwrap_or_default();
     let released = state.map(|state| state.released).unwrap_or_default();
+    let mut links = dir.list("").unwrap_or_default();
+    links.retain(|entry| listed.contains_key(&entry.name) && is_directory_link(dir, entry));
     for name in listed.into_keys().filter(|name| !released.contains(name)) {
-        if dir.list(&name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        if links.iter().any(|link| link.name == name) {
+            problems.push((name, LINKED_LOG.to_owned()));
+        } else if dir.list(&name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             problems.push((name, "the log's directory is missing".to_owned()));
         }
     }

@@ -6,7 +6,9 @@
 //! Invariants:
 //! - Flushed records never disappear silently. From metadata level 4 they become a damaged range or a
 //!   lost tail. Below it, the directory goes offline.
-//! - The leader epochs are right for every offset of the log, including its damaged ranges.
+//! - The leader epochs are right for every offset of the log, including its damaged ranges. The
+//!   exception is a sole replica, whose epochs no peer compares: it keeps the batches after a damaged
+//!   range even if an epoch may have started within it.
 
 mod files;
 mod segments;
@@ -43,12 +45,28 @@ pub(crate) struct Checkpointed {
     pub(crate) clean: bool,
     pub(crate) recovery_point: Offset,
     pub(crate) log_start_offset: Offset,
+    /// Whether it is the partition's only replica. False below metadata level 4.
+    pub(crate) is_sole: bool,
+    /// A high watermark below which this replica had flushed everything.
+    pub(crate) committed: Offset,
+}
+
+/// Whether other replicas can make up for what a log has lost.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Redundancy {
+    Replicated,
+    Sole { flushes_each_append: bool },
 }
 
 impl Checkpointed {
     /// Of a log that no checkpoint lists.
-    pub(super) const NEW: Self =
-        Self { clean: false, recovery_point: Offset::ZERO, log_start_offset: Offset::ZERO };
+    pub(super) const NEW: Self = Self {
+        clean: false,
+        recovery_point: Offset::ZERO,
+        log_start_offset: Offset::ZERO,
+        is_sole: false,
+        committed: Offset::ZERO,
+    };
 }
 
 /// What recovery did to a log.
@@ -116,6 +134,7 @@ impl Log {
             clean: true,
             recovery_point: end,
             log_start_offset: source.log_start_offset(),
+            ..Checkpointed::NEW
         };
         let files = Files { tolerates_damage: false, ..Files::read(disk, name, checkpointed)? };
         if files.manifest_problem.is_some() {
@@ -325,7 +344,11 @@ impl<'a> Opening<'a> {
             checkpointed,
             now_ms,
             start: checkpointed.log_start_offset.max(manifest.start).max(manifest.evicted_below),
-            flushed: checkpointed.recovery_point.max(manifest.end).max(files.stamped_end),
+            flushed: checkpointed
+                .recovery_point
+                .max(checkpointed.committed)
+                .max(manifest.end)
+                .max(files.stamped_end),
             segments: Vec::new(),
             validated: Vec::new(),
             end: Offset::ZERO,

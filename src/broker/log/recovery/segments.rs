@@ -8,7 +8,7 @@ use super::{
     walk::{Stop, Walk},
 };
 use crate::{
-    base::Offset,
+    base::{LeaderEpoch, Offset},
     log::{
         error::{Damage, LogError, Operation},
         integrity::{
@@ -101,6 +101,12 @@ impl Opening<'_> {
             && (end <= self.files.manifest.end || (is_checkpointed && self.has_checkpointed_epochs))
     }
 
+    /// Whether the segments from `end` on are kept, although the epochs of the missing offsets before
+    /// them are unknown.
+    fn may_skip_to(&self, end: Offset) -> bool {
+        self.checkpointed.is_sole && end <= self.flushed
+    }
+
     /// Opens a segment without validating its batches, and returns it with its end offset. `None` if
     /// anything suggests that it has changed.
     fn open_trusted(&self, candidate: &Candidate) -> Result<Option<(Segment, Offset)>, LogError> {
@@ -143,7 +149,7 @@ impl Opening<'_> {
     /// A roll uses the log end offset as the base, so records are missing before the segment at `next`.
     fn handle_gap(&mut self, next: Offset) -> Result<(), LogError> {
         let damage = Damage::Offset { found: next, expected: self.end };
-        if self.is_sealed(next) {
+        if self.is_sealed(next) || self.may_skip_to(next) {
             let (base, slot) = (self.end, Slot::default());
             let missing = Candidate { base, slot, next: Some(next), summary: None };
             self.push_damaged(&missing, next, (0, damage), false);
@@ -167,7 +173,9 @@ impl Opening<'_> {
         let known_end = next.or(summary.map(|summary| summary.end));
         // Nothing can show that it is not a copy from before a compaction.
         let stays_damaged = self.config.compact && summary.is_none() && slot.was_damaged;
-        if let Some(end) = known_end.filter(|end| self.is_sealed(*end))
+        let is_kept =
+            |end: &Offset| self.is_sealed(*end) || (file.len == 0 && self.may_skip_to(*end));
+        if let Some(end) = known_end.filter(is_kept)
             && (failure.is_some() || differs || stays_damaged || valid_bytes == 0)
         {
             let short = (walk.end < end).then_some(Damage::Short { end: walk.end, flushed: end });
@@ -224,6 +232,9 @@ impl Opening<'_> {
         is_unreadable: bool,
     ) {
         let segment = Segment::unknown(self.disk, self.name, candidate.base, self.now_ms);
+        if self.checkpointed.is_sole && self.epochs.latest().is_none() {
+            self.epochs.assign(LeaderEpoch(0), candidate.base);
+        }
         if let Some(summary) = candidate.summary {
             segment.expect(summary);
         }

@@ -205,10 +205,12 @@ impl<'a> Walk<'a> {
         }
         let before = self.epochs.of(known_end.plus(-1)).unwrap_or(LeaderEpoch(0));
         let stated = stated.filter(|stated| (before..=after).contains(stated));
-        let Some(epoch) = stated.or((before == after).then_some(after)) else {
-            return self.epochs.of(self.end).is_some()
-                && self.epochs.of(base_offset) == Some(after);
-        };
+        let certain = stated.or((before == after).then_some(after));
+        let is_checkpointed =
+            self.epochs.of(self.end).is_some() && self.epochs.of(base_offset) == Some(after);
+        // With the earlier epoch, no consumer's position appears to be truncated.
+        let may_assume = self.opening.checkpointed.is_sole && before < after && !is_checkpointed;
+        let Some(epoch) = certain.or(may_assume.then_some(before)) else { return is_checkpointed };
         self.epochs.truncate_from_end(known_end);
         self.epochs.assign(epoch, known_end);
         true

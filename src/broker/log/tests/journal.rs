@@ -56,6 +56,8 @@ enum Step {
     Commit,
     Reclaim,
     Checkpoint,
+    /// What a node does every second.
+    Check,
     Buffer(bool),
     /// A sync of one log's segments, as the background does it.
     Sync(usize),
@@ -69,8 +71,8 @@ enum Step {
     /// The next start loses power after this many writes or syncs.
     CrashTwice(u64, bool, u32),
     Restart,
-    /// The cluster reaches metadata level 4.
-    Upgrade,
+    /// The cluster reaches metadata level 4, or 5.
+    Upgrade(bool),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -79,6 +81,7 @@ fn step() -> impl Strategy<Value = Step> {
         10 => Just(Step::Commit),
         2 => Just(Step::Reclaim),
         1 => Just(Step::Checkpoint),
+        2 => Just(Step::Check),
         4 => prop::bool::weighted(0.8).prop_map(Step::Buffer),
         1 => (0..LOGS).prop_map(Step::Sync),
         1 => Just(Step::Kill),
@@ -89,7 +92,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (any::<u64>(), any::<bool>(), 0..8u32)
             .prop_map(|(seed, sync, after)| Step::CrashTwice(seed, sync, after)),
         1 => Just(Step::Restart),
-        1 => Just(Step::Upgrade),
+        2 => any::<bool>().prop_map(Step::Upgrade),
     ]
 }
 
@@ -104,6 +107,7 @@ struct World {
     directory: LogDirectory,
     models: [Model; LOGS],
     written: u16,
+    has_receipts: bool,
 }
 
 impl World {
@@ -116,6 +120,10 @@ impl World {
     fn step(&mut self, step: &Step) -> Option<()> {
         let logs: Vec<_> =
             (0..LOGS).map(|at| log(&self.directory, at).ok()).collect::<Option<_>>()?;
+        if self.has_receipts {
+            self.directory.enable_repair();
+            self.directory.enable_receipts();
+        }
         match *step {
             Step::Append(at, size) => {
                 self.written += 1;
@@ -138,6 +146,11 @@ impl World {
             }
             Step::Reclaim => self.directory.reclaim_journal().ok()?,
             Step::Checkpoint => self.directory.checkpoint().ok()?,
+            Step::Check => {
+                let rebuilt = self.directory.rebuilt_files();
+                self.directory.check_journal().ok()?;
+                assert_eq!(self.directory.rebuilt_files(), rebuilt);
+            }
             Step::Buffer(buffers) => self.directory.set_buffering(buffers).ok()?,
             Step::Sync(at) => {
                 logs[at].flush().ok()?;
@@ -168,7 +181,10 @@ impl World {
                 drop(LogDirectory::open(Arc::new(self.dir.clone())));
                 self.crash(!seed);
             }
-            Step::Upgrade => self.directory.enable_repair(),
+            Step::Upgrade(has_receipts) => {
+                self.directory.enable_repair();
+                self.has_receipts |= has_receipts;
+            }
             Step::Restart => {
                 self.directory.close().ok()?;
                 self.models.iter_mut().for_each(|model| model.durable = model.records.len());
@@ -210,7 +226,7 @@ proptest! {
     ) {
         let dir = SimDir::new();
         let directory = open(&dir, 48 << 10);
-        let mut world = World { dir, directory, models: Default::default(), written: 0 };
+        let mut world = World { dir, directory, models: Default::default(), written: 0, has_receipts: false };
         for step in &steps {
             if world.step(step).is_none() {
                 world.crash(seed);

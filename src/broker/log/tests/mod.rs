@@ -19,6 +19,7 @@ mod positions;
 mod producer_budget;
 mod root_files;
 mod rot;
+mod sole_replica;
 mod timestamps;
 mod transactions;
 mod undo;

@@ -339,9 +339,9 @@ fn a_lost_discard_entry_never_brings_back_truncated_records() {
 }
 
 #[test]
-fn a_damaged_journal_leaves_a_lost_tail_only_if_records_may_be_missing() {
+fn a_damaged_journal_leaves_a_damaged_range_only_if_records_are_missing() {
     // The header, and the frame of the second record.
-    for (position, kept, expected) in [(9, 0, "abc"), (8_212, 2, "abc"), (8_212, 0, "a")] {
+    for (position, kept, is_damaged) in [(9, 0, false), (8_212, 2, false), (8_212, 0, true)] {
         let dir = SimDir::new();
         let (directory, log) = start(&dir);
         write(&directory, &log, "abc").unwrap();
@@ -350,7 +350,9 @@ fn a_damaged_journal_leaves_a_lost_tail_only_if_records_may_be_missing() {
         dir.crash(0);
         dir.corrupt(JOURNAL, position, 1);
         let (_directory, log) = start(&dir);
-        assert_eq!((&*values(&log), log.lost_tail().is_some()), (expected, expected != "abc"));
+        assert_eq!((log.log_end_offset(), log.lost_tail()), (Offset(3), None));
+        assert_eq!(log.is_damaged(), is_damaged);
+        assert!(is_damaged || values(&log) == "abc");
     }
 }
 
@@ -412,8 +414,16 @@ fn every_sign_of_lost_records_is_logged() {
     let text = warnings(&|dir| copies_of("state").iter().for_each(|copy| dir.remove(copy)));
     assert!(text.contains("cannot confirm that a log directory is current"), "{text}");
     let text = warnings(&|dir| dir.remove("t-0"));
+    assert!(text.contains("re-creating it from the journal"), "{text}");
+    let text = warnings(&|dir| dir.remove(SEGMENT));
+    assert!(text.contains("a segment is missing or truncated"), "{text}");
+    let text = warnings(&|dir| {
+        start(dir).0.close().unwrap();
+        dir.remove("t-0");
+    });
     assert!(text.contains("was not re-created there"), "{text}");
     let text = warnings(&|dir| {
+        dir.remove(JOURNAL);
         dir.open("t-0/00000000000000000000.index", Open::OrCreate).unwrap();
         dir.remove(SEGMENT);
     });

@@ -157,7 +157,7 @@ impl Partitions {
         oldest.any(|scheduled| scheduled.elapsed() > HANG_TIMEOUT)
     }
 
-    /// Switches repair on at its metadata level, and applies the bound of the quarantine.
+    /// Enables repair and receipts at their metadata levels, and applies the bound of the quarantine.
     pub(super) fn configure_repair(&self, image: &MetadataImage) {
         let node = &self.config.node;
         let broker = image.config_map(&ConfigResource::broker(node.node_id));
@@ -167,6 +167,9 @@ impl Partitions {
         for (io, directory) in self.shared.io.iter().zip(self.directories()) {
             if image.supports_repair() {
                 directory.enable_repair();
+            }
+            if image.supports_receipts() {
+                directory.enable_receipts();
             }
             if io.quarantine_bytes.swap(bytes, Ordering::Relaxed) != bytes {
                 let own = Arc::clone(io);

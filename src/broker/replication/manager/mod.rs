@@ -1,6 +1,7 @@
 //! The replica manager: all replicas of this node. `reconcile` keeps them in line with the metadata.
 
 pub(super) mod directories;
+mod found;
 pub(super) mod log_reports;
 pub(super) mod moves;
 pub(super) mod reconcile;

@@ -15,15 +15,13 @@ use tracing::{error, warn};
 
 use super::{
     directories::{PendingLogs, PlaceError},
+    found::FoundLog,
     topic_configs::TopicConfigs,
 };
 use crate::{
     base::{HashSet, NodeId, Offset, PartitionIndex, TopicPartition},
     config::TopicConfig,
-    log::{
-        self, CreateError, Log, LogConfig, LogDirectory, LogError, Writer,
-        directory::ownership::KnownTopic,
-    },
+    log::{self, CreateError, Log, LogConfig, LogDirectory, LogError, Writer},
     metadata::{self, ConfigResourceType, MetadataDelta, MetadataImage},
     replication::{
         OpenError, Partition, Partitions,
@@ -178,26 +176,23 @@ impl Partitions {
     ) -> Result<(), OpenError> {
         let names = directory.found();
         let now_ms = self.config.clock.wall_ms();
-        let chunks: Vec<Vec<_>> = names
-            .chunks(OPEN_BATCH)
-            .map(|names| {
-                let config = |name: &String| {
-                    let topic = name.rsplit_once('-').map_or(name.as_str(), |(topic, _)| topic);
-                    (name.clone(), self.known_topic(image, name), configs.log(topic))
-                };
-                names.iter().map(config).collect()
-            })
-            .collect();
+        let describe = |name: &String| self.found_log(directory, image, configs, name);
+        let chunks: Vec<Vec<_>> =
+            names.chunks(OPEN_BATCH).map(|names| names.iter().map(describe).collect()).collect();
         let threads = configs.broker_config().num_recovery_threads_per_data_dir;
         let threads = usize::try_from(threads).unwrap_or(1).clamp(1, RECOVERY_THREADS_MAX);
         // The setting may exceed the directory's background threads.
         let pool = self.io_of(directory).background.sibling("recovery", threads);
-        let load = |chunk: Vec<(String, Option<KnownTopic>, Arc<LogConfig>)>| {
+        let load = |chunk: Vec<FoundLog>| {
             let (directories, directory) = (std::slice::from_ref(directory), Arc::clone(directory));
             with_space(&pool, directories, move || {
                 let opened = chunk.len();
-                for (name, known, config) in chunk {
-                    load_one(&directory, &name, known, config, now_ms);
+                for found in chunk {
+                    match found.load(&directory, now_ms) {
+                        // Recovery has logged any truncation, and the directory has logged its failure.
+                        Ok(()) | Err(LogError::Offline { .. }) => {}
+                        Err(error) => error!(log = found.name, %error, "a log could not be opened"),
+                    }
                 }
                 opened
             })
@@ -508,22 +503,5 @@ fn delete_logs(directory: &LogDirectory, gone: &[Arc<Partition>]) {
     errors.extend(directory.delete_all(&held).err());
     for error in errors {
         warn!(directory = directory.location(), %error, "logs could not be deleted");
-    }
-}
-
-fn load_one(
-    directory: &LogDirectory,
-    name: &str,
-    known: Option<KnownTopic>,
-    config: Arc<LogConfig>,
-    now_ms: i64,
-) {
-    let load = |is_own: bool| {
-        is_own.then(|| directory.load_without_expiry(name, config, now_ms)).transpose()
-    };
-    match directory.claim(name, known).and_then(load) {
-        // Recovery has logged any truncation, and the directory has logged its failure.
-        Ok(_) | Err(LogError::Offline { .. }) => {}
-        Err(error) => error!(log = name, %error, "a log could not be opened"),
     }
 }

@@ -106,8 +106,8 @@ impl Partitions {
         with_space(pool, &directories, put_away).await
     }
 
-    /// Of several logs of one replica the one counts that lies where the image says: another was
-    /// begun there while the directory of this one was offline. The others are kept aside.
+    /// Keeps one of several logs of a replica, normally the one in the directory that the image names.
+    /// They arise if an operator copies a log, or if one was re-created while its directory was offline.
     pub(in crate::replication) async fn set_doubles_aside(
         &self,
         image: &MetadataImage,
@@ -129,24 +129,29 @@ impl Partitions {
                     image.partition(id)
                 });
                 let assigned = partition.and_then(|partition| partition.directory(node));
-                let is_unused = |log: &Log| log.log_end_offset().0 == 0;
-                // An only replica that was re-created and never written to yields to the original.
+                let is_assigned =
+                    |one: &LogDirectory| one.meta().map(|it| it.directory_id) == assigned;
                 let is_only = partition.is_some_and(|partition| *partition.replicas == [node]);
-                let is_kept = if is_only && is_unused(&log) != is_unused(&of) {
-                    is_unused(&of)
+                let is_kept = if is_only && is_stand_in(&log, &of) != is_stand_in(&of, &log) {
+                    is_stand_in(&of, &log)
                 } else {
-                    directory.meta().map(|meta| meta.directory_id) == assigned
+                    is_assigned(directory)
+                        || (!is_assigned(&other) && log.log_end_offset() > of.log_end_offset())
                 };
                 let ((kept, log), stray) = if is_kept {
                     ((Arc::clone(directory), log), (other, of))
                 } else {
                     ((other, of), (Arc::clone(directory), log))
                 };
+                // The log that the node last used knows how far the partition had reached.
+                let lost = stray.1.lost_tail().filter(|lost| {
+                    is_only && !is_assigned(&kept) && lost.reached > log.log_end_offset()
+                });
+                aside.push((stray, lost.map(|lost| (Arc::clone(&log), lost))));
                 seen.insert(name, (kept, log));
-                aside.push(stray);
             }
         }
-        for (directory, log) in aside {
+        for ((directory, log), inherited) in aside {
             let (pool, directories) =
                 (&self.io_of(&directory).background, [Arc::clone(&directory)]);
             let set_aside = move || {
@@ -158,7 +163,8 @@ impl Partitions {
                      remove its directory (suffix -stray) once you are sure its records are not \
                      needed"
                 );
-                if let Err(error) = directory.set_aside(&log) {
+                let marked = inherited.map_or(Ok(()), |(kept, lost)| kept.mark_lost_tail(lost));
+                if let Err(error) = marked.and_then(|()| directory.set_aside(&log)) {
                     warn!(
                         log = log.name(), directory = location, %error,
                         "cannot set aside a stray log"
@@ -191,6 +197,14 @@ impl Partitions {
         }
         Ok(())
     }
+}
+
+/// Whether `log` was re-created for a missing `original`, and has accepted no records of its own since.
+fn is_stand_in(log: &Log, original: &Log) -> bool {
+    let start = log.log_start_offset();
+    let lacks_start = log.damaged_ranges().first().is_some_and(|it| it.offsets.start == start);
+    let is_unused = log.lost_tail().is_some() || log.log_end_offset() == original.log_end_offset();
+    log.log_end_offset().0 == 0 || (lacks_start && is_unused && !original.is_damaged())
 }
 
 #[cfg(test)]

@@ -101,6 +101,13 @@ async fn maintain(
                 let switch = move || drop(directory.set_buffering(buffers));
                 let Ok(()) = pool.run(switch).await else { return };
             }
+            if directory.is_journal_in_use() {
+                let directory = Arc::clone(directory);
+                // The directory logs a failure. A lack of space is retried at the next poll.
+                let Ok(()) = pool.run(move || drop(directory.check_journal())).await else {
+                    return;
+                };
+            }
             if directory.has_unsaved_producer_owners() {
                 let directory = Arc::clone(directory);
                 let Ok(()) = pool.run(move || directory.save_producer_owners()).await else {

@@ -120,9 +120,7 @@ impl FrameBuilder {
         let (header, rest) = frame.split_at_mut(FRAME_HEADER_BYTES);
         let (entries, padding) = rest.split_at_mut(entries_bytes);
         padding.fill(0);
-        header[..8].copy_from_slice(&salt.to_be_bytes());
-        header[8..12].copy_from_slice(&(entries_bytes as u32).to_be_bytes());
-        header[12..].copy_from_slice(&crc_fast::crc32_iscsi(entries).to_be_bytes());
+        header.copy_from_slice(&frame_header(salt, entries));
         frame
     }
 
@@ -165,6 +163,15 @@ impl FrameBuilder {
 /// The size of a frame on disk.
 pub(super) const fn frame_bytes(entries_bytes: usize) -> usize {
     (FRAME_HEADER_BYTES + entries_bytes).next_multiple_of(BLOCK_BYTES)
+}
+
+/// The header of a frame with these entries.
+pub(super) fn frame_header(salt: u64, entries: &[u8]) -> [u8; FRAME_HEADER_BYTES] {
+    let mut header = [0; FRAME_HEADER_BYTES];
+    header[..8].copy_from_slice(&salt.to_be_bytes());
+    header[8..12].copy_from_slice(&(entries.len() as u32).to_be_bytes());
+    header[12..].copy_from_slice(&crc_fast::crc32_iscsi(entries).to_be_bytes());
+    header
 }
 
 /// The length and CRC of a frame's entries, if `header` starts a frame with this salt.

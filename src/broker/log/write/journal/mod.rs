@@ -13,10 +13,14 @@
 //! - Before a segment's bytes are replaced or its name is reused, a durable discard entry cancels
 //!   the journal's entries for it.
 //! - A generation or a discard entry takes effect only once the file's [`Anchor`] records it.
+//! - No commit writes to a file that has lost its name or its end (`guard`).
 
 mod format;
+mod guard;
+mod receipts;
 mod replay;
 mod survey;
+mod targets;
 mod writer;
 
 use std::sync::{
@@ -28,7 +32,7 @@ use parking_lot::Mutex;
 use rand::{SeedableRng as _, rngs::SmallRng};
 use serde::{Deserialize, Serialize};
 
-pub(in crate::log) use self::survey::inspect;
+pub(in crate::log) use self::survey::{Survey, inspect};
 use self::{
     format::{BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder},
     writer::{Generation, JournaledLog, Writer, sync, write},
@@ -79,6 +83,9 @@ pub(in crate::log) struct Journal {
     /// Held while a retired file is reclaimed. Taken before `writer`.
     reclaiming: Mutex<()>,
     is_enabled: AtomicBool,
+    /// Whether new generations get receipts.
+    has_receipts: AtomicBool,
+    has_active: AtomicBool,
     has_retired: AtomicBool,
     /// How full the active file is.
     fill_percent: AtomicU64,
@@ -105,6 +112,11 @@ impl Anchor {
     const fn new(generation: u64, salt: u64) -> Self {
         Self { generation, salt, end: 0, discards: 0, cache_id: None }
     }
+
+    /// Whether the writes that were not synced have survived, given the current page cache.
+    fn is_cached(&self, cache_id: Option<u128>) -> bool {
+        cache_id.is_some() && self.cache_id == cache_id
+    }
 }
 
 impl Journal {
@@ -112,12 +124,16 @@ impl Journal {
     fn publish(&self, writer: &Writer) {
         let active_bytes = writer.active.as_ref().map_or(0, |active| active.end);
         self.fill_percent.store(active_bytes * 100 / writer.file_bytes.max(1), Ordering::Relaxed);
+        self.has_active.store(writer.active.is_some(), Ordering::Release);
         self.has_retired.store(writer.retired.is_some(), Ordering::Release);
     }
 }
 
-/// Removes the files in this order, each durably.
+/// Removes the files in this order, each durably, and all receipts.
 fn remove_files(disk: &Disk, slots: impl IntoIterator<Item = usize>) -> Result<(), LogError> {
+    for path in receipts::FILES {
+        disk.run(Operation::Remove, path, |dir| dir.remove_file(path))?;
+    }
     slots.into_iter().try_for_each(|slot| {
         disk.run(Operation::Remove, FILES[slot], |dir| {
             dir.remove_file(FILES[slot])?;
@@ -155,7 +171,7 @@ impl Disk {
         }
         self.check()?;
         let _critical = self.critical()?;
-        writer.frame.discard(log, below);
+        writer.discard(log, below);
         let (slot, end) = writer.write_frame(self).map(|active| (active.slot, active.end))?;
         writer.anchor(self)?;
         if let Some(anchor) = &mut self.state().journal[slot] {
@@ -209,6 +225,11 @@ impl LogDirectory {
         Ok(())
     }
 
+    /// Allows the receipts of metadata level 5, from the next generation on. Does no I/O.
+    pub(crate) fn enable_receipts(&self) {
+        self.disk.journal.has_receipts.store(true, Ordering::Release);
+    }
+
     /// Sets the most unflushed bytes of one log that a commit takes. Does no I/O.
     pub(crate) fn set_journal_append_max(&self, bytes: u64) {
         self.disk.journal.append_max_bytes.store(bytes.min(APPEND_MAX_BYTES), Ordering::Relaxed);
@@ -227,8 +248,12 @@ impl LogDirectory {
     #[doc(hidden)]
     pub fn commit(&self, logs: &[Arc<Log>]) -> Result<Vec<bool>, LogError> {
         let (disk, journal) = (&*self.disk, &self.disk.journal);
-        let mut writer = journal.writer.lock();
         let mut is_durable = vec![false; logs.len()];
+        match self.replace_detached_journal() {
+            Err(error) if error.is_no_space() => return Ok(is_durable),
+            checked => checked?,
+        }
+        let mut writer = journal.writer.lock();
         let mut remaining = logs.iter().enumerate().filter(|(_, log)| self.stores(log)).peekable();
         let full_bytes = ENTRIES_MAX_BYTES - APPEND_MAX_BYTES as usize - ENTRY_OVERHEAD_MAX_BYTES;
         while remaining.peek().is_some()

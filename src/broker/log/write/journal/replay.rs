@@ -1,80 +1,60 @@
 //! Replays the journal after a crash, before any log is opened.
 //!
-//! The valid append entries (`survey`) are written to their segments. Each log's recovery point is
-//! then raised to the end of its entries, so that its recovery notices whatever is still missing.
+//! The valid append entries (`survey`) are written to their segments (`targets`), in whichever log
+//! directory those are now. Each log's recovery point is then raised to the end of its entries, so
+//! that its recovery notices whatever is still missing.
+//!
 //! Replay is idempotent, and records every loss before it removes the journal, so it may crash at any
 //! point.
 
-use std::{collections::BTreeMap, io::IoSlice, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tracing::{error, info, warn};
 
 use super::{
     FILES,
-    format::{Entry, Place},
+    format::Entry,
+    receipts::Summary,
     remove_files,
-    survey::Survey,
+    survey::{Survey, Surveyed},
+    targets::Targets,
 };
 use crate::{
     base::{Offset, TopicId},
     log::{
-        directory::{LogDirectory, inventory::ExpectedLog, is_log_name},
+        directory::{LogDirectory, inventory::ExpectedLog, is_log_name, relocation::Relocations},
         error::{Damage, LogError, Operation},
-        fs::{
-            dir::{File, Open},
-            disk::Disk,
-        },
-        segment::{Kind, header, path},
+        segment::header,
     },
 };
 
-/// A segment's `.log` file that replay writes to.
-struct Target {
-    /// The key in the directory's handle cache.
-    id: u64,
-    path: String,
-    len_bytes: u64,
-}
-
-impl Target {
-    fn file(&self, disk: &Disk) -> Result<Arc<dyn File>, LogError> {
-        disk.handle((self.id, Kind::Log as u8), || self.path.clone(), Open::Existing)
-    }
-
-    /// Returns false if the bytes before `position` are gone, although they were synced.
-    fn write(&mut self, disk: &Disk, position: u64, data: &[u8]) -> Result<bool, LogError> {
-        if position > self.len_bytes {
-            return Ok(false);
-        }
-        let file = self.file(disk)?;
-        let write = |_: &_| file.write_at(position, &mut [IoSlice::new(data)]);
-        disk.run(Operation::Write, &self.path, write)?;
-        self.len_bytes = self.len_bytes.max(position + data.len() as u64);
-        Ok(true)
-    }
-}
-
 /// A log that has valid entries.
-struct Journaled {
+struct Journaled<'a> {
     topic_id: TopicId,
-    /// False if the log is gone, or another has taken its name.
-    exists: bool,
+    /// `None` if the log is gone, or another has taken its name.
+    targets: Option<Targets<'a>>,
     /// The offset after its last entry.
     reached: Offset,
     /// The frame of its last entry.
     last_frame: usize,
-    /// By base offset. `None` if the file is gone.
-    segments: BTreeMap<Offset, Option<Target>>,
+    /// Whether a receipt names it for a frame that is lost.
+    has_lost_entry: bool,
 }
 
-type JournaledLogs = BTreeMap<String, Journaled>;
+/// The replay of one directory's journal.
+struct Replay<'a> {
+    directory: &'a LogDirectory,
+    survey: &'a Survey,
+    relocations: &'a Relocations<'a>,
+    logs: BTreeMap<String, Journaled<'a>>,
+}
 
 impl LogDirectory {
-    /// Restores the journaled appends to their segments, syncs those, and removes the journal.
-    pub(in crate::log) fn replay_journal(&mut self, has_state: bool) -> Result<(), LogError> {
-        let disk = Arc::clone(&self.disk);
+    /// Reads the journal while the directory opens, and changes nothing.
+    pub(in crate::log) fn survey_journal(&self) -> Result<Survey, LogError> {
+        let disk = &*self.disk;
         // A clean shutdown removes the journal, so any file is stale then.
-        let anchors = (has_state || self.was_clean()).then(|| disk.state().journal);
+        let anchors = (self.found.has_state || self.was_clean()).then(|| disk.state().journal);
         let survey =
             disk.run(Operation::Read, "ottla-journal.*", |dir| Survey::read(dir, anchors))?;
         for (&slot, &(position, cause)) in &survey.damage {
@@ -92,20 +72,53 @@ impl LogDirectory {
                  harmless; if the disk damaged it, the newest records may be missing"
             );
         }
-        let logs = self.restore(&survey)?;
-        self.record_ends(&logs, has_state)?;
-        if let Some(gap) = survey.last_gap {
-            self.record_gap(&logs, gap)?;
-        }
-        disk.update_state(|state| (state.journal, state.may_buffer) = ([None; 2], false))?;
-        survey.damage.keys().try_for_each(|slot| disk.quarantine(FILES[*slot]))?;
-        remove_files(&disk, survey.existing)
+        Ok(survey)
     }
 
-    fn restore(&self, survey: &Survey) -> Result<JournaledLogs, LogError> {
+    /// Restores the journaled appends to their segments, syncs those, and removes the journal.
+    pub(in crate::log) fn replay_journal(
+        &self,
+        survey: &Survey,
+        relocations: &Relocations<'_>,
+    ) -> Result<(), LogError> {
         let disk = &*self.disk;
-        let (mut logs, mut buffer, mut bytes) = (JournaledLogs::new(), Vec::new(), 0);
-        for (frame_index, frame) in survey.frames.iter().enumerate() {
+        let mut replay = Replay { directory: self, survey, relocations, logs: BTreeMap::new() };
+        let bytes = replay.restore()?;
+        let mut segments = 0;
+        // This directory comes last, because logs are often moved off a disk that is failing.
+        for home in relocations.homes(self).into_iter().rev() {
+            segments += replay.sync(home)?;
+        }
+        if segments > 0 {
+            info!(directory = disk.location(), segments, bytes, "replayed the journal");
+        }
+        let has_unused_entries = replay.record_missing_logs();
+        if let Some(gap) = survey.last_gap {
+            replay.record_gap(gap)?;
+        }
+        disk.update_state(|state| (state.journal, state.may_buffer) = ([None; 2], false))?;
+        for &slot in &survey.existing {
+            if has_unused_entries || survey.damage.contains_key(&slot) {
+                disk.quarantine(FILES[slot])?;
+            }
+        }
+        remove_files(disk, survey.existing.iter().copied())
+    }
+}
+
+impl<'a> Replay<'a> {
+    /// Writes the valid entries to their segments, and returns their size.
+    fn restore(&mut self) -> Result<usize, LogError> {
+        let (disk, survey) = (&*self.directory.disk, self.survey);
+        let (mut buffer, mut bytes) = (Vec::new(), 0);
+        for (at, frame) in survey.frames.iter().enumerate() {
+            let frame = match frame {
+                Surveyed::Intact(frame) => frame,
+                Surveyed::Lost(summaries) => {
+                    self.note_lost(at, summaries)?;
+                    continue;
+                }
+            };
             let file = FILES[frame.slot];
             let entries = frame
                 .read(&mut buffer)
@@ -113,106 +126,129 @@ impl LogDirectory {
                 .ok_or_else(|| disk.corrupt(file, frame.position, Damage::Journal))?;
             for (index, entry) in entries.into_iter().enumerate() {
                 let Entry::Append(place, data) = entry else { continue };
-                if !survey.is_valid((frame_index, index), &place) {
+                if !survey.is_valid((at, index), place.log, place.base) {
                     continue;
                 }
-                let log = self.journaled(&mut logs, &place)?;
-                (log.reached, log.last_frame) = (log.reached.max(end_offset(data)), frame_index);
-                if let Some(Some(target)) = log.segments.get_mut(&place.base)
-                    && target.write(disk, u64::from(place.position), data)?
-                {
-                    bytes += data.len();
+                let end = end_offset(data);
+                let log = self.advance(place.log, place.topic_id, end, at)?;
+                let follows_loss = log.has_lost_entry || survey.last_gap.is_some();
+                if let Some(targets) = &mut log.targets {
+                    bytes += targets.write(&place, data, end, follows_loss)?;
                 }
             }
         }
-        let targets: Vec<_> =
-            logs.values().flat_map(|log| log.segments.values()).flatten().collect();
-        let is_synced = disk.sync_together(targets.len())?;
-        for target in &targets {
-            if !is_synced {
-                let file = target.file(disk)?;
-                disk.run(Operation::Sync, &target.path, |_| file.sync_data())?;
-            }
-            disk.forget(target.id);
-        }
-        if !targets.is_empty() {
-            let segments = targets.len();
-            info!(directory = disk.location(), segments, bytes, "replayed the journal");
-        }
-        Ok(logs)
+        Ok(bytes)
     }
 
-    /// The log of an entry, after looking for the entry's segment.
-    fn journaled<'a>(
-        &self,
-        logs: &'a mut JournaledLogs,
-        place: &Place<'_>,
-    ) -> Result<&'a mut Journaled, LogError> {
-        let Place { log: name, topic_id, base, .. } = *place;
-        if logs.get(name).is_none_or(|log| log.topic_id != topic_id) {
-            let is_log = is_log_name(name) && !name.contains('/');
-            let exists = is_log && self.is_same_log(name, topic_id)?;
+    fn note_lost(&mut self, frame: usize, summaries: &[Summary]) -> Result<(), LogError> {
+        for (index, summary) in summaries.iter().enumerate() {
+            if let Summary::Append { log, topic_id, end } = summary
+                && self.survey.is_valid((frame, index), log, end.plus(-1))
+            {
+                self.advance(log, *topic_id, *end, frame)?.has_lost_entry = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that a frame made a log durable up to `end`.
+    fn advance(
+        &mut self,
+        name: &str,
+        topic_id: TopicId,
+        end: Offset,
+        frame: usize,
+    ) -> Result<&mut Journaled<'a>, LogError> {
+        if self.logs.get(name).is_none_or(|log| log.topic_id != topic_id) {
             // A log can get its topic ID late, and the files that were written still need a sync.
-            let segments = logs.remove(name).filter(|_| exists).map(|log| log.segments);
-            let (reached, segments) = (Offset::ZERO, segments.unwrap_or_default());
-            let log = Journaled { topic_id, exists, reached, last_frame: 0, segments };
-            logs.insert(name.to_owned(), log);
+            let written = self.logs.remove(name).and_then(|log| log.targets);
+            let home = self.find(name, topic_id)?;
+            let targets = home.map(|home| written.unwrap_or_else(|| Targets::new(home)));
+            let log =
+                Journaled { topic_id, targets, reached: end, last_frame: 0, has_lost_entry: false };
+            self.logs.insert(name.to_owned(), log);
         }
-        let log = logs.get_mut(name).expect("it was inserted");
-        if log.exists && !log.segments.contains_key(&base) {
-            let path = path(name, base, Kind::Log.suffix());
-            let len_bytes = self.disk.run_optional(Operation::Open, &path, |dir| {
-                dir.open(&path, Open::Existing)?.len_bytes()
-            })?;
-            let id = self.disk.next_id();
-            log.segments.insert(base, len_bytes.map(|len_bytes| Target { id, path, len_bytes }));
-        }
+        let log = self.logs.get_mut(name).expect("it was inserted");
+        (log.reached, log.last_frame) = (log.reached.max(end), frame);
         Ok(log)
     }
 
-    /// Records how far each log was flushed. Only a directory with a state knows which of the missing
-    /// logs were deleted.
-    fn record_ends(&mut self, logs: &JournaledLogs, has_state: bool) -> Result<(), LogError> {
-        let points = &mut self.found.recovery_points;
-        for (name, log) in logs {
-            let mut state = self.disk.state();
-            if log.exists {
-                let point = points.entry(name.clone()).or_default();
-                *point = log.reached.max(*point);
-            } else if has_state && !state.released.contains(name) {
-                state.lost.insert(name.clone(), ExpectedLog::new(log.topic_id, log.reached));
-            }
-        }
-        self.disk.write_checkpoint(&self.disk.recovery_points, || points.clone())
+    /// The directory with the log to which this journal's entries belong.
+    fn find(&self, name: &str, topic_id: TopicId) -> Result<Option<&'a LogDirectory>, LogError> {
+        let home = self.relocations.home(self.directory, name);
+        let Some(home) = home.filter(|_| is_log_name(name) && !name.contains('/')) else {
+            return Ok(None);
+        };
+        Ok(home.is_same_log(name, topic_id)?.then_some(home))
     }
 
-    /// Records which logs may have lost records with the frames that are missing before `gap`.
-    fn record_gap(&self, logs: &JournaledLogs, gap: usize) -> Result<(), LogError> {
-        let disk = &*self.disk;
+    /// Syncs the logs in `home` and raises their recovery points. Returns the number of segments.
+    fn sync(&self, home: &LogDirectory) -> Result<usize, LogError> {
+        let disk = &*home.disk;
+        let logs = self.logs.iter().filter_map(|(name, log)| {
+            let targets = log.targets.as_ref().filter(|it| Arc::ptr_eq(&it.home.disk, &home.disk));
+            Some((name, log.reached, targets?))
+        });
+        let segments = logs.clone().map(|(.., targets)| targets.count()).sum();
+        let is_synced = disk.sync_together(segments)?;
+        logs.clone().try_for_each(|(.., targets)| targets.close(is_synced))?;
+        if !self.survey.damage.is_empty() {
+            // The page cache may have the only copy of what the journal has lost.
+            disk.sync_volume()?;
+        }
+        // If this start is interrupted, the next one hands the former directory's points over again.
+        for disk in [disk, &*self.directory.disk] {
+            let ends = logs.clone().map(|(name, end, _)| (name.clone(), end));
+            disk.raise(&disk.recovery_points, ends.collect())?;
+        }
+        Ok(segments)
+    }
+
+    /// Records the logs that have entries but are gone, and returns whether there are any. Only a
+    /// directory with a state knows which of them were deleted.
+    fn record_missing_logs(&self) -> bool {
+        let (directory, mut has_any) = (self.directory, false);
+        for (name, log) in self.logs.iter().filter(|(_, log)| log.targets.is_none()) {
+            let mut state = directory.disk.state();
+            if directory.found.has_state && !state.released.contains(name) {
+                state.lost.insert(name.clone(), ExpectedLog::new(log.topic_id, log.reached));
+                has_any = true;
+                error!(
+                    log = name, directory = directory.location(), end = %log.reached,
+                    "cannot replay records whose log was replaced or is in use elsewhere; keeping \
+                     the journal in the quarantine. Check the partition with `ottla topic damage`"
+                );
+            }
+        }
+        has_any
+    }
+
+    /// Records which logs may have lost records with the unknown frames before `gap`.
+    fn record_gap(&self, gap: usize) -> Result<(), LogError> {
+        let (directory, disk) = (self.directory, &*self.directory.disk);
         let cache_id = disk.run(Operation::Read, "", |dir| Ok(dir.cache_id()))?;
         let anchor = disk.state().journal.into_iter().flatten().next();
-        let is_cached = cache_id.is_some() && anchor.is_some_and(|it| it.cache_id == cache_id);
-        if is_cached && !disk.state().may_buffer {
+        if anchor.is_some_and(|anchor| anchor.is_cached(cache_id)) && !disk.state().may_buffer {
             info!(
                 directory = disk.location(),
                 "the volume stayed mounted, so the segments have the records that the journal lost"
             );
-            return disk.sync_volume();
+            return Ok(());
         }
         // An entry after the gap gives the log's end, and recovery validates everything below that.
-        let mut names = self.found();
-        names.retain(|name| logs.get(name).is_none_or(|log| log.last_frame < gap));
+        let mut logs = self.relocations.logs_of(directory);
+        logs.retain(|(name, _)| self.logs.get(name).is_none_or(|log| log.last_frame < gap));
         error!(
             directory = disk.location(),
-            logs = names.len(),
+            logs = logs.len(),
             "the damaged journal may have held acknowledged records; the affected replicas count as \
              incomplete until they have caught up with a leader"
         );
-        let mut state = disk.state();
-        for name in names {
-            state.lost.entry(name).or_insert(ExpectedLog::new(TopicId::NONE, Offset::ZERO));
+        for (name, home) in logs {
+            let unknown = ExpectedLog::new(TopicId::NONE, Offset::ZERO);
+            home.disk.state().lost.entry(name).or_insert(unknown);
         }
-        Ok(())
+        self.relocations.homes(directory).iter().try_for_each(|home| home.disk.write_state())
     }
 }
 

@@ -1,19 +1,21 @@
 //! Finds the journal's intact frames, and decides which of them are safe to replay. Only reads.
 //!
-//! A *gap* is a place where synced frames are missing. It shows as a later intact frame, or as a file
-//! that ends before its [`Anchor`] or its successor's header says.
+//! Synced frames are missing if a later frame is intact, or if a file ends before its [`Anchor`], its
+//! successor's header or its `receipts` state. Missing frames without receipts are a *gap*: they may
+//! have had entries for any log.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
 
 use super::{
-    Anchor, FILES,
+    ALL_SEGMENTS, Anchor, FILES,
     format::{
-        BLOCK_BYTES, Entry, FRAME_HEADER_BYTES, Header, Place, decode_entry, decode_frame_header,
+        BLOCK_BYTES, Entry, FRAME_HEADER_BYTES, Header, decode_entry, decode_frame_header,
         frame_bytes,
     },
+    receipts::{Receipts, Summary},
 };
 use crate::{
-    base::Offset,
+    base::{Offset, TopicId},
     log::fs::dir::{Dir, File, Open, is_media_error},
 };
 
@@ -45,14 +47,34 @@ impl Frame {
     }
 }
 
+/// A frame that was synced.
+pub(super) enum Surveyed {
+    Intact(Frame),
+    /// Only its receipt remains.
+    Lost(Vec<Summary>),
+}
+
+/// The pass over one file.
+struct Scan {
+    slot: usize,
+    anchor: Anchor,
+    receipts: Receipts,
+    /// Whether no acknowledged frame can follow the last receipt.
+    has_all_receipts: bool,
+    /// The number of discard entries so far that the anchor counts.
+    discards: u64,
+}
+
 /// The index of a frame in [`Survey::frames`], and of an entry in that frame.
 pub(super) type Sequence = (usize, usize);
 
 /// What the journal's files contain.
 #[derive(Default)]
-pub(super) struct Survey {
+pub(in crate::log) struct Survey {
+    /// The logs with entries, except those whose entries are all cancelled.
+    pub(in crate::log) logs: BTreeMap<String, TopicId>,
     /// Oldest first.
-    pub(super) frames: Vec<Frame>,
+    pub(super) frames: Vec<Surveyed>,
     /// The index of the first frame after the last gap.
     pub(super) last_gap: Option<usize>,
     /// The position and cause of each file's first damage, by slot.
@@ -103,11 +125,17 @@ impl Survey {
         {
             older.end = newer.previous_bytes;
         }
+        let (cache_id, newest) = (dir.cache_id(), sources.last().map(|(slot, ..)| *slot));
         for (slot, exists, file, _, anchor) in sources {
             survey.existing.extend(exists.then_some(slot));
-            if let Some(anchor) = anchor {
-                survey.scan(slot, file.as_ref(), anchor)?;
-            }
+            let Some(anchor) = anchor else { continue };
+            let receipts = Receipts::read(dir, slot, anchor.salt);
+            // The anchor of a retired file has its final length.
+            let is_retired = anchors.is_some() && Some(slot) != newest;
+            let has_all_receipts =
+                is_retired || (receipts.is_terminated && anchor.is_cached(cache_id));
+            let scan = Scan { slot, anchor, receipts, has_all_receipts, discards: 0 };
+            survey.scan(scan, file.as_ref())?;
         }
         if has_lost_header {
             survey.last_gap = Some(survey.frames.len());
@@ -118,15 +146,11 @@ impl Survey {
         Ok(survey)
     }
 
-    fn scan(
-        &mut self,
-        slot: usize,
-        file: Option<&Arc<dyn File>>,
-        anchor: Anchor,
-    ) -> io::Result<()> {
+    fn scan(&mut self, mut scan: Scan, file: Option<&Arc<dyn File>>) -> io::Result<()> {
+        let Scan { slot, anchor, .. } = scan;
         let len_bytes = file.map_or(Ok(0), |file| file.len_bytes())?;
         let (mut position, mut end) = (BLOCK_BYTES as u64, BLOCK_BYTES as u64);
-        let (mut buffer, mut discards, mut errors) = (Vec::new(), 0, 0);
+        let (mut buffer, mut errors) = (Vec::new(), 0);
         let mut is_end_unreadable = false;
         while let Some(file) = file.filter(|_| position < len_bytes && errors < READ_ERRORS_MAX) {
             let frame = Frame { slot, position, file: Arc::clone(file), salt: anchor.salt };
@@ -138,44 +162,90 @@ impl Survey {
                 continue;
             };
             if position != end {
-                self.add_gap(slot, end);
+                self.add_missing(&mut scan, end..position);
             }
             for (index, entry) in entries.into_iter().enumerate() {
-                let Entry::Discard { log, below } = entry else { continue };
-                discards += u64::from(position < anchor.end);
-                let of_log = self.discards.entry(log.to_owned()).or_default();
-                of_log.retain(|(_, earlier)| *earlier > below);
-                of_log.push(((self.frames.len(), index), below));
+                match entry {
+                    Entry::Append(place, _) => self.add_append(place.log, place.topic_id),
+                    Entry::Discard { log, below } => {
+                        self.add_discard(&mut scan, (position, index), log, below);
+                    }
+                }
             }
-            self.frames.push(frame);
+            self.frames.push(Surveyed::Intact(frame));
             position += frame_bytes(buffer.len()) as u64;
             (end, is_end_unreadable) = (position, false);
         }
-        if end < anchor.end || is_end_unreadable {
-            self.add_gap(slot, end);
-        } else if file.is_some_and(|file| starts_frame(&**file, end, anchor.salt)) {
+        let is_partial = file.is_some_and(|file| starts_frame(&**file, end, anchor.salt));
+        // If a block without a frame remains, the file has lost only its unused part.
+        let is_truncated = len_bytes < scan.receipts.journal_bytes
+            && (is_partial || len_bytes < end + BLOCK_BYTES as u64);
+        let synced = anchor.end.max(scan.receipts.end());
+        if end < synced || is_end_unreadable || is_truncated {
+            let known_end = if scan.has_all_receipts { synced } else { u64::MAX };
+            self.add_missing(&mut scan, end..known_end.max(end));
+        } else if is_partial {
             self.incomplete = Some((slot, end));
         }
-        if discards < anchor.discards {
+        if scan.discards < anchor.discards {
             self.first_safe = self.last_gap.unwrap_or(self.frames.len());
         }
         Ok(())
     }
 
-    fn add_gap(&mut self, slot: usize, position: u64) {
-        self.last_gap = Some(self.frames.len());
-        self.damage.entry(slot).or_insert((position, "synced entries are damaged or missing"));
+    /// Replaces the missing frames in `bytes` by their receipts. The others are a gap.
+    fn add_missing(&mut self, scan: &mut Scan, bytes: Range<u64>) {
+        let cause = "synced entries are damaged or missing";
+        self.damage.entry(scan.slot).or_insert((bytes.start, cause));
+        let is_gap = scan.receipts.end() < bytes.end;
+        for (position, summaries) in scan.receipts.take(bytes).collect::<Vec<_>>() {
+            for (index, summary) in summaries.iter().enumerate() {
+                match summary {
+                    Summary::Append { log, topic_id, .. } => self.add_append(log, *topic_id),
+                    Summary::Discard { log, below } => {
+                        self.add_discard(scan, (position, index), log, *below);
+                    }
+                }
+            }
+            self.frames.push(Surveyed::Lost(summaries));
+        }
+        if is_gap {
+            self.last_gap = Some(self.frames.len());
+        }
     }
 
-    /// Whether it is certain that no later discard entry cancels this append entry.
-    pub(super) fn is_valid(&self, sequence: Sequence, place: &Place<'_>) -> bool {
-        let mut discards = self.discards.get(place.log).into_iter().flatten();
+    fn add_append(&mut self, log: &str, topic_id: TopicId) {
+        if self.logs.get(log) != Some(&topic_id) {
+            self.logs.insert(log.to_owned(), topic_id);
+        }
+    }
+
+    /// Adds the entry at `index` of the next frame, which is at `position`.
+    fn add_discard(
+        &mut self,
+        scan: &mut Scan,
+        (position, index): (u64, usize),
+        log: &str,
+        below: Offset,
+    ) {
+        scan.discards += u64::from(position < scan.anchor.end);
+        let of_log = self.discards.entry(log.to_owned()).or_default();
+        of_log.retain(|(_, earlier)| *earlier > below);
+        of_log.push(((self.frames.len(), index), below));
+        if below == ALL_SEGMENTS {
+            self.logs.remove(log);
+        }
+    }
+
+    /// Whether it is certain that no later discard entry cancels an append to the segment with `offset`.
+    pub(super) fn is_valid(&self, sequence: Sequence, log: &str, offset: Offset) -> bool {
+        let mut discards = self.discards.get(log).into_iter().flatten();
         sequence.0 >= self.first_safe
-            && !discards.any(|(later, below)| *later > sequence && place.base < *below)
+            && !discards.any(|(later, below)| *later > sequence && offset < *below)
     }
 }
 
-fn starts_frame(file: &dyn File, position: u64, salt: u64) -> bool {
+pub(super) fn starts_frame(file: &dyn File, position: u64, salt: u64) -> bool {
     let mut found = [0; size_of::<u64>()];
     file.read_at(position, &mut found).is_ok() && found == salt.to_be_bytes()
 }

@@ -2,8 +2,8 @@
 
 use std::{
     collections::BTreeMap,
-    io::IoSlice,
-    sync::{Arc, Weak},
+    io::{self, IoSlice},
+    sync::{Arc, Weak, atomic::Ordering},
 };
 
 use rand::{RngExt as _, rngs::SmallRng};
@@ -12,14 +12,15 @@ use super::{
     Anchor, Bug, FILES,
     format::{BLOCK_BYTES, FrameBuilder, Header, Place},
     is_planted,
+    receipts::{self, ReceiptWriter, Summary},
 };
 use crate::{
     base::Offset,
     log::{
-        directory::space::unless_no_space,
+        directory::space::{is_no_space, unless_no_space},
         error::{LogError, Operation},
         fs::{
-            dir::{Dir, File},
+            dir::{Dir, File, is_attached},
             disk::Disk,
         },
         partition::Log,
@@ -43,17 +44,24 @@ pub(super) struct Writer {
     pub(super) active: Option<Generation>,
     pub(super) retired: Option<Generation>,
     pub(super) frame: FrameBuilder,
+    /// The entries of `frame`, for its receipt.
+    summaries: Vec<Summary>,
 }
 
 /// One use of a file.
 #[derive(Debug)]
 pub(super) struct Generation {
     pub(super) slot: usize,
-    salt: u64,
+    pub(super) salt: u64,
     pub(super) end: u64,
+    /// The position of the newest frame, and of the one that was the newest at the last check.
+    pub(super) newest_frame: Option<u64>,
+    pub(super) checked_frame: Option<u64>,
     pub(super) logs: BTreeMap<Arc<str>, JournaledLog>,
     /// Whether its [`Anchor`] is durable.
     is_anchored: bool,
+    /// `None` below metadata level 5, and after a receipt has lacked space.
+    pub(super) receipts: Option<ReceiptWriter>,
 }
 
 /// A log that has entries in a generation.
@@ -117,13 +125,27 @@ impl Writer {
         let (file, _) = self.files[slot].as_ref().expect("the file is open");
         write(disk, slot, &**file, 0, FrameBuilder::default().padded(&header, BLOCK_BYTES))?;
         let (end, logs) = (BLOCK_BYTES as u64, BTreeMap::new());
-        self.active = Some(Generation { slot, salt, end, logs, is_anchored: false });
+        let mut receipts = None;
+        if disk.journal.has_receipts.load(Ordering::Acquire) {
+            receipts = write_receipts(disk, slot, |dir| ReceiptWriter::create(dir, slot))?;
+        }
+        self.active = Some(Generation {
+            slot,
+            salt,
+            end,
+            newest_frame: None,
+            checked_frame: None,
+            logs,
+            is_anchored: false,
+            receipts,
+        });
         self.next_generation += 1;
         Ok(())
     }
 
     /// Writes and syncs the frame that was built. If that lacks space, the next frame takes its place.
     pub(super) fn write_frame(&mut self, disk: &Disk) -> Result<&mut Generation, LogError> {
+        let summaries = std::mem::take(&mut self.summaries);
         self.activate(disk).inspect_err(|_| self.frame.truncate(0))?;
         let active = self.active.as_mut().expect("a generation is active");
         let (file, len_bytes) = self.files[active.slot].as_mut().expect("the file is open");
@@ -134,17 +156,24 @@ impl Writer {
         let frame = self.frame.finish(active.salt);
         let frame_bytes = frame.len() as u64;
         write(disk, active.slot, &**file, active.end, frame)?;
+        active.newest_frame = Some(active.end);
         active.end += frame_bytes;
         if active.end > *len_bytes {
             let step = active.end.min(PREALLOCATE_MAX_BYTES);
             // Zeros would only double the writes of frames that are about as large as a step.
             let step = if frame_bytes * 4 <= step { step } else { 0 };
             let zeros = self.frame.padded(&[], step as usize);
-            unless_no_space(write(disk, active.slot, &**file, active.end, zeros))?;
-            *len_bytes = active.end + step;
+            let extended = write(disk, active.slot, &**file, active.end, zeros);
+            *len_bytes = active.end + if extended.is_ok() { step } else { 0 };
+            unless_no_space(extended)?;
         }
         if !skips_sync {
             sync(disk, active.slot, &**file)?;
+        }
+        if let Some(mut receipts) = active.receipts.take() {
+            let (salt, lengths) = (active.salt, (active.end, *len_bytes));
+            let write = |_: &dyn Dir| receipts.write(salt, lengths, summaries).map(|()| receipts);
+            active.receipts = write_receipts(disk, active.slot, write)?;
         }
         Ok(active)
     }
@@ -180,21 +209,50 @@ impl Writer {
         };
         let before = self.frame.entries_bytes();
         let data = self.frame.append(place, bytes.end - bytes.start);
-        if segment.buffer.read_at(bytes.start.into(), data) == (0, data.len()) {
-            return true;
-        }
-        let is_read = segment.file(&log.disk, Kind::Log).is_ok_and(|file| {
-            segment.read_batches(&log.disk, &*file, u64::from(bytes.start), data).is_ok()
-        });
-        if !is_read {
+        let is_read = segment.buffer.read_at(bytes.start.into(), data) == (0, data.len())
+            || segment.file(&log.disk, Kind::Log).is_ok_and(|file| {
+                segment.read_batches(&log.disk, &*file, u64::from(bytes.start), data).is_ok()
+            });
+        if is_read {
+            let (topic_id, end) = (place.topic_id, unflushed.to.offset);
+            self.summaries.push(Summary::Append { log: Arc::clone(&log.name), topic_id, end });
+        } else {
             self.frame.truncate(before);
         }
         is_read
     }
 
+    /// Adds a discard entry to the frame.
+    pub(super) fn discard(&mut self, log: &str, below: Offset) {
+        self.frame.discard(log, below);
+        self.summaries.push(Summary::Discard { log: log.into(), below });
+    }
+
+    /// The name of a file in use that another program has removed, replaced or truncated.
+    pub(super) fn detached_file(&self, dir: &dyn Dir) -> Option<&'static str> {
+        self.active.iter().chain(&self.retired).find_map(|&Generation { slot, .. }| {
+            let (file, len_bytes) = self.files[slot].as_ref()?;
+            (!is_attached(dir, FILES[slot], &**file, *len_bytes)).then_some(FILES[slot])
+        })
+    }
+
     pub(super) fn generations(&mut self) -> impl Iterator<Item = &mut Generation> {
         self.active.iter_mut().chain(&mut self.retired)
     }
+}
+
+/// Without space, a generation continues without receipts. The earlier ones are removed, because
+/// they would pass for complete.
+fn write_receipts(
+    disk: &Disk,
+    slot: usize,
+    write: impl FnOnce(&dyn Dir) -> io::Result<ReceiptWriter>,
+) -> Result<Option<ReceiptWriter>, LogError> {
+    let path = receipts::FILES[slot];
+    disk.run(Operation::Write, path, |dir| match write(dir) {
+        Err(error) if is_no_space(&error) => dir.remove_file(path).map(|()| None),
+        written => written.map(Some),
+    })
 }
 
 pub(super) fn write(

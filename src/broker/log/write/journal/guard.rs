@@ -1,0 +1,93 @@
+//! Guards the journal of a running node against other programs.
+//!
+//! A file that was removed, moved, replaced or truncated would not be replayed. The logs still have its
+//! records, so they are synced, and the next commit starts a new generation.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use super::{FILES, receipts, survey::starts_frame, writer::Generation};
+use crate::log::{
+    directory::LogDirectory,
+    error::{LogError, Operation},
+    fs::{
+        dir::{Dir, File, is_attached},
+        uncached::Uncached,
+    },
+};
+
+/// What a periodic check needs of a generation, so that it can run beside the commits.
+struct Check {
+    slot: usize,
+    salt: u64,
+    /// Recent frames. An older copy that was written over the file lacks one of them.
+    frames: [Option<u64>; 2],
+    /// The file of the receipts, its length, and whether it needs a sync.
+    receipts: Option<(Arc<dyn File>, u64, bool)>,
+}
+
+impl Check {
+    fn begin(generation: &mut Generation) -> Self {
+        let Generation { slot, salt, newest_frame, checked_frame, .. } = *generation;
+        generation.checked_frame = newest_frame;
+        let receipts = generation.receipts.as_mut().map(|it| {
+            (Arc::clone(&it.file), it.end, std::mem::replace(&mut it.synced, it.end) < it.end)
+        });
+        Self { slot, salt, frames: [checked_frame, newest_frame], receipts }
+    }
+
+    /// The name of a file that no longer has what was written to it.
+    fn changed_file(&self, dir: &dyn Dir) -> Option<&'static str> {
+        let (journal, receipts) = (FILES[self.slot], receipts::FILES[self.slot]);
+        let has_frames = Uncached::open(dir, journal).is_ok_and(|file| {
+            self.frames.iter().flatten().all(|position| starts_frame(&file, *position, self.salt))
+        });
+        if !has_frames {
+            return Some(journal);
+        }
+        let (file, len_bytes, _) = self.receipts.as_ref()?;
+        (!is_attached(dir, receipts, &**file, *len_bytes)).then_some(receipts)
+    }
+}
+
+impl LogDirectory {
+    /// Whether [`Self::check_journal`] has files to check. Does no I/O.
+    pub(crate) fn is_journal_in_use(&self) -> bool {
+        self.disk.journal.has_active.load(Ordering::Acquire) || self.has_retired_journal()
+    }
+
+    /// Called every second. Replaces detached files, even if no commit follows, and syncs the new
+    /// receipts. Commits do not wait for that sync. Blocks.
+    pub(crate) fn check_journal(&self) -> Result<(), LogError> {
+        self.replace_detached_journal()?;
+        let (disk, writer) = (&*self.disk, &self.disk.journal.writer);
+        let checks: Vec<_> = writer.lock().generations().map(Check::begin).collect();
+        for check in checks {
+            if let Some((file, _, true)) = &check.receipts {
+                disk.run(Operation::Sync, receipts::FILES[check.slot], |_| file.sync_data())?;
+            }
+            let changed = disk.run(Operation::Read, "", |dir| Ok(check.changed_file(dir)))?;
+            // The node itself may have reused the files meanwhile.
+            let is_in_use = writer.lock().generations().any(|it| it.salt == check.salt);
+            if let Some(path) = changed.filter(|_| is_in_use) {
+                return self.replace_journal(path);
+            }
+        }
+        Ok(())
+    }
+
+    /// The check before each commit. It reads no file. Blocks.
+    pub(super) fn replace_detached_journal(&self) -> Result<(), LogError> {
+        let find = |dir: &dyn Dir| Ok(self.disk.journal.writer.lock().detached_file(dir));
+        self.disk.run(Operation::Read, "", find)?.map_or(Ok(()), |path| self.replace_journal(path))
+    }
+
+    /// Frees both files, because `path` cannot be relied on.
+    fn replace_journal(&self, path: &str) -> Result<(), LogError> {
+        FILES.iter().try_for_each(|_| self.reclaim_journal())?;
+        let cause = "it was removed, replaced or changed while it was in use; the journaled \
+                     records are now synced in their segments";
+        self.disk.note_rebuilt(path, cause);
+        // The recovery points replace the journal as the evidence of how far each log has reached.
+        self.checkpoint_if_open()
+    }
+}
