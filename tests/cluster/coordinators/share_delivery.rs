@@ -26,7 +26,7 @@ use uuid::Uuid;
 use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, record, serve_with};
 
 const LEASE: Duration = Duration::from_millis(500);
-const ACCEPT: i8 = 1;
+pub(super) const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 pub(crate) const REJECT: i8 = 3;
 pub(crate) const SMALL_STATE_TOPIC: (&str, &str) =
@@ -35,20 +35,28 @@ pub(crate) const SMALL_STATE_TOPIC: (&str, &str) =
 /// Acquired ranges: a first offset, a last offset and a delivery count.
 type Got = Vec<(i64, i64, i16)>;
 
-/// A member of group `g` that consumes partition 0 of topic `t`.
+/// A member that consumes partition 0 of a topic.
 pub(crate) struct Member {
-    stream: TcpStream,
+    pub(super) stream: TcpStream,
+    group: &'static str,
     id: &'static str,
     topic: Uuid,
     epoch: i32,
+    pub(super) max_wait_ms: i32,
     /// That of the latest response.
-    throttle_time_ms: i32,
+    pub(super) throttle_time_ms: i32,
 }
 
 impl Member {
+    /// A member of group `g`, for topic `t`.
     pub(crate) async fn new(node: &TestNode, id: &'static str) -> Self {
-        let topic = node.node.context().image().topic_by_name("t").unwrap().id.0;
-        Self { stream: node.connect().await, id, topic, epoch: 0, throttle_time_ms: 0 }
+        Self { id, ..Self::of(node, "g", "t").await }
+    }
+
+    pub(super) async fn of(node: &TestNode, group: &'static str, topic: &str) -> Self {
+        let topic = node.node.context().image().topic_by_name(topic).unwrap().id.0;
+        let stream = node.connect().await;
+        Self { stream, group, id: "a", topic, epoch: 0, max_wait_ms: 60_000, throttle_time_ms: 0 }
     }
 
     async fn send(&mut self, records: i32, acks: &[(i64, i64, i8)]) -> Result<Got, ResponseError> {
@@ -59,10 +67,10 @@ impl Member {
         let partition = FetchPartition::default().with_acknowledgement_batches(acks.collect());
         let topic = FetchTopic::default().with_topic_id(self.topic);
         let request = ShareFetchRequest::default()
-            .with_group_id(Some(GroupId("g".into())))
+            .with_group_id(Some(GroupId(self.group.into())))
             .with_member_id(Some(self.id.into()))
             .with_share_session_epoch(self.epoch)
-            .with_max_wait_ms(if records > 0 { 60_000 } else { 0 })
+            .with_max_wait_ms(if records > 0 { self.max_wait_ms } else { 0 })
             .with_min_bytes(1)
             .with_max_records(records)
             .with_batch_size(records)
@@ -90,7 +98,7 @@ impl Member {
     async fn forget(&mut self) {
         let topic = ForgottenTopic::default().with_topic_id(self.topic).with_partitions(vec![0]);
         let request = ShareFetchRequest::default()
-            .with_group_id(Some(GroupId("g".into())))
+            .with_group_id(Some(GroupId(self.group.into())))
             .with_member_id(Some(self.id.into()))
             .with_share_session_epoch(self.epoch)
             .with_forgotten_topics_data(vec![topic]);
@@ -108,18 +116,22 @@ impl Member {
 }
 
 /// Produces batches of one record, which are too large to be sent unless they are acquired.
-async fn produce(node: &TestNode, batches: usize) {
+pub(super) async fn produce(node: &TestNode, batches: usize) {
     for _ in 0..batches {
         node.produce("t", [record("k", Some(vec![0; 200]), 1)]).await.remove(0).unwrap();
     }
 }
 
 pub(crate) async fn reset(node: &TestNode, offset: i64) {
-    let offsets = [(Partition::new("t", 0), offset)].into();
-    share_groups::alter_offsets(&node.client(), "g", &offsets).await.unwrap();
+    reset_group(node, "g", "t", offset).await;
 }
 
-fn metric(node: &TestNode, name: &str) -> Option<f64> {
+pub(super) async fn reset_group(node: &TestNode, group: &str, topic: &str, offset: i64) {
+    let offsets = [(Partition::new(topic, 0), offset)].into();
+    share_groups::alter_offsets(&node.client(), group, &offsets).await.unwrap();
+}
+
+pub(super) fn metric(node: &TestNode, name: &str) -> Option<f64> {
     node.metric(&format!(r#"ottla_share_{name}{{group="g",topic="t",partition="0"}}"#))
 }
 
@@ -280,19 +292,6 @@ async fn a_group_starts_by_duration_and_can_skip_aborted_records() {
     node.produce("t", [aged(0)]).await.remove(0).unwrap();
     reset(&node, -1).await;
     assert_eq!(Member::new(&node, "a").await.fetch(9).await, [(1, 1, 1), (4, 4, 1)]);
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_fetch_beyond_the_consumer_quota_acquires_one_batch_and_is_throttled() {
-    let node = serve_with(&[SMALL_STATE_TOPIC]).await;
-    node.create_topic("t").await;
-    produce(&node, 3).await;
-    reset(&node, 0).await;
-    crate::security::quotas::set(&node, "user", "consumer_byte_rate", 1.0).await;
-    let mut member = Member::new(&node, "a").await;
-    assert_eq!(member.fetch(9).await, [(0, 0, 1)]);
-    assert!(member.throttle_time_ms > 200_000, "{}", member.throttle_time_ms);
     node.stop().await;
 }
 

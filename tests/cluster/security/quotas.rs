@@ -121,7 +121,7 @@ impl Client {
 }
 
 /// A batch of one record with 10,000 bytes. The node's client encodes it.
-async fn batch(node: &TestNode) -> Bytes {
+pub(crate) async fn batch(node: &TestNode) -> Bytes {
     node.create_topic("template").await;
     let producer =
         Producer::new(node.client(), ProducerConfig { idempotent: false, ..Default::default() });
@@ -130,7 +130,7 @@ async fn batch(node: &TestNode) -> Bytes {
     records(&call(&mut node.connect().await, &fetch("template", 0), 12).await)
 }
 
-fn produce(batch: &Bytes, acks: i16) -> ProduceRequest {
+pub(crate) fn produce(batch: &Bytes, acks: i16) -> ProduceRequest {
     let (RequestKind::Produce(mut request), _) = sample(ApiKey::Produce, 9, "orders", Uuid::nil())
     else {
         panic!()
@@ -139,7 +139,7 @@ fn produce(batch: &Bytes, acks: i16) -> ProduceRequest {
     request.with_acks(acks).with_timeout_ms(30_000)
 }
 
-fn fetch(topic: &str, offset: i64) -> FetchRequest {
+pub(crate) fn fetch(topic: &str, offset: i64) -> FetchRequest {
     let (RequestKind::Fetch(mut request), _) = sample(ApiKey::Fetch, 12, topic, Uuid::nil()) else {
         panic!()
     };
@@ -152,7 +152,7 @@ fn records(response: &FetchResponse) -> Bytes {
     response.responses[0].partitions[0].records.clone().unwrap()
 }
 
-fn create(topics: &[&str], partitions: i32) -> CreateTopicsRequest {
+pub(crate) fn create(topics: &[&str], partitions: i32) -> CreateTopicsRequest {
     let topics = topics.iter().map(|name| {
         create_topics_request::CreatableTopic::default()
             .with_name(TopicName(text(name)))
@@ -162,7 +162,7 @@ fn create(topics: &[&str], partitions: i32) -> CreateTopicsRequest {
     CreateTopicsRequest::default().with_topics(topics.collect()).with_timeout_ms(30_000)
 }
 
-fn throttled(node: &TestNode, quota: &str) -> f64 {
+pub(crate) fn throttled(node: &TestNode, quota: &str) -> f64 {
     node.metric(&format!("ottla_quota_throttle_seconds_count{{quota=\"{quota}\"}}")).unwrap_or(0.0)
 }
 

@@ -12,6 +12,8 @@ import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.IsolationLevel;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.quota.ClientQuotaAlteration;
+import org.apache.kafka.common.quota.ClientQuotaEntity;
 
 final class QueuesDriver extends Checks {
     static final String DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name";
@@ -41,6 +43,25 @@ final class QueuesDriver extends Checks {
             }
             expect(Queue.work(consumer, 2, record -> AcknowledgeType.ACCEPT), List.of("first/1", "last/1"), "deliveries");
         }
+    }
+
+    static void setByteRate(String clientId, Double rate) throws Exception {
+        var entity = new ClientQuotaEntity(Map.of(ClientQuotaEntity.CLIENT_ID, clientId));
+        var change = new ClientQuotaAlteration.Op("consumer_byte_rate", rate);
+        ADMIN.alterClientQuotas(List.of(new ClientQuotaAlteration(entity, List.of(change)))).all().get();
+    }
+
+    /** Differs from Kafka, where the acknowledgement waits for the debt, which outlasts the lock. */
+    static void byteRate() throws Exception {
+        String clientId = unique("slow");
+        setByteRate(clientId, 1.0);
+        var queue = new Queue(1, Map.of());
+        try (var consumer = queue.join(Map.of("client.id", clientId))) {
+            expect(Queue.work(consumer, 1, record -> AcknowledgeType.ACCEPT), List.of("0/1"), "deliveries");
+        } finally {
+            setByteRate(clientId, null);
+        }
+        queue.awaitFinished();
     }
 
     /** Expects exactly `count` dead letters, and returns them in the order of their source offsets. */
@@ -109,6 +130,7 @@ final class QueuesDriver extends Checks {
         GroupToolChecks.addTo(checks);
         checks.put("acquires an exact number of records and renews a lock", QueuesDriver::recordLimitAndRenewal);
         checks.put("skips aborted records with read_committed", QueuesDriver::readCommitted);
+        checks.put("acknowledges in time under a byte rate", QueuesDriver::byteRate);
         checks.put("writes dead letters for rejected and undeliverable records", () -> deadLetters(false));
         checks.put("copies records into their dead letters", () -> deadLetters(true));
         checks.put("keeps a rejected record until its dead-letter topic exists", QueuesDriver::missingDeadLetterTopic);

@@ -1,13 +1,16 @@
 //! The quota stage of the request pipeline: charges a request to its client's quotas, and mutes the
 //! connection until the debt is repaid (KIP-219).
 //!
+//! A share consumer must acknowledge before its locks expire. The records that it receives therefore
+//! delay its next acquisition instead of muting it, and a mute for any other usage pauses its locks.
+//!
 //! A request that no quota applies to has no [`Meter`], so it touches no bucket and reads no clock.
 
 use std::{
     future::poll_fn,
     pin::pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -28,9 +31,10 @@ use crate::{
     },
     quota::{Client, Enforcement, Limit},
     security::{Principal, quota::QuotaKind},
+    share_leader::ShareConnection,
 };
 
-/// How often a muted connection checks whether its quota has changed.
+/// How often a delayed connection checks whether its quota has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest that the first Produce or Fetch of a connection waits for an existing debt. It is well
@@ -50,6 +54,8 @@ pub(in crate::api) enum QuotaClass {
     ProduceBytes,
     /// The size of the response.
     FetchBytes,
+    /// The size of the records that a share consumer acquires.
+    AcquiredBytes,
     /// The partitions created or deleted, with the first version that can be rejected for them.
     Mutations(i16),
 }
@@ -60,7 +66,7 @@ impl QuotaClass {
         match self {
             Self::Exempt | Self::RequestTime => None,
             Self::ProduceBytes => Some(QuotaKind::ProducerByteRate),
-            Self::FetchBytes => Some(QuotaKind::ConsumerByteRate),
+            Self::FetchBytes | Self::AcquiredBytes => Some(QuotaKind::ConsumerByteRate),
             Self::Mutations(_) => Some(QuotaKind::ControllerMutationRate),
         }
     }
@@ -78,31 +84,48 @@ impl QuotaClass {
 /// The quota state of one connection.
 #[derive(Debug, Default)]
 pub(in crate::api) struct Throttle {
-    mute: Mutex<Option<Mute>>,
+    /// Delays the next request.
+    mute: DelaySlot,
+    /// Delays the next acquisition. It does not follow the bucket's later debt, or other consumers of
+    /// the same quota could starve this one.
+    acquisition: DelaySlot,
     /// Whether a Produce or Fetch has been charged.
     has_transferred: AtomicBool,
+    /// Whether a ShareFetch has arrived under a byte rate.
+    has_share_fetched: AtomicBool,
 }
 
-/// The longest current delay of a connection, and its cause.
+impl Throttle {
+    /// When the connection should check again whether it may read a request, or `None` if it may now.
+    pub(in crate::api) fn muted_until(&self, context: &Context) -> Option<Instant> {
+        self.mute.next_check(context)
+    }
+}
+
+/// A delay of a connection, and its cause.
 #[derive(Debug)]
-struct Mute {
+struct Delay {
     until: Instant,
     limit: Limit,
     principal: Principal,
     client_id: Arc<str>,
 }
 
-impl Throttle {
-    /// When the connection should check again whether it may read a request, or `None` if it may
-    /// now. A change of the quota ends the mute; the next request is charged under the new one.
-    pub(in crate::api) fn muted_until(&self, context: &Context) -> Option<Instant> {
-        let mut slot = self.mute.lock();
-        let (mute, now) = (slot.as_ref()?, Instant::now());
-        let client = Client { user: mute.principal.name(), id: &mute.client_id };
+/// The longest current delay of one kind.
+#[derive(Debug, Default)]
+struct DelaySlot(Mutex<Option<Delay>>);
+
+impl DelaySlot {
+    /// `None` if the delay is over. A change of the quota ends it; the next request is charged under
+    /// the new one.
+    fn next_check(&self, context: &Context) -> Option<Instant> {
+        let mut slot = self.0.lock();
+        let (delay, now) = (slot.as_ref()?, Instant::now());
+        let client = Client { user: delay.principal.name(), id: &delay.client_id };
         let current =
-            || context.throttler.limit(context.image().quotas(), mute.limit.kind(), client);
-        if mute.until > now && current() == Some(mute.limit) {
-            return Some(mute.until.min(now + RECHECK_INTERVAL));
+            || context.throttler.limit(context.image().quotas(), delay.limit.kind(), client);
+        if delay.until > now && current() == Some(delay.limit) {
+            return Some(delay.until.min(now + RECHECK_INTERVAL));
         }
         *slot = None;
         None
@@ -137,6 +160,8 @@ impl Usage {
 pub(in crate::api) struct Meter {
     context: Context,
     throttle: Arc<Throttle>,
+    shares: Weak<ShareConnection>,
+    class: QuotaClass,
     principal: Principal,
     client_id: Arc<str>,
     /// The limit of [`QuotaClass::kind`].
@@ -199,6 +224,8 @@ impl Meter {
         (class_limit.is_some() || time_limit.is_some()).then(|| Self {
             context: request.shared.clone(),
             throttle,
+            shares: Arc::downgrade(&request.caller.shares),
+            class,
             principal: principal.clone(),
             client_id: Arc::clone(&request.client_id),
             class_limit,
@@ -213,13 +240,26 @@ impl Meter {
     fn begin(&self, usage: &Usage) -> Duration {
         let (produce, fetch) = (QuotaKind::ProducerByteRate, QuotaKind::ConsumerByteRate);
         let bytes = self.limit_of(produce).or_else(|| self.limit_of(fetch));
-        let first = bytes.filter(|_| !self.throttle.has_transferred.swap(true, Relaxed));
+        let acquires = self.class == QuotaClass::AcquiredBytes;
+        let Throttle { has_transferred, has_share_fetched, .. } = &*self.throttle;
+        let has_begun = if acquires { has_share_fetched } else { has_transferred };
+        let first = bytes.filter(|_| !has_begun.swap(true, Relaxed));
         let debt = first.map_or(Duration::ZERO, |limit| {
             self.context.throttler.with_buckets(limit, |buckets, now| buckets.delay(limit, now))
         });
         self.charge(self.limit_of(produce), usage.frame_bytes as f64);
         self.charge(self.time_limit.as_ref(), usage.cpu_time.unwrap_or_default().as_secs_f64());
+        self.pause_locks_while_muted();
+        if let Some(limit) = first.filter(|_| acquires) {
+            self.delay_acquisition(limit, debt);
+            return Duration::ZERO;
+        }
         debt.min(FIRST_RESPONSE_DELAY_MAX)
+    }
+
+    /// When a ShareFetch should check again whether it may acquire, or `None` if it may now.
+    pub(in crate::api) fn acquisition_delayed_until(&self) -> Option<Instant> {
+        self.throttle.acquisition.next_check(&self.context)
     }
 
     /// The most record bytes that a fetch should return now, apart from its first batch.
@@ -235,21 +275,28 @@ impl Meter {
     /// is encoded.
     pub(in crate::api) fn charge_fetch(&self, response: &FetchResponse<impl RecordSource>) {
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-        self.charge_partitions(
-            partitions.map(|it| it.records.as_ref().map_or(0, RecordSource::size_bytes)),
-        );
+        let sizes = partitions.map(|it| {
+            FETCH_PARTITION_BYTES + it.records.as_ref().map_or(0, RecordSource::size_bytes)
+        });
+        self.charge(self.limit_of(QuotaKind::ConsumerByteRate), sizes.sum::<usize>() as f64);
     }
 
-    /// The same for any response, from the size of each partition's records.
-    pub(in crate::api) fn charge_partitions(&self, record_bytes: impl Iterator<Item = usize>) {
-        let sizes = record_bytes.map(|bytes| FETCH_PARTITION_BYTES + bytes);
-        self.charge(self.limit_of(QuotaKind::ConsumerByteRate), sizes.sum::<usize>() as f64);
+    /// Charges a ShareFetch response, from the size of each partition's records. One without records is
+    /// free, so that polling does not prolong the delay.
+    // Differs from Kafka: it mutes the connection, so locks expire before their acknowledgements are read.
+    pub(in crate::api) fn charge_acquired(&self, record_bytes: impl Iterator<Item = usize>) {
+        let sizes = record_bytes.filter(|bytes| *bytes > 0);
+        let bytes: usize = sizes.map(|bytes| FETCH_PARTITION_BYTES + bytes).sum();
+        if let Some(limit) = self.limit_of(QuotaKind::ConsumerByteRate).filter(|_| bytes > 0) {
+            self.delay_acquisition(limit, self.debt_after(limit, bytes as f64));
+        }
     }
 
     /// Mutes the connection for the throttle time in the controller's response.
     pub(in crate::api) fn apply_controller_throttle(&self, throttle_time_ms: i32) {
         if let Some(limit) = self.limit_of(QuotaKind::ControllerMutationRate) {
-            self.mute(limit, Duration::from_millis(throttle_time_ms.try_into().unwrap_or(0)));
+            let delay = Duration::from_millis(throttle_time_ms.try_into().unwrap_or(0));
+            self.extend(&self.throttle.mute, limit, delay);
         }
     }
 
@@ -257,15 +304,34 @@ impl Meter {
     /// connection remains muted.
     pub(in crate::api) fn finish(&self) -> Duration {
         self.charge_time();
-        let remaining =
-            |mute: &Mute| (mute.limit.kind(), mute.until.duration_since(Instant::now()));
-        let muted = self.throttle.mute.lock().as_ref().map(remaining);
-        let Some((kind, delay)) = muted.filter(|(_, delay)| !delay.is_zero()) else {
-            return Duration::ZERO;
-        };
+        let Some((kind, delay)) = self.pause_locks_while_muted() else { return Duration::ZERO };
+        self.report(kind, delay);
+        delay
+    }
+
+    /// Returns the cause and the remaining time of the mute, if there is one.
+    fn pause_locks_while_muted(&self) -> Option<(QuotaKind, Duration)> {
+        let mute = self.throttle.mute.0.lock().as_ref().map(|it| (it.limit.kind(), it.until));
+        let ((kind, until), now) = (mute?, Instant::now());
+        if until <= now {
+            return None;
+        }
+        if let Some(shares) = self.shares.upgrade() {
+            shares.pause_locks(until);
+        }
+        Some((kind, until - now))
+    }
+
+    fn delay_acquisition(&self, limit: &Limit, delay: Duration) {
+        if !delay.is_zero() {
+            self.extend(&self.throttle.acquisition, limit, delay);
+            self.report(limit.kind(), delay);
+        }
+    }
+
+    fn report(&self, kind: QuotaKind, delay: Duration) {
         let client = Client { user: self.principal.name(), id: &self.client_id };
         self.context.throttler.report(kind, client, delay);
-        delay
     }
 
     fn limit_of(&self, kind: QuotaKind) -> Option<&Limit> {
@@ -294,22 +360,25 @@ impl Meter {
 
     fn charge(&self, limit: Option<&Limit>, amount: f64) {
         let Some(limit) = limit else { return };
-        let throttler = &self.context.throttler;
-        self.mute(
-            limit,
-            throttler.with_buckets(limit, |buckets, now| buckets.charge(limit, amount, now)),
-        );
+        self.extend(&self.throttle.mute, limit, self.debt_after(limit, amount));
     }
 
-    fn mute(&self, limit: &Limit, delay: Duration) {
+    /// Records usage, and returns the time until the bucket's debt is repaid.
+    fn debt_after(&self, limit: &Limit, amount: f64) -> Duration {
+        self.context
+            .throttler
+            .with_buckets(limit, |buckets, now| buckets.charge(limit, amount, now))
+    }
+
+    fn extend(&self, slot: &DelaySlot, limit: &Limit, delay: Duration) {
         if delay.is_zero() {
             return;
         }
         let until = Instant::now() + delay;
-        let mut mute = self.throttle.mute.lock();
-        if mute.as_ref().is_none_or(|current| current.until < until) {
+        let mut slot = slot.0.lock();
+        if slot.as_ref().is_none_or(|current| current.until < until) {
             let (principal, client_id) = (self.principal.clone(), Arc::clone(&self.client_id));
-            *mute = Some(Mute { until, limit: *limit, principal, client_id });
+            *slot = Some(Delay { until, limit: *limit, principal, client_id });
         }
     }
 }

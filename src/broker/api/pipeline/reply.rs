@@ -88,7 +88,7 @@ fn throttle(meter: &Meter, outcome: &mut Outcome) {
         }
         Outcome::ShareFetch(response, records) => {
             let bytes = |pieces: &Vec<Piece>| pieces.iter().map(|it| it.len_bytes as usize).sum();
-            meter.charge_partitions(records.iter().map(bytes));
+            meter.charge_acquired(records.iter().map(bytes));
             Some(&mut response.throttle_time_ms)
         }
         Outcome::Silent | Outcome::Close(_) => None,

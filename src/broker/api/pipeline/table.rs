@@ -180,7 +180,7 @@ api_table! {
         ApiVersions: in_order, Anyone, RequestTime, discovery::api_versions;
         TxnOffsetCommit: in_order, InHandler, RequestTime, txn_offsets::txn_offset_commit;
         WriteTxnMarkers: in_order, ClusterOr(Alter, Cluster(ClusterAction)), RequestTime, markers::write_txn_markers;
-        ShareFetch: records, InHandler, FetchBytes, share::delivery::fetch;
+        ShareFetch: records, InHandler, AcquiredBytes, share::delivery::fetch;
         ShareAcknowledge: staged, InHandler, RequestTime, share::delivery::acknowledge;
         WriteShareGroupState: in_order, Cluster(ClusterAction), RequestTime, share::state::write;
         ReadShareGroupStateSummary: in_order, Cluster(ClusterAction), RequestTime, share::state::summarize;

@@ -83,7 +83,7 @@ impl Throttler {
         result
     }
 
-    /// Reports that a response asks a client to wait.
+    /// Reports that a client has to wait.
     pub(in crate::api) fn report(&self, kind: QuotaKind, client: Client<'_>, delay: Duration) {
         self.delays[kind as usize].record(delay.as_secs_f64());
         if let Some(more) = self.client_log.permits() {

@@ -142,7 +142,8 @@ pub(in crate::api) async fn fetch(
             let mut fetch = Fetch::new(&leader, &turn, targets, limits(&context, &request));
             let has_failed = acknowledged.iter().any(|(_, outcome)| outcome.is_err());
             let wait = if has_failed { Duration::ZERO } else { wait };
-            fetch.run(long_poll(&context, started, wait)).await;
+            let throttled_until = || context.meter.as_ref()?.acquisition_delayed_until();
+            fetch.run(long_poll(&context, started, wait), throttled_until).await;
             deliveries = fetch.finish();
         }
         let errors = deliveries.iter().map(|(id, delivery)| (*id, delivery.error.as_ref()));

@@ -36,6 +36,12 @@ pub(crate) struct Limits {
     pub(crate) is_exact: bool,
 }
 
+impl Limits {
+    const fn are_zero(&self) -> bool {
+        self.max_records <= 0 || self.max_bytes == 0
+    }
+}
+
 /// One partition of a response.
 #[derive(Debug, Default)]
 pub(crate) struct Delivery {
@@ -102,8 +108,26 @@ impl<'a> Fetch<'a> {
     }
 
     /// Acquires records. If they are not enough, it waits for more until `timeout` completes.
-    pub(crate) async fn run(&mut self, timeout: impl Future<Output = ()>) {
-        let (started, mut timeout) = (Instant::now(), pin!(timeout));
+    ///
+    /// It acquires nothing while `throttled_until` returns a time, at which it calls that again.
+    pub(crate) async fn run(
+        &mut self,
+        timeout: impl Future<Output = ()>,
+        throttled_until: impl Fn() -> Option<Instant>,
+    ) {
+        let mut timeout = pin!(timeout);
+        while let Some(until) = throttled_until() {
+            if self.is_urgent || self.limits.are_zero() || self.turn.waiter.is_ended() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = &mut timeout => return,
+                () = self.turn.waiter.ready.notified() => {}
+                () = self.wait_for_quota(until) => {}
+            }
+        }
+        let started = Instant::now();
         let (mut is_over, mut held_until) = (false, None);
         loop {
             let now = Instant::now();
@@ -157,13 +181,22 @@ impl<'a> Fetch<'a> {
         listed
     }
 
+    async fn wait_for_quota(&self, until: Instant) {
+        // A client sends no acknowledgement while its fetch is in flight.
+        self.leader.pause_locks(&self.turn.key, until);
+        for (queue, _) in self.visits.iter().filter_map(|visit| visit.queue.as_ref()) {
+            queue.inner.lock().used_ms = self.leader.shared.now_ms();
+        }
+        sleep_until(until).await;
+    }
+
     /// Visits the partitions that may have changed. Returns whether the response can take more.
     fn visit_due(&mut self, has_turns: bool) -> bool {
         let Self { turn, limits, .. } = *self;
         for slot in std::mem::take(&mut *turn.waiter.woken.lock()) {
             self.visits[slot].is_due = true;
         }
-        if limits.max_records <= 0 || limits.max_bytes == 0 {
+        if limits.are_zero() {
             return false;
         }
         let now_ms = self.leader.shared.now_ms();

@@ -10,6 +10,7 @@
 //! - Locks are taken in this order: sessions, the table of queues, a queue, the replica. No request
 //!   runs under any of them.
 //! - A session's records are released before its member can open another session.
+//! - A member's locks do not run while a quota delays it.
 //!
 //! References: docs/internals/share-delivery.md.
 
@@ -96,7 +97,11 @@ struct Shared {
 
 impl Shared {
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX)
+        self.ms_at(Instant::now())
+    }
+
+    fn ms_at(&self, instant: Instant) -> u64 {
+        u64::try_from(instant.duration_since(self.origin).as_millis()).unwrap_or(u64::MAX)
     }
 
     fn config(&self, image: &MetadataImage, group: &Arc<str>) -> Config {
@@ -149,6 +154,16 @@ struct Attachment {
 /// Closes a connection's share sessions when it is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct ShareConnection(OnceLock<(Weak<ShareLeader>, u64)>);
+
+impl ShareConnection {
+    /// Pauses the locks of the connection's members, because they cannot acknowledge before `until`.
+    pub(crate) fn pause_locks(&self, until: Instant) {
+        let Some((leader, id)) = self.0.get() else { return };
+        let Some(leader) = leader.upgrade() else { return };
+        let members = leader.sessions.lock().of_connection(*id);
+        members.iter().for_each(|key| leader.pause_locks(key, until));
+    }
+}
 
 impl Drop for ShareConnection {
     fn drop(&mut self) {
@@ -295,6 +310,16 @@ impl ShareLeader {
     fn release(&self, key: &MemberKey) {
         let queues = self.shared.queues.lock().get(&key.group).cloned();
         queues.iter().flatten().for_each(|(_, queue)| queue.release(&key.member));
+    }
+
+    fn pause_locks(&self, key: &MemberKey, until: Instant) {
+        let pause_ms = self.shared.now_ms()..self.shared.ms_at(until);
+        let queues = self.shared.queues.lock().get(&key.group).cloned();
+        for (_, queue) in queues.iter().flatten() {
+            if let Some(core) = &mut queue.inner.lock().core {
+                core.pause_locks(&key.member, &pause_ms);
+            }
+        }
     }
 
     /// Links a session to the partition's queue, which is created if necessary.

@@ -115,8 +115,9 @@ impl SharePartition {
                         Event::Rejected
                     }
                     Kind::Renew => {
-                        if let State::Acquired { until_ms, .. } = &mut span.state {
-                            *until_ms = now_ms + settings.lock_ms;
+                        if let State::Acquired { resumes_ms, until_ms, .. } = &mut span.state {
+                            *resumes_ms = now_ms.max(*resumes_ms);
+                            *until_ms = *resumes_ms + settings.lock_ms;
                         }
                         Event::Renewed
                     }

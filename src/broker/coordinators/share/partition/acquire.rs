@@ -95,7 +95,8 @@ impl SharePartition {
         for AcquiredRange { offsets, delivery_count } in &acquired.ranges {
             self.spans.update(offsets.clone(), |span| {
                 assert!(span.is_acquirable(), "a record has at most one holder");
-                span.state = State::Acquired { member: Arc::clone(request.member), until_ms };
+                let member = Arc::clone(request.member);
+                span.state = State::Acquired { member, resumes_ms: now_ms, until_ms };
                 span.deliveries = *delivery_count;
                 if *delivery_count == 1 {
                     span.cohort = offsets.end - offsets.start;

@@ -265,6 +265,20 @@ impl SharePartition {
         self.take_back(|holder, _| holder == member) > 0
     }
 
+    /// Keeps the time in `pause_ms` from counting against the locks that a member has now. Pauses that
+    /// overlap count once.
+    pub(crate) fn pause_locks(&mut self, member: &str, pause_ms: &Range<u64>) {
+        for span in self.spans.iter_mut() {
+            if let State::Acquired { member: holder, resumes_ms, until_ms } = &mut span.state
+                && **holder == *member
+                && *until_ms > pause_ms.start
+            {
+                *until_ms += pause_ms.end.saturating_sub(pause_ms.start.max(*resumes_ms));
+                *resumes_ms = pause_ms.end.max(*resumes_ms);
+            }
+        }
+    }
+
     /// Makes [`Self::poll_write`] return a write even if nothing has changed.
     pub(crate) const fn request_write(&mut self) {
         self.is_dirty = true;
@@ -332,7 +346,7 @@ impl SharePartition {
     fn take_back(&mut self, matches: impl Fn(&str, u64) -> bool) -> i64 {
         let mut records = 0;
         for span in self.spans.iter_mut() {
-            if let State::Acquired { member, until_ms } = &span.state
+            if let State::Acquired { member, until_ms, .. } = &span.state
                 && matches(member, *until_ms)
             {
                 records += span.len();

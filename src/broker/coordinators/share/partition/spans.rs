@@ -8,9 +8,16 @@ use std::{ops::Range, sync::Arc};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum State {
     Available,
-    Acquired { member: Arc<str>, until_ms: u64 },
+    /// The lock is paused before `resumes_ms`, and expires at `until_ms`.
+    Acquired {
+        member: Arc<str>,
+        resumes_ms: u64,
+        until_ms: u64,
+    },
     Acknowledged,
-    Archiving { is_rejected: bool },
+    Archiving {
+        is_rejected: bool,
+    },
     Archived,
 }
 

@@ -326,3 +326,20 @@ fn a_reset_is_recognized_also_under_the_same_state_epoch() {
     it.ack("a", 7, 7, ACCEPT);
     assert!([-1, 0, 5, 6].iter().all(|start| !it.core.continues(&stored(*start, &[]))));
 }
+
+#[test]
+fn a_pause_extends_the_locks_of_one_member_by_its_length() {
+    let mut it = Fixture::new(SETTINGS, 2, 1);
+    assert_eq!((it.fetch("a", 1), it.fetch("b", 1)), (vec![(0, 0, 1)], vec![(1, 1, 1)]));
+    for pause_ms in [1_000..41_000, 2_000..3_000, 2_000..51_000] {
+        it.core.pause_locks("a", &pause_ms);
+    }
+    it.pass(30_000);
+    assert_eq!((it.core.in_flight(), it.core.next_deadline_ms()), (1, Some(80_000)));
+
+    assert_eq!(it.try_ack("a", &[(0, 0, &[RENEW])]), Ok(false));
+    assert_eq!(it.core.next_deadline_ms(), Some(81_000), "a renewal keeps the pause");
+    it.core.pause_locks("a", &(81_000..90_000));
+    it.pass(51_000);
+    assert_eq!(it.core.in_flight(), 0, "a pause does not revive a lock");
+}
