@@ -3,6 +3,7 @@
 pub(crate) mod consumer_groups;
 pub(crate) mod groups;
 pub(crate) mod recreated_topics;
+pub(crate) mod share_dead_letters;
 pub(crate) mod share_delivery;
 pub(crate) mod share_quotas;
 pub(crate) mod share_state;

@@ -9,8 +9,7 @@ use kafka_protocol::messages::{
 use ottla::{
     base::{Clock as _, NodeId, PartitionIndex, SystemClock},
     client::{
-        NewTopic, Partition, Record, Resource, TransactionConfig, TransactionalProducer,
-        share_groups,
+        NewTopic, Partition, Resource, TransactionConfig, TransactionalProducer, share_groups,
     },
     protocol::{
         ResponseError::{self, *},
@@ -191,31 +190,6 @@ async fn a_rejected_record_waits_for_its_dead_letter_topic_also_after_a_restart_
     let is_written = || (metric(&node, "pending_dead_letters")? == 0.0).then_some(());
     eventually("the dead letter is written", is_written).await;
     assert_eq!(node.consume("dlq.t").await.len(), 1);
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_dead_letter_that_its_topic_rejects_does_not_duplicate_the_earlier_ones() {
-    let node = serve_with(&[SMALL_STATE_TOPIC]).await;
-    node.create_topic("t").await;
-    let configs = [("errors.deadletterqueue.group.enable", "true"), ("cleanup.policy", "compact")];
-    node.create_topic_with("dlq.t", &configs).await;
-    for (key, value) in [("topic.name", "dlq.t"), ("copy.record.enable", "true")] {
-        node.set(Resource::Group("g".into()), &format!("errors.deadletterqueue.{key}"), value)
-            .await;
-    }
-    produce(&node, 2).await;
-    node.produce("t", [Record::default()]).await.remove(0).unwrap();
-    reset(&node, 0).await;
-    let mut member = Member::new(&node, "a").await;
-    assert_eq!(member.fetch(3).await, [(0, 2, 1)]);
-    assert_eq!(member.acknowledge(&[(0, 2, REJECT)]).await, None);
-    let has_pending = |count| (metric(&node, "pending_dead_letters") == Some(count)).then_some(());
-    eventually("only the letter without a key is pending", || has_pending(1.0)).await;
-
-    node.set(Resource::Topic("dlq.t".into()), "cleanup.policy", "delete").await;
-    eventually("it is written", || has_pending(0.0)).await;
-    assert_eq!(node.consume("dlq.t").await.len(), 3);
     node.stop().await;
 }
 

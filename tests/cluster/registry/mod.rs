@@ -28,7 +28,7 @@ use tokio::{
 use crate::common::{LONG, TestNode, secure::TestCa};
 
 /// The settings of a node that runs the registry. The internal topics are small, for speed.
-const ENABLED: [(&str, &str); 3] = [
+pub(crate) const ENABLED: [(&str, &str); 3] = [
     ("ottla.registry.enabled", "true"),
     ("group.initial.rebalance.delay.ms", "0"),
     ("transaction.state.log.num.partitions", "1"),
@@ -46,7 +46,7 @@ impl Accept for Loopback {
 
 /// An HTTP client of one node's registry.
 #[derive(Clone)]
-struct TestRegistry {
+pub(crate) struct TestRegistry {
     url: String,
     client: Client,
     /// A user name and a password.
@@ -55,7 +55,7 @@ struct TestRegistry {
 
 impl TestRegistry {
     /// Starts the registry in `node`, on a free port. It stops with the node.
-    async fn start(node: &TestNode) -> Self {
+    pub(crate) async fn start(node: &TestNode) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let start = |host| Registry::start(host, Loopback(listener), None);

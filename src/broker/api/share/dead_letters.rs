@@ -1,4 +1,5 @@
-//! Appends dead letters with the checks that a producer's batch gets, apart from ACLs and quotas.
+//! Appends dead letters with the checks that a producer's batch gets, apart from ACLs, quotas and the
+//! bounds on timestamps.
 
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -15,10 +16,13 @@ use crate::{
         },
     },
     base::TopicPartition,
-    config::schema_validation_rules,
+    config::{TopicConfig, schema_validation_rules},
     log::Origin,
     metadata::ConfigResource,
-    protocol::{ResponseError, StrBytes},
+    protocol::{
+        ResponseError, StrBytes,
+        batch::{Batch, RecordLimits},
+    },
     replication::{Acks, Carrier},
     share::StateError,
     share_channel::ShareChannel,
@@ -55,9 +59,15 @@ async fn append(context: &Context, at: TopicPartition, batch: Bytes) -> Result<(
     let overrides = image.config(&ConfigResource::topic(&topic.name));
     let (mut validator, mut copy) =
         (Validator::new(context, PRODUCE_VERSION), SchemaCopy::default());
-    let (config, produce_config) = (replica.config(), validator.produce_config(&image, overrides));
+    let produce_config = validator.produce_config(&image, overrides);
+    // A node has just set the timestamps. A bound below the latency or the clock skew would fail every retry.
+    let mut config = TopicConfig::clone(&replica.config());
+    config.message_timestamp_before_max_ms = i64::MAX;
+    config.message_timestamp_after_max_ms = i64::MAX;
     let batch = validator.validate(Some(batch), &config, &produce_config, &mut copy).await?;
-    if let Some(rules) = overrides.and_then(|overrides| schema_validation_rules(overrides)) {
+    if let Some(rules) = overrides.and_then(|overrides| schema_validation_rules(overrides))
+        && !has_only_headers(&batch)
+    {
         schema_validation::check(context, &topic.name, &rules, &replica, &batch, copy).await?;
     }
     let bytes = batch.size_bytes();
@@ -67,4 +77,11 @@ async fn append(context: &Context, at: TopicPartition, batch: Bytes) -> Result<(
     let appended =
         outcome.await.map_err(|_| WireError::from(ResponseError::NotLeaderOrFollower))?;
     appended.map(drop).map_err(|error| WireError::from(&error).into())
+}
+
+/// Such letters satisfy every schema, so they need no Schema Registry.
+fn has_only_headers(batch: &Batch) -> bool {
+    batch.records(RecordLimits::default()).is_ok_and(|mut records| {
+        records.all(|record| record.is_ok_and(|it| it.key.is_none() && it.value.is_none()))
+    })
 }

@@ -1,4 +1,4 @@
-//! Reads the keys and values that dead letters carry.
+//! Reads the keys, values and paths that dead letters carry.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use metrics::{Counter, counter, describe_counter};
 use tracing::warn;
 
-use super::{DeadLetters, read_error};
+use super::{DeadLetters, read_error, skips::Path};
 use crate::{
     base::{LogLimit, Offset},
     protocol::{
@@ -28,6 +28,17 @@ pub(super) struct Letter {
     pub(super) offset: i64,
     pub(super) range: DeadLetters,
     pub(super) content: Content,
+    pub(super) path: Path,
+}
+
+impl Letter {
+    pub(super) fn new(offset: i64, range: DeadLetters) -> Self {
+        Self { offset, range, content: Content::NotWanted, path: Path::default() }
+    }
+
+    pub(super) const fn has_key(&self) -> bool {
+        matches!(self.content, Content::Copied { key: Some(_), .. })
+    }
 }
 
 /// What a dead letter has of its record.
@@ -112,8 +123,8 @@ pub(super) async fn download(
     Some(Arc::clone(partition).fetch_remote(request(from), true).await)
 }
 
-/// Sets the content of some of the first `letters`, which have rising offsets. Returns their number,
-/// which is at least 1. Blocks.
+/// Sets the content and path of some of the first `letters`, which have rising offsets. Returns their
+/// number, which is at least 1. Blocks.
 pub(super) fn read(
     partition: &Partition,
     downloaded: Option<Result<PartitionRead, FetchError>>,
@@ -136,14 +147,14 @@ pub(super) fn read(
     slice.read_at(0, &mut bytes).map_err(|error| storage(error.to_string()))?;
     let batches =
         Batches::parse_stored(bytes.into()).map_err(|error| storage(error.to_string()))?;
-    match copy(&batches, letters) {
+    match copy(partition.topic(), &batches, letters) {
         0 => Err(storage(format!("the log returned no batch for offset {from}"))),
         count => Ok(count),
     }
 }
 
 /// Like [`read`], from consecutive batches that start with the first letter's, or the next one.
-fn copy(batches: &[Batch], letters: &mut [Letter]) -> usize {
+fn copy(topic: &str, batches: &[Batch], letters: &mut [Letter]) -> usize {
     let (mut done, mut copied_bytes) = (0, 0);
     for batch in batches {
         done += omit_before(&mut letters[done..], batch.base_offset().0, Omission::Removed);
@@ -166,6 +177,7 @@ fn copy(batches: &[Batch], letters: &mut [Letter]) -> usize {
             if letter.offset != record.offset.0 {
                 continue;
             }
+            letter.path = Path::read(topic, record.headers.iter());
             let bytes: usize = record.key.iter().chain(&record.value).map(Bytes::len).sum();
             letter.content = if bytes > MAX_COPY_BYTES {
                 Content::Omitted(Omission::TooLarge)
@@ -218,12 +230,11 @@ mod tests {
     fn a_copy_is_omitted_if_its_record_is_gone_or_too_large() {
         let range =
             DeadLetters { first_offset: 0, last_offset: 0, delivery_count: 1, is_rejected: true };
-        let mut letters =
-            [1, 3, 4, 6, 8, 9].map(|offset| Letter { offset, range, content: Content::NotWanted });
+        let mut letters = [1, 3, 4, 6, 8, 9].map(|offset| Letter::new(offset, range));
         let large = vec![0; MAX_COPY_BYTES + 1];
         let batches = [batch(&[(2, b"a"), (3, b"b"), (5, b"c")]), batch(&[(8, &large), (9, b"d")])];
-        assert_eq!(copy(&batches, &mut letters), 5);
-        assert_eq!(copy(&batches[1..], &mut letters[5..]), 1);
+        assert_eq!(copy("t", &batches, &mut letters), 5);
+        assert_eq!(copy("t", &batches[1..], &mut letters[5..]), 1);
         let copied = |value| Content::Copied { key: None, value: Some(Bytes::from_static(value)) };
         let gone = || Content::Omitted(Omission::Removed);
         let large = Content::Omitted(Omission::TooLarge);

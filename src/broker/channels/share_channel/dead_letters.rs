@@ -1,7 +1,8 @@
 //! Writes the records that a share group gave up on to its dead-letter topic (KIP-1191).
 //!
-//! As in Kafka, the node writes with its own rights, and the topic must opt in. A copy that the topic
-//! cannot take never blocks the queue: its dead letter is written without it, and says so.
+//! As in Kafka, the node writes with its own rights, and the topic must opt in. Letters wait for a
+//! topic that is missing, not permitted or unavailable. Their contents never block the queue: a letter
+//! gets a key or loses its copy if the topic demands that, and otherwise is skipped and reported.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,8 +10,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    DeadLetters, ShareChannel,
+    DeadLetters, LetterProgress, ShareChannel,
     copies::{self, Content, Letter, Omission},
+    skips::{PATH_HEADER, Path, Skip, TOPIC_HEADER},
     topics,
     wire::Call,
 };
@@ -33,8 +35,8 @@ pub(super) const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 const STEP_LETTERS: usize = 1_000;
 /// The limit on a batch of several letters.
 const BATCH_BYTES: usize = 512 << 10;
-/// The most that a letter takes apart from its copy and the group id.
-const LETTER_BYTES: usize = 640;
+/// The most that a letter takes apart from its copy, its path and the group id.
+const LETTER_BYTES: usize = 1_024;
 
 const TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
 const PREFIX_KEY: &str = "errors.deadletterqueue.topic.name.prefix";
@@ -45,19 +47,39 @@ struct Route<'a> {
     source_topic: &'a str,
     target: TopicPartition,
     target_topic: &'a str,
-    /// The offset after that of the last committed letter.
-    written_to: &'a mut i64,
+    copies: bool,
+    /// Whether the source is a dead-letter topic too. Only then can it be part of a cycle.
+    is_chained: bool,
+    progress: &'a mut LetterProgress,
+}
+
+impl Route<'_> {
+    // Differs from Kafka, which writes letters of letters without end.
+    fn is_cycle(&self, letter: &Letter) -> bool {
+        self.source_topic == self.target_topic || letter.path.returns_to(self.target_topic)
+    }
+}
+
+/// How the letters without a key are written. The topic's leader decides which form it takes, because
+/// this node may not know its current configs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Plain,
+    /// For a compacted topic: with a generated key, and an empty value in place of a null one.
+    Keyed,
+    /// For one that also validates its values: with a generated key only.
+    KeyedTombstone,
 }
 
 impl ShareChannel {
     /// Commits one dead letter for each offset in `letters` to the group's dead-letter topic. This node
     /// must lead the key's partition. It makes one attempt, in the order of the offsets, and moves
-    /// `written_to` past each committed letter. After an error, later ones may have been written too.
+    /// `progress` past each finished letter. After an error, later ones may have been written too.
     pub(crate) async fn write_dead_letters(
         &self,
         key: &ShareKey,
         letters: &[DeadLetters],
-        written_to: &mut i64,
+        progress: &mut LetterProgress,
     ) -> Result<(), StateError> {
         let routes = &self.0.routes;
         let partition = routes.replica(key.topic_partition())?;
@@ -77,7 +99,9 @@ impl ShareChannel {
             self.create_topic(topic, Instant::now() + APPEND_TIMEOUT).await?;
         }
         let target = find_target(&routes.published.image(), name, key.partition)?;
-        let mut route = Route { key, source_topic, target, target_topic: name, written_to };
+        let (copies, is_chained) = (group.copies_dead_letters, takes_letters(&image, source_topic));
+        let mut route =
+            Route { key, source_topic, target, target_topic: name, copies, is_chained, progress };
 
         let (mut ranges, mut step) = (letters.to_vec(), Vec::new());
         ranges.sort_by_key(|range| range.first_offset);
@@ -85,25 +109,23 @@ impl ShareChannel {
             for offset in range.first_offset..=range.last_offset {
                 if step.len() == STEP_LETTERS {
                     let full = std::mem::take(&mut step);
-                    self.write_step(&mut route, &partition, group.copies_dead_letters, full)
-                        .await?;
+                    self.write_step(&mut route, &partition, full).await?;
                 }
-                step.push(Letter { offset, range, content: Content::NotWanted });
+                step.push(Letter::new(offset, range));
             }
         }
-        self.write_step(&mut route, &partition, group.copies_dead_letters, step).await
+        self.write_step(&mut route, &partition, step).await
     }
 
     async fn write_step(
         &self,
         route: &mut Route<'_>,
         partition: &Arc<Partition>,
-        copies: bool,
         mut letters: Vec<Letter>,
     ) -> Result<(), StateError> {
         while !letters.is_empty() {
             let mut count = letters.len();
-            if copies {
+            if route.copies || route.is_chained {
                 let source = Arc::clone(partition);
                 let downloaded = copies::download(partition, &letters[0]).await;
                 let read = move || {
@@ -116,6 +138,14 @@ impl ShareChannel {
                     explain(error, &format!("Cannot read dead letters from {topic}-{index}"))
                 })?;
             }
+            for letter in &mut letters[..count] {
+                if !route.copies {
+                    letter.content = Content::NotWanted;
+                }
+                if !route.is_chained {
+                    letter.path = Path::default();
+                }
+            }
             self.append(route, &mut letters[..count]).await?;
             letters.drain(..count);
         }
@@ -123,7 +153,7 @@ impl ShareChannel {
     }
 
     /// Appends the letters in order. If the topic rejects a batch for its contents, it tries half as
-    /// many, and finally one letter without its copy.
+    /// many, then one letter without its copy, and finally skips that letter.
     async fn append(
         &self,
         route: &mut Route<'_>,
@@ -131,36 +161,67 @@ impl ShareChannel {
     ) -> Result<(), StateError> {
         let (mut done, mut limit) = (0, letters.len());
         while done < letters.len() {
-            let count = limit.min(batch_len(route.key, &letters[done..]));
-            let batch = encode(route, &letters[done..][..count], self.0.clock.wall_ms());
-            let call = Call::Append(route.target, batch);
-            let Err(error) = self.send(call, Instant::now() + APPEND_TIMEOUT).await else {
+            let offset = letters[done].offset;
+            if route.is_cycle(&letters[done]) {
+                let cause = format!("It is in {}, or came from there.", route.target_topic);
+                self.skip(route, Skip::Cycle, offset, &cause);
+                done += 1;
+                continue;
+            }
+            let count = limit.min(batch_len(route, &letters[done..]));
+            let Err(error) = self.append_batch(route, &letters[done..][..count]).await else {
                 for letter in &letters[done..][..count] {
                     self.0.omissions.report(route.key, route.source_topic, letter);
-                    *route.written_to = letter.offset + 1;
+                    route.progress.end = letter.offset + 1;
                 }
                 (done, limit) = (done + count, 2 * count);
                 continue;
             };
+            let (topic, index) = (route.target_topic, route.target.partition);
+            let error = explain(error, &format!("Cannot write to {topic}-{index}"));
             let omission = match error.code {
                 ResponseError::MessageTooLarge | ResponseError::RecordListTooLarge => {
-                    Some(Omission::TooLarge)
+                    Omission::TooLarge
                 }
-                ResponseError::InvalidRecord => Some(Omission::Invalid),
-                _ => None,
+                ResponseError::InvalidRecord => Omission::Invalid,
+                _ => return Err(error),
             };
-            match (omission, &mut letters[done].content) {
-                (Some(_), _) if count > 1 => limit = count / 2,
-                (Some(omission), content @ Content::Copied { .. }) => {
-                    (*content, limit) = (Content::Omitted(omission), 1);
-                }
+            limit = (count / 2).max(1);
+            match &mut letters[done].content {
+                _ if count > 1 => {}
+                content @ Content::Copied { .. } => *content = Content::Omitted(omission),
                 _ => {
-                    let (topic, index) = (route.target_topic, route.target.partition);
-                    return Err(explain(error, &format!("Cannot write to {topic}-{index}")));
+                    self.skip(route, Skip::Rejected, offset, &error.message.unwrap_or_default());
+                    done += 1;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Appends one batch, in the first form that is valid for the topic.
+    async fn append_batch(&self, route: &Route<'_>, letters: &[Letter]) -> Result<(), StateError> {
+        let mut form = Form::Plain;
+        loop {
+            let batch = encode(route, letters, form, self.0.clock.wall_ms());
+            let call = Call::Append(route.target, batch);
+            let Err(error) = self.send(call, Instant::now() + APPEND_TIMEOUT).await else {
+                return Ok(());
+            };
+            let may_need_keys =
+                error.code == ResponseError::InvalidRecord && !letters.iter().all(Letter::has_key);
+            form = match form {
+                Form::Plain if may_need_keys => Form::Keyed,
+                Form::Keyed if may_need_keys => Form::KeyedTombstone,
+                _ => return Err(error),
+            };
+        }
+    }
+
+    fn skip(&self, route: &mut Route<'_>, skip: Skip, offset: i64, cause: &str) {
+        self.0.skips.report(skip, route.key, route.source_topic, offset, cause);
+        route.progress.skipped.push(offset);
+        route.progress.end = offset + 1;
     }
 }
 
@@ -186,10 +247,9 @@ fn check_name(
     if name.is_empty() {
         return invalid(format!("The group has no dead-letter topic. Set its {TOPIC_KEY}."));
     }
-    if name.starts_with("__") || name == source_topic {
+    if name.starts_with("__") {
         return invalid(format!(
-            "The dead-letter topic {name} is internal, or is the topic of the records themselves. \
-             Change the group's {TOPIC_KEY}."
+            "The dead-letter topic {name} is internal. Change the group's {TOPIC_KEY}."
         ));
     }
     // Differs from Kafka, which has no tenants. The prefix may follow a tenant's, or the tenant could
@@ -229,8 +289,7 @@ fn find_target(
         );
         return Err(StateError::new(ResponseError::UnknownTopicOrPartition, message));
     };
-    let enable = image.config_value(&ConfigResource::topic(name), DEAD_LETTER_TOPIC_ENABLE);
-    if !enable.is_some_and(|value| value.trim().eq_ignore_ascii_case("true")) {
+    if !takes_letters(image, name) {
         let message = format!(
             "The topic {name} does not accept dead letters. Set its config \
              {DEAD_LETTER_TOPIC_ENABLE}=true."
@@ -241,20 +300,26 @@ fn find_target(
     Ok(TopicPartition { topic: topic.id, partition: PartitionIndex(source.0 % count) })
 }
 
+fn takes_letters(image: &MetadataImage, topic: &str) -> bool {
+    let enable = image.config_value(&ConfigResource::topic(topic), DEAD_LETTER_TOPIC_ENABLE);
+    enable.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
 /// How many of the first letters fit in a batch; at least 1.
-fn batch_len(key: &ShareKey, letters: &[Letter]) -> usize {
+fn batch_len(route: &Route<'_>, letters: &[Letter]) -> usize {
     let mut bytes = 0;
     let fitting = letters.iter().take_while(|letter| {
-        bytes += LETTER_BYTES + key.group.len() + letter.content.size_bytes();
-        bytes <= BATCH_BYTES
+        bytes += LETTER_BYTES + 2 * route.key.group.len();
+        bytes += letter.content.size_bytes() + letter.path.as_str().len();
+        bytes <= BATCH_BYTES && !route.is_cycle(letter)
     });
     fitting.count().max(1)
 }
 
-fn encode(route: &Route<'_>, letters: &[Letter], timestamp_ms: i64) -> Bytes {
+fn encode(route: &Route<'_>, letters: &[Letter], form: Form, timestamp_ms: i64) -> Bytes {
     let mut batch = BatchBuilder::new(BatchOptions::default());
     let partition = route.key.partition.to_string();
-    for Letter { offset, range, content } in letters {
+    for Letter { offset, range, content, path } in letters {
         let (offset, delivery_count) = (offset.to_string(), range.delivery_count.to_string());
         // Kafka's texts, which applications match.
         let message = if range.is_rejected {
@@ -263,14 +328,14 @@ fn encode(route: &Route<'_>, letters: &[Letter], timestamp_ms: i64) -> Bytes {
             "Offset delivery count exceeded the threshold."
         };
         let mut headers = vec![
-            ("__dlq.errors.topic", route.source_topic),
+            (TOPIC_HEADER, route.source_topic),
             ("__dlq.errors.partition", &*partition),
             ("__dlq.errors.offset", &*offset),
             ("__dlq.errors.group", &*route.key.group),
             ("__dlq.errors.delivery.count", &*delivery_count),
             ("__dlq.errors.message", message),
         ];
-        let (key, value) = match content {
+        let (key, mut value) = match content {
             Content::Copied { key, value } => (key.as_deref(), value.as_deref()),
             Content::NotWanted => (None, None),
             Content::Omitted(omission) => {
@@ -279,6 +344,18 @@ fn encode(route: &Route<'_>, letters: &[Letter], timestamp_ms: i64) -> Bytes {
                 (None, None)
             }
         };
+        if !path.as_str().is_empty() {
+            headers.push((PATH_HEADER, path.as_str()));
+        }
+        // Differs from Kafka, which drops a letter that a compacted topic rejects.
+        let generated = (key.is_none() && form != Form::Plain)
+            .then(|| format!("{}:{partition}:{offset}:{}", route.source_topic, route.key.group));
+        if generated.is_some() {
+            headers.push(("__dlq.errors.key.generated", "true"));
+            // Compaction would remove a tombstone.
+            value = value.or((form == Form::Keyed).then_some(&b""[..]));
+        }
+        let key = generated.as_ref().map(String::as_bytes).or(key);
         let headers: Vec<_> =
             headers.iter().map(|(name, text)| (name.as_bytes(), Some(text.as_bytes()))).collect();
         batch.push(&NewRecord { timestamp_ms, key, value, headers: &headers });
@@ -301,7 +378,7 @@ mod tests {
             ("", "workers", "jobs", Some(InvalidConfig)),
             ("failed", "workers", "jobs", Some(InvalidConfig)),
             ("public.dlq.jobs", "workers", "jobs", Some(InvalidConfig)),
-            ("dlq.jobs", "workers", "dlq.jobs", Some(InvalidConfig)),
+            ("dlq.jobs", "workers", "dlq.jobs", None),
             ("shop.dlq.jobs", "workers", "jobs", Some(PolicyViolation)),
             ("shop.dlq.jobs", "bank.workers", "bank.jobs", Some(PolicyViolation)),
             ("shop.dlq.jobs", "shop.workers", "bank.jobs", Some(PolicyViolation)),

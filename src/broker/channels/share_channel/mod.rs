@@ -9,6 +9,7 @@
 mod copies;
 mod dead_letters;
 mod peers;
+mod skips;
 mod throttle;
 mod topics;
 mod upkeep;
@@ -35,6 +36,7 @@ pub(crate) use self::topics::state_topic;
 use self::{
     copies::Omissions,
     peers::Peers,
+    skips::Skips,
     throttle::Throttle,
     wire::{Call, Reply},
 };
@@ -91,6 +93,7 @@ struct Shared {
     creating: Mutex<()>,
     timeouts: Counter,
     omissions: Omissions,
+    skips: Skips,
     throttle: Throttle,
 }
 
@@ -149,6 +152,7 @@ impl ShareChannel {
             creating: Mutex::new(()),
             timeouts: counter!("ottla_share_state_timeouts_total"),
             omissions: Omissions::new(),
+            skips: Skips::new(),
             throttle: Throttle::new(),
         });
         // Weak, because this holds the cluster.
@@ -361,6 +365,14 @@ pub(crate) struct DeadLetters {
     pub(crate) delivery_count: i16,
     /// Whether a consumer rejected them. Otherwise they reached the delivery count limit.
     pub(crate) is_rejected: bool,
+}
+
+/// How far an attempt to write dead letters has come.
+#[derive(Debug, Default)]
+pub(crate) struct LetterProgress {
+    /// The letters before this offset are committed or skipped.
+    pub(crate) end: i64,
+    pub(crate) skipped: Vec<i64>,
 }
 
 fn millis(setting: i32) -> Duration {

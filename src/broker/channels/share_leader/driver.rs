@@ -24,7 +24,7 @@ use crate::{
         StateError, StateOperation,
         partition::{SharePartition, Undeliverable},
     },
-    share_channel::DeadLetters,
+    share_channel::{DeadLetters, LetterProgress},
 };
 
 /// How long an unused queue stays in memory.
@@ -35,8 +35,8 @@ enum Done {
     Load(Result<Loaded, StateError>),
     Write(Result<(), StateError>),
     Read(Isolation, Result<Option<Run>, FetchError>),
-    /// The letters that are committed, and the error of the others.
-    DeadLetters(Vec<Undeliverable>, Result<(), StateError>),
+    /// The letters that are done, the offsets of the skipped ones among them, and the error of the others.
+    DeadLetters(Vec<Undeliverable>, Vec<i64>, Result<(), StateError>),
 }
 
 /// Schedules one kind of operation: one at a time, with a backoff after failures.
@@ -230,12 +230,12 @@ impl Driver {
                     }
                 }
             }
-            Done::DeadLetters(letters, outcome) => {
+            Done::DeadLetters(letters, skipped, outcome) => {
                 self.dead_letters.finish(outcome.is_ok(), now_ms, 5_000);
                 inner.has_dead_letter_failure = outcome.is_err();
                 let is_stale = take(&mut self.has_stale_letters);
                 let Some(core) = inner.core.as_mut().filter(|_| !is_stale) else { return Ok(()) };
-                core.handle_dead_letters(&letters);
+                core.handle_dead_letters(&letters, &skipped);
                 if let Err(error) = outcome {
                     self.log_dead_letters(&error, core.pending_dead_letters());
                     // The group may have been deleted or reset, and no write would show that.
@@ -368,14 +368,15 @@ impl Driver {
                 delivery_count: it.delivery_count,
                 is_rejected: it.is_rejected,
             });
-            let (letters, mut end): (Vec<_>, _) = (letters.collect(), 0);
+            let (letters, mut progress): (Vec<_>, _) =
+                (letters.collect(), LetterProgress::default());
             let outcome =
-                shared.parts.channel.write_dead_letters(&queue.key, &letters, &mut end).await;
+                shared.parts.channel.write_dead_letters(&queue.key, &letters, &mut progress).await;
             pending.retain_mut(|it| {
-                it.offsets.end = it.offsets.end.min(end);
+                it.offsets.end = it.offsets.end.min(progress.end);
                 !it.offsets.is_empty()
             });
-            Done::DeadLetters(pending, outcome)
+            Done::DeadLetters(pending, progress.skipped, outcome)
         };
         self.dead_letters.is_running = true;
         self.running.push(write.boxed());

@@ -246,12 +246,15 @@ impl SharePartition {
         self.settle();
     }
 
-    /// Archives records from [`Self::poll_dead_letters`], whose dead letters are committed.
-    pub(crate) fn handle_dead_letters(&mut self, written: &[Undeliverable]) {
-        for letters in written {
-            self.spans.update(letters.offsets.clone(), |span| {
+    /// Archives records from [`Self::poll_dead_letters`]. Their dead letters are committed, except for
+    /// those at the `skipped` offsets, which get none.
+    pub(crate) fn handle_dead_letters(&mut self, done: &[Undeliverable], skipped: &[i64]) {
+        let skipped = skipped.iter().map(|offset| (*offset..*offset + 1, false));
+        for (offsets, is_written) in skipped.chain(done.iter().map(|it| (it.offsets.clone(), true)))
+        {
+            self.spans.update(offsets, |span| {
                 if matches!(span.state, State::Archiving { .. }) {
-                    self.counts.add(Event::DeadLettered, span.len());
+                    self.counts.add(Event::DeadLettered, if is_written { span.len() } else { 0 });
                     span.change(State::Archived);
                     self.is_dirty = true;
                 }

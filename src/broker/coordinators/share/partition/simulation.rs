@@ -273,7 +273,9 @@ impl World {
             self.owed.remove(&offset);
         }
         if self.rng.random_bool(0.7) {
-            self.leader.core.handle_dead_letters(&letters);
+            let offsets = letters.iter().flat_map(|it| it.offsets.clone());
+            let skipped: Vec<_> = offsets.filter(|offset| offset % 3 == 0).collect();
+            self.leader.core.handle_dead_letters(&letters, &skipped);
         }
     }
 

@@ -309,7 +309,7 @@ fn a_dead_letter_stays_pending_through_a_failover_and_retention() {
     let letters = next.core.poll_dead_letters();
     assert_eq!(letters, [Undeliverable { offsets: 0..2, delivery_count: 1, is_rejected: true }]);
     assert!(next.fetch("a", 3).is_empty() && !next.core.is_idle());
-    next.core.handle_dead_letters(&letters);
+    next.core.handle_dead_letters(&letters, &[]);
     assert_eq!(next.commit().start_offset, 3);
 
     it.core.handle_settings(SETTINGS);

@@ -1,0 +1,138 @@
+//! Dead letters that their topic does not take as they are, and cycles of dead-letter topics.
+
+use bytes::Bytes;
+use ottla::client::{ConsumedRecord, Record, Resource};
+
+use super::share_delivery::{ACCEPT, Member, REJECT, SMALL_STATE_TOPIC, metric, reset_group};
+use crate::{
+    common::{TestNode, eventually, record, serve_with},
+    registry::{ENABLED as REGISTRY, TestRegistry},
+};
+
+const ENABLE: (&str, &str) = ("errors.deadletterqueue.group.enable", "true");
+const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
+const VALIDATE_KEYS: (&str, &str) = ("confluent.key.schema.validation", "true");
+const VALIDATE_VALUES: (&str, &str) = ("confluent.value.schema.validation", "true");
+
+fn job() -> Record {
+    record("k", Some(b"v".to_vec()), 1)
+}
+
+/// Has `group` reject all records of `source`, and waits until no letter for `target` is pending.
+async fn reject(
+    node: &TestNode,
+    [group, source, target]: [&'static str; 3],
+    copies: bool,
+) -> Member {
+    for (key, value) in [
+        ("errors.deadletterqueue.topic.name", target),
+        ("errors.deadletterqueue.copy.record.enable", &copies.to_string()),
+        ("share.partition.max.record.locks", "100"),
+    ] {
+        node.set(Resource::Group(group.into()), key, value).await;
+    }
+    reset_group(node, group, source, 0).await;
+    let mut member = Member::of(node, group, source).await;
+    let labels = format!(r#"{{group="{group}",topic="{source}",partition="0"}}"#);
+    let pending = || node.metric(&format!("ottla_share_pending_dead_letters{labels}"));
+    let last = node.consume(source).await.last().unwrap().offset;
+    while member.fetch(9).await.last().unwrap().1 < last {}
+    assert_eq!(member.acknowledge(&[(0, last, REJECT)]).await, None);
+    eventually("no dead letter is pending", || (pending()? == 0.0).then_some(())).await;
+    member
+}
+
+fn text(bytes: Option<&Bytes>) -> &str {
+    bytes.map_or("null", |bytes| std::str::from_utf8(bytes).unwrap())
+}
+
+/// Each letter as `KEY=VALUE`, followed by the headers that Kafka does not have.
+async fn letters(node: &TestNode, topic: &str) -> Vec<String> {
+    let describe = |letter: &ConsumedRecord| {
+        let headers = letter.headers[6..].iter();
+        let headers = headers.map(|it| (it.name.trim_start_matches("__dlq.errors."), &it.value));
+        let parts = [(text(letter.key.as_ref()), &letter.value)].into_iter().chain(headers);
+        let parts = parts.map(|(name, value)| format!("{name}={}", text(value.as_ref())));
+        parts.collect::<Vec<_>>().join(" ")
+    };
+    node.consume(topic).await.iter().map(describe).collect()
+}
+
+fn skipped(node: &TestNode, reason: &str) -> Option<f64> {
+    node.metric(&format!(r#"ottla_share_dead_letters_skipped_total{{reason="{reason}"}}"#))
+}
+
+/// Rejects a job with a key and one without, and returns their letters in a topic with `configs`.
+/// Checks that each is counted, and that delivery continues beyond the lock window.
+async fn letters_in(
+    settings: &[(&str, &str)],
+    configs: &[(&str, &str)],
+    copies: bool,
+) -> Vec<String> {
+    let node = serve_with(&[&[SMALL_STATE_TOPIC], settings].concat()).await;
+    if settings == REGISTRY {
+        TestRegistry::start(&node).await;
+    }
+    node.create_topic("t").await;
+    node.create_topic_with("dlq.t", &[&[ENABLE], configs].concat()).await;
+    node.produce("t", [job(), Record { key: None, ..job() }]).await;
+    let mut member = reject(&node, ["g", "t", "dlq.t"], copies).await;
+    for first in [2, 102, 202] {
+        node.produce("t", vec![job(); 100]).await;
+        assert_eq!(member.fetch(100).await, [(first, first + 99, 1)]);
+        assert_eq!(member.acknowledge(&[(first, first + 99, ACCEPT)]).await, None);
+    }
+    let letters = letters(&node, "dlq.t").await;
+    assert_eq!(metric(&node, "dead_letter_records_total"), Some(letters.len() as f64));
+    assert_eq!(skipped(&node, "rejected"), Some(2.0 - letters.len() as f64));
+    node.stop().await;
+    letters
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compacted_topic_gets_letters_with_generated_keys() {
+    assert_eq!(letters_in(&[], &[COMPACT], true).await, ["k=v", "t:0:1:g=v key.generated=true"]);
+    let empty = ["t:0:0:g= key.generated=true", "t:0:1:g= key.generated=true"];
+    assert_eq!(letters_in(&[], &[COMPACT], false).await, empty);
+    let tombstones = ["t:0:0:g=null key.generated=true", "t:0:1:g=null key.generated=true"];
+    assert_eq!(letters_in(&REGISTRY, &[COMPACT, VALIDATE_VALUES], false).await, tombstones);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_letter_needs_neither_a_registry_nor_a_timestamp_within_bounds() {
+    let bare = ["null=null copy.omitted=invalid"; 2];
+    assert_eq!(letters_in(&[], &[VALIDATE_VALUES], true).await, bare);
+    let bounds =
+        [("message.timestamp.before.max.ms", "0"), ("message.timestamp.after.max.ms", "0")];
+    assert_eq!(letters_in(&[], &bounds, true).await, ["k=v", "null=v"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_letter_that_its_topic_takes_in_no_form_is_skipped_and_counted() {
+    assert_eq!(letters_in(&[], &[("max.message.bytes", "100")], true).await, [""; 0]);
+    assert_eq!(letters_in(&REGISTRY, &[COMPACT, VALIDATE_KEYS], true).await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_letter_passes_each_topic_of_a_cycle_once() {
+    let node = serve_with(&[SMALL_STATE_TOPIC]).await;
+    node.create_topic("t").await;
+    for topic in ["dlq.a", "dlq.b", "dlq.c"] {
+        node.create_topic_with(topic, &[ENABLE]).await;
+    }
+    node.produce("t", [job()]).await;
+    reject(&node, ["g", "t", "dlq.a"], true).await;
+    reject(&node, ["g", "dlq.a", "dlq.a"], true).await;
+    assert_eq!(skipped(&node, "cycle"), Some(1.0));
+
+    reject(&node, ["a", "dlq.a", "dlq.b"], true).await;
+    node.produce("dlq.c", [job()]).await;
+    reject(&node, ["b", "dlq.b", "dlq.c"], false).await;
+    node.produce("dlq.c", [job()]).await;
+    reject(&node, ["c", "dlq.c", "dlq.a"], false).await;
+    assert_eq!(letters(&node, "dlq.b").await, ["k=v path=t"]);
+    // Only the two jobs that started in dlq.c are new.
+    assert_eq!(letters(&node, "dlq.a").await, ["k=v", "null=null", "null=null"]);
+    assert_eq!(skipped(&node, "cycle"), Some(2.0));
+    node.stop().await;
+}
