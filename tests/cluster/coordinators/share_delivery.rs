@@ -294,7 +294,10 @@ async fn a_leader_that_a_successor_has_fenced_delivers_nothing_after_its_lease()
 mod long {
     use super::*;
 
-    async fn wait_for(node: &TestNode, is_so: impl Fn(&ottla::metadata::Partition) -> bool) {
+    pub(super) async fn wait_for(
+        node: &TestNode,
+        is_so: impl Fn(&ottla::metadata::Partition) -> bool,
+    ) {
         let context = node.node.context();
         eventually("the partition changes", || {
             is_so(context.image().topic_by_name("t")?.partition(PartitionIndex(0))?).then_some(())
@@ -367,5 +370,45 @@ mod long {
         produce(&second, 3).await;
         reset(&second, 7).await;
         assert_eq!(Member::new(&second, "a").await.fetch(9).await, [(7, 7, 1)]);
+    }
+}
+
+mod timed {
+    use super::{long::wait_for, *};
+
+    /// An idle queue is dropped after a minute.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_waits_for_its_predecessors_lease_only_once() {
+        let (machine, groups) = (Machine::default(), ["a", "b", "c", "d", "e"]);
+        let node = TestCluster::standalone(&machine, &[SMALL_STATE_TOPIC]).await;
+        node.create_topic("t").await;
+        produce(&node, 2).await;
+        for group in groups {
+            reset_group(&node, group, "t", 0).await;
+        }
+        node.stop().await;
+        let node = TestCluster::standalone(&machine, &[SMALL_STATE_TOPIC]).await;
+        wait_for(&node, |it| it.leader.is_some()).await;
+        // The wait delays every group, unlike a busy machine.
+        let fastest_job = async |offset: i64| {
+            let mut fastest = Duration::MAX;
+            for group in groups {
+                let mut member = Member::of(&node, group, "t").await;
+                let started = tokio::time::Instant::now();
+                assert_eq!(member.fetch(1).await, [(offset, offset, 1)]);
+                assert_eq!(member.acknowledge(&[(offset, offset, ACCEPT)]).await, None);
+                fastest = fastest.min(started.elapsed());
+            }
+            fastest
+        };
+        assert!(fastest_job(0).await >= LEASE);
+        let dropped = async {
+            while node.metric("ottla_share_partitions") != Some(0.0) {
+                sleep(LEASE).await;
+            }
+        };
+        timeout(2 * LONG, dropped).await.unwrap();
+        assert!(fastest_job(1).await < LEASE);
+        node.stop().await;
     }
 }

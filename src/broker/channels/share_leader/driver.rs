@@ -12,7 +12,7 @@ use tracing::warn;
 use super::{
     Shared,
     load::{Loaded, load},
-    queue::{FIXED_BYTES, Inner, LEASE_MS, LEASE_WAIT, Queue, Reply, Wait},
+    queue::{FIXED_BYTES, Inner, LEASE_MS, Queue, Reply, Wait},
     run::{LIFETIME_MS, READ_MAX_BYTES, READ_MIN_BYTES, Run, read_error},
 };
 use crate::{
@@ -248,7 +248,9 @@ impl Driver {
 
     fn handle_loaded(&mut self, inner: &mut Inner, Loaded { state, reset_offset }: &Loaded) {
         if inner.core.is_none() && self.queue.leader_epoch.0 > 0 {
-            inner.confirms_from = Some(Instant::now() + LEASE_WAIT);
+            let (key, epoch) = (&self.queue.key, self.queue.leader_epoch.0);
+            inner.confirms_from =
+                Some(self.shared.fences.lock().record(key, epoch, Instant::now()));
         }
         if !inner.core.as_ref().is_some_and(|core| core.continues(state)) {
             let (epoch, settings) = (self.queue.leader_epoch.0, inner.config.settings);

@@ -34,6 +34,10 @@ pub(super) async fn load(
     if is_first && own > 0 {
         // A read in this epoch overwrites the former leader's, so the comparison comes first.
         former = call(StateOperation::Summarize).await?.leader_epoch;
+        if former != own {
+            // A state that was deleted and created again has fenced no leader.
+            shared.fences.lock().forget(&queue.key);
+        }
         if (0..own).contains(&former) {
             let state = call(StateOperation::Read { leader_epoch: former }).await?;
             rewind(shared, queue, owner, &state, former).await?;

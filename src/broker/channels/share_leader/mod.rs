@@ -15,6 +15,7 @@
 //! References: docs/internals/share-delivery.md.
 
 mod driver;
+mod fences;
 mod fetch;
 mod load;
 mod metrics;
@@ -33,14 +34,15 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, task::JoinSet, time::Instant};
 
+use self::{
+    fences::Fences,
+    metrics::Series,
+    queue::{Queue, Waiter},
+};
 pub(crate) use self::{
     fetch::{Delivery, Fetch, Limits, Target},
     queue::Confirmation,
     run::Piece,
-};
-use self::{
-    metrics::Series,
-    queue::{Queue, Waiter},
 };
 use crate::{
     base::{Clock, LogLimit, Offset, TopicPartition},
@@ -90,6 +92,7 @@ struct Shared {
     settings: GroupSettings,
     origin: Instant,
     queues: Mutex<BTreeMap<Arc<str>, GroupQueues>>,
+    fences: Mutex<Fences>,
     series: Mutex<Series>,
     state_failures: LogLimit,
     dead_letter_failures: LogLimit,
@@ -217,6 +220,7 @@ impl ShareLeader {
             parts,
             origin: Instant::now(),
             queues: Mutex::default(),
+            fences: Mutex::default(),
             series: Mutex::default(),
             state_failures: LogLimit::default(),
             dead_letter_failures: LogLimit::default(),
