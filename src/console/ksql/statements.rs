@@ -22,18 +22,25 @@ impl Position {
     #[must_use]
     pub fn of(text: &str, offset: usize) -> Self {
         let before = text.get(..offset).unwrap_or(text);
-        let line = before.rsplit('\n').next().unwrap_or_default();
-        Self { line: before.matches('\n').count() + 1, column: line.chars().count() + 1 }
+        let earlier = line_starts(text).take_while(|start| *start <= before.len());
+        let (line, start) = earlier.fold((0, 0), |(line, _), start| (line + 1, start));
+        Self { line, column: before[start..].chars().count() + 1 }
     }
 
     /// The byte of `text` at this position, or the nearest one.
     #[must_use]
     pub fn offset(self, text: &str) -> usize {
-        let earlier = text.split_inclusive('\n').take(self.line.saturating_sub(1));
-        let start: usize = earlier.map(str::len).sum();
-        let line = text[start..].chars().take_while(|c| *c != '\n');
+        let mut starts = line_starts(text).skip(self.line.saturating_sub(1));
+        let start = starts.next().unwrap_or(text.len());
+        let line = text[start..starts.next().map_or(text.len(), |next| next - 1)].chars();
         start + line.take(self.column.saturating_sub(1)).map(char::len_utf8).sum::<usize>()
     }
+}
+
+/// The offset of each line. As in the SQL server, a line ends with LF, CRLF or CR.
+fn line_starts(text: &str) -> impl Iterator<Item = usize> {
+    let ends = text.match_indices(['\r', '\n']).filter(|(at, _)| !text[*at..].starts_with("\r\n"));
+    std::iter::once(0).chain(ends.map(|(at, _)| at + 1))
 }
 
 /// One statement, from its first token up to and including its semicolon, if it has one.
@@ -185,7 +192,7 @@ impl Iterator for Tokens<'_> {
             let rest = &self.text[self.offset..];
             let first = rest.chars().next()?;
             let (length, is_token) = if rest.starts_with("--") {
-                (rest.find('\n'), false)
+                (rest.find(['\r', '\n']), false)
             } else if let Some(comment) = rest.strip_prefix("/*") {
                 let end = comment.find("*/").map(|end| end + 4);
                 (end, end.is_none())

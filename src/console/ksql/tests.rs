@@ -20,6 +20,22 @@ fn statements_end_at_semicolons_outside_quotes_and_comments() {
 }
 
 #[test]
+fn every_line_end_ends_a_comment_and_counts_once() {
+    let create =
+        "CREATE STREAM b (n INT) WITH (KAFKA_TOPIC='b', PARTITIONS=1, VALUE_FORMAT='JSON');";
+    for end in ["\n", "\r\n", "\r"] {
+        let text = format!("-- orders{end}{create}{end}{end} SHOW -- it's{end}TABLES;{end}");
+        let statements = split(&text);
+        assert_eq!((statements.len(), statements[0].text), (2, create));
+        assert_eq!(Position::of(&text, statements[1].offset), Position { line: 4, column: 2 });
+        for offset in 0..=text.len() {
+            assert_eq!(Position::of(&text, offset).offset(&text), offset);
+        }
+        assert!(is_complete(&text) && !is_complete(&format!("-- a{end}SHOW")));
+    }
+}
+
+#[test]
 fn special_statements_are_recognized() {
     let variables = Variables::from([("V".to_owned(), "x".to_owned())]);
     let destroy = |name: &str| Action::Destroy(name.to_owned());

@@ -14,7 +14,10 @@ use sqlparser::{
 };
 
 use super::{constructors, errors::position};
-use crate::model::{Catalog, Error, Position, Result, limits};
+use crate::{
+    model::{Catalog, Error, Position, Result, limits},
+    syntax::{Locator, with_line_feeds},
+};
 
 const MAX_TOKENS: usize = 100_000;
 /// The `SELECT`s and tables of a query. Each use of a common table expression counts its contents.
@@ -68,9 +71,11 @@ pub(super) fn parse(
 }
 
 fn tokenize(text: &str, start: Position) -> Result<Vec<TokenWithSpan>> {
-    let shift = |at: Location| {
-        let column = at.column + if at.line == 1 { start.column - 1 } else { 0 };
-        Location::new(at.line + start.line - 1, column)
+    let text = &*with_line_feeds(&GenericDialect, text);
+    let mut locator = Locator::new(text, start);
+    let mut shift = |at: Location| {
+        let Position { line, column } = locator.locate(at);
+        Location::new(line, column)
     };
     let mut tokens =
         Tokenizer::new(&GenericDialect, text).tokenize_with_location().map_err(|it| {

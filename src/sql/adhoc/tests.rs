@@ -83,6 +83,15 @@ pub(super) async fn check(cases: &[(&str, &str)]) {
 }
 
 #[tokio::test]
+async fn a_carriage_return_ends_a_comment_and_a_line() {
+    check(&[
+        ("SELECT 1 a -- it's\r, '--\r' b", r#"A,B [1,"--\r"]"#),
+        ("SELECT '\r', -- a\r\r\n nothing", "! line 6:2"),
+    ])
+    .await;
+}
+
+#[tokio::test]
 async fn names_types_and_functions_follow_ksqldb() {
     check(&[
         (

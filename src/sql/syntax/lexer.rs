@@ -1,13 +1,17 @@
 //! Adapts sqlparser's tokens: drops white space and comments, folds names, and adds byte offsets.
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use sqlparser::{
     dialect::Dialect,
-    tokenizer::{Location, Token, Tokenizer},
+    tokenizer::{Token, Tokenizer},
 };
 
-use super::{START, parser::is_reserved};
+use super::{
+    START,
+    lines::{self, Locator},
+    parser::is_reserved,
+};
 use crate::model::{Error, Position, Result, limits::STATEMENT_BYTES};
 
 #[derive(Debug)]
@@ -53,39 +57,6 @@ pub(super) struct Lexeme {
     pub position: Position,
 }
 
-/// Converts between byte offsets and positions. It only moves forward.
-pub(super) struct Locator<'a> {
-    text: &'a str,
-    offset: usize,
-    position: Position,
-}
-
-impl<'a> Locator<'a> {
-    pub(super) const fn new(text: &'a str, start: Position) -> Self {
-        Self { text, offset: 0, position: start }
-    }
-
-    pub(super) fn position(&mut self, offset: usize) -> Position {
-        while self.offset < offset && self.step() {}
-        self.position
-    }
-
-    fn offset(&mut self, to: Location) -> usize {
-        while (self.position.line, self.position.column) < (to.line, to.column) && self.step() {}
-        self.offset
-    }
-
-    fn step(&mut self) -> bool {
-        let Some(ch) = self.text[self.offset..].chars().next() else { return false };
-        self.offset += ch.len_utf8();
-        self.position = match ch {
-            '\n' => Position { line: self.position.line + 1, column: 1 },
-            _ => Position { column: self.position.column + 1, ..self.position },
-        };
-        true
-    }
-}
-
 pub(super) fn check_size(bytes: usize) -> Result<()> {
     if bytes > STATEMENT_BYTES {
         return Err(Error::statement(format!(
@@ -95,13 +66,19 @@ pub(super) fn check_size(bytes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Tokenizes `text`, whose first character is at `start`.
+/// Prepares a user's text for [`lex`]. Its first character is at `start`.
+pub(super) fn normalize(text: &str, start: Position) -> Result<Cow<'_, str>> {
+    check_size(text.len()).map_err(|error| error.at(start))?;
+    Ok(lines::with_line_feeds(&KsqlDialect, text))
+}
+
+/// Tokenizes `text`, whose first character is at `start`. Only LF ends a `--` comment.
 pub(super) fn lex(text: &str, start: Position) -> Result<Vec<Lexeme>> {
     check_size(text.len()).map_err(|error| error.at(start))?;
     let mut relative = Locator::new(text, START);
     let mut absolute = Locator::new(text, start);
     let tokens = Tokenizer::new(&KsqlDialect, text).tokenize_with_location().map_err(|error| {
-        let position = absolute.position(relative.offset(error.location));
+        let position = absolute.locate(error.location);
         Error::statement(format!("syntax error: {}", error.message.trim_end_matches('.')))
             .at(position)
     })?;

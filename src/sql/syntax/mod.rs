@@ -34,6 +34,7 @@ mod expressions;
 #[cfg(test)]
 pub(crate) mod golden;
 mod lexer;
+mod lines;
 mod parser;
 mod print;
 mod queries;
@@ -51,11 +52,9 @@ use sqlparser::ast::DataType;
 pub(crate) use self::{
     connectors::ConnectorStatement,
     expressions::{call_of, split_alias},
+    lines::{Locator, with_line_feeds},
 };
-use self::{
-    lexer::{Kind, Locator},
-    parser::Parser,
-};
+use self::{lexer::Kind, parser::Parser};
 pub use self::{
     print::{quote, text},
     tree::{call, children, children_mut, field, position},
@@ -91,6 +90,7 @@ pub struct Parsed {
 
 /// Splits a request into statements, and skips empty ones.
 pub fn split(text: &str) -> Result<Vec<Piece>> {
+    let text = &*lexer::normalize(text, START)?;
     let lexemes = lexer::lex(text, START)?;
     let statements = lexemes.split_inclusive(|lexeme| lexeme.kind == Kind::Symbol(";"));
     let pieces = statements.filter_map(|lexemes| {
@@ -135,11 +135,12 @@ fn parse_with<T>(
     types: &Types,
     rule: Rule<T>,
 ) -> Result<(T, String)> {
-    let mut lexemes = lexer::lex(&piece.text, piece.position)?;
-    let substituted = variables::substitute(&piece.text, &lexemes, variables)?;
-    if substituted.text != piece.text {
+    let text = &*lexer::normalize(&piece.text, piece.position)?;
+    let mut lexemes = lexer::lex(text, piece.position)?;
+    let substituted = variables::substitute(text, &lexemes, variables)?;
+    if substituted.text != text {
         lexemes = lexer::lex(&substituted.text, piece.position)?;
-        let mut locator = Locator::new(&piece.text, piece.position);
+        let mut locator = Locator::new(text, piece.position);
         for lexeme in &mut lexemes {
             lexeme.position = locator.position(substituted.original_offset(lexeme.bytes.start));
         }
@@ -150,6 +151,9 @@ fn parse_with<T>(
 }
 
 /// Parses a [`Parsed::text`] again. A second substitution would remove another `$` from `$${name}`.
+///
+/// A CR does not end a comment here. [`parse`] has replaced such a CR with LF, and a query that
+/// release 0.3.0 or earlier stored must keep the plan that its state belongs to.
 pub fn parse_stored(text: &str, types: &Types) -> Result<Statement> {
     only_statement(Parser::new(text, lexer::lex(text, START)?, START, types), |parser| {
         parser.statement()
@@ -190,6 +194,7 @@ fn only_statement<T>(mut parser: Parser<'_>, rule: Rule<T>) -> Result<T> {
 }
 
 pub fn parse_type(text: &str, types: &Types) -> Result<SqlType> {
+    let text = &*lexer::normalize(text, START)?;
     let mut parser = Parser::new(text, lexer::lex(text, START)?, START, types);
     let sql_type = parser.sql_type()?;
     parser.finish()?;
@@ -197,6 +202,7 @@ pub fn parse_type(text: &str, types: &Types) -> Result<SqlType> {
 }
 
 pub fn parse_expression(text: &str, types: &Types) -> Result<Expr> {
+    let text = &*lexer::normalize(text, START)?;
     let mut parser = Parser::new(text, lexer::lex(text, START)?, START, types);
     let expr = parser.expression()?;
     parser.finish()?;

@@ -2,7 +2,8 @@
 
 use super::{
     Types,
-    lexer::{Kind, Lexeme, Locator},
+    lexer::{Kind, Lexeme},
+    lines::Locator,
 };
 use crate::model::{Error, Position, Result, ast::Name, limits::COLUMNS};
 

@@ -106,6 +106,31 @@ fn statements_parse() {
 }
 
 #[test]
+fn every_line_end_ends_a_comment_and_counts_once() {
+    for end in ["\n", "\r\n", "\r"] {
+        let select = format!("SELECT 'é--{end}', `a{end}` FROM s");
+        let sql = format!("-- it's{end}{select} -- b;{end}WHERE n > ${{n}};{end}");
+        let [parsed] = &parse_all(&sql).unwrap()[..] else { panic!("{sql:?}") };
+        let expected = show(&parse_stored(&format!("{select} WHERE n > -5"), &types()).unwrap());
+        assert_eq!(show(&parsed.statement), expected);
+        assert_eq!(show(&parse_stored(&parsed.text, &types()).unwrap()), expected);
+        for invalid in ["FROB;", "'open"] {
+            let error = parse_all(&format!("{sql}{end} {invalid}")).unwrap_err();
+            assert_eq!(error.position, Some(Position { line: 7, column: 2 }), "{end:?}");
+        }
+    }
+}
+
+#[test]
+fn a_query_that_a_release_stored_keeps_the_extent_of_its_comments() {
+    let stored = |sql| show(&parse_stored(sql, &types()).unwrap());
+    assert_eq!(
+        stored("CREATE STREAM o AS SELECT a -- b\r, c\nFROM s;"),
+        stored("CREATE STREAM o AS SELECT a FROM s;")
+    );
+}
+
+#[test]
 fn errors_have_a_position_and_a_cause() {
     golden::check("syntax/testdata/errors.txt", |sql| match parse_all(sql) {
         Ok(_) => "accepted".to_owned(),

@@ -97,7 +97,7 @@ fn plan(text: &str) -> Result<Plan, ApiError> {
     }
     let (mut plan, mut variables, mut expanded) = (Plan::default(), Variables::new(), 0);
     let (mut session, mut copied, mut changes_end) = (String::new(), 0, None);
-    let blank = |c: char| if c == '\n' { c } else { ' ' };
+    let blank = |c: char| if matches!(c, '\r' | '\n') { c } else { ' ' };
     for statement in ksql::split(text) {
         if plan.query.is_some() {
             return Err(ApiError::bad_request(
@@ -310,6 +310,9 @@ mod tests {
         };
         assert_eq!(plan(text).unwrap(), expected);
         assert_eq!(plan("SET 'a' = 'b'; SELECT 1").unwrap().statements, None);
+        let with_returns = plan(&text.replace('\n', "\r")).unwrap();
+        assert_eq!(with_returns.query, Some((query.replace('\n', "\r"), true)));
+        assert_eq!(plan("-- a\rDROP TABLE t;").unwrap().destroyed, ["T"]);
         assert!(plan("SELECT 1; DROP TABLE t;").is_err());
         let doubling = "DEFINE a = '${a}${a}';".repeat(40);
         assert!(plan(&doubling).unwrap_err().to_string().contains("1 MiB"));
