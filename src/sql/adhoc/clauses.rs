@@ -20,7 +20,7 @@ use crate::model::{Error, Result};
 /// The names and aliases of the aggregate and window functions.
 static AGGREGATES: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
     let mut names = BTreeSet::new();
-    for function in super::session::aggregates() {
+    for function in super::session::aggregates(false) {
         names.extend(function.aliases().iter().cloned().chain([function.name().to_owned()]));
     }
     for function in Defaults::default_window_functions() {

@@ -30,11 +30,11 @@ use super::{
     using::UsingPlanner,
 };
 
-pub(super) fn aggregates() -> Vec<Arc<AggregateUDF>> {
+pub(super) fn aggregates(matches_ksqldb: bool) -> Vec<Arc<AggregateUDF>> {
     let mut aggregates = Defaults::default_aggregate_functions();
     aggregates.retain(|function| function.name() != "sum");
     aggregates.push(Arc::new(ExactSum::default().into()));
-    aggregates.extend(crate::aggregates::udafs().into_iter().map(Arc::new));
+    aggregates.extend(crate::aggregates::udafs_with(matches_ksqldb).into_iter().map(Arc::new));
     aggregates
 }
 
@@ -81,7 +81,7 @@ impl Session {
             .with_expr_planners(Defaults::default_expr_planners())
             .with_relation_planners(vec![Arc::new(using)])
             .with_scalar_functions(scalars)
-            .with_aggregate_functions(aggregates())
+            .with_aggregate_functions(aggregates(matches_ksqldb))
             .with_window_functions(Defaults::default_window_functions())
             .with_table_function_list(Defaults::default_table_functions())
             .with_analyzer_rule(Arc::new(CheckOverflow))

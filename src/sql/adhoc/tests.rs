@@ -284,6 +284,19 @@ async fn a_function_with_two_meanings_gets_a_warning_unless_one_was_chosen() {
     }
 }
 
+#[tokio::test]
+async fn attr_counts_null_as_a_value_if_it_matches_ksqldb() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let fixture = Fixture::new(listener.local_addr().unwrap().to_string());
+    for choice in [false, true] {
+        let request = fixture.request("SELECT ATTR(column1) FROM (VALUES ('x'), (NULL))");
+        let choices = Choices { matches_ksqldb: Some(choice), ..Choices::default() };
+        let response = query_as(request, choices, Warnings::default(), (), pending()).await;
+        let rows = response.unwrap().rows.try_concat().await.unwrap();
+        assert_eq!(rows[0][0].is_null(), choice);
+    }
+}
+
 #[test]
 fn the_manual_lists_the_functions_with_two_meanings() {
     let names = crate::functions::scalar_names().filter(|it| ksql_function::has_two_meanings(it));

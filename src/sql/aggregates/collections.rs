@@ -74,12 +74,14 @@ pub(super) struct Only {
     counts: Vec<(Value, i64)>,
     /// Without retractions, a second value decides the result permanently.
     retracts: bool,
+    /// Whether null is a value, as in ksqlDB. A snapshot of release 0.3.0 has no count for it.
+    counts_nulls: bool,
     bytes: usize,
 }
 
 impl Only {
-    pub(super) const fn new(retracts: bool) -> Self {
-        Self { counts: Vec::new(), retracts, bytes: 0 }
+    pub(super) const fn new(retracts: bool, counts_nulls: bool) -> Self {
+        Self { counts: Vec::new(), retracts, counts_nulls, bytes: 0 }
     }
 
     fn change(&mut self, value: &Value, difference: i64) {
@@ -90,7 +92,7 @@ impl Only {
                     self.bytes -= size(&self.counts.remove(at).0);
                 }
             }
-            Err(_) if value.is_null() || difference <= 0 => {}
+            Err(_) if difference <= 0 || value.is_null() && !self.counts_nulls => {}
             Err(_) if !self.retracts && self.counts.len() > 1 => {}
             Err(at) => {
                 self.bytes += size(value);

@@ -23,7 +23,7 @@ enum Kind {
     Extreme { is_max: bool },
     Histogram,
     Moments(Statistic),
-    Only { retracts: bool },
+    Only { retracts: bool, counts_nulls: bool },
     Sum,
     Top { limit: usize, is_distinct: bool },
 }
@@ -66,7 +66,10 @@ impl Call {
                 let sum = Self::resolve("SUM", std::slice::from_ref(&**element), &[], semantics)?;
                 plain(Kind::Sum, 1, sum.result)
             }
-            ("ATTR", [value]) => plain(Kind::Only { retracts: false }, 1, value.clone()),
+            ("ATTR", [value]) => {
+                let kind = Kind::Only { retracts: false, counts_nulls: semantics.matches_ksqldb };
+                plain(kind, 1, value.clone())
+            }
             ("AVG", [_]) if are_numbers => moments(Statistic::Average),
             ("STDDEV_SAMP" | "STDDEV_SAMPLE", [_]) if are_numbers => moments(Statistic::Deviation),
             ("CORRELATION", [_, _]) if are_numbers => moments(Statistic::Correlation),
@@ -129,7 +132,7 @@ impl Call {
 
     /// Makes its states keep what a retraction needs.
     pub(super) const fn prepare_retractions(&mut self) {
-        if let Kind::Only { retracts } = &mut self.kind {
+        if let Kind::Only { retracts, .. } = &mut self.kind {
             *retracts = true;
         }
     }
@@ -153,7 +156,7 @@ impl Call {
             Kind::Extreme { is_max } => Box::new(Extreme::new(is_max, &self.result)?),
             Kind::Histogram => Box::<Histogram>::default(),
             Kind::Moments(statistic) => Box::new(Moments::new(statistic)?),
-            Kind::Only { retracts } => Box::new(Only::new(retracts)),
+            Kind::Only { retracts, counts_nulls } => Box::new(Only::new(retracts, counts_nulls)),
             Kind::Sum => Box::new(Sum::new(&self.result)),
             Kind::Top { limit, is_distinct } => Box::new(Top::new(limit, is_distinct)),
         })

@@ -10,7 +10,7 @@ use crate::{
         arrow,
         tests::{check_golden, parse, row, scope, show},
     },
-    model::{ErrorKind, ast::AGGREGATES},
+    model::{ErrorKind, Semantics, ast::AGGREGATES},
 };
 
 struct Fixture {
@@ -87,6 +87,35 @@ fn aggregates_follow_the_golden_file_after_restores_and_merges() {
         assert_eq!(table.show(&mut *group), empty, "{sql} with every row retracted");
         Ok(format!("{outcome} | {retracted}"))
     });
+}
+
+#[test]
+fn attr_counts_null_as_a_value_if_it_matches_ksqldb() {
+    for input in [SourceKind::Stream, SourceKind::Table] {
+        let [default, matching] = [false, true].map(|matches_ksqldb| {
+            let scope =
+                scope(&["S STRING"]).with(Semantics { matches_ksqldb, ..Semantics::default() });
+            let rows = ["'x'", "NULL", "'x'"].map(|constant| row(&scope, constant));
+            Fixture::new(&scope, &["ATTR(S)"], input, &rows).unwrap()
+        });
+        assert_eq!(default.show(&mut *default.group(0..2)), "x");
+        for (rows, expected) in [(0..1, "x"), (0..2, "null"), (1..3, "null")] {
+            let snapshot = matching.group(rows).snapshot().unwrap();
+            let mut restored = matching.aggregates.restore(&snapshot).unwrap();
+            assert_eq!(matching.show(&mut *restored), expected);
+        }
+
+        // What release 0.3.0 stored for the first two rows.
+        let counts = Value::Array(vec![Value::Struct(vec!["x".into(), Value::Bigint(1)])]);
+        let mut group = matching.aggregates.restore(&vec![Value::Integer(1), counts]).unwrap();
+        assert_eq!(matching.show(&mut *group), "x");
+        group.add(&matching.arguments, 1).unwrap();
+        assert_eq!(matching.show(&mut *group), "null");
+        if input == SourceKind::Table {
+            (0..2).for_each(|_| group.retract(&matching.arguments, 1).unwrap());
+            assert_eq!(matching.show(&mut *group), "x");
+        }
+    }
 }
 
 #[test]

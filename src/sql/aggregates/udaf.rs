@@ -27,15 +27,22 @@ use crate::{
 /// in DataFusion, or need an order of rows that such a query lacks.
 #[must_use]
 pub fn udafs() -> Vec<AggregateUDF> {
+    udafs_with(false)
+}
+
+/// Like [`udafs`], for a value of `ottla.sql.match.ksqldb`.
+pub(crate) fn udafs_with(matches_ksqldb: bool) -> Vec<AggregateUDF> {
     let names = ["attr", "histogram", "stddev_sample", "sum_list", "topk", "topkdistinct"];
     let signature = || Signature::variadic_any(Volatility::Immutable);
-    names.map(|name| AggregateUDF::new_from_impl(Udaf { name, signature: signature() })).into()
+    let udaf = |name| Udaf { name, signature: signature(), matches_ksqldb };
+    names.map(udaf).map(AggregateUDF::new_from_impl).into()
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Udaf {
     name: &'static str,
     signature: Signature,
+    matches_ksqldb: bool,
 }
 
 impl Udaf {
@@ -47,8 +54,8 @@ impl Udaf {
             arrow::sql_type(each).ok_or_else(unsupported)
         };
         let types: model::Result<Vec<_>> = types.iter().map(sql_type).collect();
-        let call =
-            types.and_then(|types| Call::resolve(&name, &types, literals, Semantics::default()));
+        let semantics = Semantics { matches_ksqldb: self.matches_ksqldb, ..Semantics::default() };
+        let call = types.and_then(|types| Call::resolve(&name, &types, literals, semantics));
         call.map_err(|error| DataFusionError::Plan(error.message))
     }
 }

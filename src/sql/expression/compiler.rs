@@ -26,13 +26,11 @@ pub(super) struct Compiler<'a> {
     pub(super) scope: &'a Scope,
     /// The parameters of the enclosing lambdas, outermost first.
     pub(super) variables: Vec<(String, Term)>,
-    /// Those of them that must not be null in arithmetic.
-    pub(super) strict_variables: Vec<Logical>,
 }
 
 impl<'a> Compiler<'a> {
     pub(super) const fn new(scope: &'a Scope) -> Self {
-        Self { scope, variables: Vec::new(), strict_variables: Vec::new() }
+        Self { scope, variables: Vec::new() }
     }
 
     pub(super) fn compile(&mut self, expr: &Expr) -> Result<Term> {
@@ -82,7 +80,8 @@ impl<'a> Compiler<'a> {
                 Ok(negate(true, operand))
             }
             Expr::UnaryOp { op: op @ (UnaryOperator::Minus | UnaryOperator::Plus), expr } => {
-                arithmetic::sign(*op == UnaryOperator::Minus, self.operand(expr)?)
+                let result = arithmetic::sign(*op == UnaryOperator::Minus, self.compile(expr)?)?;
+                Ok(self.reject_null_operands(result))
             }
             Expr::BinaryOp { left, op, right } => self.binary(left, op, right),
             Expr::IsNull(operand) => Ok(boolean(self.compile(operand)?.logical.is_null())),
@@ -147,24 +146,22 @@ impl<'a> Compiler<'a> {
             BinaryOperator::StringConcat => Operator::StringConcat,
             other => return Err(Error::statement(format!("operator {other} is not supported"))),
         };
-        arithmetic::binary(self.operand(left)?, operator, self.operand(right)?)
+        let result = arithmetic::binary(self.compile(left)?, operator, self.compile(right)?)?;
+        Ok(self.reject_null_operands(result))
     }
 
-    /// Compiles an operand of arithmetic.
-    fn operand(&mut self, expr: &Expr) -> Result<Term> {
-        let term = self.compile(expr)?;
-        let number = term.sql_type.clone().filter(coercion::is_numeric);
-        let Some(number) = number.filter(|_| self.strict_variables.contains(&term.logical)) else {
-            return Ok(term);
-        };
-        let checked = kernels::on_arrays("item", vec![term.logical], number, |arrays| match arrays
-            [0]
-        .null_count()
-        {
-            0 => Ok(Arc::clone(&arrays[0])),
-            _ => Err(Error::data("a lambda computes with a null item")),
-        });
-        Ok(Term { position: term.position, ..checked })
+    /// In ksqlDB, arithmetic on a null fails the enclosing call with a lambda. The `result` of
+    /// arithmetic is null exactly if an operand is.
+    fn reject_null_operands(&self, result: Term) -> Term {
+        let is_strict = self.scope.semantics.matches_ksqldb && !self.variables.is_empty();
+        let number = result.sql_type.clone().filter(|it| is_strict && coercion::is_numeric(it));
+        let Some(number) = number else { return result };
+        kernels::on_arrays("not_null", vec![result.logical], number, |arrays| {
+            if arrays[0].null_count() > 0 {
+                return Err(Error::data("a lambda computes with a null"));
+            }
+            Ok(Arc::clone(&arrays[0]))
+        })
     }
 
     fn logic(&mut self, left: &Expr, operator: Operator, right: &Expr) -> Result<Term> {

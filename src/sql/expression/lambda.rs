@@ -129,14 +129,10 @@ impl Compiler<'_> {
             let variable = Logical::LambdaVariable(LambdaVariable::new(own_name, Some(field)));
             variables.push(((*name).to_owned(), Term::new(variable, sql_type.clone())));
         }
-        let (outer, outer_strict) = (self.variables.len(), self.strict_variables.len());
-        if self.scope.semantics.matches_ksqldb && function != Function::Reduce {
-            self.strict_variables.extend(variables.iter().map(|(_, term)| term.logical.clone()));
-        }
+        let outer = self.variables.len();
         self.variables.extend(variables);
         let body = self.compile(body);
         self.variables.truncate(outer);
-        self.strict_variables.truncate(outer_strict);
         body
     }
 }

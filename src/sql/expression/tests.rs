@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::model::{Column, Row};
+use crate::model::{Column, Row, Semantics};
 
 pub(crate) fn parse(sql: &str) -> Expr {
     syntax::parse_expression(sql, &syntax::Types::new()).unwrap()
@@ -75,8 +75,19 @@ fn sample() -> (Scope, Vec<Row>) {
 
 #[test]
 fn expressions_follow_the_golden_file() {
+    check_expressions(include_str!("testdata/expressions.txt"), Semantics::default());
+}
+
+#[test]
+fn arithmetic_on_a_null_fails_a_lambda_that_matches_ksqldb() {
+    let semantics = Semantics { matches_ksqldb: true, ..Semantics::default() };
+    check_expressions(include_str!("testdata/match_ksqldb.txt"), semantics);
+}
+
+fn check_expressions(golden: &str, semantics: Semantics) {
     let (scope, rows) = sample();
-    check_golden(include_str!("testdata/expressions.txt"), |sql| {
+    let scope = scope.with(semantics);
+    check_golden(golden, |sql| {
         let expression = scope.compile(&parse(sql))?;
         let sql_type = expression.column_type()?;
         let rows = if expression.columns().is_empty() { &rows[..1] } else { &rows[..] };
