@@ -69,7 +69,7 @@ fn registry_step(error: &RegistryError) -> Option<&'static str> {
             code::FORBIDDEN | 403 => "have an administrator grant that right with 'ottla acl add'",
             code::SUBJECT_NOT_FOUND => "run 'ottla schema list' to see the existing subjects",
             code::VERSION_NOT_FOUND => "run 'ottla schema list SUBJECT' to see its versions",
-            code::INCOMPATIBLE_SCHEMA => INCOMPATIBLE,
+            code::INCOMPATIBLE_SCHEMA | 40901 => INCOMPATIBLE,
             _ if error.is_temporary() => {
                 "check the cluster with 'ottla doctor', or raise --timeout"
             }

@@ -19,6 +19,8 @@ use crate::{
 
 /// The value of a SCHEMA record, which must fit the topic's limit of 8 MiB for a batch.
 const RECORD_BYTES: usize = 7 << 20;
+/// Confluent's code in place of [`code::INCOMPATIBLE_SCHEMA`].
+const CONFLUENT_INCOMPATIBLE_SCHEMA: u32 = 40901;
 
 /// Where a new version goes.
 struct Placement<'a> {
@@ -102,8 +104,12 @@ impl State {
         let messages = self.incompatibilities(candidate, None);
         if !messages.is_empty() {
             let details = messages.join("; ");
+            let code = match self.matches_confluent() {
+                true => CONFLUENT_INCOMPATIBLE_SCHEMA,
+                false => code::INCOMPATIBLE_SCHEMA,
+            };
             return Err(ApiError::new(
-                code::INCOMPATIBLE_SCHEMA,
+                code,
                 format!(
                     "The schema is incompatible with an earlier schema of subject '{subject}': \
                      {details}"

@@ -219,7 +219,7 @@ async fn contexts_can_inherit_as_in_confluent() {
     assert_eq!(inherited, json!({ "compatibilityLevel": "NONE" }));
     api.ok("PUT /mode", json!({ "mode": "IMPORT" })).await;
     api.register(":.c:s", int).await;
-    api.rejects("POST /subjects/:.c:s/versions", string.clone(), 409).await;
+    api.rejects("POST /subjects/:.c:s/versions", string.clone(), 40901).await;
     api.ok("PUT /config/:.__GLOBAL:", json!({ "compatibility": "NONE" })).await;
     api.register(":.c:s", string).await;
     api.ok("PUT /mode/:.__GLOBAL:", json!({ "mode": "READONLY" })).await;
