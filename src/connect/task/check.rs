@@ -217,7 +217,7 @@ impl<'a> Checker<'a> {
             if let Some(name) = self.value(class) {
                 let advice = match self.catalog.transform(&format!("{name}$Value")) {
                     Some(_) => "Append $Key or $Value, which a shell needs in single quotes",
-                    None => OTHER_PLUGINS,
+                    None => replacement(name).unwrap_or(OTHER_PLUGINS),
                 };
                 let message = format!(
                     "Invalid value {name} for configuration {class}: Class {name} could not be found. {advice}"
@@ -358,6 +358,32 @@ fn split(list: Option<&str>) -> impl Iterator<Item = &str> {
     list.unwrap_or_default().split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
+/// What to use in place of one of Confluent's transforms.
+fn replacement(class: &str) -> Option<&'static str> {
+    Some(match class.strip_prefix("io.confluent.connect.transforms.")?.split('$').next()? {
+        "TombstoneHandler" => {
+            "To drop tombstones, use org.apache.kafka.connect.transforms.Filter with the predicate \
+             org.apache.kafka.connect.transforms.predicates.RecordIsTombstone"
+        }
+        "Flatten" => "Use org.apache.kafka.connect.transforms.Flatten$Key or $Value",
+        "ReplaceField" => {
+            "For fields that are not nested, use \
+             org.apache.kafka.connect.transforms.ReplaceField$Key or $Value"
+        }
+        "ExtractTopic" => {
+            "To route change events by a column, set route.by.field of \
+             io.debezium.transforms.ExtractNewRecordState. Other records need Kafka Connect: see \
+             docs/connect/kafka-connect.md"
+        }
+        "MessageTimestampRouter" => {
+            "To route by the record's timestamp, use \
+             org.apache.kafka.connect.transforms.TimestampRouter. A time in a field needs Kafka \
+             Connect: see docs/connect/kafka-connect.md"
+        }
+        _ => return None,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -424,10 +450,19 @@ mod tests {
     }
 
     #[test]
-    fn a_transform_without_its_suffix_is_not_taken_for_a_java_plugin() {
+    fn the_error_for_an_unknown_transform_names_its_replacement() {
         let mut catalog = catalog(&Probe::default());
         crate::transform::register(&mut catalog);
-        for (class, advice) in [("Cast", "Append $Key or $Value"), ("Other", OTHER_PLUGINS)] {
+        for (class, advice) in [
+            ("Cast", "Append $Key or $Value"),
+            ("Other", OTHER_PLUGINS),
+            ("io.confluent.connect.transforms.TombstoneHandler", "predicates.RecordIsTombstone"),
+            ("io.confluent.connect.transforms.Flatten$Key", "kafka.connect.transforms.Flatten"),
+            ("io.confluent.connect.transforms.ReplaceField$Value", "not nested"),
+            ("io.confluent.connect.transforms.ExtractTopic$Value", "route.by.field"),
+            ("io.confluent.connect.transforms.MessageTimestampRouter", ".TimestampRouter"),
+            ("io.confluent.connect.transforms.Filter$Value", OTHER_PLUGINS),
+        ] {
             let config = raw(&format!("{SOURCE} transforms=a transforms.a.type={class}"));
             let errors = check(&catalog, &environment(), true, &config).validation.errors;
             assert!(errors.iter().any(|it| it.message.contains(advice)), "{errors:?}");
