@@ -59,6 +59,7 @@ impl Encoding {
             (_, None) if is_utf32(head) => Err(format!(
                 "seems to be in UTF-32; convert it to UTF-8, or set {KEY} to UTF-8 if it is not"
             )),
+            (_, None) if is_utf8_text(head) => Ok(Self::Utf8),
             (_, None) => {
                 let wide = [(Self::Utf16Le, "UTF-16LE"), (Self::Utf16Be, "UTF-16BE")];
                 match wide.into_iter().max_by_key(|(encoding, _)| encoding.evidence(head)) {
@@ -151,6 +152,18 @@ impl Encoding {
             }
         }
     }
+}
+
+/// Whether `head` is printable UTF-8 apart from stray NULs. A NUL beside LF is also a line end of
+/// UTF-16, so it is no evidence alone.
+fn is_utf8_text(head: &[u8]) -> bool {
+    // The head may end inside a character.
+    let is_valid = str::from_utf8(head).err().is_none_or(|error| error.error_len().is_none());
+    let is_printable = |byte: &u8| *byte >= b' ' || b"\0\t\n\r\x1b".contains(byte);
+    // In UTF-16, these are two adjacent ASCII characters, and the end of the last line.
+    let is_wide = head.windows(3).any(|bytes| matches!(bytes, [0, _, 0]))
+        || matches!(head, [0, b'\n'] | [.., b'\n', 0] | [.., b'\n', 0, b'\n']);
+    is_valid && head.iter().all(is_printable) && !is_wide
 }
 
 /// Whether `head` is UTF-32 with an ASCII character, which would be U+0000 in any other encoding.

@@ -44,6 +44,10 @@ async fn an_unreadable_encoding_is_an_error_that_names_it() {
     for (bytes, expected) in [
         (encode("one\r\ntwo\r\n", "UTF-16LE"), "set ottla.file.encoding to UTF-16LE"),
         (encode("上\n", "UTF-16BE"), "set ottla.file.encoding to UTF-16BE"),
+        (encode("да\n", "UTF-16BE"), "UTF-16BE"),
+        (encode("中文\n", "UTF-16BE"), "UTF-16BE"),
+        (encode("你好\n", "UTF-16LE"), "UTF-16LE"),
+        (encode("a\n", "UTF-16BE"), "UTF-16BE"),
         (utf32, "UTF-32"),
         ("é😀\n".chars().flat_map(|it| u32::from(it).to_le_bytes()).collect(), "UTF-32"),
         ("a\n".chars().flat_map(|it| u32::from(it).to_be_bytes()).collect(), "UTF-32"),
@@ -53,6 +57,17 @@ async fn an_unreadable_encoding_is_an_error_that_names_it() {
         append(&tail.log, &bytes);
         let error = tail.poll().await.unwrap_err();
         assert!(matches!(&error, Error::Fatal(text) if text.contains(expected)), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stray_nul_at_any_position_does_not_make_utf8_look_like_utf16() {
+    let text = "café 12\nsecond\nthird\n";
+    let with_nul = text.char_indices().map(|(at, _)| format!("{}\0{}", &text[..at], &text[at..]));
+    for text in with_nul.chain(["ok\0\n".to_owned(), "ok\0\n".repeat(8)]) {
+        let mut tail = Tail::new();
+        append(&tail.log, text.as_bytes());
+        assert_eq!(tail.read(1).await, text.trim_end().replace('\n', "|"));
     }
 }
 
