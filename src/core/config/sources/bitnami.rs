@@ -144,6 +144,7 @@ pub(super) fn apply(
     if image.listeners.iter().any(|one| one.protocol.has_sasl()) {
         draft.set_from_image(MECHANISMS, "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512", &DEFAULT);
         image.users(draft, jaas_file.is_some());
+        draft.has_scram_entries = jaas_file.is_none();
     } else if is_open && image.get(USERS).is_some() {
         reject(draft, USERS, Reason::NoListenerWith("SASL"));
     } else if is_open && image.get(ALLOW_PLAINTEXT).is_some_and(protection::is_off) {

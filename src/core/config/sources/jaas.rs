@@ -103,7 +103,10 @@ pub(super) fn key(listener: &str, mechanism: &str) -> String {
 fn needs_file(draft: &Draft, listener: &str) -> bool {
     let properties = draft.layers().listener_properties(listener, None);
     let mechanisms = properties.get("sasl.enabled.mechanisms").unwrap_or("GSSAPI");
-    mechanisms.split(',').any(|mechanism| draft.get(&key(listener, mechanism.trim())).is_none())
+    !mechanisms.split(',').map(str::trim).all(|mechanism| {
+        draft.get(&key(listener, mechanism)).is_some()
+            || draft.has_scram_entries && matches!(mechanism.parse(), Ok(Mechanism::Scram(_)))
+    })
 }
 
 fn apply_section(draft: &mut Draft, listener: &str, modules: &[Module], origin: &Origin) {

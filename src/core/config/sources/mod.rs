@@ -263,6 +263,8 @@ struct Draft {
     applied: Vec<&'static str>,
     /// The keys that Bitnami's variables or the JAAS file have set.
     from_image: BTreeSet<String>,
+    /// Whether Bitnami's image would give each listener a JAAS entry for SCRAM, without options.
+    has_scram_entries: bool,
     retired: Vec<leftovers::Retired>,
     unread: Vec<protection::Unread>,
     is_toml: bool,

@@ -90,6 +90,24 @@ fn bitnamis_mounted_file_replaces_its_plain_users() {
 }
 
 #[test]
+fn bitnami_needs_no_file_for_plain_and_scram() {
+    let with = |mechanisms| {
+        environment(&[
+            ("KAFKA_CFG_LISTENERS", "SASL_PLAINTEXT://h:1,SASL_SSL://h:2"),
+            ("KAFKA_CFG_SASL_ENABLED_MECHANISMS", mechanisms),
+            ("KAFKA_CLIENT_USERS", "app"),
+            ("KAFKA_CLIENT_PASSWORDS", "hunter2"),
+            ("KAFKA_OPTS", "-Djava.security.auth.login.config=absent.conf"),
+        ])
+    };
+    let loaded = with("PLAIN,SCRAM-SHA-512").unwrap();
+    assert_warns(&loaded, &["absent.conf", "no listener needs it"]);
+    assert_eq!(plain_users(&loaded, "SASL_SSL"), ["app=hunter2"]);
+    with("SCRAM-SHA-256").unwrap();
+    assert_rejected(with("SCRAM-SHA-256,OAUTHBEARER"), "cannot use the JAAS file");
+}
+
+#[test]
 fn users_without_a_sasl_listener_are_reported_as_unused() {
     let file = format!("KafkaServer {{ {PLAIN} user_ann=hunter2; }};");
     let open = ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "A:PLAINTEXT,B:PLAINTEXT");
