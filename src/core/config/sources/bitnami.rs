@@ -127,8 +127,8 @@ pub(super) fn apply(
     if let Some(mounted) = image.find("server.properties") {
         protection::check_mounted_file(draft, Path::new(&mounted), file);
     }
-    image.client_auth(draft);
     strays::check(draft, variables);
+    image.client_auth(draft);
     if image.listeners.iter().any(|one| one.protocol.has_tls()) {
         draft.set_from_image(protection::CLIENT_AUTH, "required", &DEFAULT);
         image.stores(draft);

@@ -23,6 +23,7 @@ mod strays;
 mod tests;
 mod trust_store;
 mod typing;
+mod unknown;
 mod variables;
 
 use std::{

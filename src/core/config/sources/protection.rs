@@ -5,12 +5,14 @@
 
 use std::path::Path;
 
-use super::{Draft, Origin, Reason, SettingError};
+use super::{
+    Draft, Origin, Reason, SettingError,
+    unknown::{self, has_word, intended_key},
+};
 use crate::config::{
     HttpListener, Listener, ListenerSet, Scope, definition,
     jvm::SystemProperties,
     keys::{listener_of, unprefixed},
-    nearest,
 };
 
 pub(super) const CLIENT_AUTH: &str = "ssl.client.auth";
@@ -150,7 +152,7 @@ pub(super) fn check(draft: &mut Draft, jvm: &SystemProperties) {
         let reason = if draft.is_toml && unread.origin.is_kafka_variable() {
             is_missing_from_toml(draft, &unread).then_some(Reason::IgnoredWithToml)
         } else {
-            missing(&unread, &listeners)
+            missing(draft, &unread, &listeners)
         };
         match reason {
             Some(reason) => {
@@ -183,9 +185,11 @@ pub(super) fn check_mounted_file(draft: &mut Draft, mounted: &Path, file: Option
 }
 
 /// The protection that is lost because no key has this name.
-fn missing(Unread { key, value, .. }: &Unread, listeners: &[Listener]) -> Option<Reason> {
+fn missing(draft: &Draft, unread: &Unread, listeners: &[Listener]) -> Option<Reason> {
+    let Unread { key, value, .. } = unread;
+    let is_unmet = || !unknown::is_met(draft, unread, listeners);
     if key.starts_with("listener.name.") {
-        return has_security_word(key).then_some(Reason::ListenerVariable);
+        return (has_security_word(key) && is_unmet()).then_some(Reason::ListenerVariable);
     }
     if is_off(value) || OTHER_COMPONENTS.iter().any(|prefix| key.starts_with(prefix)) {
         return None;
@@ -209,15 +213,14 @@ fn missing(Unread { key, value, .. }: &Unread, listeners: &[Listener]) -> Option
             _ => Some(Reason::NoListenerWith("SASL")),
         };
     }
-    let is_misspelled = nearest(Scope::Broker, key).is_some_and(|near| {
-        strsim::damerau_levenshtein(key, near) <= 2
-            && (has_security_word(near) || BROKER_KEYS.contains(&near))
-    });
+    let is_misspelled = intended_key(key)
+        .is_some_and(|near| has_security_word(near) || BROKER_KEYS.contains(&near));
     // Bitnami's image passes the extra flags to Kafka.
     let is_in_value = (key.contains("listen") && !key.starts_with("client.")
         || key == "extra.flags")
         && has_security_word(value);
-    (has_security_word(key) || is_misspelled || is_in_value).then_some(Reason::Unprotected)
+    let is_about_security = has_security_word(key) || is_misspelled || is_in_value;
+    (is_about_security && is_unmet()).then_some(Reason::Unprotected)
 }
 
 /// Whether a `KAFKA_*` variable has a broker's security setting that the TOML file does not share.
@@ -262,8 +265,7 @@ fn check_client_auth(draft: &mut Draft) {
 }
 
 fn has_security_word(text: &str) -> bool {
-    let is_listed = |word: &str| WORDS.split(' ').any(|one| one.eq_ignore_ascii_case(word));
-    text.split(|character: char| !character.is_alphanumeric()).any(is_listed)
+    has_word(text, WORDS)
 }
 
 pub(super) fn is_off(value: &str) -> bool {

@@ -342,13 +342,9 @@ fn the_first_scram_users_are_a_bounded_list_of_names_and_passwords() {
 fn a_variable_that_bitnami_does_not_read_must_not_admit_more_clients() {
     let listeners = ("KAFKA_CFG_LISTENERS", "SSL://h:1,SASL_SSL://h:2");
     for (rest, value) in [
-        ("ALLOW_EVERYONE_IF_NO_ACL_FOUND", "true"),
-        ("LISTENER_NAME_SSL_SSL_CLIENT_AUTH", "none"),
         ("SASL_JAAS_CONFIG", "hunter2"),
-        ("SSL_CLIENT_AUTH", "requested"),
         ("SSL_PRINCIPAL_MAPPING_RULES", "RULE:.*/admin/"),
         ("SSL_TRUSTSTORE_LOCATION", "/a"),
-        ("SUPER_USERS", "User:ANONYMOUS"),
     ] {
         let [stray, read, own] = ["KAFKA_", "KAFKA_CFG_", "OTTLA_"].map(|it| format!("{it}{rest}"));
         assert_rejected(environment(&[listeners, (&stray, value)]), "image does not read");

@@ -5,6 +5,7 @@ mod images;
 mod jaas;
 mod kraft;
 mod leftovers;
+mod unknown;
 mod variants;
 
 use std::{fmt::Write as _, fs, os::unix::ffi::OsStringExt as _};
