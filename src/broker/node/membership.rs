@@ -19,7 +19,7 @@ use crate::{
     base::{ClusterId, Runtimes, Workload},
     cert::{self, Credentials},
     cluster::{Cluster, ClusterConfig, loopback_warnings},
-    config::{Address, NodeConfig},
+    config::{Address, BudgetConfig, NodeConfig},
     metadata::Release,
     observability::Readiness,
     quorum::{
@@ -87,6 +87,9 @@ pub(super) async fn begin(
 
     let mut quorum_config = QuorumConfig::new(member, rng.random());
     quorum_config.cluster_id = cluster_id;
+    let memory = BudgetConfig::resolve(config.layers(&(), &()));
+    quorum_config.log_margin_bytes =
+        memory.cache_bytes(quorum_config.log_margin_bytes as usize) as u64;
     let environment = Environment {
         store: Arc::clone(&seams.store),
         blocking: seams.quorum_io.clone(),

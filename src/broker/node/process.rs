@@ -27,7 +27,7 @@ use super::{
 use crate::{
     base::{Blocking, Runtimes, SystemClock, host_port},
     cert::{self, CertError},
-    config::{Listener, LoadError, Loaded, NodeConfig, Origin},
+    config::{BudgetConfig, Listener, LoadError, Loaded, NodeConfig, Origin},
     log::{Dir, StdDir, directory::ballast},
     metadata::Release,
     net::{Listener as _, SocketBuffers, TcpListener},
@@ -369,8 +369,9 @@ fn seams(
             StdDir::at(path)
         }))
     };
-    let store =
-        ReplaceableStore::open(&path).map_err(|source| ProcessError::Store { path, source })?;
+    let memory = BudgetConfig::resolve(config.layers(&(), &()));
+    let store = ReplaceableStore::open_with(&path, &memory)
+        .map_err(|source| ProcessError::Store { path, source })?;
     let home = StdDir::at(home);
     let store = store.freeing_space_with(Box::new(move || ballast::release(&home)));
     let threads = "start the file I/O threads";

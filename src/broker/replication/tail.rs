@@ -18,6 +18,7 @@ use bytes::Bytes;
 use super::tail_cache::{CacheWriter, TailCache};
 use crate::{
     base::Offset,
+    config::BudgetConfig,
     log::StampedHeader,
     protocol::batch::{HEADER_BYTES, Header},
 };
@@ -35,6 +36,12 @@ const COPY_MAX_PART: usize = 2;
 /// The bytes that a node's tails hold for followers, and its cache for consumers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TailMemory(Arc<AtomicUsize>, Arc<TailCache>);
+
+impl TailMemory {
+    pub(super) fn new(memory: &BudgetConfig) -> Self {
+        Self(Arc::default(), Arc::new(TailCache::new(memory)))
+    }
+}
 
 #[derive(Debug)]
 struct Kept {

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 
 use crate::{
     base::{HashMap, Offset},
+    config::{BrokerLayers, BudgetConfig},
     log::StampedHeader,
     protocol::batch::{HEADER_BYTES, Header},
 };
@@ -41,7 +42,7 @@ const BATCHES_PER_FETCH: u32 = 1024;
 type Shard = Arc<Mutex<Ring>>;
 
 /// The cache of a node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct TailCache {
     shards: [Shard; SHARDS],
     next_key: AtomicUsize,
@@ -49,6 +50,7 @@ pub(super) struct TailCache {
 
 #[derive(Default)]
 struct Ring {
+    max_bytes: usize,
     bytes: VecDeque<u8>,
     /// How many bytes were ever evicted: the position of the first one in `bytes`.
     start: u64,
@@ -63,7 +65,19 @@ struct Stored {
     next_offset: Offset,
 }
 
+impl Default for TailCache {
+    fn default() -> Self {
+        Self::new(&BudgetConfig::resolve(BrokerLayers::DEFAULTS))
+    }
+}
+
 impl TailCache {
+    pub(super) fn new(memory: &BudgetConfig) -> Self {
+        let max_bytes = memory.cache_bytes(SHARD_MAX_BYTES).max(BATCH_MAX_BYTES);
+        let shard = |_| Arc::new(Mutex::new(Ring { max_bytes, ..Ring::default() }));
+        Self { shards: std::array::from_fn(shard), next_key: AtomicUsize::new(0) }
+    }
+
     /// Starts caching for a new leadership.
     pub(super) fn writer(&self) -> CacheWriter {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
@@ -151,7 +165,7 @@ impl CachedBatches {
 impl Ring {
     fn push(&mut self, key: usize, parsed: &Header, header: &[u8], body: &[u8]) {
         let size_bytes = header.len() + body.len();
-        while self.bytes.len() + size_bytes > SHARD_MAX_BYTES
+        while self.bytes.len() + size_bytes > self.max_bytes
             || self.oldest_first.len() == SHARD_MAX_BATCHES
         {
             let oldest = self.oldest_first.pop_front().and_then(|key| self.batches.remove(&key));
@@ -159,8 +173,7 @@ impl Ring {
             self.bytes.drain(..evicted);
             self.start += evicted as u64;
         }
-        // Powers of two, so that growth ends exactly at the bound.
-        let capacity = (self.bytes.len() + size_bytes).next_power_of_two();
+        let capacity = (self.bytes.len() + size_bytes).next_power_of_two().min(self.max_bytes);
         self.bytes.reserve_exact(capacity - self.bytes.len());
         let position = self.start + self.bytes.len() as u64;
         self.bytes.extend(header);

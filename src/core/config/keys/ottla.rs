@@ -181,6 +181,9 @@ definitions! {
     "ottla.log.scrub.interval.ms": Long = Some("86400000"), at_least(100), Low, ClusterWide,
         "Minimum time between the starts of two scrubs of a log directory, or of a partition's \
          manifest and copy in the object store";
+    "ottla.memory.cache.percent": Int = Some("100"), Between(1, 100), Low, ReadOnly,
+        "Size of the tail cache, the retained metadata log and the metadata store's buffers, in \
+         percent of their defaults";
     "ottla.memory.limit.bytes": Long = None, at_least(1), Medium, ReadOnly,
         "Memory that the default budgets and buffer sizes are shares of; defaults to the lowest of \
          the cgroup limit, the process's data and address space limits, and the machine's memory. \

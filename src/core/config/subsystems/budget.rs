@@ -7,6 +7,7 @@ config_struct! {
     #[non_exhaustive]
     BudgetConfig from BrokerLayers<'_> {
         memory_limit_bytes: Option<i64> = "ottla.memory.limit.bytes",
+        cache_percent: i32 = "ottla.memory.cache.percent",
         groups_bytes: Option<i64> = "ottla.budget.groups.bytes",
         metadata_bytes: Option<i64> = "ottla.budget.metadata.bytes",
         offsets_bytes: Option<i64> = "ottla.budget.offsets.bytes",
@@ -16,5 +17,13 @@ config_struct! {
         share_bytes: Option<i64> = "ottla.budget.share.bytes",
         telemetry_bytes: Option<i64> = "ottla.budget.telemetry.bytes",
         transactional_ids_bytes: Option<i64> = "ottla.budget.transactional.ids.bytes",
+    }
+}
+
+impl BudgetConfig {
+    /// The size of a cache under `ottla.memory.cache.percent`.
+    #[must_use]
+    pub const fn cache_bytes(&self, default_bytes: usize) -> usize {
+        default_bytes * self.cache_percent.unsigned_abs() as usize / 100
     }
 }

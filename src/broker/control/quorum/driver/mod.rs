@@ -71,7 +71,7 @@ pub struct QuorumConfig {
     /// Entries that stay in the log behind the stored image, for a peer that was away.
     pub log_margin_entries: u64,
     /// Bytes that do at most: with large entries there are fewer of them. The log becomes no larger
-    /// than about twice either.
+    /// than about twice either. At most a quarter of these bytes stays in memory.
     pub log_margin_bytes: u64,
     /// Seed of the election timeouts.
     pub seed: u64,
@@ -275,9 +275,11 @@ impl<M: Machine> Quorum<M> {
         let (identity, loaded, image) =
             environment.blocking.run(move || open::<M>(&*store, &expected, origin)).await??;
         let election_ticks = election_timeout.as_millis().div_ceil(tick_of(&config).as_millis());
+        let defaults = CoreConfig::new(identity.peer_id, config.seed);
         let core_config = CoreConfig {
             election_ticks: election_ticks as usize,
-            ..CoreConfig::new(identity.peer_id, config.seed)
+            tail_max_bytes: defaults.tail_max_bytes.min(config.log_margin_bytes / 4),
+            ..defaults
         };
         let core = Core::new(core_config, &loaded)?;
         let (handle, inbox) = handle(&core, identity, &loaded, image, election_timeout);

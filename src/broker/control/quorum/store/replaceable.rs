@@ -18,9 +18,14 @@ use raft::eraftpb::Entry;
 
 use super::{
     Applied, ImageReader, Loaded, Recovered, RocksStore, Store, StoreError, Write,
-    rocks::Unfinished, rocks_space::no_space, synced,
+    rocks::{BUFFER_BYTES, Unfinished},
+    rocks_space::no_space,
+    synced,
 };
-use crate::quorum::identity::{Configuration, Identity};
+use crate::{
+    config::BudgetConfig,
+    quorum::identity::{Configuration, Identity},
+};
 
 /// Appended to the directory name of a replaced store of metadata level 4. Only the latest is kept.
 pub(super) const KEPT_EXTENSION: &str = "damaged";
@@ -37,6 +42,7 @@ pub(crate) type FreeSpace = Box<dyn Fn() -> bool + Send + Sync>;
 /// See the module.
 pub(crate) struct ReplaceableStore {
     path: PathBuf,
+    buffer_bytes: usize,
     /// `None` while damage or a full disk keeps it from opening.
     store: RwLock<Option<RocksStore>>,
     /// Whether a call has lacked space since the database was opened.
@@ -52,15 +58,22 @@ impl std::fmt::Debug for ReplaceableStore {
 }
 
 impl ReplaceableStore {
-    /// Like [`RocksStore::open`], but damage and a full disk are reported by [`Store::load`].
+    #[cfg(test)]
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
+        Self::open_with(path, &BudgetConfig::resolve(crate::config::BrokerLayers::DEFAULTS))
+    }
+
+    /// Like [`RocksStore::open`], but damage and a full disk are reported by [`Store::load`].
+    pub(crate) fn open_with(path: &Path, memory: &BudgetConfig) -> Result<Self, StoreError> {
+        let buffer_bytes = memory.cache_bytes(BUFFER_BYTES);
         let has_space = has_space(path, OPEN_MIN_BYTES + wal_bytes(path));
-        let store = match has_space.then(|| RocksStore::open(path)) {
+        let store = match has_space.then(|| RocksStore::reopen(path, buffer_bytes, None)) {
             Some(Err(error)) if error.is_damage() || error.is_no_space() => None,
             opened => opened.transpose()?,
         };
         Ok(Self {
             path: path.to_owned(),
+            buffer_bytes,
             store: RwLock::new(store),
             needs_reopen: AtomicBool::new(!has_space),
             unfinished: Mutex::default(),
@@ -104,7 +117,7 @@ impl ReplaceableStore {
             Some(store) => call(store),
             closed => {
                 let unfinished = self.unfinished.lock().clone();
-                call(closed.insert(RocksStore::reopen(&self.path, unfinished)?))
+                call(closed.insert(RocksStore::reopen(&self.path, self.buffer_bytes, unfinished)?))
             }
         }
     }

@@ -43,8 +43,8 @@ const HARD_STATE: &[u8] = b"hard-state";
 const TRUNCATED: &[u8] = b"truncated";
 const APPLIED: &[u8] = b"applied";
 
-const WRITE_BUFFER_BYTES: usize = 8 << 20;
-const BLOCK_CACHE_BYTES: usize = 8 << 20;
+/// The default size of the block cache, and of each column family's write buffer.
+pub(super) const BUFFER_BYTES: usize = 8 << 20;
 const WAL_BYTES: u64 = 64 << 20;
 /// How much is written before the system is to begin to put it on disk. What piles up instead, while
 /// a snapshot comes in, holds up every sync on the same disk, those of other processes too.
@@ -100,17 +100,18 @@ impl RocksStore {
     /// # Errors
     /// Where the directory cannot be made, another process holds it, or it cannot be read.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        Self::reopen(path, None)
+        Self::reopen(path, BUFFER_BYTES, None)
     }
 
     /// Like [`Self::open`], and continues the work of this process's earlier instance.
     pub(super) fn reopen(
         path: &Path,
+        buffer_bytes: usize,
         earlier: Option<Arc<Unfinished>>,
     ) -> Result<Self, StoreError> {
         std::fs::create_dir_all(path)?;
         verify(path, Position::read(path))?;
-        let (options, family) = options()?;
+        let (options, family) = options(buffer_bytes)?;
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family.clone()));
         let db = DB::open_cf_descriptors(&options, path, families)?;
         let synced = Synced::new(path);
@@ -490,7 +491,7 @@ pub(super) fn image_range(generation: u32) -> ReadOptions {
     options
 }
 
-pub(super) fn options() -> Result<(Options, Options), StoreError> {
+pub(super) fn options(buffer_bytes: usize) -> Result<(Options, Options), StoreError> {
     let mut options = Options::default();
     // What is flushed and compacted is safe already: changes that wait for a sync come first.
     let mut env = Env::new()?;
@@ -515,10 +516,10 @@ pub(super) fn options() -> Result<(Options, Options), StoreError> {
     options.set_log_level(LogLevel::Warn);
 
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
+    blocks.set_block_cache(&Cache::new_lru_cache(buffer_bytes));
     let mut family = Options::default();
     family.set_block_based_table_factory(&blocks);
-    family.set_write_buffer_size(WRITE_BUFFER_BYTES);
+    family.set_write_buffer_size(buffer_bytes);
     // The default depends on the codecs that RocksDB was built with, and a build without a codec
     // cannot read files that use it.
     family.set_compression_type(DBCompressionType::None);

@@ -13,7 +13,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::{
     StoreError,
-    rocks::{FAMILIES, options},
+    rocks::{BUFFER_BYTES, FAMILIES, options},
     synced::Position,
 };
 
@@ -54,7 +54,7 @@ pub(super) fn verify(path: &Path, synced: Position) -> Result<(), StoreError> {
     if !is_used {
         return Ok(());
     }
-    let (mut options, family) = options()?;
+    let (mut options, family) = options(BUFFER_BYTES)?;
     options.create_if_missing(false);
     options.create_missing_column_families(false);
     let listed = DB::list_cf(&options, path)?;
