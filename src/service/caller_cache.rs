@@ -15,6 +15,9 @@ use tokio::time::{Instant, sleep};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A client remembers each unknown topic, so one that has met this many is replaced.
 const UNKNOWN_TOPICS: usize = 100;
+/// The topics and partitions in the metadata of all clients, at about 160 bytes each. A client keeps
+/// every topic that it has listed or used, even after the topic's deletion.
+const METADATA_ENTRIES: usize = 100_000;
 
 /// ACLs depend on the principal and on its address.
 type Entries<T> = Mutex<BTreeMap<(String, IpAddr), Entry<T>>>;
@@ -63,6 +66,7 @@ impl<T: Clone + Send + 'static> CallerCache<T> {
         if entries.is_empty() {
             tokio::spawn(expire(Arc::downgrade(&self.entries)));
         }
+        bound_metadata(&mut entries);
         if entries.len() >= self.capacity
             && let Some((oldest, _)) = entries.iter().min_by_key(|(_, entry)| entry.used)
         {
@@ -74,6 +78,26 @@ impl<T: Clone + Send + 'static> CallerCache<T> {
     }
 }
 
+fn bound_metadata<K: Ord, T>(entries: &mut BTreeMap<K, Entry<T>>) {
+    let size = |entry: &Entry<T>| -> usize {
+        entry.client.view().topics.values().map(|topic| 1 + topic.partitions.len()).sum()
+    };
+    drop_largest(entries, size, METADATA_ENTRIES);
+}
+
+/// Drops the largest values until the sizes of the others add up to at most `limit`.
+fn drop_largest<K: Ord, V>(entries: &mut BTreeMap<K, V>, size: impl Fn(&V) -> usize, limit: usize) {
+    let mut sizes: Vec<_> = entries.values().map(size).zip(0..).collect();
+    sizes.sort_unstable();
+    let (mut total, mut is_kept) = (0, vec![false; sizes.len()]);
+    for (size, index) in sizes {
+        total += size;
+        is_kept[index] = total <= limit;
+    }
+    let mut is_kept = is_kept.into_iter();
+    entries.retain(|_, _| is_kept.next() == Some(true));
+}
+
 /// Drops idle entries until none is left.
 async fn expire<T>(entries: Weak<Entries<T>>) {
     loop {
@@ -81,8 +105,21 @@ async fn expire<T>(entries: Weak<Entries<T>>) {
         let Some(entries) = entries.upgrade() else { return };
         let mut entries = entries.lock();
         entries.retain(|_, entry| entry.used.elapsed() < IDLE_TIMEOUT);
+        bound_metadata(&mut entries);
         if entries.is_empty() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_entries_are_dropped_first() {
+        let mut entries = BTreeMap::from([('a', 9), ('b', 4), ('c', 2), ('d', 4), ('e', 4)]);
+        drop_largest(&mut entries, |size| *size, 10);
+        assert_eq!(String::from_iter(entries.keys()), "bcd");
     }
 }
