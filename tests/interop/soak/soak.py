@@ -1,9 +1,11 @@
 """Samples the nodes' resources under churn, and compares the last third of the run with the middle one.
 
-The first third is the warm-up, in which caches fill and state starts to expire.
+The first third is the warm-up, in which caches fill and state starts to expire. Each cache is small enough
+to fill in that time, or is subtracted (see docs/internals/memory.md), so later growth is a leak.
 """
 
 import os
+import re
 import statistics
 import sys
 import threading
@@ -13,9 +15,9 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from urllib.parse import urljoin
 
 import churn
+import readers
 from checks import expect_true
 from support import WORK, run_suite
 
@@ -41,44 +43,51 @@ def files_of(node: int) -> list[int]:
     return sizes
 
 
+def metrics_url(node: int) -> str:
+    log = (WORK / "ottla" / f"node-{node}.log").read_text()
+    address = re.findall(r"serving health.*?(127\.0\.0\.1:\d+)", log)[0]
+    return f"http://{address}/metrics"
+
+
 def sample(node: int, pid: str, url: str) -> dict[str, float]:
     status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-    with urllib.request.urlopen(urljoin(url, "/metrics"), timeout=120) as response:
-        series = sum(not line.startswith(b"#") for line in response)
+    with urllib.request.urlopen(url, timeout=120) as response:
+        series = dict(line.decode().rsplit(" ", 1) for line in response if line.strip() and line[:1] != b"#")
+    # This cache is part of the replicated metadata, so a node cannot shrink it.
+    cached = float(series["ottla_metadata_response_cache_bytes"])
     files = files_of(node)
     return {
-        "memory MiB": int(status["RssAnon"].split()[0]) / 1024,
+        "memory MiB": int(status["RssAnon"].split()[0]) / 1024 - cached / MIB,
         "descriptors": len(os.listdir(f"/proc/{pid}/fd")),
         "threads": int(status["Threads"]),
         "disk MiB": sum(files) / MIB,
         "files": len(files),
-        "metric series": series,
+        "metric series": len(series),
     }
 
 
-def soak() -> list[list[dict[str, float]]]:
+def soak(groups: list[readers.Group]) -> list[list[dict[str, float]]]:
     """Returns the samples of each node. Fails if any client does."""
-    nodes = list(enumerate(zip(os.environ["NODE_PIDS"].split(), os.environ["CONSOLE_URLS"].split(","), strict=True), 1))
+    nodes = [(node, pid, metrics_url(node)) for node, pid in enumerate(os.environ["NODE_PIDS"].split(), 1)]
     samples: list[list[dict[str, float]]] = [[] for _ in nodes]
     rounds: Counter[str] = Counter()
     stop = threading.Event()
 
     def repeat(work: Callable[[], None]) -> None:
-        try:
-            while not stop.is_set():
-                started = time.monotonic()
-                work()
-                rounds[work.__name__] += 1
-                stop.wait(started + INTERVAL - time.monotonic())
-        finally:
-            stop.set()
+        while not stop.is_set():
+            started = time.monotonic()
+            work()
+            rounds[work.__name__] += 1
+            stop.wait(started + INTERVAL - time.monotonic())
 
-    churn.prepare()
-    with ThreadPoolExecutor(len(churn.ROUNDS)) as pool:
-        clients = [pool.submit(repeat, work) for work in churn.ROUNDS]
+    streams: list[Callable[[threading.Event], None]] = [readers.write, *(group.read for group in groups)]
+    with ThreadPoolExecutor(len(churn.ROUNDS) + len(streams)) as pool:
+        clients = [pool.submit(repeat, work) for work in churn.ROUNDS] + [pool.submit(run, stop) for run in streams]
+        for client in clients:
+            client.add_done_callback(lambda _: stop.set())
         try:
             while len(samples[0]) < SAMPLES and not stop.wait(SECONDS / SAMPLES):
-                for node, (pid, url) in nodes:
+                for node, pid, url in nodes:
                     samples[node - 1].append(sample(node, pid, url))
         finally:
             stop.set()
@@ -104,5 +113,10 @@ def stays_flat(resource: str, samples: list[list[dict[str, float]]]) -> Callable
 
 
 if __name__ == "__main__":
-    measured = soak()
-    sys.exit(run_suite([stays_flat(resource, measured) for resource in NOISE], label="soak"))
+    churn.prepare()
+    readers.prepare()
+    lasting = [readers.Group(protocol) for protocol in readers.PROTOCOLS]
+    measured = soak(lasting)
+    checks = [stays_flat(resource, measured) for resource in NOISE]
+    checks += [check for group in lasting for check in (group.check_progress, group.check_order)]
+    sys.exit(run_suite(checks, label="soak"))

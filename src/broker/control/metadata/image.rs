@@ -530,6 +530,10 @@ impl MetadataImage {
         self.requests.find(id)
     }
 
+    pub(crate) fn decided_request_bytes(&self) -> usize {
+        self.requests.memory_bytes()
+    }
+
     /// Whether an operator removed the node from the voters of the metadata quorum, so that it is
     /// not to become one by itself.
     #[must_use]

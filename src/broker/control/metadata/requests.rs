@@ -60,6 +60,12 @@ pub(super) struct Requests {
 }
 
 impl Requests {
+    pub(super) fn memory_bytes(&self) -> usize {
+        /// The estimated memory of a request in the two maps.
+        const ENTRY_BYTES: usize = 192;
+        self.answers_bytes + self.by_number.len() * ENTRY_BYTES
+    }
+
     pub(super) fn find(&self, id: RequestId) -> Option<&DecidedRequest> {
         self.by_number.get(self.numbers.get(&id)?)
     }

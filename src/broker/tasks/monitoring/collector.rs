@@ -68,6 +68,9 @@ impl Collector {
         render.gauge("ottla_topics", "Number of topics in the cluster.", &[], topics);
         let partitions = image.partition_count() as f64;
         render.gauge("ottla_partitions", "Number of partitions in the cluster.", &[], partitions);
+        let help = "Estimated memory of the controller's responses that are kept for retries.";
+        let bytes = image.decided_request_bytes() as f64;
+        render.gauge("ottla_metadata_response_cache_bytes", help, &[], bytes);
         self.lag.render(&image, render);
         self.topics(render);
     }
