@@ -26,9 +26,11 @@ use cache::Cache;
 
 pub use crate::error::{ApiError, code};
 use crate::{
+    charge::Charge,
     format::Schema,
     state::{
-        Command, Outcome, Reference, SchemaRequest, State, Version, context_of, qualify, to_json,
+        Command, Outcome, Reference, SchemaRequest, State, Version, context_of, is_global, qualify,
+        to_json,
     },
     store::Store,
 };
@@ -74,9 +76,9 @@ impl Catalog {
         counts_map_entries: bool,
     ) -> Self {
         Self(Arc::new(Shared {
+            cache: RwLock::new(Cache::new(host.memory_limit_bytes())),
             host,
             store,
-            cache: RwLock::default(),
             admitted: Arc::new(Semaphore::new(JOBS_ADMITTED)),
             running: Arc::new(Semaphore::new(JOBS_RUNNING)),
             counts_map_entries,
@@ -131,9 +133,12 @@ impl Catalog {
         if self.0.counts_map_entries {
             schema = schema.counting_map_entries().map_err(ApiError::invalid_schema)?;
         }
-        let (schema, text_bytes) = (Arc::new(schema), state.resolved_bytes(version));
-        self.0.cache.write().insert(version, Arc::clone(&schema), text_bytes);
-        Ok(schema)
+        let bytes = schema.measure_bytes();
+        self.0.cache.write().insert(version, schema, bytes).ok_or_else(|| {
+            let message = "The schemas in use take too much of the node's memory; retry, or use \
+                           fewer different schemas in a request";
+            ApiError::new(code::UNAVAILABLE, message)
+        })
     }
 
     /// Runs a long computation on the blocking pool. Fails if too many are waiting.
@@ -273,11 +278,17 @@ impl Catalog {
             if let Some(known) = state.registered(&candidate) {
                 return Ok(Registration::Known(known.clone()));
             }
-            Ok(Registration::New(Command::Register { subject: name, request, normalize }))
+            let mut charge = Charge::for_schemas(&**catalog.host(), Some(&caller), &name);
+            if state.is_live(&name) {
+                charge.try_resize(candidate.memory_bytes())?;
+            } else {
+                charge = charge.admit(candidate.memory_bytes())?;
+            }
+            Ok(Registration::New(Command::Register { subject: name, request, normalize }, charge))
         };
         match self.run(prepare).await?? {
             Registration::Known(version) => Ok(version),
-            Registration::New(command) => match self.submit(&command).await? {
+            Registration::New(command, _charge) => match self.submit(&command).await? {
                 Outcome::Registered(value) => {
                     let version = value.version;
                     Ok(value.into_version(subject.into(), version))
@@ -287,8 +298,22 @@ impl Catalog {
         }
     }
 
+    /// The registry's own settings and a change of an existing mode are always admitted, because a
+    /// deletion may need them.
+    fn admit_setting(&self, command: &Command) -> Result<Option<Charge>, ApiError> {
+        let Some((scope, bytes)) = command.added_setting() else { return Ok(None) };
+        let has_mode = || self.0.store.local().is_ok_and(|state| state.own_mode(scope).is_some());
+        if is_global(scope) || (matches!(command, Command::SetMode { .. }) && has_mode()) {
+            return Ok(None);
+        }
+        let mut charge = Charge::for_schemas(&*self.0.host, None, scope);
+        charge.try_resize(bytes)?;
+        Ok(Some(charge))
+    }
+
     /// Has the writer decide and commit a command. The caller's rights must have been checked.
     pub(crate) async fn submit(&self, command: &Command) -> Result<Outcome, ApiError> {
+        let _charge = self.admit_setting(command)?;
         Outcome::decode(&self.0.store.submit(to_json(command).into()).await?)
     }
 }
@@ -296,5 +321,6 @@ impl Catalog {
 /// Whether a registration needs the writer.
 enum Registration {
     Known(Version),
-    New(Command),
+    /// The charge covers the schema until it is part of the state.
+    New(Command, Charge),
 }

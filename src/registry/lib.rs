@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod catalog;
+mod charge;
 pub mod connect;
 mod error;
 mod records;

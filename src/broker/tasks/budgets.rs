@@ -54,7 +54,12 @@ impl BudgetLimits {
                     led_part(limit, image, TRANSACTION_TOPIC, node)
                 }
                 Kind::Share => led_part(limit, image, SHARE_STATE_TOPIC, node),
-                Kind::Producers | Kind::Telemetry | Kind::Metadata | Kind::Partitions => limit,
+                Kind::Producers
+                | Kind::Telemetry
+                | Kind::Metadata
+                | Kind::Partitions
+                | Kind::Schemas
+                | Kind::HttpConsumers => limit,
             });
         }
         self.metadata.lock().set_all(image.usage());

@@ -9,7 +9,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::RecordValidator;
+use super::{RecordValidator, Reservation, ServiceBudget};
 use crate::{
     base::{Blocking, Clock, ClusterId, NodeId},
     http::{Caller, Credentials, Event, HttpError, LoginError, Policy},
@@ -206,6 +206,22 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
 
     /// From the log start offset to the high watermark, if this node has an in-sync replica.
     fn readable_offsets(&self, _topic: &str, _partition: i32) -> Option<std::ops::Range<i64>> {
+        None
+    }
+
+    /// The memory that the whole node may use.
+    fn memory_limit_bytes(&self) -> usize {
+        usize::MAX
+    }
+
+    /// An empty reservation for `object`, which the log names if it is rejected. `None` if the host
+    /// has no budgets.
+    fn reserve(
+        &self,
+        _budget: ServiceBudget,
+        _principal: Option<&Principal>,
+        _object: &str,
+    ) -> Option<Box<dyn Reservation>> {
         None
     }
 

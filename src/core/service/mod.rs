@@ -9,11 +9,13 @@
 
 mod console;
 mod host;
+mod memory;
 mod sample;
 mod validation;
 
 pub use console::{ConsoleSettings, OidcSettings, UpstreamSettings};
 pub use host::{Actor, Duplex, Host, HostError, Service, ServiceName};
+pub use memory::{Reservation, ServiceBudget};
 pub use sample::{ClusterCounts, CommittedOffset, LatencyCounts, NodeSample, VolumeSpace};
 #[doc(hidden)]
 pub use sample::{ShareSample, TopicSample};

@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     catalog::{ApiError, Catalog, code},
+    charge::Charge,
     service::Share,
     warnings::Warnings,
 };
@@ -100,6 +101,11 @@ impl Call {
 
     pub(super) fn session(&self) -> Result<Arc<Session>, ApiError> {
         self.gateway.sessions.of(&self.caller)
+    }
+
+    /// An empty charge to the caller's share of the `http.consumers` budget.
+    pub(super) fn charge(&self, object: &str) -> Charge {
+        Charge::for_consumer(&**self.catalog().host(), &self.caller, object)
     }
 
     pub(super) fn header(&self, name: &str) -> Option<&str> {

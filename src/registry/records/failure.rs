@@ -23,7 +23,7 @@ pub(super) const VALUE_SCHEMA_MISSING: u32 = 42202;
 pub(super) const INVALID_DATA: u32 = 42203;
 pub(super) const INVALID_CONSUMER_CONFIG: u32 = 42204;
 pub(super) const INVALID_SCHEMA: u32 = 42205;
-pub(super) const TOO_MANY_REQUESTS: u32 = 429;
+pub(crate) const TOO_MANY_REQUESTS: u32 = 429;
 pub(super) const KAFKA_FAILED: u32 = 50002;
 pub(super) const KAFKA_RETRIABLE: u32 = 50003;
 

@@ -43,6 +43,7 @@ use crate::{catalog::Catalog, warnings::Warnings};
 use call::{Call, Reply};
 use consumers::Instances;
 pub(crate) use encode::STRUCTURED_BYTES;
+pub(crate) use failure::TOO_MANY_REQUESTS;
 pub(crate) use render::DECODED_BYTES;
 use sessions::Sessions;
 use slots::Slots;

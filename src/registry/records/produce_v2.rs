@@ -244,7 +244,7 @@ pub(super) async fn produce(call: Call) -> Reply {
     let (key_id, value_id) = (id(&encoder.key), id(&encoder.value));
     let permit = session.admit().await?;
     let records = catalog.run(move || with_large_stack(|| encoder.encode(&topic, items))).await??;
-    let outcomes = session.produce(permit, &name, records).await;
+    let outcomes = session.produce(permit, &call.share, &name, records).await?;
     let offsets: Vec<_> = outcomes.into_iter().map(report).collect();
     let body = json!({ "key_schema_id": key_id, "value_schema_id": value_id, "offsets": offsets });
     call.reply_v2(body.to_string())

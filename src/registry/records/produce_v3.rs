@@ -411,7 +411,7 @@ pub(super) async fn write(
     if let Some(warning) = echoes.iter().flatten().find_map(Echo::warning) {
         call.warnings.add(warning);
     }
-    let mut outcomes = session.produce(permit, &name, records).await.into_iter();
+    let mut outcomes = session.produce(permit, &call.share, &name, records).await?.into_iter();
     let cluster_id = catalog.host().cluster_id().to_string();
     let reports = echoes.into_iter().filter_map(|echo| match echo {
         Ok(echo) => Some(outcomes.next()?.map(|written| report(&cluster_id, &name, written, echo))),

@@ -198,8 +198,9 @@ pub(super) async fn read(call: Call) -> Reply {
     let [first, end] = [&positions, &ends].map(|of| of.get(&number).copied().unwrap_or(0));
 
     let own_client = call.gateway.sessions.new_client(&call.caller)?;
-    let mut reader = Reader::new(own_client, &topic.name, &options, POLL);
-    reader.assign(&positions);
+    let mut reader = Reader::new(&call, own_client, &topic.name, &options, POLL)?;
+    reader.assign(&positions)?;
+    let (mut charge, max_bytes) = (call.charge(&topic.name), left.bytes);
     let (mut next, mut records, deadline) = (first, Vec::new(), Instant::now() + TIMEOUT);
     while next < end && left.records > 0 && left.bytes > 0 && !reader.is_caught_up() {
         if Instant::now() >= deadline {
@@ -209,6 +210,7 @@ pub(super) async fn read(call: Call) -> Reply {
             let timed_out = ApiError::new(KAFKA_RETRIABLE, "The fetch timed out; retry later");
             return Err(reader.fetch_error().unwrap_or(timed_out));
         }
+        charge.try_resize(max_bytes - left.bytes)?;
         let Some(page) = reader.next(&call, left, POLL).await? else { continue };
         next = page.next_offset;
         for (_, json) in page.records {

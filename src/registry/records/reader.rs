@@ -17,12 +17,24 @@ use super::{
     range::Options,
     render::{Renderer, Schemas, without_excess},
 };
-use crate::{catalog::ApiError, format::with_large_stack, wire::SchemaId};
+use crate::{catalog::ApiError, charge::Charge, format::with_large_stack, wire::SchemaId};
 
 /// The records of a page, before they are rendered.
 const PAGE_RECORDS: usize = 500;
 const PAGE_BYTES: usize = 1 << 20;
 const BATCH_LIMITS: RecordLimits = RecordLimits { uncompressed_bytes: 64 << 20 };
+
+/// The most that one fetch returns, unless its first batch is larger.
+pub(super) const FETCH_BYTES: usize = 1 << 20;
+/// The estimated memory of a connection that fetches, and of a partition's positions and metadata.
+const CONNECTION_BYTES: usize = 256 << 10;
+const PARTITION_BYTES: usize = 1 << 10;
+
+/// The estimated memory of a consumer, which keeps a fetch of `fetch_bytes` from each leader.
+pub(super) fn consumer_bytes(client: &Client, partitions: usize, fetch_bytes: usize) -> usize {
+    let leaders = partitions.min(client.view().brokers.len()).max(1);
+    leaders * (CONNECTION_BYTES + fetch_bytes) + partitions * PARTITION_BYTES
+}
 
 /// The next offset to read in each partition.
 pub(super) type Positions = BTreeMap<i32, i64>;
@@ -48,6 +60,9 @@ struct Backlog {
     batches: VecDeque<RawBatch>,
     current: Option<Records>,
     decoded: VecDeque<Record>,
+    fetched_bytes: usize,
+    /// The output of the current batch so far, which its decompressor may keep.
+    window_bytes: usize,
     next_offset: i64,
     /// The offset after the fetch's last batch.
     end: i64,
@@ -65,6 +80,8 @@ impl Backlog {
             batches: batches.into(),
             current: None,
             decoded: VecDeque::new(),
+            fetched_bytes: fetched.bytes.len(),
+            window_bytes: 0,
             next_offset: fetched.from,
             end: fetched.batches().last().map_or(fetched.from, |last| last.last_offset + 1),
             partition: fetched.partition,
@@ -76,6 +93,7 @@ impl Backlog {
         let mut bytes = if self.decoded.is_empty() { 0 } else { PAGE_BYTES };
         while bytes < PAGE_BYTES && self.decoded.len() < PAGE_RECORDS {
             let Some(record) = self.next_record()? else { break };
+            self.window_bytes += record.size_bytes;
             if record.offset.0 >= self.next_offset {
                 bytes += record.size_bytes;
                 self.decoded.push_back(without_excess(record));
@@ -89,12 +107,17 @@ impl Backlog {
             if let Some(record) = self.current.as_mut().and_then(Iterator::next) {
                 return record.map(Some).map_err(|error| unreadable(&self.partition, error));
             }
-            self.current = None;
+            (self.current, self.window_bytes) = (None, 0);
             let Some(batch) = self.batches.pop_front() else { return Ok(None) };
             let header = batch.header().map_err(|error| unreadable(&self.partition, error))?;
             let records = Records::new(header, batch.bytes.slice(HEADER_BYTES..), BATCH_LIMITS);
             self.current = Some(records.map_err(|error| unreadable(&self.partition, error))?);
         }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let decoded_bytes = self.decoded.iter().map(|record| record.size_bytes).sum();
+        self.fetched_bytes + self.window_bytes.max(decoded_bytes)
     }
 
     fn is_empty(&self) -> bool {
@@ -118,7 +141,9 @@ impl Backlog {
 }
 
 pub(super) struct Reader {
+    client: Client,
     consumer: Consumer,
+    charge: Charge,
     pages: Pages,
 }
 
@@ -127,25 +152,37 @@ pub(super) struct Pages {
     renderer: Renderer,
     context: String,
     backlog: Option<Backlog>,
+    /// For the backlog and the latest page.
+    charge: Charge,
 }
 
 impl Reader {
     /// A fetch waits up to `max_wait` at the broker. `client` must not be shared.
-    pub(super) fn new(client: Client, topic: &str, options: &Options, max_wait: Duration) -> Self {
+    pub(super) fn new(
+        call: &Call,
+        client: Client,
+        topic: &str,
+        options: &Options,
+        max_wait: Duration,
+    ) -> Result<Self, ApiError> {
+        let charge = call.charge(topic).admit(consumer_bytes(&client, 1, FETCH_BYTES))?;
         let config = ConsumerConfig {
             max_wait,
-            max_bytes: 1 << 20,
+            max_bytes: FETCH_BYTES as i32,
             read_committed: options.is_read_committed(),
             reset: None,
             ..ConsumerConfig::default()
         };
-        Self { consumer: Consumer::new(client, config), pages: Pages::new(topic, options) }
+        let consumer = Consumer::new(client.clone(), config);
+        Ok(Self { client, consumer, charge, pages: Pages::new(call, topic, options) })
     }
 
-    pub(super) fn assign(&mut self, positions: &Positions) {
+    pub(super) fn assign(&mut self, positions: &Positions) -> Result<(), ApiError> {
+        self.charge.try_resize(consumer_bytes(&self.client, positions.len(), FETCH_BYTES))?;
         let partition = |number: i32| Partition::new(self.pages.renderer.topic.clone(), number);
         self.consumer.assign(positions.iter().map(|(number, at)| (partition(*number), *at)));
         self.pages.backlog = None;
+        Ok(())
     }
 
     /// Whether the latest fetch of each partition returned nothing.
@@ -175,8 +212,13 @@ impl Reader {
 }
 
 impl Pages {
-    pub(super) fn new(topic: &str, options: &Options) -> Self {
-        Self { renderer: options.renderer(topic), context: options.context.clone(), backlog: None }
+    pub(super) fn new(call: &Call, topic: &str, options: &Options) -> Self {
+        Self {
+            renderer: options.renderer(topic),
+            context: options.context.clone(),
+            backlog: None,
+            charge: call.charge(topic),
+        }
     }
 
     /// The next page of the current fetch or, if that has ended, the first page of `fetched`.
@@ -190,10 +232,12 @@ impl Pages {
         let mut backlog = match self.backlog.take() {
             Some(backlog) => catalog.run(move || backlog.decode()).await??,
             None => {
+                self.charge.resize(0);
                 let Some(fetched) = fetched else { return Ok(None) };
                 catalog.run(move || Backlog::new(fetched)?.decode()).await??
             }
         };
+        self.charge.try_resize(backlog.memory_bytes())?;
         let renderer = self.renderer.clone();
         let wanted = backlog.decoded.iter().take(size.records);
         let ids = wanted.flat_map(|record| renderer.schema_ids(record)).collect();
@@ -204,6 +248,9 @@ impl Pages {
         };
         let (page, backlog) = catalog.run(render).await?;
         self.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
+        let page_bytes: usize = page.records.iter().map(|(_, json)| json.len()).sum();
+        self.charge
+            .try_resize(page_bytes + self.backlog.as_ref().map_or(0, Backlog::memory_bytes))?;
         Ok(Some(page))
     }
 }

@@ -18,13 +18,17 @@ use tokio::{
 };
 
 use super::failure::{TOO_MANY_REQUESTS, from_kafka, from_send};
-use crate::{catalog::ApiError, connect};
+use crate::{
+    catalog::{ApiError, code},
+    connect,
+    service::Share,
+};
 
 /// The cached sessions. A further one replaces the least recently used.
 const SESSIONS: usize = 128;
 /// The produce requests of one caller that run concurrently. Further ones wait.
 const PRODUCERS: usize = 8;
-/// The same for all callers. With [`REQUEST_BYTES`], it bounds the memory of encoded records.
+/// The same for all callers.
 const NODE_PRODUCERS: usize = 32;
 /// The bound on each Kafka operation, and on the wait for a producer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -121,9 +125,16 @@ impl Session {
     pub(super) async fn produce(
         &self,
         _admission: Admission<'_>,
+        share: &Share,
         topic: &str,
         records: Vec<Outgoing>,
-    ) -> Vec<Result<Delivery, ApiError>> {
+    ) -> Result<Vec<Result<Delivery, ApiError>>, ApiError> {
+        let bytes = records.iter().map(|it| it.record.size_bytes()).sum();
+        let _memory = share.reserve(bytes).ok_or_else(|| {
+            let message = "No record was written, because the node holds too many requests in \
+                           memory; retry shortly";
+            ApiError::new(code::UNAVAILABLE, message)
+        })?;
         let mut lease = Lease { session: self, producer: self.idle.lock().pop() };
         let producer = lease.producer.get_or_insert_with(|| self.new_producer());
         let mut receipts = Vec::with_capacity(records.len());
@@ -148,7 +159,7 @@ impl Session {
                 Err(error) => Err(error),
             });
         }
-        outcomes
+        Ok(outcomes)
     }
 
     fn new_producer(&self) -> Producer {

@@ -135,8 +135,8 @@ pub(super) async fn start(call: Call) -> Reply {
             Cursor { topic_id: topic.id.to_string(), positions }
         }
     };
-    let mut reader = Reader::new(client.clone(), &topic.name, &options, POLL * 5);
-    reader.assign(&cursor.positions);
+    let mut reader = Reader::new(&call, client.clone(), &topic.name, &options, POLL * 5)?;
+    reader.assign(&cursor.positions)?;
     let tail = Tail {
         topic: topic.name.to_string(),
         expires: Instant::now() + LIFETIME,
@@ -226,7 +226,7 @@ impl Tail {
     async fn check_metadata(&mut self) -> Result<(), ApiError> {
         let topic = fresh_topic(&self.client, &self.topic).await?;
         if cover(&mut self.cursor, &self.client, &topic, &self.options).await? {
-            self.reader.assign(&self.cursor.positions);
+            self.reader.assign(&self.cursor.positions)?;
         }
         Ok(())
     }

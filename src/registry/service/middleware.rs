@@ -172,9 +172,15 @@ impl Share {
 
     /// Charges `bytes` until they are dropped, or returns `None` if the node has no memory for them.
     pub(crate) fn hold(&self, bytes: Bytes) -> Option<Bytes> {
-        let share = Self::new(&self.free_bytes);
-        share.take(bytes.len()).ok()?;
+        let share = self.reserve(bytes.len())?;
         Some(Bytes::from_owner(Charged { bytes, _share: share }))
+    }
+
+    /// A further share of this size, or `None` if the node has no memory for it.
+    pub(crate) fn reserve(&self, bytes: usize) -> Option<Self> {
+        let share = Self::new(&self.free_bytes);
+        share.take(bytes).ok()?;
+        Some(share)
     }
 
     /// Charges bytes as they arrive, so a declared length reserves nothing. A request fails rather

@@ -24,7 +24,8 @@ pub(crate) use middleware::{BODY_BYTES, Share};
 
 /// Every application that serializes keeps a connection.
 const CONNECTIONS_MAX: usize = 4_096;
-/// The bound on the bodies of all in-flight requests.
+/// The bodies of all in-flight requests get an eighth of the memory limit, within these bounds.
+const BODIES_MIN_BYTES: usize = 64 << 20;
 const BODIES_MAX_BYTES: usize = 256 << 20;
 
 /// A running Schema Registry. Dropping it aborts its tasks.
@@ -60,7 +61,9 @@ impl Registry {
             Catalog::with_indexes(Arc::clone(&host), Arc::clone(&store) as _, counts_map_entries);
         host.set_record_validator(Arc::new(Validator::new(catalog.clone())));
         let (stopping, mut stop) = watch::channel(false);
-        let middleware = Arc::new(Middleware::new(tls.is_some(), BODIES_MAX_BYTES));
+        let bodies_bytes =
+            (host.memory_limit_bytes() / 8).clamp(BODIES_MIN_BYTES, BODIES_MAX_BYTES);
+        let middleware = Arc::new(Middleware::new(tls.is_some(), bodies_bytes));
         let guard = Arc::new(HostGuard { host, is_administrative });
         let routes = api::routes::<_, ()>(guard, (), catalog.clone());
         let (routes, close_consumers) =

@@ -9,11 +9,12 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{
-    Context, IdUse, ModeBody, Slot, State, Version, context_of,
+    Context, IdUse, ModeBody, Settings, Slot, State, Version, context_of,
     guid::guid_pairs,
     names::{bare, is_within},
     qualify,
     record::{DeletedThrough, Key, RetiredId, SchemaValue},
+    size::{CONTEXT_BYTES, RETIRED_ID_BYTES, schema_bytes, setting_bytes, version_bytes},
 };
 use crate::store::{Decision, Entry, Machine};
 
@@ -39,6 +40,10 @@ impl Machine for State {
                 warn!(?key, ?cause, column, "skipped an unreadable record of the schemas topic");
             }
         }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     fn decide(&self, command: &[u8], now_ms: i64) -> Decision {
@@ -84,19 +89,25 @@ impl State {
             (Key::Schema { subject, version }, value) => {
                 self.apply_schema(Slot { subject: subject.into(), version }, value, timestamp_ms)?;
             }
-            (Key::Config { subject }, Some(value)) => {
-                self.configs
-                    .insert(subject.unwrap_or_default().into(), Arc::new(from_slice(value)?));
+            (Key::Config { subject }, value) => {
+                let scope = subject.unwrap_or_default();
+                let new = value.map(from_slice::<Settings>).transpose()?;
+                self.memory_bytes += new.as_ref().map_or(0, |new| setting_bytes(&scope, new));
+                let old = match new {
+                    Some(new) => self.configs.insert(scope.as_str().into(), Arc::new(new)),
+                    None => self.configs.remove(scope.as_str()),
+                };
+                self.memory_bytes -= old.map_or(0, |old| setting_bytes(&scope, &*old));
             }
-            (Key::Config { subject }, None) => {
-                self.configs.remove(subject.unwrap_or_default().as_str());
-            }
-            (Key::Mode { subject }, Some(value)) => {
-                let ModeBody { mode } = from_slice(value)?;
-                self.modes.insert(subject.unwrap_or_default().into(), mode);
-            }
-            (Key::Mode { subject }, None) => {
-                self.modes.remove(subject.unwrap_or_default().as_str());
+            (Key::Mode { subject }, value) => {
+                let scope = subject.unwrap_or_default();
+                let new = value.map(from_slice::<ModeBody>).transpose()?;
+                self.memory_bytes += new.map_or(0, |new| setting_bytes(&scope, &new.mode));
+                let old = match new {
+                    Some(new) => self.modes.insert(scope.as_str().into(), new.mode),
+                    None => self.modes.remove(scope.as_str()),
+                };
+                self.memory_bytes -= old.map_or(0, |old| setting_bytes(&scope, &old));
             }
             (Key::DeleteSubject { subject }, Some(value)) => {
                 let DeletedThrough { version } = from_slice(value)?;
@@ -109,7 +120,7 @@ impl State {
             (Key::Noop { .. }, Some(value)) => {
                 if let Ok(RetiredId { context, id, identity }) = from_slice(value) {
                     let identity = Uuid::try_parse(&identity).unwrap_or_default();
-                    self.reserve(&context, id).retired.insert(id, identity);
+                    self.retire(&context, id, identity);
                 }
             }
             (Key::DeleteSubject { .. } | Key::ClearSubject { .. } | Key::Noop { .. }, None) => {}
@@ -130,7 +141,7 @@ impl State {
         let parsed = value.map(from_slice::<SchemaValue>).transpose().inspect_err(|_| {
             // Records may carry the ID of a schema in an unknown format, so it is never assigned.
             if let Some(Ok(OnlyId { id })) = value.map(from_slice) {
-                self.reserve(context_of(&slot.subject), id).retired.insert(id, Uuid::nil());
+                self.retire(context_of(&slot.subject), id, Uuid::nil());
             }
         })?;
         self.cleared.remove(&slot);
@@ -165,7 +176,16 @@ impl State {
     }
 
     pub(super) fn context_mut(&mut self, context: &str) -> &mut Context {
-        self.contexts.entry(bare(context).into()).or_default()
+        self.contexts.entry(bare(context).into()).or_insert_with(|| {
+            self.memory_bytes += CONTEXT_BYTES + bare(context).len();
+            Context::default()
+        })
+    }
+
+    fn retire(&mut self, context: &str, id: i32, identity: Uuid) {
+        if self.reserve(context, id).retired.insert(id, identity).is_none() {
+            self.memory_bytes += RETIRED_ID_BYTES;
+        }
     }
 
     fn reserve(&mut self, context: &str, id: i32) -> &mut Context {
@@ -189,7 +209,12 @@ impl State {
 
         let context = self.reserve(context_of(&version.subject), version.id);
         context.uses.insert(id_use(&version), Arc::clone(&version));
-        *context.contents.entry((version.schema.content, version.id)).or_default() += 1;
+        let count = context.contents.entry((version.schema.content, version.id)).or_default();
+        *count += 1;
+        if *count == 1 {
+            self.memory_bytes += schema_bytes(&version.schema);
+        }
+        self.memory_bytes += version_bytes(&version);
 
         let subject = self.subjects.entry(Arc::clone(&version.subject)).or_default();
         subject.live += usize::from(!version.deleted);
@@ -211,7 +236,10 @@ impl State {
         let content = (version.schema.content, version.id);
         if let Some(count) = context.contents.remove(&content).filter(|count| *count > 1) {
             context.contents.insert(content, count - 1);
+        } else {
+            self.memory_bytes -= schema_bytes(&version.schema);
         }
+        self.memory_bytes -= version_bytes(&version);
 
         for pair in guid_pairs(&version) {
             self.guids.remove(&pair);

@@ -25,6 +25,7 @@ mod references;
 mod register;
 mod schema;
 mod settings;
+mod size;
 mod tags;
 #[cfg(test)]
 mod tests;
@@ -122,6 +123,8 @@ pub struct State {
     skipped: usize,
     /// The number of records that were overruled.
     conflicts: usize,
+    /// The estimates of [`size`], summed over the state.
+    memory_bytes: usize,
 }
 
 impl fmt::Debug for State {

@@ -57,6 +57,11 @@ pub trait Machine: Clone + Default + Send + Sync + 'static {
         self.apply(entry);
     }
 
+    /// The estimated memory of the state, which is charged to the `schemas` budget.
+    fn memory_bytes(&self) -> usize {
+        0
+    }
+
     /// Decides a command on the writer. It may take long, and a command may arrive twice.
     fn decide(&self, command: &[u8], now_ms: i64) -> Decision;
 }

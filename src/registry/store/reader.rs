@@ -21,6 +21,7 @@ use super::{
     replica::{Replica, Snapshot},
     topic::{Bound, Location, Position, TOPIC, Topic, Unsuitable},
 };
+use crate::charge::Charge;
 
 /// How often a node checks its own metadata for a missing topic.
 const MISSING_POLL: Duration = Duration::from_secs(2);
@@ -64,6 +65,8 @@ pub(super) struct Reader<M> {
     seen: watch::Receiver<Option<Location>>,
     status: watch::Sender<Status<M>>,
     metrics: Metrics,
+    /// For the published state.
+    charge: Charge,
     replica: Option<Replica<M>>,
     load_started: Option<Instant>,
     last_fetch: Instant,
@@ -83,6 +86,7 @@ impl<M: Machine> Reader<M> {
             seen: seen.subscribe(),
             status: status.clone(),
             metrics: metrics.clone(),
+            charge: Charge::for_schemas(&**host, None, TOPIC),
             replica: None,
             load_started: None,
             last_fetch: Instant::now(),
@@ -206,7 +210,11 @@ impl<M: Machine> Reader<M> {
         self.publish(Status::Loading);
     }
 
-    fn publish(&self, status: Status<M>) {
+    fn publish(&mut self, status: Status<M>) {
+        self.charge.resize(match &status {
+            Status::Loaded(snapshot) => snapshot.state.memory_bytes(),
+            _ => 0,
+        });
         self.metrics.ready.set(u8::from(matches!(status, Status::Missing(_) | Status::Loaded(_))));
         self.status.send_replace(status);
     }

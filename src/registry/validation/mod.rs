@@ -42,8 +42,8 @@ use survey::{SchemaUse, Survey};
 /// The most that an async worker decompresses of one batch, unless it has the much faster LZ4.
 const INLINE_BYTES: usize = 256 << 10;
 
-/// The text, with references, after which a batch may load no further schema. A batch keeps its
-/// schemas in memory even if the cache evicts them.
+/// The text, with references, after which a batch may load no further schema. The cache cannot
+/// evict the schemas of a batch.
 const SCHEMA_BYTES_PER_BATCH: usize = 32 << 20;
 
 /// The batches that may be in the second pass, or wait for it with their schemas parsed.

@@ -188,6 +188,20 @@ impl Schema {
         self.resolved_bytes
     }
 
+    /// Estimates the schema's memory. This compiles its patterns again, because a short pattern can
+    /// take megabytes.
+    #[must_use]
+    pub fn measure_bytes(&self) -> usize {
+        /// The memory of the smallest schema, and that for each byte of text.
+        const OVERHEAD_BYTES: usize = 4 << 10;
+        const EXPANSION: usize = 16;
+        let pattern_bytes = match &self.parsed {
+            Parsed::Json(schema) => with_large_stack(|| schema.measure_pattern_bytes()),
+            Parsed::Avro(_) | Parsed::Protobuf(_) => 0,
+        };
+        OVERHEAD_BYTES + self.resolved_bytes * EXPANSION + pattern_bytes
+    }
+
     #[must_use]
     pub const fn format(&self) -> Format {
         match self.parsed {

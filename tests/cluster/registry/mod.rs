@@ -1,6 +1,7 @@
 //! The Schema Registry in whole nodes, through its HTTP listener.
 
 mod admin;
+mod budgets;
 mod cli;
 mod consumers;
 mod dev;

@@ -105,6 +105,7 @@ pub struct Context(Arc<Shared>);
 /// See [`Context`].
 #[derive(Debug)]
 pub struct Shared {
+    pub(crate) budgets: Budgets,
     parts: ContextParts,
     config: DynamicConfig,
     node_parts: Option<NodeParts>,
@@ -190,6 +191,7 @@ impl Context {
             link_commands: LinkCommands::default(),
             // Another seed, so that instance ids are independent of fetch session ids.
             telemetry: Arc::new(Telemetry::new(&telemetry, &budgets, !parts.seed)),
+            budgets,
             throttler: Throttler::new(&parts.node),
             commit_throttle: WriteThrottle::default(),
             traffic: Traffic::new(),

@@ -21,11 +21,13 @@ pub(crate) enum Kind {
     Metadata,
     Partitions,
     Share,
+    Schemas,
+    HttpConsumers,
 }
 
 impl Kind {
     /// In the order of the discriminants.
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Producers,
         Self::TransactionalIds,
         Self::OpenTransactions,
@@ -35,6 +37,8 @@ impl Kind {
         Self::Metadata,
         Self::Partitions,
         Self::Share,
+        Self::Schemas,
+        Self::HttpConsumers,
     ];
 
     /// The `budget` label of its metrics.
@@ -49,6 +53,8 @@ impl Kind {
             Self::Metadata => "metadata",
             Self::Partitions => "partitions",
             Self::Share => "share",
+            Self::Schemas => "schemas",
+            Self::HttpConsumers => "http_consumers",
         }
     }
 
@@ -63,6 +69,8 @@ impl Kind {
             Self::Metadata => "ottla.budget.metadata.bytes",
             Self::Partitions => "ottla.budget.partitions.bytes",
             Self::Share => "ottla.budget.share.bytes",
+            Self::Schemas => "ottla.budget.schemas.bytes",
+            Self::HttpConsumers => "ottla.budget.http.consumers.bytes",
         }
     }
 
@@ -80,6 +88,8 @@ impl Kind {
             Self::Metadata => "delete unused ACLs, users, quotas, configs or delegation tokens",
             Self::Partitions => "delete unused topics, add nodes",
             Self::Share => "delete unused share groups, close unused share consumers",
+            Self::Schemas => "delete unused subjects permanently",
+            Self::HttpConsumers => "close unused consumer instances and tails, simplify patterns",
         }
     }
 
@@ -99,6 +109,8 @@ impl Kind {
             Self::Metadata => (config.metadata_bytes, memory / 32),
             Self::Partitions => (config.partitions_bytes, memory / 4),
             Self::Share => (config.share_bytes, memory / 16),
+            Self::Schemas => (config.schemas_bytes, memory / 16),
+            Self::HttpConsumers => (config.http_consumers_bytes, memory / 8),
         };
         configured.map_or(default, i64::unsigned_abs)
     }

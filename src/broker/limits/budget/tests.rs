@@ -56,9 +56,9 @@ fn the_default_limits_leave_memory_for_requests_and_buffers() {
         config.memory_limit_bytes = Some(memory_mib << 20);
         Kind::ALL.map(|kind| kind.limit(&config) >> 20)
     };
-    assert_eq!(limits_mib(256), [16, 8, 4, 8, 16, 4, 4, 32, 8]);
-    assert_eq!(limits_mib(512), [32, 16, 8, 16, 32, 8, 8, 64, 16]);
-    assert_eq!(limits_mib(8_192), [992, 496, 248, 496, 992, 128, 248, 1_984, 496]);
+    assert_eq!(limits_mib(256), [16, 8, 4, 8, 16, 4, 4, 32, 8, 8, 16]);
+    assert_eq!(limits_mib(512), [32, 16, 8, 16, 32, 8, 8, 64, 16, 16, 32]);
+    assert_eq!(limits_mib(8_192), [992, 496, 248, 496, 992, 128, 248, 1_984, 496, 496, 992]);
     assert!(Kind::ALL.iter().all(|kind| BudgetConfig::KEYS.contains(&kind.key())));
 }
 

@@ -20,19 +20,24 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{ListenerExposure, Services, listener_of, streams::Dialer};
+use super::{
+    ListenerExposure, Services, listener_of, reservation::BudgetReservation, streams::Dialer,
+};
 use crate::{
     audit::truncate,
     base::{Blocking, Clock, ClusterId, NodeId, PartitionIndex, host_port},
+    budget::{Budgets, memory_limit},
     cluster::view::Published,
-    config::{CLUSTER_LISTENER, NodeConfig},
+    config::{BudgetConfig, CLUSTER_LISTENER, NodeConfig},
     http::{Caller, Credentials, Event, Guard as _, HttpError, LoginError, Outcome, Policy},
     link::Phase,
     metadata::{Broker, MetadataImage, features},
     node::endpoint::{Availability, NodeGuard},
     quorum,
     security::{Operation, Principal, Resource, acl::Authorizer},
-    service::{Actor, Duplex, Host, HostError, RecordValidator, ServiceName},
+    service::{
+        Actor, Duplex, Host, HostError, RecordValidator, Reservation, ServiceBudget, ServiceName,
+    },
     transport::StreamClass,
 };
 
@@ -69,6 +74,7 @@ pub(super) struct NodeHost {
     config: Arc<NodeConfig>,
     clock: Arc<dyn Clock>,
     blocking: Blocking,
+    budgets: Budgets,
     rng: Mutex<StdRng>,
     published: Published,
     quorum: quorum::Handle,
@@ -97,6 +103,7 @@ impl NodeHost {
             services: Arc::downgrade(services),
             clock: Arc::clone(&context.clock),
             blocking: services.blocking.sibling(&format!("ottla-{}", name.as_str()), threads),
+            budgets: context.budgets.clone(),
             rng: Mutex::new(StdRng::seed_from_u64(services.seed ^ name as u64)),
             published: context.published.clone(),
             quorum: context.quorum.clone(),
@@ -352,6 +359,20 @@ impl Host for NodeHost {
 
     fn readable_offsets(&self, topic: &str, partition: i32) -> Option<std::ops::Range<i64>> {
         super::sample::readable_offsets(&self.services.upgrade()?.context, topic, partition)
+    }
+
+    fn memory_limit_bytes(&self) -> usize {
+        let limit = memory_limit(&BudgetConfig::resolve(self.config.layers(&(), &())));
+        usize::try_from(limit).unwrap_or(usize::MAX)
+    }
+
+    fn reserve(
+        &self,
+        budget: ServiceBudget,
+        principal: Option<&Principal>,
+        object: &str,
+    ) -> Option<Box<dyn Reservation>> {
+        Some(Box::new(BudgetReservation::new(&self.budgets, budget, principal, object)))
     }
 
     fn failure_delay(&self) -> Duration {

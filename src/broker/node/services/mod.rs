@@ -9,6 +9,7 @@
 mod host;
 mod launch;
 mod links;
+mod reservation;
 mod sample;
 mod streams;
 

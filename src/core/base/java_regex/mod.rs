@@ -56,11 +56,30 @@ pub fn compile(pattern: &str, max_compiled_bytes: usize) -> Result<Regex, Error>
 /// # Errors
 /// If the pattern is invalid, too large, or needs backtracking.
 pub fn whole(pattern: &str) -> Result<Regex, Error> {
-    let text = match read_setting(pattern, Engine::Linear)? {
+    build(&whole_text(pattern)?, MAX_COMPILED_SETTING_BYTES)
+}
+
+/// Like [`whole`], and also returns an upper estimate of the compiled pattern's memory in bytes.
+///
+/// # Errors
+/// As [`whole`].
+pub fn whole_with_size(pattern: &str) -> Result<(Regex, usize), Error> {
+    // The crate reports only whether a pattern exceeds a limit, so this tries growing limits.
+    let (text, mut limit) = (whole_text(pattern)?, MAX_COMPILED_SETTING_BYTES >> 10);
+    loop {
+        match build(&text, limit) {
+            Err(Error::CompiledTooBig(_)) if limit < MAX_COMPILED_SETTING_BYTES => limit *= 4,
+            // The limit applies to the forward and the reverse automaton separately.
+            built => return built.map(|regex| (regex, text.len() + 2 * limit)),
+        }
+    }
+}
+
+fn whole_text(pattern: &str) -> Result<String, Error> {
+    Ok(match read_setting(pattern, Engine::Linear)? {
         Reading::Java(translation) => anchored(&translation.text),
         Reading::Rust(_) => anchored(pattern),
-    };
-    build(&text, MAX_COMPILED_SETTING_BYTES)
+    })
 }
 
 /// The matches of Java's `Matcher.find`, which allows an empty match directly after another match.

@@ -62,6 +62,9 @@ definitions! {
     "ottla.budget.groups.bytes": Long = None, at_least(0), Low, ClusterWide,
         "Memory per node for groups, their members, subscriptions and assignments; defaults to \
          1/16 of ottla.memory.limit.bytes";
+    "ottla.budget.http.consumers.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for the consumer instances, tails and reads of the HTTP API; defaults to \
+         1/8 of ottla.memory.limit.bytes";
     "ottla.budget.metadata.bytes": Long = None, at_least(0), Low, ClusterWide,
         "Memory per node for ACLs, users, quotas, configs and delegation tokens; defaults to 1/32 \
          of ottla.memory.limit.bytes";
@@ -76,6 +79,9 @@ definitions! {
     "ottla.budget.producers.bytes": Long = None, at_least(0), Low, ClusterWide,
         "Memory per node for the state of idempotent and transactional producers in its \
          partitions; defaults to 1/8 of ottla.memory.limit.bytes";
+    "ottla.budget.schemas.bytes": Long = None, at_least(0), Low, ClusterWide,
+        "Memory per node for the Schema Registry's schemas, configs and modes; defaults to 1/16 of \
+         ottla.memory.limit.bytes";
     "ottla.budget.share.bytes": Long = None, at_least(0), Low, ClusterWide,
         "Memory per node for the sessions and delivery state of share groups; \
          defaults to 1/16 of ottla.memory.limit.bytes";

@@ -162,7 +162,7 @@ impl Fetch {
         let (partition, view, max_bytes) = (fetched.partition.clone(), self.view, self.max_bytes);
         // The records may have been fetched before the right was revoked, or for another address.
         self.call.authorize(Operation::Read, &partition.topic)?;
-        let mut pages = Pages::new(&partition.topic, &Options::with_format(view));
+        let mut pages = Pages::new(&self.call, &partition.topic, &Options::with_format(view));
         let mut fetched = Some(fetched);
         loop {
             let bytes = (max_bytes - self.gathered.bytes.min(max_bytes)).clamp(1, RESPONSE_BYTES);

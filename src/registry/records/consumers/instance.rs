@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -24,9 +25,11 @@ use super::{
 };
 use crate::{
     catalog::{ApiError, code},
+    charge::Charge,
     records::{
         call::Call,
         failure::{COMMIT_REJECTED, ILLEGAL_STATE, OUT_OF_RANGE, from_kafka},
+        reader::{FETCH_BYTES, consumer_bytes},
     },
 };
 
@@ -38,6 +41,13 @@ const REBALANCE_TIMEOUT: Duration = Duration::from_secs(300);
 const PATTERN_INTERVAL: Duration = Duration::from_secs(5);
 /// The topics of a subscription.
 pub(super) const TOPICS: usize = 1_000;
+/// The estimated memory of a topic's name in the subscription, the group member and the metadata.
+const TOPIC_BYTES: usize = 1 << 10;
+
+pub(super) struct Pattern {
+    pub(super) regex: Regex,
+    pub(super) _charge: Charge,
+}
 
 /// What an instance reads.
 #[derive(Default)]
@@ -48,7 +58,7 @@ enum Source {
     Assigned(BTreeSet<Partition>),
     Topics(BTreeSet<String>),
     Pattern {
-        pattern: Regex,
+        pattern: Arc<Pattern>,
         topics: BTreeSet<String>,
         matched_at: Instant,
     },
@@ -72,6 +82,10 @@ pub(super) struct Instance {
     source: Source,
     member: Member,
     committed_at: Instant,
+    /// Covers the prefetched records in advance, because they arrive between requests.
+    charge: Charge,
+    /// The largest fetch so far, and at least [`FETCH_BYTES`].
+    fetch_bytes: usize,
 }
 
 fn illegal_state(cause: &str) -> ApiError {
@@ -100,10 +114,36 @@ fn from_poll(error: &ClientError) -> ApiError {
 }
 
 impl Instance {
-    pub(super) fn new(group: String, settings: Settings, client: Client) -> Self {
+    pub(super) fn new(
+        group: String,
+        settings: Settings,
+        client: Client,
+        charge: Charge,
+    ) -> Result<Self, ApiError> {
+        let charge = charge.admit(consumer_bytes(&client, 0, FETCH_BYTES))?;
         let (progress, source, member) = Default::default();
         let now = Instant::now();
-        Self { group, settings, progress, used: now, client, source, member, committed_at: now }
+        Ok(Self {
+            group,
+            settings,
+            progress,
+            used: now,
+            client,
+            source,
+            member,
+            committed_at: now,
+            charge,
+            fetch_bytes: FETCH_BYTES,
+        })
+    }
+
+    /// The estimated memory with this many subscribed topics and assigned partitions.
+    fn memory_bytes(&self, topics: usize, partitions: usize) -> usize {
+        topics * TOPIC_BYTES + consumer_bytes(&self.client, partitions, self.fetch_bytes)
+    }
+
+    fn current_bytes(&self) -> usize {
+        self.memory_bytes(self.topics().map_or(0, BTreeSet::len), self.progress.positions().len())
     }
 
     /// Takes back the records of a response that was not sent.
@@ -165,14 +205,16 @@ impl Instance {
     pub(super) async fn subscribe_pattern(
         &mut self,
         call: &Call,
-        pattern: Regex,
+        pattern: Arc<Pattern>,
     ) -> Result<(), ApiError> {
         if !matches!(self.source, Source::None | Source::Pattern { .. }) {
             return Err(mutually_exclusive());
         }
-        let client = self.client.clone();
+        // The instance's own client would keep the metadata of all topics.
+        let client = call.gateway.sessions.new_client(&call.caller)?;
         retrying!(client, client.deadline(), client.refresh_all()).map_err(|e| from_kafka(&e))?;
-        let (view, matcher) = (client.view(), pattern.clone());
+        // A clone has its own match caches, which are freed with it.
+        let (view, matcher) = (client.view(), pattern.regex.clone());
         let matching = move || -> BTreeSet<String> {
             let topics =
                 view.topics.values().filter(|it| !it.internal && matcher.is_match(&it.name));
@@ -206,6 +248,7 @@ impl Instance {
         if let Some(commit) = self.auto_commit(known) {
             commit.run().await.map_err(|error| from_kafka(&error))?;
         }
+        self.charge.try_resize(self.memory_bytes(0, partitions.len()))?;
         self.client = call.gateway.sessions.new_client(&call.caller)?;
         let mut consumer = Consumer::new(self.client.clone(), self.settings.consumer_config());
         consumer.assign(starts.clone());
@@ -254,6 +297,9 @@ impl Instance {
             return Ok(());
         }
         let client = call.gateway.sessions.new_client(&call.caller)?;
+        if let Source::Topics(topics) | Source::Pattern { topics, .. } = &source {
+            self.charge.try_resize(self.memory_bytes(topics.len(), 0))?;
+        }
         let positions = self.progress.revoke();
         let commit = self.auto_commit(positions);
         let left = self.member.leave(commit);
@@ -275,6 +321,8 @@ impl Instance {
     pub(super) async fn unsubscribe(&mut self) -> Result<(), ApiError> {
         let commit = self.auto_commit(self.progress.acknowledged());
         (self.source, self.progress) = Default::default();
+        self.fetch_bytes = FETCH_BYTES;
+        self.charge.resize(self.current_bytes());
         self.member.leave(commit).await.map_err(|error| commit_failed(&error))
     }
 
@@ -354,7 +402,7 @@ impl Instance {
             Source::Pattern { pattern, matched_at, .. }
                 if matched_at.elapsed() >= PATTERN_INTERVAL =>
             {
-                self.subscribe_pattern(call, pattern.clone()).await
+                self.subscribe_pattern(call, Arc::clone(pattern)).await
             }
             Source::Assigned(partitions) => {
                 let known = self.progress.positions();
@@ -393,10 +441,13 @@ impl Instance {
             self.member.start_joining(None);
             return self.finish_joining(wait).await.map(|()| Polled::Nothing);
         }
+        self.charge.try_resize(self.current_bytes())?;
         let consumer = self.member.consumer().ok_or_else(|| from_kafka(&ClientError::Closed))?;
         let event = consumer.poll_event(wait).await;
         if let Ok(Some(ConsumerEvent::Records(fetched))) = &event {
             self.progress.fetched(&fetched.partition, fetched.from);
+            self.fetch_bytes = self.fetch_bytes.max(fetched.bytes.len());
+            self.charge.resize(self.current_bytes());
         }
         // The consumer fetches with the topic IDs of the client's view, whatever its positions are.
         let is_restarted = self.follow_topics();

@@ -176,6 +176,7 @@ async fn expire(instances: Weak<Instances>) {
 mod tests {
     use super::*;
     use crate::{
+        charge::Charge,
         records::{consumers::settings::Settings, sessions::Sessions},
         testing::{FakeHost, caller},
     };
@@ -189,7 +190,9 @@ mod tests {
         let client = Sessions::new(Arc::new(FakeHost::default())).new_client(&caller()).unwrap();
         let instances = Instances::start();
         let create = |user: &str, name| {
-            let instance = Instance::new("g".to_owned(), Settings::default(), client.clone());
+            let charge = Charge::for_consumer(&FakeHost::default(), &caller(), "g");
+            let instance =
+                Instance::new("g".to_owned(), Settings::default(), client.clone(), charge).unwrap();
             let created = instances.insert(key(user, name), &Principal::user(user), instance);
             created.map_err(|error| error.code)
         };

@@ -10,7 +10,10 @@ mod member;
 mod progress;
 mod settings;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use ottla_client::{Committed, OffsetSpec, Partition};
 use ottla_core::{
@@ -28,7 +31,7 @@ use super::{
 };
 use crate::catalog::{ApiError, code};
 pub(super) use fetch::records;
-use instance::{Instance, TOPICS, mutually_exclusive};
+use instance::{Instance, Pattern, TOPICS, mutually_exclusive};
 pub(super) use instances::Instances;
 use instances::{Key, Lease};
 use member::to_commit;
@@ -78,7 +81,7 @@ pub(super) async fn create(call: Call) -> Reply {
     let base_uri = format!("{}/consumers/{group}/instances/{name}", call.origin()?);
     let body = json!({ "instance_id": key.name, "base_uri": base_uri });
     let client = call.gateway.sessions.new_client(&call.caller)?;
-    let instance = Instance::new(key.group.clone(), settings, client);
+    let instance = Instance::new(key.group.clone(), settings, client, call.charge(&key.group))?;
     call.gateway.instances.insert(key, &call.caller.principal, instance)?;
     call.reply_v2(body.to_string())
 }
@@ -120,9 +123,12 @@ pub(super) async fn subscribe(call: Call) -> Reply {
         }
         (Some(_), None) => return Err(invalid(format!("Subscribe to at most {TOPICS} topics"))),
         (None, Some(pattern)) if pattern.len() <= PATTERN_BYTES => {
-            let pattern = call.catalog().run(move || java_regex::whole(&pattern)).await?;
-            let pattern = pattern.map_err(|error| invalid(format!("Invalid pattern: {error}")))?;
-            instance.subscribe_pattern(&call, pattern).await?;
+            let pattern = call.catalog().run(move || java_regex::whole_with_size(&pattern)).await?;
+            let (regex, bytes) =
+                pattern.map_err(|error| invalid(format!("Invalid pattern: {error}")))?;
+            let mut charge = call.charge(&instance.group);
+            charge.try_resize(bytes)?;
+            instance.subscribe_pattern(&call, Arc::new(Pattern { regex, _charge: charge })).await?;
         }
         (None, Some(_)) => {
             return Err(invalid(format!("A pattern has at most {PATTERN_BYTES} bytes")));

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::{
     catalog::ApiError,
-    records::{failure::INVALID_CONSUMER_CONFIG, render::View},
+    records::{failure::INVALID_CONSUMER_CONFIG, reader::FETCH_BYTES, render::View},
 };
 
 /// The longest wait of a request for records.
@@ -118,7 +118,7 @@ impl Settings {
 
     pub(super) fn consumer_config(&self) -> ConsumerConfig {
         ConsumerConfig {
-            max_bytes: 1 << 20,
+            max_bytes: FETCH_BYTES as i32,
             read_committed: self.isolation == Some(Isolation::ReadCommitted),
             reset: match self.reset {
                 Some(Reset::Earliest) => Some(OffsetSpec::Earliest),

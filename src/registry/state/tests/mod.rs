@@ -57,6 +57,7 @@ fn assert_same(before: &State, after: &State) {
     assert_eq!((&before.guids, &before.referrers), (&after.guids, &after.referrers));
     assert_eq!((&before.configs, &before.modes), (&after.configs, &after.modes));
     assert_eq!((&before.foreign_keys, &before.cleared), (&after.foreign_keys, &after.cleared));
+    assert_eq!(before.memory_bytes, after.memory_bytes);
 }
 
 impl Registry {

@@ -55,6 +55,10 @@ impl JsonSchema {
         Ok(Self { canonical: text::canonical(text), title, graph, validator: OnceLock::new() })
     }
 
+    pub(super) fn measure_pattern_bytes(&self) -> usize {
+        self.graph.patterns.measure_bytes()
+    }
+
     pub(super) fn canonical(&self) -> &str {
         &self.canonical
     }

@@ -24,6 +24,7 @@ const AUTOMATA: usize = 1_000;
 /// The compiled size of all automata, which share it equally.
 const TOTAL_BYTES: usize = 64 << 20;
 const AUTOMATON_BYTES: usize = 10 << 20;
+const SMALL_AUTOMATON_BYTES: usize = 16 << 10;
 /// The backtracking steps of one match.
 const BACKTRACKS: u64 = 10_000;
 /// The lower limits within which most matches finish.
@@ -97,6 +98,8 @@ pub(super) struct Pattern {
     /// The pattern in a spelling that the engine accepts. No two patterns have the same.
     pub(super) source: String,
     matcher: jsonschema::Validator,
+    /// With those of its probes.
+    automata: usize,
 }
 
 impl Pattern {
@@ -172,9 +175,31 @@ impl Patterns {
                 let (source, matchers) = (source.clone(), Default::default());
                 probes.push(Probe { source, automaton_bytes, matchers });
             }
-            patterns.compiled.insert(text.to_owned(), Pattern { cost, source, matcher });
+            let automata = if cost.backtracking.is_empty() {
+                1
+            } else {
+                (1 + 2 * scan.assertions) * (1 + PROBED_BACKTRACKS.len())
+            };
+            patterns.compiled.insert(text.to_owned(), Pattern { cost, source, matcher, automata });
         }
         Ok(Self { probes: probes.into(), ..patterns })
+    }
+
+    /// An upper estimate of the compiled size. The engine reports only whether a pattern exceeds a
+    /// limit, so this compiles each one with growing limits.
+    pub(super) fn measure_bytes(&self) -> usize {
+        let backtracks = self.backtracking.then_some(BACKTRACKS);
+        let measure = |pattern: &Pattern| {
+            let fits =
+                |limit| matcher_for(&engine_options(backtracks, limit), &pattern.source).is_some();
+            let mut limit = SMALL_AUTOMATON_BYTES;
+            while limit < self.automaton_bytes && !fits(limit) {
+                limit *= 4;
+            }
+            // The limit applies to the forward and the reverse automaton separately.
+            2 * limit.min(self.automaton_bytes) * pattern.automata
+        };
+        self.compiled.values().map(measure).sum()
     }
 
     /// A pattern of this schema.
