@@ -97,6 +97,7 @@ pub(crate) struct Nodes {
     network: Option<Network>,
     /// None where they use directories of this machine.
     disks: Option<Disks>,
+    has_two_directories: bool,
     certificates: Certificates,
     /// None where they have the time of this machine.
     clocks: Option<Clocks>,
@@ -162,6 +163,7 @@ impl Nodes {
             running: BTreeMap::new(),
             network,
             disks: None,
+            has_two_directories: false,
             certificates: Certificates::within(directory),
             clocks: None,
             older: None,
@@ -257,6 +259,11 @@ impl Nodes {
         self.disks = Some(disks);
     }
 
+    /// Gives each node two log directories, even without disks of the suite.
+    pub(crate) const fn use_two_directories(&mut self) {
+        self.has_two_directories = true;
+    }
+
     /// Their disks, where they have some of the suite.
     pub(crate) fn disks(&self) -> Option<&Disks> {
         self.disks.as_ref()
@@ -347,10 +354,8 @@ impl Nodes {
     /// A node's log directories.
     pub(crate) fn log_directories(&self, node: u32) -> Vec<PathBuf> {
         match self.disks {
-            None => vec![self.data(node)],
-            Some(_) => {
-                (1..=PER_NODE).map(|disk| Disks::place(&self.directory, node, disk)).collect()
-            }
+            None if !self.has_two_directories => vec![self.data(node)],
+            _ => (1..=PER_NODE).map(|disk| Disks::place(&self.directory, node, disk)).collect(),
         }
     }
 

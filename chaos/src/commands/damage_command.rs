@@ -39,6 +39,9 @@ pub(crate) struct DamageArgs {
     /// Apply this damage: FILE:DAMAGE[+FILE:DAMAGE...]/ROLE/STOP[/running]
     #[arg(long)]
     cell: Option<Cell>,
+    /// Apply the random damage to a single busy node, whose partitions have one replica
+    #[arg(long, conflicts_with_all = ["cell", "table"])]
+    sole: bool,
     /// Run the table of file kind, damage, role and stop
     #[arg(long, value_enum, conflicts_with_all = ["cell", "seeds"])]
     table: Option<Table>,
@@ -75,6 +78,7 @@ enum Table {
 #[derive(Clone)]
 struct Run {
     is_simulated: bool,
+    is_sole: bool,
     seed: u64,
     cell: Option<Cell>,
 }
@@ -83,6 +87,7 @@ impl Run {
     fn plan(&self) -> Plan {
         match self.cell.clone() {
             Some(cell) => Plan::of_cell(cell, self.seed),
+            None if self.is_sole => Plan::random_sole(self.seed),
             None => Plan::random(self.seed, self.is_simulated),
         }
     }
@@ -91,7 +96,8 @@ impl Run {
     fn words(&self) -> String {
         let mode = if self.is_simulated { " --sim" } else { "" };
         let cell = self.cell.as_ref().map(|cell| format!(" --cell {cell}")).unwrap_or_default();
-        format!("damage{mode} --seed {}{cell}", self.seed)
+        let role = if self.is_sole { " --sole" } else { "" };
+        format!("damage{mode}{role} --seed {}{cell}", self.seed)
     }
 }
 
@@ -130,7 +136,12 @@ impl Runs {
 
 impl DamageArgs {
     const fn run(&self, index: u64, cell: Option<Cell>) -> Run {
-        Run { is_simulated: self.sim, seed: self.seed.wrapping_add(index), cell }
+        Run {
+            is_simulated: self.sim,
+            is_sole: self.sole,
+            seed: self.seed.wrapping_add(index),
+            cell,
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use super::{
     injury::{Backup, Damage, Injury},
     plan::{Cell, Plan, Role, Round, Stop},
     replicas::{Reader, check_in_sync, elect},
+    sole,
     supervisor::Supervisor,
     workload::{CLIENT_TIMEOUT, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, Workload, create_topic},
 };
@@ -62,7 +63,7 @@ pub(crate) async fn run<S: Storage>(
     });
     let mut cluster = Supervisor::new(storage, impatient, progress);
     let create = async |client: &Client| {
-        let created = create_topic(client, plan.partitions).await;
+        let created = create_topic(client, plan.partitions, plan.nodes() as i16).await;
         created.map_err(|error| failure(Kind::Unavailable, error))
     };
     cluster.retry("create the topic", create).await?;
@@ -73,6 +74,9 @@ pub(crate) async fn run<S: Storage>(
         Ok(workload)
     };
     let workload = cluster.run("start the clients", start).await?;
+    if plan.is_sole() {
+        return sole::run(plan, cluster, workload, rng).await;
+    }
     let mut course = Course { plan, cluster, workload, rng, node: 1, backups: Vec::new() };
     for round in &plan.rounds {
         course.round(round).await?;
@@ -80,7 +84,7 @@ pub(crate) async fn run<S: Storage>(
     Ok(())
 }
 
-fn not_applied(error: io::Error) -> Vec<Anomaly> {
+pub(super) fn not_applied(error: io::Error) -> Vec<Anomaly> {
     failure(Kind::NoWork, format!("cannot apply the damage: {error}"))
 }
 
@@ -136,7 +140,7 @@ impl<S: Storage> Course<'_, S> {
         self.await_in_sync().await?;
         self.node = self.controller().await?;
         self.node = self.neighbour(match cell.role {
-            Role::Leader => 0,
+            Role::Leader | Role::Sole => 0,
             Role::Follower => 1,
             Role::Mixed | Role::All => (self.plan.seed % 3) as u32,
         });
@@ -147,7 +151,7 @@ impl<S: Storage> Course<'_, S> {
         }
         self.step().await?;
         let distances = match cell.role {
-            Role::Leader => 0..1,
+            Role::Leader | Role::Sole => 0..1,
             Role::Follower => 1..3,
             Role::Mixed | Role::All => 0..3,
         };
@@ -227,8 +231,7 @@ impl<S: Storage> Course<'_, S> {
         for node in self.damaged_nodes(cell) {
             check_known(&storage.files(node))?;
             for (partition, injury) in self.injuries(cell) {
-                let needs_disk = matches!(injury.damage, Damage::Unreadable | Damage::FailedSync);
-                if needs_disk && !storage.has_disk_faults() {
+                if injury.damage.needs_disk_faults() && !storage.has_disk_faults() {
                     self.cluster.log(format_args!("skipped: {injury} needs root and /dev/fuse"));
                     continue;
                 }
@@ -245,7 +248,9 @@ impl<S: Storage> Course<'_, S> {
                     None => Err(io::Error::new(io::ErrorKind::NotFound, "no matching file")),
                 };
                 match applied {
-                    Ok(change) => self.cluster.log(format_args!("damaged node {node}: {change}")),
+                    Ok(change) => self
+                        .cluster
+                        .log(format_args!("damaged node {node}: {}", change.description)),
                     Err(error) => self.skip(&format!("{injury}: {error}"))?,
                 }
             }

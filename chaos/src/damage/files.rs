@@ -39,6 +39,7 @@ pub(super) enum FileKind {
     LogList,
     CheckpointCopy,
     ScrubProgress,
+    Receipts,
     Journal,
     MetadataLog,
     MetadataTable,
@@ -64,7 +65,7 @@ const IN_PARTITION: [(&str, FileKind); 11] = [
     ("ottla-manifest", FileKind::Manifest),
 ];
 
-const IN_LOG_DIRECTORY: [(&str, FileKind); 12] = [
+const IN_LOG_DIRECTORY: [(&str, FileKind); 13] = [
     (".state", FileKind::DirectoryState),
     (".logs", FileKind::LogList),
     ("ottla-copy.", FileKind::CheckpointCopy),
@@ -76,6 +77,7 @@ const IN_LOG_DIRECTORY: [(&str, FileKind); 12] = [
     ("ottla-log-directory", FileKind::DirectoryMarker),
     (".kafka_cleanshutdown", FileKind::CleanShutdown),
     ("ottla-scrub", FileKind::ScrubProgress),
+    ("ottla-receipts.", FileKind::Receipts),
     ("ottla-journal.", FileKind::Journal),
 ];
 
@@ -87,7 +89,8 @@ const IN_METADATA_STORE: [(&str, FileKind); 4] = [
 ];
 
 /// Parts of the paths of files that hold no state: ballast, locks, temporary files and files set aside.
-const IGNORED: [&str; 12] = [
+const IGNORED: [&str; 13] = [
+    ".moved",
     "/ottla-ballast/",
     ".lock",
     ".tmp",
@@ -159,12 +162,12 @@ impl FileKind {
     }
 }
 
-fn is_ignored(path: &str) -> bool {
+pub(super) fn is_ignored(path: &str) -> bool {
     IGNORED.iter().any(|part| path.contains(part))
 }
 
 /// Every segment counts as a closed one here.
-fn kind_of(path: &str) -> Option<FileKind> {
+pub(super) fn kind_of(path: &str) -> Option<FileKind> {
     let (_disk, rest) = path.split_once('/')?;
     let (kinds, name) = match rest.split_once('/') {
         None => (&IN_LOG_DIRECTORY[..], rest),

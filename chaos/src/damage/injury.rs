@@ -1,13 +1,13 @@
 //! One kind of damage to one kind of file: choosing the file and the place, and proving the effect.
 
-use std::{fmt, io};
+use std::{fmt, io, ops::Range};
 
 use clap::ValueEnum;
 use ottla::client::batches;
 use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
-    Edit, Files, Storage,
+    Edit, Files, Storage, disk_name,
     files::{FileKind, is_within},
     plan::{Stop, name},
 };
@@ -25,6 +25,37 @@ pub(super) enum Damage {
     Unreadable,
     Older,
     FailedSync,
+    /// A partition goes to the other log directory, and a file gets another name.
+    Move,
+    /// A partition is copied to the other log directory.
+    Copy,
+    /// A copy of each file is renamed over it, as `rsync` does.
+    Replace,
+    Link,
+}
+
+impl Damage {
+    /// Whether it only changes where the bytes are stored.
+    pub(super) const fn relocates(self) -> bool {
+        matches!(self, Self::Move | Self::Copy | Self::Replace | Self::Link)
+    }
+
+    pub(super) const fn needs_disk_faults(self) -> bool {
+        matches!(self, Self::Unreadable | Self::FailedSync)
+    }
+}
+
+/// What an injury did.
+pub(super) struct Change {
+    pub(super) description: String,
+    /// The bad sectors, which [`Storage::files`] does not show.
+    pub(super) unreadable: Option<Range<usize>>,
+}
+
+impl From<String> for Change {
+    fn from(description: String) -> Self {
+        Self { description, unreadable: None }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +86,7 @@ impl Injury {
         use {Damage as D, FileKind as F};
         let is_clean = stop == Some(Stop::Clean);
         match (self.file, self.damage) {
+            (_, damage) if damage.relocates() => false,
             (file, D::FailedSync) => {
                 stop.is_none() && matches!(file, F::ActiveSegment | F::Journal)
             }
@@ -75,8 +107,33 @@ impl Injury {
             ) => false,
             (F::CleanShutdown, D::Older) | (F::MetadataLog, D::Older | D::Remove) => stop.is_some(),
             (F::CleanShutdown, _) => is_clean,
-            (F::Journal, damage) => !is_clean || damage == D::Older,
+            (F::Journal | F::Receipts, damage) => !is_clean || damage == D::Older,
             _ => true,
+        }
+    }
+
+    /// Like [`Self::is_possible`], for a single node.
+    pub(super) fn is_possible_alone(self, stop: Stop, is_running: bool) -> bool {
+        use {Damage as D, FileKind as F};
+        let has_journal = is_running || stop != Stop::Clean;
+        match (self.file, self.damage) {
+            // Without its only voter's metadata, the cluster is gone.
+            (file, _) if file.is_of_metadata() => false,
+            (F::Node, D::Remove) => false,
+            // The workload does not write or change these.
+            (F::ProducerOwners | F::CleanerOffsets, _)
+            | (F::ScrubProgress | F::TransactionIndex | F::OffsetIndex | F::TimeIndex, D::Older) => {
+                false
+            }
+            // The disks that can lose power have no links.
+            (_, D::Link) if stop.cuts_power() => false,
+            (F::Partition, D::Move | D::Copy | D::Older) => true,
+            (F::ActiveSegment | F::Journal, D::Move) => is_running,
+            (F::Journal | F::Receipts, D::Replace | D::Link) => has_journal,
+            (F::ClosedSegment | F::ActiveSegment | F::Partition, D::Replace | D::Link) => true,
+            (F::LogDirectory, D::Replace) => true,
+            (F::LogDirectory, D::Link) => !is_running,
+            _ => self.is_possible((!is_running).then_some(stop)),
         }
     }
 
@@ -89,7 +146,9 @@ impl Injury {
         let paths = self.file.paths(files, partition);
         if self.damage != Damage::Older {
             let has_effect = |path: &&str| {
-                self.damage == Damage::Remove || files[*path].iter().any(|byte| *byte != 0)
+                self.damage == Damage::Remove
+                    || self.damage.relocates()
+                    || files[*path].iter().any(|byte| *byte != 0)
             };
             return paths.into_iter().filter(has_effect).map(|path| (path, None)).collect();
         }
@@ -117,17 +176,25 @@ impl Injury {
         files: &Files,
         (path, backup): Target<'_, S>,
         rng: &mut StdRng,
-    ) -> io::Result<String> {
+    ) -> io::Result<Change> {
+        if self.damage.relocates() {
+            self.relocate(files, path, |path, edit| storage.edit(node, path, &edit))?;
+            return Ok(format!("/{path}: {:?}", self.damage).into());
+        }
+        let mut unreadable = None;
         let size = |files| below(files, path).map(|(_, content)| content.len()).sum::<usize>();
         let change = if let Some(backup) = backup {
             storage.restore(node, path, &backup.copy)?;
             format!("restored with {} bytes", size(&backup.files))
         } else if self.damage == Damage::FailedSync {
             storage.fail_next_sync(node, path)?;
-            return Ok(format!("the next sync of /{path} fails"));
+            return Ok(format!("the next sync of /{path} fails").into());
         } else {
             let edit = self.edit(files.get(path).map_or(&[], Vec::as_slice), rng);
             storage.edit(node, path, &edit)?;
+            if let Edit::FailReads(range) = &edit {
+                unreadable = Some(range.clone());
+            }
             format!("{edit:?}")
         };
         let is_applied = match self.damage {
@@ -137,9 +204,33 @@ impl Injury {
         let description = format!("/{path} ({} bytes): {change}", size(files));
         // A running node may have replaced the file already.
         if is_applied || storage.is_running(node) {
-            return Ok(description);
+            return Ok(Change { description, unreadable });
         }
         Err(io::Error::other(format!("{description} had no effect")))
+    }
+
+    fn relocate(
+        self,
+        files: &Files,
+        root: &str,
+        edit: impl Fn(&str, Edit) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let name = |path: &str| path.rsplit('/').next().unwrap_or(path).to_owned();
+        match self.damage {
+            Damage::Link => edit(root, Edit::Link),
+            Damage::Replace => below(files, root).try_for_each(|(path, content)| {
+                let copy = format!("{path}.copy");
+                edit(&copy, Edit::Create(content.clone()))?;
+                edit(&copy, Edit::Rename(name(path)))
+            }),
+            _ if !self.file.is_directory() => edit(root, Edit::Rename(name(root) + ".moved")),
+            damage => {
+                for (path, content) in below(files, root) {
+                    edit(&on_other_disk(path), Edit::Create(content.clone()))?;
+                }
+                if damage == Damage::Move { edit(root, Edit::Remove) } else { Ok(()) }
+            }
+        }
     }
 
     fn edit(self, content: &[u8], rng: &mut StdRng) -> Edit {
@@ -162,7 +253,7 @@ impl Injury {
             Damage::Truncate => Edit::Truncate(boundary.unwrap_or(position)),
             Damage::Unreadable => Edit::FailReads(sector),
             Damage::Remove => Edit::Remove,
-            Damage::Older | Damage::FailedSync => unreachable!("{self} is not an edit"),
+            _ => unreachable!("{self} is not an edit"),
         }
     }
 }
@@ -171,6 +262,11 @@ impl fmt::Display for Injury {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", name(&self.file), name(&self.damage))
     }
+}
+
+pub(super) fn on_other_disk(path: &str) -> String {
+    let (disk, rest) = path.split_once('/').unwrap_or((path, ""));
+    format!("{}/{rest}", disk_name(usize::from(disk == disk_name(0))))
 }
 
 fn below<'a>(files: &'a Files, root: &'a str) -> impl Iterator<Item = (&'a String, &'a Vec<u8>)> {

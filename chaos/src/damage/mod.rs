@@ -4,12 +4,15 @@
 //! A [`Plan`] is a cell of the [`table()`] or a few random rounds. The same `course` runs it against
 //! real processes and in the simulation; each implements `Storage`. The suite only stops and starts
 //! nodes and moves leaders. It never wipes a node, elects uncleanly or changes the voters.
+//!
+//! A single node has no peer to repair from, so the role `sole` has its own steps and checks.
 
 mod course;
 mod files;
 mod injury;
 mod plan;
 mod replicas;
+mod sole;
 mod supervisor;
 mod table;
 mod workload;
@@ -61,6 +64,11 @@ pub(crate) fn path_on_disk(path: &str, index: usize) -> Option<&str> {
     (path.is_empty() || disk == disk_name(index)).then_some(rest)
 }
 
+/// The path of `name` in the directory of `path`.
+pub(crate) fn sibling(path: &str, name: &str) -> String {
+    std::path::Path::new(path).with_file_name(name).display().to_string()
+}
+
 /// A durable change to a file.
 #[derive(Debug, Clone)]
 pub(crate) enum Edit {
@@ -73,6 +81,14 @@ pub(crate) enum Edit {
     /// Also applies to a directory.
     Remove,
     FailReads(Range<usize>),
+    /// Creates the file, and its directory if necessary.
+    Create(Vec<u8>),
+    /// Gives the file another name in its directory.
+    Rename(String),
+    /// Moves a file or directory out of the log directory, and leaves a symbolic link to it.
+    Link,
+    /// Undoes [`Self::Link`].
+    Unlink,
 }
 
 /// Access to the files of running and stopped nodes.

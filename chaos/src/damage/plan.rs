@@ -16,6 +16,8 @@ const ORDERS: [[u32; 3]; 6] = [[0, 1, 2], [1, 2, 0], [1, 0, 2], [0, 2, 1], [2, 1
 const LONG_OUTAGE: Duration = Duration::from_secs(3);
 /// A budget for 40 producers in a partition. Nodes store their owners from the third one on.
 const PRODUCER_BUDGET_BYTES: u32 = 40 * 400;
+/// Enough to keep two log directories busy with one request in flight.
+const SOLE_PARTITIONS_MIN: i32 = 16;
 /// Files that have an older version only if the node was restarted.
 const CHANGED_BY_RESTART: [FileKind; 5] = [
     FileKind::OffsetIndex,
@@ -34,6 +36,8 @@ pub(super) enum Role {
     Mixed,
     /// Every node is damaged, each in another closed segment.
     All,
+    /// The cluster is one busy node, so each partition has one replica.
+    Sole,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -46,6 +50,8 @@ pub(super) enum Stop {
 }
 
 impl Stop {
+    pub(super) const OF_ONE: [Self; 3] = [Self::Clean, Self::Killed, Self::PowerCut];
+
     pub(super) const fn is_of_all(self) -> bool {
         matches!(self, Self::AllKilled | Self::AllPowerCut)
     }
@@ -73,6 +79,9 @@ impl Cell {
     }
 
     pub(super) fn allows(&self, injury: Injury) -> bool {
+        if self.role == Role::Sole {
+            return injury.is_possible_alone(self.stop, self.is_running);
+        }
         let is_disjoint = injury.file == FileKind::ClosedSegment && injury.damage != Damage::Older;
         injury.is_possible((!self.is_running).then_some(self.stop))
             && (self.role != Role::All || (is_disjoint && self.stop.is_of_all()))
@@ -84,9 +93,13 @@ impl Cell {
             true => Role::All,
             false => pick(&[Role::Leader, Role::Follower, Role::Mixed], rng),
         };
-        let mut cell = Self { injuries: Vec::new(), role, stop, is_running: rng.random_bool(0.3) };
+        let cell = Self { injuries: Vec::new(), role, stop, is_running: rng.random_bool(0.3) };
         // Two injuries of every replica of one partition could leave no intact copy.
         let count = if role == Role::All { 1 } else { pick(&[0, 1, 1, 1, 1, 2, 2, 3, 4], rng) };
+        cell.with_random_injuries(count, is_simulated, rng)
+    }
+
+    fn with_random_injuries(mut self, count: usize, is_simulated: bool, rng: &mut StdRng) -> Self {
         let mut files: Vec<_> = FileKind::all(is_simulated).collect();
         // Files that hold records are drawn three times as often.
         let records = [
@@ -98,13 +111,15 @@ impl Cell {
             FileKind::Node,
         ];
         files.extend(records.repeat(2));
-        while cell.injuries.len() < count {
+        while self.injuries.len() < count {
             let file = pick(&files, rng);
             let all = Damage::value_variants().iter().map(|&damage| Injury { file, damage });
-            let allowed: Vec<_> = all.filter(|injury| cell.allows(*injury)).collect();
-            cell.injuries.extend(allowed.choose(rng));
+            // A link needs other disks than the faults that it may be combined with.
+            let allowed: Vec<_> =
+                all.filter(|it| self.allows(*it) && it.damage != Damage::Link).collect();
+            self.injuries.extend(allowed.choose(rng));
         }
-        cell
+        self
     }
 }
 
@@ -128,6 +143,9 @@ impl FromStr for Cell {
             _ => return Err(SYNTAX.to_owned()),
         };
         let (role, stop) = (parse("role", role)?, parse("stop", stop)?);
+        if role == Role::Sole && !Stop::OF_ONE.contains(&stop) {
+            return Err("the role sole has one node; use clean, killed or power-cut".to_owned());
+        }
         let mut cell = Self { injuries: Vec::new(), role, stop, is_running };
         for injury in injuries.split('+').filter(|injury| *injury != "none") {
             let (file, damage) = injury.split_once(':').ok_or(SYNTAX)?;
@@ -158,6 +176,10 @@ pub(super) struct Round {
 }
 
 impl Round {
+    fn cuts_power(&self) -> bool {
+        self.cell.stop.cuts_power() || self.interruption.is_some_and(|(_, stop)| stop.cuts_power())
+    }
+
     fn new(cell: Cell, order: u64, rng: &mut StdRng) -> Self {
         let restores = |file| cell.injuries.contains(&Injury { file, damage: Damage::Older });
         Self {
@@ -182,6 +204,7 @@ pub struct Plan {
     pub(super) is_strict: bool,
     checkpoint_interval_ms: u32,
     journal_bytes: u32,
+    scrub_interval_ms: u32,
 }
 
 impl Plan {
@@ -189,14 +212,63 @@ impl Plan {
     #[must_use]
     pub fn of_cell(cell: Cell, seed: u64) -> Self {
         let last = cell.injuries.iter().rposition(|injury| injury.file.is_of_topic());
-        Self {
+        let plan = Self {
             seed,
             partitions: last.map_or(2, |last| last as i32 + 1),
             rounds: vec![Round::new(cell, seed, &mut StdRng::seed_from_u64(seed))],
             is_strict: true,
             checkpoint_interval_ms: 1_000,
             journal_bytes: 128 << 10,
-        }
+            scrub_interval_ms: 4_000,
+        };
+        if plan.is_sole() { plan.for_busy_node() } else { plan }
+    }
+
+    /// Varies what decides which files have a record, and how soon the node reads them.
+    fn for_busy_node(mut self) -> Self {
+        let rng = &mut StdRng::seed_from_u64(self.seed.rotate_left(16));
+        let Round { cell, has_cold_backup, .. } = &mut self.rounds[0];
+        let periodic = FileKind::RecoveryPoints..=FileKind::ScrubProgress;
+        let is_frequent = cell.has(|it| periodic.contains(&it.file));
+        *has_cold_backup |=
+            cell.has(|it| it.file == FileKind::LeaderEpochs && it.damage == Damage::Older);
+        self.partitions = self.partitions.max(SOLE_PARTITIONS_MIN);
+        self.checkpoint_interval_ms = if is_frequent { 1_000 } else { pick(&[1_000, 60_000], rng) };
+        self.scrub_interval_ms = if is_frequent { 1_000 } else { pick(&[1_000, 86_400_000], rng) };
+        self.journal_bytes = pick(&[512 << 10, 4 << 20], rng);
+        self
+    }
+
+    /// One random round on a single node.
+    #[must_use]
+    pub fn random_sole(seed: u64) -> Self {
+        let rng = &mut StdRng::seed_from_u64(!seed);
+        let (stop, is_running) = (pick(&Stop::OF_ONE, rng), rng.random_bool(0.3));
+        let cell = Cell { injuries: Vec::new(), role: Role::Sole, stop, is_running };
+        let cell = cell.with_random_injuries(pick(&[0, 1, 1, 2, 2], rng), true, rng);
+        let mut plan = Self { is_strict: false, ..Self::of_cell(cell, seed) };
+        let after = Duration::from_millis(rng.random_range(0..500));
+        // The checks count what a killed node left in the page cache as intact.
+        let again = if stop == Stop::Killed { stop } else { pick(&Stop::OF_ONE, rng) };
+        plan.rounds[0].interruption = rng.random_bool(0.5).then_some((after, again));
+        plan
+    }
+
+    pub(super) fn is_sole(&self) -> bool {
+        self.rounds.iter().any(|round| round.cell.role == Role::Sole)
+    }
+
+    /// The size of the cluster, and the replication factor.
+    pub(crate) fn nodes(&self) -> u32 {
+        if self.is_sole() { 1 } else { 3 }
+    }
+
+    /// Whether real nodes run on FUSE disks. A single node uses the real file system if it can.
+    pub(crate) fn needs_disk_faults(&self) -> bool {
+        let needs = |round: &Round| {
+            round.cuts_power() || round.cell.has(|it| it.damage.needs_disk_faults())
+        };
+        !self.is_sole() || self.rounds.iter().any(needs)
     }
 
     /// One or two random rounds.
@@ -215,13 +287,15 @@ impl Plan {
             || hits(FileKind::HighWatermarks)
             || hits(FileKind::LogList)
             || hits(FileKind::CleanerOffsets);
-        let has_journal = hits(FileKind::Journal) || rng.random_bool(0.75);
+        let has_journal =
+            hits(FileKind::Journal) || hits(FileKind::Receipts) || rng.random_bool(0.75);
         Self {
             seed,
             partitions: 2,
             is_strict: false,
             checkpoint_interval_ms: if needs_checkpoints || rng.random() { 1_000 } else { 60_000 },
             journal_bytes: if has_journal { 128 << 10 } else { 0 },
+            scrub_interval_ms: 4_000,
             rounds,
         }
     }
@@ -236,19 +310,22 @@ impl Plan {
 
     pub(crate) fn settings(&self) -> Vec<(String, String)> {
         let numbers = [
-            ("min.insync.replicas", 2),
-            ("offsets.topic.replication.factor", 3),
+            ("min.insync.replicas", self.nodes().min(2)),
+            ("transaction.state.log.min.isr", self.nodes().min(2)),
+            ("offsets.topic.replication.factor", self.nodes()),
             ("offsets.topic.num.partitions", 1),
-            ("transaction.state.log.replication.factor", 3),
+            ("transaction.state.log.replication.factor", self.nodes()),
             ("transaction.state.log.num.partitions", 1),
             ("log.flush.offset.checkpoint.interval.ms", self.checkpoint_interval_ms),
             ("replica.high.watermark.checkpoint.interval.ms", self.checkpoint_interval_ms),
             ("log.index.interval.bytes", 64),
-            // The internal topics get closed segments, and compact them.
-            ("log.roll.ms", 1_000),
+            // The internal topics get closed segments, and compact them. On a single node, the
+            // checks would take a compacted batch for a destroyed one.
+            ("log.roll.ms", if self.is_sole() { 3_600_000 } else { 1_000 }),
+            ("log.cleaner.min.compaction.lag.ms", if self.is_sole() { 3_600_000 } else { 0 }),
             ("log.cleaner.backoff.ms", 1_000),
             ("ottla.log.journal.bytes", self.journal_bytes),
-            ("ottla.log.scrub.interval.ms", 4_000),
+            ("ottla.log.scrub.interval.ms", self.scrub_interval_ms),
             ("ottla.log.dir.replacement.grace.ms", 20_000),
         ];
         let mut injuries = self.rounds.iter().flat_map(|round| &round.cell.injuries);

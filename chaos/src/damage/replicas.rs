@@ -36,7 +36,7 @@ pub(crate) fn reported_damage(metrics: &str) -> Option<&str> {
     })
 }
 
-fn unavailable(error: ClientError) -> Vec<Anomaly> {
+pub(super) fn unavailable(error: ClientError) -> Vec<Anomaly> {
     failure(Kind::Unavailable, error)
 }
 

@@ -73,7 +73,7 @@ impl<'a, S: Storage> Supervisor<'a, S> {
 
     pub(super) fn allow_exit(&mut self, node: Option<u32>) {
         self.may_exit = node;
-        NODES.into_iter().for_each(|it| self.storage.excuse(it, node == Some(it)));
+        (1..=self.storage.nodes()).for_each(|it| self.storage.excuse(it, node == Some(it)));
     }
 
     /// Stops `node`, or all nodes.
@@ -101,6 +101,21 @@ impl<'a, S: Storage> Supervisor<'a, S> {
         self.log(format_args!("starting node {node}"));
         self.stopped.remove(&node);
         self.storage.start(node).await.map_err(node_failed)
+    }
+
+    /// Starts a stopped node, which must exit because of `cause`.
+    pub(super) async fn expect_failed_start(&mut self, node: u32, cause: &str) -> Checked {
+        self.allow_exit(Some(node));
+        self.storage.start(node).await.map_err(node_failed)?;
+        let started = Instant::now();
+        while self.storage.is_running(node) {
+            if !self.back_off(started).await? {
+                return Err(node_failed(format!("node {node} started despite {cause}")));
+            }
+        }
+        self.log(format_args!("node {node} does not start with {cause}"));
+        self.allow_exit(None);
+        Ok(())
     }
 
     pub(super) async fn check_reports(&self, nodes: &[u32]) -> Checked {
@@ -180,7 +195,10 @@ impl<'a, S: Storage> Supervisor<'a, S> {
     }
 
     async fn timed_out(&self, action: &str, causes: Vec<Anomaly>) -> Vec<Anomaly> {
-        let mut state = check_in_sync(&self.client).await.err().unwrap_or_default();
+        let mut state = match self.storage.nodes() {
+            1 => Vec::new(),
+            _ => check_in_sync(&self.client).await.err().unwrap_or_default(),
+        };
         state.retain(|anomaly| !causes.contains(anomaly));
         let summary = failure(Kind::Unavailable, format!("cannot {action} within {TIMEOUT:?}"));
         [summary, causes, state].concat()
@@ -200,7 +218,7 @@ impl<'a, S: Storage> Supervisor<'a, S> {
 
     async fn check_processes(&mut self) -> Checked {
         self.storage.are_alive().map_err(node_failed)?;
-        for node in NODES {
+        for node in 1..=self.storage.nodes() {
             if self.stopped.contains(&node) || self.storage.is_running(node) {
                 continue;
             }

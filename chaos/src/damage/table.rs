@@ -11,7 +11,7 @@ use super::{
 const ROLES: [Role; 2] = [Role::Leader, Role::Follower];
 const STOPS: [Stop; 3] = [Stop::Clean, Stop::Killed, Stop::AllKilled];
 
-const COVERING: [&str; 8] = [
+const COVERING: [&str; 12] = [
     "oldest-segment:remove+transaction-index:remove+leader-epochs:remove+offsets-segment:flip\
      +log-starts:flip+cleaner-offsets:zero+scrub-progress:flip/leader/clean",
     "node:older/leader/all-killed",
@@ -24,6 +24,11 @@ const COVERING: [&str; 8] = [
     "log-directory:older+checkpoint-copy:flip/follower/killed",
     "closed-segment:flip/all/all-killed",
     "active-segment:failed-sync+manifest-stamp:remove/leader/clean/running",
+    "partition:move+partition:copy+closed-segment:flip+active-segment:truncate+receipts:flip\
+     /sole/killed",
+    "active-segment:replace+journal:remove/sole/killed/running",
+    "journal:flip/sole/power-cut",
+    "journal:truncate/sole/killed",
 ];
 
 /// Every possible cell. Those that damage different partitions in the same way share a cluster.
@@ -44,10 +49,31 @@ pub fn table(is_simulated: bool) -> Vec<Cell> {
             }
         }
     }
+    for stop in Stop::OF_ONE {
+        cells.push(Cell { injuries: Vec::new(), role: Role::Sole, stop, is_running: false });
+        for damage in damages(is_simulated) {
+            cells.extend([false, true].into_iter().flat_map(|it| sole_cells(damage, stop, it)));
+        }
+    }
     cells
 }
 
-/// A few runs that include every simulated file kind, every damage, and every role with every stop.
+/// The simulated disk has no symbolic links.
+fn damages(is_simulated: bool) -> impl Iterator<Item = Damage> {
+    Damage::value_variants().iter().copied().filter(move |it| !is_simulated || *it != Damage::Link)
+}
+
+/// The small files of a log directory hold no records, so they share a node too.
+fn sole_cells(damage: Damage, stop: Stop, is_running: bool) -> Vec<Cell> {
+    let all = FileKind::all(true).map(|file| Injury { file, damage });
+    let injuries: Vec<_> = all.filter(|it| it.is_possible_alone(stop, is_running)).collect();
+    let groups = injuries.chunk_by(|one, next| {
+        next.file < FileKind::Journal && one.file.is_of_partition() == next.file.is_of_partition()
+    });
+    groups.map(|it| Cell { injuries: it.to_vec(), role: Role::Sole, stop, is_running }).collect()
+}
+
+/// A few runs that include every simulated file kind, every damage, every role and its stops.
 #[must_use]
 pub fn covering_cells() -> Vec<Cell> {
     COVERING.iter().map(|cell| cell.parse().expect("a test parses them")).collect()
@@ -63,10 +89,13 @@ mod tests {
             for file in FileKind::all(true) {
                 assert!(cells.iter().any(|cell| cell.has(|it| it.file == file)), "{file:?}");
             }
-            for damage in Damage::value_variants() {
-                assert!(cells.iter().any(|cell| cell.has(|it| it.damage == *damage)), "{damage:?}");
+            for damage in damages(true) {
+                assert!(cells.iter().any(|cell| cell.has(|it| it.damage == damage)), "{damage:?}");
             }
-            for pair in ROLES.into_iter().flat_map(|role| STOPS.map(|stop| (role, stop))) {
+            let sole = [Stop::Killed, Stop::PowerCut].map(|stop| (Role::Sole, stop));
+            for pair in
+                ROLES.into_iter().flat_map(|role| STOPS.map(|stop| (role, stop))).chain(sole)
+            {
                 assert!(cells.iter().any(|cell| (cell.role, cell.stop) == pair), "{pair:?}");
             }
         }
@@ -77,7 +106,13 @@ mod tests {
         for cell in table(false) {
             assert_eq!(cell.to_string().parse(), Ok(cell));
         }
-        for bad in ["", "node/leader/clean", "node:flip/leader/clean", "none/leader/never"] {
+        for bad in [
+            "",
+            "node/leader/clean",
+            "node:flip/leader/clean",
+            "none/leader/never",
+            "none/sole/all-killed",
+        ] {
             assert!(bad.parse::<Cell>().is_err(), "{bad}");
         }
     }

@@ -46,7 +46,11 @@ pub(super) struct Workload {
     in_transaction: Vec<(Number, Receipt)>,
 }
 
-pub(super) async fn create_topic(client: &Client, partitions: i32) -> anyhow::Result<()> {
+pub(super) async fn create_topic(
+    client: &Client,
+    partitions: i32,
+    replicas: i16,
+) -> anyhow::Result<()> {
     let configs = [
         ("segment.ms", SEGMENT_MS),
         ("retention.ms", -1),
@@ -55,7 +59,7 @@ pub(super) async fn create_topic(client: &Client, partitions: i32) -> anyhow::Re
     let topic = NewTopic {
         name: TOPIC.to_owned(),
         partitions: Some(partitions),
-        replication_factor: Some(3),
+        replication_factor: Some(replicas),
         configs: configs.map(|(name, value)| (name.to_owned(), value.to_string())).into(),
     };
     match client.create_topic(&topic, false).await {
@@ -199,7 +203,7 @@ impl Workload {
         Ok(verdict(anomalies))
     }
 
-    fn record(&mut self) -> (Number, Record) {
+    pub(super) fn record(&mut self) -> (Number, Record) {
         self.next_number += 1;
         let number = self.next_number;
         let key = Some(history::key(number).into());

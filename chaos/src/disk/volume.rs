@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fs, io,
     ops::Range,
-    os::unix::fs::FileExt as _,
+    os::unix::fs::{FileExt as _, symlink},
     path::{Path, PathBuf},
 };
 
@@ -29,6 +29,19 @@ pub(crate) trait Volume {
 
     /// Removes a file, a directory, or everything (`""`).
     fn remove(&self, path: &str) -> io::Result<()>;
+
+    /// Renames a file within its directory.
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+
+    /// Moves a file, a directory, or everything (`""`) elsewhere, and leaves a symbolic link to it.
+    fn link(&self, _path: &str) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Replaces a symbolic link with its target.
+    fn unlink(&self, _path: &str) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     fn fail_reads(&self, _path: &str, _range: Range<usize>) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
@@ -80,6 +93,25 @@ impl Volume for PathBuf {
     fn remove(&self, path: &str) -> io::Result<()> {
         let path = self.join(path);
         if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.join(from), self.join(to))
+    }
+
+    fn link(&self, path: &str) -> io::Result<()> {
+        let target = self.with_extension(format!("linked-{}", path.replace('/', "-")));
+        // The name of a link cannot end in a slash.
+        let path: Self = self.join(path).components().collect();
+        fs::rename(&path, &target)?;
+        symlink(target, path)
+    }
+
+    fn unlink(&self, path: &str) -> io::Result<()> {
+        let path = self.join(path);
+        let target = fs::read_link(&path)?;
+        fs::remove_file(&path)?;
+        fs::rename(target, path)
     }
 }
 
@@ -150,6 +182,14 @@ impl Volume for &Disk {
 
     fn remove(&self, path: &str) -> io::Result<()> {
         remove_all(&mut self.shared.tree.lock(), Path::new(path))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let (from, to, mut tree) = (Path::new(from), Path::new(to), self.shared.tree.lock());
+        let parent = resolve(&mut tree, from.parent().unwrap_or(from), false)?;
+        let (from, to) = from.file_name().zip(to.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+        tree.rename([(parent, from), (parent, to)], true)?;
+        tree.sync_directory(parent)
     }
 
     fn fail_reads(&self, path: &str, range: Range<usize>) -> io::Result<()> {

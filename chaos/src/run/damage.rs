@@ -10,7 +10,7 @@ use ottla::{
 use super::{RunError, cluster::Processes, monitor::Monitor, panics, with_causes};
 use crate::{
     check::Anomaly,
-    damage::{self, Edit, Files, NODES, Plan, Storage, disk_name, is_within, path_on_disk},
+    damage::{self, Edit, Files, Plan, Storage, disk_name, is_within, path_on_disk, sibling},
     disk::{Disks, Volume},
     live::{self, TOPIC},
     load::Shared,
@@ -28,26 +28,36 @@ pub async fn run(
     directory: &Path,
     progress: fn(&str),
 ) -> Result<Vec<Anomaly>, RunError> {
-    let count = NODES.len() as u32;
+    let count = plan.nodes();
     let network = Network::new(NetworkKind::Proxy, count, plan.seed).await?;
     let mut nodes = Nodes::prepare_in(network, binary, directory, count);
-    let mounted = Disks::new(count, directory).map(|disks| nodes.put_on(disks));
-    let no_disks = mounted.err().map(|error| with_causes(&error));
+    nodes.use_two_directories();
+    let mount = || Disks::new(count, directory).map(|disks| nodes.put_on(disks));
+    let mounted = plan.needs_disk_faults().then(mount);
+    let no_disks = mounted.and_then(Result::err).map(|error| with_causes(&error));
     if let Some(reason) = &no_disks {
         progress(&format!("skipped: read errors, failed syncs and power cuts: {reason}"));
     }
     plan.settings().iter().for_each(|(name, value)| nodes.set(name, value));
     live::bootstrap(&mut nodes, count).await?;
-    let brokers = (NODES.map(|node| nodes.kafka_address(node)).into(), Arc::new(TcpConnect) as _);
-    let client = nodes.client(NODES, plan.seed, ClientConfig::default())?;
+    let brokers =
+        ((1..=count).map(|node| nodes.kafka_address(node)).collect(), Arc::new(TcpConnect) as _);
+    let client = nodes.client(1..=count, plan.seed, ClientConfig::default())?;
     let monitor = Monitor::start(client.clone(), nodes.watcher(), TOPIC, Shared::default());
-    let mut cluster =
-        Processes { count, factor: 3, nodes, client, monitor, emptied: Arc::default(), no_disks };
+    let mut cluster = Processes {
+        count,
+        factor: count as i16,
+        nodes,
+        client,
+        monitor,
+        emptied: Arc::default(),
+        no_disks,
+    };
     let result = damage::run(plan, &mut cluster, brokers, SystemClock.wall_ms(), progress).await;
     cluster.monitor.stop();
     cluster.nodes.abandon().await;
     let mut anomalies = result.err().unwrap_or_default();
-    for node in NODES {
+    for node in 1..=count {
         anomalies.extend(panics(node, &cluster.nodes.log(node))?);
     }
     Ok(anomalies)
@@ -57,7 +67,9 @@ impl Processes {
     fn volumes(&self, node: u32) -> Vec<Box<dyn Volume + '_>> {
         match self.nodes.disks() {
             Some(disks) => disks.volumes(node),
-            None => vec![Box::new(self.nodes.data(node))],
+            None => {
+                self.nodes.log_directories(node).into_iter().map(|it| Box::new(it) as _).collect()
+            }
         }
     }
 
@@ -78,7 +90,7 @@ impl Storage for Processes {
     type Backup = Files;
 
     fn has_disk_faults(&self) -> bool {
-        self.no_disks.is_none()
+        self.nodes.disks().is_some()
     }
 
     fn files(&self, node: u32) -> Files {
@@ -118,6 +130,10 @@ impl Storage for Processes {
             Edit::Truncate(len) => volume.truncate(path, len),
             Edit::Remove => volume.remove(path),
             Edit::FailReads(range) => volume.fail_reads(path, range),
+            Edit::Create(content) => volume.write(path, 0, &content),
+            Edit::Rename(name) => volume.rename(path, &sibling(path, &name)),
+            Edit::Link => volume.link(path),
+            Edit::Unlink => volume.unlink(path),
         })
     }
 

@@ -1,6 +1,11 @@
 //! A simulated cluster for [`crate::damage`].
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{
+    io::{self, IoSlice},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use ottla::{
     log::{Dir as _, Open, SimBackup, SimDir},
@@ -19,7 +24,7 @@ use super::{
 };
 use crate::{
     check::{Anomaly, Kind},
-    damage::{self, Edit, Files, NODES, Plan, Storage, disk_name, is_within, path_on_disk},
+    damage::{self, Edit, Files, Plan, Storage, disk_name, is_within, path_on_disk, sibling},
     load::Workload,
     sim::{SimConnect, Trace, now_ms},
 };
@@ -48,15 +53,16 @@ pub fn run(
 
 fn run_captured(plan: Plan, pki: &Path, progress: fn(&str)) -> anyhow::Result<Vec<Anomaly>> {
     let mut rng = StdRng::seed_from_u64(!plan.seed);
-    let (site, config) = (Site::SINGLE, ClusterConfig::without_scenario(plan.seed));
+    let (site, nodes) = (Site::SINGLE, plan.nodes());
+    let config = ClusterConfig { nodes, ..ClusterConfig::without_scenario(plan.seed) };
     let world = World::new(site, &config, Workload::Records, plan.settings(), pki, &mut rng)?;
     let mut sim = simulation(rng.random(), TICK);
     world.install(&mut sim);
-    let mut machines = Machines::new(Arc::clone(&world), 3, Arc::default(), rng);
+    let mut machines = Machines::new(Arc::clone(&world), nodes as i16, Arc::default(), rng);
     let found = Arc::new(Mutex::new(Vec::new()));
     let shared = Arc::clone(&found);
     sim.client(HOST, async move {
-        let servers = NODES.map(|node| format!("{}:{KAFKA_PORT}", site.host(node))).into();
+        let servers = (1..=nodes).map(|node| format!("{}:{KAFKA_PORT}", site.host(node))).collect();
         let brokers = (servers, Arc::new(SimConnect) as _);
         let result = damage::run(&plan, &mut machines, brokers, now_ms(), progress).await;
         *shared.lock() = result.err().unwrap_or_default();
@@ -67,6 +73,20 @@ fn run_captured(plan: Plan, pki: &Path, progress: fn(&str)) -> anyhow::Result<Ve
     anomalies.extend(broken.map(|error| Anomaly::of_cluster(Kind::Unavailable, error)));
     anomalies.extend(world.exits());
     Ok(anomalies)
+}
+
+fn parent(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+fn create(dir: &SimDir, path: &str, content: &[u8]) -> io::Result<()> {
+    if !parent(path).is_empty() {
+        dir.create_dir(parent(path))?;
+    }
+    let file = dir.open(path, Open::Truncated)?;
+    file.write_at(0, &mut [IoSlice::new(content)])?;
+    file.sync_data()?;
+    dir.sync_dir(parent(path))
 }
 
 impl Machines {
@@ -132,6 +152,14 @@ impl Storage for Machines {
                 Edit::Truncate(len) => dir.truncate(path, len),
                 Edit::Remove => dir.remove(path),
                 Edit::FailReads(range) => dir.fail_reads(path, range),
+                Edit::Create(content) => create(&dir, path, &content)?,
+                Edit::Rename(name) => {
+                    dir.rename(path, &sibling(path, &name))?;
+                    dir.sync_dir(parent(path))?;
+                }
+                Edit::Link | Edit::Unlink => {
+                    return Err(io::Error::other("links need real nodes; omit --sim"));
+                }
             }
         }
         Ok(())
