@@ -135,8 +135,15 @@ impl<'a> Targets<'a> {
 }
 
 /// Records that a segment has lost synced bytes, before the entries hide that. Large appends bypass
-/// the journal, so the log may have reached beyond its last entry.
+/// the journal, so the log may have reached beyond its last entry. A closed segment ends where the
+/// next one starts, so recovery finds exactly what it lacks.
 fn suspect(home: &LogDirectory, place: &Place<'_>) -> Result<(), LogError> {
+    let files = list_log_files(&home.disk, place.log)?;
+    let mut bases =
+        files.iter().filter_map(|it| it.name.strip_suffix(Kind::Log.suffix())?.parse::<i64>().ok());
+    if bases.any(|base| Offset(base) > place.base) {
+        return Ok(());
+    }
     error!(
         file = home.disk.absolute(&path(place.log, place.base, Kind::Log.suffix())),
         "a segment is missing or truncated; restoring the records that the journal has. The \
