@@ -1,7 +1,8 @@
 //! Restores segment files that another program removed, moved or replaced while they were open.
 //!
 //! The open file still has every record, but the next start would not find it. It is therefore copied
-//! back to its name: before a flush relies on it, at the scrub, and at a clean shutdown.
+//! back to its name: before a flush relies on it, at the journal's periodic check, at the scrub, and at
+//! a clean shutdown.
 
 use std::{
     io::{self, IoSlice},

@@ -15,6 +15,9 @@ use crate::log::{
     },
 };
 
+/// Bounds the system calls of one periodic check. More logs take turns.
+const CHECKED_LOGS_MAX: usize = 256;
+
 /// What a periodic check needs of a generation, so that it can run beside the commits.
 struct Check {
     slot: usize,
@@ -72,7 +75,23 @@ impl LogDirectory {
                 return self.replace_journal(path);
             }
         }
-        Ok(())
+        self.reattach_journaled_logs()
+    }
+
+    /// A journaled log is rarely flushed, so it could append to a detached segment for a long time.
+    fn reattach_journaled_logs(&self) -> Result<(), LogError> {
+        let journal = &self.disk.journal;
+        let turn = journal.checked_logs.fetch_add(CHECKED_LOGS_MAX as u64, Ordering::Relaxed);
+        let mut logs = Vec::new();
+        if let Some(active) = &journal.writer.lock().active {
+            let count = active.logs.len();
+            let next = active.logs.values().cycle().skip(turn as usize % count.max(1));
+            logs.extend(next.take(count.min(CHECKED_LOGS_MAX)).filter_map(|it| it.log.upgrade()));
+        }
+        logs.iter().try_for_each(|log| match log.reattach(log.log_end_offset()) {
+            Err(LogError::Closed(_)) => Ok(()),
+            result => result,
+        })
     }
 
     /// The check before each commit. It reads no file. Blocks.

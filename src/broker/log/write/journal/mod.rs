@@ -85,6 +85,8 @@ pub(in crate::log) struct Journal {
     is_enabled: AtomicBool,
     /// Whether new generations get receipts.
     has_receipts: AtomicBool,
+    /// Where `guard` continues its check of the journaled logs.
+    checked_logs: AtomicU64,
     has_active: AtomicBool,
     has_retired: AtomicBool,
     /// How full the active file is.
