@@ -42,6 +42,8 @@ pub(super) enum PlantedBug {
     ForgetPending,
     DeleteNewerStaged,
     TrustCopy,
+    /// A new owner does not publish the keys of an interrupted commit.
+    ForgetSibling,
 }
 
 /// A bucket, with the directory for one connector's manifests and staged objects.
@@ -327,6 +329,13 @@ impl Committer {
 
     async fn copy(&self, object: &Object, bytes: Option<u64>) -> Result<()> {
         let (staged, target) = (self.path(&object.staged.name())?, parse_path(&object.target)?);
+        #[cfg(test)]
+        if self.bucket.bug == Some(PlantedBug::ForgetSibling)
+            && bytes.is_none()
+            && object.target.contains(".keys.")
+        {
+            return Ok(());
+        }
         let store = &*self.bucket.store;
         let bytes = if bytes.is_some() { bytes } else { size(store, &staged).await? };
         if let Some(bytes) = bytes {

@@ -18,11 +18,18 @@ pub(super) const SESSION_TOKEN: &str = "aws.session.token";
 pub(super) const TRUSTED: &str = "ottla.ssl.truststore.certificates";
 pub(super) const COMMIT_PREFIX: &str = "ottla.commit.prefix";
 pub(super) const BUFFER_BYTES: &str = "ottla.buffer.bytes";
+pub(super) const STORE_KEYS: &str = "store.kafka.keys";
+pub(super) const STORE_HEADERS: &str = "store.kafka.headers";
+pub(super) const KEYS_FORMAT: &str = "keys.format.class";
+pub(super) const HEADERS_FORMAT: &str = "headers.format.class";
+pub(super) const ON_NULL: &str = "behavior.on.null.values";
+pub(super) const TOMBSTONES: &str = "tombstone.encoded.partition";
 
+const AVRO: &str = "io.confluent.connect.s3.format.avro.AvroFormat";
 const FORMATS: &[&str] = &[
     "io.confluent.connect.s3.format.parquet.ParquetFormat",
     "io.confluent.connect.s3.format.json.JsonFormat",
-    "io.confluent.connect.s3.format.avro.AvroFormat",
+    AVRO,
     "io.confluent.connect.s3.format.bytearray.ByteArrayFormat",
 ];
 
@@ -59,9 +66,9 @@ const DEFAULT_PROVIDERS: &[&str] = &[
 ];
 
 pub(super) fn definition() -> ConfigDef {
-    let keys_only = "only values are stored; move the data into the value with a transform";
     (ConfigDef::default().group("S3", store()).group("Encryption", encryption()))
         .group("Format", format())
+        .group("Keys and headers", siblings())
         .group("Rotation", rotation())
         .group("Partitioner", partitioner())
         .tuning(TUNING)
@@ -73,8 +80,6 @@ pub(super) fn definition() -> ConfigDef {
         .unsupported("s3.object.tagging", &["false"], "objects are not tagged")
         .unsupported("s3.object.tagging.*", &[], "objects are not tagged")
         .unsupported("s3.schema.partition.affix.type", &["NONE"], "partition by a field")
-        .unsupported("store.kafka.keys", &["false"], keys_only)
-        .unsupported("store.kafka.headers", &["false"], keys_only)
         .unsupported("directory.delim", &["/"], "directories are separated by '/'")
         .unsupported("file.delim", &["+"], "the parts of a name are separated by '+'")
 }
@@ -88,16 +93,21 @@ pub(super) fn ignored(config: &Config) -> Vec<Problem> {
         }
     };
     let class = |key| config.choice(key).rsplit('.').next().unwrap_or_default();
-    let (format, partitioner) = (class("format.class"), class("partitioner.class"));
+    let (mut formats, partitioner) = (vec![class("format.class")], class("partitioner.class"));
+    for (switch, format) in [(STORE_KEYS, KEYS_FORMAT), (STORE_HEADERS, HEADERS_FORMAT)] {
+        ignore(!config.flag(switch), &[format], &format!("{switch} is not true"));
+        formats.extend(config.flag(switch).then(|| class(format)));
+    }
+    ignore(config.choice(ON_NULL) != "write", &[TOMBSTONES], &format!("{ON_NULL} is not write"));
     for (owner, patterns) in [
         ("ParquetFormat", &["parquet.codec"][..]),
         ("AvroFormat", &["avro.codec", "connect.meta.data", "enhanced.avro.schema.support"]),
         ("JsonFormat", &["json.decimal.format"]),
         ("ByteArrayFormat", &["format.bytearray.*"]),
     ] {
-        ignore(format != owner, patterns, &format!("format.class is not {owner}"));
+        ignore(!formats.contains(&owner), patterns, &format!("format.class is not {owner}"));
     }
-    let has_codec = matches!(format, "ParquetFormat" | "AvroFormat");
+    let has_codec = formats.iter().all(|format| matches!(*format, "ParquetFormat" | "AvroFormat"));
     ignore(has_codec, &["s3.compression.*"], "this format uses parquet.codec or avro.codec");
     ignore(
         !has_codec && config.choice("s3.compression.type") != "gzip",
@@ -206,12 +216,25 @@ fn format() -> [Key; 13] {
         Key::new("filename.offset.zero.pad.width", Int, "The digits of the offset in a name.")
             .default("10")
             .range(0..=32),
-        Key::new("behavior.on.null.values", Text, "What a record without a value causes.")
+        Key::new(ON_NULL, Text, "What a record without a value causes.")
             .default("fail")
-            .choices(&["fail", "ignore"]),
+            .choices(&["fail", "ignore", "write"]),
         Key::new("schema.compatibility", Text, "Which schema changes share a file.")
             .default("NONE")
             .choices(&["NONE", "BACKWARD", "FORWARD", "FULL"]),
+    ]
+}
+
+fn siblings() -> [Key; 5] {
+    [
+        Key::new(STORE_KEYS, Boolean, "Stores keys in objects of their own.").default("false"),
+        Key::new(KEYS_FORMAT, Class, "The file format of keys.").default(AVRO).choices(FORMATS),
+        Key::new(STORE_HEADERS, Boolean, "Stores headers in objects of their own.")
+            .default("false"),
+        Key::new(HEADERS_FORMAT, Class, "The file format of headers.")
+            .default(AVRO)
+            .choices(FORMATS),
+        Key::new(TOMBSTONES, Text, "The directory of a topic's tombstones.").default("tombstone"),
     ]
 }
 

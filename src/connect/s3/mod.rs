@@ -16,6 +16,7 @@ mod rotation;
 #[cfg(test)]
 mod servers;
 mod settings;
+mod siblings;
 #[cfg(test)]
 mod simulation;
 mod task;

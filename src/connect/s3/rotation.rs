@@ -12,9 +12,17 @@ use crate::api::Config;
 pub(super) struct Batch {
     pub(super) first_offset: i64,
     pub(super) next_offset: i64,
-    pub(super) records: usize,
-    first_timestamp_ms: i64,
+    records: usize,
+    first_timestamp_ms: Option<i64>,
     scheduled_ms: Option<i64>,
+}
+
+impl Batch {
+    pub(super) fn add(&mut self, next_offset: i64, timestamp_ms: Option<i64>) {
+        self.records += 1;
+        self.next_offset = next_offset;
+        self.first_timestamp_ms = self.first_timestamp_ms.or(timestamp_ms);
+    }
 }
 
 pub(super) struct Rotation {
@@ -39,8 +47,8 @@ impl Rotation {
         self.interval_ms.is_some()
     }
 
-    /// An empty batch whose first record will have this offset and timestamp.
-    pub(super) fn start(&self, offset: i64, timestamp_ms: i64, now_ms: i64) -> Batch {
+    /// An empty batch whose first record will have this offset.
+    pub(super) fn start(&self, offset: i64, now_ms: i64) -> Batch {
         let scheduled_ms = self.schedule_ms.map(|interval| {
             let of_day = local_ms(now_ms, &self.zone).unwrap_or(now_ms).rem_euclid(DAY_MS);
             // The schedule starts again at each midnight.
@@ -50,15 +58,16 @@ impl Rotation {
             first_offset: offset,
             next_offset: offset,
             records: 0,
-            first_timestamp_ms: timestamp_ms,
+            first_timestamp_ms: None,
             scheduled_ms,
         }
     }
 
     /// Whether a record with this timestamp belongs in the next batch.
-    pub(super) fn excludes(&self, batch: &Batch, timestamp_ms: i64) -> bool {
-        let span = timestamp_ms.saturating_sub(batch.first_timestamp_ms);
-        self.interval_ms.is_some_and(|interval| span >= interval)
+    pub(super) fn excludes(&self, batch: &Batch, timestamp_ms: Option<i64>) -> bool {
+        let span =
+            timestamp_ms.zip(batch.first_timestamp_ms).map(|(it, first)| it.saturating_sub(first));
+        span.zip(self.interval_ms).is_some_and(|(span, interval)| span >= interval)
     }
 
     pub(super) fn is_due(&self, batch: &Batch, now_ms: i64) -> bool {

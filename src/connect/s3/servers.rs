@@ -12,6 +12,7 @@ use super::{
     S3Sink, client,
     format::tests::{nested_values, parquet_rows},
     keys::{ACCESS_KEY, BUCKET, COMMIT_PREFIX, SECRET_KEY, STORE_URL},
+    siblings::tests::{ARCHIVE, delete, put},
     tests::{config, contents, events, format, partitioner, record, with_field},
 };
 use crate::api::*;
@@ -132,6 +133,27 @@ async fn a_large_object_is_uploaded_in_parts_within_the_memory_limit() {
         let bytes = store.get_range(&objects[0].location, range).await.unwrap();
         assert_eq!(bytes[..], [boundary as u8 - 1, boundary as u8]);
     }
+}
+
+#[tokio::test]
+#[ignore = "needs an S3 server"]
+async fn keys_headers_and_tombstones_are_stored_once_across_owners() {
+    let (directory, records) = (Directory::new(), vec![put(0, "a"), delete(1, "a"), put(2, "b")]);
+    let (mut zombie, _) = directory.open(&ARCHIVE).await;
+    let (mut task, _) = directory.open(&ARCHIVE).await;
+    assert!(matches!(zombie.put(records.clone(), false).await, Err(Error::Retriable(_))));
+    assert!(directory.objects(&[], "topics").await.is_empty());
+    task.put(records, false).await.unwrap();
+    let expected = [
+        ("partition=0/t+0+0000000000.json", "\"v0\"\n\"v2\"\n"),
+        ("partition=0/t+0+0000000000.keys.json", "\"a\"\n\"b\"\n"),
+        ("partition=0/t+0+0000000000.headers.json", "[]\n[]\n"),
+        ("tombstone/t+0+0000000001.keys.json", "\"a\"\n"),
+        ("tombstone/t+0+0000000001.headers.json", "[]\n"),
+    ];
+    let expected = expected.map(|(name, rows)| (name.to_owned(), Bytes::from(rows)));
+    assert_eq!(directory.objects(&[], "topics/t").await, BTreeMap::from(expected));
+    assert_eq!(directory.open(&ARCHIVE).await.1, Some(3));
 }
 
 mod long {

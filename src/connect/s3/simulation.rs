@@ -5,6 +5,9 @@
 //! delete that it did not do. Nothing stops an earlier owner, and each attempt has a random config.
 //! Readers must never see a record twice, an object must never change or disappear, and after a
 //! last attempt without faults every record must be stored.
+//!
+//! Odd seeds also store keys, headers and tombstones. In the end, siblings must hold the same records
+//! in the same order, and the objects' start offsets must order the records of each key.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -28,19 +31,22 @@ use tokio::time::{sleep, timeout};
 use super::{
     commit::{Bucket, PlantedBug},
     settings::Settings,
+    siblings::tests::ARCHIVE,
     task::Task,
     tests::{PREFIX, config, contents, event, partitioner},
 };
-use crate::api::{Error, Result, SinkOffsets, SinkTask};
+use crate::api::{Data, Error, Header, Result, SinkOffsets, SinkTask, Value};
 
 const PARTITIONS: i32 = 2;
 const RECORDS: i64 = 40;
+const KEYS: i64 = 2;
 
 type StoreResult<T> = object_store::Result<T>;
 
 #[derive(Debug)]
 struct World {
     memory: InMemory,
+    has_siblings: bool,
     random: Mutex<SmallRng>,
     has_faults: Mutex<bool>,
     /// The consumer group's offsets.
@@ -158,8 +164,8 @@ fn flatten<T: Send + 'static>(
 /// Runs one task with a random config, from its start to the end of its partitions.
 async fn attempt(world: &Arc<World>, clock: Arc<dyn Clock>, bug: Option<PlantedBug>) -> Result<()> {
     let pick = |all: &[&'static str]| all[world.below(all.len() as u64) as usize];
-    let config = config(&[
-        ("partitioner.class", &partitioner(pick(&["Default", "Field", "TimeBased"]))),
+    let keys = [
+        ("partitioner.class", &*partitioner(pick(&["Default", "Field", "TimeBased"]))),
         ("partition.field.name", "group"),
         ("path.format", "ss"),
         ("partition.duration.ms", "1000"),
@@ -169,7 +175,8 @@ async fn attempt(world: &Arc<World>, clock: Arc<dyn Clock>, bug: Option<PlantedB
         ("rotate.interval.ms", pick(&["-1", "40", "3000"])),
         ("rotate.schedule.interval.ms", pick(&["50", "500"])),
         ("behavior.on.null.values", "ignore"),
-    ]);
+    ];
+    let config = config(&[&keys[..], if world.has_siblings { &ARCHIVE } else { &[] }].concat());
     let mut bucket = Bucket::new(Arc::new(FaultyStore(world.clone())), PREFIX, "c");
     bucket.bug = bug;
     let mut task = Task::new(Settings::new(&config).unwrap(), bucket, clock);
@@ -187,6 +194,10 @@ async fn attempt(world: &Arc<World>, clock: Arc<dyn Clock>, bug: Option<PlantedB
             let end = RECORDS.min(*next + world.below(5) as i64);
             records.extend((*next..end).map(|offset| {
                 let mut record = event(partition.partition, offset);
+                let data =
+                    Data::schemaless(Value::Int64(i64::from(partition.partition) * 1000 + offset));
+                record.record.headers.push(Header { name: "id".into(), data });
+                record.record.key = Data::schemaless(Value::Int64(offset % KEYS));
                 if is_tombstone(offset) {
                     record.record.value = Default::default();
                 }
@@ -211,7 +222,8 @@ const fn is_tombstone(offset: i64) -> bool {
     offset % 11 == 5
 }
 
-/// Checks what a reader sees now against what it saw before, and returns the number of records.
+/// Checks what a reader sees now against what it saw before, and returns the number of rows
+/// of values and headers, each of which is unique.
 async fn observe(world: &World, seen: &mut BTreeMap<String, Bytes>) -> Result<usize, String> {
     let mut visible = contents(&world.memory).await;
     visible.retain(|name, _| !name.starts_with(PREFIX));
@@ -219,13 +231,45 @@ async fn observe(world: &World, seen: &mut BTreeMap<String, Bytes>) -> Result<us
         return Err(format!("{name} changed or disappeared"));
     }
     *seen = visible;
+    let unique = seen.iter().filter(|(name, _)| !name.contains(".keys."));
     let mut lines: Vec<_> =
-        seen.values().flat_map(|all| str::from_utf8(all).unwrap().lines()).collect();
+        unique.flat_map(|(_, all)| str::from_utf8(all).unwrap().lines()).collect();
     lines.sort_unstable();
     match lines.windows(2).find(|pair| pair[0] == pair[1]) {
         Some(pair) => Err(format!("{} is stored twice", pair[0])),
         None => Ok(lines.len()),
     }
+}
+
+/// Joins siblings by position, and replays them in the order of their start offsets.
+fn check_siblings(objects: &BTreeMap<String, Bytes>) -> Result<(), String> {
+    let numbers = |stem: &str, infix: &str, pointer: &str| -> Vec<i64> {
+        let file = objects.get(&format!("{stem}{infix}.json")).cloned().unwrap_or_default();
+        let number = |line: &str| {
+            let row: serde_json::Value = serde_json::from_str(line).unwrap();
+            row.pointer(pointer).unwrap().to_string().trim_matches('"').parse().unwrap()
+        };
+        str::from_utf8(&file).unwrap().lines().map(number).collect()
+    };
+    let mut stems = Vec::from_iter(objects.keys().filter_map(|name| name.split('.').next()));
+    stems.dedup();
+    stems.sort_by_key(|stem| stem.rsplit('/').next());
+    let mut latest = BTreeMap::new();
+    for stem in stems {
+        let ids = numbers(stem, ".headers", "/0/value");
+        let has_values = !stem.contains("/tombstone/");
+        if numbers(stem, ".keys", "") != Vec::from_iter(ids.iter().map(|id| id % KEYS))
+            || numbers(stem, "", "/id") != if has_values { &ids[..] } else { &[] }
+        {
+            return Err(format!("the siblings of {stem} differ"));
+        }
+        for id in ids {
+            if latest.insert((id / 1000, id % KEYS), id) > Some(id) {
+                return Err(format!("record {id} follows a later one with its key"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns the names of the objects, or the violated invariant.
@@ -235,6 +279,7 @@ fn simulate(seed: u64, bug: Option<PlantedBug>) -> Result<Vec<String>, String> {
     runtime.unwrap().block_on(async {
         let world = Arc::new(World {
             memory: InMemory::new(),
+            has_siblings: seed % 2 == 1,
             random: Mutex::new(SmallRng::seed_from_u64(seed)),
             has_faults: Mutex::new(true),
             committed: Mutex::default(),
@@ -262,7 +307,11 @@ fn simulate(seed: u64, bug: Option<PlantedBug>) -> Result<Vec<String>, String> {
         last.await.map_err(|_| "no progress")?.map_err(|error| error.to_string())?;
 
         let expected = (0..RECORDS).filter(|offset| !is_tombstone(*offset)).count();
+        let expected = expected + if world.has_siblings { RECORDS as usize } else { 0 };
         let lost = expected * PARTITIONS as usize - observe(&world, &mut seen).await?;
+        if world.has_siblings && lost == 0 {
+            check_siblings(&seen)?;
+        }
         let staged = contents(&world.memory).await.into_keys().find(|name| name.contains("staged"));
         match (lost, staged) {
             (0, None) => Ok(seen.into_keys().collect()),
@@ -292,6 +341,7 @@ fn planted_bugs_are_found() {
         (PlantedBug::UnconditionalPut, "twice"),
         (PlantedBug::PublishBeforeCommit, "twice"),
         (PlantedBug::ForgetPending, "lost"),
+        (PlantedBug::ForgetSibling, "siblings"),
         (PlantedBug::TrustCopy, "lost"),
         (PlantedBug::DeleteNewerStaged, "deleted before it was published"),
     ];

@@ -75,7 +75,7 @@ pub(super) async fn contents(store: &dyn ObjectStore) -> BTreeMap<String, Bytes>
 }
 
 #[derive(Default)]
-struct Fixture(Arc<InMemory>);
+pub(super) struct Fixture(pub(super) Arc<InMemory>);
 
 impl Fixture {
     fn bucket(&self) -> Bucket {
@@ -83,7 +83,7 @@ impl Fixture {
     }
 
     /// Opens partition 0 of the topic with this ID, and returns where the task starts.
-    async fn open(&self, keys: &[(&str, &str)], topic_id: u128) -> (Task, Option<i64>) {
+    pub(super) async fn open(&self, keys: &[(&str, &str)], topic_id: u128) -> (Task, Option<i64>) {
         let settings = Settings::new(&config(keys)).unwrap();
         let mut task = Task::new(settings, self.bucket(), TokioClock::starting_at(NOW_MS));
         task.identify_topic("t", TopicId(uuid::Uuid::from_u128(topic_id)));
@@ -310,7 +310,13 @@ fn invalid_settings_name_their_key() {
             ("path.format", pattern),
         ]
     };
+    let (write, with_keys) = ((keys::ON_NULL, "write"), (keys::STORE_KEYS, "true"));
+    let (bytes, extension) = (format("bytearray.ByteArray"), "format.bytearray.extension");
     let cases = [
+        (vec![write], "store.kafka.keys"),
+        (vec![write, with_keys, (keys::TOMBSTONES, "../a")], "tombstone.encoded.partition"),
+        (vec![write, with_keys, (keys::TOMBSTONES, "/")], "tombstone.encoded.partition"),
+        (vec![with_keys, ("format.class", &*bytes), (extension, ".keys.avro")], extension),
         (vec![("topics.dir", "a/../b")], "topics.dir"),
         (vec![("topics.dir", "_ottla-connect/a")], "ottla.commit.prefix"),
         (vec![("timezone", "Mars")], "timezone"),
@@ -395,6 +401,10 @@ async fn a_key_without_effect_is_a_warning() {
         ("s3.compression.type=gzip s3.compression.level=1 json.decimal.format=NUMERIC", ""),
         ("s3.compression.level=1", "s3.compression.level"),
         ("parquet.codec=gzip avro.codec=snappy", "parquet.codec avro.codec"),
+        ("store.kafka.keys=true avro.codec=snappy s3.compression.type=gzip", ""),
+        (&format!("store.kafka.headers=true headers.{parquet} parquet.codec=gzip"), ""),
+        (&format!("keys.{parquet} parquet.codec=gzip"), "keys.format.class parquet.codec"),
+        ("tombstone.encoded.partition=deleted", "tombstone.encoded.partition"),
         ("format.bytearray.extension=.txt", "format.bytearray.extension"),
         (&format!("{parquet} parquet.codec=gzip s3.compression.type=gzip"), "s3.compression.type"),
         ("partition.field.name=a path.format=YYYY", "partition.field.name path.format"),

@@ -1,63 +1,80 @@
 //! The open files of one Kafka partition, which are committed together.
+//!
+//! If tombstones are stored, a key's records are in offset order when objects are read in the order
+//! of their start offsets. Rows have no offsets, so nothing else shows whether a key was deleted last.
 
-use std::collections::BTreeMap;
-
-use ottla_core::base::run_blocking_inline;
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hasher},
+};
 
 use super::{
-    commit::{Committer, Upload, run_all},
-    format::Encoder,
+    commit::{Committer, run_all},
     projection::is_same,
     rotation::Batch,
-    settings::Settings,
+    settings::{OnNull, Settings},
+    siblings::{OpenFile, Row, Siblings},
 };
-use crate::api::{Error, Report, Result, SchemaRef, SinkRecord};
+use crate::{
+    api::{Data, Error, Origin, Report, Result, SchemaRef, SinkRecord},
+    converter::json::{self, Style},
+};
 
 /// The most objects in one commit, which bounds the manifest.
 const MAX_FILES: usize = 1000;
-/// Well below the 5 GiB that S3 copies in one request.
-const MAX_OBJECT_BYTES: usize = 1 << 30;
-/// What an open file counts for besides its encoder.
-const FILE_BYTES: usize = 4 << 10;
+/// The memory of an entry of [`Files::by_key`].
+const KEY_BYTES: usize = 40;
 
-struct OpenFile {
-    encoder: Box<dyn Encoder>,
-    upload: Upload,
-    uploaded_bytes: usize,
-    /// This file's share of [`Writer::memory`].
+/// Records with the same destination can share files.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Destination {
+    is_tombstone: bool,
+    directory: String,
+}
+
+/// The files since the last commit.
+#[derive(Default)]
+struct Files {
+    /// In the order of their start offsets.
+    siblings: Vec<Siblings>,
+    /// The index of each destination's newest siblings.
+    newest: BTreeMap<Destination, usize>,
+    /// The index of the newest siblings that hold a key, by its hash. A collision costs only files.
+    by_key: BTreeMap<u64, usize>,
+    count: usize,
     memory: usize,
+}
+
+impl Files {
+    fn has_values(&self) -> bool {
+        self.newest.keys().any(|destination| !destination.is_tombstone)
+    }
+
+    fn take(&mut self) -> Vec<OpenFile> {
+        std::mem::take(self).siblings.into_iter().flat_map(Siblings::into_files).collect()
+    }
 }
 
 pub(super) struct Writer {
     committer: Committer,
-    /// By directory.
-    files: BTreeMap<String, OpenFile>,
+    files: Files,
     batch: Option<Batch>,
-    /// The schema of the open files, or of the last commit.
+    /// The value schema of the open files, or of the last commit.
     schema: Option<SchemaRef>,
     /// The lowest offset that the next record may have.
     position: Option<i64>,
-    memory: usize,
     /// Whether there was a commit since the offset was last reported.
     has_progress: bool,
 }
 
 impl Writer {
-    pub(super) const fn new(committer: Committer, position: Option<i64>) -> Self {
-        let files = BTreeMap::new();
-        Self {
-            committer,
-            files,
-            batch: None,
-            schema: None,
-            position,
-            memory: 0,
-            has_progress: false,
-        }
+    pub(super) fn new(committer: Committer, position: Option<i64>) -> Self {
+        let files = Files::default();
+        Self { committer, files, batch: None, schema: None, position, has_progress: false }
     }
 
-    pub(super) const fn memory(&self) -> usize {
-        self.memory
+    pub(super) fn memory(&self) -> usize {
+        self.files.memory + self.files.by_key.len() * KEY_BYTES
     }
 
     pub(super) const fn has_progress(&self) -> bool {
@@ -95,86 +112,109 @@ impl Writer {
         }
         let next_offset = offset.saturating_add(1);
         self.position = Some(next_offset);
-        if record.record.value.value.is_null() {
-            if settings.ignores_nulls {
+        let is_tombstone = record.record.value.value.is_null();
+        match settings.on_null {
+            OnNull::Ignore if is_tombstone => {
                 report.add_skipped("null_value", 1);
                 return Ok(());
             }
-            return Err(Error::fatal(format!(
-                "the record at offset {offset} of {partition} has a null value; \
-                 set behavior.on.null.values=ignore to skip such records"
-            )));
+            OnNull::Fail if is_tombstone => {
+                return Err(Error::fatal(format!(
+                    "the record at offset {offset} of {partition} has a null value; set \
+                     behavior.on.null.values=ignore to skip such records, or write to store them"
+                )));
+            }
+            _ => {}
         }
-        let timestamp_ms = match settings.needs_timestamp() {
-            true => settings.extractor.timestamp_ms(&record.record, now_ms)?,
-            false => now_ms,
-        };
-        let directory = settings.directory(&record, timestamp_ms)?;
-        let data = std::mem::take(&mut record.record.value);
-        let (data, is_lossy) = settings.compatibility.adapt(data, self.schema.as_ref());
-        if !is_same(data.schema.as_ref(), self.schema.as_ref())
+        let timestamp_ms = settings.timestamp_ms(&record.record, now_ms)?;
+        let directory = settings.directory(&record, timestamp_ms.unwrap_or(now_ms))?;
+        let key =
+            matches!(settings.on_null, OnNull::Write { .. }).then(|| hash(&record.record.key));
+        let mut is_lossy = false;
+        if !is_tombstone {
+            (record.record.value, is_lossy) =
+                settings.compatibility.adapt(record.record.value, self.schema.as_ref());
+        }
+        let schema = if is_tombstone { &self.schema } else { &record.record.value.schema }.clone();
+        if (!is_same(schema.as_ref(), self.schema.as_ref()) && self.files.has_values())
             || self.batch.is_some_and(|batch| settings.rotation.excludes(&batch, timestamp_ms))
         {
             self.commit().await?;
         }
 
-        let file = match self.files.get_mut(&directory) {
-            Some(file) => {
-                file.encoder.append(&data)?;
-                file
-            }
-            None => {
-                let generation = self.committer.manifest().generation();
-                let target = settings.object(&directory, &record.origin, generation)?;
-                let mut encoder = settings.format.encoder(data.schema.as_ref())?;
-                encoder.append(&data)?;
-                let upload = self.committer.stage(target)?;
-                let file = OpenFile { encoder, upload, uploaded_bytes: 0, memory: 0 };
-                self.files.entry(directory).or_insert(file)
-            }
-        };
+        let (destination, rows) =
+            (Destination { is_tombstone, directory }, settings.rows(record.record)?);
+        let is_full = self.append(destination, &rows, key, &record.origin, settings).await?;
         if is_lossy {
             report.add_altered("schema_compatibility", 1);
         }
-        self.schema = data.schema;
-        let start = || settings.rotation.start(offset, timestamp_ms, now_ms);
-        let batch = self.batch.get_or_insert_with(start);
-        batch.records += 1;
-        batch.next_offset = next_offset;
-
-        while file.encoder.output().len() >= settings.part_bytes {
-            let rest = file.encoder.output().split_off(settings.part_bytes);
-            file.upload.put_part(std::mem::replace(file.encoder.output(), rest)).await?;
-            file.uploaded_bytes += settings.part_bytes;
-        }
-        self.memory -= file.memory;
-        file.memory = FILE_BYTES + file.encoder.memory();
-        self.memory += file.memory;
-        if file.uploaded_bytes + file.memory >= MAX_OBJECT_BYTES
-            || self.files.len() >= MAX_FILES
-            || self.is_due(settings, now_ms)
-        {
+        self.schema = schema;
+        let batch = self.batch.get_or_insert_with(|| settings.rotation.start(offset, now_ms));
+        batch.add(next_offset, timestamp_ms);
+        if is_full || self.is_due(settings, now_ms) {
             self.commit().await?;
         }
         Ok(())
     }
 
+    /// Adds a record to its destination's newest files, or to new ones. Returns whether the files
+    /// have reached a limit.
+    async fn append(
+        &mut self,
+        destination: Destination,
+        rows: &[Row<'_>],
+        key: Option<u64>,
+        origin: &Origin,
+        settings: &Settings,
+    ) -> Result<bool> {
+        let files = &mut self.files;
+        let earliest = key.and_then(|key| files.by_key.get(&key).copied()).unwrap_or(0);
+        let (index, counted_bytes) = match files.newest.get(&destination) {
+            Some(&index) if index >= earliest && files.siblings[index].accepts(rows) => {
+                let counted_bytes = files.siblings[index].memory();
+                files.siblings[index].append(rows)?;
+                (index, counted_bytes)
+            }
+            _ => {
+                let (index, generation) =
+                    (files.siblings.len(), self.committer.manifest().generation());
+                files.siblings.push(Siblings::open(rows, &mut self.committer, |format| {
+                    settings.object(&destination.directory, origin, generation, format)
+                })?);
+                files.newest.insert(destination, index);
+                files.count += rows.len();
+                (index, 0)
+            }
+        };
+        files.by_key.extend(key.map(|key| (key, index)));
+        let siblings = &mut files.siblings[index];
+        siblings.upload_parts(settings.part_bytes).await?;
+        files.memory = files.memory - counted_bytes + siblings.memory();
+        Ok(siblings.is_full() || files.count + settings.formats().count() > MAX_FILES)
+    }
+
     /// Never returns [`Error::Data`], because a tolerated error would lose the whole batch.
     pub(super) async fn commit(&mut self) -> Result<()> {
         let Some(batch) = self.batch else { return Ok(()) };
-        let finish = async |OpenFile { encoder, upload, .. }| {
-            let rest = run_blocking_inline(|| encoder.finish()).map_err(Error::fatal)?;
-            upload.finish(rest).await
-        };
-        let files = std::mem::take(&mut self.files);
-        let objects = run_all(files.into_values().map(finish).collect()).await?;
+        let uploads = Vec::from_iter(self.files.take().into_iter().map(OpenFile::finish));
+        let objects = run_all(uploads).await?;
         self.committer.commit(objects, batch.next_offset).await?;
-        (self.batch, self.memory, self.has_progress) = (None, 0, true);
+        (self.batch, self.has_progress) = (None, true);
         Ok(())
     }
 
     /// Drops the open files. The next owner consumes their records again.
-    pub(super) async fn discard(self) -> Result<()> {
-        run_all(self.files.into_values().map(|file| file.upload.abort()).collect()).await.map(drop)
+    pub(super) async fn discard(mut self) -> Result<()> {
+        let aborts = Vec::from_iter(self.files.take().into_iter().map(OpenFile::abort));
+        run_all(aborts).await.map(drop)
     }
+}
+
+/// Equal keys have equal hashes. Those that JSON cannot hold share one.
+fn hash(key: &Data) -> u64 {
+    let (mut text, mut hasher) = (Vec::new(), DefaultHasher::new());
+    if json::write_value(&mut text, key, Style::default()).is_ok() {
+        hasher.write(&text);
+    }
+    hasher.finish()
 }

@@ -95,6 +95,10 @@ impl AvroEncoder {
 }
 
 impl Encoder for AvroEncoder {
+    fn check(&self, data: &Data) -> Result<()> {
+        self.values.write(&mut Vec::new(), &data.value)
+    }
+
     fn append(&mut self, data: &Data) -> Result<()> {
         self.values.write(&mut self.block, &data.value)?;
         self.block_records += 1;

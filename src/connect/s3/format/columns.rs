@@ -31,11 +31,11 @@ pub(super) struct Column {
 }
 
 impl Column {
-    /// The struct whose fields are a file's columns. Any other schema becomes the field `value`.
-    pub(super) fn root(schema: &Schema) -> Result<Self> {
+    /// The struct whose fields are a file's columns: `schema`, or one with it as the field `name`.
+    pub(super) fn root(schema: &Schema, name: Option<&str>) -> Result<Self> {
         let mut budget = MAX_COLUMNS;
-        let column = Self::new("value", schema, 0, &mut budget)?;
-        Ok(if schema.fields().is_empty() { Self::group("root", vec![column]) } else { column })
+        let column = Self::new(name.unwrap_or("value"), schema, 0, &mut budget)?;
+        Ok(if name.is_some() { Self::group("root", vec![column]) } else { column })
     }
 
     fn group(name: &str, children: Vec<Self>) -> Self {

@@ -14,11 +14,29 @@ use crate::{
 const CHUNK_BYTES: usize = 128 << 10;
 const COMPRESSOR_BYTES: usize = 512 << 10;
 
+/// The form of a value, and the separator that follows it.
 #[derive(Clone)]
 pub(super) enum Line {
-    Json(Style),
-    /// With this separator.
+    Json(Style, Arc<str>),
     Bytes(Arc<str>),
+}
+
+impl Line {
+    /// After an error, `out` is unchanged.
+    fn write(&self, out: &mut Vec<u8>, data: &Data) -> Result<()> {
+        match (self, &data.value) {
+            (Self::Json(style, _), _) => json::write_value(out, data, *style)?,
+            (_, Value::Bytes(bytes)) => out.extend_from_slice(bytes),
+            (_, Value::String(text)) => out.extend_from_slice(text.as_bytes()),
+            (_, Value::Null) => {
+                return Err(Error::data("ByteArrayFormat cannot hold a null; use another format"));
+            }
+            _ => return Err(Error::data("ByteArrayFormat needs the ByteArrayConverter")),
+        }
+        let (Self::Json(_, separator) | Self::Bytes(separator)) = self;
+        out.extend_from_slice(separator.as_bytes());
+        Ok(())
+    }
 }
 
 pub(super) struct LineEncoder {
@@ -44,21 +62,12 @@ impl LineEncoder {
 }
 
 impl Encoder for LineEncoder {
+    fn check(&self, data: &Data) -> Result<()> {
+        self.line.write(&mut Vec::new(), data)
+    }
+
     fn append(&mut self, data: &Data) -> Result<()> {
-        match &self.line {
-            Line::Json(style) => {
-                json::write_value(&mut self.plain, data, *style)?;
-                self.plain.push(b'\n');
-            }
-            Line::Bytes(separator) => {
-                self.plain.extend_from_slice(match &data.value {
-                    Value::Bytes(bytes) => bytes,
-                    Value::String(text) => text.as_bytes(),
-                    _ => return Err(Error::data("ByteArrayFormat needs the ByteArrayConverter")),
-                });
-                self.plain.extend_from_slice(separator.as_bytes());
-            }
-        }
+        self.line.write(&mut self.plain, data)?;
         match self.gzip {
             Some(level) if self.plain.len() >= CHUNK_BYTES => self.compress(level),
             _ => Ok(()),

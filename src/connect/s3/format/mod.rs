@@ -14,8 +14,9 @@ use self::{
     lines::{Line, LineEncoder},
     parquet::ParquetEncoder,
 };
+use super::keys::{HEADERS_FORMAT, KEYS_FORMAT};
 use crate::{
-    api::{Config, Data, Error, Result, SchemaRef},
+    api::{Config, Data, Error, Part, Result, SchemaRef},
     converter::{
         avro::Options,
         json::{DecimalFormat, Style},
@@ -24,6 +25,9 @@ use crate::{
 
 /// Encodes values of one schema.
 pub(super) trait Encoder: Send {
+    /// Fails if [`Self::append`] would reject `data`.
+    fn check(&self, data: &Data) -> Result<()>;
+
     /// After [`Error::Data`], the file is unchanged.
     fn append(&mut self, data: &Data) -> Result<()>;
 
@@ -43,21 +47,28 @@ enum Kind {
     Lines(Line, Option<flate2::Compression>),
 }
 
+/// How one part of the records is stored.
 pub(super) struct Format {
+    part: Part,
     kind: Kind,
     pub(super) extension: String,
 }
 
 impl Format {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config, part: Part) -> Self {
+        let (class, infix) = match part {
+            Part::Value => ("format.class", ""),
+            Part::Key => (KEYS_FORMAT, ".keys"),
+            Part::Header => (HEADERS_FORMAT, ".headers"),
+        };
         let lines = |line, extension: &str| {
             let level = u32::try_from(config.number("s3.compression.level"));
             let gzip = (config.choice("s3.compression.type") == "gzip")
                 .then(|| level.map(flate2::Compression::new).unwrap_or_default());
             let extension = format!("{extension}{}", if gzip.is_some() { ".gz" } else { "" });
-            Self { kind: Kind::Lines(line, gzip), extension }
+            (Kind::Lines(line, gzip), extension)
         };
-        match config.choice("format.class").rsplit('.').next() {
+        let (kind, extension) = match config.choice(class).rsplit('.').next() {
             Some("ParquetFormat") => {
                 let (compression, extension) = match config.choice("parquet.codec") {
                     "snappy" => (Compression::SNAPPY, ".snappy.parquet"),
@@ -65,7 +76,7 @@ impl Format {
                     "zstd" => (Compression::ZSTD(ZstdLevel::default()), ".zstd.parquet"),
                     _ => (Compression::UNCOMPRESSED, ".parquet"),
                 };
-                Self { kind: Kind::Parquet(compression), extension: extension.into() }
+                (Kind::Parquet(compression), extension.to_owned())
             }
             Some("AvroFormat") => {
                 let options = Options {
@@ -74,21 +85,43 @@ impl Format {
                     replace_null_with_default: false,
                     ..Options::default()
                 };
-                let kind = Kind::Avro(Codec::new(config.choice("avro.codec")), options);
-                Self { kind, extension: ".avro".into() }
+                (Kind::Avro(Codec::new(config.choice("avro.codec")), options), ".avro".to_owned())
             }
             Some("JsonFormat") => {
                 let decimals = match config.choice("json.decimal.format") {
                     "NUMERIC" => DecimalFormat::Numeric,
                     _ => DecimalFormat::Base64,
                 };
-                lines(Line::Json(Style { decimals, replace_null_with_default: false }), ".json")
+                let style = Style { decimals, replace_null_with_default: false };
+                lines(Line::Json(style, "\n".into()), ".json")
             }
             _ => {
                 // Not trimmed, because it is usually white space.
                 let separator = config.raw().get("format.bytearray.separator");
                 let separator = unescape(separator.map_or("\n", String::as_str));
-                lines(Line::Bytes(separator.into()), config.text("format.bytearray.extension"))
+                let line = match part {
+                    // A list of headers has no raw form.
+                    Part::Header => Line::Json(Style::default(), separator.into()),
+                    _ => Line::Bytes(separator.into()),
+                };
+                lines(line, config.text("format.bytearray.extension"))
+            }
+        };
+        Self { part, kind, extension: format!("{infix}{extension}") }
+    }
+
+    /// Whether a file has one schema for all its rows.
+    pub(super) const fn has_schema(&self) -> bool {
+        !matches!(self.kind, Kind::Lines(..))
+    }
+
+    /// Names the part in an encoder's error, unless it is the value.
+    pub(super) fn explain(&self, error: Error) -> Error {
+        match self.part {
+            Part::Value => error,
+            Part::Key => error.context(format_args!("cannot store the key with {KEYS_FORMAT}")),
+            Part::Header => {
+                error.context(format_args!("cannot store the headers with {HEADERS_FORMAT}"))
             }
         }
     }
@@ -99,7 +132,12 @@ impl Format {
                 let schema = schema.ok_or_else(|| {
                     Error::data("Parquet needs values with a schema; use a converter that has one")
                 })?;
-                Box::new(ParquetEncoder::new(schema, *compression)?)
+                let column = match self.part {
+                    Part::Value => schema.fields().is_empty().then_some("value"),
+                    Part::Key => Some("key"),
+                    Part::Header => Some("headers"),
+                };
+                Box::new(ParquetEncoder::new(schema, column, *compression)?)
             }
             Kind::Avro(codec, options) => Box::new(AvroEncoder::new(schema, *codec, *options)?),
             Kind::Lines(line, gzip) => Box::new(LineEncoder::new(line.clone(), *gzip)),

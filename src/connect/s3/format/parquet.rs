@@ -21,7 +21,7 @@ const COLUMN_BYTES: usize = 32 << 10;
 
 pub(super) struct ParquetEncoder {
     root: Column,
-    /// Whether the value is not a struct, and becomes the only field of one.
+    /// Whether the value becomes the only field of a struct.
     is_wrapped: bool,
     compression: Compression,
     rows: Vec<Value>,
@@ -33,10 +33,15 @@ pub(super) struct ParquetEncoder {
 }
 
 impl ParquetEncoder {
-    pub(super) fn new(schema: &Schema, compression: Compression) -> Result<Self> {
+    /// Values become the only `column`. Without one, their fields are the columns.
+    pub(super) fn new(
+        schema: &Schema,
+        column: Option<&str>,
+        compression: Compression,
+    ) -> Result<Self> {
         Ok(Self {
-            root: Column::root(schema)?,
-            is_wrapped: schema.fields().is_empty(),
+            root: Column::root(schema, column)?,
+            is_wrapped: column.is_some(),
             compression,
             rows: Vec::new(),
             row_bytes: 0,
@@ -44,6 +49,13 @@ impl ParquetEncoder {
             writer_bytes: 0,
             output: Vec::new(),
         })
+    }
+
+    fn row(&self, data: &Data, bytes: &mut usize) -> Result<Value> {
+        match self.is_wrapped {
+            true => self.root.conform(&Value::Struct(vec![data.value.clone()]), bytes),
+            false => self.root.conform(&data.value, bytes),
+        }
     }
 
     fn write_rows(&mut self) -> Result<()> {
@@ -77,12 +89,13 @@ fn failed(error: impl fmt::Display) -> Error {
 }
 
 impl Encoder for ParquetEncoder {
+    fn check(&self, data: &Data) -> Result<()> {
+        self.row(data, &mut 0).map(drop)
+    }
+
     fn append(&mut self, data: &Data) -> Result<()> {
         let mut bytes = 0;
-        self.rows.push(match self.is_wrapped {
-            true => self.root.conform(&Value::Struct(vec![data.value.clone()]), &mut bytes)?,
-            false => self.root.conform(&data.value, &mut bytes)?,
-        });
+        self.rows.push(self.row(data, &mut bytes)?);
         self.row_bytes += bytes;
         if self.row_bytes >= BATCH_BYTES {
             run_blocking_inline(|| self.write_rows())?;

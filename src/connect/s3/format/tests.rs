@@ -7,13 +7,13 @@ use bytes::Bytes;
 
 use super::Format;
 use crate::{
-    api::{Data, Error, Field, Schema, Type, Value, logical},
+    api::{Data, Error, Field, Part, Schema, Type, Value, logical},
     s3::tests::{config, event, format},
 };
 
 /// Encodes values, and takes the output after each, as uploads of parts do.
 fn encode(keys: &[(&str, &str)], values: &[Data]) -> (String, Bytes) {
-    let format = Format::new(&config(keys));
+    let format = Format::new(&config(keys), Part::Value);
     let (mut encoder, mut file) = (format.encoder(values[0].schema.as_ref()).unwrap(), Vec::new());
     for value in values {
         encoder.append(value).unwrap();
@@ -94,7 +94,8 @@ fn parquet_holds_nested_and_logical_types_with_every_codec() {
 
 #[test]
 fn parquet_rejects_single_records_and_unusable_schemas() {
-    let parquet = Format::new(&config(&[("format.class", &format("parquet.Parquet"))]));
+    let parquet =
+        Format::new(&config(&[("format.class", &format("parquet.Parquet"))]), Part::Value);
     let schema = logical::decimal(0).with_parameter(logical::PRECISION, "2").into();
     let mut encoder = parquet.encoder(Some(&schema)).unwrap();
     let bytes = |bytes: &[u8]| Value::Bytes(bytes.to_vec().into());

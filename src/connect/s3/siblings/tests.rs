@@ -1,0 +1,222 @@
+//! Keys, headers and tombstones, through a task on an in-memory store.
+
+use std::{collections::BTreeMap, io::Read};
+
+use bytes::Bytes;
+
+use crate::{
+    api::*,
+    s3::{
+        format::tests::parquet_rows,
+        tests::{Fixture, contents, event, format, partitioner, record, with_field},
+    },
+};
+
+const JSON: &str = "io.confluent.connect.s3.format.json.JsonFormat";
+
+/// Stores every part of every record as JSON.
+pub(in crate::s3) const ARCHIVE: [(&str, &str); 5] = [
+    ("store.kafka.keys", "true"),
+    ("store.kafka.headers", "true"),
+    ("keys.format.class", JSON),
+    ("headers.format.class", JSON),
+    ("behavior.on.null.values", "write"),
+];
+
+const NO_HEADERS: (&str, &str) = ("store.kafka.headers", "false");
+
+fn text(text: &str) -> Data {
+    Data::new(Schema::new(Type::String).with_optional(true), text.into())
+}
+
+fn keyed(key: Data, mut record: SinkRecord) -> SinkRecord {
+    record.record.key = key;
+    record
+}
+
+pub(in crate::s3) fn put(offset: i64, key: &str) -> SinkRecord {
+    keyed(text(key), record(0, offset, text(&format!("v{offset}"))))
+}
+
+pub(in crate::s3) fn delete(offset: i64, key: &str) -> SinkRecord {
+    keyed(text(key), record(0, offset, Data::default()))
+}
+
+/// An object's rows, as an independent reader of its format returns them.
+fn rows(name: &str, file: Bytes) -> String {
+    let mut lines = String::new();
+    match name.rsplit('.').next().unwrap() {
+        "parquet" => return parquet_rows(file).join(" "),
+        "avro" => {
+            for value in apache_avro::Reader::new(&file[..]).unwrap() {
+                lines += &format!("{}\n", serde_json::Value::try_from(value.unwrap()).unwrap());
+            }
+        }
+        "gz" => {
+            flate2::read::GzDecoder::new(&file[..]).read_to_string(&mut lines).unwrap();
+        }
+        _ => lines += str::from_utf8(&file).unwrap(),
+    }
+    lines.trim_end().replace('\n', " ")
+}
+
+/// Returns each object as `name rows` with single quotes, and the errors by offset.
+async fn store(
+    keys: &[(&str, &str)],
+    records: Vec<SinkRecord>,
+) -> (Vec<String>, BTreeMap<i64, String>) {
+    let fixture = Fixture::default();
+    let keys = [&ARCHIVE[..], &[("filename.offset.zero.pad.width", "0")], keys].concat();
+    let rejected = fixture.open(&keys, 1).await.0.put(records, true).await.unwrap();
+    let describe = |(name, file): (String, Bytes)| {
+        let name = name.strip_prefix("topics/t/")?.trim_start_matches("partition=0/");
+        Some(format!("{name} {}", rows(name, file).replace('"', "'")))
+    };
+    let objects = contents(&*fixture.0).await.into_iter().filter_map(describe).collect();
+    (objects, rejected.iter().map(|it| (it.origin.offset, it.error.to_string())).collect())
+}
+
+#[tokio::test]
+async fn every_format_stores_keys_headers_and_tombstones() {
+    let mut records = vec![put(0, "a"), delete(1, "b"), put(2, "c")];
+    let values = [Value::Int8(7), Value::Null, Value::Bytes(vec![0xff].into())];
+    records[0].record.headers =
+        values.map(|value| Header { name: "h".into(), data: Data::schemaless(value) }).into();
+    let list = "[{'key':'h','value':'7'},{'key':'h','value':null},{'key':'h','value':'/w=='}] []";
+    let json = ["'v0' 'v2'", "'a' 'c'", list, "'b'", "[]"];
+    let parquet = [
+        "{value: 'v0'} {value: 'v2'}",
+        "{key: 'a'} {key: 'c'}",
+        "{headers: [{key: 'h', value: '7'}, {key: 'h', value: null}, {key: 'h', value: '/w=='}]} \
+         {headers: []}",
+        "{key: 'b'}",
+        "{headers: []}",
+    ];
+    for (class, compression, extension, rows) in [
+        ("json.Json", "none", "json", json),
+        ("json.Json", "gzip", "json.gz", json),
+        ("avro.Avro", "none", "avro", json),
+        ("parquet.Parquet", "none", "snappy.parquet", parquet),
+        ("bytearray.ByteArray", "none", "bin", ["v0 v2", "a c", list, "b", "[]"]),
+    ] {
+        let class = format(class);
+        let keys = [
+            ("format.class", &*class),
+            ("keys.format.class", &class),
+            ("headers.format.class", &class),
+            ("s3.compression.type", compression),
+        ];
+        let names = "t+0+0 t+0+0.keys t+0+0.headers tombstone/t+0+1.keys tombstone/t+0+1.headers";
+        let objects = names.split(' ').zip(rows);
+        let mut expected =
+            Vec::from_iter(objects.map(|(name, rows)| format!("{name}.{extension} {rows}")));
+        expected.sort();
+        assert_eq!(store(&keys, records.clone()).await, (expected, BTreeMap::new()));
+    }
+}
+
+#[tokio::test]
+async fn keys_and_headers_are_independent_and_avro_by_default() {
+    for part in ["keys", "headers"] {
+        let (fixture, key) = (Fixture::default(), format!("store.kafka.{part}"));
+        let (mut task, _) = fixture.open(&[(&key, "true"), ("flush.size", "1")], 1).await;
+        task.put(vec![put(0, "a")], false).await.unwrap();
+        let stem = "topics/t/partition=0/t+0+0000000000";
+        let mut expected = [format!("{stem}.json"), format!("{stem}.{part}.avro")];
+        expected.sort();
+        let objects = contents(&*fixture.0).await.split_off("topics");
+        assert_eq!(Vec::from_iter(objects.into_keys()), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_record_that_one_sibling_rejects_is_in_none() {
+    let invalid = || Data { value: Value::Int8(1), ..text("") };
+    for (class, keys_object) in [
+        ("json.Json", "t+0+1.keys.json 'a' 'c'"),
+        ("avro.Avro", "t+0+1.keys.avro 'a' 'c'"),
+        ("parquet.Parquet", "t+0+1.keys.snappy.parquet {key: 'a'} {key: 'c'}"),
+        ("bytearray.ByteArray", "t+0+1.keys.bin a c"),
+    ] {
+        let records = vec![
+            keyed(invalid(), put(0, "")),
+            put(1, "a"),
+            keyed(invalid(), put(2, "")),
+            keyed(text("b"), record(0, 3, invalid())),
+            keyed(invalid(), delete(4, "")),
+            put(5, "c"),
+        ];
+        let keys = [("keys.format.class", &*format(class)), ("flush.size", "2")];
+        let (objects, errors) = store(&keys, records).await;
+        assert_eq!(objects, ["t+0+1.headers.json [] []", "t+0+1.json 'v1' 'v5'", keys_object]);
+        let blames_key = errors.iter().map(|(at, text)| (*at, text.contains("keys.format.class")));
+        assert_eq!(Vec::from_iter(blames_key), [(0, true), (2, true), (3, false), (4, true)]);
+    }
+}
+
+#[tokio::test]
+async fn null_keys_and_other_key_schemas_are_stored() {
+    let keys = [text("a"), Data::default(), event(0, 7).record.value];
+    let records = Vec::from_iter((0..).zip(keys).map(|(at, key)| keyed(key, put(at, ""))));
+    let expected = ["t+0+0.json 'v0' 'v1' 'v2'", "t+0+0.keys.json 'a' null {'id':7,'group':1}"];
+    assert_eq!(store(&[NO_HEADERS], records.clone()).await.0, expected);
+
+    let with = async |class| {
+        store(&[NO_HEADERS, ("keys.format.class", &format(class))], records.clone()).await
+    };
+    let expected = [
+        "t+0+0.json 'v0' 'v1'",
+        "t+0+0.keys.snappy.parquet {key: 'a'} {key: null}",
+        "t+0+2.json 'v2'",
+        "t+0+2.keys.snappy.parquet {key: {id: 7, group: 1}}",
+    ];
+    assert_eq!(with("parquet.Parquet").await.0, expected);
+    assert_eq!(with("avro.Avro").await.0[1..3], ["t+0+0.keys.avro 'a' null", "t+0+2.json 'v2'"]);
+    assert!(with("bytearray.ByteArray").await.1[&1].contains("cannot hold a null"));
+}
+
+#[tokio::test]
+async fn start_offsets_order_the_writes_and_deletions_of_a_key() {
+    let records =
+        vec![delete(0, "x"), put(1, "a"), delete(2, "a"), put(3, "b"), delete(4, "b"), put(5, "a")];
+    let expected = [
+        "t+0+1.json 'v1' 'v3'",
+        "t+0+1.keys.json 'a' 'b'",
+        "t+0+5.json 'v5'",
+        "t+0+5.keys.json 'a'",
+        "tombstone/t+0+0.keys.json 'x'",
+        "tombstone/t+0+2.keys.json 'a' 'b'",
+    ];
+    assert_eq!(store(&[NO_HEADERS, ("flush.size", "6")], records).await.0, expected);
+}
+
+#[tokio::test]
+async fn a_tombstone_needs_no_field_and_may_share_a_directory_with_values() {
+    let keys = [
+        NO_HEADERS,
+        ("partitioner.class", &partitioner("Field")),
+        ("partition.field.name", "timestamp"),
+        ("timestamp.extractor", "RecordField"),
+        ("rotate.interval.ms", "10"),
+        ("tombstone.encoded.partition", "timestamp=1"),
+        ("flush.size", "99"),
+    ];
+    let at = |offset, time| keyed(text("a"), with_field(offset, "timestamp", Value::Int64(time)));
+    let expected = [
+        "timestamp=1/t+0+0.keys.json 'x' 'y'",
+        "timestamp=1/t+0+1.json {'timestamp':1}",
+        "timestamp=1/t+0+1.keys.json 'a'",
+    ];
+    let records = vec![delete(0, "x"), at(1, 1), delete(2, "y"), at(3, 11)];
+    assert_eq!(store(&keys, records).await.0, expected);
+}
+
+#[tokio::test]
+async fn keys_count_against_the_limits_of_memory_and_files() {
+    let keys = [NO_HEADERS, ("flush.size", "9999"), ("ottla.buffer.bytes", "1048576")];
+    let large = (0..2).map(|offset| put(offset, &"k".repeat(600_000)));
+    assert_eq!(store(&keys, large.collect()).await.0[0], "t+0+0.json 'v0' 'v1'");
+
+    let alternating = (0..400).flat_map(|pair| [put(2 * pair, "k"), delete(2 * pair + 1, "k")]);
+    assert_eq!(store(&keys[..2], alternating.collect()).await.0.len(), 999);
+}
