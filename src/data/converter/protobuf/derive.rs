@@ -1,11 +1,12 @@
 //! Creates the `.proto` text of a Connect schema.
 //!
-//! The file has one top-level message, and every other type is declared directly inside it.
+//! A struct becomes the only top-level message. The [`Layout`] places the other types inside it.
 
 use std::collections::BTreeSet;
 
 use super::{
     ENUM, Options, TAG, TYPE, UNION,
+    layout::{Layout, WRAPPER_TYPES, camel_case},
     metadata::{FIELD_OPTION, ITEMS, MESSAGE_OPTION, Metadata, OWN},
 };
 use crate::{
@@ -23,36 +24,44 @@ pub(super) fn derive(schema: &Schema, options: Options) -> Result<String> {
         None if is_struct => schema.name.as_deref().unwrap_or("ConnectDefault1").to_owned(),
         None => return Err(Error::data("a Protobuf key or value cannot be an array or a map")),
     };
-    let (package, name) = values::qualified_name(&name, options.scrubs)?;
+    let parts = name.split('.').map(|part| identifier(part, options));
+    let mut parts = parts.collect::<Result<Vec<_>>>()?;
+    let (name, package) = (parts.pop().unwrap_or_default(), parts.join("."));
+    let path = if package.is_empty() { format!(".{name}") } else { format!(".{package}.{name}") };
     let mut file = File {
         options,
-        scope: if package.is_empty() { format!(".{name}") } else { format!(".{package}.{name}") },
+        scope: Scope::new(path, schema, options)?,
         imports: BTreeSet::new(),
-        names: BTreeSet::new(),
-        declared: Vec::new(),
-        declarations: String::new(),
+        unnamed: usize::from(schema.name.is_none()),
         budget: SchemaBudget::new(),
     };
     let mut metadata = Metadata::default();
     file.describe(&mut metadata, OWN, schema, None)?;
     let mut body = match primitive(schema) {
         Some((keyword, _)) => format!("{keyword} value = 1;\n"),
-        None => {
-            // Fields and nested types share one scope.
-            let members = schema.fields().iter().filter(|field| oneof(field).is_some());
-            for field in members.flat_map(|field| field.schema.fields()).chain(schema.fields()) {
-                file.names.insert(values::identifier(&field.name, true)?.into_owned());
-            }
-            file.fields(schema.fields(), deeper(0)?)?
-        }
+        None => file.fields(schema.fields(), deeper(0)?)?,
     };
     if let Some(option) = file.option(&metadata, MESSAGE_OPTION) {
         body.insert_str(0, &format!("option {option};\n"));
     }
     let package = if package.is_empty() { package } else { format!("package {package};\n") };
     let imports: String = file.imports.iter().map(|path| format!("import \"{path}\";\n")).collect();
-    let nested = file.declarations;
-    Ok(format!("syntax = \"proto3\";\n{package}{imports}message {name} {{\n{body}{nested}}}\n"))
+    let mut messages = format!("message {name} {{\n{body}{}}}\n", file.scope.declarations);
+    if !is_struct && file.is_nested() {
+        let all = WRAPPER_TYPES.map(|(wrapper, keyword)| match wrapper == name {
+            true => messages.clone(),
+            false => format!("message {wrapper} {{\n{keyword} value = 1;\n}}\n"),
+        });
+        messages = all.concat();
+    }
+    Ok(format!("syntax = \"proto3\";\n{package}{imports}{messages}"))
+}
+
+/// Checks or scrubs a name. Confluent's converter also scrubs one that starts with an underscore.
+fn identifier(name: &str, options: Options) -> Result<String> {
+    let name = values::identifier(name, options.scrubs)?;
+    let has_prefix = options.scrubs && options.layout == Layout::Nested && name.starts_with('_');
+    Ok(if has_prefix { format!("x{name}") } else { name.into_owned() })
 }
 
 /// The keyword and the wrapper message of a primitive type.
@@ -76,15 +85,43 @@ fn oneof(field: &Field) -> Option<&str> {
 
 struct File<'a> {
     options: Options,
-    /// The absolute name of the top-level message.
-    scope: String,
+    /// Where new types are declared.
+    scope: Scope<'a>,
     imports: BTreeSet<&'static str>,
-    /// The names that are in use inside the top-level message.
-    names: BTreeSet<String>,
-    /// The nested types, with their absolute names.
-    declared: Vec<(&'a Schema, String)>,
-    declarations: String,
+    /// The types without a name so far, which the nested layout numbers through the whole file.
+    unnamed: usize,
     budget: SchemaBudget,
+}
+
+/// A message that declares types.
+struct Scope<'a> {
+    /// Its absolute name.
+    path: String,
+    /// The names of its fields and types, which share one namespace.
+    names: BTreeSet<String>,
+    declared: Vec<Declared<'a>>,
+    declarations: String,
+}
+
+struct Declared<'a> {
+    schema: &'a Schema,
+    /// Its name without a suffix, and without a number that avoids a conflict.
+    base: String,
+    path: String,
+}
+
+impl Scope<'_> {
+    fn new(path: String, schema: &Schema, options: Options) -> Result<Self> {
+        let mut names = BTreeSet::new();
+        if matches!(schema.kind, Type::Map { .. }) {
+            names.extend(["key", "value"].map(str::to_owned));
+        }
+        let members = schema.fields().iter().filter(|field| oneof(field).is_some());
+        for field in members.flat_map(|field| field.schema.fields()).chain(schema.fields()) {
+            names.insert(identifier(&values::identifier(&field.name, true)?, options)?);
+        }
+        Ok(Self { path, names, declared: Vec::new(), declarations: String::new() })
+    }
 }
 
 /// Numbers the fields of one message.
@@ -120,13 +157,20 @@ impl Numbers {
 }
 
 impl<'a> File<'a> {
+    fn is_nested(&self) -> bool {
+        self.options.layout == Layout::Nested
+    }
+
     fn fields(&mut self, fields: &'a [Field], depth: usize) -> Result<String> {
         let (mut text, mut numbers) = (String::new(), Numbers::new(fields));
         for field in fields {
             let members = match oneof(field) {
                 Some(name) => {
-                    text +=
-                        &format!("oneof {} {{\n", values::identifier(name, self.options.scrubs)?);
+                    if self.is_nested() {
+                        // Confluent's converter skips a number for the `oneof` itself.
+                        numbers.assign(&field.schema);
+                    }
+                    text += &format!("oneof {} {{\n", identifier(name, self.options)?);
                     field.schema.fields()
                 }
                 None => std::slice::from_ref(field),
@@ -150,7 +194,7 @@ impl<'a> File<'a> {
         depth: usize,
     ) -> Result<String> {
         self.budget.charge(schema)?;
-        let name = values::identifier(name, self.options.scrubs)?;
+        let name = identifier(name, self.options)?;
         let mut metadata = Metadata::default();
         let (label, kind, has_presence) = match &schema.kind {
             Type::Array(item) => {
@@ -158,33 +202,24 @@ impl<'a> File<'a> {
                     return Err(Error::data("Protobuf has no arrays of arrays or of maps"));
                 }
                 self.describe(&mut metadata, ITEMS, item, Some(false))?;
-                ("repeated ", self.kind(item, &mut metadata, deeper(depth)?)?, false)
+                let kind = self.kind(&name, item, &mut metadata, deeper(depth)?)?;
+                ("repeated ", self.wrapper(item, &kind, true).unwrap_or(kind), false)
             }
             Type::Map { key, value } => {
-                let entry = self.declare(schema, "Entry", |file, name| {
+                let entry = self.declare(&name, schema, "Entry", |file| {
                     let key = file.field("key", key, 1, false, deeper(depth)?)?;
-                    let value = file.field("value", value, 2, false, deeper(depth)?)?;
-                    Ok(format!("message {name} {{\n{key}{value}}}\n"))
+                    Ok(key + &file.field("value", value, 2, false, deeper(depth)?)?)
                 })?;
                 ("repeated ", entry, false)
             }
             _ => {
-                let kind = self.kind(schema, &mut metadata, depth)?;
+                let kind = self.kind(&name, schema, &mut metadata, depth)?;
                 let is_message = kind.starts_with('.') && enum_values(schema).is_none();
                 let needs_presence = schema.parameters.contains_key(PRESENCE);
-                // Existing subjects have other `uint64` fields without a wrapper.
-                let is_unsigned = needs_presence && kind == "uint64";
-                match primitive(schema) {
+                match self.wrapper(schema, &kind, is_in_oneof) {
+                    Some(wrapper) => ("", wrapper, true),
                     _ if is_message || is_in_oneof => ("", kind, true),
                     _ if !schema.optional => ("", kind, false),
-                    Some((keyword, wrapper))
-                        if self.options.wrapper_for_nullables
-                            && (keyword == kind || is_unsigned) =>
-                    {
-                        let wrapper = if is_unsigned { "UInt64Value" } else { wrapper };
-                        self.imports.insert("google/protobuf/wrappers.proto");
-                        ("", format!(".google.protobuf.{wrapper}"), true)
-                    }
                     _ if self.options.optional_for_nullables || needs_presence => {
                         ("optional ", kind, true)
                     }
@@ -197,9 +232,31 @@ impl<'a> File<'a> {
         Ok(format!("{label}{kind} {name} = {number}{};\n", option.unwrap_or_default()))
     }
 
+    /// The wrapper that replaces the type `kind`, if any. A member is in an array or a `oneof`.
+    fn wrapper(&mut self, schema: &Schema, kind: &str, is_member: bool) -> Option<String> {
+        let (keyword, wrapper) = primitive(schema)?;
+        // The flat layout has other `uint64` fields without a wrapper.
+        let is_unsigned = kind == "uint64" && schema.parameters.contains_key(PRESENCE);
+        let has_wrapper = match self.options.layout {
+            Layout::Flat => !is_member && (keyword == kind || is_unsigned),
+            Layout::Nested => !kind.starts_with('.'),
+        };
+        if !(has_wrapper && schema.optional && self.options.wrapper_for_nullables) {
+            return None;
+        }
+        let wrapper = match kind {
+            "uint32" | "fixed32" => "UInt32Value",
+            "uint64" | "fixed64" => "UInt64Value",
+            _ => wrapper,
+        };
+        self.imports.insert("google/protobuf/wrappers.proto");
+        Some(format!(".google.protobuf.{wrapper}"))
+    }
+
     /// The keyword or the absolute name of the type of one value.
     fn kind(
         &mut self,
+        field: &str,
         schema: &'a Schema,
         metadata: &mut Metadata,
         depth: usize,
@@ -230,7 +287,7 @@ impl<'a> File<'a> {
             if schema.kind == Type::Int32 {
                 metadata.0.insert("connect.type".to_owned(), "int32".to_owned());
             }
-            return self.enumeration(schema, &values);
+            return self.enumeration(field, schema, &values);
         }
         let declared = schema.parameters.get(TYPE).map(String::as_str);
         Ok(match (&schema.kind, declared, primitive(schema)) {
@@ -243,56 +300,102 @@ impl<'a> File<'a> {
                 _,
             )
             | (_, _, Some((keyword, _))) => keyword.to_owned(),
-            _ => self.declare(schema, "", |file, name| {
-                let fields = file.fields(schema.fields(), deeper(depth)?)?;
-                Ok(format!("message {name} {{\n{fields}}}\n"))
-            })?,
+            _ => self
+                .declare(field, schema, "", |file| file.fields(schema.fields(), deeper(depth)?))?,
         })
     }
 
-    fn enumeration(&mut self, schema: &'a Schema, values: &[(&str, i32)]) -> Result<String> {
-        // Values share the scope of their enum, so each enum has a message of its own.
-        let holder = self.declare(schema, "Enum", |_, name| {
-            let line = |(symbol, number): &(&str, i32)| format!("{symbol} = {number};\n");
-            let lines: String = values.iter().map(line).collect();
-            Ok(format!("message {name} {{\nenum Values {{\n{lines}}}\n}}\n"))
-        })?;
+    fn enumeration(
+        &mut self,
+        field: &str,
+        schema: &'a Schema,
+        values: &[(&str, i32)],
+    ) -> Result<String> {
+        let line = |(symbol, number): &(&str, i32)| format!("{symbol} = {number};\n");
+        let lines: String = values.iter().map(line).collect();
+        if let Some(name) = self.given_name(schema)?.filter(|_| self.is_nested()) {
+            let path = format!("{}.{name}", self.scope.path);
+            if self.find(schema, &name)?.as_ref() == Some(&path) {
+                return Ok(path);
+            }
+            let mut names = BTreeSet::from_iter(values.iter().map(|value| value.0.to_owned()));
+            if names.insert(name.clone()) && names.is_disjoint(&self.scope.names) {
+                self.scope.names.extend(names);
+                self.scope.declarations += &format!("enum {name} {{\n{lines}}}\n");
+                self.scope.declared.push(Declared { schema, base: name, path: path.clone() });
+                return Ok(path);
+            }
+        }
+        // Values share the scope of their enum, so a message of its own avoids all conflicts.
+        let holder =
+            self.declare(field, schema, "Enum", |_| Ok(format!("enum Values {{\n{lines}}}\n")))?;
         Ok(format!("{holder}.Values"))
     }
 
-    /// Declares a nested type unless an equal one exists, and returns its absolute name.
+    fn given_name(&self, schema: &Schema) -> Result<Option<String>> {
+        let Some(name) = schema.name.as_deref() else { return Ok(None) };
+        identifier(values::simple_name(name), self.options).map(Some)
+    }
+
+    /// The absolute name of an equal type in the current scope.
+    fn find(&mut self, schema: &Schema, base: &str) -> Result<Option<String>> {
+        self.budget.spend(self.scope.declared.len())?;
+        let found = self.scope.declared.iter().find(|other| {
+            other.base == base
+                && (self.is_nested() || other.schema.name == schema.name)
+                && other.schema.kind == schema.kind
+                && enum_values(other.schema) == enum_values(schema)
+        });
+        Ok(found.map(|other| other.path.clone()))
+    }
+
+    /// Declares the message of `field` unless an equal one exists, and returns its absolute name.
     fn declare(
         &mut self,
+        field: &str,
         schema: &'a Schema,
         suffix: &str,
-        text: impl FnOnce(&mut Self, &str) -> Result<String>,
+        body: impl FnOnce(&mut Self) -> Result<String>,
     ) -> Result<String> {
-        let is_equal = |other: &Schema| {
-            (&other.name, &other.kind) == (&schema.name, &schema.kind)
-                && enum_values(other) == enum_values(schema)
+        let (base, mut number) = match (self.options.layout, self.given_name(schema)?) {
+            (Layout::Flat, None) => ("ConnectDefault".to_owned(), 2),
+            (Layout::Nested, None) => {
+                self.unnamed += 1;
+                (format!("ConnectDefault{}", self.unnamed), 1)
+            }
+            (Layout::Nested, Some(name)) if suffix == "Entry" => (camel_case(&name), 1),
+            (Layout::Nested, Some(name)) if name == field => (name + "Message", 1),
+            (_, Some(name)) => (name, 1),
         };
-        self.budget.spend(self.declared.len())?;
-        if let Some((_, name)) = self.declared.iter().find(|(other, _)| is_equal(other)) {
-            return Ok(name.clone());
+        if let Some(path) = self.find(schema, &base)? {
+            return Ok(path);
         }
-        let given = schema.name.as_deref().map(values::simple_name);
-        let base = values::identifier(given.unwrap_or("ConnectDefault"), self.options.scrubs)?;
-        let mut number = if given.is_some() { 1 } else { 2 };
+        // Without metadata, readers take a repeated `…Entry` with a key and a value for a map.
+        let is_pair = schema.fields().iter().map(|field| &*field.name).eq(["key", "value"]);
+        let avoids_entry =
+            suffix.is_empty() && (!self.is_nested() || (is_pair && !self.options.connect_metadata));
         let name = loop {
             let infix = if number == 1 { String::new() } else { number.to_string() };
             let name = format!("{base}{infix}{suffix}");
-            // Readers take a repeated message with such a name for a map.
-            let name = if suffix.is_empty() && name.ends_with("Entry") { name + "_" } else { name };
-            if self.names.insert(name.clone()) {
+            let name = if avoids_entry && name.ends_with("Entry") { name + "_" } else { name };
+            if self.scope.names.insert(name.clone()) {
                 break name;
             }
             number += 1;
         };
-        let text = text(self, &name)?;
-        self.declarations += &text;
-        let name = format!("{}.{name}", self.scope);
-        self.declared.push((schema, name.clone()));
-        Ok(name)
+        let path = format!("{}.{name}", self.scope.path);
+        let body = if self.is_nested() {
+            self.budget.spend(path.len() * (1 + schema.fields().len()))?;
+            let outer =
+                std::mem::replace(&mut self.scope, Scope::new(path.clone(), schema, self.options)?);
+            let fields = body(self)?;
+            fields + &std::mem::replace(&mut self.scope, outer).declarations
+        } else {
+            body(self)?
+        };
+        self.scope.declarations += &format!("message {name} {{\n{body}}}\n");
+        self.scope.declared.push(Declared { schema, base, path: path.clone() });
+        Ok(path)
     }
 
     fn describe(

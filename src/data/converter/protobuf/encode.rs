@@ -6,7 +6,7 @@ use ottla_schema::{
     varint,
 };
 
-use super::{Cardinality, Enum, Member, Scalar, Shape, Slot};
+use super::{Cardinality, Enum, Layout, Member, Scalar, Shape, Slot};
 use crate::{
     api::{Error, Result, Schema, Type, Value, logical},
     converter::values::{self, MILLIS_PER_DAY, Replaced, in_field, mismatch},
@@ -15,6 +15,7 @@ use crate::{
 pub(super) struct Encoder<'a> {
     pub(super) out: &'a mut Vec<u8>,
     pub(super) replaces_null: bool,
+    pub(super) layout: Layout,
     pub(super) replaced: &'a Replaced,
 }
 
@@ -38,9 +39,22 @@ impl Encoder<'_> {
             (Shape::Message(message), Value::Struct(values))
                 if values.len() == message.slots.len() =>
             {
-                for ((slot, field), value) in message.slots.iter().zip(schema.fields()).zip(values)
-                {
-                    self.slot(slot, &field.schema, value).map_err(in_field(&field.name))?;
+                let is_sorted = self.layout == Layout::Nested;
+                let mut write = |index: usize| {
+                    let field =
+                        schema.fields().get(index).ok_or_else(|| mismatch("struct", value))?;
+                    self.slot(&message.slots[index], &field.schema, &values[index])
+                        .map_err(in_field(&field.name))
+                };
+                if is_sorted {
+                    // Confluent's converter writes fields in the order of their numbers.
+                    for &(index, member) in message.by_number.values() {
+                        if member == chosen_member(&message.slots[index], &values[index]) {
+                            write(index)?;
+                        }
+                    }
+                } else {
+                    (0..values.len()).try_for_each(write)?;
                 }
             }
             (Shape::Decimal, Value::Bytes(unscaled)) => {
@@ -48,10 +62,15 @@ impl Encoder<'_> {
                 Tag { number: 1, wire_type: WireType::Delimited }.write(self.out);
                 varint::write(self.out, unscaled.len() as u64);
                 self.out.extend_from_slice(unscaled);
-                let precision = schema.parameters.get(logical::PRECISION);
-                let precision =
-                    precision.and_then(|digits| digits.parse::<u32>().ok()).unwrap_or(0);
-                self.integers(&[0, precision.into(), logical::scale(schema)?.into()]);
+                let declared = schema.parameters.get(logical::PRECISION);
+                // A key must keep its bytes, and Confluent's converter writes the value's digits.
+                let precision = match self.layout {
+                    Layout::Flat => declared.and_then(|digits| digits.parse::<u32>().ok()),
+                    Layout::Nested => {
+                        u32::try_from(logical::to_decimal(unscaled, 0)?.digits()).ok()
+                    }
+                };
+                self.integers(&[0, precision.unwrap_or(0).into(), logical::scale(schema)?.into()]);
             }
             (Shape::Date, _) => {
                 let time = Timestamp::from_millisecond(integer()?.saturating_mul(MILLIS_PER_DAY));
@@ -200,6 +219,12 @@ impl Encoder<'_> {
     fn varint(&mut self, number: i64) {
         varint::write(self.out, number.cast_unsigned());
     }
+}
+
+/// The position of the member of a `oneof` that is set, or else zero.
+fn chosen_member(slot: &Slot, value: &Value) -> usize {
+    let (Slot::Oneof(members), Value::Struct(values)) = (slot, value) else { return 0 };
+    values.iter().take(members.len()).position(|value| !value.is_null()).unwrap_or(0)
 }
 
 /// The number of an enum's value, or of the name that the decoder gives to an unknown number.

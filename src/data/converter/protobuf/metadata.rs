@@ -40,6 +40,11 @@ impl Metadata {
         self.0.get(name).map(String::as_str)
     }
 
+    /// Whether `derive` wrote the top-level message that has these entries.
+    pub(super) fn is_derived(&self) -> bool {
+        self.get("connect.optional").is_some()
+    }
+
     /// Adds `schema`. `implied_optional` is what a reader assumes without an entry.
     pub(super) fn describe(
         &mut self,

@@ -6,6 +6,7 @@
 mod decode;
 mod derive;
 mod encode;
+mod layout;
 mod metadata;
 mod parse;
 
@@ -16,8 +17,11 @@ use ottla_schema::{
     protobuf::{WireType, indexes_of, read_indexes, write_indexes},
 };
 
+use self::layout::Layout;
 use super::{
-    registry::{self, Codec, IGNORE_DEFAULT, Indexes, METADATA, Mapping, Parsed, SCRUB, flag},
+    registry::{
+        self, Codec, IGNORE_DEFAULT, Indexes, METADATA, Mapping, Outline, Parsed, SCRUB, flag,
+    },
     values::{self, Replaced},
 };
 use crate::api::{ConfigDef, Converter, Error, Plugin, Result, Schema, SchemaRef, Value};
@@ -53,6 +57,7 @@ pub(super) const PLUGIN: Plugin<dyn Converter> = Plugin {
             index_for_unions: config.flag(UNION_INDEX),
             int_for_enums: config.flag(INT_ENUMS),
             marks_presence: false,
+            layout: Layout::Flat,
         };
         registry::create(options, config, part, environment)
     },
@@ -87,6 +92,7 @@ struct Options {
     index_for_unions: bool,
     int_for_enums: bool,
     marks_presence: bool,
+    layout: Layout,
 }
 
 impl Mapping for Options {
@@ -101,7 +107,15 @@ impl Mapping for Options {
             .ok_or_else(|| Error::data("the message indexes select no message of the schema"))?;
         let (schema, root) = parse::parse(&descriptor, *self)?;
         let prefix = write_indexes(indexes);
-        Ok(Arc::new(ProtobufCodec { schema, root, prefix, replaces_null: self.replaces_null }))
+        Ok(Arc::new(ProtobufCodec { schema, root, prefix, options: *self }))
+    }
+
+    fn with_confluent_layout(&self) -> Option<Self> {
+        Some(Self { layout: Layout::Nested, ..*self })
+    }
+
+    fn outline(parsed: &Parsed) -> Outline {
+        parsed.schema.descriptor().map(layout::outline).unwrap_or_default()
     }
 
     fn mark_presence(&mut self) {
@@ -131,7 +145,7 @@ struct ProtobufCodec {
     root: Shape,
     /// The encoded message indexes.
     prefix: Vec<u8>,
-    replaces_null: bool,
+    options: Options,
 }
 
 impl Codec for ProtobufCodec {
@@ -147,7 +161,8 @@ impl Codec for ProtobufCodec {
         replaced: &Replaced,
     ) -> Result<()> {
         out.extend_from_slice(&self.prefix);
-        let mut encoder = encode::Encoder { out, replaces_null: self.replaces_null, replaced };
+        let Options { replaces_null, layout, .. } = self.options;
+        let mut encoder = encode::Encoder { out, replaces_null, layout, replaced };
         encoder.body(&self.root, schema.unwrap_or(&self.schema), value)
     }
 

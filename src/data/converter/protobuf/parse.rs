@@ -20,7 +20,7 @@ use crate::{
 
 pub(super) fn parse(message: &MessageDescriptor, options: Options) -> Result<(SchemaRef, Shape)> {
     let metadata = Metadata::read(&message.options(), message.parent_pool(), MESSAGE_OPTION);
-    let is_derived = metadata.get("connect.optional").is_some();
+    let is_derived = metadata.is_derived();
     let mut parser = Parser { options, is_derived, open: Vec::new(), budget: SchemaBudget::new() };
     let wrapped = wrapped(message).filter(|_| is_derived || options.wrapper_for_raw_primitives);
     let (schema, shape) = match wrapped.and_then(|kind| scalar(&kind, &metadata)) {
@@ -93,7 +93,8 @@ impl Parser {
         self.budget.spend(metadata.0.iter().map(|(name, text)| name.len() + text.len()).sum())?;
         let kind = field.kind();
         let is_repeated = field.cardinality() == Label::Repeated;
-        let (mut schema, shape) = match kind.as_message().filter(|m| is_repeated && is_entry(m)) {
+        let may_be_map = is_repeated && metadata.get("connect.items.name").is_none();
+        let (mut schema, shape) = match kind.as_message().filter(|m| may_be_map && is_entry(m)) {
             Some(entry) => {
                 let (pair, entry) = self.message(entry, depth)?;
                 let [key, value] = pair.fields() else {

@@ -1,7 +1,8 @@
 //! What the Avro, Protobuf and JSON Schema converters share: Confluent's wire format, subjects,
-//! and the caches that limit requests to the Schema Registry to one for each schema and topic.
+//! and the caches that limit requests to the Schema Registry to a few for each schema and topic.
 
 pub mod connection;
+mod derived;
 mod projection;
 mod settings;
 
@@ -17,6 +18,7 @@ use ottla_schema::{
 use tokio::time::Instant;
 use uuid::Uuid;
 
+pub(super) use self::derived::Outline;
 pub(super) use self::settings::{IGNORE_DEFAULT, METADATA, SCRUB, definition, flag, naming_keys};
 use self::settings::{Lookup, Settings, Strategy};
 use super::{cache::Cache, limits, values::Replaced};
@@ -38,13 +40,23 @@ pub(super) struct Parsed {
 pub(super) type Indexes = Vec<usize>;
 
 /// The mapping between Connect schemas and one format.
-pub(super) trait Mapping: Send + Sync + 'static {
+pub(super) trait Mapping: Sized + Send + Sync + 'static {
     const FORMAT: Format;
 
     /// The text of the schema that stands for `schema`. Its values have the first type.
     fn derive(&self, schema: Option<&Schema>) -> Result<String>;
 
     fn codec(&self, parsed: &Arc<Parsed>, indexes: &[usize]) -> Result<Arc<dyn Codec>>;
+
+    /// The mapping that names and places types as Confluent's converter does, if this one does not.
+    fn with_confluent_layout(&self) -> Option<Self> {
+        None
+    }
+
+    /// Only a format with two layouts needs it.
+    fn outline(_parsed: &Parsed) -> Outline {
+        Outline::default()
+    }
 
     /// See [`Converter::mark_presence`].
     fn mark_presence(&mut self) {}
@@ -329,40 +341,19 @@ impl<M: Mapping> Registry<M> {
     ) -> Result<Target> {
         let derived = || derived.as_ref().map_err(Clone::clone);
         let subject = self.subject(topic, derived)?;
-        let failed = |action: &str, error| {
-            classify(&error).context(format_args!("cannot {action} subject '{subject}'"))
-        };
         let (id, is_strict, expires) = match self.settings.lookup {
             Lookup::Derived { registers } => {
-                let Derived { text, codec, .. } = derived()?;
-                let definition = Definition {
-                    schema_type: M::FORMAT,
-                    schema: text.clone(),
-                    ..Default::default()
-                };
-                let normalizes = self.settings.normalizes;
-                let id = if registers {
-                    let id = self.client.register(&subject, &definition, normalizes).await;
-                    id.map_err(|error| failed("register the record's schema in", error))?
-                } else {
-                    let found = self.client.look_up(&subject, &definition, normalizes).await;
-                    let action = "use auto.register.schemas=false without the record's schema in";
-                    found.map_err(|error| failed(action, error))?.id
-                };
+                let own = derived()?;
+                let (id, codec) = self.derived_version(&subject, schema, own, registers).await?;
                 let guid = self.guid(id).await?;
-                return Ok(Target {
-                    id,
-                    guid,
-                    codec: codec.clone(),
-                    is_foreign: false,
-                    expires: None,
-                });
+                return Ok(Target { id, guid, codec, is_foreign: false, expires: None });
             }
             Lookup::Id { id, is_strict } => (id, is_strict, None),
             Lookup::Latest { is_strict, lifetime } => {
                 let latest = self.client.version(&subject, VersionName::Latest, false).await;
-                let latest =
-                    latest.map_err(|error| failed("fetch the latest version of", error))?;
+                let latest = latest.map_err(|error| {
+                    derived::failed("fetch the latest version of", &subject, &error)
+                })?;
                 (latest.id, is_strict, lifetime.map(|lifetime| Instant::now() + lifetime))
             }
         };

@@ -115,6 +115,7 @@ pub(super) enum Strategy {
 pub(super) struct Settings {
     pub(super) lookup: Lookup,
     pub(super) strategy: Strategy,
+    pub(super) is_key: bool,
     pub(super) normalizes: bool,
     pub(super) writes_header: bool,
     pub(super) reads_header: bool,
@@ -151,6 +152,7 @@ impl Settings {
         Ok(Self {
             lookup,
             strategy,
+            is_key: part == Part::Key,
             normalizes: config.flag(NORMALIZE),
             writes_header: config.choice(serializer).ends_with("HeaderSchemaIdSerializer"),
             reads_header: config.choice(deserializer).ends_with("DualSchemaIdDeserializer"),

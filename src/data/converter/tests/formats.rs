@@ -59,7 +59,9 @@ async fn a_debezium_envelope_keeps_its_logical_names_parameters_and_nulls() {
             let written = writer.serialize("t", &envelope()).await.unwrap();
             assert_eq!(reader.deserialize("t", written).await, Ok(envelope()), "{class}");
         }
-        assert_eq!(registry.requests.lock().len(), 2, "{class}");
+        // Protobuf also requests the latest version, for its layout.
+        let expected = if class == "Protobuf" { 3 } else { 2 };
+        assert_eq!(registry.requests.lock().len(), expected, "{class}");
         assert_eq!(writer.serialize("t", &Data::default()).await, Ok(None));
         assert_eq!(reader.deserialize("t", None).await, Ok(Data::default()));
     }

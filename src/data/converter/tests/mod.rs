@@ -3,6 +3,7 @@
 mod connection;
 mod formats;
 mod kafka;
+mod layouts;
 mod mock;
 mod properties;
 mod servers;

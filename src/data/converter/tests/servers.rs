@@ -19,7 +19,7 @@ use ottla_schema::{
 use super::*;
 
 /// The registry's URL, a client, and a unique topic.
-fn registry() -> (String, RegistryClient, String) {
+pub(super) fn registry() -> (String, RegistryClient, String) {
     let url = std::env::var("OTTLA_TEST_REGISTRY").unwrap();
     let security = ClientSecurity::default();
     let client = RegistryClient::new(&[url.parse().unwrap()], &security, Duration::from_secs(30));
